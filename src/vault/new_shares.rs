@@ -33,6 +33,10 @@ const NOT_IN_PROGRESS: &str = "no rotation in progress: if enough of the new key
                                they may be in force; keep them and the old ones, and try which \
                                unseal a node";
 
+/// A wrapped reply lies behind the barrier, which only the shares in it would open.
+const NOT_WRAPPED: &str = "new unseal keys are wrapped only with require_verification: if the \
+                           wrapped reply were lost or expired, nothing would unseal the cluster";
+
 /// New shares, once enough of the old ones agree.
 pub(super) struct Rotation {
     config: SealConfig,
@@ -185,6 +189,9 @@ impl Vault {
                      verification operation is {:?}",
                     rotation.verification_nonce()
                 ));
+            }
+            if request.wrap_ttl.is_some() && !rotation.requires_verification {
+                return bad(NOT_WRAPPED);
             }
             let combined = rotation.consent.give(&given)?;
             rotation.is_being_done = combined.is_some();

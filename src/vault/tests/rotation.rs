@@ -281,3 +281,37 @@ async fn backup_of_shares_is_never_found() {
         assert_eq!(deleted.unwrap().data, None);
     }
 }
+
+/// New shares were in force before their wrapped reply was stored. When leadership
+/// moved in between, nobody ever saw them.
+#[tokio::test]
+async fn new_shares_are_wrapped_only_if_they_await_verification() {
+    for is_verified in [false, true] {
+        let node = unsealed().await;
+        let wanted = json!({
+            "secret_shares": 3, "secret_threshold": 2, "require_verification": is_verified,
+        });
+        let begun = node.call(Method::Update, "sys/rotate/root/init", Some(wanted));
+        let nonce = begun.await.unwrap().data.unwrap()["nonce"].clone();
+        let first = BASE64.encode(&node.shares[0]);
+        give(&node, "update", &nonce, &first).await.unwrap();
+        let body = json!({"nonce": nonce, "key": BASE64.encode(&node.shares[1])});
+        let token = Some(node.root_token.as_str());
+        let mut last = request(
+            Method::Update,
+            "sys/rekey/update",
+            token,
+            Some(object(body)),
+        );
+        last.wrap_ttl = Some(std::time::Duration::from_secs(60));
+        let told = node.vault.handle(last).await;
+        if is_verified {
+            assert!(told.unwrap().data.unwrap()["wrap_info"].is_object());
+        } else {
+            assert!(text(told.unwrap_err()).contains("only with require_verification"));
+            assert_eq!(status(&node).await["progress"], 1);
+        }
+        node.vault.seal(token).await.unwrap();
+        assert!(!node.unseal(&node.shares[1..]).await.sealed);
+    }
+}
