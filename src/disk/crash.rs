@@ -85,6 +85,12 @@ impl MemoryDisk {
         self.state().is_full = is_full;
     }
 
+    /// From now on it tells as free what its files leave of so many bytes. It
+    /// refuses nothing for that.
+    pub fn set_capacity(&self, bytes: u64) {
+        self.state().capacity_bytes = Some(bytes);
+    }
+
     /// No fault is to come any more, and there is room.
     pub fn forgive(&self) {
         let mut state = self.state();
@@ -202,6 +208,22 @@ impl MemoryDisk {
         let mut content = lock(&inode);
         content.write(offset, bytes);
         content.sync();
+        Ok(())
+    }
+
+    /// One read of a block gives the `other`, `after` so many that are right.
+    ///
+    /// # Errors
+    /// No such file.
+    pub fn misdirect_read(
+        &self,
+        path: &Path,
+        block: u64,
+        other: u64,
+        after: u32,
+    ) -> DiskResult<()> {
+        let inode = self.inode("misdirect", path)?;
+        lock(&inode).misdirected.insert(block, (other, after));
         Ok(())
     }
 

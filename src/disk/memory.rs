@@ -35,6 +35,7 @@ pub(super) struct State {
     pub(super) fault: Option<Fault>,
     pub(super) powered_off: bool,
     pub(super) is_full: bool,
+    pub(super) capacity_bytes: Option<u64>,
 }
 
 /// What goes wrong at a given call.
@@ -63,6 +64,8 @@ pub(super) struct Content {
     pub(super) dirty: BTreeSet<u64>,
     /// Blocks whose reading fails so many times, or until they are written again.
     pub(super) unreadable: BTreeMap<u64, u32>,
+    /// Blocks in whose place another is read: which, and after how many right reads.
+    pub(super) misdirected: BTreeMap<u64, (u64, u32)>,
 }
 
 #[derive(Clone, Default)]
@@ -207,7 +210,13 @@ impl Disk for MemoryDisk {
     }
 
     fn free_bytes(&self, _path: &Path) -> DiskResult<u64> {
-        Ok(if self.state().is_full { 0 } else { u64::MAX })
+        let state = self.state();
+        let lengths = state.names.values().map(|inode| lock(inode).cached.length);
+        Ok(match state.capacity_bytes {
+            _ if state.is_full => 0,
+            Some(capacity) => capacity.saturating_sub(lengths.sum()),
+            None => u64::MAX,
+        })
     }
 
     fn segment_io(&self, path: &Path, mode: AppendMode) -> DiskResult<Box<dyn SegmentIo>> {
@@ -488,6 +497,7 @@ impl Content {
             }
             let count = rest.len().min(BLOCK_BYTES - start);
             let (target, later) = rest.split_at_mut(count);
+            let index = self.block_read_for(index);
             match self.cached.blocks.get(&index) {
                 Some(block) => target.copy_from_slice(&block[start..start + count]),
                 None => target.fill(0),
@@ -496,6 +506,17 @@ impl Content {
             rest = later;
         }
         Ok(())
+    }
+
+    fn block_read_for(&mut self, index: u64) -> u64 {
+        match self.misdirected.remove(&index) {
+            Some((other, 0)) => other,
+            Some((other, after)) => {
+                self.misdirected.insert(index, (other, after - 1));
+                index
+            }
+            None => index,
+        }
     }
 
     fn set_length(&mut self, length: u64) {

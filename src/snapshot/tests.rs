@@ -9,7 +9,7 @@ use proptest::prelude::*;
 
 use super::format::VERSION;
 use super::*;
-use crate::disk::{Disk, Fate, MemoryDisk};
+use crate::disk::{CacheAfter, Disk, Fate, MemoryDisk};
 use crate::types::{
     Incarnation, LogIndex, Member, Membership, NodeId, Pair, Record, RestoreProgress, Term,
 };
@@ -652,6 +652,58 @@ fn cut_power_at_any_call(way: Way) {
             story(&after).expect("goes on");
         }
     }
+}
+
+/// One call fails, and what the file had unsynced is lost while later syncs succeed.
+#[test]
+fn failed_sync_at_any_call_publishes_no_snapshot_that_is_not_durable() {
+    // Synced several times.
+    let records = [record("a", &vec![1; 3 << 20], false)];
+    for way in WAYS {
+        fail_at_any_call(|directory| try_write_by(way, directory, 30, &records));
+    }
+    let source = open(&MemoryDisk::new());
+    let sent = write(&source, 30, &records);
+    let bytes = file_bytes(&source, &sent);
+    fail_at_any_call(|directory| {
+        let mut receiver = directory.receiver(sent.bytes)?;
+        for piece in bytes.chunks(1 << 20) {
+            receiver.append(receiver.offset(), piece)?;
+        }
+        directory.publish(receiver.finish(&sent.sha256)?)
+    });
+}
+
+fn fail_at_any_call(make: impl Fn(&SnapshotDirectory) -> Result<SnapshotInfo, SnapshotError>) {
+    let before = MemoryDisk::new();
+    let directory = open(&before);
+    let [_, old] = [10, 20].map(|index| write(&directory, index, &few_records()));
+    directory.prune(1).expect("prunes");
+    let rehearsal = before.duplicate();
+    let directory = open(&rehearsal);
+    let first = rehearsal.calls();
+    let new = make(&directory).expect("without a fault it succeeds");
+    let survivor = |disk: &MemoryDisk, fate| {
+        let after = open(&disk.crash(|_| fate));
+        let newest = after.newest_verified().expect("the disk is fine");
+        assert_eq!(after.broken(), []);
+        newest.expect("one of them is there")
+    };
+    for call in first..rehearsal.calls() {
+        for cache in [CacheAfter::New, CacheAfter::Old] {
+            let disk = before.duplicate();
+            let directory = open(&disk);
+            disk.fail_losing_at(call, cache);
+            make(&directory).expect_err("the failure is told");
+            // What is listed is what the log is purged by.
+            assert_eq!(directory.newest().as_ref(), Some(&old), "call {call}");
+            assert_eq!(survivor(&disk, Fate::Lost), old, "call {call}");
+            assert!([&old, &new].contains(&&survivor(&disk, Fate::Kept)));
+            make(&directory).expect("the next try begins anew");
+            assert_eq!(survivor(&disk, Fate::Lost), new, "call {call}");
+        }
+    }
+    println!("{} failures", 2 * (rehearsal.calls() - first));
 }
 
 proptest! {

@@ -7,7 +7,9 @@
 //!
 //! A torn segment is never appended to: a SEAL batch is written at `p`, over
 //! what was torn, and the log goes on in a new segment. Bytes behind a SEAL are
-//! never read again. Cutting so is idempotent, whenever it is interrupted.
+//! never read again. Cutting so is idempotent, whenever it is interrupted; but a
+//! SEAL that is torn itself may bring the zeros that the torn write lacked. Then that
+//! write counts, as if it had arrived whole: nobody was told that it was cut.
 //!
 //! The log begins with the newest segment that begins with a whole RESET write:
 //! older ones are not looked into, and removed.

@@ -87,3 +87,64 @@ impl Reusable {
         self.files.pop()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::disk::RealDisk;
+    use crate::types::{
+        ClusterId, Entry, EntryPayload, Incarnation, LogIndex, LogWrite, NodeId, Term,
+    };
+    use crate::wal::format::{BLOCK, Rest};
+    use crate::wal::segment::BatchBytes;
+    use crate::wal::{Identity, Wal, WalOptions};
+
+    use super::*;
+
+    fn append(wal: &mut Wal) {
+        let entries = vec![Entry {
+            index: wal.last.0.next(),
+            term: Term(1),
+            payload: EntryPayload::Command(Arc::from([7; 5000])),
+        }];
+        let write = LogWrite {
+            entries,
+            ..LogWrite::default()
+        };
+        wal.append(&[write]).unwrap();
+    }
+
+    /// On real files: maps of the disk in memory are copies.
+    #[test]
+    fn bytes_of_a_map_stay_while_the_log_goes_round() {
+        let folder = tempfile::tempdir().unwrap();
+        let identity = Identity {
+            cluster: ClusterId([1; 16]),
+            node: NodeId(1),
+            incarnation: Incarnation(1),
+        };
+        let options = WalOptions {
+            segment_bytes: 8 * BLOCK,
+            prepare_in_background: false,
+            ..WalOptions::default()
+        };
+        let mut wal = Wal::create(Arc::new(RealDisk), folder.path(), identity, options).unwrap();
+        while wal.closed.is_empty() {
+            append(&mut wal);
+        }
+        let first = Arc::clone(&wal.shared.published().segments[&1]);
+        let held = first.batch(BLOCK, 4096).unwrap();
+        assert!(matches!(held, BatchBytes::Mapped(..)));
+        drop(first);
+        let written = held.to_vec();
+        for _ in 0..20 {
+            wal.purge(LogIndex(u64::MAX)).unwrap();
+            append(&mut wal);
+            assert!(*held == *written);
+        }
+        assert_eq!(
+            wal.tail.header.rest,
+            Rest::Named,
+            "other files are used again"
+        );
+    }
+}

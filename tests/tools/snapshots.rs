@@ -120,6 +120,27 @@ fn archive_of_a_real_openbao_is_verified() {
     assert_eq!(ran.code, 0, "{}{}", ran.output, ran.errors);
 }
 
+/// Saved from a throw-away Vault 2.0.1 with one secret. The numbers are those of its
+/// own `operator raft snapshot inspect -depth=1`.
+#[test]
+fn archive_of_a_real_vault_is_verified_and_counted_as_vault_does() {
+    let path =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("src/snapshot/archive/testdata/vault.snap");
+    let ran = snapshot(&["verify", text(&path)]);
+    assert_eq!(ran.code, 0, "{}{}", ran.output, ran.errors);
+    let ran = snapshot(&["inspect", "-depth=1", "-format=json", text(&path)]);
+    let json: serde_json::Value = serde_json::from_str(&ran.output).unwrap();
+    assert_eq!(
+        [&json["index"], &json["term"], &json["entries"]],
+        [40, 3, 33]
+    );
+    let prefixes = json["prefixes"].as_array().unwrap();
+    for (prefix, entries) in [("core/", 21), ("sys/", 8), ("logical/", 4)] {
+        let row = prefixes.iter().find(|row| row["prefix"] == prefix);
+        assert_eq!(row.unwrap()["entries"], entries, "{prefix}");
+    }
+}
+
 #[test]
 fn diff_counts_what_changed_across_forms() {
     let folder = tempfile::tempdir().unwrap();

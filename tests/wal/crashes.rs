@@ -3,16 +3,20 @@
 //! For each script, each call and each choice of what survives of the
 //! unsynced: the log opens, holds everything acknowledged and nothing that was
 //! not asked for, and opening it again — also when the power fails during the
-//! first opening — finds the same.
+//! first opening, at each of its calls and with each choice again — finds the same.
+//!
+//! Many choices leave the same bytes. Opening depends on nothing else, so each
+//! image is opened once.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use holdfast::disk::{Disk, Fate, MemoryDisk, Unsynced};
 use holdfast::types::{HardState, LogIndex, LogWrite, NodeId, Term};
-use holdfast::wal::{Opened, Wal, WalError, WalOptions};
+use holdfast::wal::{Opened, Verdict, Wal, WalError, WalOptions};
 
-use crate::model::{MODES, Model, create, depth, dir, open, options};
+use crate::model::{Model, create, dir, each_mode, image, open, options};
 
 /// One step of a script: a group of writes, or upkeep.
 pub enum Step {
@@ -121,7 +125,7 @@ pub fn run(disk: &MemoryDisk, script: &Script, options: WalOptions) -> Progress 
 
 /// Which of a block's eight sectors survive: a write cut anywhere, and some that
 /// were done in another order.
-pub const TEARS: [u8; 10] = [
+const TEARS: [u8; 10] = [
     0b1,
     0b11,
     0b111,
@@ -134,12 +138,9 @@ pub const TEARS: [u8; 10] = [
     0b0101_0101,
 ];
 
-/// Of those, for crashes within crashes.
-const TEARS_WITHIN: [u8; 5] = [0b1, 0b1111, 0b1111_1110, 0b1000_0000, 0b0101_0101];
-
 /// The choices of what survives that are tried: every subset of up to
-/// `SUBSETS_MAX` things, and every single block torn in these ways.
-pub fn fates(unsynced: &[Unsynced], tears: &[u8]) -> Vec<Vec<Fate>> {
+/// `SUBSETS_MAX` things, and every single block torn in each way.
+pub fn fates(unsynced: &[Unsynced]) -> Vec<Vec<Fate>> {
     const SUBSETS_MAX: usize = 8;
     let count = unsynced.len();
     let mut choices = Vec::new();
@@ -161,7 +162,7 @@ pub fn fates(unsynced: &[Unsynced], tears: &[u8]) -> Vec<Vec<Fate>> {
     for (item, what) in unsynced.iter().enumerate() {
         if matches!(what, Unsynced::Block { .. }) {
             for others in [Fate::Lost, Fate::Kept] {
-                choices.extend(tears.iter().map(|&sectors| {
+                choices.extend(TEARS.iter().map(|&sectors| {
                     let mut choice = vec![others; count];
                     choice[item] = Fate::Torn(sectors);
                     choice
@@ -181,8 +182,12 @@ pub fn crash(disk: &MemoryDisk, choice: &[Fate]) -> MemoryDisk {
 struct Counts {
     crash_points: u64,
     crashes: u64,
-    recoveries: u64,
+    crashes_in_recovery: u64,
+    /// One for each different image.
+    recoveries: usize,
     torn: u64,
+    /// Torn writes that an interrupted recovery made whole.
+    completed: u64,
 }
 
 /// Which state a recovered log is in; it must be an acknowledged one or a later
@@ -252,8 +257,8 @@ fn purge_all(disk: &MemoryDisk, opened: &Opened, options: WalOptions) {
 }
 
 pub fn enumerate(name: &str, script: &Script, options: WalOptions) {
-    for append in MODES {
-        enumerate_from(0, name, script, WalOptions { append, ..options });
+    for options in each_mode(options) {
+        enumerate_from(0, name, script, options);
     }
 }
 
@@ -273,60 +278,77 @@ pub fn enumerate_from(first: usize, name: &str, script: &Script, options: WalOpt
             continue;
         }
         counts.crash_points += 1;
-        for choice in fates(&disk.unsynced(), &TEARS) {
+        let (mut left, mut recovered) = (BTreeSet::new(), BTreeMap::new());
+        let mut recover_once = |disk: &MemoryDisk| {
+            let recover = || Found::of(&recover(disk, script, &progress, options));
+            *recovered.entry(image(disk, dir())).or_insert_with(recover)
+        };
+        for choice in fates(&disk.unsynced()) {
             let survivor = crash(&disk, &choice);
             counts.crashes += 1;
+            if !left.insert(image(&survivor, dir())) {
+                continue;
+            }
             if progress.begun == 0 && matches!(open(&survivor, options), Err(WalError::Missing(_)))
             {
                 drop(create(&survivor, options).unwrap());
                 continue;
             }
-            crash_recovery(&survivor, script, &progress, options, &mut counts);
+            crash_recovery(&survivor, options, &mut recover_once, &mut counts);
         }
+        counts.recoveries += recovered.len();
     }
     println!("{name}, {:?}: {counts:?}", options.append);
     assert!(counts.torn > 0, "no crash of {name} tore anything");
 }
 
-/// Recovers with a power cut at each call of the recovery, then without.
+/// What a recovery found, in short: the last entry names all before it.
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct Found {
+    hard_state: HardState,
+    last: (LogIndex, Term),
+}
+
+impl Found {
+    fn of(opened: &Opened) -> Self {
+        let last = opened.entries.last();
+        Self {
+            hard_state: opened.hard_state,
+            last: last.map_or(opened.base, |entry| (entry.index, entry.term)),
+        }
+    }
+}
+
+/// Recovers without a power cut, then with one at each call of the recovery.
 fn crash_recovery(
     disk: &MemoryDisk,
-    script: &Script,
-    progress: &Progress,
     options: WalOptions,
+    recover: &mut impl FnMut(&MemoryDisk) -> Found,
     counts: &mut Counts,
 ) {
+    let expected = recover(&disk.duplicate());
     let undisturbed = disk.duplicate();
-    let calls = undisturbed.calls();
-    drop(open(&undisturbed, options).unwrap_or_else(|error| panic!("{error}")));
-    let calls = undisturbed.calls() - calls;
-    let mut hard_states = Vec::new();
-    // Recoveries that only sync have nothing to tear.
-    for call in 0..calls {
+    let (_, opened) = open(&undisturbed, options).unwrap();
+    let is_torn = opened.verdict != Verdict::Clean;
+    counts.torn += u64::from(is_torn);
+    for call in 0..undisturbed.calls() {
         let interrupted = disk.duplicate();
         interrupted.power_off_at(call);
         assert!(open(&interrupted, options).is_err());
-        let unsynced = interrupted.unsynced();
-        if unsynced.is_empty() {
-            continue;
+        for choice in fates(&interrupted.unsynced()) {
+            counts.crashes_in_recovery += 1;
+            let found = recover(&crash(&interrupted, &choice));
+            // Of the SEAL only zeros arrived, and the torn write lacked only zeros.
+            let is_completed = is_torn
+                && matches!(choice[..], [Fate::Torn(sectors)] if sectors & 1 == 0)
+                && found.hard_state == expected.hard_state
+                && found.last > expected.last;
+            counts.completed += u64::from(is_completed);
+            assert!(
+                found == expected || is_completed,
+                "call {call} of the recovery, {choice:?}: {found:?}, not {expected:?}"
+            );
         }
-        let choices = fates(&unsynced, &TEARS_WITHIN);
-        // Crashes within crashes multiply: a spread of them is tried.
-        let stride = (choices.len() / (8 * depth() as usize)).max(1);
-        for choice in choices.iter().step_by(stride) {
-            let survivor = crash(&interrupted, choice);
-            counts.recoveries += 1;
-            hard_states.push(recover(&survivor, script, progress, options).hard_state);
-        }
-    }
-    let opened = recover(disk, script, progress, options);
-    counts.recoveries += 1;
-    if opened.verdict != holdfast::wal::Verdict::Clean {
-        counts.torn += 1;
-    }
-    // What an interrupted recovery adopted is not forgotten by the next.
-    for hard_state in hard_states {
-        assert_eq!(hard_state, opened.hard_state);
     }
 }
 

@@ -8,12 +8,12 @@ use holdfast::types::LogIndex;
 use holdfast::wal::{WalError, WalOptions};
 
 use crate::crashes::{Script, Step, check_recovered, run};
-use crate::model::{MODES, create, open, options};
+use crate::model::{create, each_mode, open, options};
 
 fn fail_everywhere(name: &str, script: &Script, options: WalOptions) {
     let mut failures = 0;
-    for append in MODES {
-        let options = WalOptions { append, ..options };
+    for options in each_mode(options) {
+        let append = options.append;
         let whole = MemoryDisk::new();
         run(&whole, script, options);
         for call in 0..whole.calls() {

@@ -8,7 +8,9 @@ use holdfast::disk::{Disk, MemoryDisk};
 use holdfast::types::{LogIndex, LogWrite};
 use holdfast::wal::{Outcome, Verdict, Wal, WalError, WalOptions, survey};
 
-use crate::model::{BLOCK, IDENTITY, Model, create, depth, dir, open, options, segment_paths};
+use crate::model::{
+    BLOCK, IDENTITY, Model, create, depth, dir, each_mode, open, options, segment_paths,
+};
 
 pub const BLOCKS: u64 = 8;
 
@@ -27,23 +29,21 @@ pub enum Fault {
 pub struct History {
     pub disk: MemoryDisk,
     pub wal: Wal,
+    pub options: WalOptions,
     /// Every state after a write, oldest first.
     pub states: Vec<Model>,
 }
 
 impl History {
     pub fn new() -> Self {
-        Self::salted(options(BLOCKS).salt_seed)
+        Self::with(options(BLOCKS))
     }
 
-    pub fn salted(salt_seed: u64) -> Self {
+    pub fn with(options: WalOptions) -> Self {
         let disk = MemoryDisk::new();
-        let options = WalOptions {
-            salt_seed,
-            ..options(BLOCKS)
-        };
         Self {
             wal: create(&disk, options).unwrap(),
+            options,
             disk,
             states: vec![Model::default()],
         }
@@ -59,11 +59,24 @@ impl History {
 }
 
 pub fn history() -> History {
-    history_salted(options(BLOCKS).salt_seed)
+    history_with(options(BLOCKS))
 }
 
-pub fn history_salted(salt_seed: u64) -> History {
-    let mut history = History::salted(salt_seed);
+/// The same in each way of appending.
+pub fn histories() -> [History; 2] {
+    each_mode(options(BLOCKS)).map(history_with)
+}
+
+/// Of a log that had the same files before.
+pub fn earlier_life() -> WalOptions {
+    WalOptions {
+        salt_seed: 0x0dd,
+        ..options(BLOCKS)
+    }
+}
+
+pub fn history_with(options: WalOptions) -> History {
+    let mut history = History::with(options);
     history.append(|m| m.hard_state(1, Some(1), 0));
     for _ in 0..4 {
         history.append(|m| m.append(1, &[5000, 10]));
@@ -89,7 +102,7 @@ pub struct Counts {
 pub fn sweep(history: &History, may_lose: usize) -> Counts {
     let mut counts = Counts::default();
     let whole = history.disk.duplicate();
-    let stale = history_salted(0x0dd).disk;
+    let stale = history_with(earlier_life()).disk;
     for path in segment_paths(&whole) {
         let length = whole.open(&path).unwrap().length().unwrap();
         for block in 0..length / BLOCK {
@@ -125,7 +138,10 @@ pub fn inject(
 ) {
     let mut bytes = vec![0; BLOCK as usize];
     let file = disk.open(path).unwrap();
-    file.read_at(block * BLOCK, &mut bytes).unwrap();
+    if file.read_at(block * BLOCK, &mut bytes).is_err() {
+        // An earlier fault made it unreadable.
+        return;
+    }
     match fault {
         Fault::Flip(byte) => bytes[byte as usize] ^= 1 << (byte % 8),
         Fault::Zero => bytes.fill(0),
@@ -157,7 +173,7 @@ fn judge(disk: &MemoryDisk, history: &History, may_lose: usize, fault: Fault, co
     let survey = survey(disk, dir(), Some(IDENTITY), &mut |_| {}).unwrap();
     let is_damaged = matches!(survey.outcome, Outcome::Damaged(_));
     assert_eq!(is_damaged, !survey.flaws.is_empty(), "{survey:?}");
-    let (wal, opened) = match open(disk, options(BLOCKS)) {
+    let (wal, opened) = match open(disk, history.options) {
         Err(WalError::Damaged(damage)) => {
             counts.damaged += 1;
             assert!(is_damaged, "{survey:?}");
@@ -206,31 +222,34 @@ pub fn is_same(before: &MemoryDisk, after: &MemoryDisk) -> bool {
 
 #[test]
 fn fault_anywhere_below_a_promise_is_damage() {
-    let mut history = history();
-    history.wal.mark_idle().unwrap();
-    let counts = sweep(&history, 0);
-    println!("promised log: {counts:?}");
-    assert_eq!(counts.last_batch_lost, 0);
-    assert!(counts.damaged > counts.faults / 4);
-    assert!(counts.damaged_naming_entries > counts.damaged / 2);
+    for mut history in histories() {
+        history.wal.mark_idle().unwrap();
+        let counts = sweep(&history, 0);
+        println!("promised log, {:?}: {counts:?}", history.options.append);
+        assert_eq!(counts.last_batch_lost, 0);
+        assert!(counts.damaged > counts.faults / 4);
+        assert!(counts.damaged_naming_entries > counts.damaged / 2);
+    }
 }
 
 #[test]
 fn fault_in_the_last_unpromised_batch_may_pass_for_torn() {
-    let history = history();
-    let counts = sweep(&history, 1);
-    println!("unpromised end: {counts:?}");
-    assert!(counts.last_batch_lost > 0);
+    for history in histories() {
+        let counts = sweep(&history, 1);
+        println!("unpromised end, {:?}: {counts:?}", history.options.append);
+        assert!(counts.last_batch_lost > 0);
+    }
 }
 
 #[test]
 fn fault_in_a_purged_log_is_damage() {
-    let mut history = history();
-    history.wal.purge(LogIndex(6)).unwrap();
-    history.wal.mark_idle().unwrap();
-    let counts = sweep(&history, 0);
-    println!("purged log: {counts:?}");
-    assert_eq!(counts.last_batch_lost, 0);
+    for mut history in histories() {
+        history.wal.purge(LogIndex(6)).unwrap();
+        history.wal.mark_idle().unwrap();
+        let counts = sweep(&history, 0);
+        println!("purged log, {:?}: {counts:?}", history.options.append);
+        assert_eq!(counts.last_batch_lost, 0);
+    }
 }
 
 #[test]
@@ -253,21 +272,22 @@ fn vote_survives_the_loss_of_either_block() {
 
 #[test]
 fn missing_segment_is_damage() {
-    let mut history = history();
-    history.wal.mark_idle().unwrap();
-    let paths = segment_paths(&history.disk);
-    assert!(paths.len() >= 3);
-    for path in &paths {
-        let disk = history.disk.duplicate();
-        disk.remove(path).unwrap();
-        match open(&disk, options(BLOCKS)) {
-            Err(WalError::Damaged(_)) => {}
-            // A missing oldest segment is what a purge leaves.
-            Ok((_, opened)) => {
-                assert_eq!(path, &paths[0]);
-                assert!(opened.base.0 > LogIndex(0));
+    for mut history in histories() {
+        history.wal.mark_idle().unwrap();
+        let paths = segment_paths(&history.disk);
+        assert!(paths.len() >= 3);
+        for path in &paths {
+            let disk = history.disk.duplicate();
+            disk.remove(path).unwrap();
+            match open(&disk, history.options) {
+                Err(WalError::Damaged(_)) => {}
+                // A missing oldest segment is what a purge leaves.
+                Ok((_, opened)) => {
+                    assert_eq!(path, &paths[0]);
+                    assert!(opened.base.0 > LogIndex(0));
+                }
+                Err(error) => panic!("{error}"),
             }
-            Err(error) => panic!("{error}"),
         }
     }
 }
@@ -401,7 +421,7 @@ fn segment_of_another_history_is_damage() {
 fn what_an_earlier_use_of_the_file_left_beyond_the_end_is_nothing() {
     // The earlier log went further. What it left says where it belongs, and is
     // intact; it must neither be read nor vouch for the gap before it.
-    let mut earlier = History::salted(0x0dd);
+    let mut earlier = History::with(earlier_life());
     let mut history = History::new();
     for life in [&mut earlier, &mut history] {
         life.append(|m| m.append(1, &[10]));
@@ -471,7 +491,9 @@ fn last_write_that_cannot_be_read_for_a_moment_is_not_cut() {
         for _ in 0..3 {
             history.append(|model| model.append(1, &[100]));
         }
-        let History { disk, wal, states } = history;
+        let History {
+            disk, wal, states, ..
+        } = history;
         drop(wal);
         disk.fail_reads(&segment_paths(&disk)[0], 3, times).unwrap();
         if let Err(error) = open(&disk, options(BLOCKS)) {
@@ -484,5 +506,33 @@ fn last_write_that_cannot_be_read_for_a_moment_is_not_cut() {
             "{times}: {:?}",
             opened.verdict
         );
+    }
+}
+
+/// The medium is sound, and one read gives another block than was asked for.
+#[test]
+fn misdirected_read_costs_one_opening_at_most() {
+    for history in histories() {
+        let whole = history.states.last().unwrap();
+        let (mut faults, mut refused) = (0, 0);
+        for path in segment_paths(&history.disk) {
+            for (block, other) in (0..BLOCKS * BLOCKS).map(|both| (both / BLOCKS, both % BLOCKS)) {
+                for after in 0..3 {
+                    let disk = history.disk.duplicate();
+                    disk.misdirect_read(&path, block, other, after).unwrap();
+                    let first = open(&disk, history.options);
+                    faults += 1;
+                    refused += u64::from(first.is_err());
+                    let (_, opened) = first.or_else(|_| open(&disk, history.options)).unwrap();
+                    assert!(
+                        whole.matches_entries(&opened),
+                        "{path:?}: {other} for {block}"
+                    );
+                    assert_eq!(opened.hard_state, whole.hard_state);
+                }
+            }
+        }
+        println!("misdirected reads: {faults}, {refused} openings refused");
+        assert!(0 < refused);
     }
 }

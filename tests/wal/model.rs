@@ -9,6 +9,7 @@ use holdfast::types::{
     SnapshotMeta, Term,
 };
 use holdfast::wal::{Identity, Opened, Wal, WalError, WalOptions};
+use xxhash_rust::xxh3::xxh3_128;
 
 pub const DIR: &str = "/data/log";
 pub const BLOCK: u64 = 4096;
@@ -32,6 +33,11 @@ pub fn options(blocks: u64) -> WalOptions {
 
 /// Every way of appending that a disk in memory tells apart.
 pub const MODES: [AppendMode; 2] = [AppendMode::Direct, AppendMode::Mapped];
+
+/// The same options in each of them.
+pub fn each_mode(options: WalOptions) -> [WalOptions; 2] {
+    MODES.map(|append| WalOptions { append, ..options })
+}
 
 pub fn dir() -> &'static Path {
     Path::new(DIR)
@@ -178,4 +184,13 @@ pub fn segment_paths(disk: &MemoryDisk) -> Vec<std::path::PathBuf> {
     let names = disk.list(dir()).unwrap();
     let segments = names.iter().filter(|name| name.ends_with(".wal"));
     segments.map(|name| dir().join(name)).collect()
+}
+
+/// What a folder holds: each file's name, and a hash of its bytes.
+pub fn image(disk: &dyn Disk, dir: &Path) -> Vec<(String, u128)> {
+    let file = |name: String| {
+        let hash = xxh3_128(disk.map(&dir.join(&name)).unwrap().bytes());
+        (name, hash)
+    };
+    disk.list(dir).unwrap().into_iter().map(file).collect()
 }

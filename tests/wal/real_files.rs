@@ -2,14 +2,16 @@
 
 use std::sync::Arc;
 
-use holdfast::disk::{AppendMode, Disk, RealDisk};
+use holdfast::disk::{AppendMode, Disk, MemoryDisk, RealDisk};
 use holdfast::types::{LogIndex, LogWrite};
 use holdfast::wal::{Verdict, Wal, WalOptions};
 
-use crate::model::{IDENTITY, Model};
+use crate::model::{IDENTITY, Model, dir, image, options};
+
+const REAL_MODES: [AppendMode; 3] = [AppendMode::Direct, AppendMode::Cached, AppendMode::Mapped];
 
 fn check_on(folder: &std::path::Path) {
-    for append in [AppendMode::Direct, AppendMode::Cached, AppendMode::Mapped] {
+    for append in REAL_MODES {
         check_mode(&folder.join(format!("{append:?}")), append);
     }
 }
@@ -77,5 +79,40 @@ fn log_on_real_files_comes_back() {
 fn log_in_a_memory_file_system_comes_back() {
     if let Ok(folder) = tempfile::tempdir_in("/dev/shm") {
         check_on(folder.path());
+    }
+}
+
+/// So what is shown of logs on the disk in memory holds for real ones.
+#[test]
+fn each_way_of_appending_writes_the_same_bytes_as_in_memory() {
+    for append in REAL_MODES {
+        let folder = tempfile::tempdir().unwrap();
+        let options = WalOptions {
+            append,
+            ..options(8)
+        };
+        let create = |disk: Arc<dyn Disk>, dir| Wal::create(disk, dir, IDENTITY, options).unwrap();
+        let memory = MemoryDisk::new();
+        let mut logs = [
+            create(Arc::new(RealDisk), folder.path()),
+            create(Arc::new(memory.clone()), dir()),
+        ];
+        let mut model = Model::default();
+        for term in 1..40 {
+            let last = model.last().0.0;
+            let write = match term % 9 {
+                3 => model.hard_state(term, Some(1), 0),
+                5 => model.replace(last, term, &[4000, 1]),
+                8 => model.reset(last + 10, term, &[10]),
+                _ => model.append(term, &[300 * term as usize, 0]),
+            };
+            model.apply(&write);
+            for wal in &mut logs {
+                wal.append(std::slice::from_ref(&write)).unwrap();
+                wal.purge(LogIndex(last.saturating_sub(4))).unwrap();
+            }
+            let real = image(&RealDisk, folder.path());
+            assert_eq!(real, image(&memory, dir()), "{append:?}, write {term}");
+        }
     }
 }

@@ -8,8 +8,10 @@ use holdfast::disk::{Disk, MemoryDisk};
 use holdfast::types::{Entry, EntryPayload, LogIndex, LogWrite, Term};
 use holdfast::wal::{Opened, Position, Salvage, Unsuitable, WalError, salvage};
 
-use crate::crashes::{TEARS, crash, fates};
-use crate::faults::{BLOCKS, Fault, History, history, history_salted, inject, is_same};
+use crate::crashes::{crash, fates};
+use crate::faults::{
+    BLOCKS, Fault, History, earlier_life, histories, history, history_with, inject, is_same,
+};
 use crate::model::{BLOCK, IDENTITY, Model, depth, dir, entries, open, options, segment_paths};
 
 const NO_SNAPSHOT: Position = (LogIndex(0), Term(0));
@@ -55,15 +57,14 @@ struct Counts {
 /// Every damage that opening finds is mended or refused, never mended wrongly.
 fn sweep(history: &History, snapshot: Position, faults_at_once: u64) -> Counts {
     let mut counts = Counts::default();
-    let newest = history.states.last().unwrap();
-    let stale = history_salted(0x0dd).disk;
+    let stale = history_with(earlier_life()).disk;
     let blocks: Vec<_> = segment_paths(&history.disk)
         .into_iter()
         .flat_map(|path| (0..BLOCKS).map(move |block| (path.clone(), block)))
         .collect();
     let mut state = 7u64;
     for first in 0..blocks.len() {
-        for draw in 0..7 * depth() {
+        for draw in 0..8 * depth() {
             let disk = history.disk.duplicate();
             for number in 0..faults_at_once {
                 state = state
@@ -74,26 +75,28 @@ fn sweep(history: &History, snapshot: Position, faults_at_once: u64) -> Counts {
                 } else {
                     (state >> 33) as usize % blocks.len()
                 };
-                let fault = match draw % 7 {
+                let fault = match draw % 8 {
                     0 => Fault::Zero,
                     1 => Fault::Garbage,
                     2 => Fault::Misdirected,
                     3 => Fault::Stale,
-                    4 => Fault::Flip((state >> 20) % 128),
+                    4 => Fault::Unreadable,
+                    5 => Fault::Flip((state >> 20) % 128),
                     _ => Fault::Flip((state >> 20) % BLOCK),
                 };
                 inject(&disk, &stale, &blocks[at].0, blocks[at].1, fault);
             }
             counts.faults += 1;
-            mend(&disk, newest, snapshot, &mut counts);
+            mend(&disk, history, snapshot, &mut counts);
         }
     }
     counts
 }
 
-fn mend(disk: &MemoryDisk, newest: &Model, snapshot: Position, counts: &mut Counts) {
+fn mend(disk: &MemoryDisk, history: &History, snapshot: Position, counts: &mut Counts) {
+    let newest = history.states.last().unwrap();
     let before = disk.duplicate();
-    match open(&disk.duplicate(), options(BLOCKS)) {
+    match open(&disk.duplicate(), history.options) {
         Err(WalError::Damaged(_)) => counts.damaged += 1,
         Err(error) => panic!("{error}"),
         Ok(_) => return,
@@ -119,11 +122,11 @@ fn mend(disk: &MemoryDisk, newest: &Model, snapshot: Position, counts: &mut Coun
     assert!(is_same(&before, disk), "a damaged log was touched");
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
     salvaged
-        .rewrite(&shared, dir(), snapshot, &options(BLOCKS))
+        .rewrite(&shared, dir(), snapshot, &history.options)
         .unwrap();
     counts.rewritten += 1;
     for _ in 0..2 {
-        let (wal, opened) = open(disk, options(BLOCKS)).unwrap();
+        let (wal, opened) = open(disk, history.options).unwrap();
         check_opened(&opened, newest, snapshot);
         drop(wal);
     }
@@ -132,57 +135,61 @@ fn mend(disk: &MemoryDisk, newest: &Model, snapshot: Position, counts: &mut Coun
 
 #[test]
 fn damage_below_a_promise_is_mended() {
-    let mut history = history();
-    history.wal.mark_idle().unwrap();
-    let counts = sweep(&history, NO_SNAPSHOT, 1);
-    println!("one fault: {counts:?}");
-    assert!(counts.rewritten > 0 && counts.fetched > 0);
-    // Only a lost header of the newest segment or the missing end is refused.
-    assert!(counts.refused * 4 < counts.damaged, "{counts:?}");
+    for mut history in histories() {
+        history.wal.mark_idle().unwrap();
+        let counts = sweep(&history, NO_SNAPSHOT, 1);
+        println!("one fault, {:?}: {counts:?}", history.options.append);
+        assert!(counts.rewritten > 0 && counts.fetched > 0);
+        // Only a lost header of the newest segment or the missing end is refused.
+        assert!(counts.refused * 4 < counts.damaged, "{counts:?}");
+    }
 }
 
 #[test]
 fn damage_in_many_places_is_mended_or_refused() {
-    let mut history = history();
-    for vote in 0..6 {
-        history.append(|m| m.append(4 + vote, &[4000, 100, 20]));
-        history.append(|m| m.hard_state(5 + vote, Some(vote), 9));
-        if vote % 2 == 0 {
-            history.append(|m| m.replace(m.last().0.0, 5 + vote, &[700]));
+    for mut history in histories() {
+        for vote in 0..6 {
+            history.append(|m| m.append(4 + vote, &[4000, 100, 20]));
+            history.append(|m| m.hard_state(5 + vote, Some(vote), 9));
+            if vote % 2 == 0 {
+                history.append(|m| m.replace(m.last().0.0, 5 + vote, &[700]));
+            }
+            history.wal.mark_idle().unwrap();
         }
-        history.wal.mark_idle().unwrap();
-    }
-    for faults in [2, 3, 5] {
-        let counts = sweep(&history, NO_SNAPSHOT, faults);
-        println!("{faults} faults: {counts:?}");
-        assert!(counts.rewritten > counts.refused);
+        for faults in [2, 3, 5] {
+            let counts = sweep(&history, NO_SNAPSHOT, faults);
+            println!("{faults} faults, {:?}: {counts:?}", history.options.append);
+            assert!(counts.rewritten > counts.refused);
+        }
     }
 }
 
 #[test]
 fn damage_below_a_snapshot_costs_nothing() {
-    let mut history = history();
-    history.wal.mark_idle().unwrap();
-    let newest = history.states.last().unwrap();
-    let snapshot = newest.last();
-    let counts = sweep(&history, snapshot, 1);
-    println!("below a snapshot: {counts:?}");
-    assert_eq!(counts.fetched, 0);
-    assert!(counts.rewritten > 0);
+    for mut history in histories() {
+        history.wal.mark_idle().unwrap();
+        let newest = history.states.last().unwrap();
+        let snapshot = newest.last();
+        let counts = sweep(&history, snapshot, 1);
+        println!("below a snapshot, {:?}: {counts:?}", history.options.append);
+        assert_eq!(counts.fetched, 0);
+        assert!(counts.rewritten > 0);
+    }
 }
 
 #[test]
 fn damage_after_a_reset_is_mended() {
-    let mut history = history();
-    history.append(|m| m.reset(40, 5, &[10, 5000]));
-    history.append(|m| m.hard_state(6, None, 41));
-    history.append(|m| m.append(6, &[5000, 5000, 1]));
-    history.append(|m| m.append(6, &[1]));
-    history.wal.mark_idle().unwrap();
-    let newest = history.states.last().unwrap();
-    let counts = sweep(&history, newest.base, 1);
-    println!("after a reset: {counts:?}");
-    assert!(counts.rewritten > 0 && counts.fetched > 0);
+    for mut history in histories() {
+        history.append(|m| m.reset(40, 5, &[10, 5000]));
+        history.append(|m| m.hard_state(6, None, 41));
+        history.append(|m| m.append(6, &[5000, 5000, 1]));
+        history.append(|m| m.append(6, &[1]));
+        history.wal.mark_idle().unwrap();
+        let newest = history.states.last().unwrap();
+        let counts = sweep(&history, newest.base, 1);
+        println!("after a reset, {:?}: {counts:?}", history.options.append);
+        assert!(counts.rewritten > 0 && counts.fetched > 0);
+    }
 }
 
 /// The end may be a write that was cut short, or more damage: nobody can tell.
@@ -308,7 +315,10 @@ fn abandoned_log_ends_with_what_was_committed() {
 /// before and salvaged again, or it is the new one.
 #[test]
 fn rewriting_survives_a_crash_at_every_call() {
-    let mut history = history();
+    histories().into_iter().for_each(crash_while_rewriting);
+}
+
+fn crash_while_rewriting(mut history: History) {
     history.wal.mark_idle().unwrap();
     let newest = history.states.last().unwrap().clone();
     let path = segment_paths(&history.disk)[1].clone();
@@ -321,21 +331,18 @@ fn rewriting_survives_a_crash_at_every_call() {
         let mut salvaged = salvage(disk, dir(), Some(IDENTITY))?;
         fetch(&mut salvaged, NO_SNAPSHOT, &newest);
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-        salvaged.rewrite(&shared, dir(), NO_SNAPSHOT, &options(BLOCKS))?;
-        open(disk, options(BLOCKS)).map(|_| ())
+        salvaged.rewrite(&shared, dir(), NO_SNAPSHOT, &history.options)?;
+        open(disk, history.options).map(|_| ())
     };
     let (mut crashes, mut old, mut new) = (0, 0, 0);
     for call in 0.. {
         let disk = damaged.duplicate();
         disk.power_off_at(disk.calls() + call);
         let finished = rewrite(&disk).is_ok() && !disk.is_off();
-        let mut choices = fates(&disk.unsynced(), &TEARS);
-        // All subsets of a whole segment tell nothing more.
-        choices.truncate(100);
-        for choice in choices {
+        for choice in fates(&disk.unsynced()) {
             crashes += 1;
             let survivor = crash(&disk, &choice);
-            match open(&survivor, options(BLOCKS)) {
+            match open(&survivor, history.options) {
                 Ok((_, opened)) => {
                     new += 1;
                     check_opened(&opened, &newest, NO_SNAPSHOT);
@@ -346,7 +353,7 @@ fn rewriting_survives_a_crash_at_every_call() {
                 }
                 Err(error) => panic!("{error}"),
             }
-            let (_, opened) = open(&survivor, options(BLOCKS)).unwrap();
+            let (_, opened) = open(&survivor, history.options).unwrap();
             check_opened(&opened, &newest, NO_SNAPSHOT);
         }
         if finished {
