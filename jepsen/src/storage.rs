@@ -39,7 +39,7 @@ pub struct StorageArguments {
     #[arg(long, default_value_t = 100)]
     milliseconds: u64,
     /// Slices for each contestant and shape.
-    #[arg(long, default_value_t = 30)]
+    #[arg(long, default_value_t = 60)]
     rounds: usize,
     /// Only these parts: `appends`, `state`, `serving`; all without it.
     #[arg(long)]

@@ -5,6 +5,7 @@
 //! allocated. On-disk headers are not encoded here: `wal` and `snapshot` lay
 //! them out by hand.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use bincode::config::{Configuration, Fixint, Limit, LittleEndian};
@@ -125,10 +126,10 @@ const KIND_MEMBERSHIP: u8 = 3;
 
 /// An entry payload as (kind, bytes): what a WAL record holds.
 #[must_use]
-pub fn encode_payload(payload: &EntryPayload) -> (u8, Arc<[u8]>) {
+pub fn encode_payload(payload: &EntryPayload) -> (u8, Cow<'_, [u8]>) {
     match payload {
-        EntryPayload::Noop => (KIND_NOOP, Arc::from([])),
-        EntryPayload::Command(bytes) => (KIND_COMMAND, Arc::clone(bytes)),
+        EntryPayload::Noop => (KIND_NOOP, Cow::default()),
+        EntryPayload::Command(bytes) => (KIND_COMMAND, Cow::Borrowed(bytes)),
         EntryPayload::Membership(membership) => {
             (KIND_MEMBERSHIP, encode(membership.as_ref()).into())
         }

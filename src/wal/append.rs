@@ -1,5 +1,6 @@
 //! Appending: many log writes, as few batches, one durable write.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use crate::codec::encode_payload;
@@ -24,7 +25,7 @@ struct Prepared<'a> {
     /// Which of the writes given it is.
     position: usize,
     write: &'a LogWrite,
-    payloads: Vec<(u8, Arc<[u8]>)>,
+    payloads: Vec<(u8, Cow<'a, [u8]>)>,
     need: Need,
 }
 
@@ -331,11 +332,11 @@ impl Wal {
     }
 }
 
-fn payload_record_bytes(payload: &(u8, Arc<[u8]>)) -> u64 {
+fn payload_record_bytes(payload: &(u8, Cow<'_, [u8]>)) -> u64 {
     record_bytes(payload.1.len() as u64)
 }
 
-fn need(write: &LogWrite, payloads: &[(u8, Arc<[u8]>)], batch_bytes_max: u64) -> Need {
+fn need(write: &LogWrite, payloads: &[(u8, Cow<'_, [u8]>)], batch_bytes_max: u64) -> Need {
     let records: u64 = payloads.iter().map(payload_record_bytes).sum();
     let term_changes = write
         .entries

@@ -140,19 +140,27 @@ impl WriteBuffer {
 
     fn push_record(&mut self, kind: u8, index: LogIndex, term: Term, payload: &[u8]) {
         let open = self.open.as_mut().expect("a batch was begun");
+        let start = self.bytes.len();
+        self.bytes.resize(start + RECORD_HEADER);
+        let mut payload_crc = self.seed;
+        // The device read this memory last, so stores to it are slow: those of a
+        // piece complete while it is summed.
+        for piece in payload.chunks(PIECE_BYTES) {
+            self.bytes.extend_from_slice(piece);
+            payload_crc = crc32(payload_crc, piece);
+        }
         let header = RecordHeader {
             kind,
             payload_bytes: u32::try_from(payload.len()).expect("writes are bounded to a segment"),
             index,
             term,
-            payload_crc: crc32(self.seed, payload),
+            payload_crc,
         };
         let (bytes, crc) = header.encode(open.chain);
         open.chain = crc;
         open.directory = crc32(open.directory, &bytes);
         open.record_count += 1;
-        self.bytes.extend_from_slice(&bytes);
-        self.bytes.extend_from_slice(payload);
+        self.bytes.as_mut_slice()[start..start + RECORD_HEADER].copy_from_slice(&bytes);
         if JOINED_BYTES_MIN <= payload.len() {
             // Summed once, for both.
             let payload_start = self.bytes.len() - payload.len();
@@ -316,6 +324,9 @@ impl WriteBuffer {
 
 /// Zeros behind a write of one block, in bytes.
 const ZEROS_AHEAD: u64 = 16 * BLOCK;
+
+/// Of a payload, copied and summed at a time.
+const PIECE_BYTES: usize = 2048;
 
 /// From this length on joining two checksums is faster than summing again.
 const JOINED_BYTES_MIN: usize = 2048;

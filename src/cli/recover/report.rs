@@ -242,7 +242,8 @@ mod tests {
 
     #[test]
     fn what_follows_a_cut_is_not_counted() {
-        let (kind, payload) = encode_payload(&EntryPayload::Membership(Arc::default()));
+        let membership = EntryPayload::Membership(Arc::default());
+        let (kind, payload) = encode_payload(&membership);
         let see = |log: &mut Log, index| {
             let header = RecordHeader {
                 kind,
