@@ -25,6 +25,18 @@ pub enum NodeError {
         /// The log's folder.
         directory: String,
     },
+    /// A snapshot file is not of the cluster that the log is of.
+    #[error("the snapshot {file} belongs to another cluster than the log: move it out of there")]
+    ForeignSnapshot {
+        /// Its path.
+        file: String,
+    },
+    /// A snapshot ends in another entry than the log has committed there.
+    #[error(
+        "the snapshot at index {0} contradicts what the log has committed: if it was copied \
+         here, move it out of the data directory"
+    )]
+    ContradictingSnapshot(LogIndex),
     /// The log is damaged, or the disk failed.
     #[error("open log")]
     Log(#[source] WalError),

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use crate::disk::Disk;
 use crate::raft::Recovered;
+use crate::snapshot::SnapshotInfo;
 use crate::store::Store;
 use crate::types::{
     ClusterId, Entry, HardState, Incarnation, LogIndex, LogWrite, NodeId, SnapshotMeta, Term,
@@ -78,10 +79,7 @@ pub(super) fn recover(
     if let Verdict::TornTail { .. } = verdict {
         tracing::warn!(?verdict, "the log ended in an unfinished write");
     }
-    let snapshot = match loaded {
-        Some((since, loaded)) if since == base.0 => loaded?,
-        _ => load_snapshot(snapshots, store, base.0, board)?,
-    };
+    let snapshot = first_state(snapshots, store, (owner.cluster, base.0), loaded, board)?;
     if let Some(meta) = &snapshot
         && !contains(&entries, base, meta)
     {
@@ -128,6 +126,17 @@ fn foreign(directory: &Path) -> NodeError {
     NodeError::ForeignLog { directory }
 }
 
+/// A foreign snapshot beyond the log would pass for one received, and replace it.
+fn check_cluster(snapshots: &Snapshots, cluster: ClusterId) -> Result<(), NodeError> {
+    let files = snapshots.newest_first();
+    match files.iter().find(|info| info.cluster != cluster) {
+        Some(info) => Err(NodeError::ForeignSnapshot {
+            file: info.path.display().to_string(),
+        }),
+        None => Ok(()),
+    }
+}
+
 /// Which snapshot, if any, was loaded for a log that begins there.
 type Loaded = (LogIndex, Result<Option<SnapshotMeta>, NodeError>);
 
@@ -148,7 +157,8 @@ fn read_log(
         Ok(Some(owner)) if (owner.node, owner.incarnation) != own(identity) => {
             return Err(foreign(directory));
         }
-        Ok(_) => {}
+        Ok(Some(owner)) => check_cluster(snapshots, owner.cluster)?,
+        Ok(None) => {}
         Err(WalError::Disk(error)) if error.source.kind() == ErrorKind::NotFound => {
             return Ok(None);
         }
@@ -206,6 +216,30 @@ impl Early<'_> {
             let _ = replay(self.store, read.entries, read.commit_index, self.board);
         }
     }
+}
+
+/// The snapshot that the log of this cluster, which begins after `base`, continues.
+/// Where there is none, those set aside are read again: the flaw may have been of
+/// the reading.
+fn first_state(
+    snapshots: &Snapshots,
+    store: &mut Store,
+    (cluster, base): (ClusterId, LogIndex),
+    early: Option<Loaded>,
+    board: &OpeningBoard,
+) -> Result<Option<SnapshotMeta>, NodeError> {
+    let loaded = match early {
+        Some((since, loaded)) if since == base => loaded,
+        _ => load_snapshot(snapshots, store, base, board),
+    };
+    if let Err(NodeError::Gap { .. }) = loaded {
+        let is_wanted = |info: &SnapshotInfo| info.cluster == cluster && base <= info.meta.index;
+        let reinstated = snapshots.directory().reinstate(is_wanted);
+        if reinstated.map_err(NodeError::Snapshots)? {
+            return load_snapshot(snapshots, store, base, board);
+        }
+    }
+    loaded
 }
 
 /// Loads the newest snapshot that verifies and that the log reaches back to;
@@ -266,6 +300,9 @@ fn redo_reset(
     hard_state: HardState,
     meta: &SnapshotMeta,
 ) -> Result<HardState, NodeError> {
+    if meta.index <= hard_state.commit_index {
+        return Err(NodeError::ContradictingSnapshot(meta.index));
+    }
     tracing::info!(
         index = meta.index.0,
         "resuming at a snapshot received before the last stop"

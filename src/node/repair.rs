@@ -418,15 +418,14 @@ impl Repair {
         Some((of, RepairMessage::Ask(ask)))
     }
 
-    /// Whoever has the newest snapshot, if it covers something missing.
-    fn ask_for_snapshot(&self) -> Option<(NodeId, RepairMessage)> {
+    /// Whoever has the newest snapshot, if it covers something missing. What peers
+    /// said counts once: one that has died since must not be asked for ever.
+    fn ask_for_snapshot(&mut self) -> Option<(NodeId, RepairMessage)> {
         let first = self.progress.first_missing?;
-        let newest = self
-            .peers
-            .iter()
-            .max_by_key(|(_, asked)| asked.snapshot_index);
-        let (id, asked) = newest?;
-        (first <= asked.snapshot_index).then_some((*id, RepairMessage::AskSnapshot))
+        let peers = self.peers.iter_mut();
+        let told = peers.map(|(id, asked)| (std::mem::take(&mut asked.snapshot_index), *id));
+        let (index, id) = told.max()?;
+        (first <= index).then_some((id, RepairMessage::AskSnapshot))
     }
 
     fn count(&mut self) {

@@ -81,6 +81,12 @@ pub(super) fn examine(
             directory: directory.display().to_string(),
         });
     }
+    if snapshots.newest_first().is_empty() {
+        let reinstated = snapshots
+            .directory()
+            .reinstate(|it| it.cluster == owner.cluster);
+        reinstated.map_err(NodeError::Snapshots)?;
+    }
     let snapshot = newest_snapshot(snapshots, store)?;
     let position = snapshot.map_or(NO_SNAPSHOT, |it| (it.index, it.term));
     salvage.check(position, options).map_err(unrepairable)?;

@@ -287,6 +287,33 @@ impl SnapshotDirectory {
         self.sync()
     }
 
+    /// Reads the files that were set aside once more, and gives their names back to
+    /// those that are wanted and sound after all. Whether there was one.
+    ///
+    /// # Errors
+    /// The disk failed.
+    pub fn reinstate(
+        &self,
+        is_wanted: impl Fn(&SnapshotInfo) -> bool,
+    ) -> Result<bool, SnapshotError> {
+        let mut is_found = false;
+        for broken in self.broken() {
+            let Some(mut info) = self.verify_file(&broken.path).ok().filter(&is_wanted) else {
+                continue;
+            };
+            info.path
+                .set_file_name(file_name(info.meta.index, info.meta.term));
+            let renamed = self.disk().rename(&broken.path, &info.path);
+            renamed.map_err(SnapshotError::Disk)?;
+            self.sync()?;
+            tracing::warn!(path = %info.path.display(), "a snapshot that was set aside reads well now");
+            self.contents().broken.retain(|it| it.path != broken.path);
+            self.enlist(info);
+            is_found = true;
+        }
+        Ok(is_found)
+    }
+
     /// Removes all but the newest `keep` snapshots. One of their files is kept
     /// for the next snapshot, which then needs no new blocks; and to free that
     /// many at once can hold up every other write to the device.

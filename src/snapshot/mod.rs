@@ -153,8 +153,22 @@ impl SnapshotError {
     /// Whether it is this file that is bad, so that another may be sound.
     #[must_use]
     pub fn is_about_content(&self) -> bool {
-        matches!(self, Self::Damaged { .. } | Self::Unreadable { .. })
+        match self {
+            Self::Damaged { .. } => true,
+            Self::Unreadable { source, .. } => !source.is_passing(),
+            _ => false,
+        }
     }
+}
+
+/// How long the file of `count` records with `content_bytes` of keys and values is
+/// at most, in a cluster of up to some hundred members.
+#[must_use]
+pub fn file_bytes_max(count: u64, content_bytes: u64) -> u64 {
+    const HEADER_AND_FOOTER_BYTES: u64 = 64 << 10;
+    let records = content_bytes + count * format::RECORD_HEAD_BYTES as u64;
+    // Each chunk of a megabyte has a header, and a row in the footer.
+    records + records / 1024 + HEADER_AND_FOOTER_BYTES
 }
 
 #[cfg(test)]

@@ -35,12 +35,14 @@ impl Directory {
             prepare_in_background: false,
             ..WalOptions::default()
         };
+        let snapshots = Snapshots::new(folder);
+        snapshots.set_cluster(CLUSTER);
         Self {
             memory,
             disk,
             wal: base.join("wal"),
             identity,
-            snapshots: Snapshots::new(folder),
+            snapshots,
             options,
         }
     }
@@ -339,4 +341,50 @@ fn files_of_another_directory_are_left_as_they_are() {
     let (_, recovery) = directory.recover().unwrap();
     assert!(recovery.was_torn);
     assert!(files(&directory) != before);
+}
+
+/// Copied into the folder by mistake, it passed for one received before a crash: the
+/// log was reset to it, and all that was acknowledged was gone.
+#[test]
+fn snapshot_of_another_cluster_is_refused_and_the_log_kept() {
+    let directory = Directory::new();
+    drop(directory.write_log(&entries(9, 2), 8));
+    directory.snapshots.set_cluster(ClusterId([8; 16]));
+    directory.write_snapshot(&entries(20, 2));
+    let error = directory.recover().err().unwrap();
+    assert!(
+        matches!(error, NodeError::ForeignSnapshot { .. }),
+        "{error}"
+    );
+    directory.snapshots.directory().prune(0).unwrap();
+    let (_, recovery) = directory.recover().unwrap();
+    assert_eq!(recovery.recovered.entries, entries(9, 2));
+}
+
+#[test]
+fn snapshot_that_contradicts_a_committed_entry_is_refused() {
+    let directory = Directory::new();
+    drop(directory.write_log(&entries(9, 2), 8));
+    directory.write_snapshot(&entries(5, 1));
+    let error = directory.recover().err().unwrap();
+    assert!(matches!(
+        error,
+        NodeError::ContradictingSnapshot(LogIndex(5))
+    ));
+}
+
+/// A device stuttered during one start, and no later one looked at the file again.
+#[test]
+fn only_snapshot_that_could_not_be_read_for_a_while_serves_again() {
+    let directory = Directory::new();
+    drop(directory.write_log(&entries(3, 1), 2));
+    directory.write_snapshot(&entries(20, 2));
+    drop(directory.recover().unwrap());
+    let only = directory.snapshots.newest_first().remove(0);
+    directory.memory.fail_reads(&only.path, 1, 2).unwrap();
+    assert!(matches!(directory.recover(), Err(NodeError::Gap { .. })));
+    let (store, _) = directory.recover().unwrap();
+    assert_eq!(store.applied_index(), LogIndex(20));
+    assert_eq!(directory.snapshots.newest_first(), [only]);
+    assert_eq!(directory.snapshots.directory().broken(), []);
 }

@@ -188,6 +188,22 @@ fn snapshot_is_asked_for_when_entries_do_not_come() {
     assert_eq!(repair.snapshot().0, LogIndex(4));
 }
 
+/// Two peers had equal snapshots. The one that was asked died, and was asked for ever.
+#[test]
+fn snapshot_is_asked_of_another_peer_when_the_first_falls_silent() {
+    let mut repair = patient(&[1, 1, 1, 1, 1], 5, &[2]);
+    let (_disk, lacking) = log(&[1], 1);
+    let lacking = lacking.reader();
+    converse(&mut repair, &[(NodeId(3), &lacking, 1, 4)]);
+    let is_asked = (0..20).any(|_| {
+        converse(&mut repair, &[(NodeId(2), &lacking, 1, 4)]);
+        repair
+            .round()
+            .contains(&(NodeId(2), RepairMessage::AskSnapshot))
+    });
+    assert!(is_asked);
+}
+
 #[test]
 fn strangers_are_not_listened_to() {
     let mut repair = patient(&[1, 1, 1], 3, &[2]);
