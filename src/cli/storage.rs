@@ -161,6 +161,8 @@ fn node_options(config: &Config) -> anyhow::Result<NodeOptions> {
     }
     if let Some(entries) = storage.trailing_logs {
         options.trailing_entries = entries;
+        // Whoever names a number gets it.
+        options.trailing_bytes = u64::MAX;
     }
     Ok(options)
 }

@@ -21,6 +21,7 @@ use crate::store::View;
 use crate::types::{Command, LogIndex, Outcome, Transaction};
 
 use super::handle::{Inner, RaftNode};
+use super::space::{check_voters, takes_room};
 use super::standing::servers_of;
 
 impl Physical for RaftNode {
@@ -39,6 +40,14 @@ impl Physical for RaftNode {
     fn commit(&self, transaction: Transaction) -> BoxFuture<'_, Result<Outcome, PhysicalError>> {
         let inner = self.inner();
         Box::pin(async move { inner.commit(transaction).await })
+    }
+
+    fn commit_removal(
+        &self,
+        transaction: Transaction,
+    ) -> BoxFuture<'_, Result<Outcome, PhysicalError>> {
+        let inner = self.inner();
+        Box::pin(async move { inner.counted(inner.propose(transaction)).await })
     }
 }
 
@@ -69,15 +78,41 @@ impl Inner {
     }
 
     pub(super) async fn commit(&self, transaction: Transaction) -> Result<Outcome, PhysicalError> {
+        self.counted(self.propose_if_it_fits(transaction)).await
+    }
+
+    async fn counted(
+        &self,
+        commit: impl Future<Output = Result<Outcome, PhysicalError>>,
+    ) -> Result<Outcome, PhysicalError> {
         let begun = Instant::now().into_std();
-        let outcome = self.propose(transaction).await;
+        let outcome = commit.await;
         self.tally.note_commit(begun, &outcome);
         outcome
     }
 
+    async fn propose_if_it_fits(&self, transaction: Transaction) -> Result<Outcome, PhysicalError> {
+        let _reservation = self.space.admit(&transaction, &self.board)?;
+        if let Err(error) = self.check_room_of_voters()
+            && takes_room(&transaction, &self.board.newest())
+        {
+            self.space.note_refusal();
+            return Err(error);
+        }
+        self.propose(transaction).await
+    }
+
+    fn check_room_of_voters(&self) -> Result<(), PhysicalError> {
+        let running = self.running.load();
+        let Some(network) = running.as_ref().and_then(|it| it.network.as_ref()) else {
+            return Ok(());
+        };
+        let (status, _) = self.status.newest();
+        check_voters(&status.membership, |id| network.transport.has_room(id))
+    }
+
     async fn propose(&self, transaction: Transaction) -> Result<Outcome, PhysicalError> {
         check_bounds(&transaction)?;
-        self.space.check(&transaction, &self.board.newest())?;
         let answer = self
             .running()?
             .events
@@ -111,7 +146,10 @@ impl Inner {
 
     pub(super) async fn replace_state(&self, entries: RestoreEntries) -> Result<(), PhysicalError> {
         let events = self.leading()?;
-        let check = |gathered| self.space.check_restore(gathered, &self.board.newest());
+        let check = |gathered| {
+            self.space.check_restore(gathered, &self.board.newest())?;
+            self.check_room_of_voters()
+        };
         check(0)?;
         super::restore::restore(events, entries, &check).await
     }

@@ -56,6 +56,8 @@ pub(super) enum Event {
     SnapshotTaken(SnapshotMeta),
     /// From the upkeep or the transport: a snapshot is wanted, due or not.
     TakeSnapshot,
+    /// From the upkeep: the log up to here takes too much room.
+    Compact(LogIndex),
     /// From the transport.
     SnapshotStreamed {
         to: NodeId,

@@ -22,6 +22,7 @@ use crate::types::{ClusterId, Incarnation, LogIndex, Member, Membership, NodeId}
 use crate::wal::{Damage, Identity, Wal, WalScrub};
 
 use super::belonging::OwnDirectory;
+use super::compaction::Compaction;
 use super::event::{Event, EventSender};
 use super::handle::{Facts, Inner, Network, Running};
 use super::identity::node_number;
@@ -479,6 +480,12 @@ impl Inner {
                 self.snapshots.directory().clone(),
                 Arc::clone(&self.scrub),
                 foundation.events.clone(),
+            ),
+            compaction: Compaction::new(
+                recovery.wal.reader(),
+                Arc::clone(&self.snapshots),
+                foundation.events.clone(),
+                self.options.trailing_bytes,
             ),
             flaws: foundation.flaws.clone(),
             log_is_done: false,

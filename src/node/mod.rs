@@ -77,6 +77,8 @@ mod space;
 
 mod upkeep;
 
+mod compaction;
+
 mod replacing;
 
 mod mending;

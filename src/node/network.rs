@@ -293,7 +293,7 @@ impl Peers for Connected {
     }
 
     fn has_room(&self, id: NodeId) -> bool {
-        self.transport.has_room(id)
+        self.transport.has_room(id) == Some(true)
     }
 }
 

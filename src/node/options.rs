@@ -36,6 +36,8 @@ pub struct NodeOptions {
     /// Entries kept in the log before the newest snapshot, for followers that
     /// were briefly away.
     pub trailing_entries: u64,
+    /// But none outside of the newest segments that have so many bytes together.
+    pub trailing_bytes: u64,
     /// How the leader confirms reads. Every member must have the same
     /// election times for a lease, which trusts clocks (see `raft::lease`).
     pub read_mode: ReadMode,
@@ -84,6 +86,7 @@ impl NodeOptions {
             timings: Timings::default(),
             snapshot: SnapshotThresholds::default(),
             trailing_entries: TRAILING_ENTRIES,
+            trailing_bytes: TRAILING_BYTES,
             read_mode: ReadMode::default(),
             checkpoint_interval: CHECKPOINT_INTERVAL,
             autopilot: AutopilotConfig::default(),
@@ -189,6 +192,8 @@ impl Default for SnapshotThresholds {
 
 /// As long as what snapshots are taken for.
 const TRAILING_ENTRIES: u64 = 8192;
+/// A start reads all of the log into memory.
+const TRAILING_BYTES: u64 = 256 << 20;
 /// Some hundred comparisons a second under the heaviest load; the digest of a
 /// state costs microseconds.
 const CHECKPOINT_INTERVAL: u64 = 256;

@@ -184,10 +184,8 @@ impl RaftThread {
             Event::SnapshotStreamed { to, delivered } => Input::SnapshotStreamed { to, delivered },
             Event::Unreachable(peer) => Input::Unreachable(peer),
             Event::Checkpoint(checkpoint) => Input::Checkpoint(checkpoint),
-            Event::TakeSnapshot => {
-                self.ports.take_snapshot();
-                return;
-            }
+            Event::TakeSnapshot => return self.ports.take_snapshot(),
+            Event::Compact(through) => Input::Compact(through),
             Event::PeersChanged => return self.progress.standing = None,
             Event::Excluded(proof) => match self.belonging.concern(proof) {
                 Some(MembershipProof { index, membership }) => {

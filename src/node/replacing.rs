@@ -1,6 +1,7 @@
 //! Setting aside snapshots that scrubbing found decayed, and having others
 //! taken of the state in memory.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -36,15 +37,17 @@ impl Replacing {
 
     /// What a node is unsealed with is in its first entries, and in every snapshot.
     /// Until there are two of those, one flaw could take it away: then they are not
-    /// waited for until they are due.
-    pub fn complete(&mut self, applied_index: LogIndex) {
+    /// waited for until they are due. `applied` is what the log has of applied entries:
+    /// a snapshot that it does not continue is none to fall back to.
+    pub fn complete(&mut self, applied: RangeInclusive<LogIndex>) {
         if self.looked_at.elapsed() < EARLY {
             return;
         }
         self.looked_at = Instant::now();
-        let files = self.files.all();
+        let mut files = self.files.all();
+        files.retain(|info| *applied.start() <= info.meta.index.next());
         let newest = files.iter().map(|info| info.meta.index).max();
-        let is_newer = newest.unwrap_or(LogIndex(0)) < applied_index;
+        let is_newer = newest.unwrap_or(LogIndex(0)) < *applied.end();
         if files.len() < 2 && is_newer {
             self.events.send(Event::TakeSnapshot);
         }

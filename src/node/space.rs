@@ -14,7 +14,9 @@ use crate::disk::Disk;
 use crate::physical::PhysicalError;
 use crate::store::View;
 use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use crate::types::{Operation, Transaction};
+use crate::types::{Membership, NodeId, Operation, Transaction};
+
+use super::board::Board;
 
 /// For what the first unseal of a founded cluster writes: its peer keyring and id.
 const FIRST_BYTES: u64 = 64 << 10;
@@ -23,10 +25,27 @@ const FIRST_BYTES: u64 = 64 << 10;
 pub(super) struct Space {
     is_low: Arc<AtomicBool>,
     free_bytes: AtomicU64,
+    has_refused: AtomicBool,
     /// Of a log segment.
     segment_bytes: u64,
     /// Bytes of keys and values that the state may have.
     memory_bytes_max: Option<u64>,
+    /// By how much the transactions on their way will grow it.
+    reserved_bytes: AtomicU64,
+}
+
+/// A transaction's part of the quota, as long as somebody waits for it.
+pub(super) struct Reservation<'a> {
+    space: &'a Space,
+    bytes: u64,
+}
+
+impl Drop for Reservation<'_> {
+    fn drop(&mut self) {
+        self.space
+            .reserved_bytes
+            .fetch_sub(self.bytes, Ordering::AcqRel);
+    }
 }
 
 impl Space {
@@ -34,8 +53,10 @@ impl Space {
         Self {
             is_low: Arc::default(),
             free_bytes: AtomicU64::new(u64::MAX),
+            has_refused: AtomicBool::new(false),
             segment_bytes,
             memory_bytes_max,
+            reserved_bytes: AtomicU64::new(0),
         }
     }
 
@@ -67,26 +88,48 @@ impl Space {
         is_low
     }
 
-    /// Refuses a transaction that there is no room for.
+    /// Bytes free on the disk, when last measured.
+    pub fn free_bytes(&self) -> u64 {
+        self.free_bytes.load(Ordering::Relaxed)
+    }
+
+    /// A write was refused for a disk: this node's, or other voters'.
+    pub fn note_refusal(&self) {
+        self.has_refused.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether one was, since this was last asked.
+    pub fn take_refusal(&self) -> bool {
+        self.has_refused.swap(false, Ordering::Relaxed)
+    }
+
+    /// Refuses a transaction that there is no room for, or keeps room for it.
     ///
     /// # Errors
-    /// `DiskFull` unless it shrinks the state, `MemoryFull` if it grows it.
-    pub fn check(&self, transaction: &Transaction, state: &View) -> Result<(), PhysicalError> {
-        let is_low = self.is_low.load(Ordering::Relaxed);
-        if !is_low && self.memory_bytes_max.is_none() {
-            return Ok(());
-        }
-        let (added, removed) = difference(transaction, state);
-        // One of the same size is no growth of the state, but of the log.
-        if is_low && added >= removed {
+    /// `DiskFull` if it [`takes_room`], `MemoryFull` if it grows the state.
+    pub fn admit(
+        &self,
+        transaction: &Transaction,
+        board: &Board,
+    ) -> Result<Option<Reservation<'_>>, PhysicalError> {
+        let state = board.newest();
+        if self.is_low.load(Ordering::Relaxed) && takes_room(transaction, &state) {
+            self.note_refusal();
             return Err(self.disk_full(state.bytes()));
         }
-        let after = (state.bytes() + state.staged_bytes() + added).saturating_sub(removed);
-        match self.memory_bytes_max {
-            Some(max) if added > removed && after > max => {
-                Err(PhysicalError::MemoryFull { bytes: after, max })
-            }
-            _ => Ok(()),
+        let Some(max) = self.memory_bytes_max else {
+            return Ok(None);
+        };
+        let (added, removed) = difference(transaction, &state);
+        let bytes = added.saturating_sub(removed);
+        let others = self.reserved_bytes.fetch_add(bytes, Ordering::AcqRel);
+        let reservation = Reservation { space: self, bytes };
+        // Once more: it shows all that are no longer among the others.
+        let state = board.newest();
+        let after = state.bytes() + state.staged_bytes() + others + bytes;
+        match 0 < bytes && max < after {
+            true => Err(PhysicalError::MemoryFull { bytes: after, max }),
+            false => Ok(Some(reservation)),
         }
     }
 
@@ -125,7 +168,7 @@ impl Space {
 
     fn disk_full(&self, state_bytes: u64) -> PhysicalError {
         PhysicalError::DiskFull {
-            free: self.free_bytes.load(Ordering::Relaxed),
+            free: self.free_bytes(),
             needed: self.needed(state_bytes, true),
         }
     }
@@ -134,6 +177,36 @@ impl Space {
     pub fn needed(&self, state_bytes: u64, is_low: bool) -> u64 {
         let segments = if is_low { 3 } else { 2 };
         state_bytes.saturating_add(segments * self.segment_bytes)
+    }
+}
+
+/// Whether a full disk must refuse it. One that leaves the state as large as it is
+/// grows the log; empty ones are the server's own, and few.
+pub(super) fn takes_room(transaction: &Transaction, state: &View) -> bool {
+    let (added, removed) = difference(transaction, state);
+    removed <= added && !transaction.operations.is_empty()
+}
+
+/// Refuses growth when no majority does without a voter whose disk is nearly full:
+/// once that is full, nothing commits. `has_room` is `None` of whom nothing is heard.
+///
+/// # Errors
+/// `VotersFull`, naming them.
+pub(super) fn check_voters(
+    membership: &Membership,
+    has_room: impl Fn(NodeId) -> Option<bool>,
+) -> Result<(), PhysicalError> {
+    let voters = &membership.voters;
+    let roomy = voters.iter().filter(|id| has_room(**id) == Some(true));
+    if voters.len() < 2 * roomy.count() {
+        return Ok(());
+    }
+    let full = voters.iter().filter(|id| has_room(**id) == Some(false));
+    let members = full.filter_map(|id| membership.members.get(id));
+    let names: Vec<String> = members.map(|member| member.name.clone()).collect();
+    match names.is_empty() {
+        true => Ok(()),
+        false => Err(PhysicalError::VotersFull { names }),
     }
 }
 
@@ -196,7 +269,11 @@ mod tests {
         let disk = MemoryDisk::new();
         let space = Space::new(64 << 20, None);
         let state = state();
-        let accepts = |operations| space.check(&transaction(operations), &state).is_ok();
+        let accepts = |operations| {
+            space
+                .admit(&transaction(operations), &Board::new(state.clone()))
+                .is_ok()
+        };
         assert!(accepts(vec![put("b", 10)]));
         disk.set_full(true);
         space.look(&disk, Path::new("/"), state.bytes());
@@ -205,8 +282,9 @@ mod tests {
         assert!(accepts(vec![put("a", 900)]));
         assert!(accepts(vec![delete("a"), put("c", 10)]));
         assert!(!accepts(vec![delete("none")]));
+        assert!(accepts(vec![]));
         assert!(space.check_restore(0, &state).is_err());
-        let error = space.check(&transaction(vec![put("b", 1)]), &state);
+        let error = space.admit(&transaction(vec![put("b", 1)]), &Board::new(state.clone()));
         assert!(matches!(
             error,
             Err(PhysicalError::DiskFull { free: 0, .. })
@@ -234,7 +312,7 @@ mod tests {
     fn memory_quota_refuses_growth_only() {
         let space = Space::new(4096, Some(1500));
         let state = state();
-        let check = |operations| space.check(&transaction(operations), &state);
+        let check = |operations| space.admit(&transaction(operations), &Board::new(state.clone()));
         assert!(check(vec![put("b", 499)]).is_ok());
         assert!(matches!(
             check(vec![put("b", 500)]),
@@ -244,9 +322,13 @@ mod tests {
             })
         ));
         assert!(check(vec![delete("a")]).is_ok());
+        let on_its_way = check(vec![put("b", 299)]).unwrap();
+        assert!(check(vec![put("c", 299)]).is_err());
+        drop(on_its_way);
+        assert!(check(vec![put("c", 299)]).is_ok());
         // Already over: replacing by less is fine, by more is not.
         let strict = Space::new(4096, Some(10));
-        let check = |operations| strict.check(&transaction(operations), &state);
+        let check = |operations| strict.admit(&transaction(operations), &Board::new(state.clone()));
         assert!(check(vec![put("a", 999)]).is_ok());
         assert!(check(vec![put("a", 1000)]).is_err());
     }

@@ -27,6 +27,7 @@ impl Tally {
             Err(
                 PhysicalError::Busy
                 | PhysicalError::DiskFull { .. }
+                | PhysicalError::VotersFull { .. }
                 | PhysicalError::MemoryFull { .. },
             ) => self.refusals.note(1.0),
             Err(_) => {}

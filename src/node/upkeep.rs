@@ -19,6 +19,7 @@ use crate::types::{LogIndex, Term};
 use crate::wal::{Damage, Scrubbed, WalScrub};
 
 use super::board::Board;
+use super::compaction::Compaction;
 use super::options::ScrubOptions;
 use super::replacing::Replacing;
 use super::space::Space;
@@ -142,6 +143,7 @@ pub(super) struct Upkeep {
     pub log: WalScrub,
     pub snapshots: SnapshotScrub,
     pub replacing: Replacing,
+    pub compaction: Compaction,
     /// Told of every flaw in the log, each time it is met.
     pub flaws: UnboundedSender<Damage>,
     /// Whether the log was read to its end in this round.
@@ -155,7 +157,8 @@ impl Upkeep {
         while self.stop.recv_timeout(INTERVAL) == Err(Nothing::Yet) {
             self.measure();
             self.replacing.look();
-            self.replacing.complete(self.board.applied());
+            let first = self.compaction.first_index();
+            self.replacing.complete(first..=self.board.applied());
             if self.options.bytes_per_second > 0
                 && Instant::now() >= next_scrub
                 && self.scrub_some()
@@ -166,15 +169,20 @@ impl Upkeep {
     }
 
     /// Is there room for the next snapshot, beside what it has already?
-    fn measure(&self) {
+    fn measure(&mut self) {
         let snapshots = self.snapshots.directory();
-        let state_bytes = self.board.newest().bytes();
-        let needed = state_bytes.saturating_sub(snapshots.allotted_bytes());
-        if self.space.look(&*self.disk, &self.directory, needed)
-            && let Err(error) = snapshots.give_up_used()
-        {
+        let state = self.board.newest();
+        if self.space.take_refusal() {
+            self.compaction.advance(state.applied_index());
+        }
+        let needed = state.bytes().saturating_sub(snapshots.allotted_bytes());
+        if !self.space.look(&*self.disk, &self.directory, needed) {
+            return self.compaction.bound_log();
+        }
+        if let Err(error) = snapshots.give_up_used() {
             tracing::warn!(%error, "a file that nobody needs stays on the disk");
         }
+        self.compaction.make_room(&state, self.space.free_bytes());
     }
 
     /// Reads as much as an interval allows; whether a round ended.

@@ -132,7 +132,7 @@ fn note_success(peer: &Peer) {
     status.connected = true;
     status.last_error = None;
     status.keyring = None;
-    status.has_room = false;
+    status.has_room = None;
 }
 
 fn note_failure(peer: &Peer, error: &(dyn std::error::Error + 'static)) {
@@ -354,7 +354,7 @@ async fn listen(
                     status.round_trip = pulse.pong_received();
                     let pong = Pong::decode(&frame.payload);
                     status.keyring = pong.keyring;
-                    status.has_room = pong.has_room;
+                    status.has_room = Some(pong.has_room);
                 }
                 FrameKind::Goodbye => return CallEnd::Goodbye(decode_goodbye(&frame.payload)),
                 other => return CallEnd::Unexpected(other),

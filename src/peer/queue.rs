@@ -50,7 +50,7 @@ pub(super) struct CallStatus {
     pub(super) round_trip: Option<Duration>,
     pub(super) last_error: Option<String>,
     pub(super) keyring: Option<KeyringDigest>,
-    pub(super) has_room: bool,
+    pub(super) has_room: Option<bool>,
     pub(super) snapshot: Option<SnapshotProgress>,
 }
 
@@ -103,7 +103,7 @@ impl Peer {
             round_trip: status.round_trip,
             last_error: status.last_error,
             keyring: status.keyring.filter(|_| status.connected),
-            has_room: status.has_room && status.connected,
+            has_room: status.has_room.filter(|_| status.connected),
             snapshot: status.snapshot,
             messages_sent: self.counts.sent.load(Ordering::Relaxed),
             messages_dropped: self.counts.dropped.load(Ordering::Relaxed),

@@ -193,8 +193,9 @@ pub struct PeerState {
     pub queued_bytes: usize,
     /// The keyring that it says it uses; `None` while not connected.
     pub keyring: Option<KeyringDigest>,
-    /// Whether it says that its disk has room for more; not while not connected.
-    pub has_room: bool,
+    /// Whether it says that its disk has room for more; `None` until it has said
+    /// either on this connection.
+    pub has_room: Option<bool>,
     /// How far the snapshot that is being sent to it has come.
     pub snapshot: Option<SnapshotProgress>,
 }
@@ -350,14 +351,14 @@ impl Transport {
     }
 
     /// Whether the disk of a node has room for more: this one's as it is
-    /// measured, others' as they say.
+    /// measured, others' as they say; `None` of whom nothing is heard.
     #[must_use]
-    pub fn has_room(&self, id: NodeId) -> bool {
+    pub fn has_room(&self, id: NodeId) -> Option<bool> {
         if id == self.shared.own_hello().node {
-            return !self.shared.options.is_full.load(Ordering::Relaxed);
+            return Some(!self.shared.options.is_full.load(Ordering::Relaxed));
         }
         let peers = self.shared.peers.load();
-        peers.get(&id).is_some_and(|peer| peer.state().has_room)
+        peers.get(&id)?.state().has_room
     }
 
     /// Messages dropped because their addressee was not known.

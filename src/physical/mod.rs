@@ -84,6 +84,16 @@ pub enum PhysicalError {
         /// Bytes that have to be free.
         needed: u64,
     },
+    /// The same of other voters, without whom there is no majority.
+    #[error(
+        "storage is nearly full on {}, and the other voters that answer are no majority; \
+         deletes are still accepted",
+        names.join(", ")
+    )]
+    VotersFull {
+        /// Their node ids.
+        names: Vec<String>,
+    },
     /// The state would exceed its quota of memory: certainly not done. What
     /// does not grow it is still accepted.
     #[error("storage quota exceeded: {bytes} bytes of keys and values, max: {max} bytes")]
@@ -178,6 +188,18 @@ pub trait Physical: Send + Sync + 'static {
     /// # Errors
     /// See [`PhysicalError`]; only `OutcomeUnknown` leaves doubt.
     fn commit(&self, transaction: Transaction) -> BoxFuture<'_, Result<Outcome, PhysicalError>>;
+
+    /// The same for one that marks what is deleted next, once: it is not refused
+    /// for want of room, though the mark takes some.
+    ///
+    /// # Errors
+    /// As [`Self::commit`].
+    fn commit_removal(
+        &self,
+        transaction: Transaction,
+    ) -> BoxFuture<'_, Result<Outcome, PhysicalError>> {
+        self.commit(transaction)
+    }
 }
 
 /// A cluster member, as other nodes and operators name it.

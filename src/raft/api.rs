@@ -133,6 +133,9 @@ pub enum Input {
     Applied(LogIndex),
     /// This node wrote a verified snapshot; the log before it may be purged.
     SnapshotTaken(SnapshotMeta),
+    /// The disk wants the room of the entries up to here, trailing or not. What
+    /// the older snapshot or a stream under way continues with stays all the same.
+    Compact(LogIndex),
     /// A stream to a peer ended; `delivered` is the snapshot it staged.
     SnapshotStreamed {
         /// To whom.

@@ -265,6 +265,7 @@ impl Raft {
             }
             Input::SnapshotTaken(meta) => self.on_snapshot_taken(&meta),
             Input::SnapshotStreamed { to, delivered } => self.on_snapshot_streamed(to, delivered),
+            Input::Compact(through) => self.compact(through),
             Input::Unreachable(peer) => self.on_unreachable(peer),
             Input::Unreadable(through) => self.on_unreadable(through),
             Input::Checkpoint(checkpoint) => self.on_checkpoint(checkpoint),

@@ -43,9 +43,7 @@ impl Raft {
         self.note_removal();
     }
 
-    /// Takes note of an own snapshot and lets go of what no one needs: at most
-    /// up to the snapshot before it (should this one turn out damaged), never
-    /// the trailing entries, never what a stream under way continues from.
+    /// Takes note of an own snapshot, and compacts all but the trailing entries.
     pub(super) fn on_snapshot_taken(&mut self, meta: &SnapshotMeta) {
         if meta.index <= self.log.snapshot().index || self.digests.diverged.is_some() {
             return; // An installed one overtook it, or it holds a wrong state.
@@ -60,7 +58,14 @@ impl Raft {
             term: meta.term,
         });
         let trailing = LogIndex(meta.index.0.saturating_sub(self.config.trailing_entries));
-        let mut through = self.log.snapshot_before().min(trailing);
+        self.compact(trailing);
+    }
+
+    /// Lets go of entries up to `wanted`: at most up to the snapshot before the
+    /// newest (should that turn out damaged), never what a stream under way
+    /// continues from.
+    pub(super) fn compact(&mut self, wanted: LogIndex) {
+        let mut through = self.log.snapshot_before().min(wanted);
         for pinned in self.streams.values() {
             through = through.min(*pinned);
         }
@@ -219,6 +224,21 @@ mod tests {
         assert!(taken(&mut stage, 4).is_empty());
         assert_eq!(stage.core.log.snapshot().index, LogIndex(4));
         assert_eq!(stage.core.log.snapshot_before(), LogIndex(0));
+    }
+
+    #[test]
+    fn compaction_takes_trailing_entries_but_none_after_the_older_snapshot() {
+        let mut stage = Stage::leading(config(), membership(1, 0));
+        for text in ["a", "b", "c"] {
+            stage.propose(text);
+        }
+        assert!(taken(&mut stage, 3).is_empty());
+        assert!(taken(&mut stage, 5).is_empty());
+        for (wanted, purged) in [(2, 2), (5, 3)] {
+            let effects = stage.step(Input::Compact(LogIndex(wanted)));
+            assert!(matches!(effects[..], [Effect::Purge { through }] if through.0 == purged));
+        }
+        assert!(stage.step(Input::Compact(LogIndex(5))).is_empty());
     }
 
     // It was taken of a wrong state: nothing may be forgotten for its sake.

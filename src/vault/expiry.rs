@@ -35,6 +35,8 @@ struct Agenda {
     times: BTreeSet<(SystemTime, String)>,
     // The same, by lease: each is there once, however often it is written.
     by_lease: BTreeMap<String, SystemTime>,
+    // Of writes that may still take effect.
+    in_doubt: BTreeSet<String>,
 }
 
 impl Agenda {
@@ -69,6 +71,11 @@ impl Expiry {
         if !leases.is_empty() {
             self.add(leases.into_iter().map(|key| (SystemTime::UNIX_EPOCH, key)));
         }
+    }
+
+    /// Once it is decided what became of the write that has them.
+    pub(super) fn doubt(&self, leases: &[String]) {
+        lock(&self.0).in_doubt.extend(leases.iter().cloned());
     }
 
     fn add(&self, leases: impl Iterator<Item = (SystemTime, String)>) {
@@ -113,7 +120,8 @@ pub(super) async fn watch(vault: Weak<Vault>) {
 }
 
 impl Vault {
-    async fn end_what_is_due(&self) -> Result<(), VaultError> {
+    pub(super) async fn end_what_is_due(&self) -> Result<(), VaultError> {
+        self.settle_doubts().await?;
         self.find_leases().await?;
         let due = self.expiry.due(self.clock.now());
         if due.is_empty() {
@@ -149,6 +157,18 @@ impl Vault {
         self.forget_leases_without_token(&ended).await
     }
 
+    /// Writes take effect in order: behind one more, those in doubt are decided.
+    async fn settle_doubts(&self) -> Result<(), VaultError> {
+        let leases = Vec::from_iter(std::mem::take(&mut lock(&self.expiry.0).in_doubt));
+        if leases.is_empty() {
+            return Ok(());
+        }
+        let behind = self.backend.commit(Transaction::default()).await;
+        behind.inspect_err(|_| self.expiry.doubt(&leases))?;
+        self.expiry.look_at(leases);
+        Ok(())
+    }
+
     /// All there are, once.
     async fn find_leases(&self) -> Result<(), VaultError> {
         let term = self.backend.leadership().borrow().term;
@@ -161,6 +181,7 @@ impl Vault {
             // Before they are read: what is written meanwhile is added.
             *agenda = Agenda {
                 made_for: Some(state),
+                in_doubt: std::mem::take(&mut agenda.in_doubt),
                 ..Agenda::default()
             };
         }

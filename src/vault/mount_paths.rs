@@ -161,6 +161,7 @@ impl Vault {
             let marked = mount.entry.clone().with("tainted", json!(true));
             batch.expect(&mount.storage_path, Some(&mount.stored));
             batch.put(&mount.storage_path, &marked.to_json());
+            batch.begin_removal();
             self.commit(batch).await?;
             return Ok(None);
         }

@@ -69,6 +69,7 @@ impl Session {
 pub(super) struct Batch<'a> {
     barrier: &'a Barrier,
     transaction: Transaction,
+    is_removal: bool,
 }
 
 impl<'a> Batch<'a> {
@@ -76,7 +77,13 @@ impl<'a> Batch<'a> {
         Self {
             barrier,
             transaction: Transaction::default(),
+            is_removal: false,
         }
+    }
+
+    /// It marks what is deleted next: full storage takes it all the same.
+    pub(super) fn begin_removal(&mut self) {
+        self.is_removal = true;
     }
 
     /// Encrypts and sets.
@@ -165,7 +172,14 @@ impl Vault {
             );
         }
         let leases = self.expiry.leases_in(&batch.transaction);
-        match self.backend.commit(batch.transaction).await? {
+        let outcome = match batch.is_removal {
+            true => self.backend.commit_removal(batch.transaction).await,
+            false => self.backend.commit(batch.transaction).await,
+        };
+        if let Err(PhysicalError::OutcomeUnknown { .. }) = outcome {
+            self.expiry.doubt(&leases);
+        }
+        match outcome? {
             Outcome::Applied => {
                 self.expiry.look_at(leases);
                 Ok(Committed::Applied)

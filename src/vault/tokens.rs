@@ -151,7 +151,7 @@ impl<'de> Deserialize<'de> for Zeroized {
 pub(super) struct Token {
     pub(super) entry: Arc<TokenEntry>,
     /// Names its entries; empty of a batch token.
-    name: String,
+    pub(super) name: String,
     /// What the entry was read from, for preconditions; not of a batch token.
     stored: Option<StoredValue>,
 }

@@ -49,6 +49,12 @@ impl Index {
         self.base
     }
 
+    /// The last live position in this segment or an older one.
+    pub fn last_up_to(&self, segment: u64) -> Option<LogIndex> {
+        let count = self.extents.partition_point(|it| it.segment <= segment);
+        Some(self.extents[count.checked_sub(1)?].last)
+    }
+
     /// The last position and its term; the base if there are no entries.
     pub fn last(&self) -> (LogIndex, Term) {
         match self.extents.back() {

@@ -118,6 +118,20 @@ impl WalReader {
         (index.base().0.next(), index.last().0)
     }
 
+    /// The last position outside of the newest segments that have `bytes` together,
+    /// the tail at least; `None` if there are no others.
+    #[must_use]
+    pub fn last_beyond(&self, bytes: u64) -> Option<LogIndex> {
+        let published = self.shared.published();
+        let mut newer = 0;
+        let (beyond, _) = published.segments.iter().rev().find(|(_, segment)| {
+            let is_beyond = 0 < newer && bytes <= newer;
+            newer += u64::from(segment.header().segment_bytes);
+            is_beyond
+        })?;
+        published.index.last_up_to(*beyond)
+    }
+
     /// Which of these positions hold entries of these terms, all looked up at
     /// one moment.
     #[must_use]

@@ -70,6 +70,28 @@ def test_full_memory_refuses_what_is_new_until_something_goes(fresh_cluster):
     assert put("other").status_code == 204
 
 
+@pytest.mark.beyond_openbao("has no such quota")
+def test_full_memory_lets_tokens_be_revoked_and_mounts_be_disabled(fresh_cluster):
+    """Both begin with a mark of a few bytes: whoever filled the quota kept their token."""
+    cluster = fresh_cluster(size=1, memory_quota_bytes=100_000)
+    node, root = cluster.await_active(), cluster.root_token
+    cluster.mount_kv()
+    token = node.request("POST", "auth/token/create", root, json={}).json()["auth"]["client_token"]
+
+    def fill_to_the_last_byte():
+        length = 0
+        for bit in reversed(range(17)):
+            if node.request("PUT", "kv/all", root, json={"a": "x" * (length + 2**bit)}).ok:
+                length += 2**bit
+        assert node.request("PUT", "kv/all", root, json={"a": "x" * (length + 1)}).status_code == 507
+
+    fill_to_the_last_byte()
+    assert node.request("POST", "auth/token/revoke", root, json={"token": token}).status_code == 204
+    assert node.request("GET", "auth/token/lookup-self", token).status_code == 403
+    fill_to_the_last_byte()
+    assert node.request("DELETE", "sys/mounts/kv", root).status_code == 204
+
+
 def test_second_mount_is_separate_and_disable_removes_its_data(bao):
     bao.run("secrets", "enable", "-version=1", "-path=second", "kv")
     assert "second/" in bao.json("secrets", "list", "-format=json")

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast::disk::Disk;
+use holdfast::disk::{Disk, MemoryDisk};
 use holdfast::node::{Finding, RaftNode, ScrubOptions};
 use holdfast::physical::{Backend, Physical, PhysicalError};
 use holdfast::types::{Operation, Outcome, Transaction};
@@ -24,6 +24,13 @@ async fn delete(node: &RaftNode, key: &str) -> Result<Outcome, PhysicalError> {
         operations: vec![Operation::Delete { key: key.into() }],
     })
     .await
+}
+
+fn disk_of(cluster: &Cluster, member: usize) -> &MemoryDisk {
+    match &cluster.members[member].home {
+        Home::Memory(disk) => disk,
+        Home::Folder(_) => panic!("it is in memory"),
+    }
 }
 
 fn fill(cluster: &Cluster, is_full: bool) {
@@ -86,15 +93,140 @@ async fn leader_whose_disk_alone_is_full_makes_way_for_one_with_room() {
     let cluster = Cluster::of(3, in_memory()).await;
     cluster.write("a", "1").await;
     let first = cluster.leader().await;
-    let Home::Memory(disk) = &cluster.members[first].home else {
-        panic!("it is in memory");
-    };
+    let disk = disk_of(&cluster, first);
     disk.set_full(true);
     eventually("another leads and takes writes", async || {
         let leader = cluster.leader().await;
         leader != first && put(cluster.members[leader].node(), "b", "2").await.is_ok()
     })
     .await;
+}
+
+/// A leader with room went on until both followers were full to the last block:
+/// then not even a deletion could commit.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn growth_is_refused_when_no_majority_has_room() {
+    let cluster = Cluster::of(3, in_memory()).await;
+    cluster.write("a", "1").await;
+    let roomy = cluster.leader().await;
+    fill(&cluster, true);
+    disk_of(&cluster, roomy).set_full(false);
+    let node = cluster.members[roomy].node();
+    eventually("growth is refused for the two", async || {
+        let answer = put(node, "more", "x").await;
+        matches!(answer, Err(PhysicalError::VotersFull { names }) if names.len() == 2)
+    })
+    .await;
+    eventually("it deletes", async || delete(node, "a").await.is_ok()).await;
+    disk_of(&cluster, (roomy + 1) % 3).set_full(false);
+    cluster.write("more", "y").await;
+}
+
+/// Leaves two segments to some disks, once they have so many snapshots and the log's
+/// reserve, and waits until growth is refused.
+async fn crowd(cluster: &Cluster, members: &[usize], snapshots: usize) {
+    for member in members {
+        let disk = disk_of(cluster, *member);
+        eventually("nothing is being written", async || {
+            let names = disk.list("/memory/snapshots".as_ref()).expect("lists");
+            let whole = names.iter().filter(|name| name.ends_with(".snap"));
+            snapshots <= whole.count()
+                && disk.exists("/memory/wal/reserve".as_ref()).expect("looks")
+        })
+        .await;
+        disk.set_capacity(u64::MAX);
+        let used = u64::MAX - disk.free_bytes("/".as_ref()).expect("measures");
+        disk.set_capacity(used + 2 * SMALL_SEGMENT_BYTES);
+    }
+    // It deletes nothing, so it is refused as growth is.
+    eventually("growth is refused", async || {
+        let node = cluster.members[cluster.leader().await].node();
+        delete(node, "none").await.is_err()
+    })
+    .await;
+}
+
+const SMALL_SEGMENT_BYTES: u64 = 256 << 10;
+
+fn small_segments(snapshot_entries: u64) -> Shape {
+    Shape {
+        segment_bytes: SMALL_SEGMENT_BYTES,
+        snapshot_entries,
+        ..in_memory()
+    }
+}
+
+/// Room came back only with a snapshot, a snapshot only with writes, and writes were
+/// refused.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deleting_gives_room_back_to_the_disk() {
+    let cluster = Cluster::of(1, small_segments(50)).await;
+    let keys = (0..100).map(|number| format!("key-{number}"));
+    for key in keys.clone() {
+        cluster.write(&key, &"x".repeat(50_000)).await;
+    }
+    crowd(&cluster, &[0], 2).await;
+    let disk = disk_of(&cluster, 0);
+    eventually("the trailing entries are gone", async || {
+        1_500_000 < disk.free_bytes("/".as_ref()).expect("measures")
+    })
+    .await;
+    crowd(&cluster, &[0], 2).await;
+    // At once: no snapshot becomes due by that.
+    let all = Transaction {
+        operations: keys.map(|key| Operation::Delete { key }).collect(),
+        ..Transaction::default()
+    };
+    cluster.members[0]
+        .node()
+        .commit(all)
+        .await
+        .expect("deletes");
+    cluster.write("more", "y").await;
+}
+
+/// Nothing can be deleted here, and the second snapshot needs a new position, which
+/// only the leader can give.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn log_that_filled_the_disk_goes_by_itself() {
+    for count in [1, 3] {
+        let cluster = Cluster::of(count, small_segments(8192)).await;
+        for _ in 0..40 {
+            cluster.write("a", &"x".repeat(50_000)).await;
+        }
+        let leader = cluster.leader().await;
+        let crowded: Vec<usize> = (0..count)
+            .filter(|it| count == 1 || *it != leader)
+            .collect();
+        crowd(&cluster, &crowded, 0).await;
+        cluster.write("more", "y").await;
+    }
+}
+
+/// Thousands of trailing entries of half a megabyte were gigabytes, on the disk and in
+/// memory at each start.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn trailing_entries_are_bounded_in_bytes() {
+    let mut cluster = Cluster::of(1, small_segments(4)).await;
+    cluster.down(0).await;
+    cluster.members[0].options.trailing_bytes = 1 << 20;
+    cluster.restart(0).await;
+    for _ in 0..60 {
+        cluster.write("a", &"x".repeat(50_000)).await;
+    }
+    eventually("four segments are left", async || {
+        // Snapshots may have lagged behind.
+        cluster.write("b", "1").await;
+        let names = disk_of(&cluster, 0)
+            .list("/memory/wal".as_ref())
+            .expect("lists");
+        names.iter().filter(|name| name.ends_with(".wal")).count() == 4
+    })
+    .await;
+    cluster.down(0).await;
+    cluster.restart(0).await;
+    cluster.leader().await;
+    assert!(confirmed(cluster.members[0].node(), "a").await.is_some());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -223,9 +355,7 @@ async fn scrubbed_alone() -> (Cluster, Arc<RaftNode>) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn decay_of_a_log_that_would_be_refused_stops_no_node() {
     let (cluster, node) = scrubbed_alone().await;
-    let Home::Memory(disk) = &cluster.members[0].home else {
-        panic!("it is in memory");
-    };
+    let disk = disk_of(&cluster, 0);
     let folder = std::path::Path::new("/memory/wal");
     let names = disk.list(folder).expect("lists");
     let tail = names.iter().rfind(|name| name.ends_with(".wal"));
@@ -252,9 +382,7 @@ async fn decay_of_a_log_that_would_be_refused_stops_no_node() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn decay_of_a_closed_segment_is_repaired_while_running() {
     let (cluster, node) = scrubbed_alone().await;
-    let Home::Memory(disk) = &cluster.members[0].home else {
-        panic!("it is in memory");
-    };
+    let disk = disk_of(&cluster, 0);
     let segment = std::path::Path::new("/memory/wal/0000000000000001.wal");
     disk.overwrite(segment, 2 * 4096 + 300, &[0xee; 8])
         .expect("there is such a file");

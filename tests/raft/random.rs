@@ -320,7 +320,7 @@ impl Walk {
 
     fn fault(&mut self) {
         let id = self.node();
-        match self.dice.below(15) {
+        match self.dice.below(16) {
             0..4 if self.cluster.is_up(id) => {
                 let survivors = self.dice.below(4) as usize;
                 let published = self.dice.percent(50);
@@ -351,6 +351,7 @@ impl Walk {
                 let status = self.cluster.status(id).expect("it is up");
                 self.cluster.node_mut(id).decayed = status.applied_index;
             }
+            15 => self.cluster.step(id, Input::Compact(LogIndex(u64::MAX))),
             _ => {}
         }
     }

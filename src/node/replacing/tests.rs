@@ -126,21 +126,24 @@ fn file_that_took_the_name_of_the_last_one_stays() {
 fn node_has_two_snapshots_long_before_they_are_due() {
     let mut kept = Kept::new();
     let long_ago = |kept: &mut Kept| kept.replacing.looked_at = Instant::now() - EARLY;
-    kept.replacing.complete(LogIndex(3));
+    kept.replacing.complete(LogIndex(1)..=LogIndex(3));
     assert!(!kept.is_asked(), "it has just begun");
     long_ago(&mut kept);
-    kept.replacing.complete(LogIndex(0));
+    kept.replacing.complete(LogIndex(1)..=LogIndex(0));
     assert!(!kept.is_asked(), "there is nothing yet");
     for applied in [3, 5] {
         long_ago(&mut kept);
-        kept.replacing.complete(LogIndex(applied));
+        kept.replacing.complete(LogIndex(1)..=LogIndex(applied));
         assert!(kept.is_asked());
         kept.write(applied - kept.store.applied_index().0);
         long_ago(&mut kept);
-        kept.replacing.complete(LogIndex(applied));
+        kept.replacing.complete(LogIndex(1)..=LogIndex(applied));
         assert!(!kept.is_asked(), "nothing has happened since");
     }
     long_ago(&mut kept);
-    kept.replacing.complete(LogIndex(9));
+    kept.replacing.complete(LogIndex(1)..=LogIndex(9));
     assert!(!kept.is_asked(), "the next is due at its time");
+    long_ago(&mut kept);
+    kept.replacing.complete(LogIndex(6)..=LogIndex(9));
+    assert!(kept.is_asked(), "a repaired log begins after the newer one");
 }

@@ -578,3 +578,64 @@ async fn list_is_no_longer_than_policies_allow() {
         assert_eq!(keys.as_array().unwrap().len() == 2, is_cut, "{keys}");
     }
 }
+
+/// A parent that may make tokens, and its child.
+async fn family(node: &Node, body: Value) -> [String; 2] {
+    let parent = token(node, body.clone()).await;
+    let child = create(node, &parent, body).await;
+    [parent, child["client_token"].as_str().unwrap().to_owned()]
+}
+
+/// The parent was marked, but the leader did not hear so in time and stayed the
+/// leader: nobody looked at the lease again, and the child lived on.
+#[tokio::test]
+async fn revocation_of_unknown_outcome_is_finished() {
+    let node = unsealed().await;
+    let before = entries(&node).await;
+    let [parent, child] = family(&node, json!({"ttl": "1h"})).await;
+    // Their leases are looked at once because they are new.
+    node.vault.end_what_is_due().await.unwrap();
+    *node.backend.next_commit().await = Some(outcome_unknown());
+    let revoked = node.call_as(&parent, Method::Update, "auth/token/revoke-self", json!({}));
+    revoked.await.unwrap_err();
+    await_entries(&node, &before).await;
+    assert!(is_refused(&node, &child).await);
+}
+
+/// Both leases were found due, then the child's was renewed: having been looked at
+/// already, it was passed over among its parent's children.
+#[tokio::test]
+async fn child_that_is_renewed_at_the_last_moment_ends_with_its_parent() {
+    let node = unsealed().await;
+    let family = family(&node, json!({"ttl": "1h"})).await;
+    let session = node.vault.session().await.unwrap();
+    let mut names = Vec::new();
+    for text in &family {
+        let found = node.vault.live_token(&session, text).await.unwrap();
+        names.push(found.unwrap().name);
+    }
+    // Leaves the parent's lease due and the child's not.
+    *node.backend.next_commit().await = Some(outcome_unknown());
+    let parent = names[..1].to_vec();
+    node.vault.revoke_trees(parent, false).await.unwrap_err();
+    node.vault.revoke_trees(names, true).await.unwrap();
+    assert!(is_refused(&node, &family[1]).await);
+}
+
+/// The next leader was asked again, and answered 403 to the revoked token.
+#[tokio::test]
+async fn token_that_revoked_itself_is_not_sent_to_the_next_leader() {
+    let node = unsealed().await;
+    let [parent, _] = family(&node, json!({"ttl": "1h"})).await;
+    let first = node.backend.next_commit().await;
+    let no_leader = async {
+        drop(first);
+        *node.backend.next_commit().await = Some(PhysicalError::NotLeader);
+    };
+    let revoked = node.call_as(&parent, Method::Update, "auth/token/revoke-self", json!({}));
+    let (revoked, ()) = tokio::join!(revoked, no_leader);
+    let error = revoked.unwrap_err();
+    assert!(
+        matches!(&error, VaultError::Internal(text) if text.starts_with("the token is revoked"))
+    );
+}

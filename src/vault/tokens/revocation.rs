@@ -16,7 +16,8 @@ use zeroize::Zeroizing;
 use super::lease::{self, LEASES, Lease, Moment, Terms};
 use super::{
     ACCESSOR_PREFIX, Batch, Fields, PARENT_PREFIX, REVOKED, Request, Response, Session, Token,
-    TokenEntry, Vault, VaultError, bad, find, find_named, name_of, present_salt, salted,
+    TokenEntry, Vault, VaultError, bad, find, find_named, is_for_others, name_of, present_salt,
+    salted,
 };
 use crate::vault::cubbyhole;
 use crate::vault::mount_paths::{bounded_count, keys_below};
@@ -66,8 +67,15 @@ impl Vault {
         if path == "revoke-orphan" {
             self.set_children_free(&token.name).await?;
         }
-        self.revoke_trees(vec![token.name], false).await?;
-        Ok(Response::default())
+        let is_own = token.name == caller.name;
+        let marked = self.mark_all(&[token.name], false).await?;
+        match self.end_marked(marked).await {
+            // Tried again elsewhere, the request would be refused for its token.
+            Err(error) if is_own && is_for_others(&error) => Err(VaultError::Internal(format!(
+                "the token is revoked; the next active node revokes those that it made: {error}"
+            ))),
+            ended => ended.map(|()| Response::default()),
+        }
     }
 
     /// Ends the tokens of these names, and all that they made. `if_due`: unless
@@ -77,8 +85,13 @@ impl Vault {
         names: Vec<String>,
         if_due: bool,
     ) -> Result<(), VaultError> {
-        let mut seen: BTreeSet<String> = names.iter().cloned().collect();
-        let mut level = self.mark_all(&names, if_due).await?;
+        let marked = self.mark_all(&names, if_due).await?;
+        self.end_marked(marked).await
+    }
+
+    /// Marks all that these tokens made, then removes the whole family.
+    async fn end_marked(&self, mut level: Vec<String>) -> Result<(), VaultError> {
+        let mut seen: BTreeSet<String> = level.iter().cloned().collect();
         let mut ended = Vec::new();
         while !level.is_empty() {
             // Shows that they are marked, so these are all their children.
@@ -123,6 +136,7 @@ impl Vault {
         for _ in 0..TRIES {
             let session = self.session().await?;
             let mut batch = session.batch();
+            batch.begin_removal();
             let (mut count, mut marked) = (0, Vec::new());
             for name in names {
                 if batch.is_large() {
