@@ -61,7 +61,8 @@ pub fn entry(bytes: &[u8]) {
     };
     if let Ok(payload) = codec::decode_payload(kind, rest) {
         let (kind, encoded) = codec::encode_payload(&payload);
-        assert_eq!(codec::decode_payload(kind, &encoded).ok(), Some(payload));
+        let again = codec::decode_payload(kind, &encoded);
+        assert_eq!(again.ok().as_ref(), Some(&payload));
     }
     if let Ok(command) = codec::decode_command(rest) {
         let again = codec::decode_command(&codec::encode_command(&command));

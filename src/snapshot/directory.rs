@@ -9,7 +9,7 @@ use crate::types::{ClusterId, LogIndex, SnapshotMeta, StateHeader, Term};
 
 use super::format::Header;
 use super::output::Output;
-use super::pace::LogWrites;
+use super::pace::{LogWrites, Pace};
 use super::reader::meta_of;
 use super::receiver::{SnapshotReceiver, StagedSnapshot};
 use super::temporary::TemporaryFile;
@@ -191,7 +191,7 @@ impl SnapshotDirectory {
             state,
         };
         let output = Output::here(self.disk(), self.used_or_new("write")?)?;
-        SnapshotWriter::begin(self.clone(), output, header)
+        SnapshotWriter::begin(self.clone(), output, Pace::unhindered(), header)
     }
 
     /// The same, but the file is written and read back on threads of its own,
@@ -213,7 +213,8 @@ impl SnapshotDirectory {
             state,
         };
         let output = Output::beside(self.disk(), self.used_or_new("write")?, log_writes)?;
-        SnapshotWriter::begin(self.clone(), output, header)
+        let pace = Pace::beside(Arc::clone(log_writes));
+        SnapshotWriter::begin(self.clone(), output, pace, header)
     }
 
     /// Opens a snapshot. The file stays readable while the reader lives, even

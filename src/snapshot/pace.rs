@@ -1,9 +1,12 @@
-//! How a snapshot that is written leaves the disk to the log.
+//! How a snapshot that is written leaves disk and processor to the log.
 //!
 //! A device serves one request after the other, and a virtual one holds back who
 //! asks for more than its share. Whoever waits for the log waits for the snapshot's
 //! requests before it. So as long as the log writes, those are small, and between
 //! them is more time than they take.
+//!
+//! A thread that is woken for a write may be queued behind the one that encodes,
+//! which the kernel lets finish its slice of milliseconds. So that one makes way.
 
 use std::sync::Arc;
 use std::thread;
@@ -18,6 +21,8 @@ pub(super) struct Pace {
     seen: u64,
     /// When the log was last seen to have written.
     last: Option<Instant>,
+    /// Until when this thread keeps the processor.
+    turn_ends: Option<Instant>,
 }
 
 impl Pace {
@@ -26,6 +31,7 @@ impl Pace {
             seen: log_writes(),
             log_writes,
             last: None,
+            turn_ends: None,
         }
     }
 
@@ -52,6 +58,18 @@ impl Pace {
         done
     }
 
+    /// Lets whoever waits for this processor run first, if the log writes. Where
+    /// somebody always does, this thread still gets its share: it never waits much
+    /// longer than it would rest.
+    pub fn make_way(&mut self) {
+        if !self.is_log_writing() || Some(Instant::now()) < self.turn_ends {
+            return;
+        }
+        let begun = Instant::now();
+        thread::yield_now();
+        self.turn_ends = Some(Instant::now() + begun.elapsed() / REST);
+    }
+
     fn is_log_writing(&mut self) -> bool {
         let writes = (self.log_writes)();
         if self.seen != writes {
@@ -65,13 +83,13 @@ impl Pace {
 /// One write or read while the log is silent.
 pub(super) const PIECE_BYTES: usize = 1 << 20;
 /// And while it is not: a device takes about as long for it as for one of the log's.
-const SMALL_PIECE_BYTES: usize = 256 << 10;
+const SMALL_PIECE_BYTES: usize = 64 << 10;
 /// Without a write for so long the log is silent, and does not just wait for a slow
 /// device.
 const SILENCE: Duration = Duration::from_secs(1);
 /// A rest is so many times as long as the work before it: two threads work, one
 /// writes and one reads.
-const REST: u32 = 3;
+const REST: u32 = 2;
 /// Of a disk that stands still nobody has more by a longer rest.
 const REST_MAX: Duration = Duration::from_millis(100);
 

@@ -8,6 +8,7 @@ use crate::types::Record;
 use super::directory::SnapshotDirectory;
 use super::format::{self, Chunk, Header, RecordHead};
 use super::output::{BUFFER_BYTES, Output};
+use super::pace::Pace;
 use super::{SnapshotError, SnapshotInfo};
 
 /// Writes a snapshot, record by record. Holds some 14 MiB of it in memory at most.
@@ -15,6 +16,7 @@ use super::{SnapshotError, SnapshotInfo};
 pub struct SnapshotWriter {
     directory: SnapshotDirectory,
     output: Output,
+    pace: Pace,
     header: Header,
     /// Of the header.
     sha256: digest::Context,
@@ -37,6 +39,7 @@ impl SnapshotWriter {
     pub(super) fn begin(
         directory: SnapshotDirectory,
         mut output: Output,
+        pace: Pace,
         header: Header,
     ) -> Result<Self, SnapshotError> {
         let bytes = header.encode();
@@ -49,6 +52,7 @@ impl SnapshotWriter {
         Ok(Self {
             directory,
             output,
+            pace,
             header,
             sha256,
             chunks: Vec::new(),
@@ -129,11 +133,14 @@ impl SnapshotWriter {
     /// Appends to the record stream.
     fn stream(&mut self, mut bytes: &[u8]) -> Result<(), SnapshotError> {
         while !bytes.is_empty() {
-            let room = self.start + CHUNK_BYTES_MAX - self.buffer.len();
+            let room = STEP_BYTES - self.buffer.len() % STEP_BYTES;
             let (now, later) = bytes.split_at(room.min(bytes.len()));
             self.buffer.extend_from_slice(now);
             bytes = later;
             if now.len() == room {
+                self.pace.make_way();
+            }
+            if self.buffer.len() == self.start + CHUNK_BYTES_MAX {
                 self.seal_chunk();
                 self.begin_chunk()?;
             }
@@ -178,6 +185,10 @@ pub(super) fn place(record: &Record) -> (bool, &[u8]) {
 
 /// A full chunk, which is whole blocks.
 const CHUNK_BYTES_MAX: usize = format::CHUNK_HEADER_BYTES + format::CHUNK_PAYLOAD_BYTES_MAX;
+
+/// Encoded before others get the processor: some 30 microseconds.
+const STEP_BYTES: usize = 32 << 10;
+const _: () = assert!(CHUNK_BYTES_MAX.is_multiple_of(STEP_BYTES));
 
 /// Ends a SHA-256 computation.
 pub(super) fn sha256_of(context: digest::Context) -> [u8; 32] {
