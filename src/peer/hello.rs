@@ -164,8 +164,9 @@ pub enum Goodbye {
     /// The other's data directory is older than what it acknowledged.
     #[error(
         "the data directory of {name:?} is older than what this node acknowledged: it had \
-         {acknowledged}, and has {found} (restored from a backup or an image?); remove the \
-         node from the cluster, empty its directory and let it join again"
+         {acknowledged}, and has {found} (restored from a backup or an image, or its last write \
+         damaged after a crash?); remove this node from the cluster, empty its directory and let \
+         it join again"
     )]
     RolledBack {
         /// Its `node_id`.
