@@ -23,6 +23,7 @@ mod archived;
 mod auto_snapshots;
 mod autopilot_paths;
 mod autopilot_state;
+mod client;
 mod clock;
 mod consent;
 mod cubbyhole;
@@ -57,6 +58,7 @@ mod rotation_paths;
 mod router;
 mod scratch;
 mod seal_state;
+mod settings;
 mod snapshots;
 mod storage;
 mod successor;
@@ -70,7 +72,7 @@ mod wrapping;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, SystemTime};
 
-use arc_swap::ArcSwapOption;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use serde_json::{Map, Value};
 
 use crate::barrier;
@@ -93,10 +95,12 @@ use tokens::UseLocks;
 use userpass::Logins;
 
 pub use api::*;
+pub(crate) use client::{client_address, with_client_address};
 pub use join_search::{LeaderApi, LeaderApiError, MemberSeal};
 pub use join_status::JoinFailure;
 pub use migration::{MIGRATION, refuse_migrating};
 pub use scratch::{Scratch, ScratchError};
+pub(crate) use settings::{Settings, UserLockout};
 pub use snapshots::{AcceptedSnapshot, PreparedSnapshot, SnapshotSource};
 pub use wrapping::wrap_ttl;
 
@@ -174,6 +178,7 @@ pub struct Vault {
     use_locks: UseLocks,
     tidy_turn: tokio::sync::Mutex<()>,
     logins: Logins,
+    settings: ArcSwap<Settings>,
 }
 
 impl Vault {
@@ -214,6 +219,7 @@ impl Vault {
             use_locks: UseLocks::default(),
             tidy_turn: tokio::sync::Mutex::default(),
             logins: Logins::default(),
+            settings: ArcSwap::default(),
         });
         tokio::spawn(active::watch(
             Arc::downgrade(&vault),

@@ -1,0 +1,37 @@
+//! Server-wide limits from the configuration file.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Vault;
+
+/// Limits that apply wherever a mount does not set its own. `None` selects
+/// OpenBao's default.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Settings {
+    pub(crate) default_lease_ttl: Option<Duration>,
+    pub(crate) max_lease_ttl: Option<Duration>,
+    /// The `user_lockout` stanzas by label: an auth method type, or `all`.
+    pub(crate) user_lockout: BTreeMap<String, UserLockout>,
+    /// Set by `BAO_DISABLE_USER_LOCKOUT`; overrides stanzas and mounts.
+    pub(crate) disable_user_lockout: bool,
+    /// The size limit that storage enforces; used to warn before it is reached.
+    pub(crate) max_entry_size: Option<usize>,
+}
+
+/// One `user_lockout` stanza.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct UserLockout {
+    pub(crate) threshold: Option<u64>,
+    pub(crate) duration: Option<Duration>,
+    pub(crate) counter_reset: Option<Duration>,
+    pub(crate) disabled: Option<bool>,
+}
+
+impl Vault {
+    /// Applies `settings` to every later request.
+    pub(crate) fn configure(&self, settings: Settings) {
+        self.settings.store(Arc::new(settings));
+    }
+}
