@@ -10,6 +10,9 @@ pub const FILE_BYTES_MAX: usize = 1 << 20;
 /// The deepest nesting of blocks, lists and objects.
 const DEPTH_MAX: usize = 16;
 
+/// Bounds the search for the end of `${`, so that parsing stays linear.
+const INTERPOLATION_BYTES_MAX: usize = 256;
+
 /// A value and the line it begins on, from 1.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Node {
@@ -66,11 +69,13 @@ pub fn parse(text: &str) -> Result<Vec<Entry>, SyntaxError> {
     let mut parser = Parser {
         rest: text.strip_prefix('\u{feff}').unwrap_or(text),
         line: 1,
+        is_json: false,
     };
-    parser.skip_blank();
+    parser.skip_blank()?;
     if parser.take('{') {
+        parser.is_json = true;
         let entries = parser.entries(Some('}'), 1)?;
-        parser.skip_blank();
+        parser.skip_blank()?;
         return match parser.peek() {
             None => Ok(entries),
             Some(other) => Err(parser.expected("the end of the file", Some(other))),
@@ -82,6 +87,7 @@ pub fn parse(text: &str) -> Result<Vec<Entry>, SyntaxError> {
 struct Parser<'a> {
     rest: &'a str,
     line: usize,
+    is_json: bool,
 }
 
 impl Parser<'_> {
@@ -105,10 +111,13 @@ impl Parser<'_> {
     }
 
     /// White space, line ends and comments.
-    fn skip_blank(&mut self) {
+    fn skip_blank(&mut self) -> Result<(), SyntaxError> {
         loop {
-            if self.rest.starts_with("/*") {
-                let comment = self.rest.find("*/").map_or(self.rest.len(), |end| end + 2);
+            if let Some(body) = self.rest.strip_prefix("/*") {
+                let Some(end) = body.find("*/") else {
+                    return Err(self.error("comment not terminated: expected \"*/\"".into()));
+                };
+                let comment = end + "/**/".len();
                 self.line += self.rest[..comment].matches('\n').count();
                 self.rest = &self.rest[comment..];
             } else if self.rest.starts_with('#') || self.rest.starts_with("//") {
@@ -116,7 +125,7 @@ impl Parser<'_> {
             } else if self.peek().is_some_and(char::is_whitespace) {
                 self.advance();
             } else {
-                return;
+                return Ok(());
             }
         }
     }
@@ -142,7 +151,7 @@ impl Parser<'_> {
         self.check_depth(depth)?;
         let mut entries = Vec::new();
         loop {
-            self.skip_blank();
+            self.skip_blank()?;
             match (self.peek(), close) {
                 (None, None) => return Ok(entries),
                 (Some(found), Some(close)) if found == close => {
@@ -152,7 +161,7 @@ impl Parser<'_> {
                 (None, Some(_)) => return Err(self.expected("\"}\"", None)),
                 _ => entries.push(self.entry(depth)?),
             }
-            self.skip_blank();
+            self.skip_blank()?;
             self.take(',');
         }
     }
@@ -162,19 +171,19 @@ impl Parser<'_> {
         let key = self.key()?;
         let mut labels = Vec::new();
         loop {
-            self.skip_blank();
+            self.skip_blank()?;
             let node = match self.peek() {
                 Some('=' | ':') => {
                     if !labels.is_empty() {
                         return Err(self.expected("\"{\" after a block's label", self.peek()));
                     }
                     self.advance();
-                    self.skip_blank();
+                    self.skip_blank()?;
                     self.value(depth)?
                 }
                 Some('{') => self.value(depth)?,
-                Some('"') => {
-                    labels.push(self.text()?);
+                Some(first) if first == '"' || first == '_' || first.is_alphabetic() => {
+                    labels.push(self.key()?);
                     continue;
                 }
                 other => {
@@ -221,7 +230,7 @@ impl Parser<'_> {
                 self.advance();
                 Data::List(self.list(depth + 1)?)
             }
-            Some(first) if first.is_ascii_digit() || first == '-' => self.number()?,
+            Some(first) if first.is_ascii_digit() || "-.".contains(first) => self.number()?,
             Some(first) if first.is_alphabetic() => {
                 let word = self.word();
                 match word.as_str() {
@@ -241,7 +250,12 @@ impl Parser<'_> {
 
     fn number(&mut self) -> Result<Data, SyntaxError> {
         let negative = self.take('-');
-        let word = self.word();
+        let mut word = self.word();
+        if let Some(digits) = word.strip_prefix("0x").or(word.strip_prefix("0X"))
+            && let Ok(number) = u64::from_str_radix(digits, 16)
+        {
+            word = number.to_string();
+        }
         if word.parse::<f64>().is_ok_and(f64::is_finite) {
             let sign = if negative { "-" } else { "" };
             return Ok(Data::Number(format!("{sign}{word}")));
@@ -253,61 +267,112 @@ impl Parser<'_> {
         self.check_depth(depth)?;
         let mut elements = Vec::new();
         loop {
-            self.skip_blank();
+            self.skip_blank()?;
             if self.take(']') {
                 return Ok(elements);
             }
+            if self.take(',') {
+                continue;
+            }
             elements.push(self.value(depth)?);
-            self.skip_blank();
+            self.skip_blank()?;
             if !self.take(',') && self.peek() != Some(']') {
                 return Err(self.expected("\",\" or \"]\"", self.peek()));
             }
         }
     }
 
-    /// A quoted text on one line.
+    /// A quoted string on one line. It is collected as bytes because `\x` and octal
+    /// escapes may spell one character in several steps.
     fn text(&mut self) -> Result<String, SyntaxError> {
         self.advance();
-        let mut text = String::new();
+        let mut bytes = Vec::new();
         loop {
+            bytes.extend(self.interpolation().as_bytes());
             match self.peek() {
                 None | Some('\n') => return Err(self.expected("a closing quote", self.peek())),
                 Some('"') => {
                     self.advance();
-                    return Ok(text);
+                    return String::from_utf8(bytes)
+                        .map_err(|_| self.error("string is not valid UTF-8".into()));
                 }
                 Some('\\') => {
                     self.advance();
-                    text.push(self.escape()?);
+                    self.escape(&mut bytes)?;
                 }
                 Some(character) => {
                     self.advance();
-                    text.push(character);
+                    bytes.extend(character.encode_utf8(&mut [0; 4]).as_bytes());
                 }
             }
         }
     }
 
-    fn escape(&mut self) -> Result<char, SyntaxError> {
-        let character = self.advance();
-        let digits = match character {
-            Some('n') => return Ok('\n'),
-            Some('r') => return Ok('\r'),
-            Some('t') => return Ok('\t'),
-            Some(plain @ ('"' | '\\' | '/')) => return Ok(plain),
-            Some('u') => 4,
-            Some('U') => 8,
+    /// Takes every `${…}` that starts here. HCL keeps them verbatim, including
+    /// quotes and backslashes. One that is not closed is ordinary text.
+    fn interpolation(&mut self) -> &str {
+        let start = self.rest;
+        while !self.is_json && self.rest.starts_with("${") {
+            let mut depth = 0;
+            let bytes = self.rest.bytes().take(INTERPOLATION_BYTES_MAX);
+            let end = bytes.take_while(|byte| *byte != b'\n').position(|byte| {
+                depth += i32::from(byte == b'{') - i32::from(byte == b'}');
+                byte == b'}' && depth == 0
+            });
+            let Some(end) = end else { break };
+            self.rest = &self.rest[end + 1..];
+        }
+        &start[..start.len() - self.rest.len()]
+    }
+
+    fn escape(&mut self, bytes: &mut Vec<u8>) -> Result<(), SyntaxError> {
+        let is_byte = matches!(self.peek(), Some('x' | '0'..='3'));
+        let code = match self.advance() {
+            Some('a') => 0x07,
+            Some('b') => 0x08,
+            Some('t') => 0x09,
+            Some('n') => 0x0a,
+            Some('v') => 0x0b,
+            Some('f') => 0x0c,
+            Some('r') => 0x0d,
+            Some(plain @ ('"' | '\\' | '/')) => u32::from(plain),
+            Some(first @ '0'..='3') => {
+                (u32::from(first) - u32::from('0')) * 64 + self.digits(2, 8)?
+            }
+            Some('x') => self.digits(2, 16)?,
+            Some('u') => self.utf16()?,
+            Some('U') => self.digits(8, 16)?,
             other => return Err(self.expected("an escape sequence", other)),
         };
-        let code = self.rest.get(..digits);
-        let character = code
-            .and_then(|code| u32::from_str_radix(code, 16).ok())
-            .and_then(char::from_u32);
-        let Some(character) = character else {
-            return Err(self.error("expected a character code after \\u".into()));
-        };
-        self.rest = &self.rest[digits..];
-        Ok(character)
+        match (u8::try_from(code), char::from_u32(code)) {
+            (Ok(byte), _) if is_byte => bytes.push(byte),
+            (_, Some(character)) => bytes.extend(character.encode_utf8(&mut [0; 4]).as_bytes()),
+            (_, None) => return Err(self.error("escape sequence is not a character".into())),
+        }
+        Ok(())
+    }
+
+    /// The code point after `\u`, which JSON may write as a surrogate pair.
+    fn utf16(&mut self) -> Result<u32, SyntaxError> {
+        let high = self.digits(4, 16)?;
+        if (0xd800..0xdc00).contains(&high)
+            && self.take('\\')
+            && self.take('u')
+            && let low @ 0xdc00..0xe000 = self.digits(4, 16)?
+        {
+            return Ok(0x10000 + ((high - 0xd800) << 10) + (low - 0xdc00));
+        }
+        Ok(high)
+    }
+
+    fn digits(&mut self, count: usize, radix: u32) -> Result<u32, SyntaxError> {
+        (0..count).try_fold(0, |code, _| {
+            let found = self.advance();
+            let digit = found.and_then(|digit| digit.to_digit(radix));
+            let digit =
+                digit.ok_or_else(|| self.expected("a digit in the escape sequence", found))?;
+            Ok(code * radix + digit)
+        })
     }
 
     /// `<<WORD` … `WORD`; with `<<-` the common indentation is cut.
@@ -399,6 +464,10 @@ mod tests {
         check(r#"a = "x\ty\"\\\u0041\U0001F600""#, "x\ty\"\\A\u{1f600}");
         check("a = <<EOF\none\n  two\nEOF\n", "one\n  two\n");
         check("a = <<-EOF\n    one\n      two\n    EOF\n", "one\n  two\n");
+        check(r#"a = "\x41\101\xc3\xa9\a""#, "AAé\x07");
+        check(r#"{"a": "\ud83d\ude00\b"}"#, "\u{1f600}\x08");
+        check(r#"a = "${f("\x41")}\x41""#, r#"${f("\x41")}A"#);
+        check(r#"/*/ a = "x" */ a = "${""#, "${");
         check("\u{feff}a = \"b\"", "b");
     }
 
@@ -462,7 +531,7 @@ mod tests {
         ] {
             let shown: String = text.chars().take(12).collect();
             let parsed = parse(&text);
-            assert!(parsed.is_err() || shown.starts_with("/*"), "{shown}");
+            assert!(parsed.is_err(), "{shown}");
         }
     }
 }
