@@ -122,6 +122,14 @@ impl Vault {
         })
     }
 
+    /// Checks that a token is valid without spending a use, so that the HTTP layer
+    /// can reject a request before it buffers a large body.
+    pub(crate) async fn check_token(&self, token: Option<&str>) -> Result<(), VaultError> {
+        let session = self.session().await?;
+        let found = self.live_token(&session, token.unwrap_or_default()).await?;
+        found.map(drop).ok_or(VaultError::PermissionDenied)
+    }
+
     /// Leave to do something that is no logical request, for whoever sent a token.
     ///
     /// # Errors
