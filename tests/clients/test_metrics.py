@@ -9,7 +9,7 @@ from servers import REPOSITORY
 from waiting import await_that
 
 METRICS = "sys/metrics"
-DOCUMENTED = (REPOSITORY / "docs" / "operations.md").read_text()
+DOCUMENTED = (REPOSITORY / "docs" / "reference" / "metrics.md").read_text()
 
 
 def numbers(node, token=None, **labels):
@@ -63,8 +63,7 @@ def test_schedules_tell_of_their_snapshots_and_every_name_is_documented(cluster,
         for node in (active, cluster.standbys()[0]):
             for name in numbers(node, token):
                 name = re.sub(r"_(sum|count)$", "", name)
-                short = "…" + re.sub(r"^vault_raft_storage_stats", "", name)
-                assert f"`{name}`" in DOCUMENTED or f"`{short}`" in DOCUMENTED, name
+                assert f"`{name}`" in DOCUMENTED, name
     finally:
         active.request("DELETE", schedule, token)
 

@@ -1,4 +1,4 @@
-//! The safety argument in DESIGN.md names assertions, properties, transcripts
+//! `docs/internals/safety.md` names assertions, properties, transcripts
 //! and mutants: all of them are there, and no mutant is left out.
 
 use std::collections::BTreeSet;
@@ -58,7 +58,7 @@ impl Evidence {
                 missing.push(format!("not a row of four cells: {row}"));
                 continue;
             };
-            if rule.starts_with("rule,") {
+            if rule == "Rule" {
                 continue;
             }
             let mut complain =
@@ -113,16 +113,17 @@ fn properties(cell: &str) -> impl Iterator<Item = &str> {
         .filter(|word| word.chars().filter(char::is_ascii_uppercase).count() == 2 && 2 < word.len())
 }
 
-fn argument_of(design: &str) -> &str {
-    let start = design.find("## The safety argument").expect("the section");
-    let section = &design[start + 3..];
+fn argument_of(page: &str) -> &str {
+    let start = page.find("## Rules").expect("the section");
+    let section = &page[start + 3..];
     &section[..section.find("\n## ").unwrap_or(section.len())]
 }
 
 #[test]
 fn safety_argument_names_what_there_is() {
-    let design = std::fs::read_to_string(files::root().join("DESIGN.md")).expect("DESIGN.md");
-    let missing = Evidence::of_the_tree().missing(argument_of(&design));
+    let path = files::root().join("docs/internals/safety.md");
+    let page = std::fs::read_to_string(path).expect("the safety argument");
+    let missing = Evidence::of_the_tree().missing(argument_of(&page));
     assert_none("the safety argument", &missing);
 }
 
