@@ -8,6 +8,7 @@ mod entrance;
 mod files;
 mod imports;
 mod lengths;
+mod manual;
 mod names;
 mod reachable;
 mod source;
