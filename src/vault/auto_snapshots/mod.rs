@@ -61,7 +61,7 @@ impl Vault {
                 let (config, _) = config.ok_or(VaultError::NotFound)?;
                 Ok(Some(data(config.shown())))
             }
-            ("config", Method::Update) => self.configure(session, name, request).await,
+            ("config", Method::Update) => self.configure_schedule(session, name, request).await,
             ("config", Method::Delete) => {
                 let mut batch = session.batch();
                 batch.delete(&format!("{CONFIGS}{name}"));
@@ -112,7 +112,7 @@ impl Vault {
         metrics
     }
 
-    async fn configure(
+    async fn configure_schedule(
         &self,
         session: &Session,
         name: &str,
