@@ -6,6 +6,7 @@
 //! certainly not executed; only then may it be tried again elsewhere.
 
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,6 +27,14 @@ use super::body::Body;
 use super::request::{Arrival, WORDS};
 use super::router::Router;
 use crate::physical::BoxFuture;
+use crate::vault::{client_address, with_client_address};
+
+/// The client's IP address, set by the forwarding node.
+const CLIENT_ADDRESS: &str = "x-holdfast-client-address";
+/// The authority of requests from nodes that set [`CLIENT_ADDRESS`] themselves.
+/// Older nodes pass that header on from the client, but always send the authority
+/// `active`, which a client cannot change.
+const AUTHORITY: &str = "v2.active";
 
 /// Why a request got no answer from the active node.
 #[derive(Debug, thiserror::Error)]
@@ -203,14 +212,27 @@ pub fn request(
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
     let mut request = Request::builder()
         .method(method.clone())
-        .uri(format!("https://active{path}"))
+        .uri(format!("https://{AUTHORITY}{path}"))
         .body(body)?;
     let mut headers = end_to_end(headers);
     for word in WORDS {
         headers.remove(word);
     }
+    headers.remove(CLIENT_ADDRESS);
+    if let Some(address) = client_address() {
+        headers.insert(CLIENT_ADDRESS, address.to_string().try_into()?);
+    }
     *request.headers_mut() = headers;
     Ok(request)
+}
+
+/// The client's address, unless the client could have supplied it.
+fn original_client<B>(request: &Request<B>) -> Option<IpAddr> {
+    if request.uri().host() != Some(AUTHORITY) {
+        return None;
+    }
+    let address = request.headers().get(CLIENT_ADDRESS)?;
+    address.to_str().ok()?.parse().ok()
 }
 
 /// Headers without those that belong to one connection.
@@ -243,7 +265,8 @@ pub async fn serve(stream: impl Stream, router: Arc<Router>, arrival: Arrival) {
         let arrival = Arc::clone(&arrival);
         async move {
             let request = request.map(|body| body.map_err(Into::into).boxed_unsync());
-            Ok::<_, Infallible>(router.route(request, &arrival).await)
+            let client = original_client(&request);
+            Ok::<_, Infallible>(with_client_address(client, router.route(request, &arrival)).await)
         }
     });
     let served = hyper::server::conn::http2::Builder::new(TokioExecutor::new())
@@ -257,5 +280,24 @@ pub async fn serve(stream: impl Stream, router: Arc<Router>, arrival: Arrival) {
         .await;
     if let Err(error) = served {
         tracing::debug!(%error, "forwarded requests ended");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::body::empty;
+
+    #[tokio::test]
+    async fn client_cannot_choose_its_forwarded_address() {
+        let claimed = Request::get("https://active/v1/kv/a").header(CLIENT_ADDRESS, "10.0.0.1");
+        // An older standby forwards the request exactly like this.
+        let claimed = claimed.body(()).unwrap();
+        assert_eq!(original_client(&claimed), None);
+        for address in [None, "192.0.2.7".parse().ok(), "2001:db8::1".parse().ok()] {
+            let send = async { request(&Method::GET, claimed.uri(), claimed.headers(), empty()) };
+            let sent = with_client_address(address, send).await.unwrap();
+            assert_eq!(original_client(&sent), address);
+        }
     }
 }

@@ -22,7 +22,7 @@ use super::{
     errors, health, init, leader, logical, metrics, openapi, raft, seal, snapshot, upload,
 };
 use crate::physical::PhysicalError;
-use crate::vault::VaultError;
+use crate::vault::{VaultError, client_address, with_client_address};
 
 /// What status replies say of this server.
 #[derive(Clone, Debug)]
@@ -249,7 +249,7 @@ pub(super) fn finished(mut reply: Reply, head_only: bool, identity: &Identity) -
 pub(super) async fn to_its_end<T: Send + 'static>(
     request: impl Future<Output = Result<T, VaultError>> + Send + 'static,
 ) -> Result<T, VaultError> {
-    match tokio::spawn(request).await {
+    match tokio::spawn(with_client_address(client_address(), request)).await {
         Ok(outcome) => outcome,
         Err(_) => Err(VaultError::Internal("request handler stopped".into())),
     }

@@ -2,7 +2,7 @@
 //! and an end that lets requests finish.
 
 use std::convert::Infallible;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,6 +23,7 @@ use super::metrics::MetricsAccess;
 use super::patience::{Activity, Impatient, Patience};
 use super::request::Arrival;
 use super::tls::ReloadableTls;
+use crate::vault::with_client_address;
 
 /// Bounds of one listener.
 #[derive(Clone, Copy, Debug)]
@@ -209,10 +210,10 @@ impl Endpoint {
     async fn connection(self: Arc<Self>, stream: TcpStream) {
         // Replies are small and whole: waiting to fill packets only delays.
         let _ = stream.set_nodelay(true);
+        let peer = stream.peer_addr().ok().map(|peer| peer.ip().to_canonical());
         let Some(tls) = &self.tls else {
-            let peer = stream.peer_addr().map(|peer| peer.ip().to_canonical());
-            let is_private = peer.is_ok_and(|peer| peer.is_loopback());
-            return self.serve(stream, Protocol::Http1, is_private).await;
+            let is_private = peer.is_some_and(|peer| peer.is_loopback());
+            return self.serve(stream, Protocol::Http1, peer, is_private).await;
         };
         let acceptor = tokio_rustls::TlsAcceptor::from(tls.current());
         let handshake = tokio::time::timeout(self.limits.head_time_max, acceptor.accept(stream));
@@ -224,12 +225,12 @@ impl Endpoint {
                     Some(b"h2") => Protocol::Http2,
                     _ => Protocol::Http1,
                 };
-                self.serve(stream, protocol, true).await;
+                self.serve(stream, protocol, peer, true).await;
             }
         }
     }
 
-    async fn serve<S>(&self, stream: S, protocol: Protocol, is_private: bool)
+    async fn serve<S>(&self, stream: S, protocol: Protocol, peer: Option<IpAddr>, is_private: bool)
     where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
@@ -262,7 +263,7 @@ impl Endpoint {
             let in_flight = activity.begin();
             let request = received(request, activity.begin());
             async move {
-                let reply = entrance.route(request, &arrival).await;
+                let reply = with_client_address(peer, entrance.route(request, &arrival)).await;
                 // The guard lives as long as the reply's body.
                 let reply: Response<_> = reply.map(|body| Guarded { body, in_flight });
                 Ok::<_, Infallible>(reply)

@@ -12,7 +12,7 @@ use crate::physical::BoxFuture;
 use crate::physical::measure::Metric;
 use crate::vault::{
     Health, InitRequest, InitResponse, JoinBody, LeaderStatus, Request, Response, SealStatus,
-    UnsealRequest, Vault, VaultError,
+    UnsealRequest, Vault, VaultError, client_address, with_client_address,
 };
 
 /// A client's token.
@@ -184,11 +184,11 @@ impl VaultService for Arc<Vault> {
                 return self.snapshot_apply(accepted).await;
             }
             let vault = Arc::clone(self);
-            tokio::spawn(async move {
+            tokio::spawn(with_client_address(client_address(), async move {
                 if let Err(error) = vault.snapshot_apply(accepted).await {
                     tracing::error!(%error, "restore a snapshot that was accepted");
                 }
-            });
+            }));
             Ok(())
         })
     }
