@@ -131,7 +131,10 @@ impl SharedDraft {
             table: name(draft.table, "openbao_kv_store"),
             ha_table: name(draft.ha_table, "openbao_ha_locks"),
             max_parallel: usize::try_from(count).unwrap_or(usize::MAX),
-            connect_tries: draft.connect_tries.unwrap_or(1),
+            connect_tries: match draft.connect_tries {
+                Some(0) => u64::MAX,
+                tries => tries.unwrap_or(1),
+            },
             skip_create_table: draft.skip_create_table,
         }))
     }
@@ -147,8 +150,10 @@ impl PostgresqlDraft {
                 Some(table) => Some(table),
                 None => section.parsed("haTable", "a table's name", name)?,
             },
-            max_parallel: section.integer("max_parallel", 1, 10_000)?,
-            connect_tries: section.integer("max_connect_retries", 1, 1 << 32)?,
+            max_parallel: section
+                .integer("max_parallel", 0, 10_000)?
+                .filter(|count| *count != 0),
+            connect_tries: section.integer("max_connect_retries", 0, 1 << 32)?,
             skip_create_table: section.boolean("skip_create_table")?.unwrap_or(false),
             ha_enabled: section.boolean("ha_enabled")?.unwrap_or(false),
         };

@@ -73,7 +73,7 @@ class Postgres:
         place = f"postgres://vault:{self.password}@127.0.0.1:{self.port}/postgres"
         return f"{place}?sslmode=verify-full&sslrootcert={self.tls.certificate}"
 
-    def start(self):
+    def start(self, **settings):
         with self.log.open("ab") as log:
             self.process = subprocess.Popen(
                 [
@@ -81,6 +81,7 @@ class Postgres:
                     "-c", "listen_addresses=127.0.0.1", "-c", f"unix_socket_directories={self.directory}",
                     "-c", "ssl=on", "-c", f"ssl_cert_file={self.tls.certificate}",
                     "-c", f"ssl_key_file={self.tls.key}",
+                    *(f"--{name}={value}" for name, value in settings.items()),
                 ],  # fmt: skip
                 preexec_fn=self._become_user,
                 cwd=self.directory,
@@ -119,7 +120,7 @@ class Postgres:
     def query(self, statement, code=0):
         """The rows, one text each. `code=None`: however it ends."""
         done = subprocess.run(
-            [self.programs / "psql", self.url, "-qAtX", "-c", statement],
+            [self.programs / "psql", self.url.partition("?")[0], "-qAtX", "-c", statement],
             capture_output=True,
             text=True,
             timeout=30,
@@ -130,6 +131,35 @@ class Postgres:
     def close(self):
         self.kill()
         shutil.rmtree(self.directory, ignore_errors=True)
+
+
+class PgBouncer:
+    """A pooler in transaction mode. It resets the server session after every transaction,
+    so a client that relies on session state fails every time rather than occasionally."""
+
+    def __init__(self, database: Postgres) -> None:
+        program = shutil.which("pgbouncer", path=f"{os.environ['PATH']}:/usr/sbin")
+        assert program, "pgbouncer is missing: `make test` installs it"
+        port = free_port()
+        self.url = f"postgres://vault:{database.password}@127.0.0.1:{port}/postgres?sslmode=disable"
+        users, config = database.directory / "users.txt", database.directory / "pgbouncer.ini"
+        users.write_text(f'"vault" "{database.password}"\n')
+        config.write_text(
+            f"[databases]\npostgres = host=127.0.0.1 port={database.port}\n"
+            f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\n"
+            f"auth_type = md5\nauth_file = {users}\npool_mode = transaction\n"
+            "default_pool_size = 40\nserver_round_robin = 1\nserver_reset_query_always = 1\n"
+            "server_login_retry = 0\napplication_name_add_host = 1\n"
+        )
+        with database.log.open("ab") as log:
+            self.process = subprocess.Popen(
+                [program, config], preexec_fn=database._become_user, stdout=log, stderr=log
+            )
+        await_that("PgBouncer", lambda: not socket.create_connection(("127.0.0.1", port)).close())
+
+    def close(self) -> None:
+        self.process.kill()
+        self.process.wait()
 
 
 class Relay(socketserver.ThreadingTCPServer):

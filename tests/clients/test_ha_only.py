@@ -185,17 +185,21 @@ def test_requests_that_are_given_up_leave_no_stale_picture(shared, database):
 
 
 def test_frozen_leader_writes_no_more_when_it_wakes(shared):
+    check_frozen_leaders(shared, attempts=3)
+
+
+def check_frozen_leaders(shared, attempts):
     token = shared.root_token
     # It must not hand on what it cannot write itself: that would be fine.
     alone = {"X-Vault-No-Request-Forwarding": "true"}
-    for attempt in range(3):
+    for attempt in range(attempts):
         old = shared.await_active()
         keys = [f"frozen/{attempt}/{number}" for number in range(24)]
         # Large enough that some are half sent when it freezes.
         answers = [None] * len(keys)
 
         def write(number, key, node=old, answers=answers):
-            with contextlib.suppress(Exception):
+            with contextlib.suppress(requests.ConnectionError):
                 answers[number] = put(node, token, key, "old" * 60_000, timeout=60, headers=alone).status_code
 
         writers = [threading.Thread(target=write, args=pair) for pair in enumerate(keys)]

@@ -8,8 +8,12 @@
 //! statement, reach an error or a log.
 
 mod address;
+mod certificate;
+mod dialer;
+mod keywords;
 mod picture;
 mod seen;
+mod settings;
 mod sql;
 mod stream;
 mod tls;
@@ -19,9 +23,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use deadpool_postgres::{
-    ClientWrapper, Hook, HookError, Manager, ManagerConfig, Object, Pool, PoolError,
-    RecyclingMethod, Runtime, TimeoutType, Timeouts,
+    ClientWrapper, Manager, ManagerConfig, Object, Pool, PoolError, RecyclingMethod, Runtime,
+    TimeoutType, Timeouts,
 };
+use futures_util::future::join3;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Row, SimpleQueryMessage};
 
@@ -29,6 +34,7 @@ use super::{Change, SharedStorage, StepError, Succession};
 use crate::physical::{BoxFuture, PhysicalError, Reader};
 use crate::types::{Pair, StoredValue};
 pub use address::Address;
+use dialer::Dialer;
 use picture::Picture;
 use seen::Seen;
 use sql::{Place, Statements, storage_path};
@@ -86,13 +92,17 @@ impl Postgresql {
         let storage = Arc::new(Self {
             pictures: pool(options.max_parallel)?,
             singles: pool(SINGLES)?,
-            sql: Arc::new(Statements::new(&options.table, &options.ha_table)),
+            sql: Arc::new(Statements::new(
+                &options.table,
+                &options.ha_table,
+                options.address.settings.sql(),
+            )),
             seen: Arc::default(),
         });
         let mut pause = Duration::from_millis(50);
         let mut tries = 1;
-        while let Err(error) = storage.prepare(options.skip_create_table).await {
-            if options.connect_tries <= tries {
+        while let Err(error) = storage.prepare(&options).await {
+            if options.connect_tries <= tries || matches!(error, PhysicalError::Refused { .. }) {
                 return Err(error);
             }
             tracing::warn!(%error, tries, "the database is not ready");
@@ -103,18 +113,19 @@ impl Postgresql {
         Ok(storage)
     }
 
-    async fn prepare(&self, skip_create_table: bool) -> Result<(), PhysicalError> {
+    async fn prepare(&self, options: &PostgresqlOptions) -> Result<(), PhysicalError> {
         let session = connection(&self.singles).await?;
         let version = "SELECT current_setting('server_version_num')::int >= 90600";
         let rows = timed(session.query_typed(version, &[])).await?;
         if !rows.first().is_some_and(|row| row.get(0)) {
             return Err(unavailable("PostgreSQL 9.6 or later is needed"));
         }
-        if skip_create_table {
+        options.address.settings.validate(&session).await?;
+        if options.skip_create_table {
             return Ok(());
         }
         for statement in &self.sql.create {
-            let created = timed(session.batch_execute(statement)).await;
+            let created = self.transact(&session, statement, &[]).await;
             // Another node makes the same table at this moment.
             if let Err(Trouble::Database(error)) = &created
                 && error.code().is_some_and(|code| code.code() == "23505")
@@ -126,13 +137,57 @@ impl Postgresql {
         Ok(())
     }
 
+    /// One statement; a connection whose answer is outstanding is closed, not kept.
+    async fn ask(
+        &self,
+        session: Object,
+        statement: &str,
+        parameters: &[Parameter<'_>],
+    ) -> Result<Vec<Row>, Trouble> {
+        let rows = self.transact(&session, statement, parameters).await;
+        if matches!(rows, Err(Trouble::NoAnswer)) {
+            drop(Object::take(session));
+        }
+        rows
+    }
+
+    /// Runs one statement as a transaction, under the run-time parameters.
+    async fn transact(
+        &self,
+        session: &ClientWrapper,
+        statement: &str,
+        parameters: &[Parameter<'_>],
+    ) -> Result<Vec<Row>, Trouble> {
+        let query = session.query_typed(statement, parameters);
+        if self.sql.settings.is_empty() {
+            return timed(query).await;
+        }
+        // The first poll queues all three in order. That takes one round trip, and a
+        // cancelled caller cannot return an open transaction to the pool.
+        let begin = format!("BEGIN; {}", self.sql.settings);
+        let pipeline = join3(
+            session.batch_execute(&begin),
+            query,
+            session.batch_execute("COMMIT"),
+        );
+        match timed(async { Ok(pipeline.await) }).await? {
+            // BEGIN itself failed, so the statement may have committed on its own.
+            (Err(_), Ok(_), _) => Err(Trouble::NoAnswer),
+            (begun, rows, committed) => (begun.and(rows))
+                .and_then(|rows| committed.map(|()| rows))
+                .map_err(Trouble::Database),
+        }
+    }
+
     /// Ends those of our sessions that `waiting` has waited for too long: what
     /// was sent by a node that fell asleep in the middle.
     async fn end_predecessors(&self, waiting: i32) -> Result<(), PhysicalError> {
         tracing::warn!("a former leader holds up the storage: ending its sessions");
         let session = connection(&self.singles).await?;
+        // PgBouncer may append the client's address to the name.
         let end = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
-                   WHERE pid = ANY (pg_blocking_pids($1)) AND application_name = $2";
+                   WHERE pid = ANY (pg_blocking_pids($1)) \
+                   AND split_part(application_name, ' - ', 1) = $2";
         let name = APPLICATION.to_owned();
         timed(session.query_typed(end, &[(&waiting, Type::INT4), (&name, Type::TEXT)])).await?;
         Ok(())
@@ -145,9 +200,14 @@ impl Postgresql {
         succession: &Succession<'_>,
     ) -> Result<Option<Vec<u8>>, PhysicalError> {
         // Whatever happens to this node, its lock is gone after that time.
-        let begin = "BEGIN; SET LOCAL idle_in_transaction_session_timeout = '5s'; \
-                     SELECT pg_backend_pid()";
-        let begun = timed(session.simple_query(begin)).await?;
+        // A configured timeout must not end the wait before the predecessor is evicted.
+        let begin = format!(
+            "BEGIN ISOLATION LEVEL READ COMMITTED; {} \
+             SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = 0; \
+             SET LOCAL idle_in_transaction_session_timeout = '5s'; SELECT pg_backend_pid()",
+            self.sql.settings
+        );
+        let begun = timed(session.simple_query(&begin)).await?;
         let pid = begun.iter().find_map(|message| match message {
             SimpleQueryMessage::Row(row) => row.get(0)?.parse::<i32>().ok(),
             _ => None,
@@ -211,7 +271,7 @@ impl SharedStorage for Postgresql {
             let session = connection(&self.singles).await?;
             let asked: [Parameter<'_>; 2] =
                 [(&paths, Type::TEXT_ARRAY), (&names, Type::TEXT_ARRAY)];
-            let rows = ask(session, &self.sql.values, &asked).await?;
+            let rows = self.ask(session, &self.sql.values, &asked).await?;
             let mut values = vec![None; keys.len()];
             for row in rows {
                 let position = usize::try_from(row.get::<_, i64>(0)).unwrap_or(0);
@@ -236,7 +296,7 @@ impl SharedStorage for Postgresql {
             };
             let session = connection(&self.singles).await?;
             let asked: [Parameter<'_>; 2] = [(&path, Type::TEXT), (&key, Type::TEXT)];
-            let rows = ask(session, &self.sql.page, &asked).await?;
+            let rows = self.ask(session, &self.sql.page, &asked).await?;
             let pair = |row: &Row| {
                 let key = storage_path(row.get(0), row.get(1));
                 Pair::new(&key, row.get(2))
@@ -265,7 +325,7 @@ impl SharedStorage for Postgresql {
                 (&arrays.put[2], Type::TEXT_ARRAY),
                 (&arrays.values, Type::BYTEA_ARRAY),
             ];
-            match ask(session, &self.sql.step, &parameters).await {
+            match self.ask(session, &self.sql.step, &parameters).await {
                 Ok(rows) if rows.is_empty() => Ok(false),
                 Ok(_) => {
                     self.seen.follow(expected, next, changes);
@@ -336,19 +396,14 @@ impl<'a> Arrays<'a> {
 const APPLICATION: &str = "holdfast";
 
 fn pool(address: &Address, tls: &Arc<rustls::ClientConfig>, size: usize) -> Result<Pool, String> {
-    let mut config = address.config.clone();
-    config.application_name(APPLICATION);
-    let tls = Connector(Arc::clone(tls));
+    let dialer = Dialer {
+        address: address.clone(),
+        tls: Connector(Arc::clone(tls)),
+    };
     let recycling = ManagerConfig {
         recycling_method: RecyclingMethod::Fast,
     };
-    let manager = Manager::from_config(config, tls, recycling);
-    // What is acknowledged must be on the database's disk, and what a node
-    // leaves behind when it dies must end.
-    let settings = "SELECT set_config(name, CASE name WHEN 'synchronous_commit' THEN 'on' \
-                    ELSE '60s' END, false) FROM pg_settings \
-                    WHERE (name = 'synchronous_commit' AND setting = 'off') \
-                    OR (name = 'idle_in_transaction_session_timeout' AND setting = '0')";
+    let manager = Manager::from_connect(tokio_postgres::Config::new(), dialer, recycling);
     let pool = Pool::builder(manager)
         .max_size(size)
         .timeouts(Timeouts {
@@ -356,12 +411,6 @@ fn pool(address: &Address, tls: &Arc<rustls::ClientConfig>, size: usize) -> Resu
             create: Some(CONNECTION_WAIT),
             recycle: Some(CONNECTION_WAIT),
         })
-        .post_create(Hook::async_fn(move |session, _| {
-            Box::pin(async move {
-                let set = session.batch_execute(settings).await;
-                set.map_err(HookError::Backend)
-            })
-        }))
         .runtime(Runtime::Tokio1)
         .build();
     pool.map_err(|error| error.to_string())
@@ -369,26 +418,11 @@ fn pool(address: &Address, tls: &Arc<rustls::ClientConfig>, size: usize) -> Resu
 
 async fn connection(pool: &Pool) -> Result<Object, PhysicalError> {
     pool.get().await.map_err(|error| match error {
-        PoolError::Backend(error) | PoolError::PostCreateHook(HookError::Backend(error)) => {
-            Trouble::Database(error).into()
-        }
+        PoolError::Backend(error) => Trouble::Database(error).into(),
         PoolError::Timeout(TimeoutType::Wait) => PhysicalError::Busy,
         PoolError::Timeout(_) => unavailable("no connection within 5 s"),
         other => unavailable(&other.to_string()),
     })
-}
-
-/// One statement; a connection whose answer is outstanding is closed, not kept.
-async fn ask(
-    session: Object,
-    statement: &str,
-    parameters: &[Parameter<'_>],
-) -> Result<Vec<Row>, Trouble> {
-    let rows = timed(session.query_typed(statement, parameters)).await;
-    if matches!(rows, Err(Trouble::NoAnswer)) {
-        drop(Object::take(session));
-    }
-    rows
 }
 
 /// Why a statement gave nothing.

@@ -4,8 +4,19 @@
 use super::super::fence::FENCE_KEY;
 use super::super::{PAGE_BYTES, PAGE_ENTRIES_MAX};
 
+/// Makes the current transaction's commit wait for fsync. It is part of every write
+/// because a session setting does not survive a pooler in transaction mode.
+const DURABLE: &str = "set_config('synchronous_commit', \
+    replace(current_setting('synchronous_commit'), 'off', 'on'), true)";
+/// Ends the current transaction if its node stops responding. Returns no row.
+const IDLE_LIMIT: &str = "SELECT WHERE set_config('idle_in_transaction_session_timeout', \
+    coalesce(nullif(current_setting('idle_in_transaction_session_timeout'), '0'), '60s'), \
+    true) IS NULL;";
+
 /// Statements for one table.
 pub(super) struct Statements {
+    /// Applies the connection string's run-time parameters; may be empty.
+    pub(super) settings: String,
     pub(super) create: [String; 2],
     /// `path`, `key` → `value`.
     pub(super) value: String,
@@ -89,8 +100,9 @@ fn index_names(table: &str) -> [String; 2] {
     SUFFIXES.map(|suffix| format!("{}{suffix}", &table[..end]))
 }
 
-fn literal(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "''"))
+/// A string literal, independent of `standard_conforming_strings`.
+pub(super) fn literal(text: &str) -> String {
+    format!("E'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
 }
 
 /// What statements call things themselves. Such a name hides a table of the same
@@ -113,7 +125,7 @@ fn page(t: &str) -> String {
 }
 
 impl Statements {
-    pub(super) fn new(table: &str, lock_table: &str) -> Self {
+    pub(super) fn new(table: &str, lock_table: &str, settings: String) -> Self {
         let [primary, index] = index_names(table).map(|name| quoted(&name));
         let (t, locks) = (quoted(table), quoted(lock_table));
         let fence = Place::of(FENCE_KEY);
@@ -149,7 +161,7 @@ impl Statements {
             ),
             page: page(&t),
             picture: format!(
-                "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; \
+                "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; {settings} {IDLE_LIMIT} \
                  SELECT convert_from(value, 'UTF8') FROM {t} WHERE {at_fence}"
             ),
             step: format!(
@@ -161,13 +173,15 @@ impl Statements {
                  {put} AS (INSERT INTO {t} AS {stored} (parent_path, path, key, value) \
                  SELECT * FROM unnest($5, $6, $7, $8) WHERE EXISTS (SELECT FROM {is_fenced}) \
                  ON CONFLICT (path, key) DO UPDATE SET value = excluded.value) \
-                 SELECT 1 FROM {is_fenced}"
+                 SELECT {DURABLE} FROM {is_fenced}"
             ),
             lock_fence: format!("SELECT value FROM {t} WHERE {at_fence} FOR UPDATE"),
-            replace_fence: format!("UPDATE {t} SET value = $1 WHERE {at_fence} RETURNING 1"),
+            replace_fence: format!(
+                "UPDATE {t} SET value = $1 WHERE {at_fence} RETURNING {DURABLE}"
+            ),
             insert_fence: format!(
                 "INSERT INTO {t} (parent_path, path, key, value) \
-                 VALUES ({parent}, {path}, {key}, $1) ON CONFLICT DO NOTHING RETURNING 1"
+                 VALUES ({parent}, {path}, {key}, $1) ON CONFLICT DO NOTHING RETURNING {DURABLE}"
             ),
             foreign_lock: [
                 format!(
@@ -176,6 +190,7 @@ impl Statements {
                 ),
                 format!("SELECT 1 FROM {locks} WHERE now() <= valid_until LIMIT 1"),
             ],
+            settings,
         }
     }
 }
@@ -202,7 +217,7 @@ mod tests {
 
     #[test]
     fn names_are_quoted() {
-        let sql = Statements::new("a\"b'; --", "l");
+        let sql = Statements::new("a\"b'; --", "l", String::new());
         assert!(sql.value.contains("FROM \"a\"\"b'; --\" WHERE"));
         assert!(sql.create[0].contains("CONSTRAINT \"a\"\"b'; --_pkey\""));
     }
@@ -227,7 +242,7 @@ mod tests {
     #[test]
     fn names_within_a_statement_are_never_the_tables() {
         for table in ["a_fenced", "b_fenced", "a_stored", "old", ""] {
-            let sql = Statements::new(table, "l");
+            let sql = Statements::new(table, "l", String::new());
             for statement in [&sql.step, &sql.values] {
                 let own = statement
                     .split([' ', '.', '(', ')'])

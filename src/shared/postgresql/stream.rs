@@ -55,9 +55,10 @@ impl TlsConnect<Socket> for HostConnector {
 }
 
 impl TlsStream for Encrypted {
-    /// None: certificates are checked here, where `sslmode` asks for it.
     fn channel_binding(&self) -> ChannelBinding {
-        ChannelBinding::none()
+        let chain = self.0.get_ref().1.peer_certificates();
+        let hash = chain.and_then(|chain| super::certificate::end_point_hash(chain.first()?));
+        hash.map_or_else(ChannelBinding::none, ChannelBinding::tls_server_end_point)
     }
 }
 

@@ -7,6 +7,7 @@ use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::CryptoProvider;
 use rustls::server::ParsedCertificate;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
 };
@@ -14,6 +15,7 @@ use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 
 use super::address::{Check, Tls};
+use super::certificate;
 
 /// The client's side of TLS.
 ///
@@ -21,20 +23,39 @@ use super::address::{Check, Tls};
 /// A file that cannot be read or holds something else; by its name.
 pub(super) fn configure(tls: &Tls) -> Result<ClientConfig, String> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let versions: Vec<_> = [(3, &rustls::version::TLS13), (2, &rustls::version::TLS12)]
+        .into_iter()
+        .filter_map(|(minor, version)| tls.versions.contains(&minor).then_some(version))
+        .collect();
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
-        .with_safe_default_protocol_versions()
+        .with_protocol_versions(&versions)
         .map_err(|error| error.to_string())?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(Verifier::new(tls, provider)?));
-    let Some((certificates, key)) = &tls.identity else {
-        return Ok(builder.with_no_client_auth());
+    let mut config = match &tls.identity {
+        Some((chain, key)) => builder.with_client_cert_resolver(Arc::new(identity(chain, key)?)),
+        None => builder.with_no_client_auth(),
     };
-    let chain = read_certificates(certificates)?;
+    config.enable_sni = tls.sends_sni;
+    if tls.is_direct {
+        config.alpn_protocols = vec![b"postgresql".to_vec()];
+    }
+    Ok(config)
+}
+
+/// Like rustls' `with_client_auth_cert`, but also accepts X.509 v1.
+fn identity(chain: &Path, key: &Path) -> Result<SingleCertAndKey, String> {
+    let failed = |error: Error| format!("sslcert and sslkey: {error}");
+    let chain = read_certificates(chain)?;
     // The library's word might quote the key.
     let key = PrivateKeyDer::from_pem_file(key)
-        .map_err(|_| format!("{}: no private key can be read there", key.display()))?;
-    let config = builder.with_client_auth_cert(chain, key);
-    config.map_err(|error| format!("sslcert and sslkey: {error}"))
+        .map_err(|_| format!("{}: cannot read an unencrypted private key", key.display()))?;
+    let key = rustls::crypto::aws_lc_rs::sign::any_supported_type(&key).map_err(failed)?;
+    let leaf = certificate::parse(&chain[0]).map_err(failed)?;
+    if key.public_key().as_deref() != Some(leaf.public_key().raw) {
+        return Err("sslkey does not match sslcert".to_owned());
+    }
+    Ok(CertifiedKey::new(chain, key).into())
 }
 
 fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
@@ -105,6 +126,15 @@ impl ServerCertVerifier for Verifier {
             }
             return Ok(ServerCertVerified::assertion());
         }
+        if let Some(leaf) = certificate::version_1(end_entity) {
+            if self.check == Check::Name {
+                let reason = "verify-full needs a subjectAltName, which X.509 v1 cannot carry";
+                return Err(Error::General(reason.to_owned()));
+            }
+            let algorithms = self.provider.signature_verification_algorithms.all;
+            certificate::verify_issuer(&leaf, &self.named, algorithms, now)?;
+            return Ok(ServerCertVerified::assertion());
+        }
         let unknown = Error::InvalidCertificate(CertificateError::UnknownIssuer);
         let issuers = self.issuers.as_ref().ok_or(unknown)?;
         let verified =
@@ -125,6 +155,15 @@ impl ServerCertVerifier for Verifier {
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         let algorithms = &self.provider.signature_verification_algorithms;
+        if let Some(leaf) = certificate::version_1(certificate) {
+            let is_valid = algorithms.mapping.iter().any(|(scheme, algorithms)| {
+                *scheme == signature.scheme
+                    && certificate::has_signed(&leaf, message, signature.signature(), algorithms)
+            });
+            return is_valid
+                .then(HandshakeSignatureValid::assertion)
+                .ok_or(CertificateError::BadSignature.into());
+        }
         rustls::crypto::verify_tls12_signature(message, certificate, signature, algorithms)
     }
 
@@ -135,6 +174,12 @@ impl ServerCertVerifier for Verifier {
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         let algorithms = &self.provider.signature_verification_algorithms;
+        if let Some(leaf) = certificate::version_1(certificate) {
+            let key = leaf.public_key().raw.into();
+            return rustls::crypto::verify_tls13_signature_with_raw_key(
+                message, &key, signature, algorithms,
+            );
+        }
         rustls::crypto::verify_tls13_signature(message, certificate, signature, algorithms)
     }
 

@@ -1,0 +1,107 @@
+//! Opens connections: tries each host with its own password from the password file.
+
+use deadpool_postgres::{ConfigConnectImpl, Connect};
+use tokio::task::JoinHandle;
+use tokio_postgres::config::{Host, LoadBalanceHosts};
+use tokio_postgres::{Client, Config, Error};
+use zeroize::Zeroizing;
+
+use super::address::Address;
+use super::stream::Connector;
+use crate::physical::BoxFuture;
+
+pub(super) struct Dialer {
+    pub(super) address: Address,
+    pub(super) tls: Connector,
+}
+
+type Connected = Result<(Client, JoinHandle<()>), Error>;
+
+impl Connect for Dialer {
+    fn connect(&self, _: &Config) -> BoxFuture<'_, Connected> {
+        Box::pin(async {
+            let mut hosts: Vec<&Config> = self.address.hosts.iter().collect();
+            if hosts[0].get_load_balance_hosts() == LoadBalanceHosts::Random {
+                hosts.sort_by_cached_key(|_| uuid::Uuid::new_v4());
+            }
+            let mut connected = self.connect_to(hosts[0]).await;
+            for host in &hosts[1..] {
+                if connected.is_err() {
+                    connected = self.connect_to(host).await;
+                }
+            }
+            connected
+        })
+    }
+}
+
+impl Dialer {
+    async fn connect_to(&self, host: &Config) -> Connected {
+        let mut config = host.clone();
+        // Read for each connection, so that a rotated password needs no restart.
+        if let (None, Some(path)) = (host.get_password(), &self.address.passfile) {
+            match tokio::fs::read_to_string(path).await.map(Zeroizing::new) {
+                Ok(text) => {
+                    if let Some(password) = text.lines().find_map(|line| password_in(line, host)) {
+                        config.password(&*password);
+                    }
+                }
+                Err(error) => tracing::warn!(%error, ?path, "cannot read the PostgreSQL passfile"),
+            }
+        }
+        let tls = self.tls.clone();
+        ConfigConnectImpl { tls }.connect(&config).await
+    }
+}
+
+/// The password of a `host:port:database:user:password` line, if the line matches.
+fn password_in(line: &str, config: &Config) -> Option<Zeroizing<String>> {
+    let hosts = match config.get_hosts().first()? {
+        Host::Tcp(name) => vec![name.as_str()],
+        Host::Unix(path) => vec!["localhost", path.to_str()?],
+    };
+    let (port, user) = (config.get_ports().first()?.to_string(), config.get_user()?);
+    let database = config.get_dbname().unwrap_or(user);
+    let mut rest = line.chars();
+    for wanted in [hosts, vec![&port], vec![database], vec![user]] {
+        let is_wildcard = rest.as_str().starts_with("*:");
+        let field = next_field(&mut rest);
+        if !is_wildcard && !wanted.contains(&field.as_str()) {
+            return None;
+        }
+    }
+    Some(next_field(&mut rest)).filter(|password| !password.is_empty())
+}
+
+fn next_field(rest: &mut std::str::Chars<'_>) -> Zeroizing<String> {
+    let mut field = Zeroizing::new(String::with_capacity(rest.as_str().len()));
+    loop {
+        match rest.next() {
+            None | Some(':') => return field,
+            Some('\\') => field.push(rest.next().unwrap_or('\\')),
+            Some(character) => field.push(character),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn passfile_lines_match_as_in_libpq() {
+        let config = "host=::1 port=5 user=u".parse().unwrap();
+        for (line, expected) in [
+            (r"\:\:1:5:u:u:a\:b\\c", Some(r"a:b\c")),
+            ("*:*:*:*:p", Some("p")),
+            ("#*:*:*:*:p", None),
+            (r"\*:*:*:*:p", None),
+            ("*:6:*:*:p", None),
+            ("*:*:other:*:p", None),
+            ("*:*:*:u", None),
+        ] {
+            let found = password_in(line, &config);
+            assert_eq!(found.as_deref().map(String::as_str), expected, "{line}");
+        }
+    }
+}
