@@ -1,0 +1,24 @@
+//! The public Rust API of the released commit 95290b9 still compiles.
+//!
+//! `testdata/api.rs.in` was generated from that commit's rustdoc JSON. It names every
+//! public path, types every function, constant and field, matches structs and enums
+//! exhaustively, and implements every trait. If it stops compiling, so may a user's
+//! program: change the library, not that file.
+
+#![cfg(feature = "postgresql")]
+#![allow(unused, deprecated, clippy::all)]
+
+/// Compiles if the type has these traits.
+macro_rules! implements {
+    ($type:ty: $($bounds:tt)+) => {{
+        fn check<T: ?Sized + $($bounds)+>() {}
+        check::<$type>();
+    }};
+}
+
+/// Compiles if the field has exactly this type.
+macro_rules! fields {
+    ($($field:ident: $type:ty),*) => {{ $(let _: &mut [$type] = std::slice::from_mut($field);)* }};
+}
+
+include!("testdata/api.rs.in");
