@@ -11,6 +11,7 @@ use jepsen::simulation::{Campaign, Tally, judge, shrink};
 /// Exit codes.
 const VIOLATED: u8 = 1;
 const NOT_COVERED: u8 = 3;
+const UNDECIDED: u8 = 4;
 
 /// Arguments of `sim`.
 #[derive(clap::Args, Debug)]
@@ -48,7 +49,8 @@ fn parse_range(text: &str) -> anyhow::Result<std::ops::Range<u64>> {
 }
 
 /// Exits 0 when every run held, 1 when one failed, 3 when something that a
-/// campaign must have seen was never seen.
+/// campaign must have seen was never seen, 4 when the linearizability check of a
+/// seed reached no verdict.
 #[must_use]
 pub fn run(arguments: &SimArguments) -> ExitCode {
     // A panic of the code under test is a verdict, not a message.
@@ -74,7 +76,10 @@ fn run_one(seed: u64, arguments: &SimArguments) -> ExitCode {
         judged.outcome.history.len(),
     );
     match judged.outcome.failure {
-        None => ExitCode::SUCCESS,
+        None => judged.undecided.map_or(ExitCode::SUCCESS, |reason| {
+            println!("undecided: seed {seed}: {reason}");
+            ExitCode::from(UNDECIDED)
+        }),
         Some(failure) => {
             println!("{}\n{}", failure.kind, failure.details);
             explain(seed, &failure, arguments);
@@ -148,8 +153,15 @@ fn run_many(arguments: &SimArguments) -> ExitCode {
         explain(first.seed, &first.failure, arguments);
         return ExitCode::from(VIOLATED);
     }
+    exit_code_without_failure(&tally, arguments.lenient)
+}
+
+fn exit_code_without_failure(tally: &Tally, lenient: bool) -> ExitCode {
+    if !tally.undecided.is_empty() {
+        return ExitCode::from(UNDECIDED);
+    }
     let never = tally.never();
-    if !never.is_empty() && !arguments.lenient {
+    if !never.is_empty() && !lenient {
         println!(
             "never seen: {}",
             never
@@ -193,3 +205,16 @@ fn report(tally: &Tally, elapsed: Duration) {
 /// The end of a longer story is shown.
 const STORY_LINES_MAX: usize = 400;
 const PROGRESS: Duration = Duration::from_secs(10);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn undecided_seed_fails_even_a_lenient_campaign() {
+        let mut tally = Tally::default();
+        assert_eq!(exit_code_without_failure(&tally, true), ExitCode::SUCCESS);
+        tally.undecided.push((7, "out of steps".into()));
+        assert_eq!(exit_code_without_failure(&tally, true), UNDECIDED.into());
+    }
+}

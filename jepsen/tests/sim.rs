@@ -29,6 +29,7 @@ fn slice_of_seeds_holds() {
             failed.failure.details, failed.seed
         );
     }
+    assert_eq!(tally.undecided, []);
     // The slice goes somewhere.
     let often = [
         Mark::WriteDone,
@@ -78,8 +79,9 @@ const REGRESSIONS: [(u64, &str); 10] = [
 #[test]
 fn seeds_that_failed_once_hold() {
     for (seed, story) in REGRESSIONS {
-        let failure = judge(&Plan::draw(seed), false).outcome.failure;
-        assert_eq!(failure, None, "seed {seed}: {story}");
+        let judged = judge(&Plan::draw(seed), false);
+        assert_eq!(judged.undecided, None, "seed {seed}");
+        assert_eq!(judged.outcome.failure, None, "seed {seed}: {story}");
     }
 }
 
