@@ -18,7 +18,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::{Mutex, PoisonError};
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::Instant;
 
 use anyhow::{Context, bail, ensure};
 
@@ -43,9 +43,12 @@ pub struct MutantsArguments {
     /// Also see what the executable specification notices alone.
     #[arg(long)]
     specification: bool,
-    /// Only so many, others every day.
+    /// Run only a slice of this many mutants, each against its expected layer.
     #[arg(long)]
     rotating: Option<usize>,
+    /// Which slice `--rotating` runs; wraps around at the end of the catalogue.
+    #[arg(long, default_value_t = 0, requires = "rotating")]
+    round: usize,
     /// Only see whether all patches fit the tree.
     #[arg(long)]
     check: bool,
@@ -158,9 +161,8 @@ fn choose<'a>(
         .filter(|mutant| arguments.only.is_empty() || arguments.only.contains(&mutant.id))
         .collect();
     if let Some(count) = arguments.rotating {
-        let day = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs() / SECONDS_A_DAY;
         let length = chosen.len();
-        let first = (usize::try_from(day)? * count) % length.max(1);
+        let first = arguments.round.wrapping_mul(count) % length.max(1);
         chosen.rotate_left(first);
         chosen.truncate(count);
     }
@@ -190,5 +192,3 @@ fn fit(root: &Path, mutants: &[&Mutant], refresh: bool) -> anyhow::Result<bool> 
     );
     Ok(misfits == 0)
 }
-
-const SECONDS_A_DAY: u64 = 86_400;
