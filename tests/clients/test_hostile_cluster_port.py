@@ -1,7 +1,7 @@
 """Strangers on the cluster port: no handshake, no effect, no harm."""
 
 import contextlib
-import os
+import random
 import socket
 import ssl
 
@@ -47,16 +47,16 @@ def connect(node):
     [
         b"GET / HTTP/1.1\r\nHost: x\r\n\r\n",
         b"\x00" * 100_000,
-        os.urandom(100_000),
+        random.Random(1).randbytes(100_000),
         b"\x16\x03\x01\xff\xff" + b"a" * 70_000,
     ],
     ids=["http", "zeros", "random", "oversized TLS record"],
 )
 def test_garbage_is_closed(cluster, data):
     for node in cluster.nodes:
-        with connect(node) as connection, contextlib.suppress(OSError):
+        # A reset counts as closed; a timeout fails the test.
+        with connect(node) as connection, contextlib.suppress(ConnectionError):
             connection.sendall(data)
-            connection.shutdown(socket.SHUT_WR)
             while connection.recv(65536):
                 pass
 
@@ -89,7 +89,7 @@ def talk_as_stranger(node, protocols, certificate=None):
         # has seen its certificate: the refusal then comes with the first read.
         with contextlib.suppress(ssl.SSLError, ConnectionError):
             with context.wrap_socket(connection, server_hostname="stranger") as stream:
-                stream.sendall(b"\x00\x00\x00\x10" + os.urandom(4096))
+                stream.sendall(b"\x00\x00\x00\x10" + random.Random(1).randbytes(4096))
                 while chunk := stream.recv(65536):
                     received += chunk
     return received

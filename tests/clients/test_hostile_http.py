@@ -4,9 +4,9 @@ data, and nobody else kept waiting."""
 import contextlib
 import socket
 import ssl
-import time
 
 import pytest
+import requests
 
 from waiting import await_that
 
@@ -35,15 +35,15 @@ def node(cluster):
 
 
 def raw(node, data, seconds=15, half_close=False):
-    """Sends bytes, returns everything that comes back until the server closes
-    or falls silent."""
+    """Sends bytes, returns everything that comes back until the server closes.
+    A server that falls silent instead fails the test."""
     received = b""
     with socket.create_connection(("127.0.0.1", node.port), timeout=seconds) as connection:
         with contextlib.suppress(OSError):  # it may refuse before reading all
             connection.sendall(data)
             if half_close:
                 connection.shutdown(socket.SHUT_WR)
-        with contextlib.suppress(ConnectionError, TimeoutError):
+        with contextlib.suppress(ConnectionError):
             while chunk := connection.recv(65536):
                 received += chunk
     return received
@@ -114,7 +114,7 @@ def test_body_over_32_mebibytes_is_refused(cluster, node):
     for path in ("kv/hostile", "sys/unseal"):
         try:
             status = node.request("PUT", path, cluster.root_token, data=body).status_code
-        except OSError:  # refused and closed while we were still sending
+        except requests.ConnectionError:  # refused and closed while we were still sending
             continue
         assert status in (400, 413), status
 
@@ -186,7 +186,7 @@ def test_bad_paths_give_no_data_and_no_crash(cluster, node, method, target):
     ids=lambda data: repr(data[:24]),
 )
 def test_garbage_is_refused_or_closed(node, data):
-    answer = raw(node, data, seconds=5, half_close=True)
+    answer = raw(node, data, half_close=True)
     status_line = answer.split(b"\r\n", 1)[0]
     assert not status_line.startswith(b"HTTP/1.1 2"), status_line
 
@@ -206,12 +206,13 @@ def test_slow_headers_are_cut_off_and_hold_up_nobody(cluster, node):
             connection = socket.create_connection(("127.0.0.1", node.port), timeout=5)
             connection.sendall(b"GET /v1/sys/health HTTP/1.1\r\nHost: x\r\nX-Slow: ")
             slow.append(connection)
-        begin = time.monotonic()
         answer = node.request("PUT", "kv/meanwhile", cluster.root_token, json={"v": "1"})
         assert answer.status_code == 204
-        assert time.monotonic() - begin < 5
         for connection in slow:
             connection.setblocking(False)
+        # The write did not have to wait until they were closed.
+        with pytest.raises(BlockingIOError):
+            slow[0].recv(1)
 
         def cut_off():
             with contextlib.suppress(BlockingIOError):
@@ -254,7 +255,7 @@ def test_tls_on_a_plain_port_is_refused(node):
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     with socket.create_connection(("127.0.0.1", node.port), timeout=10) as connection:
-        with pytest.raises((ssl.SSLError, OSError)):
+        with pytest.raises((ssl.SSLError, ConnectionError)):
             context.wrap_socket(connection)
 
 

@@ -16,6 +16,7 @@ from waiting import await_that
 pytestmark = pytest.mark.beyond_openbao("its period is fixed, and nothing shows the keyring")
 
 PERIOD = 2
+RNG = random.Random(1)
 YEAR = 365 * 24 * 3600
 
 # Every clock that tells the date; none that measures time.
@@ -92,7 +93,7 @@ class Writers:
             before = self.disturbances
             value = self.written[number] + 1
             try:
-                node = random.choice([n for n in self.cluster.living if n not in self.away])
+                node = RNG.choice([n for n in self.cluster.living if n not in self.away])
                 answer = node.request(
                     "PUT", f"kv/w{number}", self.cluster.root_token, json={"n": value}
                 )
@@ -157,7 +158,7 @@ def test_keys_are_renewed_under_load_whatever_happens(fresh_cluster, wrong_clock
 
         # The leader dies at any step; the next one goes on from storage.
         for _ in range(2):
-            time.sleep(random.uniform(0, PERIOD))
+            time.sleep(RNG.uniform(0, PERIOD))
             leader = cluster.await_active()
             writers.kill(leader)
             writers.bring_back(leader)

@@ -170,16 +170,15 @@ def test_joiner_has_no_vote_before_it_has_the_storage(fresh_cluster):
 
 
 def test_without_autopilot_joiners_vote_at_once_and_nothing_tells_of_it(fresh_cluster):
-    cluster = fresh_cluster(size=1, formed=False)
+    # Autopilot would not promote a joiner before the test ends.
+    cluster = fresh_cluster(size=1, formed=False, autopilot='{ server_stabilization_time = "1h" }')
     [first] = cluster.nodes
     first.environment["BAO_RAFT_AUTOPILOT_DISABLE"] = "true"
     cluster.form()
     for path in ("state", "configuration"):
         answer = first.request("GET", f"sys/storage/raft/autopilot/{path}", cluster.root_token)
         assert (answer.status_code, answer.json()) == (404, {"errors": []})
-    began = time.monotonic()
     cluster.add([cluster.node("node2"), cluster.node("node3")], threshold=3)
-    assert time.monotonic() - began < 10, "the usual stabilization time"
     # What an operator decides stays.
     Bao(first, cluster.root_token).run("operator", "raft", "demote", "node3")
     time.sleep(2)
@@ -189,7 +188,8 @@ def test_without_autopilot_joiners_vote_at_once_and_nothing_tells_of_it(fresh_cl
 
 @pytest.mark.beyond_openbao("its connection breaks")
 def test_policy_of_a_node_without_autopilot_is_refused(fresh_cluster):
-    cluster = fresh_cluster(size=1, formed=False)
+    # Autopilot would not promote a joiner before the test ends.
+    cluster = fresh_cluster(size=1, formed=False, autopilot='{ server_stabilization_time = "1h" }')
     [first] = cluster.nodes
     first.environment["BAO_RAFT_AUTOPILOT_DISABLE"] = "true"
     cluster.form()

@@ -57,10 +57,8 @@ fn transcripts_tell_what_happens() {
     paths.sort();
     let only = std::env::var("HOLDFAST_TRANSCRIPT").unwrap_or_default();
     let mut different = Vec::new();
-    for path in paths
-        .iter()
-        .filter(|path| path.to_string_lossy().contains(&only))
-    {
+    paths.retain(|path| path.to_string_lossy().contains(&only));
+    for path in &paths {
         eprintln!("playing {}", path.display());
         let (written, played) = play(path);
         if std::env::var_os("UPDATE").is_some() {

@@ -318,12 +318,8 @@ fn receiver_cut_at(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stream_cut_at_random_points_arrives_whole_and_never_goes_back() {
-    let mut seed = [0; 8];
-    aws_lc_rs::rand::fill(&mut seed).expect("random bytes");
     let replay = std::env::var("HOLDFAST_SEED").ok();
-    let seed = replay.map_or(u64::from_le_bytes(seed), |seed| {
-        seed.parse().expect("a number")
-    });
+    let seed = replay.map_or(1_u64, |seed| seed.parse().expect("a number"));
     println!("seed {seed}: replay with HOLDFAST_SEED={seed} cargo test --lib random_points");
     let mut points: Vec<usize> = (1..=5_u64)
         .map(|number| {

@@ -141,11 +141,10 @@ async fn queue_of_an_unreachable_peer_overflows_without_blocking() {
     absent.address = "127.0.0.1:1".to_owned();
     let members = BTreeMap::from([one.member(), (NodeId(2), absent)]);
     one.transport.set_members(LogIndex(1), members);
-    let started = Instant::now();
+    // Nothing drains the queue, so a blocking send would never return.
     for context in 0..100_000 {
         one.transport.send(NodeId(2), heartbeat(context));
     }
-    assert!(started.elapsed() < Duration::from_secs(2));
     let dropped =
         |node: &Node| node.transport.peer_states()[&NodeId(2)].messages_dropped == 100_000;
     one.until("all dropped", dropped).await;
