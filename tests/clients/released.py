@@ -7,7 +7,6 @@ import subprocess
 from typing import Any
 
 import requests
-
 from servers import REPOSITORY, Cluster, Node, program_of
 from test_ha_only import SharedNode
 
@@ -86,7 +85,7 @@ def file_cluster(folder: pathlib.Path) -> Cluster:
 def help_of(arguments: list[str]) -> str:
     """The parser rejects an unknown command or flag before it reaches `--help`."""
     command = [program_of("holdfast"), *arguments, "--help"]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
     assert done.returncode == 0, f"{arguments}: {done.stderr}"
     return done.stdout
 

@@ -5,7 +5,6 @@ import contextlib
 import signal
 
 import pytest
-
 from conftest import running
 from databases import PgBouncer, Postgres
 from servers import Cluster

@@ -5,7 +5,6 @@ import os
 import subprocess
 
 import pytest
-
 from databases import Postgres
 from servers import free_port, program_of, start_process
 from test_ha_only import SharedNode
@@ -137,7 +136,8 @@ def issue_version_1(folder, name, key_type):
     openssl(f"{request} -x509 -subj /CN=ca -keyout ca.key -out {name}.ca")
     openssl(f"{request} -subj /CN=vault -keyout {name}.key -out csr")
     # OpenSSL 3.2 and later issue v1 only on request.
-    is_new = b"-x509v1" in subprocess.run(["openssl", "req", "-help"], capture_output=True).stderr
+    usage = subprocess.run(["openssl", "req", "-help"], capture_output=True, check=True)
+    is_new = b"-x509v1" in usage.stdout + usage.stderr
     sign = "req -x509v1 -config /dev/null" if is_new else "x509 -req -set_serial 1"
     openssl(f"{sign} -in csr -CA {name}.ca -CAkey ca.key -days 2 -out {name}.crt")
     assert b"Version: 1" in openssl(f"x509 -in {name}.crt -text")

@@ -5,7 +5,6 @@ import json
 import subprocess
 
 import pytest
-
 from conftest import running
 from released import FIXTURES, call, check, file_cluster, help_of, probe, raft_cluster
 from waiting import await_that

@@ -71,11 +71,13 @@ def record_routes(cluster: Cluster) -> None:
 
 def flags(command: list[str]) -> str:
     text = help_of(command)
-    found = re.findall(r"^ {2,6}(?:-\w, )?(--[\w-]+)( <)?", text, re.M)
+    found = re.findall(r"^ {2,6}(?:-\w, )?(--[\w-]+)( <)?", text, re.MULTILINE)
     names = [name + "=" * bool(value) for name, value in found if name != "--help"]
     if command == ["server"]:  # hidden from the help
         names += ["--dev-root-token-id=", "--dev-no-store-token", "--exit-with-parent="]
-    children = re.findall(r"^  (\w\S*)", text.partition("Commands:")[2].split("\n\n")[0], re.M)
+    children = re.findall(
+        r"^  (\w\S*)", text.partition("Commands:")[2].split("\n\n")[0], re.MULTILINE
+    )
     below = "".join(flags([*command, child]) for child in children if child != "help")
     return below or " ".join(command + names) + "\n"
 

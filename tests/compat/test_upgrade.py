@@ -6,7 +6,6 @@ import os
 import threading
 
 import requests
-
 from released import call, check, fill
 from servers import Cluster, program_of
 from waiting import await_that
