@@ -57,7 +57,8 @@ fn slice_of_seeds_holds() {
 
 /// Seeds that failed once, and what they showed. As the simulator changes they
 /// come to tell other stories; those are checked like any.
-const REGRESSIONS: [(u64, &str); 10] = [
+const REGRESSIONS: [(u64, &str); 11] = [
+    (572, "the checker ran out of steps"),
     (6621, "an answer of a former life counted for the next one"),
     (2655, "a rotten snapshot was streamed again and again"),
     (2237, "a member that left and came back was not remembered"),

@@ -69,7 +69,7 @@ fn verdict(known: &[ClientOperation]) -> Verdict {
 /// Steps, not time: the same seed must give the same verdict on any machine.
 const BUDGET: Budget = Budget {
     time: std::time::Duration::from_secs(3600),
-    steps: 2_000_000,
+    steps: 200_000_000,
     cache_bytes: 1 << 30,
 };
 
