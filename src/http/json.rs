@@ -4,7 +4,8 @@
 //! refused, since everything downstream walks values recursively.
 //!
 //! Of several values the first wins and only the next token is looked at; of
-//! equal keys the last wins; ill-formed UTF-8 becomes U+FFFD.
+//! equal keys the last wins; a string that is not UTF-8 is refused, where Go
+//! would silently store U+FFFD in a secret.
 
 use std::fmt::Write as _;
 use std::str::FromStr;
@@ -277,7 +278,13 @@ impl Parser<'_> {
             while self.peek().is_some_and(is_plain) {
                 self.offset += 1;
             }
-            text.push_str(&String::from_utf8_lossy(&self.bytes[start..self.offset]));
+            let plain = std::str::from_utf8(&self.bytes[start..self.offset]).map_err(|error| {
+                let offset = start + error.valid_up_to();
+                JsonError(format!(
+                    "invalid UTF-8 at byte {offset}: encode the body as UTF-8"
+                ))
+            })?;
+            text.push_str(plain);
             match self.peek() {
                 None => return Err(unexpected_end()),
                 Some(b'"') => {

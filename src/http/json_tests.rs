@@ -29,7 +29,6 @@ fn decode_value_details() {
     };
     check(br#"{"a":1}{"b":2}"#, json!({"a": 1}));
     check(br#"{"a":1,"a":2}"#, json!({"a": 2}));
-    check(b"{\"a\":\"\xff\"}", json!({"a": "\u{fffd}"}));
     check(
         br#"{"a":"\ud83d\ude00\uD83Dx"}"#,
         json!({"a": "\u{1f600}\u{fffd}x"}),
@@ -201,7 +200,6 @@ const ACCEPTED: &[&[u8]] = &[
     b"{\"a\":\"\x7f\"}",
     b"{\"a\":1}{\"b\"",
     b"{\"a\":1}[",
-    b"{\"a\":\"\xff\"}",
     b"{\"a\":1}\"abc\"",
     b"{\"a\":1} 5",
     b"{\"a\":\"\\ud83d\\ude00\"}",

@@ -160,18 +160,33 @@ impl BufferedCall {
     /// # Errors
     /// The finished refusal.
     pub fn object(&self) -> Result<Option<Map<String, Value>>, Box<Reply>> {
-        if self.is_form() {
-            return urlencoded::form(&self.body).map(Some).map_err(|text| {
+        // Windows tools write a byte order mark, and often UTF-16.
+        let body = self
+            .body
+            .strip_prefix(b"\xef\xbb\xbf")
+            .unwrap_or(&self.body);
+        if matches!(
+            body,
+            [0xff, 0xfe, ..]
+                | [0xfe, 0xff, ..]
+                | [0, 1..=0xff, ..]
+                | [1..=0xff, 0, ..]
+                | [0, 0, _, 1..=0xff, ..]
+        ) {
+            let error = JsonError("the body is UTF-16 or UTF-32: encode it as UTF-8".into());
+            return Err(Box::new(errors::malformed(&error)));
+        }
+        if self.is_form(body) {
+            return urlencoded::form(body).map(Some).map_err(|text| {
                 let status = hyper::StatusCode::BAD_REQUEST;
                 Box::new(super::reply::errors(status, &[text.to_owned()]))
             });
         }
-        json::decode_object(&self.body)
-            .map_err(|error: JsonError| Box::new(errors::malformed(&error)))
+        json::decode_object(body).map_err(|error: JsonError| Box::new(errors::malformed(&error)))
     }
 
     /// `curl -d` calls everything a form, so what looks like JSON is JSON.
-    fn is_form(&self) -> bool {
+    fn is_form(&self, body: &[u8]) -> bool {
         let declared = self
             .headers
             .get(CONTENT_TYPE)
@@ -182,7 +197,7 @@ impl BufferedCall {
                     .trim()
                     .eq_ignore_ascii_case("application/x-www-form-urlencoded")
             });
-        let first = self.body.iter().find(|byte| !byte.is_ascii_whitespace());
+        let first = body.iter().find(|byte| !byte.is_ascii_whitespace());
         declared && !matches!(first, None | Some(b'{' | b'['))
     }
 
