@@ -5,7 +5,9 @@
 //! token or a body into a log line, execute a request twice that may have been
 //! executed, or forward one that was forwarded already.
 
+mod admission;
 mod body;
+mod complexity;
 mod entrance;
 mod errors;
 mod fields;

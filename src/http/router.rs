@@ -9,7 +9,9 @@ use hyper::{HeaderMap, Method, Request, StatusCode};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use super::body::{Body, empty};
+use super::admission::{self, CHARGE, CHECK_TOKEN, Pools};
+use super::body::{Body, empty, full, within};
+use super::complexity::JsonLimits;
 use super::errors::Spelling;
 use super::forward::{ForwardError, Forwarder};
 use super::path::{Target, target};
@@ -46,6 +48,7 @@ pub struct Router {
     pub(super) identity: Identity,
     pub(super) spool: Spool,
     pub(super) uploads: Uploads,
+    pub(super) pools: Pools,
     /// To send an archive to a node without a cluster, which anybody may: one at a
     /// time, lest strangers fill its disk.
     pub(super) founding: Arc<Semaphore>,
@@ -69,6 +72,7 @@ impl Router {
             identity,
             spool,
             uploads: Uploads::default(),
+            pools: Pools::default(),
             founding: Arc::new(Semaphore::new(1)),
             hold_time_max,
         })
@@ -87,7 +91,10 @@ impl Router {
 
     async fn dispatch(&self, request: Request<Body>, arrival: &Arrival) -> Reply {
         match target(request.uri().path()) {
-            Target::Api(path) => self.api(Call::new(request, path), arrival).await,
+            Target::Api(path) => {
+                let limits = request.extensions().get().copied();
+                self.admit(Call::new(request, path), arrival, limits).await
+            }
             Target::Redirect(path) => {
                 let location = match request.uri().query() {
                     Some(query) => format!("{path}?{query}"),
@@ -107,6 +114,30 @@ impl Router {
         }
     }
 
+    /// Buffers the body within the server's memory bounds, then serves the call.
+    async fn admit(&self, mut call: Call, arrival: &Arrival, limits: Option<JsonLimits>) -> Reply {
+        let is_buffered = match call.method {
+            Method::PUT | Method::POST => !is_streamed(&call.path),
+            Method::PATCH => true,
+            _ => false,
+        };
+        let mut charge = None;
+        if is_buffered {
+            let read = Box::pin(admission::read(self, &mut call, arrival));
+            let bytes;
+            (bytes, charge) = match within(arrival.body_time_max, read).await {
+                Ok(Ok(admitted)) => admitted,
+                Ok(Err(refusal)) => return *refusal,
+                Err(error) => return errors::unread(&error),
+            };
+            if let Some(Err(text)) = limits.map(|limits| limits.check(&bytes)) {
+                return reply::errors(StatusCode::BAD_REQUEST, &[text]);
+            }
+            call.body = full(bytes);
+        }
+        CHARGE.scope(charge, self.api(call, arrival)).await
+    }
+
     async fn api(&self, call: Call, arrival: &Arrival) -> Reply {
         if namespace(&call.headers).is_some()
             && let Some(refusal) = refuse_namespace(&call.path)
@@ -114,6 +145,9 @@ impl Router {
             return refusal;
         }
         match call.path.as_str() {
+            "sys/health" if arrival.forwarded && call.headers.contains_key(CHECK_TOKEN) => {
+                admission::check_token(self, &call.headers, arrival).await
+            }
             "sys/health" => health::serve(self, call).await,
             "sys/seal-status" => seal::status(self, call).await,
             "sys/leader" => leader::serve(self, call).await,
@@ -249,6 +283,7 @@ pub(super) fn finished(mut reply: Reply, head_only: bool, identity: &Identity) -
 pub(super) async fn to_its_end<T: Send + 'static>(
     request: impl Future<Output = Result<T, VaultError>> + Send + 'static,
 ) -> Result<T, VaultError> {
+    let request = CHARGE.scope(CHARGE.try_with(Clone::clone).ok().flatten(), request);
     match tokio::spawn(with_client_address(client_address(), request)).await {
         Ok(outcome) => outcome,
         Err(_) => Err(VaultError::Internal("request handler stopped".into())),
@@ -265,6 +300,12 @@ pub(super) fn not_done(mut reply: Reply) -> Reply {
 /// 405 with no texts.
 pub(super) fn wrong_method() -> Reply {
     reply::errors(StatusCode::METHOD_NOT_ALLOWED, &[])
+}
+
+/// Whether a path streams snapshots instead of buffering its bodies.
+pub(super) fn is_streamed(path: &str) -> bool {
+    let suffix = path.strip_prefix("sys/storage/raft/snapshot");
+    matches!(suffix, Some("" | "-force" | "-load")) || path.starts_with(UPLOAD)
 }
 
 /// Before the id of an upload.

@@ -36,6 +36,11 @@ pub type ArchiveWriter = Box<dyn FnOnce(&mut dyn Write) -> std::io::Result<()> +
 pub trait VaultService: Send + Sync + 'static {
     /// A logical path.
     fn handle(&self, request: Request) -> BoxFuture<'_, Result<Response, VaultError>>;
+    /// Validates a token without spending a use, before a large body is read.
+    /// The default accepts every token and leaves the decision to `handle`.
+    fn check_token(&self, _token: Token) -> BoxFuture<'_, Result<(), VaultError>> {
+        Box::pin(async { Ok(()) })
+    }
     /// `sys/seal-status`.
     fn seal_status(&self) -> BoxFuture<'_, SealStatus>;
     /// `sys/health`.
@@ -98,6 +103,10 @@ pub trait VaultService: Send + Sync + 'static {
 impl VaultService for Arc<Vault> {
     fn handle(&self, request: Request) -> BoxFuture<'_, Result<Response, VaultError>> {
         Box::pin(Vault::handle(self, request))
+    }
+
+    fn check_token(&self, token: Token) -> BoxFuture<'_, Result<(), VaultError>> {
+        Box::pin(async move { Vault::check_token(self, text(&token)).await })
     }
 
     fn seal_status(&self) -> BoxFuture<'_, SealStatus> {
