@@ -10,7 +10,9 @@ use super::api::Api;
 use super::server::Server;
 use super::signals::{Signals, Wish};
 use super::{ServerFlags, logging};
-use crate::config::{Config, HostPort, ListenerConfig, LogFormat, StorageConfig, log_level};
+use crate::config::{
+    Config, Extras, HostPort, ListenerConfig, LogFormat, StorageConfig, log_level,
+};
 use crate::vault::{InitRequest, UnsealRequest};
 
 pub(super) async fn run(flags: &ServerFlags) -> anyhow::Result<()> {
@@ -27,13 +29,35 @@ pub(super) async fn run(flags: &ServerFlags) -> anyhow::Result<()> {
     let _ = logging::start(level, LogFormat::Standard)?;
     let config = config(&flags.dev_listen_address, level)?;
     let address = config.api_addr.clone();
-    let server = Server::start(config).await?;
+    warn_about_variables();
+    let mut extras = Extras::default();
+    extras
+        .listeners
+        .extend(config.listeners.iter().cloned().map(Into::into));
+    let server = Server::start(config, extras).await?;
     let (unseal_key, root_token) = initialise(&server).await?;
     Api::new(&address)?.mount_secret(&root_token).await?;
     print_welcome(&address, &unseal_key, &root_token);
     while signals.next().await == Wish::Reload {}
     server.stop().await;
     Ok(())
+}
+
+fn warn_about_variables() {
+    for prefix in ["HOLDFAST", "BAO", "VAULT"] {
+        for (suffix, advice) in [
+            (
+                "DEV_ROOT_TOKEN_ID",
+                "use the random root token that is printed",
+            ),
+            ("DEV_LISTEN_ADDRESS", "use -dev-listen-address"),
+        ] {
+            let name = format!("{prefix}_{suffix}");
+            if std::env::var_os(&name).is_some_and(|value| !value.is_empty()) {
+                eprintln!("WARNING: {name} is not supported and is ignored: {advice}");
+            }
+        }
+    }
 }
 
 fn config(listen: &str, log_level: &'static str) -> anyhow::Result<Config> {

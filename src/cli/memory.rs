@@ -7,7 +7,22 @@ use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
 use rustix::mm::{MlockAllFlags, mlockall};
-use rustix::process::{Resource, getrlimit};
+use rustix::process::{
+    DumpableBehavior, Resource, Rlimit, getrlimit, set_dumpable_behavior, setrlimit,
+};
+
+/// Keeps the process's memory out of core dumps.
+pub fn disable_core_dumps() -> std::io::Result<()> {
+    setrlimit(
+        Resource::Core,
+        Rlimit {
+            current: Some(0),
+            maximum: Some(0),
+        },
+    )?;
+    // The kernel ignores the limit when it pipes dumps to a program.
+    Ok(set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
+}
 
 /// Locks all memory, now and later. When that is not possible the log says
 /// what to do, and the server runs all the same.

@@ -9,6 +9,7 @@ mod connect;
 mod descriptors;
 mod dev;
 mod ending;
+mod log_file;
 mod logging;
 mod memory;
 mod migrate;
@@ -146,6 +147,12 @@ struct ServerFlags {
     /// trace, debug, info, warn or error.
     #[arg(long, value_name = "LEVEL")]
     log_level: Option<String>,
+    /// standard or json.
+    #[arg(long, value_name = "FORMAT", value_parser = ["standard", "json"], conflicts_with = "dev")]
+    log_format: Option<String>,
+    /// Also write the log to this file.
+    #[arg(long, value_name = "PATH", conflicts_with = "dev")]
+    log_file: Option<PathBuf>,
     /// One server in memory, initialised and unsealed. Not for secrets.
     #[arg(long)]
     dev: bool,

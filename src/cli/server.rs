@@ -15,7 +15,7 @@ use super::logging::{self, LogLevel};
 use super::signals::{Signals, Wish};
 use super::storage::Opened;
 use super::{ServerFlags, memory, node_headers, storage, version};
-use crate::config::{self, Config, RetryJoin};
+use crate::config::{self, Config, Extras, FullListener, LogFormat, RetryJoin};
 use crate::discovery::AskedBy;
 use crate::http::forward;
 use crate::http::server::{Listener, serve};
@@ -41,8 +41,8 @@ const SHUTDOWN_TIME_MAX: Duration = Duration::from_secs(10);
 /// Configuration, data directory, addresses, certificates.
 pub(super) async fn run(flags: &ServerFlags) -> anyhow::Result<()> {
     let mut signals = Signals::listen(flags.exit_with_parent.is_some())?;
-    let config = load(flags)?;
-    let level = logging::start(config.log_level, config.log_format)?;
+    let (config, extras) = load(flags)?;
+    let level = logging::start_with_file(config.log_level, config.log_format, &extras.log_file)?;
     tracing::info!(version = version(), "starting");
     for warning in &config.warnings {
         tracing::warn!("configuration: {warning}");
@@ -52,7 +52,10 @@ pub(super) async fn run(flags: &ServerFlags) -> anyhow::Result<()> {
     } else {
         memory::lock();
     }
-    let server = Server::start(config).await?;
+    if extras.disable_core_dumps {
+        memory::disable_core_dumps().context("disable_core_dumps")?;
+    }
+    let server = Server::start(config, extras).await?;
     loop {
         match signals.next().await {
             Wish::Reload => server.reload(flags, &level),
@@ -72,9 +75,30 @@ pub(super) async fn run(flags: &ServerFlags) -> anyhow::Result<()> {
     }
 }
 
-fn load(flags: &ServerFlags) -> Result<Config, config::ConfigError> {
+fn load(flags: &ServerFlags) -> Result<(Config, Extras), config::ConfigError> {
     let environment = |name: &str| std::env::var(name).ok();
-    config::load(&flags.config, &environment, flags.log_level.as_deref())
+    let mut paths = flags.config.clone();
+    if paths.is_empty() {
+        let set =
+            |prefix| environment(&format!("{prefix}_CONFIG_PATH")).filter(|path| !path.is_empty());
+        paths.extend(
+            ["HOLDFAST", "BAO", "VAULT"]
+                .into_iter()
+                .find_map(set)
+                .map(PathBuf::from),
+        );
+    }
+    let (mut config, mut extras) =
+        config::load_with_extras(&paths, &environment, flags.log_level.as_deref())?;
+    config.log_format = match flags.log_format.as_deref() {
+        Some("json") => LogFormat::Json,
+        Some(_) => LogFormat::Standard,
+        None => config.log_format,
+    };
+    if let Some(path) = &flags.log_file {
+        extras.log_file.path.clone_from(path);
+    }
+    Ok((config, extras))
 }
 
 /// A running server.
@@ -92,27 +116,20 @@ impl Server {
     ///
     /// # Errors
     /// See [`run`].
-    pub async fn start(config: Config) -> anyhow::Result<Self> {
+    pub async fn start(mut config: Config, extras: Extras) -> anyhow::Result<Self> {
+        extras.size_limits.enforce();
+        if config.has_raft {
+            choose_cluster_listener(&mut config);
+        }
         let mut tls = Vec::new();
         let mut bound = Vec::new();
         let slots = connection_slots();
-        for listener in &config.listeners {
-            let address = &listener.address;
-            let own_tls = match &listener.tls {
-                Some(files) => Some(Arc::new(ReloadableTls::load(files.clone())?)),
-                None => None,
-            };
-            tls.extend(own_tls.clone());
-            let resolved = address
-                .resolve()
-                .with_context(|| format!("look up {address}"))?;
-            let bound_listener = Listener::bind(resolved, own_tls, listener.limits)
-                .await
-                .with_context(|| format!("listen on {address}"))?;
-            let bound_listener = bound_listener
-                .with_metrics(listener.metrics)
-                .with_slots(Arc::clone(&slots));
-            bound.push(bound_listener.with_open_root_generation(listener.open_root_generation));
+        for listener in extras.listeners {
+            bound.push(
+                bind(listener, &mut tls)
+                    .await?
+                    .with_slots(Arc::clone(&slots)),
+            );
         }
         let board = Arc::default();
         let entrance = Entrance::before(Before {
@@ -127,9 +144,7 @@ impl Server {
         });
         let stop = CancellationToken::new();
         let mut listeners = JoinSet::new();
-        for (listener, configured) in bound.into_iter().zip(&config.listeners) {
-            let scheme = configured.tls.as_ref().map_or("http", |_| "https");
-            tracing::info!(address = %configured.address, scheme, "listening");
+        for listener in bound {
             let entrance = Arc::clone(&entrance);
             listeners.spawn(serve(listener, entrance, stop.clone(), DRAIN_TIME_MAX));
         }
@@ -137,6 +152,7 @@ impl Server {
         refuse_migrating(opened.backend.as_ref()).await?;
         let scratch = Arc::new(scratch(&config, &opened));
         let vault = open_vault(&config, Arc::clone(&opened.backend), Arc::clone(&scratch));
+        vault.configure(extras.settings);
         // Before anybody can ask for a new cluster.
         let targets: anyhow::Result<Vec<_>> =
             config.storage.retry_join.iter().map(join_target).collect();
@@ -168,7 +184,7 @@ impl Server {
             }
         }
         match load(flags) {
-            Ok(config) => level.set(config.log_level),
+            Ok((config, _)) => level.set(config.log_level),
             Err(error) => tracing::error!(%error, "configuration not reloaded"),
         }
     }
@@ -191,6 +207,78 @@ impl Server {
             tracing::warn!(%error, "pid file not removed");
         }
         tracing::info!("stopped");
+    }
+}
+
+/// Binds one listener, and adds its certificates to those that SIGHUP reloads.
+async fn bind(
+    configured: FullListener,
+    reloadable: &mut Vec<Arc<ReloadableTls>>,
+) -> anyhow::Result<Listener> {
+    let FullListener {
+        base,
+        socket,
+        options,
+        tls,
+    } = configured;
+    let interval = tls.reload_interval;
+    let load = |files| ReloadableTls::load_with(files, tls).map(Arc::new);
+    let tls = base.tls.map(load).transpose()?;
+    reloadable.extend(tls.clone());
+    if let (Some(tls), Some(interval)) = (&tls, interval) {
+        tokio::spawn(reload_periodically(Arc::downgrade(tls), interval));
+    }
+    let scheme = tls.as_ref().map_or("http", |_| "https");
+    let (address, bound) = match socket {
+        Some(file) => (
+            file.path.display().to_string(),
+            Listener::bind_unix(file, base.limits).await,
+        ),
+        None => {
+            let address = base.address.to_string();
+            let resolved = base
+                .address
+                .resolve()
+                .with_context(|| format!("look up {address}"))?;
+            (address, Listener::bind(resolved, tls, base.limits).await)
+        }
+    };
+    let bound = bound.with_context(|| format!("listen on {address}"))?;
+    tracing::info!(%address, scheme, "listening");
+    Ok(bound
+        .with_options(options)
+        .with_metrics(base.metrics)
+        .with_open_root_generation(base.open_root_generation))
+}
+
+async fn reload_periodically(tls: std::sync::Weak<ReloadableTls>, interval: Duration) {
+    loop {
+        tokio::time::sleep(interval).await;
+        let Some(tls) = tls.upgrade() else { return };
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || tls.reload()).await {
+            tracing::error!(%error, "certificates not reloaded");
+        }
+    }
+}
+
+/// Chooses among several listeners again, now that names can be looked up.
+fn choose_cluster_listener(config: &mut Config) {
+    let advertised = &config.cluster_addr;
+    let ip = |address: &config::HostPort| address.resolve().ok().map(|found| found.ip());
+    if 1 < config.listeners.len()
+        && let Some(address) = config::cluster_listen(&config.listeners, advertised, ip)
+    {
+        config.cluster_listen = address;
+    }
+    let listen = &config.cluster_listen;
+    let is_ip = |host: &str| host.parse::<std::net::IpAddr>().is_ok();
+    let other_host =
+        is_ip(&listen.host) && is_ip(&advertised.host) && listen.host != advertised.host;
+    if listen.port != advertised.port || other_host && !listen.is_unspecified() {
+        tracing::warn!(
+            "peers dial cluster_addr {advertised}, but this node accepts them on {listen}; \
+             unless that traffic is forwarded, set cluster_address in the listener"
+        );
     }
 }
 
@@ -246,7 +334,11 @@ fn open_router(config: &Config, opened: &Opened, vault: &Arc<Vault>, spool: Spoo
     let serving = Arc::downgrade(&router);
     node.set_forward_handler(Arc::new(move |_, stream| {
         let router = serving.upgrade();
-        let arrival = Arrival::from_peer(peer::vouches_for_words(&stream));
+        let arrival = Arrival {
+            // The listener that took the request has applied its own limit.
+            body_bytes_max: config::REQUEST_BYTES_CEILING,
+            ..Arrival::from_peer(peer::vouches_for_words(&stream))
+        };
         Box::pin(async move {
             if let Some(router) = router {
                 forward::serve(stream, router, arrival).await;

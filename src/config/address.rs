@@ -3,6 +3,21 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
 
+use ipnet::IpNet;
+
+/// A CIDR block, or one address with or without a port.
+pub(super) fn network(text: &str) -> Option<IpNet> {
+    let with_port = |_| text.parse::<SocketAddr>().map(|address| address.ip());
+    let address = text
+        .trim_matches(['[', ']'])
+        .parse::<IpAddr>()
+        .or_else(with_port);
+    address
+        .map(|address| address.to_canonical().into())
+        .ok()
+        .or_else(|| text.parse().ok())
+}
+
 /// Host and port; the host may be a name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostPort {

@@ -2,13 +2,15 @@
 //! nothing says anything.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use super::listener::ListenerConfig;
-use super::section::Section;
+use super::listener::{ListenerConfig, cluster_listen, default_address};
+use super::section::{Block, Section};
 use super::shared::SharedDraft;
-use super::storage::{StorageConfig, node_id};
-use super::{Config, ConfigError, HostPort, LogFormat, SharedStorageConfig, log_level};
+use super::storage::{StorageConfig, node_id, size_limits};
+use super::{
+    Config, ConfigError, Extras, FullListener, HostPort, LogFormat, SharedStorageConfig, log_level,
+    sockaddr,
+};
 use crate::hcl::Entry;
 use crate::http::boolean_word as boolean;
 
@@ -29,81 +31,151 @@ pub(super) struct Draft {
     response_header_hostname: Option<bool>,
     pid_file: Option<PathBuf>,
     warnings: Vec<String>,
+    /// Warnings that name a file and a line.
+    pub(super) notes: Vec<String>,
+    extras: Extras,
+    /// The older place of `api_addr` and `cluster_addr`: in the storage stanza.
+    storage_api_addr: Option<String>,
+    storage_cluster_addr: Option<String>,
+    /// The error for `disable_clustering = true`, should raft be used.
+    unclustered: Option<ConfigError>,
 }
-
-/// 32 days: what mounts have that are not tuned, as with real servers.
-const LEASE_TTL: Duration = Duration::from_secs(32 * 24 * 3600);
 
 impl Draft {
     /// Adds one file: listeners are added up, everything else replaces.
     pub(super) fn add(&mut self, file: &Path, entries: &[Entry]) -> Result<(), ConfigError> {
-        let mut top = Section::new(file, "", entries);
-        for block in top.labelled_blocks("storage")? {
-            if let Some(shared) = SharedDraft::read(&top, &block, &mut self.warnings)? {
-                (self.storage, self.shared) = (None, Some(shared));
-                continue;
+        let mut top = Section::new(file, "", entries).lenient();
+        for (kind, older_name) in [("storage", "backend"), ("ha_storage", "ha_backend")] {
+            let (blocks, older) = (top.labelled_blocks(kind)?, top.labelled_blocks(older_name)?);
+            for block in if blocks.is_empty() { older } else { blocks } {
+                self.add_storage(&top, kind, block)?;
             }
-            let storage = StorageConfig::read(&top, ("storage", &block), &mut self.warnings)?;
-            (self.storage, self.shared) = (Some(storage), None);
-        }
-        for block in top.labelled_blocks("ha_storage")? {
-            let storage = StorageConfig::read(&top, ("ha_storage", &block), &mut self.warnings)?;
-            self.ha_storage = Some(storage);
         }
         for block in top.labelled_blocks("listener")? {
-            let listener = ListenerConfig::read(&top, &block, &mut self.warnings)?;
-            self.listeners.push(listener);
+            let listener = FullListener::read(&top, &block, &mut self.warnings)?;
+            if listener.socket.is_none() {
+                self.listeners.push(listener.base.clone());
+            }
+            self.extras.listeners.push(listener);
         }
-        replace(&mut self.api_addr, top.text("api_addr")?);
-        replace(&mut self.cluster_addr, top.text("cluster_addr")?);
+        replace(&mut self.api_addr, top.nonempty("api_addr")?);
+        replace(&mut self.cluster_addr, top.nonempty("cluster_addr")?);
         replace(&mut self.cluster_name, top.text("cluster_name")?);
         replace(&mut self.disable_mlock, top.boolean("disable_mlock")?);
         let node_id = top.boolean("enable_response_header_raft_node_id")?;
         replace(&mut self.response_header_node_id, node_id);
         let hostname = top.boolean("enable_response_header_hostname")?;
         replace(&mut self.response_header_hostname, hostname);
-        replace(&mut self.pid_file, top.text("pid_file")?.map(PathBuf::from));
-        for key in ["default_lease_ttl", "max_lease_ttl"] {
-            if top.duration(key)?.is_some_and(|ttl| ttl != LEASE_TTL) {
-                let warning = format!("{key} has no effect: tune the mounts instead");
-                self.warnings.push(warning);
-            }
-        }
+        replace(
+            &mut self.pid_file,
+            top.nonempty("pid_file")?.map(PathBuf::from),
+        );
+        self.extras.add(&mut top)?;
         let level = top.parsed("log_level", LOG_LEVEL_EXPECTED, log_level)?;
         replace(&mut self.log_level, level);
         let format = top.parsed("log_format", LOG_FORMAT_EXPECTED, log_format)?;
         replace(&mut self.log_format, format);
-        if top.boolean("disable_clustering")? == Some(true) {
-            let line = top.line_of("disable_clustering");
-            return Err(top.error(line, "disable_clustering", "false: raft is a cluster"));
-        }
+        self.read_clustering(&mut top)?;
         for block in top.labelled_blocks("seal")? {
             if block.label != "shamir" {
-                let expected = "\"shamir\", the only seal there is";
+                let expected = "\"shamir\": auto-unseal is not supported";
                 return Err(top.error(block.line, &format!("seal {}", block.label), expected));
             }
         }
         for key in top.ignored(IGNORED) {
             self.warnings.push(format!("{key} has no effect"));
         }
-        top.finish()
+        for (key, reason) in REFUSED {
+            top.refuse(key, reason)?;
+        }
+        top.finish()?;
+        self.notes.extend(top.take_notes());
+        Ok(())
+    }
+
+    fn add_storage(
+        &mut self,
+        top: &Section<'_>,
+        kind: &str,
+        block: Block<'_>,
+    ) -> Result<(), ConfigError> {
+        const COMMON: [&str; 4] = [
+            "advertise_addr",
+            "redirect_addr",
+            "cluster_addr",
+            "disable_clustering",
+        ];
+        let mut section = top.nested(format!("{kind} {:?}", block.label), &block);
+        replace(
+            &mut self.storage_api_addr,
+            section.nonempty("advertise_addr")?,
+        );
+        replace(
+            &mut self.storage_api_addr,
+            section.nonempty("redirect_addr")?,
+        );
+        replace(
+            &mut self.storage_cluster_addr,
+            section.nonempty("cluster_addr")?,
+        );
+        self.read_clustering(&mut section)?;
+        let mut entries = block.entries.to_vec();
+        entries.retain(|entry| !COMMON.contains(&entry.key.as_str()));
+        let block = Block {
+            label: block.label,
+            line: block.line,
+            entries: &entries,
+        };
+        if kind == "ha_storage" {
+            self.ha_storage = Some(StorageConfig::read(
+                top,
+                (kind, &block),
+                &mut self.warnings,
+            )?);
+            for key in section.ignored(&["max_entry_size", "max_transaction_size"]) {
+                self.warnings
+                    .push(format!("ha_storage holds no entries: {key} has no effect"));
+            }
+        } else if let Some(shared) = SharedDraft::read(top, &block, &mut self.warnings)? {
+            (self.storage, self.shared) = (None, Some(shared));
+            self.extras.size_limits = Default::default();
+        } else {
+            let storage = StorageConfig::read(top, (kind, &block), &mut self.warnings)?;
+            (self.storage, self.shared) = (Some(storage), None);
+            self.extras.size_limits = size_limits(&mut section)?;
+        }
+        Ok(())
+    }
+
+    fn read_clustering(&mut self, section: &mut Section<'_>) -> Result<(), ConfigError> {
+        const KEY: &str = "disable_clustering";
+        if let Some(disabled) = section.boolean(KEY)? {
+            self.unclustered = disabled.then(|| section.invalid(KEY, "false with raft storage"));
+        }
+        Ok(())
     }
 
     /// Environment over files, then defaults, then what must be there.
     pub(super) fn resolve(
-        self,
+        mut self,
         environment: &dyn Fn(&str) -> Option<String>,
         flag_level: Option<&str>,
-    ) -> Result<Config, ConfigError> {
+    ) -> Result<(Config, Extras), ConfigError> {
         let environment = Environment(environment);
         let kept = Kept::resolve(self.storage, self.ha_storage, self.shared, &environment)?;
-        let Some(first) = self.listeners.first() else {
-            let text = "a listener \"tcp\" { address = … } block is missing";
-            return Err(ConfigError::Incomplete(text.into()));
-        };
-        let (api_name, api_addr) = environment.over("API_ADDR", self.api_addr);
-        let (cluster_name, cluster_addr) = environment.over("CLUSTER_ADDR", self.cluster_addr);
-        let api = Advertised::api(&api_name, api_addr, first)?;
+        if let Some(error) = self.unclustered.filter(|_| kept.has_raft) {
+            return Err(error);
+        } else if self.extras.listeners.is_empty() {
+            return Err(no_listener());
+        }
+        self.extras.resolve(&environment)?;
+        let first = self.listeners.first();
+        let names = ["API_ADDR", "REDIRECT_ADDR", "ADVERTISE_ADDR"];
+        let (api_name, api_addr) =
+            environment.address(&names, self.api_addr.or(self.storage_api_addr))?;
+        let cluster_addr = self.cluster_addr.or(self.storage_cluster_addr);
+        let (cluster_name, cluster_addr) = environment.address(&["CLUSTER_ADDR"], cluster_addr)?;
+        let api = Advertised::api(&api_name, api_addr, first, kept.has_raft)?;
         let cluster_addr = match cluster_addr {
             Some(text) => cluster_address(&cluster_name, &text)?,
             // Nobody dials a server without raft.
@@ -115,10 +187,9 @@ impl Draft {
                 "cannot use unspecified IP with raft storage: {cluster_addr}"
             )));
         }
-        let cluster_listen = match &first.cluster_address {
-            Some(address) => address.clone(),
-            None => first.address.next_port().ok_or_else(no_next_port)?,
-        };
+        let cluster_listen =
+            cluster_listen(&self.listeners, &cluster_addr, |at| at.host.parse().ok())
+                .unwrap_or_else(|| cluster_addr.clone());
         let level = match flag_level {
             Some(flag) => Some(log_level(flag).ok_or_else(|| ConfigError::Variable {
                 name: "-log-level".into(),
@@ -127,7 +198,7 @@ impl Draft {
             None => environment.parsed("LOG_LEVEL", LOG_LEVEL_EXPECTED, log_level)?,
         };
         let format = environment.parsed("LOG_FORMAT", LOG_FORMAT_EXPECTED, log_format)?;
-        Ok(Config {
+        let config = Config {
             storage: kept.raft,
             shared: kept.shared,
             has_raft: kept.has_raft,
@@ -142,8 +213,9 @@ impl Draft {
             response_header_hostname: self.response_header_hostname.unwrap_or(false),
             pid_file: self.pid_file,
             listeners: self.listeners,
-            warnings: [self.warnings, environment.warnings()].concat(),
-        })
+            warnings: [self.notes, self.warnings, environment.warnings()].concat(),
+        };
+        Ok((config, self.extras))
     }
 }
 
@@ -190,7 +262,7 @@ impl Kept {
     }
 }
 
-fn replace<T>(setting: &mut Option<T>, value: Option<T>) {
+pub(super) fn replace<T>(setting: &mut Option<T>, value: Option<T>) {
     if value.is_some() {
         *setting = value;
     }
@@ -219,24 +291,28 @@ impl Advertised {
     fn api(
         name: &str,
         configured: Option<String>,
-        listener: &ListenerConfig,
+        listener: Option<&ListenerConfig>,
+        has_raft: bool,
     ) -> Result<Self, ConfigError> {
         let incomplete = |text: String| Err(ConfigError::Incomplete(text));
         let Some(text) = configured else {
-            if listener.address.is_unspecified() {
-                let address = &listener.address;
+            let address = listener.map_or_else(default_address, |first| first.address.clone());
+            if has_raft && listener.is_none() {
+                return incomplete("api_addr is missing and there is no TCP listener".into());
+            }
+            if has_raft && address.is_unspecified() {
                 return incomplete(format!(
                     "api_addr is missing and cannot be guessed from a listener on {address}"
                 ));
             }
-            let scheme = if listener.tls.is_some() {
+            let scheme = if listener.is_some_and(|first| first.tls.is_some()) {
                 "https"
             } else {
                 "http"
             };
             return Ok(Self {
-                url: format!("{scheme}://{}", listener.address),
-                address: listener.address.clone(),
+                url: format!("{scheme}://{address}"),
+                address,
                 is_guess: true,
             });
         };
@@ -268,10 +344,10 @@ fn cluster_address(name: &str, text: &str) -> Result<HostPort, ConfigError> {
 /// is a trap that closes when the second machine joins.
 fn guessed_cluster_address(
     api: &Advertised,
-    listener: &ListenerConfig,
+    listener: Option<&ListenerConfig>,
 ) -> Result<HostPort, ConfigError> {
     if api.is_guess {
-        if let Some(address) = &listener.cluster_address
+        if let Some(address) = listener.and_then(|first| first.cluster_address.as_ref())
             && !address.is_unspecified()
         {
             return Ok(address.clone());
@@ -283,6 +359,10 @@ fn guessed_cluster_address(
         }
     }
     api.address.next_port().ok_or_else(no_next_port)
+}
+
+pub(super) fn no_listener() -> ConfigError {
+    ConfigError::Incomplete("a listener \"tcp\" { address = … } block is missing".into())
 }
 
 fn no_next_port() -> ConfigError {
@@ -305,15 +385,25 @@ impl Environment<'_> {
         })
     }
 
-    /// What a setting is, and what to call it in errors.
-    fn over(&self, name: &str, configured: Option<String>) -> (String, Option<String>) {
-        match self.find(name) {
+    /// What to call an address in errors, and its value with templates expanded.
+    fn address(
+        &self,
+        names: &[&str],
+        configured: Option<String>,
+    ) -> Result<(String, Option<String>), ConfigError> {
+        let (name, value) = match names.iter().find_map(|name| self.find(name)) {
             Some((name, value)) => (name, Some(value)),
-            None => (name.to_ascii_lowercase(), configured),
+            None => (names[0].to_ascii_lowercase(), configured),
+        };
+        match value.as_deref().map(sockaddr::expand).transpose() {
+            Ok(value) => Ok((name, value)),
+            Err(reason) => Err(ConfigError::Incomplete(format!(
+                "{name}: expected a usable address template: {reason}"
+            ))),
         }
     }
 
-    fn parsed<T>(
+    pub(super) fn parsed<T>(
         &self,
         name: &str,
         expected: &str,
@@ -356,7 +446,16 @@ impl Environment<'_> {
 
 const AUTOPILOT_DISABLE: &str = "RAFT_AUTOPILOT_DISABLE";
 
-/// Known to real servers; nothing here depends on them.
+/// Starting without these would leave the server less protected than configured.
+const REFUSED: [(&str, &str); 5] = [
+    ("audit", "audit devices are not supported"),
+    ("hsm", "auto-unseal is not supported"),
+    ("kms", "auto-unseal is not supported"),
+    ("entropy", "entropy augmentation is not supported"),
+    ("initialize", "self-initialization is not supported"),
+];
+
+/// These configure features that Holdfast lacks, or ask for what it always does.
 const IGNORED: &[&str] = &[
     "ui",
     "cache_size",
@@ -367,18 +466,12 @@ const IGNORED: &[&str] = &[
     "disable_performance_standby",
     "disable_standby_reads",
     "disable_sentinel_trace",
-    "disable_core_dumps",
-    "default_max_request_duration",
     "enable_ui",
     "raw_storage_endpoint",
     "introspection_endpoint",
     "enable_post_unseal_trace",
     "post_unseal_trace_directory",
-    "log_file",
     "log_requests_level",
-    "log_rotate_bytes",
-    "log_rotate_duration",
-    "log_rotate_max_files",
     "plugin_directory",
     "plugin_file_uid",
     "plugin_file_permissions",
@@ -386,10 +479,12 @@ const IGNORED: &[&str] = &[
     "plugin_auto_download",
     "plugin_auto_register",
     "plugin_download_behavior",
+    "plugin_download_max_size",
     "plugin",
+    "unsafe_relative_paths",
+    "disable_ssct_tokens",
     "telemetry",
     "service_registration",
-    "user_lockout",
     "experiments",
     "detect_deadlocks",
     "imprecise_lease_role_tracking",
@@ -399,11 +494,8 @@ const IGNORED: &[&str] = &[
     "allow_unauthenticated_workflows",
     "administrative_namespace_path",
     "license_path",
-    "entropy",
     "reporting",
     "cluster_cipher_suites",
     "remove_irrevocable_lease_after",
     "feature_flags",
-    "initialize",
-    "audit",
 ];

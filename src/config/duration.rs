@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+pub(super) const EXPECTED: &str = "a duration such as \"10s\" or \"1h30m\"";
+
 /// `1h30m`, `500ms`, `2d`; a bare number is seconds. `None` for anything else,
 /// negative ones and those beyond a hundred years.
 #[must_use]

@@ -4,7 +4,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use super::draft::Draft;
-use super::{Config, ConfigError};
+use super::{Config, ConfigError, Extras};
 use crate::hcl::{Entry, FILE_BYTES_MAX, SyntaxError, parse};
 
 /// Reads files and folders (`*.hcl`, `*.json`, sorted by name), later ones
@@ -18,6 +18,20 @@ pub fn load(
     environment: &dyn Fn(&str) -> Option<String>,
     flag_level: Option<&str>,
 ) -> Result<Config, ConfigError> {
+    let (config, _) = load_with_extras(paths, environment, flag_level)?;
+    match config.listeners.is_empty() {
+        true => Err(super::draft::no_listener()),
+        false => Ok(config),
+    }
+}
+
+/// As [`load`], with the settings that [`Config`] has no field for. All listeners
+/// may be Unix sockets, in which case `Config::listeners` is empty.
+pub(crate) fn load_with_extras(
+    paths: &[PathBuf],
+    environment: &dyn Fn(&str) -> Option<String>,
+    flag_level: Option<&str>,
+) -> Result<(Config, Extras), ConfigError> {
     let mut draft = Draft::default();
     let mut files = 0;
     for path in paths {
@@ -30,7 +44,19 @@ pub fn load(
         let reason = "no configuration file: give -config=<file or folder> or use -dev";
         return Err(ConfigError::Incomplete(reason.into()));
     }
-    draft.resolve(environment, flag_level)
+    // A misspelled key is the likeliest reason why something is missing.
+    let hints: String = draft
+        .notes
+        .iter()
+        .take(3)
+        .flat_map(|note| ["; ", note])
+        .collect();
+    draft
+        .resolve(environment, flag_level)
+        .map_err(|error| match error {
+            ConfigError::Incomplete(text) => ConfigError::Incomplete(text + &hints),
+            other => other,
+        })
 }
 
 /// What one file says.

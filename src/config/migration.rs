@@ -8,6 +8,7 @@ use super::files::entries;
 use super::section::{Block, Section};
 use super::shared::SharedDraft;
 use super::{ConfigError, HostPort, SharedStorageConfig, StorageConfig};
+use crate::physical::bounds::{SizeLimits, VALUE_BYTES_CEILING};
 
 /// From where to where.
 #[derive(Clone, Debug)]
@@ -44,6 +45,14 @@ pub fn load_migration(
     path: &Path,
     environment: &dyn Fn(&str) -> Option<String>,
 ) -> Result<MigrationConfig, ConfigError> {
+    load_migration_with_limits(path, environment).map(|(config, _)| config)
+}
+
+/// As [`load_migration`], with the limits of the destination.
+pub(crate) fn load_migration_with_limits(
+    path: &Path,
+    environment: &dyn Fn(&str) -> Option<String>,
+) -> Result<(MigrationConfig, SizeLimits), ConfigError> {
     let entries = entries(path)?;
     let mut top = Section::new(path, "", &entries);
     let mut storage = |kind| {
@@ -62,6 +71,18 @@ pub fn load_migration(
     };
     let expected = "a URL such as \"https://10.0.0.1:8201\"";
     let cluster_addr = top.parsed("cluster_addr", expected, address)?;
+    // A migration sizes its own transactions, and only raft has max_entry_size.
+    let mut limits = SizeLimits {
+        entry_bytes: VALUE_BYTES_CEILING,
+        transaction_bytes: usize::MAX,
+    };
+    if let [block] = top.labelled_blocks(DESTINATION)?.as_slice()
+        && block.label == "raft"
+    {
+        limits.entry_bytes =
+            super::storage::size_limits(&mut top.nested(DESTINATION, block))?.entry_bytes;
+    }
+    top.ignored(&["api_addr", "disable_mlock", "ui"]);
     top.finish()?;
     if matches!(destination, MigrationStorage::Raft(_)) && cluster_addr.is_none() {
         return incomplete(format!(
@@ -69,11 +90,14 @@ pub fn load_migration(
              configuration does"
         ));
     }
-    Ok(MigrationConfig {
-        source,
-        destination,
-        cluster_addr,
-    })
+    Ok((
+        MigrationConfig {
+            source,
+            destination,
+            cluster_addr,
+        },
+        limits,
+    ))
 }
 
 fn read(

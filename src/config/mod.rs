@@ -1,25 +1,31 @@
 //! HCL or JSON files and the environment to one checked [`Config`].
 //!
-//! Keys are Vault's and OpenBao's. One that they know and Holdfast does not
-//! need is accepted with a warning; one that nobody knows is refused, by file,
-//! line and nearest known name, because a setting that silently does nothing
-//! is found out in production.
+//! Keys are Vault's and OpenBao's. A key that protects something is enforced or
+//! stops the server from starting. Other unused keys produce a warning, and so do
+//! unknown ones, with file, line and the nearest known key.
 
 mod address;
 mod draft;
 mod duration;
+mod extras;
 mod files;
 mod listener;
+mod listener_options;
 mod migration;
 mod section;
 mod shared;
+mod sockaddr;
 mod storage;
 
 use std::path::PathBuf;
 
 pub use address::HostPort;
+pub(crate) use extras::{Extras, FullListener, LogFileConfig};
 pub use files::load;
+pub(crate) use files::load_with_extras;
 pub use listener::ListenerConfig;
+pub(crate) use listener::{REQUEST_BYTES_CEILING, cluster_listen};
+pub(crate) use migration::load_migration_with_limits;
 pub use migration::{MigrationConfig, MigrationStorage, load_migration};
 pub use shared::{PostgresqlConfig, SharedStorageConfig};
 pub use storage::{AutopilotInitial, RetryJoin, StorageConfig};

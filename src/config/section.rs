@@ -1,8 +1,10 @@
 //! Typed access to one block, which remembers the keys asked for: what is left
 //! over at the end is a mistake, reported with the nearest known name.
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::rc::Rc;
 use std::time::Duration;
 
 use super::ConfigError;
@@ -15,6 +17,8 @@ pub struct Section<'a> {
     place: String,
     entries: &'a [Entry],
     known: BTreeSet<&'static str>,
+    /// Warnings, shared with nested sections. `None` makes an unknown key an error.
+    notes: Option<Rc<RefCell<Vec<String>>>>,
 }
 
 /// The body of a nested block, with its label and line.
@@ -36,23 +40,62 @@ impl<'a> Section<'a> {
             place: place.into(),
             entries,
             known: BTreeSet::new(),
+            notes: None,
         }
+    }
+
+    /// Reports unknown keys as warnings instead of errors, in nested blocks too.
+    pub fn lenient(self) -> Self {
+        Self {
+            notes: Some(Rc::default()),
+            ..self
+        }
+    }
+
+    /// Records a warning about a line.
+    pub fn warn(&self, line: usize, text: &str) {
+        if let Some(notes) = &self.notes {
+            notes
+                .borrow_mut()
+                .push(format!("{}:{line}: {text}", self.file.display()));
+        }
+    }
+
+    /// Removes and returns the warnings.
+    pub fn take_notes(&self) -> Vec<String> {
+        self.notes
+            .as_ref()
+            .map(|notes| notes.take())
+            .unwrap_or_default()
     }
 
     /// A section for a nested block of this one.
     pub fn nested(&self, place: impl Into<String>, block: &Block<'a>) -> Section<'a> {
-        Section::new(self.file.clone(), place, block.entries)
+        Section {
+            notes: self.notes.clone(),
+            ..Section::new(self.file.clone(), place, block.entries)
+        }
     }
 
-    /// The only entry of this name.
-    fn find(&mut self, key: &'static str) -> Result<Option<&'a Entry>, ConfigError> {
-        self.known.insert(key);
-        let mut found = self.entries.iter().filter(|entry| entry.key == key);
-        let first = found.next();
-        if let Some(second) = found.next() {
-            return Err(self.error(second.line, key, "to be given once"));
+    /// The entries of this name. As in OpenBao, case does not matter.
+    fn named<'k>(&self, key: &'k str) -> impl DoubleEndedIterator<Item = &'a Entry> + use<'a, 'k> {
+        self.entries.iter().filter(move |entry| {
+            entry.key.eq_ignore_ascii_case(key) && entry.node.data != Data::Null
+        })
+    }
+
+    /// The last entry of this name.
+    fn find(&mut self, key: &'static str) -> Option<&'a Entry> {
+        let is_first_use = self.known.insert(key);
+        let mut found = self.named(key);
+        let last = found.next_back()?;
+        if let Some(earlier) = found.next_back().filter(|_| is_first_use) {
+            self.warn(
+                last.line,
+                &format!("{key} overrides the value on line {}", earlier.line),
+            );
         }
-        Ok(first.filter(|entry| entry.node.data != Data::Null))
+        Some(last)
     }
 
     /// A text.
@@ -60,11 +103,11 @@ impl<'a> Section<'a> {
     /// # Errors
     /// Another kind of value.
     pub fn text(&mut self, key: &'static str) -> Result<Option<String>, ConfigError> {
-        let Some(entry) = self.find(key)? else {
+        let Some(entry) = self.find(key) else {
             return Ok(None);
         };
         match &entry.node.data {
-            Data::Text(text) => Ok(Some(text.clone())),
+            Data::Text(text) | Data::Number(text) => Ok(Some(text.clone())),
             _ => Err(self.error(entry.node.line, key, "a text in quotes")),
         }
     }
@@ -84,6 +127,7 @@ impl<'a> Section<'a> {
         };
         match read(&text) {
             Some(value) => Ok(Some(value)),
+            None if text.is_empty() => Ok(None),
             None => {
                 let shown: String = text.chars().take(CHARACTERS_SHOWN).collect();
                 let expected = format!("{expected}, found {shown:?}");
@@ -97,16 +141,13 @@ impl<'a> Section<'a> {
     /// # Errors
     /// Anything else.
     pub fn boolean(&mut self, key: &'static str) -> Result<Option<bool>, ConfigError> {
-        let Some(entry) = self.find(key)? else {
+        let Some(entry) = self.find(key) else {
             return Ok(None);
         };
         let value = match &entry.node.data {
             Data::Bool(value) => Some(*value),
-            Data::Text(text) | Data::Number(text) => match text.as_str() {
-                "true" | "1" => Some(true),
-                "false" | "0" => Some(false),
-                _ => None,
-            },
+            Data::Text(text) if text.is_empty() => return Ok(None),
+            Data::Text(text) | Data::Number(text) => crate::http::boolean_word(text),
             _ => None,
         };
         let wrong = || self.error(entry.node.line, key, "true or false");
@@ -123,10 +164,11 @@ impl<'a> Section<'a> {
         min: u64,
         max: u64,
     ) -> Result<Option<u64>, ConfigError> {
-        let Some(entry) = self.find(key)? else {
+        let Some(entry) = self.find(key) else {
             return Ok(None);
         };
         let value = match &entry.node.data {
+            Data::Text(text) if text.is_empty() => return Ok(None),
             Data::Number(text) | Data::Text(text) => text.parse().ok(),
             _ => None,
         };
@@ -144,21 +186,83 @@ impl<'a> Section<'a> {
     /// # Errors
     /// Anything else.
     pub fn duration(&mut self, key: &'static str) -> Result<Option<Duration>, ConfigError> {
-        let Some(entry) = self.find(key)? else {
+        let Some(entry) = self.find(key) else {
             return Ok(None);
         };
         let value = match &entry.node.data {
+            Data::Text(text) if text.is_empty() => return Ok(None),
             Data::Number(text) | Data::Text(text) => duration::parse(text),
             _ => None,
         };
-        let wrong = || {
-            self.error(
-                entry.node.line,
-                key,
-                "a duration such as \"10s\" or \"1h30m\"",
-            )
-        };
+        let wrong = || self.error(entry.node.line, key, duration::EXPECTED);
         value.map(Some).ok_or_else(wrong)
+    }
+
+    /// A text, unless it is empty.
+    pub fn nonempty(&mut self, key: &'static str) -> Result<Option<String>, ConfigError> {
+        Ok(self.text(key)?.filter(|text| !text.is_empty()))
+    }
+
+    /// As [`Self::parsed`], after expanding go-sockaddr templates.
+    pub fn address<T>(
+        &mut self,
+        key: &'static str,
+        expected: &str,
+        read: impl Fn(&str) -> Option<T>,
+    ) -> Result<Option<T>, ConfigError> {
+        let text = self.text(key)?.unwrap_or_default();
+        let expanded = super::sockaddr::expand(&text)
+            .map_err(|reason| self.invalid(key, &format!("a usable address template: {reason}")))?;
+        self.parsed(key, expected, |_| read(&expanded))
+    }
+
+    /// A boolean that defaults to false.
+    pub fn is_true(&mut self, key: &'static str) -> Result<bool, ConfigError> {
+        Ok(self.boolean(key)? == Some(true))
+    }
+
+    /// An integer of either sign.
+    pub fn signed(&mut self, key: &'static str) -> Result<Option<i64>, ConfigError> {
+        self.parsed(key, "a whole number", |text| text.parse().ok())
+    }
+
+    /// An upper bound. Zero or less means no limit and gives `u64::MAX`.
+    pub fn limit(&mut self, key: &'static str) -> Result<Option<u64>, ConfigError> {
+        let bound = |value: i64| {
+            if value <= 0 {
+                u64::MAX
+            } else {
+                value.unsigned_abs()
+            }
+        };
+        Ok(self.signed(key)?.map(bound))
+    }
+
+    /// A timeout. Zero or less means no limit.
+    pub fn timeout(&mut self, key: &'static str) -> Result<Option<Duration>, ConfigError> {
+        // Unlike `Duration::MAX`, this can be added to an instant.
+        const NEVER: Duration = Duration::from_secs(30 * 365 * 86_400);
+        self.parsed(key, duration::EXPECTED, |text| {
+            let value = duration::parse(text.strip_prefix('-').unwrap_or(text))?;
+            Some(if value.is_zero() || text.starts_with('-') {
+                NEVER
+            } else {
+                value
+            })
+        })
+    }
+
+    /// A list of strings, or one string with commas.
+    pub fn list(&mut self, key: &'static str) -> Result<Vec<String>, ConfigError> {
+        let Some(entry) = self.find(key) else {
+            return Ok(Vec::new());
+        };
+        let texts = strings(&entry.node).ok_or_else(|| self.invalid(key, "a list of strings"))?;
+        let items = texts.iter().flat_map(|text| text.split(',')).map(str::trim);
+        Ok(items
+            .filter(|item| !item.is_empty())
+            .map(str::to_owned)
+            .collect())
     }
 
     /// All blocks of this name: `key "label" {…}`, and the JSON forms
@@ -176,7 +280,7 @@ impl<'a> Section<'a> {
             for entry in plain.entries {
                 for body in self.bodies(key, &entry.node)? {
                     blocks.push(Block {
-                        label: entry.key.clone(),
+                        label: entry.key.to_ascii_lowercase(),
                         line: entry.line,
                         entries: body,
                     });
@@ -193,10 +297,14 @@ impl<'a> Section<'a> {
     pub fn blocks(&mut self, key: &'static str) -> Result<Vec<Block<'a>>, ConfigError> {
         self.known.insert(key);
         let mut blocks = Vec::new();
-        for entry in self.entries.iter().filter(|entry| entry.key == key) {
+        for entry in self.named(key) {
             for body in self.bodies(key, &entry.node)? {
                 blocks.push(Block {
-                    label: entry.labels.first().cloned().unwrap_or_default(),
+                    label: entry
+                        .labels
+                        .first()
+                        .map(|label| label.to_ascii_lowercase())
+                        .unwrap_or_default(),
                     line: entry.line,
                     entries: body,
                 });
@@ -223,36 +331,59 @@ impl<'a> Section<'a> {
     /// present are returned.
     pub fn ignored(&mut self, keys: &[&'static str]) -> Vec<&'static str> {
         self.known.extend(keys);
-        let present = |key: &&&'static str| self.entries.iter().any(|entry| entry.key == **key);
+        let present = |key: &&&'static str| self.named(key).next().is_some();
         keys.iter().filter(present).copied().collect()
     }
 
-    /// Nothing else may be there.
+    /// Reports the keys that were not asked for, each with the nearest known one.
     ///
     /// # Errors
-    /// The first unknown key, with the nearest known one.
+    /// The first unknown key, unless the section is lenient.
     pub fn finish(&self) -> Result<(), ConfigError> {
-        let unknown = |entry: &&Entry| !self.known.contains(entry.key.as_str());
-        let Some(entry) = self.entries.iter().find(unknown) else {
-            return Ok(());
+        let unknown = |entry: &&Entry| {
+            !self
+                .known
+                .iter()
+                .any(|key| key.eq_ignore_ascii_case(&entry.key))
         };
-        let nearest = self
-            .known
-            .iter()
-            .map(|known| (edit_distance(known, &entry.key), *known))
-            .min()
-            .filter(|(distance, known)| *distance <= 1 + known.len() / 4);
-        let expected = match nearest {
-            Some((_, known)) => format!("a known key; did you mean {known:?}?"),
-            None => "a known key".to_owned(),
-        };
-        Err(self.error(entry.line, &entry.key, &expected))
+        for entry in self.entries.iter().filter(unknown) {
+            let key: String = entry.key.chars().take(CHARACTERS_SHOWN).collect();
+            let nearest = self
+                .known
+                .iter()
+                .min_by_key(|known| strsim::osa_distance(known, &key));
+            let hint = nearest
+                .map(|known| format!("; the nearest known key is {known:?}"))
+                .unwrap_or_default();
+            if self.notes.is_none() {
+                return Err(self.error(entry.line, &key, &format!("a known key{hint}")));
+            }
+            self.warn(entry.line, &format!("unknown key {key:?} is ignored{hint}"));
+        }
+        Ok(())
     }
 
     /// Line of a key that is there; otherwise of the section's first entry.
     pub fn line_of(&self, key: &str) -> usize {
-        let entry = self.entries.iter().find(|entry| entry.key == key);
+        let entry = self.named(key).next_back();
         entry.or(self.entries.first()).map_or(1, |entry| entry.line)
+    }
+
+    /// An error about `key`, at its line.
+    pub fn invalid(&self, key: &str, expected: &str) -> ConfigError {
+        self.error(self.line_of(key), key, expected)
+    }
+
+    /// Fails if `key` is present: it asks for a protection that Holdfast lacks.
+    pub fn refuse(&mut self, key: &'static str, reason: &str) -> Result<(), ConfigError> {
+        self.known.insert(key);
+        match self
+            .named(key)
+            .any(|entry| entry.node.data != Data::List(Vec::new()))
+        {
+            true => Err(self.invalid(key, &format!("to be removed: {reason}"))),
+            false => Ok(()),
+        }
     }
 
     /// A complaint about one key.
@@ -273,18 +404,15 @@ impl<'a> Section<'a> {
 
 const CHARACTERS_SHOWN: usize = 60;
 
-/// Levenshtein distance, of the first 64 characters.
-fn edit_distance(left: &str, right: &str) -> usize {
-    let right: Vec<char> = right.chars().take(64).collect();
-    let mut row: Vec<usize> = (0..=right.len()).collect();
-    for (position, character) in left.chars().take(64).enumerate() {
-        let mut diagonal = position;
-        row[0] = position + 1;
-        for column in 0..right.len() {
-            let substituted = diagonal + usize::from(right[column] != character);
-            diagonal = row[column + 1];
-            row[column + 1] = substituted.min(row[column] + 1).min(diagonal + 1);
-        }
-    }
-    row[right.len()]
+/// A string or a list of strings, trimmed and without the empty ones.
+pub fn strings(node: &Node) -> Option<Vec<&str>> {
+    let nodes = match &node.data {
+        Data::List(nodes) => nodes.as_slice(),
+        _ => std::slice::from_ref(node),
+    };
+    let texts = nodes.iter().map(|node| match &node.data {
+        Data::Text(text) => Some(text.trim()),
+        _ => None,
+    });
+    texts.filter(|text| *text != Some("")).collect()
 }

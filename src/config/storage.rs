@@ -11,6 +11,7 @@ use super::{ConfigError, HostPort};
 use crate::discovery::{AskedBy, AutoJoin, Environment};
 use crate::disk::AppendMode;
 use crate::membership::label;
+use crate::physical::bounds::{SizeLimits, VALUE_BYTES_CEILING};
 use crate::raft::ReadMode;
 
 /// The raft storage's settings.
@@ -125,15 +126,15 @@ impl StorageConfig {
         let mut section = top.nested(place.as_str(), block);
         let multiplier = section.integer("performance_multiplier", 0, 10)?;
         let mut storage = Self {
-            path: section.text("path")?.map(PathBuf::from),
+            path: section.nonempty("path")?.map(PathBuf::from),
             node_id: section.parsed(
                 "node_id",
                 "a name of 1 to 128 printable characters",
                 node_id,
             )?,
             performance_multiplier: u32::try_from(multiplier.unwrap_or(0)).unwrap_or(0),
-            trailing_logs: section.integer("trailing_logs", 1, 1 << 40)?,
-            snapshot_threshold: section.integer("snapshot_threshold", 1, 1 << 40)?,
+            trailing_logs: count(&mut section, "trailing_logs")?,
+            snapshot_threshold: count(&mut section, "snapshot_threshold")?,
             wal_io: section
                 .parsed("wal_io", "\"direct\", \"cached\" or \"mmap\"", append_mode)?
                 .unwrap_or_default(),
@@ -169,13 +170,34 @@ impl StorageConfig {
             storage.retry_join.push(join);
         }
         storage.bootstrap_expect = bootstrap_expect(&mut section, block, (kind, &storage))?;
-        for autopilot in section.blocks("autopilot")? {
-            storage.autopilot = AutopilotInitial::read(&section, &autopilot)?;
-        }
+        storage.autopilot = AutopilotInitial::of(&mut section)?;
         warnings.extend(ignored(&mut section, &place)?);
         section.finish()?;
         Ok(storage)
     }
+}
+
+/// A number of log entries; 0 means as few as possible.
+fn count(section: &mut Section<'_>, key: &'static str) -> Result<Option<u64>, ConfigError> {
+    Ok(section.integer(key, 0, 1 << 40)?.map(|count| count.max(1)))
+}
+
+pub(super) fn size_limits(section: &mut Section<'_>) -> Result<SizeLimits, ConfigError> {
+    let mut limits = SizeLimits::default();
+    for (key, limit) in [
+        ("max_entry_size", &mut limits.entry_bytes),
+        ("max_transaction_size", &mut limits.transaction_bytes),
+    ] {
+        if let Some(bytes) = section.limit(key)? {
+            *limit = usize::try_from(bytes).unwrap_or(usize::MAX);
+        }
+    }
+    if VALUE_BYTES_CEILING < limits.entry_bytes {
+        limits.entry_bytes = VALUE_BYTES_CEILING;
+        let text = format!("max_entry_size is capped at {VALUE_BYTES_CEILING}: larger writes fail");
+        section.warn(section.line_of("max_entry_size"), &text);
+    }
+    Ok(limits)
 }
 
 /// A warning for each setting that has no effect; its value must make sense
@@ -184,8 +206,8 @@ fn ignored(section: &mut Section<'_>, place: &str) -> Result<Vec<String>, Config
     section.duration("snapshot_interval")?;
     section.duration("autopilot_reconcile_interval")?;
     section.duration("autopilot_update_interval")?;
-    section.integer("max_entry_size", 1, 1 << 30)?;
-    section.integer("max_transaction_size", 1, 1 << 30)?;
+    // `size_limits` reads these.
+    section.ignored(&["max_entry_size", "max_transaction_size"]);
     let keys = section.ignored(IGNORED);
     let warning = |key: &str| format!("{place}: {key} has no effect");
     Ok(keys.into_iter().map(warning).collect())
@@ -194,8 +216,6 @@ fn ignored(section: &mut Section<'_>, place: &str) -> Result<Vec<String>, Config
 /// Bounds of what real servers bound elsewhere, and switches of theirs.
 const IGNORED: &[&str] = &[
     "snapshot_interval",
-    "max_entry_size",
-    "max_transaction_size",
     "max_mount_and_namespace_table_entry_size",
     "autopilot_reconcile_interval",
     "autopilot_update_interval",
@@ -308,17 +328,17 @@ impl RetryJoin {
             (url && HostPort::parse_url(text, 8200).is_some()).then(|| text.to_owned())
         };
         let expected = "a URL such as \"https://10.0.0.1:8200\"";
-        let file = |value: Option<String>| value.map(PathBuf::from);
+        let file = |value: Option<String>| value.filter(|path| !path.is_empty()).map(PathBuf::from);
         let join = Self {
             leader_api_addr: section
-                .parsed("leader_api_addr", expected, address)?
+                .address("leader_api_addr", expected, address)?
                 .unwrap_or_default(),
             auto_join: section.text("auto_join")?.unwrap_or_default(),
             auto_join_scheme: section
                 .parsed("auto_join_scheme", "\"http\" or \"https\"", scheme)?
                 .unwrap_or_default(),
             auto_join_port: section
-                .integer("auto_join_port", 1, 65_535)?
+                .integer("auto_join_port", 0, 65_535)?
                 .and_then(|port| u16::try_from(port).ok())
                 .unwrap_or(0),
             leader_ca_cert: section.text("leader_ca_cert")?.unwrap_or_default(),
@@ -355,6 +375,31 @@ impl RetryJoin {
 }
 
 impl AutopilotInitial {
+    /// OpenBao also takes three of these settings directly in the storage stanza.
+    fn of(storage: &mut Section<'_>) -> Result<Self, ConfigError> {
+        let mut autopilot = Self::default();
+        for block in storage.blocks("autopilot")? {
+            autopilot = Self::read(storage, &block)?;
+        }
+        for (key, setting) in [
+            (
+                "last_contact_threshold",
+                &mut autopilot.last_contact_threshold,
+            ),
+            (
+                "dead_server_last_contact_threshold",
+                &mut autopilot.dead_server_last_contact_threshold,
+            ),
+            (
+                "server_stabilization_time",
+                &mut autopilot.server_stabilization_time,
+            ),
+        ] {
+            *setting = setting.or(storage.duration(key)?);
+        }
+        Ok(autopilot)
+    }
+
     fn read(storage: &Section<'_>, block: &Block<'_>) -> Result<Self, ConfigError> {
         let mut section = storage.nested("autopilot", block);
         let autopilot = Self {

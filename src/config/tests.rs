@@ -103,7 +103,7 @@ fn load_full_hcl() {
         log_format = "json"
         ui = true
         pid_file = "/run/x.pid"
-        default_lease_ttl = "768h"
+        default_lease_ttl = "30m"
         max_lease_ttl = 3600
         telemetry { disable_hostname = true }
         "#,
@@ -143,12 +143,7 @@ fn load_full_hcl() {
     );
     assert_eq!(
         config.warnings,
-        [
-            "storage \"raft\": max_entry_size has no effect",
-            "max_lease_ttl has no effect: tune the mounts instead",
-            "ui has no effect",
-            "telemetry has no effect"
-        ]
+        ["ui has no effect", "telemetry has no effect"]
     );
 }
 
@@ -174,31 +169,11 @@ fn load_json_in_its_spellings() {
 fn load_errors_name_file_line_key_and_expectation() {
     for (text, expected) in [
         (
-            "storage \"raft\" {\n  paht = \"/d\"\n}",
-            "a.hcl:2: \"paht\" in storage \"raft\": expected a known key; did you mean \"path\"?",
-        ),
-        (
-            "listener \"tcp\" {\n\n tls_disabled = true\n tls_disable = true }",
-            "a.hcl:3: \"tls_disabled\" in listener \"tcp\": expected a known key; did you mean \"tls_disable\"?",
-        ),
-        (
-            "apiaddr = \"x\"",
-            "a.hcl:1: \"apiaddr\": expected a known key; did you mean \"api_addr\"?",
-        ),
-        (
-            "xyzzyplugh = 1",
-            "a.hcl:1: \"xyzzyplugh\": expected a known key",
-        ),
-        (
             "disable_mlock = 7",
             "a.hcl:1: \"disable_mlock\": expected true or false",
         ),
         (
-            "disable_mlock = true\ndisable_mlock = false",
-            "a.hcl:2: \"disable_mlock\": expected to be given once",
-        ),
-        (
-            "api_addr = 5",
+            "api_addr = [5]",
             "a.hcl:1: \"api_addr\": expected a text in quotes",
         ),
         (
@@ -207,8 +182,8 @@ fn load_errors_name_file_line_key_and_expectation() {
         ),
         ("storage = 5", "a.hcl:1: \"storage\": expected a block"),
         (
-            "listener \"unix\" {}",
-            "a.hcl:1: \"listener unix\": expected \"tcp\", the only listener there is",
+            "listener \"udp\" {}",
+            "a.hcl:1: \"listener udp\": expected \"tcp\" or \"unix\"",
         ),
         (
             "listener \"tcp\" {\n address = \"127.0.0.1\"\n}",
@@ -220,7 +195,7 @@ fn load_errors_name_file_line_key_and_expectation() {
         ),
         (
             "seal \"awskms\" {}",
-            "a.hcl:1: \"seal awskms\": expected \"shamir\", the only seal there is",
+            "a.hcl:1: \"seal awskms\": expected \"shamir\": auto-unseal is not supported",
         ),
         (
             "default_lease_ttl = \"10x\"",
@@ -257,10 +232,6 @@ fn load_errors_name_file_line_key_and_expectation() {
         (
             "storage \"raft\" { autopilot_upgrade_version = \"1.11\" }",
             "a.hcl:1: \"autopilot_upgrade_version\" in storage \"raft\": expected a semantic version such as \"1.11.0-release.2\", found \"1.11\"",
-        ),
-        (
-            "disable_clustering = true",
-            "a.hcl:1: \"disable_clustering\": expected false: raft is a cluster",
         ),
         (
             "a = [",
@@ -396,4 +367,113 @@ fn load_hostile_files_end_in_errors() {
     assert!(load(&[], &nothing, None).is_err());
     let empty = Folder::new();
     assert!(load(&[empty.path().to_owned()], &nothing, None).is_err());
+}
+
+fn load_with(storage: &str, listener: &str, top: &str) -> Result<(Config, Extras), ConfigError> {
+    let text = MINIMAL
+        .replace("\"/data\"", &format!("\"/data\"\n{storage}"))
+        .replace("= true", &format!("= true\n{listener}"));
+    load_with_extras(&[Folder::new().write("a.hcl", text + top)], &nothing, None)
+}
+
+#[test]
+fn unknown_keys_warn_with_line_and_nearest_key() {
+    let (config, _) = load_with("nodeid = 1", "tls_disabled = 1", "apiaddr = 1").unwrap();
+    let expected = [
+        (4, "nodeid", "node_id"),
+        (8, "tls_disabled", "tls_disable"),
+        (11, "apiaddr", "api_addr"),
+    ];
+    assert_eq!(config.warnings.len(), expected.len());
+    for (warning, (line, key, nearest)) in config.warnings.iter().zip(expected) {
+        assert!(
+            warning.contains(&format!("a.hcl:{line}: unknown key {key:?}")),
+            "{warning}"
+        );
+        assert!(warning.ends_with(&format!("{nearest:?}")), "{warning}");
+    }
+    let error = load_text("a.hcl", &MINIMAL.replace("path", "paht")).unwrap_err();
+    assert!(error.to_string().contains("a.hcl:3: unknown key \"paht\""));
+}
+
+#[test]
+fn spellings_that_openbao_accepts_have_the_same_meaning() {
+    let (config, _) = load_with(
+        "node_id = 7\ncluster_addr = \"https://10.0.0.1:9\"",
+        "max_request_size = -1\ntls_min_version = \"\"",
+        "log_level = \"info\"\nLog_Level = \"warn\"\ndisable_mlock = \"True\"",
+    )
+    .unwrap();
+    assert_eq!(config.storage.node_id.as_deref(), Some("7"));
+    assert_eq!(config.cluster_addr.to_string(), "10.0.0.1:9");
+    assert_eq!(config.listeners[0].limits.body_bytes_max, 1 << 30);
+    assert_eq!((config.log_level, config.disable_mlock), ("warn", true));
+    assert_eq!(
+        load_with("node_id = \"\"", "", "")
+            .unwrap()
+            .0
+            .storage
+            .node_id,
+        None
+    );
+    let docker = r#"{"backend": {"file": {"path": "/d"}}, "disable_clustering": true,
+        "listener": {"tcp": {"address": "0.0.0.0:8200", "tls_disable": 1}}}"#;
+    assert!(!load_text("a.json", docker).unwrap().has_raft);
+}
+
+#[test]
+fn limits_reach_the_vault_settings() {
+    let top = "max_lease_ttl = \"8h\"\nuser_lockout \"UserPass\" { lockout_threshold = \"2\" }";
+    let (config, Extras { settings, .. }) =
+        load_with("max_entry_size = 99999999", "", top).unwrap();
+    assert_eq!(settings.max_lease_ttl, Some(Duration::from_secs(8 * 3600)));
+    assert_eq!(settings.default_lease_ttl, settings.max_lease_ttl);
+    assert_eq!(settings.user_lockout["userpass"].threshold, Some(2));
+    assert_eq!(settings.max_entry_size, Some(7 << 20));
+    assert!(config.warnings[0].contains("max_entry_size is capped"));
+}
+
+#[test]
+fn protections_that_cannot_be_enforced_are_refused_by_name() {
+    for (listener, top) in [
+        ("", "audit \"file\" \"main\" {}"),
+        ("", "AUDIT \"file\" \"main\" {}"),
+        ("", "kms \"aead\" {}"),
+        ("", "seal \"static\" {}"),
+        ("", "initialize \"audit\" {}"),
+        ("", "user_lockout \"userpas\" {}"),
+        ("", "user_lockout { lockout_threshold = 1 }"),
+        ("", "default_lease_ttl = \"2h\"\nmax_lease_ttl = \"1h\""),
+        ("", "disable_clustering = \"True\""),
+        ("chroot_namespace = \"team\"", ""),
+        ("max_json_depth = 5", ""),
+        ("proxy_protocol_behavior = \"deny_unauthorized\"", ""),
+        ("x_forwarded_for_authorized_addrs = \"10.0.0.0/33\"", ""),
+        ("custom_response_headers { \"6xx\" = {} }", ""),
+    ] {
+        let text = format!("{listener}{top}").to_lowercase();
+        let error = load_with("", listener, top).expect_err(&text).to_string();
+        assert!(error.contains(text.split(' ').next().unwrap()), "{error}");
+    }
+}
+
+#[test]
+fn cluster_port_opens_on_the_listener_that_peers_dial() {
+    for (second, advertised, listen) in [
+        ("127.0.0.2:8200", "127.0.0.2:8201", "127.0.0.2:8201"),
+        ("127.0.0.2:8200", "127.0.0.1:8201", "127.0.0.1:8201"),
+        ("0.0.0.0:8300", "127.0.0.1:8301", "0.0.0.0:8301"),
+        ("10.0.0.1:8200", "nat.example:443", "10.0.0.1:8201"),
+    ] {
+        let listener = format!("listener \"tcp\" {{ address = {second:?}, tls_disable = 1 }}");
+        let top = format!("{listener}\ncluster_addr = {advertised:?}");
+        assert_eq!(
+            load_with("", "", &top)
+                .unwrap()
+                .0
+                .cluster_listen
+                .to_string(),
+            listen
+        );
+    }
 }

@@ -19,8 +19,10 @@ mod leader;
 mod logical;
 mod metrics;
 mod openapi;
+mod options;
 mod path;
 mod patience;
+mod proxy;
 mod raft;
 mod reply;
 mod request;
@@ -31,17 +33,22 @@ mod service;
 mod snapshot;
 mod spool;
 pub mod tls;
+mod unix;
 mod upload;
 mod urlencoded;
 
 pub use body::{Body, BodyError};
+pub(crate) use complexity::JsonLimits;
 pub use entrance::{Before, Entrance};
 pub use metrics::MetricsAccess;
+pub(crate) use options::ListenerOptions;
+pub(crate) use proxy::{ForwardedFor, ProxyProtocol};
 pub use reply::{Reply, rfc3339};
 pub use request::Arrival;
 pub use router::{Identity, Router};
 pub use service::{ArchiveWriter, Token, VaultService};
 pub use spool::Spool;
+pub(crate) use unix::SocketFile;
 pub(crate) use urlencoded::boolean as boolean_word;
 
 #[cfg(test)]

@@ -11,8 +11,8 @@ use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -20,10 +20,11 @@ use tokio_util::task::TaskTracker;
 use super::body::received;
 use super::entrance::Entrance;
 use super::metrics::MetricsAccess;
+use super::options::ListenerOptions;
 use super::patience::{Activity, Impatient, Patience};
 use super::request::Arrival;
 use super::tls::ReloadableTls;
-use crate::vault::with_client_address;
+use super::unix::SocketFile;
 
 /// Bounds of one listener.
 #[derive(Clone, Copy, Debug)]
@@ -51,12 +52,23 @@ impl Default for Limits {
 
 /// A bound address and how to talk on it.
 pub struct Listener {
-    tcp: TcpListener,
+    socket: Socket,
+    options: ListenerOptions,
     tls: Option<Arc<ReloadableTls>>,
     limits: Limits,
     may_generate_root: bool,
     metrics: MetricsAccess,
     slots: Arc<Semaphore>,
+}
+
+enum Socket {
+    Tcp(TcpListener),
+    Unix(UnixListener, SocketFile),
+}
+
+enum Accepted {
+    Tcp(TcpStream, IpAddr),
+    Unix(UnixStream),
 }
 
 impl Listener {
@@ -70,14 +82,32 @@ impl Listener {
         limits: Limits,
     ) -> std::io::Result<Self> {
         let tcp = TcpListener::bind(address).await?;
-        Ok(Self {
-            tcp,
+        Ok(Self::over(Socket::Tcp(tcp), tls, limits))
+    }
+
+    /// Binds a Unix socket, which serves plain HTTP.
+    pub(crate) async fn bind_unix(file: SocketFile, limits: Limits) -> std::io::Result<Self> {
+        Ok(Self::over(
+            Socket::Unix(file.bind().await?, file),
+            None,
+            limits,
+        ))
+    }
+
+    fn over(socket: Socket, tls: Option<Arc<ReloadableTls>>, limits: Limits) -> Self {
+        Self {
+            socket,
+            options: ListenerOptions::default(),
             tls,
             limits,
             may_generate_root: false,
             metrics: MetricsAccess::default(),
             slots: Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)),
-        })
+        }
+    }
+
+    pub(crate) fn with_options(self, options: ListenerOptions) -> Self {
+        Self { options, ..self }
     }
 
     /// How many connections there may be at a time; others wait. Listeners may
@@ -107,7 +137,10 @@ impl Listener {
     /// # Errors
     /// Of the system.
     pub fn address(&self) -> std::io::Result<SocketAddr> {
-        self.tcp.local_addr()
+        match &self.socket {
+            Socket::Tcp(tcp) => tcp.local_addr(),
+            Socket::Unix(..) => Err(std::io::ErrorKind::Unsupported.into()),
+        }
     }
 }
 
@@ -122,6 +155,7 @@ pub async fn serve(
     let connections = TaskTracker::new();
     let endpoint = Arc::new(Endpoint {
         entrance,
+        options: Arc::new(listener.options),
         tls: listener.tls,
         limits: listener.limits,
         may_generate_root: listener.may_generate_root,
@@ -132,7 +166,7 @@ pub async fn serve(
     loop {
         let accepted = tokio::select! {
             () = stop.cancelled() => break,
-            accepted = accept(&listener.tcp, &listener.slots, &mut is_full) => accepted,
+            accepted = accept(&listener.socket, &listener.slots, &mut is_full) => accepted,
         };
         match accepted {
             Ok((stream, slot)) => {
@@ -150,7 +184,12 @@ pub async fn serve(
             }
         }
     }
-    drop(listener.tcp);
+    if let Socket::Unix(_, file) = &listener.socket
+        && let Err(error) = std::fs::remove_file(&file.path)
+    {
+        tracing::warn!(%error, "failed to remove the socket file");
+    }
+    drop(listener.socket);
     connections.close();
     if tokio::time::timeout(drain_time_max, connections.wait())
         .await
@@ -162,10 +201,10 @@ pub async fn serve(
 
 /// The next connection, once there may be another.
 async fn accept(
-    tcp: &TcpListener,
+    socket: &Socket,
     slots: &Arc<Semaphore>,
     is_full: &mut bool,
-) -> std::io::Result<(TcpStream, OwnedSemaphorePermit)> {
+) -> std::io::Result<(Accepted, OwnedSemaphorePermit)> {
     let free = Arc::clone(slots).try_acquire_owned();
     if free.is_err() && !*is_full {
         tracing::warn!("there are as many connections as there may be: others wait");
@@ -178,7 +217,13 @@ async fn accept(
             next.map_err(std::io::Error::other)?
         }
     };
-    let (stream, _) = tcp.accept().await?;
+    let stream = match socket {
+        Socket::Tcp(tcp) => {
+            let (stream, peer) = tcp.accept().await?;
+            Accepted::Tcp(stream, peer.ip().to_canonical())
+        }
+        Socket::Unix(unix, _) => Accepted::Unix(unix.accept().await?.0),
+    };
     Ok((stream, slot))
 }
 
@@ -192,6 +237,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(30);
 const WRITE_TIME_MAX: Duration = Duration::from_secs(600);
 
 struct Endpoint {
+    options: Arc<ListenerOptions>,
     entrance: Arc<Entrance>,
     tls: Option<Arc<ReloadableTls>>,
     limits: Limits,
@@ -207,12 +253,39 @@ enum Protocol {
 }
 
 impl Endpoint {
-    async fn connection(self: Arc<Self>, stream: TcpStream) {
+    async fn connection(self: Arc<Self>, accepted: Accepted) {
+        let (mut stream, peer) = match accepted {
+            Accepted::Tcp(stream, peer) => (stream, peer),
+            Accepted::Unix(stream) => return self.secure(Box::new(stream), None, true).await,
+        };
         // Replies are small and whole: waiting to fill packets only delays.
         let _ = stream.set_nodelay(true);
-        let peer = stream.peer_addr().ok().map(|peer| peer.ip().to_canonical());
+        let Some(proxy) = &self.options.proxy_protocol else {
+            return self
+                .secure(Box::new(stream), Some(peer), peer.is_loopback())
+                .await;
+        };
+        let header = proxy.accept(&mut stream, Some(peer));
+        match tokio::time::timeout(self.limits.head_time_max, header).await {
+            Err(_) => tracing::debug!(%peer, "PROXY header timed out"),
+            Ok(Err(error)) => tracing::debug!(%peer, %error, "PROXY connection rejected"),
+            Ok(Ok((client, unused))) => {
+                let (reader, writer) = stream.into_split();
+                let stream = tokio::io::join(std::io::Cursor::new(unused).chain(reader), writer);
+                self.secure(Box::new(stream), client, false).await;
+            }
+        }
+    }
+
+    /// Adds TLS if configured. `is_local`: the connection began on this machine.
+    async fn secure(
+        &self,
+        stream: Box<dyn super::forward::Stream>,
+        peer: Option<IpAddr>,
+        is_local: bool,
+    ) {
         let Some(tls) = &self.tls else {
-            let is_private = peer.is_some_and(|peer| peer.is_loopback());
+            let is_private = is_local && self.options.forwarded_for.is_none();
             return self.serve(stream, Protocol::Http1, peer, is_private).await;
         };
         let acceptor = tokio_rustls::TlsAcceptor::from(tls.current());
@@ -244,7 +317,7 @@ impl Endpoint {
         let patience = Patience {
             idle: self.limits.idle_time_max,
             head,
-            write: WRITE_TIME_MAX,
+            write: self.options.write_time_max.unwrap_or(WRITE_TIME_MAX),
         };
         let stream = Impatient::new(stream, Arc::clone(&activity), patience);
         let entrance = Arc::clone(&self.entrance);
@@ -257,13 +330,15 @@ impl Endpoint {
             body_bytes_max: self.limits.body_bytes_max,
             body_time_max: self.limits.body_time_max,
         });
+        let options = Arc::clone(&self.options);
         let service = service_fn(move |request: Request<Incoming>| {
+            let options = Arc::clone(&options);
             let entrance = Arc::clone(&entrance);
             let arrival = Arc::clone(&arrival);
             let in_flight = activity.begin();
             let request = received(request, activity.begin());
             async move {
-                let reply = with_client_address(peer, entrance.route(request, &arrival)).await;
+                let reply = options.serve(&entrance, request, &arrival, peer).await;
                 // The guard lives as long as the reply's body.
                 let reply: Response<_> = reply.map(|body| Guarded { body, in_flight });
                 Ok::<_, Infallible>(reply)

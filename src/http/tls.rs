@@ -3,8 +3,10 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
 use rustls_pki_types::pem::PemObject;
@@ -35,6 +37,52 @@ pub struct TlsFiles {
     pub version_min: TlsVersion,
 }
 
+/// Restrictions on the handshake. Names are Go's; an empty list is no restriction.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct TlsOptions {
+    pub(crate) without_tls13: bool,
+    /// For TLS 1.2. As in Go, the suites of TLS 1.3 are fixed.
+    pub(crate) cipher_suites: Vec<String>,
+    pub(crate) key_exchanges: Vec<String>,
+    /// How often the server reads the files again.
+    pub(crate) reload_interval: Option<Duration>,
+}
+
+impl TlsOptions {
+    fn provider(&self) -> Result<CryptoProvider, String> {
+        let mut provider = aws_lc_rs::default_provider();
+        if !self.cipher_suites.is_empty() {
+            provider.cipher_suites.retain(|suite| {
+                let name = suite.suite().as_str().unwrap_or_default();
+                // Go also knows the ChaCha20 suites without their hash.
+                let is_it =
+                    |listed: &String| matches!(name.strip_prefix(listed), Some("" | "_SHA256"));
+                suite.tls13().is_some() || self.cipher_suites.iter().any(is_it)
+            });
+        }
+        if !self.key_exchanges.is_empty() {
+            let group = |listed: &String| {
+                let name = listed
+                    .to_ascii_lowercase()
+                    .replace("curve", "")
+                    .replace('-', "");
+                let name = if name.starts_with('p') {
+                    format!("sec{name}r1")
+                } else {
+                    name
+                };
+                let mut groups = aws_lc_rs::ALL_KX_GROUPS.iter().copied();
+                groups.find(|group| format!("{:?}", group.name()).eq_ignore_ascii_case(&name))
+            };
+            provider.kx_groups = self.key_exchanges.iter().filter_map(group).collect();
+            if provider.kx_groups.is_empty() {
+                return Err("tls_key_exchange_preferences names no supported key exchange".into());
+            }
+        }
+        Ok(provider)
+    }
+}
+
 /// Files that make no TLS configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
@@ -61,6 +109,7 @@ pub enum TlsError {
 /// The current configuration of a listener.
 pub struct ReloadableTls {
     files: TlsFiles,
+    options: TlsOptions,
     current: ArcSwap<ServerConfig>,
 }
 
@@ -70,8 +119,16 @@ impl ReloadableTls {
     /// # Errors
     /// See [`TlsError`].
     pub fn load(files: TlsFiles) -> Result<Self, TlsError> {
-        let current = ArcSwap::from_pointee(configuration(&files)?);
-        Ok(Self { files, current })
+        Self::load_with(files, TlsOptions::default())
+    }
+
+    pub(crate) fn load_with(files: TlsFiles, options: TlsOptions) -> Result<Self, TlsError> {
+        let current = ArcSwap::from_pointee(configuration(&files, &options)?);
+        Ok(Self {
+            files,
+            options,
+            current,
+        })
     }
 
     /// Reads the files again; connections made from now on see what they hold.
@@ -79,7 +136,8 @@ impl ReloadableTls {
     /// # Errors
     /// See [`TlsError`]; the old configuration stays.
     pub fn reload(&self) -> Result<(), TlsError> {
-        self.current.store(Arc::new(configuration(&self.files)?));
+        self.current
+            .store(Arc::new(configuration(&self.files, &self.options)?));
         Ok(())
     }
 
@@ -90,7 +148,7 @@ impl ReloadableTls {
     }
 }
 
-fn configuration(files: &TlsFiles) -> Result<ServerConfig, TlsError> {
+fn configuration(files: &TlsFiles, options: &TlsOptions) -> Result<ServerConfig, TlsError> {
     let refused = |reason: String| TlsError::Refused {
         path: files.certificate.clone(),
         reason,
@@ -101,8 +159,14 @@ fn configuration(files: &TlsFiles) -> Result<ServerConfig, TlsError> {
         path: files.key.clone(),
         reason: error.to_string(),
     })?;
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let provider = Arc::new(options.provider().map_err(refused)?);
     let versions: &[&rustls::SupportedProtocolVersion] = match files.version_min {
+        TlsVersion::Tls12 if options.without_tls13 => &[&rustls::version::TLS12],
+        TlsVersion::Tls13 if options.without_tls13 => {
+            return Err(refused(
+                "tls_max_version is lower than tls_min_version".into(),
+            ));
+        }
         TlsVersion::Tls12 => rustls::ALL_VERSIONS,
         TlsVersion::Tls13 => &[&rustls::version::TLS13],
     };

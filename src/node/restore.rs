@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
 
-use crate::physical::{KEY_BYTES_MAX, PhysicalError, RestoreEntries, VALUE_BYTES_MAX};
+use crate::physical::bounds::VALUE_BYTES_CEILING;
+use crate::physical::{KEY_BYTES_MAX, PhysicalError, RestoreEntries};
 use crate::types::{Command, Outcome, RestoreStep};
 
 use super::event::{EventSender, OrderedProposal, ProposalResult};
@@ -130,10 +131,11 @@ fn checked(entry: (String, Vec<u8>)) -> Result<(String, Vec<u8>), PhysicalError>
             max: KEY_BYTES_MAX,
         });
     }
-    if value.len() > VALUE_BYTES_MAX {
+    // Not max_entry_size: a backup stays restorable after that limit is lowered.
+    if value.len() > VALUE_BYTES_CEILING {
         return Err(PhysicalError::ValueTooLarge {
             bytes: value.len(),
-            max: VALUE_BYTES_MAX,
+            max: VALUE_BYTES_CEILING,
         });
     }
     Ok(entry)

@@ -20,7 +20,7 @@ use clap::Args;
 
 use super::logging;
 use super::signals::{Signals, Wish};
-use crate::config::{LOG_LEVELS, LogFormat, load_migration, log_level};
+use crate::config::{LOG_LEVELS, LogFormat, load_migration_with_limits, log_level};
 use copying::Migration;
 use destination::Destination;
 use source::Source;
@@ -73,7 +73,8 @@ pub(super) async fn run(command: &Migrate) -> anyhow::Result<()> {
     };
     logging::start(level, LogFormat::default())?;
     let environment = |name: &str| std::env::var(name).ok();
-    let config = load_migration(&command.config, &environment)?;
+    let (config, limits) = load_migration_with_limits(&command.config, &environment)?;
+    limits.enforce();
     let source = Source::open(&config.source).await;
     let mut source = source.context("storage_source")?;
     if command.reset {

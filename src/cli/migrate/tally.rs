@@ -9,7 +9,8 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::mark::MARK_KEY;
 use super::source::Walk;
 use crate::cli::snapshot::{Meter, readable_bytes};
-use crate::physical::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::physical::KEY_BYTES_MAX;
+use crate::physical::bounds::{SizeLimits, VALUE_BYTES_CEILING};
 use crate::shared::fence::FENCE_KEY;
 use crate::types::Pair;
 
@@ -74,10 +75,12 @@ impl Tally {
 
 fn check_size(pair: &Pair) -> anyhow::Result<()> {
     let (key, value) = (pair.key().len(), pair.value().len());
+    let value_max = SizeLimits::current().entry_bytes;
     anyhow::ensure!(
-        key <= KEY_BYTES_MAX && value <= VALUE_BYTES_MAX,
+        key <= KEY_BYTES_MAX && value <= value_max,
         "entry {:.200}: a key of {key} bytes and a value of {value}, at most {KEY_BYTES_MAX} and \
-         {VALUE_BYTES_MAX} are possible",
+         {value_max} are possible; max_entry_size in storage_destination \"raft\" allows values \
+         of up to {VALUE_BYTES_CEILING}",
         pair.key()
     );
     Ok(())

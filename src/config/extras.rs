@@ -1,0 +1,154 @@
+//! Settings that the released [`Config`](super::Config) has no field for.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::draft::{Environment, replace};
+use super::section::Section;
+use super::{ConfigError, ListenerConfig, duration};
+use crate::http::tls::TlsOptions;
+use crate::http::{ListenerOptions, SocketFile, boolean_word};
+use crate::physical::bounds::SizeLimits;
+use crate::vault::{Settings, UserLockout};
+
+/// The rest of a server's configuration.
+#[derive(Debug, Default)]
+pub(crate) struct Extras {
+    /// Every listener, TCP and Unix.
+    pub(crate) listeners: Vec<FullListener>,
+    pub(crate) settings: Settings,
+    pub(crate) size_limits: SizeLimits,
+    pub(crate) log_file: LogFileConfig,
+    pub(crate) disable_core_dumps: bool,
+    request_time_max: Option<Duration>,
+}
+
+/// A listener with all of its settings.
+#[derive(Debug)]
+pub(crate) struct FullListener {
+    pub(crate) base: ListenerConfig,
+    /// For `listener "unix"`, in place of the addresses in `base`.
+    pub(crate) socket: Option<SocketFile>,
+    pub(crate) options: ListenerOptions,
+    pub(crate) tls: TlsOptions,
+}
+
+impl From<ListenerConfig> for FullListener {
+    fn from(base: ListenerConfig) -> Self {
+        Self {
+            base,
+            socket: None,
+            options: ListenerOptions::default(),
+            tls: TlsOptions::default(),
+        }
+    }
+}
+
+/// `log_file` and `log_rotate_*`.
+#[derive(Clone, Debug)]
+pub(crate) struct LogFileConfig {
+    /// Empty if there is no log file.
+    pub(crate) path: PathBuf,
+    pub(crate) bytes_max: u64,
+    pub(crate) age_max: Duration,
+    /// `None` keeps every rotated file.
+    pub(crate) archives_max: Option<usize>,
+}
+
+impl Default for LogFileConfig {
+    fn default() -> Self {
+        Self {
+            path: PathBuf::new(),
+            bytes_max: u64::MAX,
+            age_max: Duration::from_secs(24 * 3600),
+            archives_max: None,
+        }
+    }
+}
+
+const LEASE_TTL_DEFAULT: Duration = Duration::from_secs(768 * 3600);
+
+impl Extras {
+    /// Adds the top-level keys of one file.
+    pub(super) fn add(&mut self, top: &mut Section<'_>) -> Result<(), ConfigError> {
+        for (key, setting) in [
+            ("default_lease_ttl", &mut self.settings.default_lease_ttl),
+            ("max_lease_ttl", &mut self.settings.max_lease_ttl),
+        ] {
+            replace(setting, top.duration(key)?.filter(|ttl| !ttl.is_zero()));
+        }
+        replace(
+            &mut self.request_time_max,
+            top.timeout("default_max_request_duration")?,
+        );
+        if let Some(disabled) = top.boolean("disable_core_dumps")? {
+            self.disable_core_dumps = disabled;
+        }
+        let log = &mut self.log_file;
+        if let Some(path) = top.nonempty("log_file")? {
+            log.path = path.into();
+        }
+        log.bytes_max = top.limit("log_rotate_bytes")?.unwrap_or(log.bytes_max);
+        let age = top.parsed("log_rotate_duration", duration::EXPECTED, duration::parse)?;
+        log.age_max = age.filter(|age| !age.is_zero()).unwrap_or(log.age_max);
+        if let Some(count) = top.signed("log_rotate_max_files")? {
+            log.archives_max = (count != 0).then(|| usize::try_from(count).unwrap_or(0));
+        }
+        self.add_lockouts(top)
+    }
+
+    fn add_lockouts(&mut self, top: &mut Section<'_>) -> Result<(), ConfigError> {
+        for block in top.labelled_blocks("user_lockout")? {
+            let place = format!("user_lockout {:?}", block.label);
+            if !matches!(
+                block.label.as_str(),
+                "all" | "userpass" | "approle" | "ldap"
+            ) {
+                let expected = "\"all\", \"userpass\", \"approle\" or \"ldap\"";
+                return Err(top.error(
+                    block.line,
+                    &format!("user_lockout {}", block.label),
+                    expected,
+                ));
+            }
+            let mut section = top.nested(place, &block);
+            let lockout = UserLockout {
+                threshold: section.integer("lockout_threshold", 0, u64::MAX)?,
+                duration: section.duration("lockout_duration")?,
+                counter_reset: section.duration("lockout_counter_reset")?,
+                disabled: section.boolean("disable_lockout")?,
+            };
+            section.finish()?;
+            self.settings.user_lockout.insert(block.label, lockout);
+        }
+        Ok(())
+    }
+
+    /// Applies the environment and checks settings against each other.
+    pub(super) fn resolve(&mut self, environment: &Environment<'_>) -> Result<(), ConfigError> {
+        let shamir = |name: &str| (name == "shamir").then_some(());
+        environment.parsed(
+            "SEAL_TYPE",
+            "\"shamir\": auto-unseal is not supported",
+            shamir,
+        )?;
+        let disabled = environment.parsed("DISABLE_USER_LOCKOUT", "true or false", boolean_word)?;
+        self.settings.disable_user_lockout = disabled.unwrap_or(false);
+        self.settings.max_entry_size = Some(self.size_limits.entry_bytes);
+        let max = self.settings.max_lease_ttl.unwrap_or(LEASE_TTL_DEFAULT);
+        match self.settings.default_lease_ttl {
+            Some(default) if max < default => {
+                return Err(ConfigError::Incomplete(format!(
+                    "default_lease_ttl ({default:?}) must not exceed max_lease_ttl ({max:?})"
+                )));
+            }
+            None if max < LEASE_TTL_DEFAULT => self.settings.default_lease_ttl = Some(max),
+            _ => {}
+        }
+        for listener in &mut self.listeners {
+            let own = &mut listener.options.request_time_max;
+            *own = own.or(self.request_time_max);
+        }
+        Ok(())
+    }
+}
