@@ -8,7 +8,7 @@ use super::mounts::StoredMount;
 use super::policies::Permit;
 use super::storage::{Committed, Session, malformed};
 use super::unseal::bad;
-use super::{Method, Request, Response, Vault, VaultError, object};
+use super::{Method, Request, Response, Settings, Vault, VaultError, object};
 use crate::membership::GoDuration;
 use crate::physical::PhysicalError;
 
@@ -26,7 +26,9 @@ impl Vault {
     ) -> Result<Option<Response>, VaultError> {
         let key = format!("{}{path}", mount.entry.data_prefix());
         match request.method {
-            Method::Read => read(session, mount, path, &key).await.map(Some),
+            Method::Read => read(session, mount, path, &key, &self.settings())
+                .await
+                .map(Some),
             Method::List => list(session, &key).await.map(Some),
             Method::Update => {
                 self.kv_write((session, permit), mount, path, &key, request)
@@ -72,7 +74,7 @@ impl Vault {
             batch.expect(key, None);
         }
         batch.put(key, json);
-        let warnings = batch.warnings();
+        let warnings = batch.warnings(self.entry_bytes_max());
         match self.commit(batch).await.map_err(failed_to_write)? {
             Committed::Applied => Ok(Some(Response {
                 warnings,
@@ -129,6 +131,7 @@ async fn read(
     mount: &StoredMount,
     path: &str,
     key: &str,
+    server: &Settings,
 ) -> Result<Response, VaultError> {
     if names_nothing(path) {
         return Err(VaultError::NotFound);
@@ -136,7 +139,7 @@ async fn read(
     let json = session.value(key).await?.ok_or(VaultError::NotFound)?;
     let data: Map<String, Value> =
         serde_json::from_slice(&json).map_err(|_| malformed(mount.entry.path()))?;
-    let (lease_duration, warnings) = lease(mount, &data);
+    let (lease_duration, warnings) = lease(mount, &data, server);
     Ok(Response {
         data: Some(data),
         lease_duration,
@@ -158,12 +161,15 @@ async fn list(session: &Session, prefix: &str) -> Result<Response, VaultError> {
 
 // What the secret asks for in `ttl` (or the older `lease`), within the mount's
 // bounds. Advice to the reader: nothing is revoked.
-fn lease(mount: &StoredMount, data: &Map<String, Value>) -> (u64, Vec<String>) {
+fn lease(mount: &StoredMount, data: &Map<String, Value>, server: &Settings) -> (u64, Vec<String>) {
     let asked = data.get("ttl").or_else(|| data.get("lease"));
     let asked = asked.and_then(seconds).filter(|seconds| 0 < *seconds);
-    let max = mount.entry.max_lease_seconds();
+    let max = mount.entry.max_lease_seconds(server);
     match asked {
-        None => (mount.entry.default_lease_seconds(), Vec::new()),
+        None => (
+            mount.entry.default_lease_seconds(server).min(max),
+            Vec::new(),
+        ),
         Some(seconds) if max < seconds => {
             let text = format!(
                 "TTL of \"{}\" exceeded the effective max_ttl of \"{}\"; TTL value is capped accordingly",

@@ -92,7 +92,7 @@ impl Vault {
         if request.method == Method::Read {
             let text = || format!("cannot fetch sysview for path {path:?}");
             let mount = mount.ok_or_else(|| VaultError::BadRequest(text()))?;
-            return Ok(Some(data_twice(mount.entry.tuning())));
+            return Ok(Some(data_twice(mount.entry.tuning(&self.settings()))));
         }
         only(request, Method::Update)?;
         let Some(mount) = mount else {
@@ -127,6 +127,14 @@ impl Vault {
         };
         if !path.starts_with(AUTH) && PROTECTED.iter().any(|taken| path.starts_with(taken)) {
             return bad(format!("cannot mount \"{path}\""));
+        }
+        let max = entry.max_lease_seconds(&self.settings());
+        if self.settings().max_lease_ttl.is_some()
+            && max < entry.setting_seconds("default_lease_ttl")
+        {
+            return bad(format!(
+                "given default lease TTL greater than system max lease TTL of {max}"
+            ));
         }
         if let Some(taken) = table.conflict(path) {
             return bad(format!("path is already in use at {}", taken.path()));

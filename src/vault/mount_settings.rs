@@ -8,7 +8,7 @@ use super::fields::Fields;
 use super::kv1::seconds;
 use super::mounts::{MountEntry, Table};
 use super::unseal::bad;
-use super::{VaultError, object};
+use super::{Settings, VaultError, object};
 use crate::membership::GoDuration;
 
 const NANOSECONDS: u64 = 1_000_000_000;
@@ -66,12 +66,12 @@ impl MountEntry {
     }
 
     /// As `…/tune` shows it.
-    pub(super) fn tuning(&self) -> Map<String, Value> {
+    pub(super) fn tuning(&self, server: &Settings) -> Map<String, Value> {
         let mut tuning = object(json!({
-            "default_lease_ttl": self.default_lease_seconds(),
+            "default_lease_ttl": self.default_lease_seconds(server),
             "description": self.description(),
             "force_no_cache": self.setting("force_no_cache") == Some(&json!(true)),
-            "max_lease_ttl": self.max_lease_seconds(),
+            "max_lease_ttl": self.max_lease_seconds(server),
         }));
         tuning.extend(self.other_settings());
         tuning.extend(self.shown_lockout().unwrap_or_default());

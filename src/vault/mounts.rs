@@ -14,13 +14,11 @@ use std::sync::{Arc, Mutex};
 
 use serde_json::{Map, Value, json};
 
+use super::Settings;
 use super::init::random_hex;
 use super::storage::{Batch, Session, malformed};
 use super::{VaultError, lock, object, text_field, uuid};
 use crate::types::StoredValue;
-
-/// The maximum and default lease of a mount that sets none: 32 days.
-pub(super) const SYSTEM_LEASE_SECONDS: u64 = 2_764_800;
 
 /// Which table an entry is in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -165,16 +163,18 @@ impl MountEntry {
         format!("{kind}/{}/", self.uuid())
     }
 
-    pub(super) fn default_lease_seconds(&self) -> u64 {
+    pub(super) fn default_lease_seconds(&self, server: &Settings) -> u64 {
         match self.setting_seconds("default_lease_ttl") {
-            0 => SYSTEM_LEASE_SECONDS.min(self.max_lease_seconds()),
+            0 => server
+                .default_lease_seconds()
+                .min(self.max_lease_seconds(server)),
             seconds => seconds,
         }
     }
 
-    pub(super) fn max_lease_seconds(&self) -> u64 {
+    pub(super) fn max_lease_seconds(&self, server: &Settings) -> u64 {
         match self.setting_seconds("max_lease_ttl") {
-            0 => SYSTEM_LEASE_SECONDS,
+            0 => server.max_lease_seconds(),
             seconds => seconds,
         }
     }

@@ -29,7 +29,32 @@ pub(crate) struct UserLockout {
     pub(crate) disabled: Option<bool>,
 }
 
+/// The default of both lease TTLs: 32 days.
+const LEASE_TTL: Duration = Duration::from_secs(768 * 3600);
+
+impl Settings {
+    pub(super) fn max_lease_seconds(&self) -> u64 {
+        lease_seconds(self.max_lease_ttl)
+    }
+
+    pub(super) fn default_lease_seconds(&self) -> u64 {
+        lease_seconds(self.default_lease_ttl).min(self.max_lease_seconds())
+    }
+}
+
+/// At least 1, because a token with a TTL of 0 does not expire.
+fn lease_seconds(ttl: Option<Duration>) -> u64 {
+    ttl.filter(|ttl| !ttl.is_zero())
+        .unwrap_or(LEASE_TTL)
+        .as_secs()
+        .max(1)
+}
+
 impl Vault {
+    pub(super) fn settings(&self) -> Arc<Settings> {
+        self.settings.load_full()
+    }
+
     /// Applies `settings` to every later request.
     pub(crate) fn configure(&self, settings: Settings) {
         self.settings.store(Arc::new(settings));

@@ -8,7 +8,7 @@ use zeroize::Zeroizing;
 use super::seal_state::Unsealed;
 use super::{Vault, VaultError};
 use crate::barrier::{Barrier, BarrierError, KEYRING_PATH};
-use crate::physical::{PhysicalError, RaftRole, Reader, VALUE_BYTES_MAX, VALUE_BYTES_WARNED};
+use crate::physical::{PhysicalError, RaftRole, Reader, VALUE_BYTES_MAX};
 use crate::types::{Operation, Outcome, Precondition, StoredValue, Transaction};
 
 /// Seal configuration: plain JSON.
@@ -106,20 +106,20 @@ impl<'a> Batch<'a> {
     }
 
     /// For whoever writes: values that will soon be too large, if they grow on.
-    pub(super) fn warnings(&self) -> Vec<String> {
-        let large = self.large_values().map(|(_, bytes)| {
+    pub(super) fn warnings(&self, bytes_max: usize) -> Vec<String> {
+        let large = self.large_values(bytes_max).map(|(_, bytes)| {
             format!(
                 "the entry takes {bytes} bytes in storage, over 80 % of max_entry_size \
-                 ({VALUE_BYTES_MAX}): beyond that, writes fail. Split it before it grows"
+                 ({bytes_max}): beyond that, writes fail. Split it before it grows"
             )
         });
         large.collect()
     }
 
-    fn large_values(&self) -> impl Iterator<Item = (&str, usize)> {
+    fn large_values(&self, bytes_max: usize) -> impl Iterator<Item = (&str, usize)> {
         let operations = self.transaction.operations.iter();
-        operations.filter_map(|operation| match operation {
-            Operation::Put { key, value } if VALUE_BYTES_WARNED < value.len() => {
+        operations.filter_map(move |operation| match operation {
+            Operation::Put { key, value } if bytes_max / 5 * 4 < value.len() => {
                 Some((key.as_str(), value.len()))
             }
             _ => None,
@@ -162,12 +162,17 @@ pub(super) enum Committed {
 }
 
 impl Vault {
+    pub(super) fn entry_bytes_max(&self) -> usize {
+        self.settings().max_entry_size.unwrap_or(VALUE_BYTES_MAX)
+    }
+
     pub(super) async fn commit(&self, batch: Batch<'_>) -> Result<Committed, PhysicalError> {
-        for (path, bytes) in batch.large_values() {
+        let bytes_max = self.entry_bytes_max();
+        for (path, bytes) in batch.large_values(bytes_max) {
             tracing::warn!(
                 path,
                 bytes,
-                bytes_max = VALUE_BYTES_MAX,
+                bytes_max,
                 "an entry is over 80 % of max_entry_size: beyond that, writes fail"
             );
         }

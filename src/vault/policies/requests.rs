@@ -98,7 +98,7 @@ impl Vault {
         let mut batch = session.batch();
         batch.expect(&path, stored.as_deref());
         batch.put(&path, &next.to_json());
-        warnings.extend(batch.warnings());
+        warnings.extend(batch.warnings(self.entry_bytes_max()));
         Ok(match self.commit(batch).await? {
             Committed::Conflict => None,
             Committed::Applied => Some(Response {

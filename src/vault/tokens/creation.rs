@@ -14,10 +14,10 @@ use super::{
     name_of, policies, present_salt,
 };
 use crate::vault::fields::{Fields, nanoseconds};
-use crate::vault::mounts::{MountEntry, MountTable, SYSTEM_LEASE_SECONDS};
+use crate::vault::mounts::{MountEntry, MountTable};
 use crate::vault::policies::policy_exists;
 use crate::vault::storage::{Committed, Session};
-use crate::vault::{Request, Response, Vault, VaultError};
+use crate::vault::{Request, Response, Settings, Vault, VaultError};
 
 const CUSTOM_ID: &str = "Supplying a custom ID for the token uses the weaker SHA1 hashing instead \
                          of the more secure SHA2-256 HMAC for token obfuscation. SHA1 hashed \
@@ -86,7 +86,7 @@ impl Vault {
         if !is_orphan(fields, request, role, is_sudo)? {
             entry.parent = parent.id.clone();
         }
-        let limits = Limits::read(session, &request.path).await?;
+        let limits = Limits::read(session, &request.path, &self.settings()).await?;
         entry.explicit_max_ttl = spans.own_max;
         entry.period = spans.own_period;
         entry.ttl = if entry.is_root() && spans.ttl == 0 && spans.period == 0 {
@@ -366,15 +366,22 @@ fn positive(fields: Fields<'_>, name: &str) -> Result<i64, VaultError> {
 
 impl Limits {
     /// Of the mount that gave out a token at `path`.
-    pub(super) async fn read(session: &Session, path: &str) -> Result<Self, VaultError> {
+    pub(super) async fn read(
+        session: &Session,
+        path: &str,
+        server: &Settings,
+    ) -> Result<Self, VaultError> {
         let table = MountTable::read(session).await?;
-        let system = (SYSTEM_LEASE_SECONDS, SYSTEM_LEASE_SECONDS);
+        let system = (server.default_lease_seconds(), server.max_lease_seconds());
         let mount = table.route(path).map(|(mount, _)| &mount.entry);
-        Ok(mount.map_or_else(|| Self::of_seconds(system), Self::of))
+        Ok(mount.map_or_else(|| Self::of_seconds(system), |mount| Self::of(mount, server)))
     }
 
-    pub(super) fn of(mount: &MountEntry) -> Self {
-        Self::of_seconds((mount.default_lease_seconds(), mount.max_lease_seconds()))
+    pub(super) fn of(mount: &MountEntry, server: &Settings) -> Self {
+        Self::of_seconds((
+            mount.default_lease_seconds(server),
+            mount.max_lease_seconds(server),
+        ))
     }
 
     fn of_seconds((usual, max): (u64, u64)) -> Self {

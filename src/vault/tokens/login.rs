@@ -80,7 +80,7 @@ impl Vault {
             ..TokenEntry::service(now)
         };
         let mut warnings = Vec::new();
-        let limits = Limits::of(&mount.entry).within(grant.max_ttl);
+        let limits = Limits::of(&mount.entry, &self.settings()).within(grant.max_ttl);
         let spans = (grant.ttl, grant.period, grant.explicit_max_ttl);
         entry.ttl = limits.ttl(spans, entry.creation_time, now, &mut warnings)?;
         let mut token = NewToken::of(entry, now);

@@ -78,7 +78,7 @@ impl Vault {
         } else {
             terms.lease
         };
-        let limits = Limits::read(session, &token.entry.path)
+        let limits = Limits::read(session, &token.entry.path, &self.settings())
             .await?
             .within(terms.max_ttl);
         let spans = (asked, terms.period, terms.explicit_max_ttl);

@@ -6,7 +6,6 @@ use serde_json::{Value, json};
 use super::policies::{lowercase, matches, sanitized};
 use super::{bad, data, object, seconds};
 use crate::vault::fields::Fields;
-use crate::vault::mounts::SYSTEM_LEASE_SECONDS;
 use crate::vault::storage::{Committed, Session, malformed};
 use crate::vault::{Method, Request, Response, Vault, VaultError};
 
@@ -153,7 +152,7 @@ impl Role {
     }
 
     /// What was sent replaces what was there.
-    fn change(&mut self, fields: Fields<'_>) -> Result<Vec<String>, VaultError> {
+    fn change(&mut self, fields: Fields<'_>, system_max: u64) -> Result<Vec<String>, VaultError> {
         let mut warnings = Vec::new();
         for name in ["token_bound_cidrs", "bound_cidrs", "allowed_entity_aliases"] {
             if !fields.comma_texts(name)?.unwrap_or_default().is_empty() {
@@ -208,10 +207,10 @@ impl Role {
             &mut warnings,
         )?;
         let max = seconds(self.token_explicit_max_ttl);
-        if SYSTEM_LEASE_SECONDS < max.unsigned_abs() {
+        if system_max < max.unsigned_abs() {
             warnings.push(format!(
                 "Given explicit max TTL of {max} is greater than system/mount allowed value of \
-                 {SYSTEM_LEASE_SECONDS} seconds; the lesser one counts"
+                 {system_max} seconds; the lesser one counts"
             ));
         }
         self.change_kind(fields)?;
@@ -381,7 +380,10 @@ impl Vault {
                 let stored = session.stored(&path).await?;
                 let mut role = read(session, name).await?.unwrap_or_default();
                 name.clone_into(&mut role.name);
-                warnings = role.change(Fields::of(request.body.as_ref()))?;
+                warnings = role.change(
+                    Fields::of(request.body.as_ref()),
+                    self.settings().max_lease_seconds(),
+                )?;
                 let mut json = serde_json::to_vec(&role).expect("plain fields always encode");
                 json.push(b'\n');
                 batch.expect(&path, stored.as_deref());

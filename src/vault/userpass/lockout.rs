@@ -14,13 +14,14 @@ use serde_json::Value;
 use super::Logins;
 use crate::vault::mounts::{MountEntry, StoredMount};
 use crate::vault::storage::Session;
-use crate::vault::{Vault, VaultError, lock};
+use crate::vault::{Settings, Vault, VaultError, lock};
 
 const LOCKED: &str = "core/login/lockedUsers/";
 /// So many names are counted; beyond it, the longest silent ones are forgotten.
 const COUNTED_MAX: usize = 10_000;
 
-/// What a mount says, or OpenBao's defaults.
+/// Each value comes from the mount, else the `user_lockout` stanza of its type, else
+/// the stanza `all`, else OpenBao's default.
 struct Rules {
     threshold: u64,
     duration: Duration,
@@ -38,19 +39,33 @@ struct Failure {
 }
 
 impl Rules {
-    /// `None`: everybody may guess.
-    fn of(mount: &MountEntry) -> Option<Self> {
-        let set = mount.setting("user_lockout_config");
-        let number = |name: &str, default: u64| {
-            let number = set.and_then(|set| set.get(name)).and_then(Value::as_u64);
-            number.filter(|number| 0 < *number).unwrap_or(default)
-        };
-        let quarter_hour = 900_000_000_000;
-        let is_off = set.and_then(|set| set.get("disable_lockout")) == Some(&Value::Bool(true));
+    /// `None` if lockout is disabled.
+    fn of(mount: &MountEntry, server: &Settings) -> Option<Self> {
+        const QUARTER_HOUR: Duration = Duration::from_secs(900);
+        let set = |name: &str| mount.setting("user_lockout_config")?.get(name);
+        let number = |name: &str| set(name)?.as_u64().filter(|number| 0 < *number);
+        let span = |name: &str| number(name).map(Duration::from_nanos);
+        let [own, all] = [mount.kind(), "all"]
+            .map(|label| server.user_lockout.get(label).copied().unwrap_or_default());
+        // A tuned mount omits `disable_lockout` when it is false.
+        let tuned = mount
+            .setting("user_lockout_config")
+            .map(|_| set("disable_lockout") == Some(&Value::Bool(true)));
+        let is_off =
+            server.disable_user_lockout || tuned.or(own.disabled).or(all.disabled) == Some(true);
         (!is_off).then(|| Self {
-            threshold: number("lockout_threshold", 5),
-            duration: Duration::from_nanos(number("lockout_duration", quarter_hour)),
-            reset: Duration::from_nanos(number("lockout_counter_reset", quarter_hour)),
+            threshold: number("lockout_threshold")
+                .or(own.threshold)
+                .or(all.threshold)
+                .unwrap_or(5),
+            duration: span("lockout_duration")
+                .or(own.duration)
+                .or(all.duration)
+                .unwrap_or(QUARTER_HOUR),
+            reset: span("lockout_counter_reset")
+                .or(own.counter_reset)
+                .or(all.counter_reset)
+                .unwrap_or(QUARTER_HOUR),
         })
     }
 }
@@ -104,7 +119,7 @@ impl Vault {
         mount: &StoredMount,
         name: &str,
     ) -> Result<(), VaultError> {
-        let Some(rules) = Rules::of(&mount.entry) else {
+        let Some(rules) = Rules::of(&mount.entry, &self.settings()) else {
             return Ok(());
         };
         let Logins { failures, .. } = &self.logins;
@@ -127,7 +142,7 @@ impl Vault {
         name: &str,
         is_known: bool,
     ) -> Result<(), VaultError> {
-        let Some(rules) = Rules::of(&mount.entry) else {
+        let Some(rules) = Rules::of(&mount.entry, &self.settings()) else {
             return Ok(());
         };
         if !self.logins.failures.note(key(mount, name), &rules) || !is_known {
