@@ -83,6 +83,14 @@ impl Operation {
                 query.remove("help");
                 Method::Help
             }
+            // Answering a scan as a read would check the wrong capability.
+            "GET"
+                if query.get("scan").is_some_and(|scan| {
+                    !scan.is_empty() && urlencoded::boolean(scan) != Some(false)
+                }) =>
+            {
+                return Err(Box::new(wrong_method()));
+            }
             "GET" => match query.get("list").filter(|list| !list.is_empty()) {
                 None => Method::Read,
                 Some(list) => match urlencoded::boolean(list) {

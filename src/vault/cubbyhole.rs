@@ -7,6 +7,7 @@ use serde_json::{Map, Value, json};
 use zeroize::Zeroizing;
 
 use super::mounts::{MountTable, StoredMount};
+use super::policies::Permit;
 use super::router::data;
 use super::storage::{Committed, Session, malformed};
 use super::tokens::Token;
@@ -43,7 +44,7 @@ impl Vault {
     /// `path` is what follows `cubbyhole/`; `None` asks for another try.
     pub(super) async fn cubbyhole(
         &self,
-        session: &Session,
+        (session, permit): (&Session, &Permit),
         token: &Token,
         path: &str,
         request: &Request,
@@ -73,6 +74,9 @@ impl Vault {
                     return internal("missing data fields");
                 };
                 let json = serde_json::to_vec(body).expect("JSON values always encode");
+                if permit.is_for_new() {
+                    batch.expect(&key, None);
+                }
                 batch.put(&key, &Zeroizing::new(json));
             }
             Method::Delete => batch.delete(&key),

@@ -149,7 +149,7 @@ impl<'a> Fields<'a> {
 }
 
 /// As Go's `ParseInt` with base 0.
-fn integer(text: &str) -> Result<i64, &'static str> {
+pub(super) fn integer(text: &str) -> Result<i64, &'static str> {
     let (sign, digits) = match text.strip_prefix('-') {
         Some(digits) => ("-", digits),
         None => ("", text.strip_prefix('+').unwrap_or(text)),

@@ -102,9 +102,7 @@ impl Vault {
             refuse_dr_operation_token(request)?;
         }
         let token = self.identify(session, request, visitor).await?;
-        let permit = &self
-            .permit(session, token.entry.policies(), request)
-            .await?;
+        let permit = &self.permit(session, &token, request).await?;
         visitor.page_max = permit.page_max();
         if is_about_snapshot(request) {
             return self.answer_from_snapshot(session, permit, request).await;
@@ -122,7 +120,9 @@ impl Vault {
             });
         };
         if mount.entry.kind() == "cubbyhole" {
-            return self.cubbyhole(session, &token, rest, request).await;
+            return self
+                .cubbyhole((session, permit), &token, rest, request)
+                .await;
         }
         if mount.entry.kind() == "userpass" {
             return self.userpass_path(session, mount, rest, request).await;

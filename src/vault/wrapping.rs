@@ -143,16 +143,16 @@ impl Vault {
                 // token, one in the body stands for the request's.
                 if !is_own && request.token.is_some() {
                     let caller = self.identify(session, request, visitor).await?;
-                    let policies = caller.entry.policies();
-                    let _permit = self.permit(session, policies, request).await?;
+
+                    let _permit = self.permit(session, &caller, request).await?;
                 }
                 return self.unwrapped(session, &token).await;
             }
             _ => {}
         }
         let caller = self.identify(session, request, visitor).await?;
-        let policies = caller.entry.policies();
-        let _permit = self.permit(session, policies, request).await?;
+
+        let _permit = self.permit(session, &caller, request).await?;
         match (path, request.method) {
             ("wrap", Method::Update) if request.wrap_ttl.is_none() => {
                 bad("endpoint requires response wrapping to be used")

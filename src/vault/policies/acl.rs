@@ -9,6 +9,7 @@
 use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
@@ -39,7 +40,7 @@ pub(in crate::vault) struct Ask<'a> {
     /// Fields of the body; of reads and lists, those of the query.
     pub(in crate::vault) parameters: Cow<'a, Map<String, Value>>,
     /// For how long the answer is to be wrapped, if it is.
-    pub(in crate::vault) wrapping_seconds: Option<u64>,
+    pub(in crate::vault) wrap_ttl: Option<Duration>,
 }
 
 impl<'a> Ask<'a> {
@@ -49,7 +50,7 @@ impl<'a> Ask<'a> {
             operation,
             path,
             parameters: Cow::default(),
-            wrapping_seconds: None,
+            wrap_ttl: None,
         }
     }
 }
@@ -62,6 +63,8 @@ pub(in crate::vault) struct Verdict {
     pub(in crate::vault) has_sudo: bool,
     /// How much of a list may be told; 0: all.
     pub(in crate::vault) page_max: u64,
+    /// The restriction that denies the request because it cannot be enforced.
+    pub(in crate::vault) unenforceable: Option<&'static str>,
 }
 
 /// The rights of a token.
@@ -115,18 +118,19 @@ impl Acl {
             return Verdict {
                 is_allowed: true,
                 has_sudo: true,
-                page_max: 0,
+                ..Verdict::default()
             };
         }
         let is_list = ask.operation == Operation::List;
         let Some(permissions) = self.deciding(ask.path, is_list) else {
             return Verdict::default();
         };
-        let capabilities = permissions.capabilities;
+        let capabilities = permissions.effective();
         Verdict {
             is_allowed: permissions.allow(ask),
             has_sudo: capabilities.grants() && capabilities.has(Capabilities::SUDO),
             page_max: permissions.page_max,
+            unenforceable: permissions.withheld(ask.operation),
         }
     }
 
@@ -137,7 +141,7 @@ impl Acl {
         }
         // As for a list: nobody says which of the two spellings is meant.
         let permissions = self.deciding(path, true);
-        let capabilities = permissions.map(|permissions| permissions.capabilities);
+        let capabilities = permissions.map(Permissions::effective);
         capabilities.unwrap_or(Capabilities::NONE).names()
     }
 
@@ -187,17 +191,8 @@ impl Acl {
         let exact = self.exact.get(path);
         exact
             .or_else(|| self.exact.get(folder?))
-            .or_else(|| self.fitting_either(path, folder))
-    }
-
-    /// A folder without its slash comes first, unless the rule for what is below it
-    /// denies that.
-    fn fitting_either(&self, path: &str, folder: Option<&str>) -> Option<&Permissions> {
-        let found = self.fitting(path);
-        match found {
-            Some(permissions) if !permissions.capabilities.grants() => found,
-            _ => folder.and_then(|folder| self.fitting(folder)).or(found),
-        }
+            .or_else(|| self.fitting(path))
+            .or_else(|| self.fitting(folder?))
     }
 
     /// The most specific pattern that fits.

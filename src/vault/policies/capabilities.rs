@@ -5,23 +5,33 @@
 pub(in crate::vault) struct Capabilities(u16);
 
 /// By position of the bit, and in the order in which they are told.
-const NAMES: [&str; 9] = [
-    "create", "delete", "deny", "list", "patch", "read", "scan", "sudo", "update",
+const NAMES: [&str; 11] = [
+    "create",
+    "delete",
+    "deny",
+    "list",
+    "patch",
+    "read",
+    "recover",
+    "scan",
+    "subscribe",
+    "sudo",
+    "update",
 ];
 
 impl Capabilities {
     pub(super) const NONE: Self = Self(0);
     /// Everything that a denial takes away.
-    pub(super) const ALL: Self = Self(0b1_1111_1011);
+    pub(super) const ALL: Self = Self(0b111_1111_1011);
     pub(super) const CREATE: Self = Self(1);
     pub(super) const DELETE: Self = Self(1 << 1);
     pub(super) const DENY: Self = Self(1 << 2);
     pub(super) const LIST: Self = Self(1 << 3);
     pub(super) const PATCH: Self = Self(1 << 4);
     pub(super) const READ: Self = Self(1 << 5);
-    pub(super) const SCAN: Self = Self(1 << 6);
-    pub(super) const SUDO: Self = Self(1 << 7);
-    pub(super) const UPDATE: Self = Self(1 << 8);
+    pub(super) const SCAN: Self = Self(1 << 7);
+    pub(super) const SUDO: Self = Self(1 << 9);
+    pub(super) const UPDATE: Self = Self(1 << 10);
 
     /// The one with this name.
     pub(super) fn named(name: &str) -> Option<Self> {
@@ -75,7 +85,10 @@ mod tests {
             Capabilities::SUDO,
             Capabilities::UPDATE,
         ];
-        for (capability, name) in all.into_iter().zip(NAMES) {
+        let names = NAMES
+            .into_iter()
+            .filter(|name| !["recover", "subscribe"].contains(name));
+        for (capability, name) in all.into_iter().zip(names) {
             assert_eq!(Capabilities::named(name), Some(capability));
             assert_eq!(capability.names(), [name]);
         }

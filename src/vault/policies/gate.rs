@@ -7,8 +7,12 @@ use std::sync::Arc;
 use serde_json::{Map, Value};
 
 use super::acl::{Acl, Ask, Operation, Verdict};
+use super::canonical::spellings;
+use crate::vault::cubbyhole;
 use crate::vault::mounts::MountTable;
 use crate::vault::storage::Session;
+use crate::vault::tokens::Token;
+use crate::vault::unseal::bad;
 use crate::vault::userpass::key_of_user;
 use crate::vault::{Method, Request, Vault, VaultError};
 
@@ -79,10 +83,10 @@ impl Vault {
     pub(in crate::vault) async fn permit(
         &self,
         session: &Session,
-        policies: &[String],
+        token: &Token,
         request: &Request,
     ) -> Result<Permit, VaultError> {
-        let acl = self.acl(session, policies).await?;
+        let acl = self.acl(session, token.entry.policies()).await?;
         let is_shown = SHOWN_TO_ALL.iter().any(|shown| fits(shown, &request.path));
         if acl.is_root() || is_shown || request.method == Method::Help {
             return Ok(Permit {
@@ -91,30 +95,37 @@ impl Vault {
                 page_max: 0,
             });
         }
+        if matches!(request.method, Method::Update | Method::Patch) && request.path.ends_with('/') {
+            return bad("cannot write to a path ending in '/'");
+        }
         let operation = match request.method {
             Method::Read | Method::Help => Operation::Read,
             Method::List => Operation::List,
             Method::Delete => Operation::Delete,
             Method::Patch => Operation::Patch,
-            Method::Update | Method::Recover => match exists(session, &request.path).await? {
-                true => Operation::Update,
-                false => Operation::Create,
-            },
+            Method::Update | Method::Recover => {
+                match exists(session, token, &request.path).await? {
+                    true => Operation::Update,
+                    false => Operation::Create,
+                }
+            }
         };
         let source = request.query.get("recover_source_path");
         if let Some(source) = source.filter(|_| request.method == Method::Recover) {
             // What is copied can be read afterwards.
             check(&acl, &Ask::new(Operation::Read, source))?;
         }
-        let verdict = check(
-            &acl,
-            &Ask {
-                operation,
-                path: &request.path,
-                parameters: parameters(request),
-                wrapping_seconds: request.wrap_ttl.map(|ttl| ttl.as_secs()),
-            },
-        )?;
+        let table = MountTable::read(session).await?;
+        let [canonical, reference] = spellings(&table, request.method, &request.path);
+        let mut ask = Ask {
+            operation,
+            path: &canonical,
+            parameters: parameters(request),
+            wrap_ttl: request.wrap_ttl,
+        };
+        let verdict = check(&acl, &ask)?;
+        ask.path = &reference;
+        check(&acl, &ask)?;
         Ok(Permit {
             acl,
             is_for_new: operation == Operation::Create,
@@ -157,7 +168,9 @@ fn check(acl: &Acl, ask: &Ask<'_>) -> Result<Verdict, VaultError> {
     let needs_sudo = SUDO.iter().any(|path| fits(path, ask.path));
     match verdict.is_allowed && (verdict.has_sudo || !needs_sudo) {
         true => Ok(verdict),
-        false => Err(VaultError::NotAllowed),
+        false => Err(verdict
+            .unenforceable
+            .map_or(VaultError::NotAllowed, VaultError::Forbidden)),
     }
 }
 
@@ -182,7 +195,7 @@ fn parameters(request: &Request) -> Cow<'_, Map<String, Value>> {
 }
 
 /// Whether a write would replace something. Where nobody can tell, it counts as if.
-async fn exists(session: &Session, path: &str) -> Result<bool, VaultError> {
+async fn exists(session: &Session, token: &Token, path: &str) -> Result<bool, VaultError> {
     let table = MountTable::read(session).await?;
     let key = match table.route(path) {
         _ if path.starts_with("auth/token/roles/") => {
@@ -190,6 +203,9 @@ async fn exists(session: &Session, path: &str) -> Result<bool, VaultError> {
         }
         Some((mount, rest)) if mount.entry.is_kv_version_1() => {
             format!("{}{rest}", mount.entry.data_prefix())
+        }
+        Some((mount, rest)) if mount.entry.kind() == "cubbyhole" => {
+            format!("{}{rest}", cubbyhole::prefix(session, token).await?)
         }
         Some((mount, rest)) => match key_of_user(mount, rest) {
             Some(key) => key,

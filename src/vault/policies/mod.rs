@@ -5,6 +5,7 @@
 //! a [`Permit`], and only the gate makes one.
 
 mod acl;
+mod canonical;
 mod capabilities;
 mod gate;
 mod own_rights;

@@ -1,6 +1,7 @@
 //! What the rules for one path grant together, and under which conditions.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
@@ -18,13 +19,23 @@ const ALL: &str = "*";
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Permissions {
     pub(super) capabilities: Capabilities,
-    pub(super) wrapping_seconds_min: u64,
-    pub(super) wrapping_seconds_max: u64,
+    pub(super) wrap_ttl_min: Duration,
+    pub(super) wrap_ttl_max: Duration,
     pub(super) allowed: Parameters,
     pub(super) denied: Parameters,
     pub(super) required: Vec<String>,
     /// Names that a list may have.
     pub(super) page_max: u64,
+    pub(super) guards: Vec<Guard>,
+}
+
+/// A condition that Holdfast cannot check. It withholds the capabilities that it
+/// covers, whichever rule for the path grants them.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Guard {
+    pub(super) covers: Capabilities,
+    /// The error for a request that it covers.
+    pub(super) reason: &'static str,
 }
 
 impl Permissions {
@@ -46,15 +57,10 @@ impl Permissions {
             return;
         }
         self.capabilities = self.capabilities.and(other.capabilities);
-        for (bound, another) in [
-            (&mut self.wrapping_seconds_min, other.wrapping_seconds_min),
-            (&mut self.wrapping_seconds_max, other.wrapping_seconds_max),
-            (&mut self.page_max, other.page_max),
-        ] {
-            if 0 < another && (*bound == 0 || another < *bound) {
-                *bound = another;
-            }
-        }
+        lower(&mut self.wrap_ttl_min, other.wrap_ttl_min);
+        lower(&mut self.wrap_ttl_max, other.wrap_ttl_max);
+        lower(&mut self.page_max, other.page_max);
+        self.guards.extend(&other.guards);
         merge_parameters(&mut self.allowed, &other.allowed);
         merge_parameters(&mut self.denied, &other.denied);
         for name in &other.required {
@@ -64,19 +70,26 @@ impl Permissions {
         }
     }
 
+    /// The capabilities that no guard withholds.
+    pub(super) fn effective(&self) -> Capabilities {
+        self.guards
+            .iter()
+            .fold(self.capabilities, |left, guard| left.without(guard.covers))
+    }
+
+    /// Why an operation that the rules grant is denied anyway.
+    pub(super) fn withheld(&self, operation: Operation) -> Option<&'static str> {
+        let needed = needed_for(operation);
+        let guard = self.guards.iter().find(|guard| guard.covers.has(needed))?;
+        self.capabilities.has(needed).then_some(guard.reason)
+    }
+
     /// Whether a request fulfils everything.
     pub(super) fn allow(&self, ask: &Ask<'_>) -> bool {
-        let needed = match ask.operation {
-            Operation::Create => Capabilities::CREATE,
-            Operation::Read => Capabilities::READ,
-            Operation::Update => Capabilities::UPDATE,
-            Operation::Delete => Capabilities::DELETE,
-            Operation::List => Capabilities::LIST,
-            Operation::Patch => Capabilities::PATCH,
-        };
-        let is_granted = self.capabilities.grants() && self.capabilities.has(needed);
+        let is_granted =
+            self.capabilities.grants() && self.effective().has(needed_for(ask.operation));
         is_granted
-            && self.allow_wrapping(ask.wrapping_seconds)
+            && self.allow_wrapping(ask.wrap_ttl)
             && match ask.operation {
                 Operation::Delete => true,
                 Operation::List => self.allow_page(&ask.parameters),
@@ -84,11 +97,11 @@ impl Permissions {
             }
     }
 
-    fn allow_wrapping(&self, seconds: Option<u64>) -> bool {
-        let (min, max) = (self.wrapping_seconds_min, self.wrapping_seconds_max);
-        match seconds {
-            None => min == 0 && max == 0,
-            Some(seconds) => min <= seconds && (max == 0 || seconds <= max),
+    fn allow_wrapping(&self, ttl: Option<Duration>) -> bool {
+        let (min, max) = (self.wrap_ttl_min, self.wrap_ttl_max);
+        match ttl {
+            None => min.is_zero() && max.is_zero(),
+            Some(ttl) => min <= ttl && (max.is_zero() || ttl <= max),
         }
     }
 
@@ -114,7 +127,7 @@ impl Permissions {
         }
         let is_denied = |(name, value): (&String, &Value)| {
             let values = self.denied.get(&name.to_lowercase());
-            values.is_some_and(|values| means(values, value))
+            values.is_some_and(|values| denies(values, value))
         };
         if self.denied.contains_key(ALL) || given.iter().any(is_denied) {
             return false;
@@ -122,20 +135,20 @@ impl Permissions {
         let others_are_allowed = self.allowed.is_empty() || self.allowed.contains_key(ALL);
         let is_allowed = |(name, value): (&String, &Value)| {
             let values = self.allowed.get(&name.to_lowercase());
-            values.map_or(others_are_allowed, |values| means(values, value))
+            values.map_or(others_are_allowed, |values| allows(values, value))
         };
         given.iter().all(is_allowed)
     }
 
     /// As `sys/internal/ui/resultant-acl` shows them.
     pub(super) fn told(&self) -> Value {
-        let mut told = object(json!({"capabilities": self.capabilities.names()}));
+        let mut told = object(json!({"capabilities": self.effective().names()}));
         for (name, bound) in [
-            ("min_wrapping_ttl", self.wrapping_seconds_min),
-            ("max_wrapping_ttl", self.wrapping_seconds_max),
+            ("min_wrapping_ttl", self.wrap_ttl_min),
+            ("max_wrapping_ttl", self.wrap_ttl_max),
         ] {
-            if 0 < bound {
-                told.insert(name.to_owned(), json!(bound));
+            if !bound.is_zero() {
+                told.insert(name.to_owned(), json!(bound.as_secs()));
             }
         }
         for (name, parameters) in [
@@ -154,7 +167,7 @@ impl Permissions {
 }
 
 // Every value is more than some.
-fn merge_parameters(parameters: &mut Parameters, others: &Parameters) {
+pub(super) fn merge_parameters(parameters: &mut Parameters, others: &Parameters) {
     for (name, values) in others {
         match parameters.get_mut(name) {
             None => {
@@ -164,6 +177,42 @@ fn merge_parameters(parameters: &mut Parameters, others: &Parameters) {
             Some(known) => known.extend(values.iter().cloned()),
         }
     }
+}
+
+fn needed_for(operation: Operation) -> Capabilities {
+    match operation {
+        Operation::Create => Capabilities::CREATE,
+        Operation::Read => Capabilities::READ,
+        Operation::Update => Capabilities::UPDATE,
+        Operation::Delete => Capabilities::DELETE,
+        Operation::List => Capabilities::LIST,
+        Operation::Patch => Capabilities::PATCH,
+    }
+}
+
+/// Keeps the lower of two bounds, where zero means unbounded.
+fn lower<T: Copy + Default + Ord>(bound: &mut T, other: T) {
+    if other != T::default() && (*bound == T::default() || other < *bound) {
+        *bound = other;
+    }
+}
+
+/// As in Vault, a denied value is also denied as an element of a list.
+fn denies(values: &[Value], given: &Value) -> bool {
+    let mut elements = given.as_array().into_iter().flatten();
+    means(values, given) || elements.any(|element| means(values, element))
+}
+
+/// In Vault and OpenBao, a number or object in a request never equals one in a policy.
+fn allows(values: &[Value], given: &Value) -> bool {
+    fn is_comparable(value: &Value) -> bool {
+        match value {
+            Value::Number(_) | Value::Object(_) => false,
+            Value::Array(elements) => elements.iter().all(is_comparable),
+            _ => true,
+        }
+    }
+    values.is_empty() || is_comparable(given) && means(values, given)
 }
 
 /// Whether one of `values` means this one.

@@ -1,17 +1,18 @@
 //! The text of a policy, HCL or JSON, to its rules. Refusals are in a real server's
 //! words where it names a key; of broken syntax they name the line.
 //!
-//! What needs something that is not here (groups that approve, templates that
-//! filter lists) is taken, so that policies move between servers, and grants
-//! nothing. A warning says so to whoever writes it.
+//! A rule with a condition that Holdfast cannot check is accepted, so that policies
+//! move between servers. It becomes a [`Guard`], which denies what it covers.
+
+use std::time::Duration;
 
 use serde_json::{Map, Value};
 
 use super::capabilities::Capabilities;
-use super::permissions::{Parameters, Permissions};
+use super::permissions::{Guard, Parameters, Permissions, merge_parameters};
 use crate::hcl::{self, Data, Entry, Node};
 use crate::membership::timestamp::Timestamp;
-use crate::vault::kv1::seconds;
+use crate::vault::fields::{integer, nanoseconds};
 
 /// A policy, understood.
 #[derive(Debug, Default)]
@@ -52,11 +53,9 @@ impl Policy {
         let mut policy = Self::default();
         for entry in &entries {
             match (entry.key.as_str(), entry.labels.as_slice()) {
-                ("path", [path]) => policy.add(path, &entry.node)?,
+                // OpenBao ignores further labels.
+                ("path", [path, ..]) => policy.add(path, &entry.node)?,
                 ("path", []) => policy.add_all(entry, &entry.node)?,
-                ("path", _) => {
-                    return Err(format!("line {}: a path has one name", entry.line));
-                }
                 (key, _) if TOP_KEYS.contains(&key) => {}
                 _ => return Err(unknown_key(entry)),
             }
@@ -104,9 +103,11 @@ impl Policy {
             draft.take(entry).map_err(refused)?;
         }
         let expires = draft.expires;
-        let missing = std::mem::take(&mut draft.missing);
         let permissions = draft.finished().map_err(refused)?;
-        let warnings = missing.iter().map(|what| format!("path {path:?}: {what}"));
+        let warnings = permissions
+            .guards
+            .iter()
+            .map(|guard| format!("path {path:?}: {}", guard.reason));
         self.warnings.extend(warnings);
         self.rules.push(Rule {
             pattern,
@@ -151,9 +152,6 @@ impl Pattern {
 struct Draft {
     permissions: Permissions,
     expires: Option<Timestamp>,
-    /// Needs consent that nobody can give here.
-    controlled: Capabilities,
-    missing: Vec<&'static str>,
 }
 
 impl Draft {
@@ -168,6 +166,9 @@ impl Draft {
             }
             "capabilities" => {
                 for name in texts(&entry.node).map_err(of_key)? {
+                    if permissions.capabilities.has(Capabilities::DENY) {
+                        break;
+                    }
                     let capability = Capabilities::named(&name);
                     let capability = capability
                         .ok_or_else(|| Refusal::OfPath(format!("invalid capability {name:?}")))?;
@@ -175,10 +176,15 @@ impl Draft {
                 }
             }
             "allowed_parameters" => {
-                add_parameters(&mut permissions.allowed, &entry.node).map_err(of_key)?;
+                permissions
+                    .allowed
+                    .extend(parameters(&entry.node).map_err(of_key)?);
             }
             "denied_parameters" => {
-                add_parameters(&mut permissions.denied, &entry.node).map_err(of_key)?;
+                // A name that is given twice denies the values of both.
+                for denied in parameters(&entry.node).map_err(of_key)? {
+                    merge_parameters(&mut permissions.denied, &Parameters::from([denied]));
+                }
             }
             "required_parameters" => {
                 permissions
@@ -186,16 +192,17 @@ impl Draft {
                     .extend(texts(&entry.node).map_err(of_key)?);
             }
             "min_wrapping_ttl" => {
-                permissions.wrapping_seconds_min = duration(&entry.node).map_err(of_key)?;
+                permissions.wrap_ttl_min = duration(&entry.node).map_err(of_key)?;
             }
             "max_wrapping_ttl" => {
-                permissions.wrapping_seconds_max = duration(&entry.node).map_err(of_key)?;
+                permissions.wrap_ttl_max = duration(&entry.node).map_err(of_key)?;
             }
             "pagination_limit" => {
-                let limit = value_of(&entry.node).as_u64();
-                let limit = limit.ok_or_else(|| of_key("expected a number".to_owned()))?;
-                permissions.page_max = limit;
+                let limit = integer(&text(&entry.node).map_err(of_key)?)
+                    .map_err(|_| of_key("expected an integer".to_owned()))?;
+                permissions.page_max = u64::try_from(limit).unwrap_or(0);
             }
+            "expiration" if value_of(&entry.node) == "" => {}
             "expiration" => {
                 let expires = point_in_time(&value_of(&entry.node));
                 self.expires = Some(expires.ok_or_else(|| {
@@ -203,43 +210,47 @@ impl Draft {
                     Refusal::OfPath(text.to_owned())
                 })?);
             }
-            "mfa_methods" => {
-                self.missing.push("mfa_methods demands nothing here");
-            }
-            "list_scan_response_keys_filter_path" => {
-                let lists = Capabilities::LIST.and(Capabilities::SCAN);
-                self.controlled = self.controlled.and(lists);
-                self.missing.push(
-                    "list_scan_response_keys_filter_path is not supported: nothing can be listed",
-                );
-            }
-            "control_group" => {
-                let controlled = controlled(&entry.node).map_err(of_key)?;
-                self.controlled = self.controlled.and(controlled);
-                self.missing
-                    .push("control_group is not supported: what needs approval is not allowed");
-            }
-            _ => return Err(Refusal::OfKey(unknown_key(entry))),
+            _ => permissions.guards.extend(guard(entry)?),
         }
         Ok(())
     }
 
     fn finished(self) -> Result<Permissions, Refusal> {
-        let mut permissions = self.permissions;
+        let permissions = self.permissions;
         if permissions.capabilities.has(Capabilities::DENY) {
             return Ok(Permissions::denied());
         }
-        let (min, max) = (
-            permissions.wrapping_seconds_min,
-            permissions.wrapping_seconds_max,
-        );
-        if 0 < max && max < min {
+        let (min, max) = (permissions.wrap_ttl_min, permissions.wrap_ttl_max);
+        if !max.is_zero() && max < min {
             let text = "max_wrapping_ttl cannot be less than min_wrapping_ttl";
             return Err(Refusal::OfKey(text.to_owned()));
         }
-        permissions.capabilities = permissions.capabilities.without(self.controlled);
         Ok(permissions)
     }
+}
+
+/// The guard that a key sets; `None` if its value is empty.
+fn guard(entry: &Entry) -> Result<Option<Guard>, Refusal> {
+    let of_key = |text: String| Refusal::OfKey(format!("{}: {text}", entry.key));
+    let (covers, reason) = match entry.key.as_str() {
+        "mfa_methods" if texts(&entry.node).map_err(of_key)?.is_empty() => return Ok(None),
+        "mfa_methods" => (
+            Capabilities::ALL,
+            "permission denied: Holdfast cannot enforce the policy's mfa_methods",
+        ),
+        "list_scan_response_keys_filter_path" if value_of(&entry.node) == "" => return Ok(None),
+        "list_scan_response_keys_filter_path" => (
+            Capabilities::LIST.and(Capabilities::SCAN),
+            "permission denied: Holdfast cannot enforce the policy's \
+             list_scan_response_keys_filter_path",
+        ),
+        "control_group" => (
+            controlled(&entry.node).map_err(of_key)?,
+            "permission denied: Holdfast cannot enforce the policy's control_group",
+        ),
+        _ => return Err(Refusal::OfKey(unknown_key(entry))),
+    };
+    Ok(Some(Guard { covers, reason }))
 }
 
 /// `policy = "write"`, from before there were capabilities.
@@ -280,10 +291,12 @@ fn controlled(node: &Node) -> Result<Capabilities, String> {
         let Some(named) = named else {
             return Ok(ALL);
         };
-        for name in texts(&named.node)? {
-            let capability = Capabilities::named(&name);
-            let capability = capability.ok_or_else(|| format!("invalid capability {name:?}"))?;
-            controlled = controlled.and(capability);
+        let names = texts(&named.node)?;
+        if names.is_empty() {
+            return Ok(ALL);
+        }
+        for name in names {
+            controlled = controlled.and(Capabilities::named(&name).unwrap_or(ALL));
         }
     }
     match count {
@@ -292,28 +305,24 @@ fn controlled(node: &Node) -> Result<Capabilities, String> {
     }
 }
 
-fn add_parameters(parameters: &mut Parameters, node: &Node) -> Result<(), String> {
+fn parameters(node: &Node) -> Result<Vec<(String, Vec<Value>)>, String> {
+    let parameter = |entry: &Entry| match value_of(&entry.node) {
+        Value::Array(values) => (entry.key.to_lowercase(), values),
+        value => (entry.key.to_lowercase(), vec![value]),
+    };
     match &node.data {
-        Data::Object(entries) => {
-            for entry in entries {
-                let values = match value_of(&entry.node) {
-                    Value::Array(values) => values,
-                    value => vec![value],
-                };
-                parameters.insert(entry.key.to_lowercase(), values);
-            }
-            Ok(())
+        Data::Object(entries) => Ok(entries.iter().map(parameter).collect()),
+        Data::List(nodes) => {
+            let lists: Result<Vec<_>, _> = nodes.iter().map(parameters).collect();
+            Ok(lists?.concat())
         }
-        Data::List(nodes) => nodes
-            .iter()
-            .try_for_each(|node| add_parameters(parameters, node)),
         _ => Err("expected { parameter = [values] }".to_owned()),
     }
 }
 
 fn text(node: &Node) -> Result<String, String> {
     match &node.data {
-        Data::Text(text) => Ok(text.clone()),
+        Data::Text(text) | Data::Number(text) => Ok(text.clone()),
         _ => Err(format!("expected a text in quotes on line {}", node.line)),
     }
 }
@@ -325,9 +334,14 @@ fn texts(node: &Node) -> Result<Vec<String>, String> {
     }
 }
 
-fn duration(node: &Node) -> Result<u64, String> {
-    let parsed = seconds(&value_of(node));
-    parsed.ok_or_else(|| format!("expected a duration on line {}", node.line))
+/// A negative duration sets no bound.
+fn duration(node: &Node) -> Result<Duration, String> {
+    let parsed = match &node.data {
+        Data::Number(seconds) => nanoseconds(&format!("{seconds}s")),
+        _ => nanoseconds(text(node)?.trim()),
+    };
+    let parsed = parsed.map_err(|_| format!("expected a duration on line {}", node.line))?;
+    Ok(Duration::from_nanos(u64::try_from(parsed).unwrap_or(0)))
 }
 
 /// RFC 3339, or seconds since 1970.
@@ -419,7 +433,6 @@ mod tests {
         }
         for text in [
             "path {{",
-            "path \"a\" \"b\" {}",
             "path { capabilities = [\"read\"] }",
             "path = 5",
             "path \"a\" { capabilities = \"read\" }",
@@ -467,7 +480,7 @@ mod tests {
         assert_eq!(policy.warnings.len(), 2, "{:?}", policy.warnings);
         assert!(policy.is_templated());
         for rule in &policy.rules[..2] {
-            assert_eq!(rule.permissions.capabilities, Capabilities::READ);
+            assert_eq!(rule.permissions.effective(), Capabilities::READ);
         }
         assert_eq!(policy.rules[2].pattern, Pattern::Template);
     }

@@ -137,7 +137,7 @@ fn list_is_of_a_folder_with_or_without_its_slash() {
         ("d/x/", true),
         ("d/x/y/", false),
         ("c/shut/", false),
-        ("e/x/", false),
+        ("e/x/", true),
         ("e/x/y/", true),
     ] {
         assert_eq!(allows(&acl, Operation::List, path), allowed, "{path}");
@@ -194,7 +194,7 @@ fn wrapping_is_demanded_within_its_bounds() {
         ("b", Some(1 << 40), true),
     ] {
         let asked = Ask {
-            wrapping_seconds,
+            wrap_ttl: wrapping_seconds.map(Duration::from_secs),
             ..Ask::new(Operation::Read, path)
         };
         assert_eq!(
