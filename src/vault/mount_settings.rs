@@ -104,10 +104,16 @@ impl MountEntry {
         settings
     }
 
-    /// Tokens that are not stored.
-    pub(super) fn gives_batch_tokens(&self) -> bool {
+    /// Whether a login that asks for the stored token type `asked` gets a batch token.
+    pub(super) fn gives_batch_tokens(&self, asked: u8) -> bool {
         let stored = self.setting(TOKEN_TYPE).and_then(Value::as_u64);
-        matches!(stored, Some(2 | 4))
+        let stored = stored.and_then(|stored| TOKEN_TYPES.get(usize::try_from(stored).ok()?));
+        match (stored, TOKEN_TYPES.get(usize::from(asked))) {
+            (Some(&"service"), _) => false,
+            (Some(&"batch"), _) => true,
+            (Some(&"default-batch"), asked) => asked != Some(&"service"),
+            (_, asked) => asked == Some(&"batch"),
+        }
     }
 
     fn shown_lockout(&self) -> Option<Map<String, Value>> {

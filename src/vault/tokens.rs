@@ -18,6 +18,7 @@
 
 mod accessors;
 mod batch_token;
+pub(super) mod cidrs;
 mod creation;
 mod lease;
 mod login;
@@ -192,15 +193,17 @@ impl TokenEntry {
         self.ttl == 0 && self.policies.as_deref() == Some(&["root".to_owned()])
     }
 
-    // Tokens of another namespace, with rules of their own, of an entity with policies
-    // of its own or bound to addresses need machinery that is not there: refused rather than let
-    // through too often.
-    fn is_understood(&self) -> bool {
-        let is_ours = self.namespace_id.is_empty() || self.namespace_id == "root";
-        let has_identity = !self.entity_id.is_empty() && !self.is_root();
-        let has_own_rules = !self.inline_policy.is_empty();
-        let is_bound = !self.bound_cidrs.as_ref().is_none_or(Vec::is_empty);
-        is_ours && !has_identity && !has_own_rules && !is_bound
+    /// Why Holdfast cannot enforce this token's restrictions, if it cannot.
+    fn unenforceable(&self) -> Option<&'static str> {
+        if !["", "root"].contains(&self.namespace_id.as_str()) {
+            return Some("permission denied: Holdfast does not support tokens of a namespace");
+        }
+        let inline = "permission denied: Holdfast does not support tokens with an inline policy";
+        (!self.inline_policy.is_empty()).then_some(inline)
+    }
+
+    fn cidrs(&self) -> &[String] {
+        self.bound_cidrs.as_deref().unwrap_or_default()
     }
 
     fn to_json(&self) -> Zeroizing<Vec<u8>> {
@@ -229,6 +232,9 @@ impl TokenEntry {
         }));
         if !self.role.is_empty() {
             shown.insert("role".to_owned(), json!(self.role));
+        }
+        if !self.cidrs().is_empty() {
+            shown.insert("bound_cidrs".to_owned(), json!(self.cidrs()));
         }
         if self.period != 0 {
             shown.insert("period".to_owned(), json!(seconds(self.period)));
@@ -325,13 +331,26 @@ impl Vault {
         session: &Session,
         token: Option<&str>,
     ) -> Result<Arc<TokenEntry>, VaultError> {
-        let token = token.ok_or(VaultError::PermissionDenied)?;
-        let found = self.live_token(session, token).await?;
-        let found = found.ok_or(VaultError::PermissionDenied)?;
+        let found = self.presented(session, token).await?;
         match found.entry.is_limited() {
             true => Err(VaultError::PermissionDenied),
             false => Ok(found.entry),
         }
+    }
+
+    /// The token that the current client presents, if that client may use it now.
+    pub(super) async fn presented(
+        &self,
+        session: &Session,
+        token: Option<&str>,
+    ) -> Result<Token, VaultError> {
+        let found = self.live_token(session, token.unwrap_or_default()).await?;
+        let found = found.ok_or(VaultError::PermissionDenied)?;
+        if let Some(reason) = found.entry.unenforceable() {
+            return Err(VaultError::Forbidden(reason));
+        }
+        cidrs::check_client(found.entry.cidrs())?;
+        Ok(found)
     }
 
     /// Whether it may do more there than policies allow others.
@@ -372,7 +391,7 @@ impl Vault {
 
     async fn is_live(&self, session: &Session, token: &Token) -> Result<bool, VaultError> {
         let entry = &token.entry;
-        if entry.num_uses < 0 || !entry.is_understood() {
+        if entry.num_uses < 0 {
             return Ok(false);
         }
         if entry.is_everlasting() {

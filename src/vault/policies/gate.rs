@@ -137,8 +137,7 @@ impl Vault {
     /// can reject a request before it buffers a large body.
     pub(crate) async fn check_token(&self, token: Option<&str>) -> Result<(), VaultError> {
         let session = self.session().await?;
-        let found = self.live_token(&session, token.unwrap_or_default()).await?;
-        found.map(drop).ok_or(VaultError::PermissionDenied)
+        self.presented(&session, token).await.map(drop)
     }
 
     /// Leave to do something that is no logical request, for whoever sent a token.

@@ -44,6 +44,8 @@ struct Sealed {
     kind: u32,
     #[prost(string, tag = "20")]
     inline_policy: String,
+    #[prost(bool, tag = "21")]
+    no_identity_policies: bool,
 }
 
 /// The text of a token with this entry.
@@ -58,10 +60,11 @@ pub(super) fn seal(barrier: &Barrier, entry: &TokenEntry) -> Zeroizing<String> {
         ttl: entry.ttl,
         role: entry.role.clone(),
         entity_id: entry.entity_id.clone(),
-        bound_cidrs: Vec::new(),
+        bound_cidrs: entry.cidrs().to_vec(),
         namespace_id: entry.namespace_id.clone(),
         kind: u32::from(TYPE_BATCH),
         inline_policy: String::new(),
+        no_identity_policies: entry.no_identity_policies,
     };
     let plaintext = Zeroizing::new(sealed.encode_to_vec());
     let text = BASE64.encode(barrier.encrypt("", &plaintext));
@@ -86,6 +89,7 @@ pub(super) fn open(barrier: &Barrier, token: &str) -> Option<TokenEntry> {
         parent: Zeroized(Zeroizing::new(sealed.parent)),
         policies: Some(sealed.policies),
         inline_policy: sealed.inline_policy,
+        no_identity_policies: sealed.no_identity_policies,
         path: sealed.path,
         meta: Some(sealed.meta).filter(|meta| !meta.is_empty()),
         display_name: sealed.display_name,

@@ -84,7 +84,7 @@ impl Vault {
             return bad("batch tokens cannot be root tokens");
         }
         if !is_orphan(fields, request, role, is_sudo)? {
-            entry.parent = parent.id.clone();
+            inherit(&mut entry, parent);
         }
         let limits = Limits::read(session, &request.path, &self.settings()).await?;
         entry.explicit_max_ttl = spans.own_max;
@@ -137,6 +137,16 @@ impl Vault {
     }
 }
 
+/// A child keeps its parent's entity and, unless a role sets them, its addresses.
+fn inherit(child: &mut TokenEntry, parent: &TokenEntry) {
+    child.parent = parent.id.clone();
+    child.entity_id.clone_from(&parent.entity_id);
+    child.no_identity_policies = parent.no_identity_policies;
+    if child.role.is_empty() {
+        child.bound_cidrs.clone_from(&parent.bound_cidrs);
+    }
+}
+
 /// Whether all that it descends from is there and not being revoked: it would end
 /// with them, but not if its children were made faster than found.
 async fn has_its_family(session: &Session, token: &Token) -> Result<bool, VaultError> {
@@ -186,7 +196,7 @@ async fn missing_policies(
     Ok(warnings)
 }
 
-fn sealed(session: &Session, mut entry: TokenEntry, warnings: Vec<String>) -> Response {
+pub(super) fn sealed(session: &Session, mut entry: TokenEntry, warnings: Vec<String>) -> Response {
     entry.kind = TYPE_BATCH;
     entry.accessor = String::new();
     entry.cubbyhole_id = String::new();
@@ -222,6 +232,7 @@ fn described(
     }
     Ok(TokenEntry {
         path,
+        bound_cidrs: role.map(Role::cidrs).transpose()?.flatten(),
         meta: fields.pairs("meta")?,
         display_name: display_name(&fields.text("display_name")?),
         // 0 is without limit.

@@ -108,6 +108,7 @@ impl Terms {
             client_token: entry.id.clone(),
             accessor: entry.accessor.clone(),
             num_uses: entry.num_uses,
+            entity_id: entry.entity_id.clone(),
             creation_path: entry.path.clone(),
             token_type: TYPE_SERVICE,
             orphan: entry.parent.as_str().is_empty(),

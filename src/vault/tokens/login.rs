@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::creation::Limits;
+use super::creation::{Limits, sealed};
 use super::new_token::NewToken;
-use super::{TokenEntry, present_salt};
+use super::policies::{check_assignable, sanitized};
+use super::{TokenEntry, cidrs, present_salt};
 use crate::types::StoredValue;
 use crate::vault::mounts::StoredMount;
 use crate::vault::storage::{Committed, Session};
@@ -23,6 +24,11 @@ pub(in crate::vault) struct Grant {
     pub(in crate::vault) explicit_max_ttl: i64,
     pub(in crate::vault) period: i64,
     pub(in crate::vault) num_uses: i64,
+    pub(in crate::vault) bound_cidrs: Vec<String>,
+    /// The token works only from the address that logs in.
+    pub(in crate::vault) binds_client: bool,
+    /// The stored `token_type`; the mount may override it.
+    pub(in crate::vault) token_type: u8,
 }
 
 /// What the name is called in the token.
@@ -31,13 +37,7 @@ pub(super) const NAME: &str = "username";
 impl Grant {
     /// With the policy that everybody gets, in order.
     fn all_policies(&self) -> Vec<String> {
-        let mut policies = self.policies.clone();
-        if !self.is_without_default {
-            policies.push("default".to_owned());
-        }
-        policies.sort();
-        policies.dedup();
-        policies
+        sanitized(&self.policies, !self.is_without_default)
     }
 
     /// Whether a token still has what it would get now.
@@ -64,6 +64,12 @@ impl Vault {
         if policies.iter().any(|policy| policy == "root") {
             return bad("auth methods cannot create root tokens");
         }
+        check_assignable(&policies)?;
+        cidrs::check_client(&grant.bound_cidrs)?;
+        let bound_cidrs = match grant.binds_client {
+            true => vec![cidrs::known_client()?.to_string()],
+            false => grant.bound_cidrs,
+        };
         let now = self.clock.now();
         let mut entry = TokenEntry {
             policies: Some(policies),
@@ -74,6 +80,7 @@ impl Vault {
                 grant.name
             ),
             meta: Some(BTreeMap::from([(NAME.to_owned(), grant.name)])),
+            bound_cidrs: Some(bound_cidrs).filter(|cidrs| !cidrs.is_empty()),
             num_uses: grant.num_uses,
             explicit_max_ttl: grant.explicit_max_ttl,
             period: grant.period,
@@ -83,6 +90,12 @@ impl Vault {
         let limits = Limits::of(&mount.entry, &self.settings()).within(grant.max_ttl);
         let spans = (grant.ttl, grant.period, grant.explicit_max_ttl);
         entry.ttl = limits.ttl(spans, entry.creation_time, now, &mut warnings)?;
+        if mount.entry.gives_batch_tokens(grant.token_type) {
+            if entry.is_limited() {
+                return bad("batch tokens cannot have a limited use count");
+            }
+            return Ok(Some(sealed(session, entry, warnings)));
+        }
         let mut token = NewToken::of(entry, now);
         token.terms.renewable = true;
         token.terms.max_ttl = grant.max_ttl;

@@ -61,13 +61,18 @@ pub(super) fn resolved(
     if without_default {
         policies.retain(|policy| policy != "default");
     }
+    check_assignable(&policies)?;
+    Ok(policies)
+}
+
+pub(super) fn check_assignable(policies: &[String]) -> Result<(), VaultError> {
     if let Some(policy) = policies
         .iter()
         .find(|policy| NOT_ASSIGNABLE.contains(&policy.as_str()))
     {
         return bad(format!("cannot assign policy \"{policy}\""));
     }
-    Ok(policies)
+    Ok(())
 }
 
 // A role that names policies gives them to whoever may use it.

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::policies::{lowercase, matches, sanitized};
-use super::{bad, data, object, seconds};
+use super::{bad, cidrs, data, object, seconds};
 use crate::vault::fields::Fields;
 use crate::vault::storage::{Committed, Session, malformed};
 use crate::vault::{Method, Request, Response, Vault, VaultError};
@@ -82,6 +82,14 @@ fn listed(names: Option<&Vec<String>>) -> &[String] {
 }
 
 impl Role {
+    /// The addresses that a token created by the current client is bound to.
+    pub(super) fn cidrs(&self) -> Result<Option<Vec<String>>, VaultError> {
+        if self.token_strictly_bind_ip && listed(self.token_bound_cidrs.as_ref()).is_empty() {
+            return Ok(Some(vec![cidrs::known_client()?.to_string()]));
+        }
+        Ok(self.token_bound_cidrs.clone())
+    }
+
     pub(super) fn allowed(&self) -> &[String] {
         listed(self.allowed_policies.as_ref())
     }
@@ -154,10 +162,16 @@ impl Role {
     /// What was sent replaces what was there.
     fn change(&mut self, fields: Fields<'_>, system_max: u64) -> Result<Vec<String>, VaultError> {
         let mut warnings = Vec::new();
-        for name in ["token_bound_cidrs", "bound_cidrs", "allowed_entity_aliases"] {
-            if !fields.comma_texts(name)?.unwrap_or_default().is_empty() {
-                return bad(format!("{name} is not supported"));
-            }
+        if !fields
+            .comma_texts("allowed_entity_aliases")?
+            .unwrap_or_default()
+            .is_empty()
+        {
+            return bad("allowed_entity_aliases is not supported");
+        }
+        cidrs::update(fields, &mut self.token_bound_cidrs, &mut self.bound_cidrs)?;
+        if let Some(is_bound) = fields.boolean("token_strictly_bind_ip")? {
+            self.token_strictly_bind_ip = is_bound;
         }
         if let Some(orphan) = fields.boolean("orphan")? {
             self.orphan = orphan;
@@ -331,13 +345,8 @@ pub(super) async fn read(session: &Session, name: &str) -> Result<Option<Role>, 
     if role.token_explicit_max_ttl == 0 {
         role.token_explicit_max_ttl = role.explicit_max_ttl;
     }
-    if !listed(role.token_bound_cidrs.as_ref()).is_empty()
-        || !listed(role.bound_cidrs.as_ref()).is_empty()
-    {
-        // Its tokens would be usable from everywhere.
-        return bad(format!(
-            "role {name} binds tokens to addresses: that is not supported"
-        ));
+    if listed(role.token_bound_cidrs.as_ref()).is_empty() {
+        role.token_bound_cidrs.clone_from(&role.bound_cidrs);
     }
     Ok(Some(role))
 }

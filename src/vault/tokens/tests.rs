@@ -25,23 +25,19 @@ fn tokens_of_what_is_not_here_are_not_understood() {
         policies: Some(vec!["root".to_owned()]),
         ..TokenEntry::service(SystemTime::now())
     };
-    assert!(root.is_understood() && root.is_everlasting() && root.is_root());
+    assert!(root.unenforceable().is_none() && root.is_everlasting() && root.is_root());
     let refused = [
-        TokenEntry {
-            bound_cidrs: Some(vec!["10.0.0.0/8".to_owned()]),
-            ..root.clone()
-        },
         TokenEntry {
             namespace_id: "abcde".to_owned(),
             ..root.clone()
         },
         TokenEntry {
-            entity_id: "somebody".to_owned(),
+            inline_policy: "path \"*\" {}".to_owned(),
             policies: Some(vec!["default".to_owned()]),
             ..root
         },
     ];
     for entry in refused {
-        assert!(!entry.is_understood());
+        assert!(entry.unenforceable().is_some());
     }
 }

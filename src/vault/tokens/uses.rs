@@ -79,9 +79,8 @@ impl Vault {
             let token = find_named(session, &known.name).await?;
             return token.ok_or(VaultError::PermissionDenied);
         }
-        let text = request.token.as_ref().ok_or(VaultError::PermissionDenied)?;
-        let found = self.live_token(session, text).await?;
-        let mut token = found.ok_or(VaultError::PermissionDenied)?;
+        let text = request.token.as_ref().map(|text| text.as_str());
+        let mut token = self.presented(session, text).await?;
         if token.entry.is_limited() {
             self.refuse_on_standby(request)?;
             token = self.count_use(&token.name).await?;

@@ -98,7 +98,7 @@ async fn read(
     };
     let json = session.decrypt(key, &stored)?;
     let user = serde_json::from_slice(&json).map_err(|_| malformed("auth/…/user/"))?;
-    Ok((Some(user), Some(stored)))
+    Ok((Some(User::upgraded(user)), Some(stored)))
 }
 
 impl Vault {
@@ -240,10 +240,6 @@ impl Vault {
             return Ok(Some(None));
         };
         let (user, stored) = self.user_of(session, mount, &name, password).await?;
-        user.refuse_unsupported()?;
-        if mount.entry.gives_batch_tokens() {
-            return bad("batch tokens are not given to users here");
-        }
         let path = format!("{}{LOGIN}{name}", mount.entry.api_path());
         let grant = user.grant(&name);
         let who = (key_of(mount, &name), stored);

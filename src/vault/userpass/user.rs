@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use crate::vault::fields::Fields;
-use crate::vault::tokens::Grant;
+use crate::vault::tokens::{Grant, cidrs};
 use crate::vault::unseal::bad;
 use crate::vault::{VaultError, object};
 
@@ -24,7 +24,7 @@ pub(super) enum Changes {
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct User {
-    token_bound_cidrs: Option<Vec<Value>>,
+    token_bound_cidrs: Option<Vec<String>>,
     token_explicit_max_ttl: i64,
     token_max_ttl: i64,
     token_no_default_policy: bool,
@@ -45,7 +45,7 @@ pub(super) struct User {
     #[serde(rename = "MaxTTL")]
     max_ttl: i64,
     #[serde(rename = "BoundCIDRs")]
-    bound_cidrs: Option<Vec<Value>>,
+    bound_cidrs: Option<Vec<String>>,
 }
 
 impl User {
@@ -106,20 +106,28 @@ impl User {
             self.token_num_uses =
                 i64::try_from(fields.count("token_num_uses")?).unwrap_or(i64::MAX);
         }
+        self.set_restrictions(fields)
+    }
+
+    fn set_restrictions(&mut self, fields: Fields<'_>) -> Result<(), VaultError> {
         match fields.text("token_type")?.as_str() {
             "" => {}
             "default" | "default-service" => self.token_type = 0,
             "service" => self.token_type = 1,
-            "batch" | "default-batch" => return bad("batch tokens are not given to users here"),
+            "batch" | "default-batch" => self.token_type = 2,
             other => return bad(format!("invalid 'token_type' value {other:?}")),
         }
-        for name in ["token_bound_cidrs", "bound_cidrs"] {
-            if fields
-                .comma_texts(name)?
-                .is_some_and(|cidrs| !cidrs.is_empty())
-            {
-                return bad("tokens are not bound to addresses here");
-            }
+        if self.token_type == 2 && (self.token_period != 0 || self.token_num_uses != 0) {
+            return bad("'token_type' cannot be 'batch' for periodic or limited-use tokens");
+        }
+        cidrs::update(fields, &mut self.token_bound_cidrs, &mut self.bound_cidrs)?;
+        if let Some(is_bound) = fields.boolean("token_strictly_bind_ip")? {
+            self.token_strictly_bind_ip = is_bound;
+        }
+        if self.token_strictly_bind_ip && self.token_bound_cidrs.iter().flatten().next().is_some() {
+            return bad(
+                "'token_strictly_bind_ip' conflicts with 'token_bound_cidrs'; set only one",
+            );
         }
         Ok(())
     }
@@ -138,14 +146,26 @@ impl User {
         Ok(())
     }
 
-    /// Another server may have given the user what is not here.
-    pub(super) fn refuse_unsupported(&self) -> Result<(), VaultError> {
-        let is_bound =
-            |cidrs: &Option<Vec<Value>>| cidrs.as_ref().is_some_and(|cidrs| !cidrs.is_empty());
-        if is_bound(&self.token_bound_cidrs) || is_bound(&self.bound_cidrs) {
-            return bad("the user is bound to addresses, which is not supported here");
+    /// Fills the `token_*` fields from their deprecated names, which are all that a user
+    /// written by an old Vault has.
+    pub(super) fn upgraded(mut self) -> Self {
+        for (span, deprecated) in [
+            (&mut self.token_ttl, self.ttl),
+            (&mut self.token_max_ttl, self.max_ttl),
+        ] {
+            if *span == 0 {
+                *span = deprecated;
+            }
         }
-        Ok(())
+        for (list, deprecated) in [
+            (&mut self.token_policies, &self.policies),
+            (&mut self.token_bound_cidrs, &self.bound_cidrs),
+        ] {
+            if deprecated.is_some() && list.as_ref().is_none_or(Vec::is_empty) {
+                list.clone_from(deprecated);
+            }
+        }
+        self
     }
 
     /// What a login gives.
@@ -159,6 +179,9 @@ impl User {
             explicit_max_ttl: self.token_explicit_max_ttl,
             period: self.token_period,
             num_uses: self.token_num_uses,
+            bound_cidrs: self.token_bound_cidrs.clone().unwrap_or_default(),
+            binds_client: self.token_strictly_bind_ip,
+            token_type: self.token_type,
         }
     }
 
@@ -174,7 +197,7 @@ impl User {
             "token_policies": self.token_policies.as_deref().unwrap_or_default(),
             "token_strictly_bind_ip": self.token_strictly_bind_ip,
             "token_ttl": seconds(self.token_ttl),
-            "token_type": if self.token_type == 1 { "service" } else { "default" },
+            "token_type": match self.token_type { 1 => "service", 2 => "batch", _ => "default" },
         }));
         if let Some(policies) = &self.policies {
             shown.insert("policies".to_owned(), json!(policies));
