@@ -60,6 +60,9 @@ impl Vault {
         request: &Request,
     ) -> Result<Option<Response>, VaultError> {
         let table = MountTable::read(session).await?;
+        if table.is_legacy && matches!(request.method, Method::Update | Method::Delete) {
+            return self.convert_legacy_tables(session).await.map(|()| None);
+        }
         let trimmed = path.trim_end_matches('/');
         if let Some(tuned) = trimmed.strip_suffix("/tune") {
             return self
@@ -249,11 +252,11 @@ fn new_entry(path: &str, body: &Map<String, Value>) -> Result<MountEntry, VaultE
     let options = body.get("options").cloned().unwrap_or(Value::Null);
     let version = options.get("version").and_then(version_text);
     match (kind, version.as_deref()) {
-        ("kv" | "kv-v1", None | Some("" | "1")) => {}
-        ("kv-v2", _) | ("kv", Some("2")) => {
+        ("kv" | "kv-v1" | "generic", None | Some("" | "1")) => {}
+        ("kv-v2", _) | ("kv" | "generic", Some("2")) => {
             return bad("kv version 2 is not supported yet: use version 1");
         }
-        ("kv" | "kv-v1", Some(_)) => {
+        ("kv" | "kv-v1" | "generic", Some(_)) => {
             return bad(format!(
                 "nil backend of type \"{kind}\" returned from factory"
             ));
@@ -271,7 +274,8 @@ fn new_entry(path: &str, body: &Map<String, Value>) -> Result<MountEntry, VaultE
         (_, Value::Object(options)) => Value::Object(options),
         _ => Value::Null,
     };
-    let entry = MountEntry::new(table, path, "kv", text_field(body, "description"));
+    let kind = kind.trim_end_matches("-v1");
+    let entry = MountEntry::new(table, path, kind, text_field(body, "description"));
     let seal_wrap = body.get("seal_wrap").and_then(Value::as_bool);
     entry
         .with("options", options)

@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 
 use super::fields::Fields;
 use super::kv1::seconds;
-use super::mounts::{MountEntry, Table};
+use super::mounts::MountEntry;
 use super::unseal::bad;
 use super::{Settings, VaultError, object};
 use crate::membership::GoDuration;
@@ -95,7 +95,7 @@ impl MountEntry {
         let named =
             names.filter_map(|name| Some(((*name).to_owned(), self.setting(name)?.clone())));
         let mut settings: Map<String, Value> = named.collect();
-        if self.table == Table::Auth {
+        if self.table.is_auth() {
             let stored = self.setting(TOKEN_TYPE).and_then(Value::as_u64);
             let stored = stored.and_then(|stored| usize::try_from(stored).ok());
             let name = TOKEN_TYPES.get(stored.unwrap_or(TOKEN_TYPE_DEFAULT));
@@ -232,7 +232,7 @@ impl MountEntry {
     }
 
     fn token_type(&self, name: &str) -> Result<usize, VaultError> {
-        if self.table != Table::Auth {
+        if !self.table.is_auth() {
             return bad("'token_type' can only be modified on auth mounts");
         }
         if self.kind() == "token" {
@@ -338,6 +338,10 @@ fn tuned_options(present: Value, given: Option<&Value>) -> Result<Value, VaultEr
             other => other.to_string(),
         };
         match (name.as_str(), text.as_str()) {
+            // Version 1 would expose the engine's internal entries.
+            ("version", "1") if present["version"] == "2" => {
+                return bad("cannot downgrade mount from version 2");
+            }
             ("version", "1") => {}
             ("version", "2") => {
                 return bad("kv version 2 is not supported yet: use version 1");

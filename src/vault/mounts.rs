@@ -1,6 +1,6 @@
 //! The mount tables: one entry a mount, at `core/mounts/<uuid>`,
-//! `core/local-mounts/<uuid>` and `core/auth/<uuid>` (the layout OpenBao uses
-//! on storage with transactions).
+//! `core/local-mounts/<uuid>`, `core/auth/<uuid>` and `core/local-auth/<uuid>` (the
+//! layout OpenBao uses on storage with transactions).
 //!
 //! An entry's JSON is kept whole: fields that nothing here knows survive.
 //!
@@ -9,15 +9,15 @@
 //! writes the `sys/` entry anew, expecting the old bytes: a fence in a format
 //! that needs no key of its own.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex};
 
 use serde_json::{Map, Value, json};
 
-use super::Settings;
 use super::init::random_hex;
 use super::storage::{Batch, Session, malformed};
-use super::{VaultError, lock, object, text_field, uuid};
+use super::{Settings, VaultError, legacy_tables, lock, object, text_field, uuid};
 use crate::types::StoredValue;
 
 /// Which table an entry is in.
@@ -26,16 +26,28 @@ pub(super) enum Table {
     Secret,
     LocalSecret,
     Auth,
+    LocalAuth,
 }
 
 impl Table {
-    const ALL: [Self; 3] = [Self::Secret, Self::LocalSecret, Self::Auth];
+    pub(super) const ALL: [Self; 4] =
+        [Self::Secret, Self::LocalSecret, Self::Auth, Self::LocalAuth];
 
-    fn prefix(self) -> &'static str {
+    pub(super) fn is_auth(self) -> bool {
+        matches!(self, Self::Auth | Self::LocalAuth)
+    }
+
+    /// Where Vault stores the whole table.
+    pub(super) fn legacy_path(self) -> &'static str {
+        self.prefix().trim_end_matches('/')
+    }
+
+    pub(super) fn prefix(self) -> &'static str {
         match self {
             Self::Secret => "core/mounts/",
             Self::LocalSecret => "core/local-mounts/",
             Self::Auth => "core/auth/",
+            Self::LocalAuth => "core/local-auth/",
         }
     }
 }
@@ -50,7 +62,7 @@ pub(super) struct MountEntry {
 impl MountEntry {
     pub(super) fn new(table: Table, path: &str, kind: &str, description: &str) -> Self {
         let (name, accessor) = match table {
-            Table::Auth => ("auth", format!("auth_{kind}_{}", random_hex())),
+            Table::Auth | Table::LocalAuth => ("auth", format!("auth_{kind}_{}", random_hex())),
             _ => ("mounts", format!("{kind}_{}", random_hex())),
         };
         let fields = json!({
@@ -73,8 +85,7 @@ impl MountEntry {
         }
     }
 
-    fn parse(table: Table, json: &[u8]) -> Option<Self> {
-        let fields: Map<String, Value> = serde_json::from_slice(json).ok()?;
+    pub(super) fn of(table: Table, fields: Map<String, Value>) -> Option<Self> {
         let entry = Self { table, fields };
         let sound = entry.path().ends_with('/') && !entry.uuid().is_empty();
         sound.then_some(entry)
@@ -100,22 +111,9 @@ impl MountEntry {
     /// As requests name it.
     pub(super) fn api_path(&self) -> String {
         match self.table {
-            Table::Auth => format!("auth/{}", self.path()),
+            Table::Auth | Table::LocalAuth => format!("auth/{}", self.path()),
             Table::Secret | Table::LocalSecret => self.path().to_owned(),
         }
-    }
-
-    /// What of a request's path is its own, if it serves that. Its own path counts
-    /// with and without its last slash.
-    fn part_of<'p>(&self, path: &'p str) -> Option<&'p str> {
-        let path = match self.table {
-            Table::Auth => path.strip_prefix("auth/")?,
-            Table::Secret | Table::LocalSecret => path,
-        };
-        let is_itself = path == self.path().trim_end_matches('/');
-        is_itself
-            .then_some("")
-            .or_else(|| path.strip_prefix(self.path()))
     }
 
     pub(super) fn kind(&self) -> &str {
@@ -145,6 +143,11 @@ impl MountEntry {
         matches!(self.kind(), "kv" | "generic") && matches!(version, None | Some("" | "1"))
     }
 
+    /// Vault Enterprise keeps the mounts of all namespaces in one table.
+    fn is_in_root_namespace(&self) -> bool {
+        ["", "root"].contains(&text_field(&self.fields, "namespace_id"))
+    }
+
     /// Being removed: nothing may be read or written there.
     pub(super) fn is_tainted(&self) -> bool {
         self.fields.get("tainted") == Some(&Value::Bool(true))
@@ -157,7 +160,7 @@ impl MountEntry {
     /// Where its data is.
     pub(super) fn data_prefix(&self) -> String {
         let kind = match self.table {
-            Table::Auth => "auth",
+            Table::Auth | Table::LocalAuth => "auth",
             Table::Secret | Table::LocalSecret => "logical",
         };
         format!("{kind}/{}/", self.uuid())
@@ -239,10 +242,16 @@ pub(super) struct StoredMount {
 
 /// All tables at one moment.
 pub(super) struct MountTable {
-    mounts: Vec<Arc<StoredMount>>,
+    /// By API path.
+    mounts: BTreeMap<String, Arc<StoredMount>>,
+    /// The longest API path, which bounds the cost of routing.
+    path_bytes_max: usize,
+    restore_epoch: u64,
+    /// Some table is still in Vault's form and must be converted before a change.
+    pub(super) is_legacy: bool,
 }
 
-/// The last table read: reused while the ciphertexts are the same.
+/// The last table read: reused until the fence changes or a snapshot is restored.
 #[derive(Default)]
 pub(super) struct MountCache(Mutex<Option<Arc<MountTable>>>);
 
@@ -250,70 +259,95 @@ impl MountTable {
     /// Reads the tables.
     pub(super) async fn read(session: &Session) -> Result<Arc<Self>, VaultError> {
         let held = lock(&session.unsealed.mounts.0).clone();
-        let mut mounts = Vec::new();
-        let mut reused = 0;
+        if let Some(held) = &held
+            && held.is_current(session).await?
+        {
+            return Ok(Arc::clone(held));
+        }
+        let known = held.iter().flat_map(|held| held.all());
+        let known: BTreeMap<_, _> = known.map(|mount| (&mount.storage_path, mount)).collect();
+        let (mut mounts, mut is_legacy) = (Vec::new(), false);
         for table in Table::ALL {
+            if let Some(stored) = session.stored(table.legacy_path()).await? {
+                is_legacy = true;
+                for entry in legacy_tables::mounts(session, table).await? {
+                    mounts.push(Arc::new(StoredMount {
+                        entry,
+                        storage_path: table.legacy_path().to_owned(),
+                        stored: stored.clone(),
+                    }));
+                }
+                continue;
+            }
             for name in session.reader.list(table.prefix()).await? {
                 let storage_path = format!("{}{name}", table.prefix());
                 let Some(stored) = session.stored(&storage_path).await? else {
                     continue;
                 };
-                let known = held
-                    .as_ref()
-                    .and_then(|held| held.reuse(&storage_path, &stored));
-                reused += usize::from(known.is_some());
-                mounts.push(match known {
-                    Some(mount) => mount,
-                    None => Arc::new(parse(session, table, storage_path, stored)?),
+                mounts.push(match known.get(&storage_path) {
+                    Some(mount) if mount.stored.is_same(&stored) => Arc::clone(mount),
+                    _ => Arc::new(parse(session, table, storage_path, stored)?),
                 });
             }
         }
-        if let Some(held) =
-            held.filter(|held| held.mounts.len() == mounts.len() && reused == mounts.len())
-        {
-            return Ok(held);
-        }
-        let table = Arc::new(Self { mounts });
+        mounts.retain(|mount| mount.entry.is_in_root_namespace());
+        let mounts: BTreeMap<_, _> = mounts
+            .into_iter()
+            .map(|mount| (mount.entry.api_path(), mount))
+            .collect();
+        let table = Arc::new(Self {
+            path_bytes_max: mounts.keys().map(String::len).max().unwrap_or(0),
+            mounts,
+            restore_epoch: session.reader.restore_epoch(),
+            is_legacy,
+        });
         *lock(&session.unsealed.mounts.0) = Some(Arc::clone(&table));
         Ok(table)
     }
 
-    fn reuse(&self, storage_path: &str, stored: &StoredValue) -> Option<Arc<StoredMount>> {
-        let mut mounts = self.mounts.iter();
-        let mount = mounts.find(|mount| mount.storage_path == storage_path)?;
-        mount.stored.is_same(stored).then(|| Arc::clone(mount))
+    async fn is_current(&self, session: &Session) -> Result<bool, VaultError> {
+        let Some(fence) = self.at("sys/").filter(|_| !self.is_legacy) else {
+            return Ok(false);
+        };
+        let stored = session.stored(&fence.storage_path).await?;
+        Ok(self.restore_epoch == session.reader.restore_epoch()
+            && stored.as_ref() == Some(&fence.stored))
     }
 
     pub(super) fn secrets(&self) -> impl Iterator<Item = &Arc<StoredMount>> {
-        let auth = |mount: &&Arc<StoredMount>| mount.entry.table != Table::Auth;
-        self.mounts.iter().filter(auth)
+        self.all().filter(|mount| !mount.entry.table.is_auth())
     }
 
     pub(super) fn auths(&self) -> impl Iterator<Item = &Arc<StoredMount>> {
-        let auth = |mount: &&Arc<StoredMount>| mount.entry.table == Table::Auth;
-        self.mounts.iter().filter(auth)
+        self.all().filter(|mount| mount.entry.table.is_auth())
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = &Arc<StoredMount>> {
-        self.mounts.iter()
+        self.mounts.values()
     }
 
     /// The mount at exactly this path (as requests name it, ending in `/`).
     pub(super) fn at(&self, path: &str) -> Option<&Arc<StoredMount>> {
-        let mut mounts = self.mounts.iter();
-        mounts.find(|mount| mount.entry.part_of(path) == Some("") && path.ends_with('/'))
+        self.mounts.get(path)
     }
 
-    /// The mount that serves `path`, and what of the path is its own.
+    /// The mount that serves `path`, and the rest of the path below it. A mount's own
+    /// path matches with and without its last slash.
     pub(super) fn route<'p>(&self, path: &'p str) -> Option<(&Arc<StoredMount>, &'p str)> {
-        let usable = self.mounts.iter().filter(|mount| !mount.entry.is_tainted());
-        let serving = usable.filter_map(|mount| Some((mount, mount.entry.part_of(path)?)));
-        serving.min_by_key(|(_, rest)| rest.len())
+        let folder = format!("{path}/");
+        let ends = folder.rmatch_indices('/').map(|(slash, _)| slash + 1);
+        ends.filter(|end| *end <= self.path_bytes_max)
+            .find_map(|end| {
+                let mount = self
+                    .at(&folder[..end])
+                    .filter(|mount| !mount.entry.is_tainted())?;
+                Some((mount, path.get(end..).unwrap_or_default()))
+            })
     }
 
     /// A mount that another at `path` (ending in `/`) would hide or be hidden by.
     pub(super) fn conflict(&self, path: &str) -> Option<&MountEntry> {
-        let mut entries = self.mounts.iter().map(|mount| &mount.entry);
+        let mut entries = self.all().map(|mount| &mount.entry);
         entries.find(|entry| {
             let taken = entry.api_path();
             path.starts_with(&taken) || taken.starts_with(path)
@@ -336,7 +370,10 @@ fn parse(
     stored: StoredValue,
 ) -> Result<StoredMount, VaultError> {
     let json = session.decrypt(&storage_path, &stored)?;
-    let entry = MountEntry::parse(table, &json).ok_or_else(|| malformed(&storage_path))?;
+    let entry = serde_json::from_slice(&json)
+        .ok()
+        .and_then(|fields| MountEntry::of(table, fields))
+        .ok_or_else(|| malformed(&storage_path))?;
     Ok(StoredMount {
         entry,
         storage_path,

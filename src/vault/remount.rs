@@ -64,6 +64,9 @@ impl Vault {
         let fields = Fields::of(request.body.as_ref());
         let (source, target) = ends(&fields.text("from")?, &fields.text("to")?)?;
         let table = MountTable::read(session).await?;
+        if table.is_legacy {
+            return self.convert_legacy_tables(session).await.map(|()| None);
+        }
         let mut mounts = table.all();
         let mount = mounts.find(|mount| mount.entry.api_path() == source);
         let Some(mount) = mount.filter(|mount| !mount.entry.is_tainted()) else {

@@ -109,6 +109,8 @@ pub(super) fn rotated<'a>(
     let keyring: Keyring = held.barrier.keyring().with_root_key(root_key);
     let mut batch = Batch::new(&held.barrier);
     batch.expect(KEYRING_PATH, Some(&held.keyring_stored));
+    // Vault's copy of the root key that is being replaced.
+    batch.delete("core/master");
     put_seal(&mut batch, &keyring, unseal_key, config);
     batch
 }

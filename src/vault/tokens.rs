@@ -27,6 +27,7 @@ mod policies;
 mod renewal;
 mod revocation;
 mod roles;
+mod signed_token;
 mod tidying;
 mod uses;
 
@@ -474,6 +475,8 @@ async fn find(session: &Session, token: &str) -> Result<Option<Token>, VaultErro
             stored: None,
         }));
     }
+    let inner = signed_token::open(session, token).await?;
+    let token = inner.as_ref().map_or(token, |inner| inner.as_str());
     // Tokens of other namespaces have a second dot.
     let is_usable = match token.strip_prefix("s.").or(token.strip_prefix("hvs.")) {
         Some(rest) => !rest.is_empty() && !rest.contains('.'),

@@ -63,7 +63,7 @@ impl Vault {
                 let source = match parameter(request, SOURCE) {
                     None => path,
                     Some(source) => match table.route(source.trim_start_matches('/')) {
-                        Some((other, source)) if other.storage_path == mount.storage_path => source,
+                        Some((other, source)) if other.entry.uuid() == mount.entry.uuid() => source,
                         _ => return bad("a secret is recovered within its mount only"),
                     },
                 };
