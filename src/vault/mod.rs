@@ -33,6 +33,7 @@ mod farewell;
 mod fields;
 mod founding;
 mod ha_only;
+mod identity;
 mod init;
 mod join;
 mod join_leader;

@@ -10,6 +10,7 @@ use subtle::ConstantTimeEq;
 use zeroize::Zeroizing;
 
 use super::consent::Consents;
+use super::identity::IdentityCache;
 use super::join::HeldJoin;
 use super::mounts::MountCache;
 use super::policies::AclCache;
@@ -95,6 +96,7 @@ pub(super) struct Unsealed {
     pub(super) mounts: MountCache,
     pub(super) tokens: TokenCache,
     pub(super) acls: AclCache,
+    pub(super) identities: IdentityCache,
     /// As the keyring was read, for preconditions.
     pub(super) keyring_stored: StoredValue,
     /// Since when this keyring is open here.
@@ -139,6 +141,7 @@ impl Unsealed {
             mounts: MountCache::default(),
             tokens: TokenCache::default(),
             acls: AclCache::default(),
+            identities: IdentityCache::default(),
             keyring_stored,
             since: Instant::now(),
             upgrades_forgotten: AtomicBool::new(false),

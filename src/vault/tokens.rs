@@ -52,6 +52,7 @@ use crate::types::StoredValue;
 pub(super) use lease::{LEASES, Lifetime};
 pub(super) use login::Grant;
 pub(super) use new_token::NewToken;
+pub(super) use policies::matches as matches_glob;
 pub(super) use revocation::{is_due, put_removal};
 pub(super) use uses::{UseLocks, Visitor, is_for_others};
 
@@ -71,6 +72,8 @@ const TYPE_BATCH: u8 = 2;
 const REVOKED: i64 = -1;
 /// Longer than any stored token: what is longer is none.
 const TOKEN_BYTES_MAX: usize = 256;
+/// The deepest family of tokens: revoking one takes a write per generation.
+const GENERATIONS_MAX: usize = 256;
 /// More cached tokens than this, and the cache starts over.
 const CACHED_MAX: usize = 8192;
 
@@ -113,7 +116,7 @@ pub(super) struct TokenEntry {
     #[serde(default)]
     entity_id: String,
     #[serde(default)]
-    no_identity_policies: bool,
+    pub(super) no_identity_policies: bool,
     #[serde(default)]
     bound_cidrs: Option<Vec<String>>,
     #[serde(default)]
@@ -361,7 +364,7 @@ impl Vault {
         token: &Token,
         request: &Request,
     ) -> Result<bool, VaultError> {
-        let acl = self.acl(session, token.entry.policies()).await?;
+        let acl = self.acl(session, &token.entry).await?;
         let ask = Ask::new(Operation::Update, &request.path);
         Ok(acl.is_root() || acl.judge(&ask).has_sudo)
     }

@@ -17,6 +17,10 @@ use super::capabilities::Capabilities;
 use super::permissions::Permissions;
 use super::rules::{Pattern, Rule};
 use crate::vault::object;
+use crate::vault::tokens::matches_glob;
+
+const UNRESOLVED: &str = "permission denied: a templated policy rule may deny this path, and \
+                          Holdfast cannot resolve its identity template for this token";
 
 /// What is to be done with a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,6 +80,8 @@ pub(in crate::vault) struct Acl {
     prefixes: BTreeMap<String, Permissions>,
     /// With `+` for whole segments, and perhaps a `*` at the end.
     segments: BTreeMap<String, Permissions>,
+    /// Globs that deny, whatever the other rules say.
+    unresolved: Vec<String>,
 }
 
 impl Acl {
@@ -95,8 +101,11 @@ impl Acl {
                 Pattern::Exact(path) => (&mut acl.exact, path),
                 Pattern::Prefix(path) => (&mut acl.prefixes, path),
                 Pattern::Segments(path) => (&mut acl.segments, path),
-                // There are no identities that could stand there.
-                Pattern::Template => continue,
+                Pattern::Template(_) => continue,
+                Pattern::Unresolved(glob) => {
+                    acl.unresolved.push(glob.clone());
+                    continue;
+                }
             };
             match table.get_mut(path) {
                 Some(known) => known.merge(&rule.permissions),
@@ -121,6 +130,12 @@ impl Acl {
                 ..Verdict::default()
             };
         }
+        if self.is_unresolved(ask.path) {
+            return Verdict {
+                unenforceable: Some(UNRESOLVED),
+                ..Verdict::default()
+            };
+        }
         let is_list = ask.operation == Operation::List;
         let Some(permissions) = self.deciding(ask.path, is_list) else {
             return Verdict::default();
@@ -140,7 +155,9 @@ impl Acl {
             return vec!["root"];
         }
         // As for a list: nobody says which of the two spellings is meant.
-        let permissions = self.deciding(path, true);
+        let permissions = self
+            .deciding(path, true)
+            .filter(|_| !self.is_unresolved(path));
         let capabilities = permissions.map(Permissions::effective);
         capabilities.unwrap_or(Capabilities::NONE).names()
     }
@@ -182,6 +199,13 @@ impl Acl {
             "exact_paths": told(&self.exact),
             "glob_paths": told(&self.prefixes),
         }))
+    }
+
+    fn is_unresolved(&self, path: &str) -> bool {
+        let path = path.trim_start_matches('/');
+        self.unresolved
+            .iter()
+            .any(|glob| matches_glob(glob, path) || matches_glob(glob, path.trim_end_matches('/')))
     }
 
     fn deciding(&self, path: &str, is_list: bool) -> Option<&Permissions> {

@@ -86,7 +86,7 @@ impl Vault {
         token: &Token,
         request: &Request,
     ) -> Result<Permit, VaultError> {
-        let acl = self.acl(session, token.entry.policies()).await?;
+        let acl = self.acl(session, &token.entry).await?;
         let is_shown = SHOWN_TO_ALL.iter().any(|shown| fits(shown, &request.path));
         if acl.is_root() || is_shown || request.method == Method::Help {
             return Ok(Permit {
@@ -152,7 +152,7 @@ impl Vault {
         path: &str,
     ) -> Result<Permit, VaultError> {
         let token = self.authenticate(session, token).await?;
-        let acl = self.acl(session, token.policies()).await?;
+        let acl = self.acl(session, &token).await?;
         let verdict = check(&acl, &Ask::new(operation, path))?;
         Ok(Permit {
             acl,

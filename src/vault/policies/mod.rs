@@ -13,6 +13,7 @@ mod permissions;
 mod requests;
 mod rules;
 mod store;
+mod template;
 
 pub(super) use acl::{Acl, Ask, Operation};
 pub(super) use gate::Permit;

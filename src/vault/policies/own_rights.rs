@@ -27,15 +27,15 @@ impl Vault {
     ) -> Result<Response, VaultError> {
         only(request, Method::Update)?;
         let fields = Fields::of(request.body.as_ref());
-        let policies = match path {
+        let token = match path {
             "capabilities-self" => return told(permit.acl(), request),
             "capabilities-accessor" => {
                 let accessor = fields.text("accessor")?;
                 if accessor.is_empty() {
                     return bad("missing accessor");
                 }
-                let policies = self.policies_of_accessor(session, &accessor).await?;
-                policies.ok_or_else(|| refused("invalid accessor"))?
+                let entry = self.entry_of_accessor(session, &accessor).await?;
+                entry.ok_or_else(|| refused("invalid accessor"))?
             }
             "capabilities" => {
                 let token = fields.text("token")?;
@@ -44,11 +44,11 @@ impl Vault {
                 }
                 let found = self.live_token(session, &token).await?;
                 let found = found.ok_or_else(|| refused("invalid token"))?;
-                found.entry.policies().to_vec()
+                found.entry
             }
             _ => return Err(VaultError::UnsupportedPath),
         };
-        told(&*self.acl(session, &policies).await?, request)
+        told(&*self.acl(session, &token).await?, request)
     }
 }
 

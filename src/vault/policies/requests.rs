@@ -78,12 +78,16 @@ impl Vault {
         let known = known.unwrap_or_default();
         check_version(body, known.data_version, known.cas_required || cas_required)?;
         let now = now();
+        let allows =
+            |what: &str| Fields::of(body).boolean(&format!("allow_{what}_in_identity_templates"));
         let next = StoredPolicy {
             data_version: known.data_version + 1,
             cas_required,
             templated: policy.is_templated(),
             modified: now.to_string(),
             raw,
+            allow_wildcards_in_identity_templates: allows("wildcards")? == Some(true),
+            allow_slashes_in_identity_templates: allows("slashes")? == Some(true),
             ..StoredPolicy::default()
         };
         let next = match expiration(body, now)? {

@@ -10,9 +10,11 @@ use serde_json::{Map, Value};
 
 use super::capabilities::Capabilities;
 use super::permissions::{Guard, Parameters, Permissions, merge_parameters};
+use super::template::{Rendered, is_balanced, render};
 use crate::hcl::{self, Data, Entry, Node};
 use crate::membership::timestamp::Timestamp;
 use crate::vault::fields::{integer, nanoseconds};
+use crate::vault::identity::Identity;
 
 /// A policy, understood.
 #[derive(Debug, Default)]
@@ -39,7 +41,33 @@ pub(super) enum Pattern {
     /// With `+` for segments; a `*` at its end is still there.
     Segments(String),
     /// `{{identity.…}}`.
-    Template,
+    Template(String),
+    /// A glob over all that a templated restriction could cover.
+    Unresolved(String),
+}
+
+impl Rule {
+    /// The rule as it applies to `identity`. See [`render`].
+    pub(super) fn resolved(
+        mut self,
+        identity: Option<&Identity>,
+        blocked: &[char],
+    ) -> Option<Self> {
+        if let Pattern::Template(template) = &self.pattern {
+            let restricts =
+                !self.permissions.capabilities.grants() || !self.permissions.guards.is_empty();
+            self.pattern = match render(template, identity, blocked)? {
+                Rendered::Path(path) => Pattern::literal(&path),
+                Rendered::Unresolved(glob) => restricts.then_some(Pattern::Unresolved(glob))?,
+            };
+        }
+        Some(self)
+    }
+
+    /// Whether the caller's identity changes what the rule does to a path that is served.
+    pub(super) fn needs_identity(&self) -> bool {
+        matches!(&self.pattern, Pattern::Template(path) if !path.starts_with("identity/"))
+    }
 }
 
 const TOP_KEYS: [&str; 2] = ["name", "path"];
@@ -66,7 +94,7 @@ impl Policy {
     /// Whether an identity is asked for somewhere.
     pub(in crate::vault) fn is_templated(&self) -> bool {
         let mut patterns = self.rules.iter().map(|rule| &rule.pattern);
-        patterns.any(|pattern| *pattern == Pattern::Template)
+        patterns.any(|pattern| matches!(pattern, Pattern::Template(_)))
     }
 
     // In JSON the names of paths are keys, and a list holds more such objects.
@@ -125,25 +153,29 @@ enum Refusal {
 
 impl Pattern {
     fn parse(path: &str) -> Result<Self, Refusal> {
-        if path.matches("{{").count() != path.matches("}}").count() {
+        if !is_balanced(path) {
             let text = "failed to validate policy templating: unbalanced templating characters";
             return Err(Refusal::OfKey(text.to_owned()));
         }
         if path.contains("{{") {
-            return Ok(Self::Template);
+            return Ok(Self::Template(path.to_owned()));
         }
         if path.contains("+*") {
             let text = "invalid use of wildcards ('+*' is forbidden)";
             return Err(Refusal::OfPath(text.to_owned()));
         }
+        Ok(Self::literal(path))
+    }
+
+    fn literal(path: &str) -> Self {
         let path = path.strip_prefix('/').unwrap_or(path);
         if path == "+" || path.starts_with("+/") || path.contains("/+") {
-            return Ok(Self::Segments(path.to_owned()));
+            return Self::Segments(path.to_owned());
         }
-        Ok(match path.strip_suffix('*') {
+        match path.strip_suffix('*') {
             Some(prefix) => Self::Prefix(prefix.to_owned()),
             None => Self::Exact(path.to_owned()),
-        })
+        }
     }
 }
 
@@ -482,7 +514,7 @@ mod tests {
         for rule in &policy.rules[..2] {
             assert_eq!(rule.permissions.effective(), Capabilities::READ);
         }
-        assert_eq!(policy.rules[2].pattern, Pattern::Template);
+        assert!(policy.rules[2].needs_identity());
     }
 
     #[test]

@@ -11,10 +11,12 @@ use std::time::SystemTime;
 use serde::{Deserialize, Serialize};
 
 use super::acl::Acl;
-use super::rules::{Policy, Rule};
+use super::rules::Policy;
 use crate::membership::timestamp::Timestamp;
 use crate::types::StoredValue;
+use crate::vault::identity::{Identity, IdentityStore};
 use crate::vault::storage::{Batch, Session, malformed};
+use crate::vault::tokens::TokenEntry;
 use crate::vault::{Vault, VaultError, lock};
 
 pub(super) const POLICIES: &str = "sys/policy/";
@@ -87,6 +89,19 @@ impl StoredPolicy {
     pub(super) fn expires(&self) -> Option<Timestamp> {
         let expires = Timestamp::parse(&self.expiration);
         expires.filter(|_| self.expiration != NEVER)
+    }
+
+    /// The characters that a template value may not contain.
+    fn blocked_in_templates(&self) -> &'static [char] {
+        match (
+            self.allow_wildcards_in_identity_templates,
+            self.allow_slashes_in_identity_templates,
+        ) {
+            (false, false) => &['*', '+', '/'],
+            (false, true) => &['*', '+'],
+            (true, false) => &['/'],
+            (true, true) => &[],
+        }
     }
 
     fn is_over(&self, now: Timestamp) -> bool {
@@ -165,14 +180,18 @@ fn decrypted(
 
 /// What sets of policies mean, beside the entries they were read from.
 #[derive(Default)]
-pub(in crate::vault) struct AclCache(Mutex<BTreeMap<Vec<String>, CachedAcl>>);
+pub(in crate::vault) struct AclCache(Mutex<BTreeMap<AclKey, CachedAcl>>);
+
+/// Policy names, and the restore epoch and identity that templates were resolved for.
+type AclKey = (Vec<String>, Option<(u64, String)>);
 
 #[derive(Clone)]
 struct CachedAcl {
-    entries: Vec<Option<StoredValue>>,
+    entries: Arc<[Option<StoredValue>]>,
     /// When the first of its rules is over.
     until: Option<Timestamp>,
     acl: Arc<Acl>,
+    needs_identity: bool,
 }
 
 impl CachedAcl {
@@ -189,72 +208,87 @@ impl CachedAcl {
 }
 
 impl Vault {
-    /// What the holder of these policies may do. Names without a policy grant
-    /// nothing.
+    /// The ACL of a token's own policies and those of its identity. A name without a
+    /// policy grants nothing.
     ///
     /// # Errors
-    /// `Internal` for a stored policy that makes no sense: it may have denied
-    /// something.
+    /// `Forbidden` for an identity that may not act. `Internal` for a stored policy that
+    /// does not parse, because it may deny something.
     pub(in crate::vault) async fn acl(
         &self,
         session: &Session,
-        policies: &[String],
+        token: &TokenEntry,
     ) -> Result<Arc<Acl>, VaultError> {
-        if policies.iter().any(|name| name == ROOT) {
+        if token.is_root() {
+            if token.has_entity() {
+                token.identity(session).await?;
+            }
             return Ok(Arc::new(Acl::root()));
         }
-        let mut entries = Vec::with_capacity(policies.len());
-        for name in policies {
-            entries.push(session.stored(&path_of(name)).await?);
+        let mut policies = token.policies().to_vec();
+        if !token.has_entity() && IdentityStore::read(session).await?.is_empty() {
+            let own = cached_acl(session, policies.clone(), None).await?;
+            if !own.needs_identity {
+                return Ok(own.acl);
+            }
         }
-        let now = now();
-        let cache = &session.unsealed.acls.0;
-        if let Some(cached) = lock(cache).get(policies)
-            && cached.is_of(&entries, now)
-        {
-            return Ok(Arc::clone(&cached.acl));
+        let identity = token.identity(session).await?;
+        if !token.no_identity_policies {
+            policies.extend(identity.iter().flat_map(Identity::policies));
         }
-        let (rules, until) = rules_in_force(session, policies, now).await?;
-        let acl = Arc::new(Acl::of(&rules));
-        let cached = CachedAcl {
-            entries,
-            until,
-            acl: Arc::clone(&acl),
-        };
-        let mut cache = lock(cache);
-        if CACHED_MAX <= cache.len() {
-            cache.clear();
-        }
-        cache.insert(policies.to_vec(), cached);
-        Ok(acl)
+        Ok(cached_acl(session, policies, identity.as_ref()).await?.acl)
     }
 }
 
-async fn rules_in_force(
+async fn cached_acl(
     session: &Session,
-    policies: &[String],
-    now: Timestamp,
-) -> Result<(Vec<Rule>, Option<Timestamp>), VaultError> {
-    let mut rules = Vec::new();
-    let mut until: Option<Timestamp> = None;
-    let mut ends = |expires: Option<Timestamp>| {
-        until = [until, expires].into_iter().flatten().min();
-    };
-    for name in policies {
+    policies: Vec<String>,
+    identity: Option<&Identity>,
+) -> Result<CachedAcl, VaultError> {
+    let mut entries = Vec::with_capacity(policies.len());
+    for name in &policies {
+        entries.push(session.stored(&path_of(name)).await?);
+    }
+    let now = now();
+    let epoch = session.reader.restore_epoch();
+    let key = (
+        policies,
+        identity.map(|identity| (epoch, identity.cache_key())),
+    );
+    let cache = &session.unsealed.acls.0;
+    if let Some(cached) = lock(cache).get(&key)
+        && cached.is_of(&entries, now)
+    {
+        return Ok(cached.clone());
+    }
+    let (mut rules, mut expirations, mut needs_identity) = (Vec::new(), Vec::new(), false);
+    for name in &key.0 {
         let (Some(stored), _) = find(session, name).await? else {
             continue;
         };
-        ends(stored.expires());
+        expirations.extend(stored.expires());
         let policy = Policy::parse(&stored.raw).map_err(|reason| {
-            tracing::error!(name, reason, "a stored policy makes no sense");
+            tracing::error!(name, reason, "failed to parse a stored policy");
             VaultError::Internal(format!("policy {name:?} in storage cannot be read"))
         })?;
         for rule in policy.rules {
             if rule.expires.is_none_or(|expires| now < expires) {
-                ends(rule.expires);
-                rules.push(rule);
+                expirations.extend(rule.expires);
+                needs_identity |= rule.needs_identity();
+                rules.extend(rule.resolved(identity, stored.blocked_in_templates()));
             }
         }
     }
-    Ok((rules, until))
+    let cached = CachedAcl {
+        entries: entries.into(),
+        until: expirations.into_iter().min(),
+        acl: Arc::new(Acl::of(&rules)),
+        needs_identity,
+    };
+    let mut cache = lock(cache);
+    if CACHED_MAX <= cache.len() {
+        cache.clear();
+    }
+    cache.insert(key, cached.clone());
+    Ok(cached)
 }

@@ -1,11 +1,13 @@
 //! Tokens by their accessors, which name them without being of use to anybody.
 
+use std::sync::Arc;
+
 use serde::Deserialize;
 use serde_json::json;
 
 use super::{
-    ACCESSOR_PREFIX, Fields, Response, Session, Token, Vault, VaultError, Zeroized, data, find,
-    lease, malformed, object, present_salt, salted,
+    ACCESSOR_PREFIX, Fields, Response, Session, Token, TokenEntry, Vault, VaultError, Zeroized,
+    data, find, lease, malformed, object, present_salt, salted,
 };
 
 #[derive(Deserialize)]
@@ -43,17 +45,17 @@ pub(super) async fn read(session: &Session, name: &str) -> Result<Option<Accesso
 
 impl Vault {
     /// Of the valid token that an accessor stands for.
-    pub(in crate::vault) async fn policies_of_accessor(
+    pub(in crate::vault) async fn entry_of_accessor(
         &self,
         session: &Session,
         accessor: &str,
-    ) -> Result<Option<Vec<String>>, VaultError> {
+    ) -> Result<Option<Arc<TokenEntry>>, VaultError> {
         let salt = present_salt(session).await?;
         let Some(found) = read(session, &salted(&salt, accessor)).await? else {
             return Ok(None);
         };
         let token = self.live_token(session, found.token_id.as_str()).await?;
-        Ok(token.map(|token| token.entry.policies().to_vec()))
+        Ok(token.map(|token| token.entry))
     }
 
     /// Whose accessor a request names, valid or not; `None`: nobody's.

@@ -10,8 +10,8 @@ use super::lease::Terms;
 use super::new_token::NewToken;
 use super::roles::Role;
 use super::{
-    REVOKED, TYPE_BATCH, Token, TokenEntry, Zeroized, bad, batch_token, find, find_named, id_path,
-    name_of, policies, present_salt,
+    GENERATIONS_MAX, REVOKED, TYPE_BATCH, Token, TokenEntry, Zeroized, bad, batch_token, find,
+    find_named, id_path, name_of, policies, present_salt,
 };
 use crate::vault::fields::{Fields, nanoseconds};
 use crate::vault::mounts::{MountEntry, MountTable};
@@ -150,8 +150,6 @@ fn inherit(child: &mut TokenEntry, parent: &TokenEntry) {
 /// Whether all that it descends from is there and not being revoked: it would end
 /// with them, but not if its children were made faster than found.
 async fn has_its_family(session: &Session, token: &Token) -> Result<bool, VaultError> {
-    // To revoke a family takes a write for each generation.
-    const GENERATIONS_MAX: usize = 256;
     let salt = present_salt(session).await?;
     let mut entry = Arc::clone(&token.entry);
     let mut generations = 0;

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use super::creation::{Limits, sealed};
 use super::new_token::NewToken;
 use super::policies::{check_assignable, sanitized};
-use super::{TokenEntry, cidrs, present_salt};
+use super::{GENERATIONS_MAX, TokenEntry, cidrs, find, present_salt};
 use crate::types::StoredValue;
-use crate::vault::mounts::StoredMount;
+use crate::vault::identity::{Identity, IdentityStore};
+use crate::vault::mounts::{MountTable, StoredMount};
 use crate::vault::storage::{Committed, Session};
 use crate::vault::unseal::bad;
 use crate::vault::{Response, Vault, VaultError};
@@ -50,6 +51,45 @@ impl Grant {
     }
 }
 
+impl TokenEntry {
+    pub(in crate::vault) fn has_entity(&self) -> bool {
+        !self.entity_id.is_empty()
+    }
+
+    /// The identity that the token acts as: its entity, or else the alias of the login
+    /// that it descends from. Holdfast creates no entity at a login.
+    pub(in crate::vault) async fn identity(
+        &self,
+        session: &Session,
+    ) -> Result<Option<Identity>, VaultError> {
+        let store = IdentityStore::read(session).await?;
+        if self.has_entity() {
+            return store.of_entity(&self.entity_id).map(Some);
+        }
+        let mut ancestor = None;
+        for _ in 0..=GENERATIONS_MAX + 1 {
+            let token = ancestor.as_deref().unwrap_or(self);
+            if token.is_root() {
+                return Ok(None);
+            }
+            if token.parent.as_str().is_empty() {
+                let table = MountTable::read(session).await?;
+                // A token's creator chooses its metadata, so only a login's name counts.
+                let mount = table
+                    .route(&token.path)
+                    .filter(|_| !token.path.starts_with("auth/token/"));
+                let login = mount.zip(token.meta.as_ref().and_then(|meta| meta.get(NAME)));
+                return login
+                    .map(|((mount, _), name)| store.of_login(&mount.entry, name))
+                    .transpose();
+            }
+            let parent = find(session, token.parent.as_str()).await?;
+            ancestor = Some(parent.ok_or(VaultError::PermissionDenied)?.entry);
+        }
+        Err(VaultError::PermissionDenied)
+    }
+}
+
 impl Vault {
     /// A token for whoever logged in at `path`, of this mount, and is still stored as
     /// `who` says; `None` asks for another try.
@@ -70,6 +110,9 @@ impl Vault {
             true => vec![cidrs::known_client()?.to_string()],
             false => grant.bound_cidrs,
         };
+        let identity = IdentityStore::read(session)
+            .await?
+            .of_login(&mount.entry, &grant.name)?;
         let now = self.clock.now();
         let mut entry = TokenEntry {
             policies: Some(policies),
@@ -81,6 +124,7 @@ impl Vault {
             ),
             meta: Some(BTreeMap::from([(NAME.to_owned(), grant.name)])),
             bound_cidrs: Some(bound_cidrs).filter(|cidrs| !cidrs.is_empty()),
+            entity_id: identity.entity_id().to_owned(),
             num_uses: grant.num_uses,
             explicit_max_ttl: grant.explicit_max_ttl,
             period: grant.period,

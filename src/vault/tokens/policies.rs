@@ -121,7 +121,7 @@ fn quoted(names: &[String]) -> String {
 }
 
 /// Whether a text is what a glob says, in which `*` stands for anything.
-pub(super) fn matches(glob: &str, text: &str) -> bool {
+pub(in crate::vault) fn matches(glob: &str, text: &str) -> bool {
     let Some((first, rest)) = glob.split_once('*') else {
         return glob == text;
     };
