@@ -35,6 +35,8 @@ pub(super) enum SnapshotCommand {
     /// Replaces the state of a running cluster, through any node. A node without
     /// a cluster founds one of it, and asks for no token.
     Restore(transfer::Restore),
+    /// Show the last restore, and list stored features that Holdfast does not support.
+    Status(server::ServerFlags),
     /// Loads a snapshot beside the state of a running cluster, so that single
     /// secrets can be read and recovered from it; prints its id.
     Load(load::Load),
@@ -97,6 +99,7 @@ pub(super) async fn run(command: &SnapshotCommand) -> anyhow::Result<Ending> {
         SnapshotCommand::Restore(restore) => {
             transfer::restore(restore).await.map(|()| Ending::Fine)
         }
+        SnapshotCommand::Status(server) => transfer::status(server).await.map(|()| Ending::Fine),
         SnapshotCommand::Load(load) => load::load(load).await.map(|()| Ending::Fine),
         SnapshotCommand::Inspect { file, shape } => inspect(file, shape),
         SnapshotCommand::Verify { file } => verify(file),

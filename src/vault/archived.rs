@@ -12,6 +12,7 @@ use std::sync::Arc;
 use super::VaultError;
 use super::restore_status::Progress;
 use super::storage::{CLUSTER_INFO, PEER_KEYRING, SEAL_CONFIG, SUCCESSION};
+use super::unsupported::is_read_by_report;
 use crate::barrier::{
     KEYRING_PATH, ROOT_KEY_PATH, STORED_ROOT_KEY_PATH, UNSEAL_KEY_PATH, UPGRADES, UnsealKey,
 };
@@ -42,10 +43,16 @@ const OPENING: [&str; 6] = [
 const UPGRADES_MAX: usize = 1000;
 const UPGRADE_BYTES_MAX: usize = 1 << 10;
 
+/// Bounds the memory for the tables, policies and identities of an archive.
+const METADATA_BYTES_MAX: usize = 64 << 20;
+const ENTRY_OVERHEAD_BYTES: usize = 128;
+
 /// An archive that may be restored.
 pub(super) struct Archived {
     pub(super) archive: ArchiveReader,
     pub(super) opening: OpeningEntries,
+    /// What a dry run needs to list unsupported features; `None` if it is too large.
+    pub(super) metadata: Option<OpeningEntries>,
     /// Of all keys and values.
     pub(super) bytes: u64,
     file: File,
@@ -78,10 +85,17 @@ impl Archived {
         input.rewind().map_err(unreadable)?;
         let mut missing: BTreeSet<&str> = REQUIRED.into_iter().collect();
         let (mut opening, mut bytes) = (OpeningEntries::default(), 0);
+        let (mut metadata, mut metadata_bytes) = (OpeningEntries::default(), 0);
         for entry in archive.entries(progress.of(input)).map_err(refused)? {
             let (key, value) = entry.map_err(refused)?;
             missing.remove(key.as_str());
             bytes += (key.len() + value.len()) as u64;
+            if is_read_by_report(&key) && metadata_bytes <= METADATA_BYTES_MAX {
+                metadata_bytes += 2 * key.len() + value.len() + ENTRY_OVERHEAD_BYTES;
+                metadata
+                    .0
+                    .insert(key.clone(), Pair::new(&key, &value).stored());
+            }
             opening.keep(key, &value);
         }
         if let Some(path) = missing.first() {
@@ -92,6 +106,7 @@ impl Archived {
         Ok(Self {
             archive,
             opening,
+            metadata: (metadata_bytes <= METADATA_BYTES_MAX).then_some(metadata),
             bytes,
             file,
         })
@@ -191,12 +206,15 @@ impl Reader for OpeningEntries {
         Box::pin(async move { Ok(self.0.get(key).cloned()) })
     }
 
-    fn list<'a>(&'a self, _prefix: &'a str) -> BoxFuture<'a, Result<Vec<String>, PhysicalError>> {
-        Box::pin(async {
-            Err(PhysicalError::Refused {
-                reason: "the entries of an archive are not listed".to_owned(),
-            })
-        })
+    fn list<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<String>, PhysicalError>> {
+        let below = self
+            .0
+            .range(prefix.to_owned()..)
+            .map_while(|(key, _)| key.strip_prefix(prefix));
+        let names = below.filter_map(|rest| rest.split_inclusive('/').next());
+        let mut names: Vec<String> = names.map(str::to_owned).collect();
+        names.dedup();
+        Box::pin(async { Ok(names) })
     }
 
     fn restore_epoch(&self) -> u64 {

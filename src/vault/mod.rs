@@ -69,6 +69,7 @@ mod sys_paths;
 mod tokens;
 mod tools;
 mod unseal;
+mod unsupported;
 mod userpass;
 mod wrapping;
 
@@ -230,6 +231,7 @@ impl Vault {
         ));
         tokio::spawn(peer_keyring::watch(Arc::downgrade(&vault)));
         tokio::spawn(auto_snapshots::watch(Arc::downgrade(&vault)));
+        tokio::spawn(unsupported::watch(Arc::downgrade(&vault)));
         tokio::spawn(expiry::watch(Arc::downgrade(&vault)));
         vault
     }

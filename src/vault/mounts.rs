@@ -17,7 +17,7 @@ use serde_json::{Map, Value, json};
 
 use super::init::random_hex;
 use super::storage::{Batch, Session, malformed};
-use super::{Settings, VaultError, legacy_tables, lock, object, text_field, uuid};
+use super::{Settings, VaultError, legacy_tables, lock, object, text_field, unsupported, uuid};
 use crate::types::StoredValue;
 
 /// Which table an entry is in.
@@ -148,6 +148,11 @@ impl MountEntry {
         ["", "root"].contains(&text_field(&self.fields, "namespace_id"))
     }
 
+    pub(super) fn is_served(&self) -> bool {
+        self.is_kv_version_1()
+            || ["system", "cubbyhole", "token", "userpass"].contains(&self.kind())
+    }
+
     /// Being removed: nothing may be read or written there.
     pub(super) fn is_tainted(&self) -> bool {
         self.fields.get("tainted") == Some(&Value::Bool(true))
@@ -247,6 +252,8 @@ pub(super) struct MountTable {
     /// The longest API path, which bounds the cost of routing.
     path_bytes_max: usize,
     restore_epoch: u64,
+    /// Paths of restored namespaces, which are not served.
+    namespaces: Vec<String>,
     /// Some table is still in Vault's form and must be converted before a change.
     pub(super) is_legacy: bool,
 }
@@ -300,6 +307,7 @@ impl MountTable {
             mounts,
             restore_epoch: session.reader.restore_epoch(),
             is_legacy,
+            namespaces: unsupported::namespaces(session).await?,
         });
         *lock(&session.unsealed.mounts.0) = Some(Arc::clone(&table));
         Ok(table)
@@ -343,6 +351,22 @@ impl MountTable {
                     .filter(|mount| !mount.entry.is_tainted())?;
                 Some((mount, path.get(end..).unwrap_or_default()))
             })
+    }
+
+    /// The error for a path that no mount serves.
+    pub(super) fn no_route(&self, path: &str) -> VaultError {
+        match self
+            .namespaces
+            .iter()
+            .find(|name| name.ends_with('/') && path.starts_with(*name))
+        {
+            Some(name) => VaultError::BadRequest(format!(
+                "Holdfast does not support the namespace {name:?}; its data is kept"
+            )),
+            None => VaultError::NoRoute {
+                path: path.to_owned(),
+            },
+        }
     }
 
     /// A mount that another at `path` (ending in `/`) would hide or be hidden by.

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::router::data;
 use super::storage::Session;
 use super::sys_paths::only;
-use super::{Method, Request, Response, Vault, VaultError, object};
+use super::{Method, Request, Response, Vault, VaultError, lock, object, unsupported};
 use crate::physical::{MemberWish, RaftRole};
 
 /// What only the active node can answer, reads included: it alone knows how
@@ -49,7 +49,16 @@ impl Vault {
             "snapshot" | "snapshot-force" => return Err(VaultError::UnsupportedOperation),
             "restore/status" => {
                 only(request, Method::Read)?;
-                return Ok(Some(data(self.restore_status())));
+                let mut status = self.restore_status();
+                // A client polls while a restore runs; the list would describe the old state.
+                if lock(&self.restore_trace).is_under_way() {
+                    return Ok(Some(data(status)));
+                }
+                status.insert(
+                    "unsupported".to_owned(),
+                    json!(unsupported::report(session).await?),
+                );
+                return Ok(Some(data(status)));
             }
             "keyring" => {
                 only(request, Method::Read)?;

@@ -9,7 +9,7 @@ use super::raft_paths::ACTIVE_ONLY;
 use super::storage::Session;
 use super::tokens::{Visitor, is_for_others};
 use super::unseal::bad;
-use super::{Method, Request, Response, Shape, Vault, VaultError, object};
+use super::{Method, Request, Response, Shape, Vault, VaultError, object, unsupported};
 
 /// How often a request is tried again after somebody wrote in between.
 pub(super) const CONFLICTS_MAX: usize = 5;
@@ -101,6 +101,13 @@ impl Vault {
             // Who sends it sends no token, and would not learn why that is missed.
             refuse_dr_operation_token(request)?;
         }
+        let table = MountTable::read(session).await?;
+        if let Some((mount, rest)) = table.route(path)
+            && !mount.entry.is_served()
+            && unsupported::is_public(&mount.entry, rest)
+        {
+            return Err(unsupported::refusal(&mount.entry));
+        }
         let token = self.identify(session, request, visitor).await?;
         let permit = &self.permit(session, &token, request).await?;
         visitor.page_max = permit.page_max();
@@ -113,11 +120,8 @@ impl Vault {
         if let Some(rest) = path.strip_prefix("auth/token/") {
             return self.token_path(session, &token, rest, request).await;
         }
-        let table = MountTable::read(session).await?;
         let Some((mount, rest)) = table.route(path) else {
-            return Err(VaultError::NoRoute {
-                path: path.to_owned(),
-            });
+            return Err(table.no_route(path));
         };
         if mount.entry.kind() == "cubbyhole" {
             return self
@@ -132,8 +136,7 @@ impl Vault {
                 .kv_version_1((session, permit), mount, rest, request)
                 .await;
         }
-        // Engines whose data is kept but which are not served.
-        Err(VaultError::UnsupportedPath)
+        Err(unsupported::refusal(&mount.entry))
     }
 }
 

@@ -14,7 +14,7 @@ use super::restore_status::{Progress, RestoreTurn, Restoring};
 use super::router::data;
 use super::seal_state::{OpenError, SHAMIR, SealConfig, Unsealed};
 use super::storage::{PEER_KEYRING, SUCCESSION, Session};
-use super::{Response, Vault, VaultError, lock, object};
+use super::{Response, Vault, VaultError, lock, object, unsupported};
 use crate::barrier::UnsealKey;
 use crate::physical::{ArchiveSource, EntryIterator, RestoreEntries};
 use crate::snapshot::archive::{ArchiveMeta, ArchiveServer, ArchiveWriter};
@@ -345,14 +345,14 @@ impl Vault {
         if self.unsealed.load().is_none() {
             self.needs_no_cluster().await?;
             let archived = self.archive_to_found(spooled, &Arc::default()).await?;
-            return Ok(examined(&archived, None));
+            return examined(archived, None).await;
         }
         self.may_restore(token, restore_path(force)).await?;
         let held = self.session().await?.unsealed;
         let (archived, opened) = self
             .verified(spooled, &held, force, &Arc::default())
             .await?;
-        Ok(examined(&archived, opened.as_ref()))
+        examined(archived, opened.map(Arc::new)).await
     }
 
     /// `GET sys/storage/raft/restore/status`: the last restore on this node.
@@ -371,13 +371,23 @@ fn restore_path(force: bool) -> &'static str {
 }
 
 /// What a dry run tells. `opened`: the keys that this node would hold.
-fn examined(archived: &Archived, opened: Option<&Unsealed>) -> Response {
+async fn examined(
+    archived: Archived,
+    opened: Option<Arc<Unsealed>>,
+) -> Result<Response, VaultError> {
+    let unsupported = match archived.metadata.zip(opened.clone()) {
+        Some((entries, unsealed)) => {
+            let reader = Arc::new(entries);
+            Some(unsupported::report(&Session { reader, unsealed }).await?)
+        }
+        None => None,
+    };
     let config: Option<SealConfig> = serde_json::from_slice(archived.opening.seal_config()).ok();
     let config = config.as_ref();
-    let cluster = opened.map(|opened| &opened.cluster);
+    let cluster = opened.as_ref().map(|opened| &opened.cluster);
     let meta = archived.archive.meta();
     let servers: Vec<&str> = meta.servers.iter().map(|server| &*server.id).collect();
-    data(object(json!({
+    Ok(data(object(json!({
         "dry_run": true,
         "index": meta.index,
         "term": meta.term,
@@ -391,7 +401,8 @@ fn examined(archived: &Archived, opened: Option<&Unsealed>) -> Response {
         "cluster_name": cluster.map(|cluster| &cluster.name),
         "cluster_id": cluster.map(|cluster| &cluster.id),
         "seals": opened.is_none(),
-    })))
+        "unsupported": unsupported,
+    }))))
 }
 
 /// Everything that can be told before the state is opened.

@@ -191,8 +191,40 @@ pub async fn restore(restore: &Restore) -> anyhow::Result<()> {
         } else if restore.force {
             eprintln!("if it is another cluster's, unseal the nodes with that cluster's keys");
         }
+        eprint!("{}", unsupported(&status));
     }
     Ok(())
+}
+
+/// Prints the state of the last restore and the stored features that are not served.
+///
+/// # Errors
+/// The server cannot be reached or refuses the request.
+pub async fn status(flags: &ServerFlags) -> anyhow::Result<()> {
+    let status = restore_status(&flags.server()?).await?;
+    println!(
+        "last restore on this node: {}",
+        status["phase"].as_str().unwrap_or("unknown")
+    );
+    if let Some(error) = status["error"].as_str() {
+        println!("error: {error}");
+    }
+    print!("{}", unsupported(&status));
+    Ok(())
+}
+
+fn unsupported(status: &Value) -> String {
+    let Some(items) = status["unsupported"].as_array() else {
+        return "once the cluster is unsealed, run `holdfast operator raft snapshot status` to \
+                list restored features that Holdfast does not support\n"
+            .to_owned();
+    };
+    let line = |item: &Value| {
+        let [kind, name, effect] =
+            ["kind", "name", "effect"].map(|key| item[key].as_str().unwrap_or_default());
+        format!("not supported: {kind} {name:?}: {effect}\n")
+    };
+    items.iter().map(line).collect()
 }
 
 /// Shows how far it is until there is an answer.

@@ -521,6 +521,7 @@ const RAFT: &[(&str, &str)] = &[
          bytes_total  integer!  That it will have read.
          force        boolean!
          founds       boolean!  The archive became the state of a new cluster.
+         unsupported  [object]  Stored features that are not served: kind, name and effect.
          begun        time?!
          ended        time?!
          error        string?!",
@@ -569,6 +570,7 @@ const RAFT: &[(&str, &str)] = &[
          secret_threshold  integer?!
          cluster_name      string?!  Null if it is another cluster's.
          cluster_id        string?!
+         unsupported       [object]?!  Features that would not be served; null if unknown.
          seals             boolean!  Whether the nodes would be sealed afterwards.",
     ),
 ];

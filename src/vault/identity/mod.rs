@@ -15,7 +15,7 @@ use super::storage::Session;
 use records::{Alias, Entity, Group, LocalAliases, MfaEnforcement, read_all, unpack};
 pub(super) use selectors::Selected;
 
-pub(super) const MFA_ENFORCEMENTS: &str = "sys/login-mfa/enforcement/";
+const MFA_ENFORCEMENTS: &str = "sys/login-mfa/enforcement/";
 
 /// The stored entities, groups and login MFA enforcements of the root namespace.
 #[derive(Default)]

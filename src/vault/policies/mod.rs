@@ -18,4 +18,4 @@ mod template;
 pub(super) use acl::{Acl, Ask, Operation};
 pub(super) use gate::Permit;
 pub(super) use requests::Generation;
-pub(super) use store::{AclCache, policy_exists, put_built_in};
+pub(super) use store::{AclCache, policy_exists, put_built_in, unenforceable_policies};

@@ -15,6 +15,7 @@ use super::rules::Policy;
 use crate::membership::timestamp::Timestamp;
 use crate::types::StoredValue;
 use crate::vault::identity::{Identity, IdentityStore};
+use crate::vault::mount_paths::keys_below;
 use crate::vault::storage::{Batch, Session, malformed};
 use crate::vault::tokens::TokenEntry;
 use crate::vault::{Vault, VaultError, lock};
@@ -167,6 +168,28 @@ pub(in crate::vault) async fn policy_exists(
     name: &str,
 ) -> Result<bool, VaultError> {
     Ok(name == ROOT || find(session, name).await?.0.is_some())
+}
+
+/// The stored policies that deny more here than in Vault, each with the reason.
+pub(in crate::vault) async fn unenforceable_policies(
+    session: &Session,
+) -> Result<Vec<(String, String)>, VaultError> {
+    let mut found = Vec::new();
+    for path in keys_below(session, POLICIES.to_owned()).await? {
+        let name = &path[POLICIES.len()..];
+        let Some(stored) = find(session, name).await?.0 else {
+            continue;
+        };
+        let reasons = match Policy::parse(&stored.raw) {
+            Ok(policy) => policy.warnings,
+            Err(reason) => vec![format!(
+                "its tokens are refused because it does not parse: {reason}"
+            )],
+        };
+        found.extend(reasons.into_iter().map(|reason| (name.to_owned(), reason)));
+        tokio::task::coop::consume_budget().await;
+    }
+    Ok(found)
 }
 
 fn decrypted(

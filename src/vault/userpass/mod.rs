@@ -82,9 +82,12 @@ pub(super) async fn grant_of(
 ) -> Result<Option<Grant>, VaultError> {
     let table = MountTable::read(session).await?;
     let mount = table.route(path).map(|(mount, _)| mount);
-    let Some(mount) = mount.filter(|mount| mount.entry.kind() == "userpass") else {
+    let Some(mount) = mount else {
         return Ok(None);
     };
+    if !mount.entry.is_served() {
+        return Err(super::unsupported::refusal(&mount.entry));
+    }
     let (user, _) = read(session, &key_of(mount, name)).await?;
     Ok(user.map(|user| user.grant(name)))
 }
