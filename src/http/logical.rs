@@ -79,7 +79,8 @@ impl Operation {
             .get(RECOVERY_HEADERS[0].1)
             .is_some_and(|id| !id.is_empty());
         let method = match call.method.as_str() {
-            "GET" if query.get("help").is_some_and(|help| !help.is_empty()) => {
+            // With any verb: `DELETE …?help=1` must not delete.
+            _ if query.get("help").is_some_and(|help| !help.is_empty()) => {
                 query.remove("help");
                 Method::Help
             }

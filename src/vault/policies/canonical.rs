@@ -30,7 +30,7 @@ pub(super) fn spellings(table: &MountTable, method: Method, path: &str) -> [Stri
         && let Some(user) = rest.strip_prefix("users/")
     {
         let canonical = format!("{}users/{}", mount.entry.api_path(), user.to_lowercase());
-        let is_rewritten = user.is_ascii() && !user.contains('/');
+        let is_rewritten = is_generic_name(user);
         let checked = if is_rewritten { &canonical } else { path }.to_owned();
         return [canonical, checked];
     }
@@ -42,4 +42,24 @@ fn go_lowercase(text: &str) -> String {
     text.chars()
         .filter_map(|character| character.to_lowercase().next())
         .collect()
+}
+
+/// Whether `path` names a user that OpenBao has no route for, such as an email address.
+/// OpenBao checks a write there as an update.
+pub(super) fn is_extended_user(table: &MountTable, path: &str) -> bool {
+    let routed = table
+        .route(path)
+        .filter(|(mount, _)| mount.entry.kind() == "userpass");
+    routed
+        .and_then(|(_, rest)| rest.strip_prefix("users/"))
+        .is_some_and(|user| !is_generic_name(user))
+}
+
+fn is_generic_name(name: &str) -> bool {
+    let is_word = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
+    name.starts_with(is_word)
+        && name.ends_with(is_word)
+        && name
+            .chars()
+            .all(|letter| is_word(letter) || "-.".contains(letter))
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use serde_json::{Map, Value};
 
 use super::acl::{Acl, Ask, Operation, Verdict};
-use super::canonical::spellings;
+use super::canonical::{is_extended_user, spellings};
 use crate::vault::cubbyhole;
 use crate::vault::mounts::MountTable;
 use crate::vault::storage::Session;
@@ -98,6 +98,15 @@ impl Vault {
         if matches!(request.method, Method::Update | Method::Patch) && request.path.ends_with('/') {
             return bad("cannot write to a path ending in '/'");
         }
+        if request.path.split('/').any(|segment| segment == ".") {
+            return bad("relative paths not supported");
+        }
+        if request.path.starts_with("sys/auth/")
+            && request.path.trim_end_matches('/').ends_with("/tune")
+            && request.path.ends_with('/')
+        {
+            return Err(VaultError::UnsupportedPath);
+        }
         let operation = match request.method {
             Method::Read | Method::Help => Operation::Read,
             Method::List => Operation::List,
@@ -125,6 +134,9 @@ impl Vault {
         };
         let verdict = check(&acl, &ask)?;
         ask.path = &reference;
+        if is_extended_user(&table, &request.path) && operation == Operation::Create {
+            ask.operation = Operation::Update;
+        }
         check(&acl, &ask)?;
         Ok(Permit {
             acl,

@@ -191,7 +191,8 @@ impl Draft {
         let of_key = |text: String| Refusal::OfKey(format!("{}: {text}", entry.key));
         let permissions = &mut self.permissions;
         match entry.key.as_str() {
-            "comment" => {}
+            // Holdfast serves no events, so `subscribe` grants nothing that needs narrowing.
+            "comment" | "subscribe_event_types" => {}
             "policy" => {
                 let granted = older_policy(&text(&entry.node).map_err(of_key)?)?;
                 permissions.capabilities = permissions.capabilities.and(granted);
