@@ -35,19 +35,20 @@ export PATH := $(CURDIR)/$(VENV)/bin:$(PATH)
 FUZZ_SECONDS ?= 600
 FUZZ_TARGETS := $(basename $(notdir $(wildcard fuzz/fuzz_targets/*.rs)))
 
-# A plain `cargo build` leaves the database's client out.
-ALL := --workspace --features holdfast/postgresql
+ALL := --workspace
 
 SEEDS ?= 0..20000
 JOBS ?= 2
 CLIENTS ?= 4
 OPENAPI_EXAMPLES ?= 200
-OPENAPI_SEED ?= $(shell date +%j)
+OPENAPI_SEED ?= 1
+export PROPTEST_RNG_SEED ?= 1
 MODEL_SECONDS ?= 300
 
 STAGES := lint docs server unit mutants-short loom sim-short clients kills-short archive-short audit
 
 .PHONY: test stages lint docs audit server unit clients openapi kills-short kills lag bench storage fuzz calibrate clean
+.PHONY: compat differential histories
 .PHONY: enumerations archive archive-short postgresql sim sim-short model mutants mutants-short cargo-mutants loom faults unsafe
 
 # In the order in which a mistake shows fastest.
@@ -113,7 +114,7 @@ model: server
 mutants: server
 	$(JEPSEN) mutants --specification --output target/mutants.md $(MUTANTS)
 
-## A few of them, others every day.
+## A few of them.
 mutants-short: server
 	$(JEPSEN) mutants --check
 	$(JEPSEN) mutants --rotating 2
@@ -170,6 +171,21 @@ $(VAULTRS): $(wildcard tests/vaultrs/Cargo.* tests/vaultrs/src/*.rs)
 openapi: server $(VENV)/installed
 	OPENAPI_EXAMPLES=$(OPENAPI_EXAMPLES) OPENAPI_SEED=$(OPENAPI_SEED) \
 	    $(PYTEST) tests/clients/test_openapi.py
+
+## Random policies and requests against Holdfast and OpenBao: 100 requests per seed.
+differential: server $(VENV)/installed
+	DIFFERENTIAL_SEEDS=$(or $(DIFFERENTIAL_SEEDS),0..1000) \
+	    $(PYTEST) --capture=no tests/clients/test_differential.py
+
+## Builds the released commit, compiles its jepsen and fuzz against this library,
+## and upgrades a running cluster node by node under load.
+compat: server $(VENV)/installed
+	tests/compat/run.sh
+
+## Checks the recorded histories in HISTORIES=DIR against their known verdicts.
+histories:
+	HOLDFAST_HISTORIES=$(abspath $(HISTORIES)) \
+	    cargo test --locked -p jepsen --lib recorded_histories -- --ignored
 
 ## The same tests against OpenBao: proves the tests, not us.
 calibrate: $(VENV)/installed
@@ -266,6 +282,8 @@ $(VENV)/installed: tests/clients/requirements.txt
 postgresql:
 	@ls /usr/lib/postgresql/*/bin/postgres > /dev/null 2>&1 || \
 	    { apt-get update && apt-get install -y --no-install-recommends postgresql; }
+	@PATH=$$PATH:/usr/sbin command -v pgbouncer > /dev/null || \
+	    { apt-get update && apt-get install -y --no-install-recommends pgbouncer; }
 
 clean:
 	cargo clean

@@ -1,0 +1,103 @@
+"""The routes under test, grouped by the state that they can change."""
+
+from dataclasses import dataclass, field
+
+PASSWORD = "test"
+# bcrypt at the lowest cost that OpenBao accepts.
+HASH = "$2a$05$abcdefghijklmnopqrstuuMceFj4VbmHOj8C7PetMxzZkwre/z.Ri"
+POLICY = 'path "x" { capabilities = ["read"] }'
+SECRETS = [{"v": value} for value in ("x", "xy", "y", "1", 1, True, None, ["x"])]
+SECRETS += [{"V": "x"}, {"w": "x"}, {"v": "x", "w": "y"}, {}]
+
+
+@dataclass
+class Area:
+    paths: list[str]
+    bodies: list[dict]
+    # Where its objects are listed, what exists before a request, and the fields to compare
+    # afterwards (all of them if empty).
+    root: str = ""
+    baseline: dict[str, dict] = field(default_factory=dict)
+    fields: tuple[str, ...] = ()
+    # Objects that belong to the server or the test.
+    ignored: tuple[str, ...] = ()
+
+
+def below(prefixes: str, names: str) -> list[str]:
+    return [f"{p}/{n}".removesuffix("/.") for p in prefixes.split() for n in names.split()]
+
+
+AREAS = {
+    "kv": Area(
+        below("kv", ". a b ab a/a a/b a/b/c"),
+        SECRETS,
+        "kv/",
+        {name: {"v": name} for name in ("a", "ab", "a/b", "a/b/c")},
+    ),
+    "cubbyhole": Area(below("cubbyhole", ". a b a/b"), SECRETS),
+    "policies": Area(
+        below("sys/policies/acl sys/policy", ". admin new team team/a"),
+        [{"policy": POLICY + " # changed"}, {"policy": POLICY + " /* open"}, {}],
+        "sys/policies/acl/",
+        {"admin": {"policy": POLICY}, "team/a": {"policy": POLICY}},
+        ("policy",),
+        ("default", "root", "p0", "p1", "p2"),
+    ),
+    "users": Area(
+        below("auth/userpass/users", ". admin new admin/password admin/policies"),
+        [{"password_hash": HASH, "token_policies": "x"}, {"token_policies": ["y"], "v": "x"}],
+        "auth/userpass/users/",
+        {"admin": {"password_hash": HASH, "token_policies": "admin"}},
+        ("token_policies",),
+    ),
+    "roles": Area(
+        below("auth/token/roles", ". admin new"),
+        [{"orphan": True}, {"allowed_policies": "x", "v": "x"}],
+        "auth/token/roles/",
+        {"admin": {"allowed_policies": "admin"}},
+        ("orphan", "allowed_policies"),
+    ),
+    "mounts": Area(
+        below("sys/mounts", ". prod prod/tune new"),
+        [{"type": "kv"}, {"description": "x"}],
+        "sys/mounts/",
+        {"prod": {"type": "kv"}},
+        ("type", "description"),
+        ("sys", "identity", "cubbyhole", "kv"),
+    ),
+    "auth methods": Area(
+        below("sys/auth sys/mounts/auth", "prod prod/tune new") + ["sys/auth"],
+        [{"type": "userpass"}, {"description": "x"}],
+        "sys/auth/",
+        {"prod": {"type": "userpass"}},
+        ("type", "description"),
+        ("token", "userpass", "people"),
+    ),
+    "tokens": Area(
+        below("auth/token", "create create-orphan create/admin lookup-self lookup renew-self")
+        + below("auth/token", "revoke revoke-orphan revoke-accessor lookup-accessor"),
+        [
+            {"ttl": "10s"} | body
+            for body in (
+                {},
+                {"policies": ["p0"]},
+                {"policies": ["ADMIN "]},
+                {"policies": ["root"]},
+                {"policies": ["response-wrapping"]},
+                {"policies": ["default"]},
+                {"no_parent": True},
+                {"period": "10s"},
+                {"type": "batch", "no_default_policy": True},
+                {"token": "unknown", "accessor": "unknown"},
+            )
+        ],
+    ),
+    "system": Area(
+        below("sys", "capabilities-self key-status ha-status tools/hash tools/random remount")
+        + below("sys/leases", "lookup lookup/auth renew revoke revoke-prefix/x revoke-force/x")
+        + below("sys/internal/ui", "mounts/kv mounts/kv/a resultant-acl")
+        + below("sys/storage/raft", "configuration autopilot/state")
+        + ["sys/wrapping/wrap", "sys/wrapping/rewrap", "auth/token/accessors"],
+        [{"input": "eA==", "lease_id": "x", "paths": ["kv/a", "kv/a/", "sys/leases/lookup/"]}],
+    ),
+}

@@ -1,0 +1,74 @@
+"""Compares the two servers and shrinks each difference."""
+
+import re
+from collections import Counter
+from urllib.parse import unquote
+
+from .cases import Caller, Request, generate
+from .target import Outcome, Target
+
+REQUESTS_PER_SEED = 100
+FAILURES = ("only Holdfast allows", "only OpenBao allows", "different effect")
+
+
+def classify(caller: Caller, request: Request, ours: Outcome, theirs: Outcome) -> str:
+    path = unquote(request.path)
+    if ours.allowed and not theirs.allowed:
+        if theirs.status == 404 and re.search(r"/users/[^/]*\+", path):
+            return "both authorize; OpenBao has no user names with +"
+        return "only Holdfast allows"
+    if not theirs.allowed:
+        return "both refuse"
+    if ours.allowed and ours.effect == theirs.effect:
+        return "both allow"
+    if ours.allowed:
+        if re.search(r"/users/\w*[A-Z]\w*/|^sys/polic.*//", path):
+            return "both allow; the name is normalized differently"
+        return "different effect"
+    return expected_refusal(caller, request, ours) or "only OpenBao allows"
+
+
+def expected_refusal(caller: Caller, request: Request, ours: Outcome) -> str | None:
+    """Why Holdfast refuses a request that OpenBao serves; see docs/auth/policies.md."""
+    if request.method == "SCAN" or request.query in ("scan=true", "help=1"):
+        return "not implemented: scan and help"
+    path = unquote(request.path)
+    if request.area not in ("kv", "cubbyhole") and re.search(r"//|/$|/users/.*[A-Z].*/", path):
+        return "stricter: the path is not canonical"
+    if ours.status == 403 and any(isinstance(value, list | int) for value in request.body.values()):
+        if any("denied_parameters" in str(rule) for rule in caller.rules):
+            return "stricter: denied_parameters match numbers and list elements"
+    if ours.status in (400, 404, 405) and request.area not in ("kv", "cubbyhole"):
+        return "both authorize; Holdfast rejects the input"
+    return None
+
+
+class Campaign:
+    def __init__(self, holdfast: Target, openbao: Target) -> None:
+        self.targets = (holdfast, openbao)
+        self.counts: Counter[str] = Counter()
+        self.reports: dict[tuple, str] = {}
+
+    def run(self, seed: int) -> None:
+        caller, requests = generate(seed, REQUESTS_PER_SEED)
+        for request in requests:
+            verdict, ours, theirs = self.compare(caller, request)
+            self.counts[verdict] += 1
+            kind = (verdict, request.area, ours.status, theirs.status)
+            if verdict in FAILURES and kind not in self.reports:
+                report = self.shrink(verdict, caller, request)
+                replay = f"make differential DIFFERENTIAL_SEEDS={seed}..{seed + 1}"
+                self.reports[kind] = f"{verdict} (replay: {replay})\n{report}"
+
+    def compare(self, caller: Caller, request: Request) -> tuple[str, Outcome, Outcome]:
+        ours, theirs = (target.run(caller, request) for target in self.targets)
+        return classify(caller, request, ours, theirs), ours, theirs
+
+    def shrink(self, verdict: str, caller: Caller, request: Request) -> str:
+        candidates = [(caller, simpler) for simpler in request.simpler()]
+        candidates += [(simpler, request) for simpler in caller.simpler()]
+        for candidate in candidates:
+            if self.compare(*candidate)[0] == verdict:
+                return self.shrink(verdict, *candidate)
+        _, ours, theirs = self.compare(caller, request)
+        return f"  {caller}\n  {request}\n  Holdfast: {ours}\n  OpenBao: {theirs}"
