@@ -155,6 +155,9 @@ fn claim(options: &NodeOptions, former: Option<&Inner>) -> Result<Claimed, NodeE
     let lock = disk
         .lock(&directory.join(LOCK_NAME))
         .map_err(NodeError::Locked)?;
+    // Recovery runbooks write `raft/peers.json` without creating the folder.
+    disk.create_dir_all(&directory.join(super::survivors::FOLDER))
+        .map_err(NodeError::Directory)?;
     Ok((disk, directory, lock.into()))
 }
 

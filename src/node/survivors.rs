@@ -12,6 +12,8 @@
 //!
 //! [`Raft::force_membership`]: crate::raft::Raft::force_membership
 
+mod syntax;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -188,7 +190,8 @@ fn told(
         let stored = Stored {
             version: VERSION,
             term: recovered.hard_state.term.0,
-            peers: parse(&read(disk, &theirs)?, &theirs)?,
+            peers: syntax::parse(&read(disk, &theirs)?)
+                .map_err(|reason| malformed(&theirs, reason))?,
         };
         return Ok(Some((stored, true)));
     }
@@ -310,15 +313,16 @@ fn parse<T: for<'de> Deserialize<'de>>(bytes: &[u8], path: &Path) -> Result<T, S
 }
 
 fn read(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, SurvivorsError> {
-    let file = disk.open(path)?;
-    let length = file.length()?;
+    // Mapping needs no write permission: the file often belongs to root.
+    let file = disk.map(path)?;
+    let length = file.bytes().len() as u64;
     if FILE_BYTES_MAX < length {
         let reason = format!("{length} bytes, at most {FILE_BYTES_MAX}");
         return Err(malformed(path, reason));
     }
-    let mut bytes = vec![0; usize::try_from(length).unwrap_or(0)];
-    file.read_at(0, &mut bytes)?;
-    Ok(bytes)
+    file.load(0..file.bytes().len())
+        .map_err(|error| malformed(path, error.to_string()))?;
+    Ok(file.bytes().to_vec())
 }
 
 #[cfg(test)]

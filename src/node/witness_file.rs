@@ -148,6 +148,9 @@ fn read(disk: &dyn Disk, path: &Path) -> Result<BTreeMap<NodeId, Seen>, String> 
     }
     let mut bytes = vec![0; usize::try_from(length).unwrap_or(0)];
     file.read_at(0, &mut bytes).map_err(failed)?;
+    if bytes.trim_ascii_start().starts_with(b"[") {
+        return Err("this file is internal; a recovery file belongs in raft/peers.json".into());
+    }
     let stored: Stored = serde_json::from_slice(&bytes).map_err(|error| error.to_string())?;
     if stored.version != VERSION {
         return Err(format!("version {}", stored.version));

@@ -1,0 +1,128 @@
+//! Parses `raft/peers.json` as editors and shells save it.
+//!
+//! As in Go's JSON decoder, keys are case-insensitive, `null` means absent,
+//! unknown keys are ignored, and so is stray text after the list.
+
+use serde_json::{Map, Value};
+
+use super::Survivor;
+
+const KEYS: [&str; 3] = ["id", "address", "non_voter"];
+const EXAMPLE: &str = r#"[{"id": "node1", "address": "host:8201", "non_voter": false}]"#;
+
+/// The servers that the file lists, or what is wrong with it.
+pub(super) fn parse(bytes: &[u8]) -> Result<Vec<Survivor>, String> {
+    let text = decode(bytes).ok_or("the file is neither valid UTF-8 nor UTF-16")?;
+    let text = text.trim_start_matches('\u{feff}');
+    let mut values = serde_json::Deserializer::from_str(text).into_iter();
+    let servers: Vec<Map<String, Value>> = match values.next() {
+        Some(Ok(servers)) => servers,
+        Some(Err(error)) => return Err(format!("{error}; the format is {EXAMPLE}")),
+        None => return Err(format!("the file is empty; the format is {EXAMPLE}")),
+    };
+    // Ignoring a server would remove it from the cluster.
+    if text[values.byte_offset()..].contains('{') {
+        return Err("more servers follow the list: put all servers in one list".into());
+    }
+    let numbered = servers.iter().zip(1..);
+    numbered
+        .map(|(fields, number)| server(fields).map_err(|error| format!("server {number}: {error}")))
+        .collect()
+}
+
+/// Windows PowerShell writes UTF-16. Without a byte order mark, the zero byte of
+/// the first (ASCII) character gives the byte order.
+fn decode(bytes: &[u8]) -> Option<String> {
+    let unit = match bytes {
+        [0xff, 0xfe, ..] | [_, 0, ..] => u16::from_le_bytes,
+        [0xfe, 0xff, ..] | [0, ..] => u16::from_be_bytes,
+        _ => return String::from_utf8(bytes.to_vec()).ok(),
+    };
+    let units = bytes.chunks(2).map(|pair| pair.try_into().ok().map(unit));
+    String::from_utf16(&units.collect::<Option<Vec<_>>>()?).ok()
+}
+
+fn server(fields: &Map<String, Value>) -> Result<Survivor, String> {
+    for key in fields.keys() {
+        if !KEYS.iter().any(|known| known.eq_ignore_ascii_case(key)) {
+            tracing::warn!(key, known = ?KEYS, "ignoring unknown key in raft/peers.json");
+        }
+    }
+    let text = |key| match field(fields, key)? {
+        Some(Value::String(text)) => Ok(text.as_str()),
+        Some(_) => Err(format!("`{key}` must be a string")),
+        None => Err(format!("missing field `{key}`")),
+    };
+    let id = text("id")?.to_owned();
+    // Operators copy the address from `cluster_addr`, which is a URL.
+    let address = text("address")?.trim();
+    let address = match address.split_once("://") {
+        Some(("http" | "https", rest)) => rest.trim_end_matches('/'),
+        _ => address,
+    };
+    let non_voter = field(fields, "non_voter")?.map_or(Some(false), Value::as_bool);
+    Ok(Survivor {
+        id,
+        address: address.to_owned(),
+        non_voter: non_voter.ok_or("`non_voter` must be true or false, without quotes")?,
+    })
+}
+
+fn field<'a>(fields: &'a Map<String, Value>, key: &str) -> Result<Option<&'a Value>, String> {
+    let mut values = fields
+        .iter()
+        .filter(|(name, value)| name.eq_ignore_ascii_case(key) && !value.is_null())
+        .map(|(_, value)| value);
+    let first = values.next();
+    if values.any(|other| Some(other) != first) {
+        return Err(format!("`{key}` is given twice with different values"));
+    }
+    Ok(first)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_spelling_is_read_in_every_encoding() {
+        let expected = Ok(vec![Survivor {
+            id: "né".into(),
+            address: "a:1".into(),
+            non_voter: false,
+        }]);
+        for text in [
+            r#"[{"ID":"né","Address":"a:1","NON_VOTER":false}]"#,
+            r#"[{"Id":"né","address":"https://a:1/","non_voter":null,"note":1}]"#,
+            "\u{feff}[\r\n{\"id\":\"né\",\"address\":\"a:1\"}\r\n]\r\nEOF\r\n",
+        ] {
+            assert_eq!(parse(text.as_bytes()), expected, "{text}");
+            for order in [u16::to_le_bytes, u16::to_be_bytes] {
+                let bytes: Vec<u8> = text.encode_utf16().flat_map(order).collect();
+                assert_eq!(parse(&bytes), expected, "UTF-16: {text}");
+            }
+        }
+        let peers = parse(br#"[{"id":"n","address":"a:1","Non_Voter":true}]"#);
+        assert!(peers.expect("valid")[0].non_voter);
+    }
+
+    #[test]
+    fn malformed_or_ambiguous_file_is_refused_with_the_reason() {
+        for (bytes, reason) in [
+            (&b""[..], "empty"),
+            (b"[\xe9]", "UTF-8"),
+            (b"\xff\xfe[", "UTF-16"),
+            (br#"["a:1"]"#, "the format is"),
+            (br#"[{"id":1}]"#, "server 1: `id` must be a string"),
+            (br#"[{"id":"n","ID":"m"}]"#, "twice"),
+            (
+                br#"[{"id":"n","address":"a:1","non_voter":"true"}]"#,
+                "quotes",
+            ),
+            (br#"[{"id":"n","address":"a:1"}] [{"id":"m"}]"#, "one list"),
+        ] {
+            let error = parse(bytes).expect_err(reason);
+            assert!(error.contains(reason), "{error}");
+        }
+    }
+}
