@@ -43,6 +43,8 @@ mod ports;
 
 mod standing;
 
+mod transitions;
+
 mod tally;
 
 mod belonging;

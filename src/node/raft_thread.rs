@@ -13,12 +13,13 @@ use crate::membership::policy::{self, Step};
 use crate::membership::{Labels, Losses, Notice};
 use crate::peer::MembershipProof;
 use crate::physical::{Leadership, PhysicalError};
+use crate::raft::message::Message;
 use crate::raft::{Input, Role, Status};
 use crate::sync::oneshot;
 use crate::sync::queue::{Nothing, Receiver};
 use crate::types::{
-    Command, EntryPayload, LogIndex, MembershipChange, Millis, NodeId, RepairAsk, RepairMessage,
-    RestoreProgress, RestoreStep, Term,
+    Command, EntryPayload, Incarnation, LogIndex, MembershipChange, Millis, NodeId, RepairAsk,
+    RepairMessage, RestoreProgress, RestoreStep, Term,
 };
 
 use super::belonging::Belonging;
@@ -30,6 +31,7 @@ use super::identity::node_number;
 use super::ports::RuntimePorts;
 use super::repair;
 use super::standing::{Standing, StatusBoard, leadership_of};
+use super::transitions::{self, TransitionLog};
 
 /// Everything the thread owns.
 pub(super) struct RaftThread {
@@ -76,6 +78,7 @@ pub(super) struct Progress {
     next_prune: Millis,
     published: Millis,
     standing: Option<Standing>,
+    transitions: TransitionLog,
     stopping: bool,
 }
 
@@ -152,10 +155,7 @@ impl RaftThread {
                 self.progress.collecting.push(reply);
                 return;
             }
-            Event::Change(change) => {
-                self.change(change);
-                return;
-            }
+            Event::Change(change) => return self.progress.changes.push(change),
             Event::Transfer { target, reply } => Input::TransferLeadership {
                 id: self.ports.pending.add_transfer(reply),
                 target,
@@ -165,16 +165,7 @@ impl RaftThread {
                 incarnation,
                 message,
                 ..
-            } => {
-                if !self.ports.acceptable(&message) {
-                    return;
-                }
-                Input::Message {
-                    from,
-                    incarnation,
-                    message,
-                }
-            }
+            } => return self.receive(from, incarnation, message),
             Event::Repair { from, message, .. } => {
                 self.help(from, message);
                 return;
@@ -208,6 +199,18 @@ impl RaftThread {
             }
         };
         self.driver.push(input);
+    }
+
+    fn receive(&mut self, from: NodeId, incarnation: Incarnation, message: Message) {
+        if !self.ports.acceptable(&message) {
+            return;
+        }
+        self.progress.transitions.note(from, &message);
+        self.driver.push(Input::Message {
+            from,
+            incarnation,
+            message,
+        });
     }
 
     /// Gives a peer that lost entries what this node holds of them (D-030).
@@ -247,13 +250,6 @@ impl RaftThread {
         self.driver.push(Input::ReadIndex { id });
     }
 
-    fn change(&mut self, change: Change) {
-        match change.wish {
-            Wish::Changes(changes) if change.is_forced => self.make(changes, change.reply),
-            _ => self.progress.changes.push(change),
-        }
-    }
-
     fn make(&mut self, changes: Vec<MembershipChange>, reply: ProposalReply) {
         let id = self.ports.pending.add_proposal(reply);
         self.driver.push(Input::ChangeMembership { id, changes });
@@ -263,9 +259,19 @@ impl RaftThread {
     /// foretold to the caller may be about an older membership, and another
     /// may have come in by the same name.
     fn change_judged(&mut self, now: Millis) {
-        for Change { wish, reply, .. } in std::mem::take(&mut self.progress.changes) {
+        for Change {
+            wish,
+            reply,
+            is_forced,
+        } in std::mem::take(&mut self.progress.changes)
+        {
             let status = self.driver.status();
+            let reason = match wish {
+                Wish::Changes(_) => "operator request",
+                Wish::Admission(_) => "join request",
+            };
             let judged = match wish {
+                Wish::Changes(changes) if is_forced => Ok(changes),
                 Wish::Changes(changes) => match objection(now, &status, &changes) {
                     None => Ok(changes),
                     Some(reason) => Err(PhysicalError::CostsQuorum { reason }),
@@ -287,6 +293,7 @@ impl RaftThread {
                 Err(error) => reply.finish(Err(error)),
             }
             self.driver.step(now, &mut self.ports);
+            transitions::log_proposal(&status, &self.driver.status(), reason);
         }
     }
 
@@ -301,6 +308,8 @@ impl RaftThread {
         // First: who hears of another leader looks here for the way to it.
         self.status.publish(Arc::clone(&status), now);
         if changed {
+            let own = self.driver.raft().id();
+            self.progress.transitions.observe(own, &status);
             let committed = &status.committed_membership;
             let peers = self.ports.peers.as_ref();
             peers.set_committed(status.committed_membership_index, committed);
@@ -447,15 +456,13 @@ impl RaftThread {
     /// Proposes on nobody's behalf; whether the core made it its membership.
     fn is_made(&mut self, now: Millis, changes: Vec<MembershipChange>) -> bool {
         let status = self.driver.status();
-        let told = told(&status, &changes);
+        let reason = format!("autopilot: {}", told(&status, &changes));
         let id = self.ports.pending.add_unattended();
         self.driver.push(Input::ChangeMembership { id, changes });
         self.driver.step(now, &mut self.ports);
-        let is_made = self.driver.status().membership_index != status.membership_index;
-        if is_made {
-            tracing::info!("autopilot: {told}");
-        }
-        is_made
+        let after = self.driver.status();
+        transitions::log_proposal(&status, &after, &reason);
+        after.membership_index != status.membership_index
     }
 
     /// Writes are held meanwhile: a voter that does not take over is not tried
@@ -469,6 +476,7 @@ impl RaftThread {
         let member = status.membership.members.get(&heir);
         let name = member.map_or("", |member| &member.name);
         tracing::info!(
+            term = status.term.0,
             to = name,
             "leadership is handed to another server: {reason}"
         );
@@ -481,6 +489,7 @@ impl RaftThread {
 
     /// Answers everybody who still waits.
     fn close(mut self) {
+        transitions::log_stop(&self.driver.status());
         let failed = self.ports.failure.error();
         let error = failed.unwrap_or(PhysicalError::NotRunning);
         for reply in std::mem::take(&mut self.progress.collecting) {

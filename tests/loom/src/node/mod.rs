@@ -33,6 +33,9 @@ mod standing;
 #[path = "../../../../src/node/tally.rs"]
 mod tally;
 
+#[path = "../../../../src/node/transitions.rs"]
+mod transitions;
+
 #[path = "../../../../src/node/changes.rs"]
 mod changes;
 
