@@ -47,6 +47,7 @@ pub struct Stability {
     members: BTreeMap<NodeId, Health>,
     repairing: BTreeMap<NodeId, Repairing>,
     labels: BTreeMap<NodeId, Label>,
+    addresses: BTreeMap<NodeId, String>,
 }
 
 impl Stability {
@@ -86,6 +87,31 @@ impl Stability {
     /// Takes what the members say of themselves by now.
     pub fn set_labels(&mut self, labels: BTreeMap<NodeId, Label>) {
         self.labels = labels;
+    }
+
+    /// The cluster address that each member advertised in its latest handshake.
+    pub(crate) fn addresses(&self) -> &BTreeMap<NodeId, String> {
+        &self.addresses
+    }
+
+    /// Replaces the advertised addresses.
+    pub(crate) fn set_addresses(&mut self, addresses: BTreeMap<NodeId, String>) {
+        self.addresses = addresses;
+    }
+
+    /// Marks members unhealthy whose advertised address is not committed yet.
+    /// The leader reaches them, but the other members may not after it fails.
+    pub(super) fn flag_stale_addresses(&mut self, now: Millis, status: &Status) {
+        for (id, member) in &status.committed_membership.members {
+            if self
+                .addresses
+                .get(id)
+                .is_some_and(|it| *it != member.address)
+                && let Some(health) = self.members.get_mut(id).filter(|it| it.healthy)
+            {
+                (health.healthy, health.stable_since) = (false, now);
+            }
+        }
     }
 
     /// How many voters may fail before the quorum is lost: healthy voters

@@ -112,6 +112,7 @@ pub fn picture(
     let mut memory = memory.clone();
     memory.observe(now, config, status, Some(leader));
     let judgement = judge(now, config, status, &memory);
+    memory.flag_stale_addresses(now, status);
     let membership = &status.membership;
     let server = |id: &NodeId| {
         let member = membership.members.get(id).cloned().unwrap_or_default();
@@ -157,9 +158,7 @@ pub fn picture(
     let mut servers: Vec<ServerHealth> = membership.members.keys().map(server).collect();
     servers.sort_by(|left, right| left.node_id.cmp(&right.node_id));
     let leads = servers.iter().find(|server| server.is_leader);
-    let stands_by = |server: &&ServerHealth| {
-        !server.is_voter && !server.is_permanent_non_voter && server.healthy
-    };
+    let stands_by = |it: &&ServerHealth| !it.is_voter && !it.is_permanent_non_voter && it.healthy;
     let failure_tolerance = memory.failure_tolerance(status);
     ClusterHealth {
         healthy: servers.iter().all(|server| server.healthy),

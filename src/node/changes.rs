@@ -1,6 +1,8 @@
 //! Membership changes as the raft thread judges them, right before the core
 //! makes them.
 
+use std::collections::BTreeMap;
+
 use crate::membership::autopilot::{Stability, is_here};
 use crate::membership::forecast::forecast;
 use crate::peer::check_beside;
@@ -110,32 +112,39 @@ fn watched_since(now: Millis, memory: &Stability, id: NodeId) -> Millis {
     health.map_or(now, |health| health.alive_at)
 }
 
-/// The next member that listens elsewhere than the membership says: one that
-/// answers, in the life that the membership names, at an address that is
-/// nobody else's.
-pub(super) fn moved_address(
+/// Address updates for the responding members whose advertised address differs
+/// from the membership's. They form one change: no step of a swap is valid alone.
+/// A member takes another's address only if that one moves too, or has failed.
+pub(super) fn moved_addresses(
     now: Millis,
     status: &Status,
-    greeted: impl Fn(NodeId, Incarnation) -> Option<String>,
-) -> Option<MembershipChange> {
+    advertised: &BTreeMap<NodeId, String>,
+    has_failed: impl Fn(NodeId) -> bool,
+) -> Option<Vec<MembershipChange>> {
     let leads = status.role == Role::Leader && status.ready;
     if !leads || status.membership.is_joint() {
         return None;
     }
     let members = &status.membership.members;
-    members.iter().find_map(|(id, member)| {
-        let answers = status.peers.get(id).is_some_and(|peer| is_here(now, peer));
-        if status.leader != Some(*id) && !answers {
-            return None;
-        }
-        let address = greeted(*id, member.incarnation)?;
-        let others = members.iter().filter(|(other, _)| *other != id);
-        let mut others = others.map(|(_, member)| member.address.as_str());
-        let is_free = others.clone().all(|other| other != address);
-        let is_new = address != member.address && is_free;
-        (is_new && check_beside(&address, others.by_ref()).is_ok())
-            .then_some(MembershipChange::SetAddress { id: *id, address })
-    })
+    let mut moves = advertised.clone();
+    moves.retain(|id, address| {
+        let responds = status.peers.get(id).is_some_and(|peer| is_here(now, peer));
+        let is_new = members.get(id).is_some_and(|it| it.address != *address);
+        is_new && (responds || status.leader == Some(*id))
+    });
+    let is_blocked = |moves: &BTreeMap<NodeId, String>, id: NodeId, address: &str| {
+        let others = members.iter().filter(|(other, _)| **other != id);
+        let mut others =
+            others.map(|(id, it)| (*id, moves.get(id).unwrap_or(&it.address).as_str()));
+        check_beside(address, others.clone().map(|(_, at)| at)).is_err()
+            || others.any(|(other, at)| at == address && !has_failed(other))
+    };
+    // A blocked member keeps its old address, which may block another move.
+    while let Some((&id, _)) = moves.iter().find(|(id, to)| is_blocked(&moves, **id, to)) {
+        moves.remove(&id);
+    }
+    let change = |(id, address)| MembershipChange::SetAddress { id, address };
+    (!moves.is_empty()).then(|| moves.into_iter().map(change).collect())
 }
 
 /// Who should lead instead of a leader whose disk takes no more: the voter that
@@ -165,6 +174,7 @@ mod tests {
 
     use super::*;
     use crate::membership::AutopilotConfig;
+    use crate::membership::picture::picture;
     use crate::raft::PeerStatus;
     use crate::types::{LogIndex, Membership};
 
@@ -227,44 +237,53 @@ mod tests {
         assert_eq!(objection(now, &status, &remove(3)), None, "not its to say");
     }
 
-    fn moved(now: u64, edit: impl FnOnce(&mut Membership), life: u64) -> Option<String> {
+    /// Member `n` is recorded at `host:n`; `ports` are what members advertise.
+    fn moving(ports: &[(u64, u64)]) -> (Status, BTreeMap<NodeId, String>) {
         let mut status = four();
-        let membership = Arc::make_mut(&mut status.membership);
-        for (id, member) in &mut membership.members {
-            member.address = format!("old{id}:1");
-            member.incarnation = Incarnation(7);
+        for (id, member) in &mut Arc::make_mut(&mut status.membership).members {
+            member.address = format!("host:{}", id.0);
         }
-        edit(membership);
-        let greeted = |id: NodeId, asked: Incarnation| {
-            (id == NodeId(2) && asked == Incarnation(life)).then(|| "new:1".to_owned())
-        };
-        match moved_address(Millis(now), &status, greeted)? {
-            MembershipChange::SetAddress {
-                id: NodeId(2),
-                address,
-            } => Some(address),
-            other => panic!("{other:?}"),
+        status.committed_membership = Arc::clone(&status.membership);
+        let address = |&(id, port)| (NodeId(id), format!("host:{port}"));
+        (status, ports.iter().map(address).collect())
+    }
+
+    #[test]
+    fn addresses_move_together_unless_a_live_member_keeps_one() {
+        for (case, ports, is_recorded) in [
+            ("unused address", &[(2, 9)][..], true),
+            ("swap", &[(2, 3), (3, 2)], true),
+            ("rotation with the leader", &[(1, 2), (2, 3), (3, 1)], true),
+            ("address of a failed member", &[(2, 4)], true),
+            ("unchanged", &[(2, 2)], false),
+            ("silent member", &[(4, 9)], false),
+            ("address of a live member", &[(2, 3)], false),
+            ("chain ending at a live member", &[(1, 2), (2, 3)], false),
+        ] {
+            let (mut status, advertised) = moving(ports);
+            let moved = |status: &Status| {
+                moved_addresses(Millis(60_000), status, &advertised, |id| id.0 == 4)
+            };
+            let change = |(id, address)| MembershipChange::SetAddress { id, address };
+            let all = advertised.clone().into_iter().map(change).collect();
+            assert_eq!(moved(&status), is_recorded.then_some(all), "{case}");
+            Arc::make_mut(&mut status.membership).voters_outgoing = [NodeId(1)].into();
+            assert_eq!(moved(&status), None, "{case} during joint consensus");
         }
     }
 
     #[test]
-    fn address_follows_a_member_that_greeted_from_elsewhere() {
-        assert_eq!(moved(60_000, |_| {}, 7).as_deref(), Some("new:1"));
-    }
-
-    #[test]
-    fn address_of_another_life_silence_or_member_is_not_followed() {
-        assert_eq!(moved(60_000, |_| {}, 6), None, "an older directory's");
-        assert_eq!(moved(65_000, |_| {}, 7), None, "it does not answer");
-        let taken = |membership: &mut Membership| {
-            let third = membership.members.entry(NodeId(3)).or_default();
-            third.address = "new:1".to_owned();
-        };
-        assert_eq!(moved(60_000, taken, 7), None, "another member's");
-        let joint = |membership: &mut Membership| {
-            membership.voters_outgoing = [NodeId(1)].into();
-        };
-        assert_eq!(moved(60_000, joint, 7), None, "a change is under way");
+    fn member_is_unhealthy_until_its_address_is_committed() {
+        for (ports, healthy) in [([(2, 2), (3, 3)], 3), ([(2, 3), (3, 2)], 1)] {
+            let (status, advertised) = moving(&ports);
+            let (config, mut memory) = (AutopilotConfig::default(), Stability::default());
+            memory.set_addresses(advertised);
+            let state = picture(Millis(60_000), &config, NodeId(1), &status, &memory);
+            assert_eq!(
+                state.servers.iter().filter(|it| it.healthy).count(),
+                healthy
+            );
+        }
     }
 
     fn member(name: &str, address: &str, incarnation: u64) -> (NodeId, Member) {

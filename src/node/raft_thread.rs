@@ -23,7 +23,7 @@ use crate::types::{
 };
 
 use super::belonging::Belonging;
-use super::changes::{admission, moved_address, objection, roomier_voter, told};
+use super::changes::{admission, moved_addresses, objection, roomier_voter, told};
 use super::clock::Clock;
 use super::driver::Driver;
 use super::event::{Change, Event, Proposal, ProposalReply, ReadReply, Wish};
@@ -341,8 +341,8 @@ impl RaftThread {
             false => autopilot::removal(now, config, &status, memory),
         };
         let peers = self.ports.peers.as_ref();
-        let greeted = |id, life| peers.cluster_address(id, life);
-        let moved = moved_address(now, &status, greeted);
+        let has_failed = |id| memory.has_failed(now, config, id);
+        let moved = moved_addresses(now, &status, memory.addresses(), has_failed);
         // It would hand leadership back.
         let is_fuller = |heir| {
             let own_has_room = status.leader.is_some_and(|own| peers.has_room(own));
@@ -357,7 +357,7 @@ impl RaftThread {
             _ => None,
         };
         self.make_way(now, &status);
-        let others = [moved, removal].map(|change| change.map(|change| vec![change]));
+        let others = [moved, removal.map(|change| vec![change])];
         // What the core refuses must not be in the way of the others.
         for changes in votes.into_iter().chain(others.into_iter().flatten()) {
             if self.is_made(now, changes) {
@@ -438,6 +438,11 @@ impl RaftThread {
             Some((*id, label))
         });
         memory.set_labels(labels.collect());
+        let members = status.membership.members.iter();
+        let addresses = members.filter_map(|(id, member)| {
+            Some((*id, peers.cluster_address(*id, member.incarnation)?))
+        });
+        memory.set_addresses(addresses.collect());
         memory.observe(now, config, status, status.leader);
         self.status.publish_members(memory);
         for notice in losses.look(now, config, status, memory) {
