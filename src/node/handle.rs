@@ -301,6 +301,15 @@ impl RaftNode {
         Some(running.network.as_ref()?.transport.local_address())
     }
 
+    /// Sets cluster addresses (`host:port`) to probe for members that are not at
+    /// their recorded address. Has no effect while the node is sealed.
+    pub fn probe_addresses(&self, addresses: Vec<String>) {
+        let running = self.inner().running.load_full();
+        if let Some(network) = running.as_ref().and_then(|it| it.network.as_ref()) {
+            network.transport.set_hints(addresses);
+        }
+    }
+
     /// How it goes with the connections to peers.
     #[must_use]
     pub fn peer_states(&self) -> std::collections::BTreeMap<NodeId, PeerState> {

@@ -118,22 +118,48 @@ impl Shared {
         let mut last = DialError::NoAddress(peer);
         let candidates = self.book.load().candidates(peer);
         for address in candidates {
-            match self.dial_at(peer, service, &address).await {
+            match self.dial_checked(peer, service, &address).await {
                 Ok(connected) => return Ok(connected),
                 Err(error) => {
                     if inquiry::is_about_keys(&error) {
                         self.keyring_doubt.notify_one();
                     }
-                    last = error;
+                    // A stale address must not hide the peer's refusal.
+                    if !last.goodbye().is_some_and(|(it, _)| it.is_lasting()) {
+                        last = error;
+                    }
                 }
             }
         }
         Err(last)
     }
 
-    async fn dial_at(
+    /// A raft connection that reaches the wrong member replaces this node's working
+    /// connection to that member. After one such mistake, a forwarding connection
+    /// first checks which node is at the address.
+    async fn dial_checked(
         &self,
-        peer: NodeId,
+        id: NodeId,
+        service: Service,
+        address: &str,
+    ) -> Result<(PeerStream, Hello), DialError> {
+        let peer = self.peers.load().get(&id).cloned();
+        if service == Service::Raft && peer.as_ref().is_some_and(|it| it.status().was_misdirected) {
+            self.dial_at(Some(id), Service::Forward, address).await?;
+        }
+        let dialled = self.dial_at(Some(id), service, address).await;
+        if let (Some(peer), Err(error)) = (peer, &dialled)
+            && let Some((Goodbye::WrongNode { .. }, _)) = error.goodbye()
+        {
+            peer.status().was_misdirected = true;
+        }
+        dialled
+    }
+
+    /// Connects to `address`, expecting `peer` there, or any member if `None`.
+    pub(super) async fn dial_at(
+        &self,
+        peer: Option<NodeId>,
         service: Service,
         address: &str,
     ) -> Result<(PeerStream, Hello), DialError> {
@@ -186,12 +212,12 @@ impl Shared {
     async fn greet_called(
         &self,
         stream: &mut PeerStream,
-        peer: NodeId,
+        peer: Option<NodeId>,
         before: &Picture,
     ) -> Result<Hello, GreetingError> {
         hello::send_hello(stream, &self.own_hello()).await?;
         let theirs = hello::receive_hello(stream).await?;
-        let verdict = if theirs.node == peer {
+        let verdict = if peer.is_none_or(|peer| peer == theirs.node) {
             self.meet_while_there(stream, before, &theirs).await?
         } else {
             Err(Goodbye::WrongNode { found: theirs.node })

@@ -159,6 +159,7 @@ async fn ask_all(shared: &Shared) -> bool {
     let (own, cluster) = (shared.own_hello().node, shared.own_hello().cluster);
     let others = book.ids().filter(|id| *id != own);
     let addresses = others.flat_map(|id| book.candidates(id));
+    let addresses = addresses.chain(super::locate::addresses_to_probe(shared));
     let asked = addresses.map(|address| {
         let loaded = Arc::clone(&loaded);
         async move {

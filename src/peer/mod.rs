@@ -24,6 +24,7 @@ pub mod hello;
 mod incoming;
 mod inquiry;
 mod lines;
+mod locate;
 mod outgoing;
 mod pong;
 mod queue;

@@ -47,6 +47,8 @@ struct Counts {
 #[derive(Clone, Default)]
 pub(super) struct CallStatus {
     pub(super) connected: bool,
+    /// Another node has responded at one of this peer's addresses.
+    pub(super) was_misdirected: bool,
     pub(super) round_trip: Option<Duration>,
     pub(super) last_error: Option<String>,
     pub(super) keyring: Option<KeyringDigest>,

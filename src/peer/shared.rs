@@ -1,6 +1,6 @@
 //! What the tasks of a transport have in common.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -27,6 +27,8 @@ pub(super) struct Shared {
     pub(super) tls: Arc<PeerTls>,
     pub(super) handler: Arc<dyn Handler>,
     pub(super) book: ArcSwap<AddressBook>,
+    /// Unverified addresses at which members may be.
+    pub(super) hints: ArcSwap<BTreeSet<String>>,
     pub(super) peers: ArcSwap<BTreeMap<NodeId, Arc<Peer>>>,
     pub(super) unroutable: AtomicU64,
     pub(super) handshakes: Arc<Handshakes>,
@@ -83,6 +85,7 @@ impl Shared {
             tls,
             handler,
             book: ArcSwap::default(),
+            hints: ArcSwap::default(),
             peers: ArcSwap::default(),
             unroutable: AtomicU64::new(0),
             lines: Lines::default(),
@@ -166,6 +169,11 @@ impl Shared {
     /// The goodbye to answer with.
     pub(super) async fn meet(&self, before: &Picture, hello: &Hello) -> Result<(), Goodbye> {
         self.judge(hello)?;
+        if hello.node == self.own.load().node {
+            // This node dialled itself, or a clone dialled it. The clone's address
+            // must not be recorded as this node's.
+            return Err(Goodbye::WrongNode { found: hello.node });
+        }
         let witness = &self.options.witness;
         let Meeting::Contested { older } = witness.meet(before, hello)? else {
             return Ok(());

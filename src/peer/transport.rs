@@ -19,7 +19,7 @@ use super::snapshot::{SinkError, SnapshotOffer, SnapshotSink, SnapshotSource};
 use super::snapshot_send::{self, SnapshotSendError};
 use super::tls::{PeerTls, Service, TlsError};
 use super::witness::Witness;
-use super::{incoming, inquiry};
+use super::{incoming, inquiry, locate};
 use crate::membership::{KeyringDigest, PeerKeys};
 use crate::raft::message::Message;
 use crate::types::{Incarnation, LogIndex, Member, NodeId, RepairMessage};
@@ -261,6 +261,7 @@ impl Transport {
         let serving = incoming::serve(Arc::clone(&shared), listener);
         shared.tasks.spawn(serving);
         shared.tasks.spawn(inquiry::watch(Arc::clone(&shared)));
+        shared.tasks.spawn(locate::watch(Arc::clone(&shared)));
         Ok(Self {
             shared,
             local_address,
@@ -309,6 +310,16 @@ impl Transport {
     /// answer), and calls it.
     pub fn learn(&self, peer: NodeId, address: &str) {
         self.shared.learn(peer, address);
+    }
+
+    /// Replaces the addresses that are probed while a member is unreachable.
+    pub(crate) fn set_hints(&self, addresses: Vec<String>) {
+        let valid = addresses
+            .into_iter()
+            .filter(|it| check_advertised(it).is_ok());
+        self.shared
+            .hints
+            .store(Arc::new(valid.take(locate::HINTS_MAX).collect()));
     }
 
     /// Changes what this node says of itself, from the next greeting on.

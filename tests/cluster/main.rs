@@ -3,6 +3,7 @@
 
 mod cluster;
 
+mod addresses;
 mod crashes;
 mod founding;
 mod repairs;
