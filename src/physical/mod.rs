@@ -458,6 +458,10 @@ pub trait Backend: Physical {
         Vec::new()
     }
 
+    /// Suggests cluster addresses (`host:port`) for members that are unreachable
+    /// at their recorded address. The backend authenticates what it finds there.
+    fn suggest_addresses(&self, _addresses: Vec<String>) {}
+
     /// Seal: takes no part any longer. What it holds stays readable by `local`.
     fn stop(&self) -> BoxFuture<'_, ()>;
 

@@ -325,6 +325,12 @@ impl Backend for SharedBackend {
         }
     }
 
+    fn suggest_addresses(&self, addresses: Vec<String>) {
+        if let Some(raft) = &self.inner.raft {
+            raft.suggest_addresses(addresses);
+        }
+    }
+
     fn members_without(&self, keyring: KeyringDigest) -> Vec<String> {
         let raft = self.inner.raft.as_ref();
         raft.map_or_else(Vec::new, |raft| raft.members_without(keyring))

@@ -39,6 +39,12 @@ pub trait LeaderApi: Send + Sync {
     /// answers.
     fn newcomer<'a>(&'a self, target: &'a JoinTarget) -> BoxFuture<'a, Option<String>>;
 
+    /// The cluster address (`host:port`) of an unsealed member; `None` for any
+    /// other server, or if the request fails.
+    fn cluster_address<'a>(&'a self, _target: &'a JoinTarget) -> BoxFuture<'a, Option<String>> {
+        Box::pin(std::future::ready(None))
+    }
+
     /// Hosts that an `auto_join` text finds.
     fn discover<'a>(
         &'a self,

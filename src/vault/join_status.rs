@@ -264,6 +264,11 @@ impl Vault {
         if matches!(phase, JoinPhase::Receiving | JoinPhase::Joined) {
             shown.insert("progress".to_owned(), progress_json(&status));
         }
+        if phase == JoinPhase::Joined && self.unsealed.load().is_some() {
+            // Members that have all moved find each other by it.
+            let address = self.options.cluster_address.as_str();
+            shown.insert("cluster_addr".to_owned(), address.into());
+        }
         if let Some(repair) = status.repair {
             let repair = json!({
                 "lost": repair.lost,

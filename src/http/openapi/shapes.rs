@@ -388,6 +388,7 @@ const RAFT: &[(&str, &str)] = &[
          retry      boolean!
          non_voter  boolean!
          node_id    string         Of a server that is in no cluster.
+         cluster_addr  string      Cluster address (host:port) of an unsealed member.
          targets    [JoinTarget]!
          progress   JoinProgress
          repair     object         Entries lost, missing and fetched.
