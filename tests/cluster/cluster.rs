@@ -120,7 +120,14 @@ impl Cluster {
         options.autopilot.server_stabilization_time = GoDuration {
             nanoseconds: 200_000_000,
         };
-        options.on_failure = Arc::new(|reason| panic!("the disk failed: {reason}"));
+        let disk = match &home {
+            Home::Memory(disk) => Some(disk.clone()),
+            Home::Folder(_) => None,
+        };
+        options.on_failure = Arc::new(move |reason| {
+            let is_power_cut = disk.as_ref().is_some_and(MemoryDisk::is_off);
+            assert!(is_power_cut, "the disk failed: {reason}");
+        });
         options.on_refusal = Arc::new(|reason| panic!("identity refused: {reason}"));
         self.members.push(Member {
             name: name.to_owned(),

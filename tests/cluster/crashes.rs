@@ -1,5 +1,5 @@
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use holdfast::physical::{Backend, PhysicalError};
 
@@ -15,22 +15,23 @@ const IN_MEMORY: Shape = Shape {
 /// Power fails on all three at once, in the middle of writing; unsynced blocks
 /// and names are lost or torn at random. Every acknowledged write is there
 /// afterwards.
+///
+/// Each disk loses power before it is imaged. A node that kept running would
+/// acknowledge entries that its image lacks, which is a rollback and not a power
+/// cut: see `images.rs`.
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_writes_survive_a_power_cut_of_all() {
     for seed in 0..4 {
         let mut cluster = Cluster::of(3, IN_MEMORY).await;
         let leader = Arc::clone(cluster.members[cluster.leader().await].node());
         let acknowledged = Arc::new(AtomicUsize::new(0));
-        let stop = Arc::new(AtomicBool::new(false));
         let writer = tokio::spawn({
-            let (acknowledged, stop) = (Arc::clone(&acknowledged), Arc::clone(&stop));
+            let acknowledged = Arc::clone(&acknowledged);
             async move {
-                for number in 0.. {
-                    if stop.load(Ordering::Relaxed) {
-                        break;
-                    }
-                    put(&leader, &format!("k/{number}"), "x").await.unwrap();
-                    acknowledged.store(number + 1, Ordering::SeqCst);
+                let mut number = 0;
+                while put(&leader, &format!("k/{number}"), "x").await.is_ok() {
+                    number += 1;
+                    acknowledged.store(number, Ordering::SeqCst);
                 }
             }
         });
@@ -38,22 +39,28 @@ async fn acknowledged_writes_survive_a_power_cut_of_all() {
             acknowledged.load(Ordering::SeqCst) > 120
         })
         .await;
-        // Read first: what was acknowledged before the cut must be found.
-        let promised = acknowledged.load(Ordering::SeqCst);
-        let cut: Vec<Home> = cluster
-            .members
-            .iter()
-            .map(|member| match &member.home {
-                Home::Memory(disk) => Home::Memory(disk.crash_seeded(seed)),
-                Home::Folder(_) => panic!("in memory"),
-            })
-            .collect();
-        stop.store(true, Ordering::Relaxed);
-        writer.await.unwrap();
-        for (index, home) in cut.into_iter().enumerate() {
-            cluster.down(index).await;
-            cluster.members[index].home = home;
+        let disks = [0, 1, 2].map(|index| match &cluster.members[index].home {
+            Home::Memory(disk) => disk.clone(),
+            Home::Folder(_) => panic!("in memory"),
+        });
+        for disk in &disks {
+            // Repeated if the node made the chosen call before the fault was set.
+            while !disk.is_off() {
+                let call = disk.calls();
+                disk.power_off_at(call);
+                if disk.calls() == call {
+                    break;
+                }
+            }
         }
+        for (index, disk) in disks.iter().enumerate() {
+            cluster.down(index).await;
+            let member = &mut cluster.members[index];
+            member.home = Home::Memory(disk.crash_seeded(seed));
+            member.options.on_failure = Arc::new(|reason| panic!("the disk failed: {reason}"));
+        }
+        writer.await.unwrap();
+        let promised = acknowledged.load(Ordering::SeqCst);
         for index in 0..3 {
             cluster.restart(index).await;
         }
