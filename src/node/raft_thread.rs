@@ -205,6 +205,17 @@ impl RaftThread {
         if !self.ports.acceptable(&message) {
             return;
         }
+        if self.driver.raft().conflicts_with_commit(&message) {
+            // This node can never catch up, and its state is not the cluster's.
+            self.progress.stopping = true;
+            return self.ports.failure.refuse(&format!(
+                "the log of the leader of term {} conflicts with entries that this node has \
+                 committed (were the nodes restored from images taken at different times?); \
+                 stop all nodes and run `holdfast operator recover -apply` on their data \
+                 directories",
+                message.term()
+            ));
+        }
         self.progress.transitions.note(from, &message);
         self.driver.push(Input::Message {
             from,

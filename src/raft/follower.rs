@@ -61,6 +61,30 @@ impl Raft {
         }
     }
 
+    /// Whether a current leader sends entries that conflict with committed ones.
+    /// Raft rules this out unless a majority lost writes that it had acknowledged.
+    pub(crate) fn conflicts_with_commit(&self, message: &Message) -> bool {
+        let Message::AppendEntries {
+            term,
+            prev_index,
+            prev_term,
+            entries,
+            ..
+        } = message
+        else {
+            return false;
+        };
+        let conflicts = |(index, term)| match self.log.term_at(index) {
+            Some(own) => own != term,
+            // Compacted, but terms never decrease along a log.
+            None => self.log.term_at(self.log.base()) < Some(term),
+        };
+        let mut committed = std::iter::once((*prev_index, *prev_term))
+            .chain(entries.iter().map(|entry| (entry.index, entry.term)))
+            .take_while(|(index, _)| *index <= self.log.commit());
+        self.term <= *term && committed.any(conflicts) && message.is_plausible()
+    }
+
     fn note_freshness(&mut self) {
         let applied = self.log.applied();
         self.freshness.told(self.leader_commit, applied, self.now);
