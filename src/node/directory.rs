@@ -2,10 +2,14 @@
 //!
 //! Holding one keeps servers out. Nothing is created in it but the lock file.
 
+mod reseed;
+
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::disk::{Disk, DiskError, RealDisk};
+use crate::peer::Seen;
 use crate::snapshot::{SnapshotDirectory, SnapshotError};
 use crate::store::{Store, View};
 use crate::types::{ClusterId, Incarnation, LogIndex, NodeId, SnapshotMeta};
@@ -14,8 +18,9 @@ use crate::wal::WalOptions;
 use super::error::NodeError;
 use super::identity::{DirectoryIdentity, IdentityError};
 use super::opening::OpeningBoard;
-use super::recovery::recover;
+use super::recovery::{Recovery, recover};
 use super::snapshots::Snapshots;
+use super::witness_file::WitnessFile;
 
 /// Folders and lock of a data directory.
 pub(super) const LOCK_NAME: &str = "holdfast.lock";
@@ -122,6 +127,19 @@ impl DataDirectory {
     /// # Errors
     /// As opening a node; damage is not repaired here.
     pub fn state(&self) -> Result<Option<(ClusterId, View)>, NodeError> {
+        let Some((recovery, mut store, _)) = self.load()? else {
+            return Ok(None);
+        };
+        for entry in &recovery.recovered.entries {
+            if store.applied_index() < entry.index {
+                store.apply(entry);
+            }
+        }
+        Ok(Some((recovery.cluster, store.view())))
+    }
+
+    /// Reads snapshot and log as a starting server does.
+    fn load(&self) -> Result<Option<(Recovery, Store, Snapshots)>, NodeError> {
         let wal = self.wal();
         let owner = self.owner.as_ref().ok_or_else(|| NodeError::ForeignLog {
             directory: wal.display().to_string(),
@@ -142,15 +160,19 @@ impl DataDirectory {
         let recovered = recover(
             &self.disk, &wal, owner, &options, &snapshots, &mut store, &unwatched,
         )?;
-        let Some(recovery) = recovered else {
-            return Ok(None);
-        };
-        for entry in &recovery.recovered.entries {
-            if store.applied_index() < entry.index {
-                store.apply(entry);
-            }
-        }
-        Ok(Some((recovery.cluster, store.view())))
+        Ok(recovered.map(|recovery| (recovery, store, snapshots)))
+    }
+
+    /// How many times a server has started on it.
+    pub(crate) fn starts(&self) -> u64 {
+        self.owner.as_ref().map_or(0, |owner| owner.run.number)
+    }
+
+    /// What its rollback and clone guards remember of the peers.
+    pub(crate) fn peers_seen(&self) -> BTreeMap<NodeId, Seen> {
+        WitnessFile::open(Arc::clone(&self.disk), &self.path)
+            .witness()
+            .seen()
     }
 
     /// The configured `node_id` it belongs to.

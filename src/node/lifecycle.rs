@@ -378,6 +378,7 @@ impl Inner {
         let (disk, identity) = (&*self.disk, &self.identity);
         let named = survivors::named(disk, &self.directory, identity, &patient.known)?;
         if let Some(named) = named {
+            self.witness_file.reset();
             patient.follow(identity.id, named);
         }
         Ok(())
@@ -392,6 +393,11 @@ impl Inner {
         let recovered = &recovery.recovered;
         match survivors::forced(&self.disk, &self.directory, &self.identity, recovered) {
             Ok(forced) => {
+                if forced.is_some() {
+                    // Safe although a directory may have been rolled back: the first
+                    // election needs every voter, so the most complete log wins.
+                    self.witness_file.reset();
+                }
                 recovery.forced = forced;
                 Ok((store, recovery))
             }

@@ -97,6 +97,13 @@ impl WitnessFile {
         }
     }
 
+    /// Forgets all peers, because the operator has accepted their directories as
+    /// they are. The guards start again from the next handshake. Blocks.
+    pub fn reset(&self) {
+        self.witness.retain(|_| false);
+        self.write();
+    }
+
     /// Keeps the file current until dropped.
     pub async fn keep(self: Arc<Self>) {
         let (mut runs, _) = self.witness.changes();

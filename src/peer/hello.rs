@@ -15,6 +15,10 @@ use crate::types::{ClusterId, Incarnation, LogIndex, Member, Membership, NodeId,
 /// The largest greeting or goodbye, in bytes: a goodbye may carry a membership.
 pub const GREETING_BYTES_MAX: usize = 64 << 10;
 
+/// Removing a node needs a quorum, which a restored cluster may not have.
+const RESTORED_ALL: &str = "If all nodes were restored from images, stop them all and run \
+                            `holdfast operator recover -apply` on their data directories instead";
+
 /// One run of a process on a data directory. The number is counted up durably
 /// in the directory at each start; the id is drawn anew, and tells two copies
 /// of a directory apart that were both started next.
@@ -145,7 +149,7 @@ pub enum Goodbye {
     #[error(
         "the data directory of {name:?} (incarnation {:016x}) is in use twice: {refused} is \
          refused, {other} {}; stop the copy, empty its directory and let it join under \
-         a node_id of its own; if this is the original, start it again then",
+         a node_id of its own; if this is the original, start it again then. {RESTORED_ALL}",
         incarnation.0,
         if *answers { "still answers" } else { "came after it, or beside it" }
     )]
@@ -166,7 +170,7 @@ pub enum Goodbye {
         "the data directory of {name:?} is older than what this node acknowledged: it had \
          {acknowledged}, and has {found} (restored from a backup or an image, or its last write \
          damaged after a crash?); remove this node from the cluster, empty its directory and let \
-         it join again"
+         it join again. {RESTORED_ALL}"
     )]
     RolledBack {
         /// Its `node_id`.

@@ -8,7 +8,7 @@ use holdfast::physical::{Backend, PhysicalError};
 use crate::cluster::{Cluster, Home, Shape, eventually, put};
 
 /// A copy of a member's directory, as a backup or a clone of its machine.
-fn copy_of(home: &Home) -> Home {
+pub fn copy_of(home: &Home) -> Home {
     let Home::Folder(folder) = home else {
         panic!("only folders are copied");
     };

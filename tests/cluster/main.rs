@@ -9,6 +9,7 @@ mod founding;
 mod repairs;
 
 mod identity;
+mod images;
 mod lifecycle;
 
 mod membership;

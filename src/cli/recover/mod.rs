@@ -5,15 +5,19 @@
 //! A survivor is a data directory, or a report of one that `-report` printed on
 //! another machine.
 
+mod history;
 mod plan;
 mod report;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 
 use super::ending::Ending;
+use crate::node::DataDirectory;
+use crate::types::Term;
 use plan::Plan;
 use report::Report;
 
@@ -49,7 +53,13 @@ are gone for good:
      directories on this machine: holdfast operator recover -apply DIR...).
   5. Start and unseal all of them: the first leader needs the vote of every voter named,
      so that nothing is lost that one of them has. The file goes when it has been followed.
-  6. Let new servers join, and remove the data of the lost ones.";
+  6. Let new servers join, and remove the data of the lost ones.
+
+After restoring all servers from volume images taken at different times, follow
+steps 1 to 5 with all of them, preferably before the first start. The cluster
+continues from the newest image. If the servers have already run and their logs
+have diverged, -apply also replaces the conflicting logs and keeps the old ones in
+DIR/diverged/. For that it needs the directory that it copies from, not a report.";
 
 /// Runs it.
 ///
@@ -66,34 +76,68 @@ pub(super) fn run(command: &Recover) -> anyhow::Result<Ending> {
         return Ok(Ending::Fine);
     }
     let mut reports = Vec::new();
+    let mut directories = BTreeMap::new();
     for survivor in &command.survivors {
         let read = if survivor.is_dir() {
             Report::of_directory(survivor)
         } else {
             Report::of_file(survivor)
         };
-        reports.push(read.with_context(|| format!("survivor {}", survivor.display()))?);
+        let report = read.with_context(|| format!("survivor {}", survivor.display()))?;
+        if survivor.is_dir() {
+            directories.insert(report.node_id.clone(), survivor.as_path());
+        }
+        reports.push(report);
     }
     let plan = Plan::of(reports)?;
     print!("{plan}");
+    let is_needed = !plan.is_quorum() || !plan.rollbacks().is_empty();
+    // With every member present nothing can be lost, so a restore script may always apply.
     ensure!(
-        !plan.is_quorum() || command.force,
+        is_needed || command.force || (command.apply && plan.is_complete()),
         "the survivors are a quorum of the last membership: start them, nothing needs to be \
          recovered (-force makes a cluster of them all the same)"
     );
     let peers = serde_json::to_string_pretty(&plan.peers())?;
     println!("\nraft/peers.json, the same for every survivor:\n{peers}");
-    let directories = command.survivors.iter().filter(|path| path.is_dir());
     if command.apply {
-        for directory in directories {
-            let path = write(directory, &peers)?;
-            println!("written: {}", path.display());
-        }
+        apply(&plan, &directories, &peers)?;
         println!("Start and unseal every survivor. The lost servers must never run again.");
     } else {
         println!("\nNothing was written. See holdfast operator recover -help for what to do.");
     }
     Ok(Ending::Fine)
+}
+
+/// Prepares the survivors on this machine; `directories` is keyed by `node_id`.
+fn apply(plan: &Plan, directories: &BTreeMap<String, &Path>, peers: &str) -> anyhow::Result<()> {
+    let source = &plan.source().node_id;
+    let mut copies = Vec::new();
+    for diverged in plan.diverged() {
+        let name = &diverged.node_id;
+        match (directories.get(name), directories.get(source)) {
+            (Some(to), Some(from)) => copies.push((diverged, to, from)),
+            (Some(_), None) => bail!(
+                "nothing was written: {name} needs the log of {source}. Copy the data directory \
+                 of {source} to this machine and name the copy instead of its report"
+            ),
+            (None, _) => println!("still to do: run -apply on the data directory of {name}"),
+        }
+    }
+    for directory in directories.values() {
+        println!("written: {}", write(directory, peers)?.display());
+    }
+    for (diverged, to, from) in copies {
+        let name = &diverged.node_id;
+        let kept = DataDirectory::lock(to)?
+            .reseed(&DataDirectory::lock(from)?, Term(diverged.term))
+            .with_context(|| format!("copy the log of {source} to {name}"))?;
+        println!(
+            "replaced: the log of {name}; the old one is in {}",
+            kept.display()
+        );
+    }
+    Ok(())
 }
 
 fn write(directory: &Path, peers: &str) -> anyhow::Result<PathBuf> {

@@ -23,6 +23,14 @@ impl Plan {
     /// They do not belong together, or nobody of them can vote.
     pub(super) fn of(mut survivors: Vec<Report>) -> anyhow::Result<Self> {
         survivors.sort_by_key(|report| std::cmp::Reverse(report.end()));
+        if survivors
+            .iter()
+            .any(|one| survivors[0].lacks_commit_of(one))
+        {
+            // The history has forked. A branch on which restored nodes only held an
+            // election must not displace writes on the other.
+            survivors.sort_by_key(|report| std::cmp::Reverse(report.history.last_write));
+        }
         let Some(first) = survivors.first() else {
             bail!("no survivor");
         };
@@ -99,6 +107,59 @@ impl Plan {
         half(|known| known.voter) && half(|known| known.leaving)
     }
 
+    /// Whether every member is among the survivors.
+    pub(super) fn is_complete(&self) -> bool {
+        self.members.iter().all(|known| self.survives(known))
+    }
+
+    /// The survivor whose log the cluster continues.
+    pub(super) fn source(&self) -> &Report {
+        &self.survivors[0]
+    }
+
+    /// Survivors on another branch of history: they could not follow the source, or
+    /// would win the election against it.
+    pub(super) fn diverged(&self) -> impl Iterator<Item = &Report> {
+        let source = self.source();
+        let survivors = self.survivors[1..].iter();
+        survivors.filter(|one| source.lacks_commit_of(one) || source.end() < one.end())
+    }
+
+    /// Evidence that directories lost acknowledged state, one line each.
+    pub(super) fn rollbacks(&self) -> Vec<String> {
+        let mut found = Vec::new();
+        let voters = || self.members.iter().filter(|known| known.voter);
+        for one in &self.survivors {
+            let name = &one.node_id;
+            if let Some(peer) = self.survivors.iter().find(|peer| one.is_refused_by(peer)) {
+                found.push(format!(
+                    "rolled back: {name} is older than {} last saw it",
+                    peer.node_id
+                ));
+            }
+            let lacking = self.survivors.iter().filter(|peer| {
+                peer.lacks_commit_of(one) && voters().any(|known| known.node_id == peer.node_id)
+            });
+            // An earlier membership may have committed the entry.
+            let is_comparable = self.source().membership_index <= one.commit_index;
+            if is_comparable && voters().count() < 2 * lacking.count() {
+                let index = one.commit_index;
+                found.push(format!(
+                    "rolled back: most voters lack entry {index}, which {name} has committed"
+                ));
+            }
+        }
+        found.extend(self.diverged().map(|one| {
+            format!(
+                "diverged: the log of {} conflicts with that of {}, which has the latest write. \
+                 -apply quarantines and replaces it; writes that only it holds are dropped",
+                one.node_id,
+                self.source().node_id
+            )
+        }));
+        found
+    }
+
     fn survives(&self, known: &Known) -> bool {
         let mut names = self.survivors.iter().map(|one| &one.node_id);
         names.any(|name| *name == known.node_id)
@@ -131,7 +192,14 @@ impl fmt::Display for Plan {
             lost.join(", ")
         };
         writeln!(f, "lost: {lost}")?;
-        let committed = self.survivors.iter().map(|one| one.commit_index).max();
+        for line in self.rollbacks() {
+            writeln!(f, "{line}")?;
+        }
+        let kept = self
+            .survivors
+            .iter()
+            .filter(|one| !self.source().lacks_commit_of(one));
+        let committed = kept.map(|one| one.commit_index).max();
         if let (Some(best), Some(committed)) = (self.survivors.first(), committed) {
             writeln!(
                 f,

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use anyhow::{Context, anyhow, bail};
 use serde::{Deserialize, Serialize};
 
+use super::history::{History, PeerRecord};
 use crate::codec::decode_payload;
 use crate::node::DataDirectory;
 use crate::types::{EntryPayload, LogIndex, Membership, SnapshotMeta, Term};
@@ -41,6 +42,15 @@ pub(super) struct Report {
     pub is_left_out: bool,
     /// That membership.
     pub members: Vec<Known>,
+    /// How many times a server has started on the directory.
+    #[serde(default)]
+    pub starts: Option<u64>,
+    /// What it remembers of its peers.
+    #[serde(default)]
+    pub peers_seen: Vec<PeerRecord>,
+    /// An outline of its log.
+    #[serde(default)]
+    pub history: History,
 }
 
 /// A member, as a log knows it.
@@ -119,6 +129,9 @@ impl Report {
             membership_index: membership_index.0,
             is_left_out: *membership_index < newest.0,
             members: known(membership),
+            starts: Some(directory.starts()),
+            peers_seen: peers_seen(&directory),
+            history: log.history,
         })
     }
 
@@ -149,6 +162,7 @@ struct Log {
     memberships: Vec<(LogIndex, Arc<Membership>)>,
     flaw: Option<anyhow::Error>,
     is_cut: bool,
+    history: History,
 }
 
 impl Log {
@@ -158,6 +172,8 @@ impl Log {
             // What a server would cut at its start.
             _ if self.is_cut => {}
             Seen::Batch { header, .. } => {
+                let previous = (header.prev_term.0, header.prev_index.0);
+                self.history.continue_from(self.end.0.0, previous);
                 self.end = match header.first_index <= header.last_index {
                     true => (header.last_index, header.term),
                     false => (header.prev_index, header.prev_term),
@@ -167,11 +183,14 @@ impl Log {
             }
             Seen::Entry { header, payload } => {
                 self.memberships.retain(|(index, _)| *index < header.index);
+                let position = (header.term.0, header.index.0);
+                self.history.append(position);
                 match decode_payload(header.kind, payload) {
                     Ok(EntryPayload::Membership(membership)) => {
                         self.memberships.push((header.index, membership));
                     }
-                    Ok(_) => {}
+                    Ok(EntryPayload::Command(_)) => self.history.last_write = position,
+                    Ok(EntryPayload::Noop) => {}
                     Err(error) => self.flaw = Some(anyhow!("entry {}: {error}", header.index)),
                 }
             }
@@ -181,13 +200,28 @@ impl Log {
 
     /// A snapshot reaches at least so far.
     fn cover(&mut self, meta: &SnapshotMeta) {
-        self.end = self.end.max((meta.index, meta.term));
+        let term = self.history.term_at(meta.index.0);
+        if self.end.0 < meta.index || term.is_some_and(|term| term != meta.term.0) {
+            // The server resets its log to this snapshot when it starts.
+            self.history
+                .continue_from(self.end.0.0, (meta.term.0, meta.index.0));
+            self.end = (meta.index, meta.term);
+        }
         let index = meta.membership_index;
         if let Err(place) = self.memberships.binary_search_by_key(&index, |it| it.0) {
             let membership = Arc::clone(&meta.membership);
             self.memberships.insert(place, (index, membership));
         }
     }
+}
+
+fn peers_seen(directory: &DataDirectory) -> Vec<PeerRecord> {
+    let records = directory.peers_seen().into_values().map(|seen| PeerRecord {
+        incarnation: format!("{:016x}", seen.incarnation.0),
+        starts: seen.run.number,
+        acknowledged: (seen.acknowledged.term.0, seen.acknowledged.index.0),
+    });
+    records.collect()
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -230,6 +264,9 @@ impl Report {
             membership_index: 1,
             is_left_out: false,
             members: voters.iter().map(known).collect(),
+            starts: None,
+            peers_seen: Vec::new(),
+            history: History::default(),
         }
     }
 }
