@@ -39,10 +39,10 @@ pub trait LeaderApi: Send + Sync {
     /// answers.
     fn newcomer<'a>(&'a self, target: &'a JoinTarget) -> BoxFuture<'a, Option<String>>;
 
-    /// The cluster address (`host:port`) of an unsealed member; `None` for any
-    /// other server, or if the request fails.
-    fn cluster_address<'a>(&'a self, _target: &'a JoinTarget) -> BoxFuture<'a, Option<String>> {
-        Box::pin(std::future::ready(None))
+    /// The cluster addresses (`host:port`) of an unsealed member and of its leader,
+    /// if it has one; empty for any other server, or if the request fails.
+    fn cluster_addresses<'a>(&'a self, _target: &'a JoinTarget) -> BoxFuture<'a, Vec<String>> {
+        Box::pin(std::future::ready(Vec::new()))
     }
 
     /// Hosts that an `auto_join` text finds.

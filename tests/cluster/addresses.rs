@@ -76,14 +76,20 @@ async fn swapped_members_elect_a_leader_without_the_third() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn all_new_addresses_converge_from_a_hint_to_one_member() {
+async fn all_new_addresses_converge_from_hints_of_one_member() {
     let mut cluster = Cluster::of(3, Shape::default()).await;
     let moves = [0, 1, 2].map(|index| (index, free_address()));
     restart_at(&mut cluster, &moves).await;
-    for member in &cluster.members {
-        let hints = vec!["not an address".to_owned(), moves[0].1.to_string()];
-        member.node().probe_addresses(hints);
-    }
+    let suggest = |hint: SocketAddr| {
+        for member in &cluster.members {
+            member
+                .node()
+                .probe_addresses(vec!["not an address".to_owned(), hint.to_string()]);
+        }
+    };
+    // What a `retry_join` target reports: its own address, and later its leader's.
+    suggest(address_of(&cluster, 0));
+    suggest(address_of(&cluster, cluster.leader().await));
     until_recorded(&cluster).await;
     cluster.write("after", "1").await;
 }

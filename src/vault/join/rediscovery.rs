@@ -55,7 +55,7 @@ async fn cluster_addresses(api: &Arc<dyn LeaderApi>, target: &JoinTarget) -> Vec
     });
     let requests = servers
         .iter()
-        .map(|server| timeout(REQUEST_TIMEOUT, api.cluster_address(server)));
+        .map(|server| timeout(REQUEST_TIMEOUT, api.cluster_addresses(server)));
     let addresses = join_all(requests).await.into_iter().flatten().flatten();
     addresses
         .filter(|it| it.len() <= ADDRESS_BYTES_MAX)
