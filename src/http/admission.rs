@@ -79,7 +79,10 @@ pub(super) async fn read(
         return Err(too_large());
     }
     let mut denial = match call.path.as_str() {
-        "sys/init" | "sys/unseal" | "sys/storage/raft/join" => Some(too_large()),
+        "sys/init" | "sys/unseal" | "sys/storage/raft/join" => {
+            let text = format!("request body too large or too complex for {}", call.path);
+            Some(Box::new(reply::errors(StatusCode::BAD_REQUEST, &[text])))
+        }
         _ => Some(Box::new(check_token(router, &call.headers, arrival).await)),
     };
     denial.take_if(|reply| reply.status().is_success());
@@ -210,5 +213,24 @@ impl Pool {
             StatusCode::SERVICE_UNAVAILABLE,
             &[text.into()],
         ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::http::fake::{FakeVault, Role, ask};
+    use crate::http::tests::standby;
+
+    #[tokio::test]
+    async fn standby_that_cannot_read_tokens_asks_the_active_node() {
+        let active = FakeVault::playing(Role::Active);
+        let (_, server, _) = standby(Some(&active)).await;
+        let body = format!("{{\"a\":\"{}\"}}", "x".repeat(300_000));
+        // Had the standby read the truncated body, it would respond 400.
+        for (token, body, status) in [("valid", &*body, 204), ("revoked", &body[1..], 403)] {
+            let header = format!("Authorization: Bearer {token}\r\n");
+            let reply = ask(server.address, "PUT /v1/kv1/a", &header, body.as_bytes()).await;
+            assert_eq!(reply.status, status);
+        }
     }
 }

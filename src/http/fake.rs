@@ -122,6 +122,16 @@ impl VaultService for FakeVault {
         })
     }
 
+    fn check_token(&self, token: Token) -> BoxFuture<'_, Result<(), VaultError>> {
+        Box::pin(async move {
+            self.check()?;
+            match token.is_some_and(|token| *token == "revoked") {
+                true => Err(VaultError::PermissionDenied),
+                false => Ok(()),
+            }
+        })
+    }
+
     fn seal_status(&self) -> BoxFuture<'_, SealStatus> {
         Box::pin(async move {
             SealStatus {

@@ -522,7 +522,7 @@ fn peer(vault: &Arc<FakeVault>) -> Incoming {
     sender
 }
 
-async fn standby(active: Option<&Arc<FakeVault>>) -> (Arc<FakeVault>, Server, Active) {
+pub(super) async fn standby(active: Option<&Arc<FakeVault>>) -> (Arc<FakeVault>, Server, Active) {
     let active: Active = Arc::new(std::sync::Mutex::new(
         active.map(|vault| ("node1".to_owned(), peer(vault))),
     ));

@@ -41,7 +41,7 @@ def peak_bytes(node):
 def test_large_bodies_without_a_valid_token_take_little_memory(cluster, is_chunked):
     active = cluster.await_active()
     body = b'{"a":"' + b"x" * 30_000_000 + b'"}'
-    targets = [("kv/a", "", 403), ("auth/userpass/login/a", "s.bad", 403), ("sys/unseal", "", 413)]
+    targets = [("kv/a", "", 403), ("auth/userpass/login/a", "s.bad", 403), ("sys/unseal", "", 400)]
 
     def put(target):
         path, token, expected = target
