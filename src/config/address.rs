@@ -5,6 +5,16 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
 
 use ipnet::IpNet;
 
+/// A URL with its scheme in lower case and without its path, which OpenBao replaces
+/// in every redirect.
+pub(super) fn origin(url: &str) -> String {
+    let Some((scheme, rest)) = url.split_once("://") else {
+        return url.to_owned();
+    };
+    let authority = rest.split('/').next().unwrap_or(rest);
+    format!("{}://{authority}", scheme.to_ascii_lowercase())
+}
+
 /// A CIDR block, or one address with or without a port.
 pub(super) fn network(text: &str) -> Option<IpNet> {
     let with_port = |_| text.parse::<SocketAddr>().map(|address| address.ip());

@@ -332,7 +332,9 @@ impl Advertised {
 }
 
 fn cluster_address(name: &str, text: &str) -> Result<HostPort, ConfigError> {
-    HostPort::parse_url(text, 8201).ok_or_else(|| {
+    // Peers always use TLS, whatever the scheme says.
+    let authority = text.split_once("://").map_or(text, |(_, rest)| rest);
+    HostPort::parse_url(authority, 8201).ok_or_else(|| {
         ConfigError::Incomplete(format!(
             "{name}: expected a URL such as \"https://10.0.0.1:8201\", found {text:?}"
         ))
@@ -396,7 +398,7 @@ impl Environment<'_> {
             None => (names[0].to_ascii_lowercase(), configured),
         };
         match value.as_deref().map(sockaddr::expand).transpose() {
-            Ok(value) => Ok((name, value)),
+            Ok(value) => Ok((name, value.as_deref().map(super::address::origin))),
             Err(reason) => Err(ConfigError::Incomplete(format!(
                 "{name}: expected a usable address template: {reason}"
             ))),

@@ -5,7 +5,8 @@ use std::time::Duration;
 pub(super) const EXPECTED: &str = "a duration such as \"10s\" or \"1h30m\"";
 
 /// `1h30m`, `500ms`, `2d`; a bare number is seconds. `None` for anything else,
-/// negative ones and those beyond a hundred years.
+/// negative ones and those beyond Go's 292 years. The result is capped at a hundred
+/// years, so that it can be added to a timestamp.
 #[must_use]
 pub fn parse(text: &str) -> Option<Duration> {
     const MAX: f64 = 100.0 * 366.0 * 86_400.0;
@@ -31,7 +32,8 @@ pub fn parse(text: &str) -> Option<Duration> {
         seconds += number.parse::<f64>().ok()? * scale;
         rest = tail;
     }
-    (!text.is_empty() && seconds <= MAX).then(|| Duration::from_secs_f64(seconds))
+    (!text.is_empty() && seconds <= i64::MAX as f64 / 1e9)
+        .then(|| Duration::from_secs_f64(MAX.min(seconds)))
 }
 
 #[cfg(test)]

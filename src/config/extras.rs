@@ -112,6 +112,7 @@ impl Extras {
                 ));
             }
             let mut section = top.nested(place, &block);
+            section.ignored(&["type"]);
             let lockout = UserLockout {
                 threshold: section.integer("lockout_threshold", 0, u64::MAX)?,
                 duration: section.duration("lockout_duration")?,

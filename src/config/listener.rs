@@ -38,6 +38,7 @@ impl FullListener {
         }
         let place = format!("listener {:?}", block.label);
         let mut section = top.nested(&place, block);
+        section.ignored(&["type"]);
         let expected = "an address such as \"127.0.0.1:8200\"";
         let (address, socket) = match block.label.as_str() {
             "unix" => (None, Some(read_socket(&mut section)?)),

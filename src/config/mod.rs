@@ -144,7 +144,7 @@ pub fn log_level(name: &str) -> Option<&'static str> {
 
 /// `tls_min_version`'s names.
 fn tls_version(name: &str) -> Option<TlsVersion> {
-    match name {
+    match name.to_ascii_lowercase().as_str() {
         "tls12" => Some(TlsVersion::Tls12),
         "tls13" => Some(TlsVersion::Tls13),
         _ => None,

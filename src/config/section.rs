@@ -266,7 +266,7 @@ impl<'a> Section<'a> {
     }
 
     /// All blocks of this name: `key "label" {…}`, and the JSON forms
-    /// `"key": {"label": {…}}` and lists of either.
+    /// `"key": {"label": {…}}` and lists of either; also `key { type = "label" }`.
     ///
     /// # Errors
     /// A value that is no block.
@@ -275,6 +275,13 @@ impl<'a> Section<'a> {
         for plain in self.blocks(key)? {
             if !plain.label.is_empty() {
                 blocks.push(plain);
+                continue;
+            }
+            if let Some(label) = self.nested(key, &plain).text("type")? {
+                blocks.push(Block {
+                    label: label.to_ascii_lowercase(),
+                    ..plain
+                });
                 continue;
             }
             for entry in plain.entries {

@@ -124,7 +124,7 @@ impl StorageConfig {
         }
         let place = format!("{kind} \"raft\"");
         let mut section = top.nested(place.as_str(), block);
-        let multiplier = section.integer("performance_multiplier", 0, 10)?;
+        let multiplier = section.integer("performance_multiplier", 0, 100)?;
         let mut storage = Self {
             path: section.nonempty("path")?.map(PathBuf::from),
             node_id: section.parsed(

@@ -206,8 +206,8 @@ fn load_errors_name_file_line_key_and_expectation() {
             "a.hcl:1: \"log_level\": expected trace, debug, info, warn or error, found \"loud\"",
         ),
         (
-            "storage \"raft\" { performance_multiplier = 11 }",
-            "a.hcl:1: \"performance_multiplier\" in storage \"raft\": expected a whole number from 0 to 10",
+            "storage \"raft\" { performance_multiplier = 101 }",
+            "a.hcl:1: \"performance_multiplier\" in storage \"raft\": expected a whole number from 0 to 100",
         ),
         (
             "storage \"raft\" { path = \"/d\"\n retry_join {} }",
@@ -419,6 +419,19 @@ fn spellings_that_openbao_accepts_have_the_same_meaning() {
     let docker = r#"{"backend": {"file": {"path": "/d"}}, "disable_clustering": true,
         "listener": {"tcp": {"address": "0.0.0.0:8200", "tls_disable": 1}}}"#;
     assert!(!load_text("a.json", docker).unwrap().has_raft);
+}
+
+#[test]
+fn loose_urls_long_durations_and_type_keys_are_accepted() {
+    let top = r#"api_addr = "HTTP://a:1/vault"
+        cluster_addr = "tcp://a:2"
+        max_lease_ttl = "999999h"
+        user_lockout { type = "all", lockout_threshold = 3 }"#;
+    let (config, Extras { settings, .. }) = load_with("", "", top).unwrap();
+    assert_eq!(config.api_addr, "http://a:1");
+    assert_eq!(config.cluster_addr.to_string(), "a:2");
+    assert_eq!(settings.max_lease_ttl.unwrap().as_secs(), 36_600 * 86_400);
+    assert_eq!(settings.user_lockout["all"].threshold, Some(3));
 }
 
 #[test]
