@@ -3,7 +3,6 @@
 import subprocess
 
 import pytest
-
 from servers import program_of
 
 pytestmark = pytest.mark.beyond_openbao("it cannot migrate from a snapshot")

@@ -9,7 +9,6 @@ import ssl
 import struct
 
 import pytest
-
 from servers import Node, Tls
 from waiting import await_that
 
@@ -70,6 +69,40 @@ def restart_with_second_listener(node, settings):
     node.kill()
     append(node, second_listener(node, settings))
     return node.start()
+
+
+def test_bound_token_sees_the_client_behind_proxies_and_standbys(fresh_cluster):
+    cluster = fresh_cluster(2, formed=False, server_stabilization_time=1)
+    for node in cluster.nodes:
+        node.listener(
+            proxy_protocol_behavior="allow_authorized",
+            proxy_protocol_authorized_addrs="127.0.0.1",
+            x_forwarded_for_authorized_addrs=["127.0.0.1/32", "10.9.9.9"],
+            x_forwarded_for_hop_skips=1,
+        )
+    active, root = cluster.form().await_active(), cluster.root_token
+    role = {"token_bound_cidrs": ["10.1.1.1", "127.0.0.7"]}
+    active.request("POST", "auth/token/roles/bound", root, json=role).raise_for_status()
+    created = active.request("POST", "auth/token/create/bound", root, json={"ttl": "1h"})
+    token = {"X-Vault-Token": created.json()["auth"]["client_token"]}
+    chain = {"X-Forwarded-For": "10.2.2.2, 10.1.1.1, 10.3.3.3"}
+    for node in cluster.nodes:
+        for prefix, source, headers, expected in [
+            (b"", "127.0.0.7", {}, 204),
+            (b"", "127.0.0.1", {"X-Holdfast-Client-Address": "10.1.1.1"}, 403),
+            (proxy_v1("10.1.1.1"), "127.0.0.1", {}, 204),
+            (proxy_v2("10.1.1.1"), "127.0.0.1", {}, 204),
+            (proxy_v2("10.1.1.2"), "127.0.0.1", {}, 403),
+            (proxy_v1("10.1.1.1"), "127.0.0.3", {}, 403),
+            (b"", "127.0.0.1", chain, 204),
+            (b"", "127.0.0.3", chain, 403),
+            (proxy_v1("10.9.9.9"), "127.0.0.1", chain, 204),
+            (proxy_v1("10.9.9.8"), "127.0.0.1", chain, 403),
+            (b"", "127.0.0.1", {"X-Forwarded-For": "10.1.1.1"}, 400),
+        ]:
+            stream = connect(node, prefix, source)
+            found = status(stream, "/v1/cubbyhole/a", token | headers, "PUT", b'{"a":1}')
+            assert found == expected, (node.name, prefix, source, headers)
 
 
 @pytest.mark.beyond_openbao("it responds to some malformed headers")
