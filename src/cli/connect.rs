@@ -107,6 +107,26 @@ impl LeaderApi for DiscoveredLeader {
         })
     }
 
+    fn cluster_addresses<'a>(&'a self, target: &'a JoinTarget) -> BoxFuture<'a, Vec<String>> {
+        Box::pin(async move {
+            let mut addresses = Vec::new();
+            let Ok(client) = client_of(target).await else {
+                return addresses;
+            };
+            for (path, field) in [
+                ("/v1/sys/storage/raft/join/status", "cluster_addr"),
+                ("/v1/sys/leader", "leader_cluster_address"),
+            ] {
+                let asked = client.exchange(hyper::Method::GET, path, &Value::Null);
+                let Ok((_, body)) = asked.await else { break };
+                if let Some(address) = body[field].as_str().filter(|it| !it.is_empty()) {
+                    addresses.push(address.trim_start_matches("https://").to_owned());
+                }
+            }
+            addresses
+        })
+    }
+
     fn discover<'a>(
         &'a self,
         auto_join: &'a AutoJoinTarget,

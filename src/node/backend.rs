@@ -315,6 +315,10 @@ impl Backend for RaftNode {
         self.inner().members_without(keyring)
     }
 
+    fn suggest_addresses(&self, addresses: Vec<String>) {
+        self.probe_addresses(addresses);
+    }
+
     fn successions(&self) -> Vec<Vec<u8>> {
         self.inner().successions()
     }

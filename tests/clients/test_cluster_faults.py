@@ -69,3 +69,20 @@ def test_peers_json_saved_on_windows_is_followed(fresh_cluster, encoding):
     restart(cluster, [node])
     cluster.mount_kv()
     assert not path.exists()
+
+
+def test_all_new_addresses_converge_through_retry_join(fresh_cluster):
+    cluster = fresh_cluster()
+    cluster.mount_kv("before")
+    cluster.stop_all()
+    for node in cluster.nodes:
+        node.move()
+    one, two, late = cluster.nodes
+    one.retry_join(leader_api_addr=two.address)
+    restart(cluster, [one, two])
+    # Its only target is a follower, which has to point it to the leader.
+    late.retry_join(leader_api_addr=cluster.standbys()[0].address)
+    restart(cluster, [late])
+    await_addresses(cluster)
+    cluster.await_active().kill()
+    cluster.mount_kv()
