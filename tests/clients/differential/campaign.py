@@ -22,8 +22,11 @@ def classify(caller: Caller, request: Request, ours: Outcome, theirs: Outcome) -
     if ours.allowed and ours.effect == theirs.effect:
         return "both allow"
     if ours.allowed:
-        if re.search(r"/users/\w*[A-Z]\w*/|^sys/polic.*//", path):
+        if re.search(r"/users/\w*[A-Z]\w*/|//", path):
             return "both allow; the name is normalized differently"
+        page, whole = (set(each.effect["data"].get("keys", [])) for each in (ours, theirs))
+        if page < whole and re.search("limit|after", f"{request.query} {caller.rules}"):
+            return "both allow; only Holdfast pages this list"
         return "different effect"
     return expected_refusal(caller, request, ours) or "only OpenBao allows"
 

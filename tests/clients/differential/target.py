@@ -3,7 +3,7 @@
 import json
 from dataclasses import dataclass
 from http.client import HTTPConnection
-from urllib.parse import quote
+from urllib.parse import quote, unquote
 
 from .areas import AREAS, HASH, PASSWORD, Area
 from .cases import Caller, Request
@@ -90,6 +90,10 @@ class Target:
         if request.method in WRITES and status < 300:
             if request.area == "cubbyhole":
                 self.become(caller)
+            elif request.area == "kv" and "//" in unquote(request.path):
+                # OpenBao cannot list such a key, so `undo` would not find it.
+                self.admin("DELETE", unquote(request.path))
+                effect["changed"] = self.undo(AREAS["kv"])
             elif AREAS[request.area].root:
                 effect["changed"] = self.undo(AREAS[request.area])
                 if request.area == "auth methods":
