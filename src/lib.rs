@@ -36,6 +36,10 @@ pub mod shared;
 
 pub mod depot;
 
+pub mod logical;
+
+mod builtin;
+
 pub mod vault;
 
 pub mod http;

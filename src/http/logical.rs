@@ -80,7 +80,7 @@ impl Operation {
             .is_some_and(|id| !id.is_empty());
         let method = match call.method.as_str() {
             // With any verb: `DELETE …?help=1` must not delete.
-            _ if query.get("help").is_some_and(|help| !help.is_empty()) => {
+            _ if asks_for_help(call) => {
                 query.remove("help");
                 Method::Help
             }
@@ -156,6 +156,11 @@ impl Operation {
             wrap_ttl: self.wrap_ttl,
         }
     }
+}
+
+pub(super) fn asks_for_help(call: &Call) -> bool {
+    let query = urlencoded::query(call.uri.query().unwrap_or_default());
+    query.get("help").is_some_and(|help| !help.is_empty())
 }
 
 fn check_patch_type(call: &Call) -> Result<(), Box<Reply>> {

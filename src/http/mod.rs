@@ -18,7 +18,6 @@ pub mod json;
 mod leader;
 mod logical;
 mod metrics;
-mod openapi;
 mod options;
 mod path;
 mod patience;
@@ -26,6 +25,8 @@ mod proxy;
 mod raft;
 mod reply;
 mod request;
+#[cfg(test)]
+mod route_tests;
 mod router;
 mod seal;
 pub mod server;

@@ -20,11 +20,9 @@ use super::request::{Arrival, BufferedCall, Call, flag, namespace};
 use super::service::VaultService;
 use super::spool::Spool;
 use super::upload::Uploads;
-use super::{
-    errors, health, init, leader, logical, metrics, openapi, raft, seal, snapshot, upload,
-};
+use super::{errors, health, init, leader, logical, metrics, raft, seal, snapshot, upload};
 use crate::physical::PhysicalError;
-use crate::vault::{VaultError, client_address, with_client_address};
+use crate::vault::{Endpoint, VaultError, client_address, with_client_address};
 
 /// What status replies say of this server.
 #[derive(Clone, Debug)]
@@ -144,29 +142,29 @@ impl Router {
         {
             return refusal;
         }
-        match call.path.as_str() {
-            "sys/health" if arrival.forwarded && call.headers.contains_key(CHECK_TOKEN) => {
+        let found = Endpoint::find(&call.path).filter(|_| !logical::asks_for_help(&call));
+        let Some((endpoint, params)) = found else {
+            return logical::serve(self, call, arrival).await;
+        };
+        match endpoint {
+            Endpoint::Health if arrival.forwarded && call.headers.contains_key(CHECK_TOKEN) => {
                 admission::check_token(self, &call.headers, arrival).await
             }
-            "sys/health" => health::serve(self, call).await,
-            "sys/seal-status" => seal::status(self, call).await,
-            "sys/leader" => leader::serve(self, call).await,
-            "sys/metrics" => metrics::serve(self, call, arrival).await,
-            "sys/init" => init::serve(self, call, arrival).await,
-            "sys/unseal" => seal::unseal(self, call, arrival).await,
-            "sys/seal" => seal::seal(self, call, arrival).await,
-            "sys/step-down" => seal::step_down(self, call, arrival).await,
-            "sys/storage/raft/join" => raft::join(self, call, arrival).await,
-            "sys/storage/raft/bootstrap" => raft::bootstrap(self, call, arrival).await,
-            "sys/storage/raft/join/status" => raft::join_status(self, call).await,
-            "sys/internal/specs/openapi" => openapi::serve(self, call, arrival).await,
-            "sys/storage/raft/snapshot" => snapshot::serve(self, call, arrival, false).await,
-            "sys/storage/raft/snapshot-force" => snapshot::serve(self, call, arrival, true).await,
-            "sys/storage/raft/snapshot-load" => snapshot::load(self, call, arrival).await,
-            path => match path.strip_prefix(UPLOAD).map(str::to_owned) {
-                Some(id) => upload::serve(self, call, arrival, &id).await,
-                None => logical::serve(self, call, arrival).await,
-            },
+            Endpoint::Health => health::serve(self, call).await,
+            Endpoint::SealStatus => seal::status(self, call).await,
+            Endpoint::Leader => leader::serve(self, call).await,
+            Endpoint::Metrics => metrics::serve(self, call, arrival).await,
+            Endpoint::Init => init::serve(self, call, arrival).await,
+            Endpoint::Unseal => seal::unseal(self, call, arrival).await,
+            Endpoint::Seal => seal::seal(self, call, arrival).await,
+            Endpoint::StepDown => seal::step_down(self, call, arrival).await,
+            Endpoint::Join => raft::join(self, call, arrival).await,
+            Endpoint::Bootstrap => raft::bootstrap(self, call, arrival).await,
+            Endpoint::JoinStatus => raft::join_status(self, call).await,
+            Endpoint::Snapshot => snapshot::serve(self, call, arrival, false).await,
+            Endpoint::SnapshotForce => snapshot::serve(self, call, arrival, true).await,
+            Endpoint::SnapshotLoad => snapshot::load(self, call, arrival).await,
+            Endpoint::SnapshotUpload => upload::serve(self, call, arrival, params.get("id")).await,
         }
     }
 
@@ -304,12 +302,17 @@ pub(super) fn wrong_method() -> Reply {
 
 /// Whether a path streams snapshots instead of buffering its bodies.
 pub(super) fn is_streamed(path: &str) -> bool {
-    let suffix = path.strip_prefix("sys/storage/raft/snapshot");
-    matches!(suffix, Some("" | "-force" | "-load")) || path.starts_with(UPLOAD)
+    matches!(
+        Endpoint::find(path),
+        Some((
+            Endpoint::Snapshot
+                | Endpoint::SnapshotForce
+                | Endpoint::SnapshotLoad
+                | Endpoint::SnapshotUpload,
+            _
+        ))
+    )
 }
-
-/// Before the id of an upload.
-const UPLOAD: &str = "sys/storage/raft/snapshot-upload/";
 
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(25);
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(200);

@@ -216,8 +216,8 @@ impl Vault {
         }
         let session = self.session().await?;
         let path = "sys/step-down";
-        let permit = self.permit_to(&session, token, Operation::Update, path);
-        let _permit = permit.await?;
+        self.authorize_endpoint(&session, token, Operation::Update, path)
+            .await?;
         match self.backend.step_down().await {
             // Nobody to take over, or it happened already: as a real server,
             // which simply stands again.
@@ -242,8 +242,8 @@ impl Vault {
             Err(VaultError::Physical(_)) => self.session_over(self.backend.local()).await?,
             session => session?,
         };
-        let permit = self.permit_to(&session, token, Operation::Update, "sys/seal");
-        let _permit = permit.await?;
+        self.authorize_endpoint(&session, token, Operation::Update, "sys/seal")
+            .await?;
         self.shutdown().await;
         Ok(())
     }

@@ -5,53 +5,42 @@
 use std::sync::Arc;
 
 use super::autopilot_state::state_json;
-use super::fields::Fields;
-use super::router::data;
 use super::seal_state::Unsealed;
 use super::storage::{Committed, Session};
-use super::sys_paths::only;
-use super::unseal::bad;
-use super::{Method, Request, Response, Vault, VaultError, lock, object};
+use super::{Request, Response, Vault, VaultError, lock, object};
+use crate::logical::{Body, Fields, Schema, bad, data};
 use crate::membership::{AutopilotConfig, AutopilotUpdate};
 use crate::types::StoredValue;
+use crate::vault::pipeline::{Call, Route};
 
 /// The policy, JSON.
 pub(super) const AUTOPILOT: &str = "core/raft/autopilot/configuration";
 
-impl Vault {
-    /// `None` asks for another try.
-    pub(super) async fn autopilot_path(
-        &self,
-        session: &Session,
-        path: &str,
-        request: &Request,
-    ) -> Result<Option<Response>, VaultError> {
-        match (path, request.method) {
-            // As real servers, but for the write, which breaks their connection.
-            ("state" | "configuration", Method::Read) if self.options.autopilot_is_off => {
-                Err(VaultError::NotFound)
-            }
-            ("configuration", Method::Update) if self.options.autopilot_is_off => {
-                bad("autopilot is turned off on the active node (BAO_RAFT_AUTOPILOT_DISABLE)")
-            }
-            ("state", _) => {
-                only(request, Method::Read)?;
-                let health = self.backend.cluster_health()?;
-                Ok(Some(data(state_json(&health, &self.options.version))))
-            }
-            ("configuration", Method::Read) => {
-                let (config, _) = self.autopilot_config(session).await?;
-                let config = serde_json::to_value(config).expect("plain fields always encode");
-                Ok(Some(data(object(config))))
-            }
-            ("configuration", _) => {
-                only(request, Method::Update)?;
-                self.update_autopilot(session, request).await
-            }
-            _ => Err(VaultError::UnsupportedPath),
-        }
-    }
+pub(in crate::vault) fn routes() -> Vec<Route> {
+    vec![
+        Route::new("storage/raft/autopilot/state")
+            .on_active()
+            .read("raft-read-autopilot-state", "Read each server's health.")
+            .returns(AUTOPILOT_STATE)
+            .responds(404, Body::ERRORS)
+            .run(read_state),
+        Route::new("storage/raft/autopilot/configuration")
+            .on_active()
+            .read("raft-read-autopilot-configuration", "Read the settings.")
+            .returns(AUTOPILOT_CONFIGURATION)
+            .responds(404, Body::ERRORS)
+            .run(read_config)
+            .write("raft-configure-autopilot", "Change the given settings.")
+            .takes(AUTOPILOT_UPDATE)
+            .run(async |call| {
+                call.vault
+                    .update_autopilot(&call.session, &call.request)
+                    .await
+            }),
+    ]
+}
 
+impl Vault {
     // Until somebody has set one, the configuration file's counts.
     async fn autopilot_config(
         &self,
@@ -75,6 +64,9 @@ impl Vault {
         session: &Session,
         request: &Request,
     ) -> Result<Option<Response>, VaultError> {
+        if self.options.autopilot_is_off {
+            return bad("autopilot is turned off on the active node (BAO_RAFT_AUTOPILOT_DISABLE)");
+        }
         let update = update_of(Fields::of(request.body.as_ref()))?;
         let (present, stored) = self.autopilot_config(session).await?;
         let config = match update.applied_to(&present) {
@@ -84,7 +76,7 @@ impl Vault {
         let mut batch = session.batch();
         batch.expect(AUTOPILOT, stored.as_deref());
         batch.put(AUTOPILOT, &encode(&config));
-        match self.commit(batch).await? {
+        match self.commit_queued(batch).await? {
             Committed::Conflict => Ok(None),
             Committed::Applied => {
                 tracing::info!(?config, "autopilot configured");
@@ -142,6 +134,95 @@ fn update_of(fields: Fields<'_>) -> Result<AutopilotUpdate, VaultError> {
         disable_upgrade_migration: fields.boolean("disable_upgrade_migration")?,
     })
 }
+
+async fn read_state(Call { vault, .. }: Call) -> Result<Response, VaultError> {
+    if vault.options.autopilot_is_off {
+        return Err(VaultError::NotFound);
+    }
+    Ok(data(state_json(
+        &vault.backend.cluster_health()?,
+        &vault.options.version,
+    )))
+}
+
+async fn read_config(Call { vault, session, .. }: Call) -> Result<Response, VaultError> {
+    if vault.options.autopilot_is_off {
+        return Err(VaultError::NotFound);
+    }
+    let (config, _) = vault.autopilot_config(&session).await?;
+    Ok(data(object(serde_json::json!(config))))
+}
+
+const AUTOPILOT_UPDATE: Schema = Schema::new(
+    "AutopilotUpdate",
+    "cleanup_dead_servers                boolean
+     dead_server_last_contact_threshold  duration
+     last_contact_threshold              duration
+     max_trailing_logs                   integer
+     min_quorum                          integer
+     server_stabilization_time           duration
+     disable_upgrade_migration           boolean",
+);
+const AUTOPILOT_CONFIGURATION: Schema = Schema::new(
+    "AutopilotConfiguration",
+    "cleanup_dead_servers                boolean!
+     dead_server_last_contact_threshold  string!
+     last_contact_threshold              string!
+     max_trailing_logs                   integer!
+     min_quorum                          integer!
+     server_stabilization_time           string!
+     disable_upgrade_migration           boolean   Omitted if false.",
+);
+const AUTOPILOT_STATE: Schema = Schema::new(
+    "AutopilotState",
+    "healthy                       boolean!
+     failure_tolerance             integer!
+     leader                        string!
+     voters                        [string]!
+     non_voters                    [string]
+     servers                       {AutopilotServer}!
+     optimistic_failure_tolerance  integer             Counts zone standbys too.
+     redundancy_zones              {AutopilotZone}
+     upgrade_info                  AutopilotUpgrade",
+)
+.with(&[AUTOPILOT_SERVER, AUTOPILOT_ZONE, AUTOPILOT_UPGRADE]);
+const AUTOPILOT_SERVER: Schema = Schema::new(
+    "AutopilotServer",
+    "id                 string!
+     name               string!
+     address            string!
+     node_status        string!   alive or left.
+     last_contact       string!
+     last_term          integer!
+     last_index         integer!
+     healthy            boolean!
+     stable_since       time!
+     status             string!   leader, voter or non-voter.
+     version            string!
+     node_type          string!   voter, non-voter, zone-voter, zone-extra-voter or zone-standby.
+     redundancy_zone    string
+     upgrade_version    string    The version that autopilot compares.
+     receives_snapshot  boolean
+     repair             object    Log entries that it is repairing.",
+);
+const AUTOPILOT_ZONE: Schema = Schema::new(
+    "AutopilotZone",
+    "servers            [string]
+     voters             [string]
+     failure_tolerance  integer",
+);
+const AUTOPILOT_UPGRADE: Schema = Schema::new(
+    "AutopilotUpgrade",
+    "status                        string!
+     target_version                string    The newest.
+     target_version_voters         [string]
+     target_version_non_voters     [string]
+     target_version_read_replicas  [string]  They never vote.
+     other_version_voters          [string]
+     other_version_non_voters      [string]
+     other_version_read_replicas   [string]
+     redundancy_zones              object    The same fields per zone.",
+);
 
 #[cfg(test)]
 mod tests {

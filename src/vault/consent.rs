@@ -8,13 +8,13 @@ use std::sync::MutexGuard;
 
 use zeroize::Zeroizing;
 
-use super::fields::Fields;
 use super::new_shares::Rotation;
 use super::root_generation::RootGeneration;
 use super::storage::Session;
-use super::unseal::{bad, check_length, decode_share};
+use super::unseal::{check_length, decode_share};
 use super::{Request, Vault, VaultError, lock, uuid};
 use crate::barrier::{STORED_ROOT_KEY_PATH, UnsealKey};
+use crate::logical::{Fields, bad};
 use crate::seal::{Progress, Provided, SecretBytes};
 
 /// Everything that is under way.

@@ -3,16 +3,16 @@
 
 use std::sync::Arc;
 
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 use zeroize::Zeroizing;
 
 use super::mounts::{MountTable, StoredMount};
-use super::policies::Permit;
-use super::router::data;
-use super::storage::{Committed, Session, malformed};
+use super::pipeline::hosted;
+use super::storage::{Session, malformed};
 use super::tokens::Token;
-use super::unseal::bad;
-use super::{Method, Request, Response, Vault, VaultError, object};
+use super::{Response, VaultError};
+use crate::logical::{self, Context, Schema, bad, data, keys};
+use crate::vault::pipeline::Route;
 
 /// Where wrapped replies are kept.
 pub(super) const RESPONSE: &str = "response";
@@ -40,61 +40,45 @@ async fn mount(session: &Session) -> Result<Arc<StoredMount>, VaultError> {
     mount.ok_or_else(|| malformed("core/local-mounts"))
 }
 
-impl Vault {
-    /// `path` is what follows `cubbyhole/`; `None` asks for another try.
-    pub(super) async fn cubbyhole(
-        &self,
-        (session, permit): (&Session, &Permit),
-        token: &Token,
-        path: &str,
-        request: &Request,
-    ) -> Result<Option<Response>, VaultError> {
-        if token.entry.is_batch() {
-            return bad("cubbyhole operations are only supported by 'service' type tokens");
-        }
-        let prefix = prefix(session, token).await?;
-        let key = format!("{prefix}{path}");
-        let names_folder = path.is_empty() || path.ends_with('/');
-        let mut batch = session.batch();
-        match request.method {
-            Method::Read if path.is_empty() => return internal("missing path"),
-            Method::Read => return read(session, &key, path).await.map(Some),
-            Method::List => {
-                let keys = session.reader.list(&key).await?;
-                if keys.is_empty() {
-                    return Err(VaultError::NotFound);
-                }
-                return Ok(Some(data(object(json!({"keys": keys})))));
-            }
-            Method::Update if names_folder => {
-                return bad("cannot write to a path ending in '/'");
-            }
-            Method::Update => {
-                let Some(body) = request.body.as_ref().filter(|body| !body.is_empty()) else {
-                    return internal("missing data fields");
-                };
-                let json = serde_json::to_vec(body).expect("JSON values always encode");
-                if permit.is_for_new() {
-                    batch.expect(&key, None);
-                }
-                batch.put(&key, &Zeroizing::new(json));
-            }
-            Method::Delete => batch.delete(&key),
-            Method::Patch | Method::Help | Method::Recover => {
-                return Err(VaultError::UnsupportedOperation);
-            }
-        }
-        // Not after the cubbyhole was emptied: nobody would do it again.
-        token.fence(&mut batch);
-        match self.commit(batch).await? {
-            Committed::Applied => Ok(Some(Response::default())),
-            Committed::Conflict => Ok(None),
-        }
-    }
+pub(super) fn routes() -> Vec<Route> {
+    let route = logical::Route::new("{*path}")
+        .stored_at(|params| params.get("path").to_owned())
+        .read("cubbyhole-read", "Read a secret of the token.")
+        .returns(Schema::OBJECT)
+        .run(read)
+        .list("", "List the keys in a folder.")
+        .run(async |cx| keys(cx.storage().list(cx.param("path")).await?))
+        .write("cubbyhole-write", "Create or replace a secret.")
+        .takes(Schema::OBJECT)
+        .may_return(Schema::NO_DATA)
+        .run(write)
+        .delete("cubbyhole-delete", "Delete a secret.")
+        .run(async |cx| {
+            cx.storage().delete(cx.param("path"));
+            Ok(())
+        });
+    vec![hosted(route)]
 }
 
-async fn read(session: &Session, key: &str, path: &str) -> Result<Response, VaultError> {
-    let json = session.value(key).await?.ok_or(VaultError::NotFound)?;
+async fn write(cx: Context) -> Result<(), VaultError> {
+    let path = cx.param("path");
+    if path.is_empty() || path.ends_with('/') {
+        return bad("cannot write to a path ending in '/'");
+    }
+    let Some(body) = cx.body() else {
+        return internal("missing data fields");
+    };
+    let json = serde_json::to_vec(body).expect("JSON values always encode");
+    cx.storage().put(path, &Zeroizing::new(json));
+    Ok(())
+}
+
+async fn read(cx: Context) -> Result<Response, VaultError> {
+    let path = cx.param("path");
+    if path.is_empty() {
+        return internal("missing path");
+    }
+    let json = cx.storage().get(path).await?.ok_or(VaultError::NotFound)?;
     let fields: Map<String, Value> =
         serde_json::from_slice(&json).map_err(|_| malformed("cubbyhole/"))?;
     let warnings = (path == RESPONSE).then(|| OLD_WAY.to_owned());

@@ -22,12 +22,12 @@ use super::join_status::{printable, shown};
 use super::restore_status::{Progress, RestoreTurn, Restoring};
 use super::seal_state::Unsealed;
 use super::snapshots::{AcceptedSnapshot, accepted, blocking, verified_archive};
-use super::unseal::bad;
 use super::{
     JoinTarget, LeaderApi, MemberSeal, Method, Request, Response, Vault, VaultError, lock,
 };
 use crate::barrier::random_bytes;
 use crate::discovery::Origin;
+use crate::logical::bad;
 use crate::physical::{RaftRole, RestoreEntries};
 
 /// Whoever takes longer to answer, once its address is known, counts as not
@@ -128,7 +128,7 @@ impl Vault {
         if !is_asked || (!founds && self.initialized().await) {
             return None;
         }
-        Some(super::router::data(self.restore_status()))
+        Some(crate::logical::data(self.restore_status()))
     }
 
     /// Opens a vault whose storage has no peer keyring. The caller holds the

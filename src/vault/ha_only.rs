@@ -15,9 +15,9 @@ use super::join_status::JoinFailure;
 use super::policies::Operation;
 use super::seal_state::Unsealed;
 use super::storage::{Batch, CLUSTER_INFO, PEER_KEYRING, Session};
-use super::unseal::bad;
 use super::{JoinBody, JoinTarget, Vault, VaultError, lock, text_field, uuid};
 use crate::barrier::random_bytes;
+use crate::logical::bad;
 use crate::physical::{Leadership, PhysicalError, RaftRole};
 
 /// Where the active node's address is.
@@ -53,8 +53,8 @@ impl Vault {
         if force {
             let session = self.session().await?;
             let path = "sys/storage/raft/bootstrap";
-            let permit = self.permit_to(&session, token, Operation::Update, path);
-            let _permit = permit.await?;
+            self.authorize_endpoint(&session, token, Operation::Update, path)
+                .await?;
         }
         let _guard = self.lifecycle.lock().await;
         if self.backend.cluster_id().is_some() {

@@ -14,12 +14,12 @@ use super::storage::{
     AUDIT, Batch, CLUSTER_INFO, Committed, INDEX_HEADER_KEY, LOCAL_AUDIT, PEER_KEYRING, SEAL_CONFIG,
 };
 use super::tokens;
-use super::unseal::bad;
 use super::{InitRequest, InitResponse, Vault, VaultError, lock, rfc3339, uuid};
 use crate::barrier::{
     self, Barrier, KEYRING_PATH, Keyring, ROOT_KEY_PATH, RootKey, STORED_ROOT_KEY_PATH,
     UNSEAL_KEY_PATH, UnsealKey,
 };
+use crate::logical::bad;
 use crate::physical::{PhysicalError, RaftRole};
 use crate::seal;
 

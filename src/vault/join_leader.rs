@@ -7,45 +7,42 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Map, Value, json};
 
-use super::router::data;
 use super::seal_state::SealConfig;
 use super::storage::PEER_KEYRING;
-use super::sys_paths::only;
-use super::unseal::bad;
-use super::{Method, Request, Response, Vault, VaultError, lock, object, text_field};
+use super::{Response, Vault, VaultError, lock, object, text_field};
+use crate::logical::{Access, Body, Schema, bad, data};
 use crate::membership::Keyring;
 use crate::membership::challenge::{Claim, SERVER_ID_BYTES_MAX};
-use crate::physical::{JoinRequest, RaftRole, ServerInfo};
+use crate::physical::{JoinRequest, ServerInfo};
+use crate::vault::pipeline::{Call, Route};
 
 /// Longer than any answer in base64.
 const ANSWER_TEXT_MAX: usize = 1024;
 /// The longest cluster address, in bytes.
 const ADDRESS_BYTES_MAX: usize = 512;
 
-impl Vault {
-    /// `sys/storage/raft/bootstrap/{challenge,answer}`.
-    pub(super) async fn bootstrap_step(
-        &self,
-        step: &str,
-        request: &Request,
-    ) -> Result<Response, VaultError> {
-        let has_raft = self.backend.raft_role() != RaftRole::None;
-        if !has_raft || !matches!(step, "challenge" | "answer") {
-            return Err(VaultError::UnsupportedPath);
-        }
-        only(request, Method::Update)?;
-        self.refuse_on_standby(request)?;
-        let nothing = Map::new();
-        let body = request.body.as_ref().unwrap_or(&nothing);
-        match step {
-            "challenge" => self.raft_challenge(body).await,
-            _ => {
-                let may_be_plain = request.is_private || self.options.plain_keyring_over_http;
-                self.raft_answer(body, may_be_plain).await
-            }
-        }
-    }
+pub(in crate::vault) fn routes() -> Vec<Route> {
+    vec![
+        Route::new("storage/raft/bootstrap/challenge")
+            .access(Access::Unauthenticated)
+            .write(
+                "raft-create-challenge",
+                "Issue a challenge to a joining node.",
+            )
+            .takes(CHALLENGE_REQUEST)
+            .returns(CHALLENGE)
+            .responds(429, Body::ERRORS)
+            .run(challenge),
+        Route::new("storage/raft/bootstrap/answer")
+            .access(Access::Unauthenticated)
+            .write("raft-answer-challenge", "Admit a node that answers it.")
+            .takes(ANSWER_REQUEST)
+            .returns(ADMISSION)
+            .run(answer),
+    ]
+}
 
+impl Vault {
     // Nothing is remembered: the answer is derived anew when it comes back.
     async fn raft_challenge(&self, body: &Map<String, Value>) -> Result<Response, VaultError> {
         let server_id = text_field(body, "server_id");
@@ -217,6 +214,51 @@ fn peer_json(server: &ServerInfo) -> Value {
         "suffrage": if server.voter { VOTER } else { NON_VOTER },
     })
 }
+
+async fn challenge(Call { vault, request, .. }: Call) -> Result<Response, VaultError> {
+    vault
+        .raft_challenge(request.body.as_ref().unwrap_or(&Map::new()))
+        .await
+}
+
+async fn answer(Call { vault, request, .. }: Call) -> Result<Response, VaultError> {
+    let may_be_plain = request.is_private || vault.options.plain_keyring_over_http;
+    vault
+        .raft_answer(request.body.as_ref().unwrap_or(&Map::new()), may_be_plain)
+        .await
+}
+
+const CHALLENGE_REQUEST: Schema = Schema::new(
+    "ChallengeRequest",
+    "server_id  string!  Name of the server that wants to join.",
+);
+const ANSWER_REQUEST: Schema = Schema::new(
+    "AnswerRequest",
+    "server_id     string!   Name of the server that wants to join.
+     answer        string    The decrypted challenge, in base64.
+     proof         string    Alternatively, an HMAC of these fields keyed by it, in base64.
+     cluster_addr  string!   host:port of its cluster port.
+     incarnation   integer!  Identifies its data directory.
+     non_voter     boolean   Join as a permanent non-voter.",
+);
+const CHALLENGE: Schema = Schema::new(
+    "Challenge",
+    "challenge    string!  A secret encrypted with the unseal key, in base64.
+     seal_config  object!",
+);
+const ADMISSION: Schema = Schema::new(
+    "Admission",
+    "cluster_id          string!
+     peers               [Peer]!
+     tls_keyring_sealed  string!  Encrypted with the unseal key, in base64.",
+)
+.with(&[PEER]);
+const PEER: Schema = Schema::new(
+    "Peer",
+    "id        string!
+     address   string!
+     suffrage  integer!",
+);
 
 #[cfg(test)]
 mod tests {

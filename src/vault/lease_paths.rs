@@ -4,70 +4,63 @@
 use serde_json::json;
 
 use super::expiry::name_of;
-use super::fields::Fields;
 use super::mount_paths::keys_below;
-use super::router::data;
 use super::storage::Session;
-use super::sys_paths::only;
 use super::tokens::{LEASES, Lifetime};
-use super::unseal::bad;
-use super::{Method, Request, Response, Vault, VaultError, object, rfc3339};
+use super::{Request, Response, Vault, VaultError, object, rfc3339};
+use crate::logical::{Access, Body, Fields, Name, Schema, bad, data, keys};
+use crate::vault::pipeline::{Call, Route};
+
+pub(in crate::vault) fn routes() -> Vec<Route> {
+    vec![
+        Route::new("leases/lookup")
+            .write("leases-read-lease", "Read a lease.")
+            .takes(LEASE_REQUEST)
+            .returns(LEASE)
+            .run(look_up),
+        Route::new("leases/lookup/{*prefix}")
+            .access(Access::Sudo)
+            .list("leases-look-up", "List the leases below a path.")
+            .run(list),
+        Route::new("leases/renew")
+            .write("leases-renew-lease", "Fails: renew tokens at auth/token.")
+            .takes(LEASE_REQUEST)
+            .run(renew),
+        Route::new("leases/renew/{*url_lease_id}")
+            .write("", "Fails: renew tokens at auth/token.")
+            .run(renew),
+        Route::new("leases/revoke")
+            .write("leases-revoke-lease", "Revoke a token and its descendants.")
+            .takes(LEASE_REQUEST)
+            .run(revoke),
+        Route::new("leases/revoke/{*url_lease_id}")
+            .write("", "Revoke a token and its descendants.")
+            .run(revoke),
+        Route::new("leases/revoke-prefix/{*prefix}")
+            .access(Access::Sudo)
+            .name(Name::PATH)
+            .write(
+                "leases-revoke-lease-with-prefix",
+                "Revoke all tokens that were issued below a path.",
+            )
+            .run(revoke_prefix),
+        Route::new("leases/revoke-force/{*prefix}")
+            .access(Access::Sudo)
+            .name(Name::PATH)
+            .write(
+                "leases-force-revoke-lease-with-prefix",
+                "The same as revoke-prefix.",
+            )
+            .run(revoke_prefix),
+        Route::new("leases/tidy")
+            .tolerate_slash()
+            .write("leases-tidy", "Delete leftovers of revoked tokens.")
+            .responds(202, Body::Data(Schema::NO_DATA))
+            .run(async |call| Ok(call.vault.begin_tidying())),
+    ]
+}
 
 impl Vault {
-    /// `path` is what follows `sys/leases/`.
-    pub(super) async fn lease_path(
-        &self,
-        session: &Session,
-        path: &str,
-        request: &Request,
-    ) -> Result<Response, VaultError> {
-        if let Some(prefix) = path.strip_prefix("lookup/") {
-            if request.method != Method::List {
-                return Err(VaultError::UnsupportedOperation);
-            }
-            let keys = session.reader.list(&format!("{LEASES}{prefix}")).await?;
-            if keys.is_empty() {
-                return Err(VaultError::NotFound);
-            }
-            return Ok(data(object(json!({"keys": keys}))));
-        }
-        for verb in ["revoke-prefix/", "revoke-force/"] {
-            if let Some(prefix) = path.strip_prefix(verb) {
-                only(request, Method::Update)?;
-                return self.revoke_leases_below(session, prefix).await;
-            }
-        }
-        let (step, in_path) = path.split_once('/').unwrap_or((path, ""));
-        match step {
-            "lookup" | "renew" | "revoke" => only(request, Method::Update)?,
-            "tidy" if in_path.is_empty() => {
-                only(request, Method::Update)?;
-                return Ok(self.begin_tidying());
-            }
-            _ => return Err(VaultError::UnsupportedPath),
-        }
-        let id = lease_id(request, in_path)?;
-        let json = session.value(&format!("{LEASES}{id}")).await?;
-        let lease = json.as_deref().map(|json| Lifetime::parse(json));
-        let lease = lease.transpose()?;
-        match (step, lease) {
-            ("lookup", Some(lease)) => Ok(self.shown(&id, &lease)),
-            ("lookup", None) => bad("invalid lease"),
-            ("renew", Some(lease)) if lease.is_tokens => {
-                bad("tokens cannot be renewed through this endpoint")
-            }
-            ("renew", Some(_)) => bad("lease is not renewable"),
-            ("renew", None) => bad("lease not found"),
-            (_, Some(lease)) if lease.is_tokens => {
-                self.revoke_trees(name_of(&id).into_iter().collect(), false)
-                    .await?;
-                Ok(Response::default())
-            }
-            (_, Some(_)) => bad("only leases of tokens can be revoked here"),
-            (_, None) => Ok(Response::default()),
-        }
-    }
-
     fn shown(&self, id: &str, lease: &Lifetime) -> Response {
         data(object(json!({
             "id": id,
@@ -113,3 +106,60 @@ fn lease_id(request: &Request, in_path: &str) -> Result<String, VaultError> {
     }
     Ok(id)
 }
+
+/// The id that a call names, and its lease if there is one.
+async fn named(call: &Call) -> Result<(String, Option<Lifetime>), VaultError> {
+    let id = lease_id(&call.request, call.param("url_lease_id"))?;
+    let json = call.session.value(&format!("{LEASES}{id}")).await?;
+    Ok((id, json.map(|json| Lifetime::parse(&json)).transpose()?))
+}
+
+async fn list(call: Call) -> Result<Response, VaultError> {
+    let prefix = format!("{LEASES}{}", call.param("prefix"));
+    keys(call.session.reader.list(&prefix).await?)
+}
+
+async fn look_up(call: Call) -> Result<Response, VaultError> {
+    match named(&call).await? {
+        (id, Some(lease)) => Ok(call.vault.shown(&id, &lease)),
+        (_, None) => bad("invalid lease"),
+    }
+}
+
+async fn renew(call: Call) -> Result<(), VaultError> {
+    bad(match named(&call).await?.1 {
+        Some(lease) if lease.is_tokens => "tokens cannot be renewed through this endpoint",
+        Some(_) => "lease is not renewable",
+        None => "lease not found",
+    })
+}
+
+async fn revoke(call: Call) -> Result<(), VaultError> {
+    match named(&call).await? {
+        (id, Some(lease)) if lease.is_tokens => {
+            call.vault
+                .revoke_trees(name_of(&id).into_iter().collect(), false)
+                .await
+        }
+        (_, Some(_)) => bad("only leases of tokens can be revoked here"),
+        (_, None) => Ok(()),
+    }
+}
+
+async fn revoke_prefix(call: Call) -> Result<Response, VaultError> {
+    call.vault
+        .revoke_leases_below(&call.session, call.param("prefix"))
+        .await
+}
+
+const LEASE_REQUEST: Schema = Schema::new("LeaseRequest", "lease_id  string!");
+const LEASE: Schema = Schema::new(
+    "Lease",
+    "id            string!
+     path          string!
+     issue_time    time?!
+     expire_time   time?!
+     last_renewal  time?!
+     renewable     boolean!
+     ttl           integer!",
+);

@@ -8,14 +8,12 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::fields::Fields;
-use super::router::data;
-use super::sys_paths::only;
-use super::unseal::bad;
-use super::{Method, Request, Response, Vault, VaultError, object};
+use super::{Request, Response, Vault, VaultError, object};
+use crate::logical::{Fields, Schema, bad, data};
 use crate::membership::autopilot::HERE_WITHIN;
 use crate::membership::{Forecast, Quorum, ServerHealth};
 use crate::physical::{MemberWish, PhysicalError};
+use crate::vault::pipeline::Route;
 
 /// A leader has heard of everybody that answers by then.
 const HEARD_OF_WITHIN: Duration = Duration::from_secs(3);
@@ -39,13 +37,49 @@ impl Ask {
     }
 }
 
+pub(in crate::vault) fn routes() -> Vec<Route> {
+    vec![
+        Route::new("storage/raft/remove-peer")
+            .write("raft-remove-peer", "Remove a server from the cluster.")
+            .takes(MEMBER_REQUEST)
+            .may_return(FORECAST)
+            .run(async |call| {
+                call.vault
+                    .change_member(MemberWish::Remove, &call.request)
+                    .await
+            }),
+        Route::new("storage/raft/promote")
+            .write("raft-promote", "Make a server a voter.")
+            .takes(MEMBER_REQUEST)
+            .may_return(FORECAST)
+            .run(async |call| {
+                call.vault
+                    .change_member(MemberWish::Promote, &call.request)
+                    .await
+            }),
+        Route::new("storage/raft/demote")
+            .write("raft-demote", "Make a server a non-voter.")
+            .takes(MEMBER_REQUEST)
+            .may_return(FORECAST)
+            .run(async |call| {
+                call.vault
+                    .change_member(MemberWish::Demote, &call.request)
+                    .await
+            }),
+        Route::new("storage/raft/transfer-leader")
+            .write("raft-transfer-leader", "Transfer leadership to a server.")
+            .takes(TRANSFER_REQUEST)
+            .may_return(FORECAST)
+            .run(async |call| call.vault.transfer_leader(&call.request).await),
+    ]
+}
+
 impl Vault {
     pub(super) async fn change_member(
         &self,
         wish: MemberWish,
         request: &Request,
     ) -> Result<Response, VaultError> {
-        only(request, Method::Update)?;
         let ask = Ask::of(request)?;
         if ask.server_id.is_empty() {
             return bad("no server id provided");
@@ -105,7 +139,6 @@ impl Vault {
     }
 
     pub(super) async fn transfer_leader(&self, request: &Request) -> Result<Response, VaultError> {
-        only(request, Method::Update)?;
         let ask = Ask::of(request)?;
         let (_, servers) = self.backend.servers();
         let server = servers
@@ -159,7 +192,10 @@ fn refused<T>(wish: MemberWish, objection: &str) -> Result<T, VaultError> {
 /// Vault documents the field for disaster recovery secondaries: there is no
 /// token on those. Here there are none, and the field must not pass for one.
 pub(super) fn refuse_dr_operation_token(request: &Request) -> Result<(), VaultError> {
-    let body = request.body.as_ref();
+    let body = request
+        .body
+        .as_ref()
+        .filter(|_| request.path.starts_with("sys/storage/raft/"));
     let given = body.and_then(|body| body.get("dr_operation_token"));
     match given {
         None | Some(Value::Null) => Ok(()),
@@ -196,6 +232,36 @@ fn forecast_json(forecast: Forecast) -> Value {
         "after": quorum(forecast.after),
     })
 }
+
+const MEMBER_REQUEST: Schema = Schema::new(
+    "MemberRequest",
+    "server_id           string!  Name of the server.
+     dry_run             boolean  Only report the effect on the quorum.
+     force               boolean  Proceed even if the cluster loses its quorum.
+     dr_operation_token  string   Not supported.",
+);
+const TRANSFER_REQUEST: Schema = Schema::new(
+    "TransferRequest",
+    "server_id  string   The next leader; by default the most up-to-date voter.
+     dry_run    boolean  Only report whether it is possible.",
+);
+const FORECAST: Schema = Schema::new(
+    "Forecast",
+    "dry_run    boolean!
+     allowed    boolean!
+     objection  string?
+     changes    boolean!
+     before     Quorum
+     after      Quorum",
+)
+.with(&[QUORUM]);
+const QUORUM: Schema = Schema::new(
+    "Quorum",
+    "voters             integer!
+     voters_in_contact  integer!
+     quorum             integer!
+     failure_tolerance  integer!",
+);
 
 #[cfg(test)]
 mod tests {

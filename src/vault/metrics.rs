@@ -27,8 +27,8 @@ impl Vault {
             Err(error) => return Err(error),
         };
         if let Some(session) = session.as_ref().filter(|_| !is_open) {
-            let permit = self.permit_to(session, token, Operation::Read, "sys/metrics");
-            let _permit = permit.await?;
+            self.authorize_endpoint(session, token, Operation::Read, "sys/metrics")
+                .await?;
         }
         let mut metrics = self.backend.metrics();
         metrics.extend(self.own_state());

@@ -30,7 +30,6 @@ mod consent;
 mod cubbyhole;
 mod expiry;
 mod farewell;
-mod fields;
 mod founding;
 mod ha_only;
 mod identity;
@@ -39,7 +38,6 @@ mod join;
 mod join_leader;
 mod join_search;
 mod join_status;
-mod kv1;
 mod labels;
 mod lease_paths;
 mod legacy_tables;
@@ -52,13 +50,13 @@ mod mount_settings;
 mod mounts;
 mod new_shares;
 mod peer_keyring;
+mod pipeline;
 mod policies;
 mod raft_paths;
 mod remount;
 mod restore_status;
 mod root_generation;
 mod rotation_paths;
-mod router;
 mod scratch;
 mod seal_state;
 mod settings;
@@ -66,11 +64,11 @@ mod snapshots;
 mod storage;
 mod successor;
 mod sys_paths;
+mod system;
 mod tokens;
 mod tools;
 mod unseal;
 mod unsupported;
-mod userpass;
 mod wrapping;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -80,6 +78,7 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use serde_json::{Map, Value};
 
 use crate::barrier;
+use crate::logical::object;
 use crate::membership::timestamp::Timestamp;
 use crate::membership::{self, AutopilotConfig, ChallengeKey};
 use crate::physical::Backend;
@@ -93,11 +92,12 @@ use join_leader::Rate;
 use join_status::JoinTrace;
 use loaded_snapshot::SnapshotSlot;
 use peer_keyring::PeerKeyringState;
+use pipeline::{Logins, WriteQueues};
 use restore_status::RestoreTrace;
 use seal_state::{SealState, Unsealed};
 use tokens::UseLocks;
-use userpass::Logins;
 
+pub use crate::logical::{Method, Request, Response, Shape, VaultError};
 pub use api::*;
 pub(crate) use client::{client_address, with_client_address};
 pub use join_search::{LeaderApi, LeaderApiError, MemberSeal};
@@ -106,6 +106,7 @@ pub use migration::{MIGRATION, refuse_migrating};
 pub use scratch::{Scratch, ScratchError};
 pub(crate) use settings::{Settings, UserLockout};
 pub use snapshots::{AcceptedSnapshot, PreparedSnapshot, SnapshotSource};
+pub(crate) use system::Endpoint;
 pub use wrapping::wrap_ttl;
 
 /// The OpenBao version whose API is answered: clients gate features on it.
@@ -182,6 +183,7 @@ pub struct Vault {
     use_locks: UseLocks,
     tidy_turn: tokio::sync::Mutex<()>,
     logins: Logins,
+    write_queues: WriteQueues,
     settings: ArcSwap<Settings>,
 }
 
@@ -223,6 +225,7 @@ impl Vault {
             use_locks: UseLocks::default(),
             tidy_turn: tokio::sync::Mutex::default(),
             logins: Logins::default(),
+            write_queues: WriteQueues::default(),
             settings: ArcSwap::default(),
         });
         tokio::spawn(active::watch(
@@ -293,25 +296,6 @@ fn random_text<const N: usize>() -> String {
 
 fn uuid() -> String {
     uuid::Uuid::new_v4().to_string()
-}
-
-/// The fields of a JSON object written in place.
-fn object(value: Value) -> Map<String, Value> {
-    match value {
-        Value::Object(map) => map,
-        other => unreachable!("not an object: {}", kind(&other)),
-    }
-}
-
-fn kind(value: &Value) -> &'static str {
-    match value {
-        Value::Null => "null",
-        Value::Bool(_) => "bool",
-        Value::Number(_) => "number",
-        Value::String(_) => "string",
-        Value::Array(_) => "array",
-        Value::Object(_) => "object",
-    }
 }
 
 fn text_field<'a>(body: &'a Map<String, Value>, name: &str) -> &'a str {

@@ -1,14 +1,15 @@
 //! `sys/mounts` and `sys/auth`: list, read, enable, disable, tune.
 
+use std::sync::Arc;
+
 use serde_json::{Map, Value, json};
 
-use super::mounts::{MountEntry, MountTable, StoredMount, Table};
-use super::router::data_twice;
-use super::storage::{Committed, Session};
-use super::sys_paths::only;
-use super::unseal::bad;
-use super::userpass::locks_of;
-use super::{Method, Request, Response, Vault, VaultError, text_field};
+use super::mounts::{MountEntry, MountTable, StoredMount, Table, find_backend};
+use super::pipeline::locks_of;
+use super::storage::Session;
+use super::{Request, Response, Vault, VaultError, text_field};
+use crate::logical::{Access, Name, Schema, bad, data_twice};
+use crate::vault::pipeline::{Call, Route};
 
 /// Paths that belong to the server.
 pub(super) const PROTECTED: [&str; 5] = ["audit/", "auth/", "sys/", "cubbyhole/", "identity/"];
@@ -22,68 +23,67 @@ const DELETE_KEYS_MAX: usize = 500;
 /// … and so many bytes of keys.
 const DELETE_BYTES_MAX: usize = 1 << 20;
 
+pub(in crate::vault) fn secrets_routes() -> Vec<Route> {
+    vec![
+        Route::new("mounts")
+            .tolerate_slash()
+            .read("mounts-list-secrets-engines", "List the secrets engines.")
+            .returns(Schema::inline("{Mount}").with(&[MOUNT]))
+            .run(|call| list(call, "")),
+        Route::new("mounts/{*path}/tune")
+            .tolerate_slash()
+            .read("mounts-read-tuning-information", "Read a mount's settings.")
+            .returns(TUNING)
+            .run(|call| read_tuning(call, ""))
+            .write("mounts-tune-configuration-parameters", "Change settings.")
+            .takes(TUNING_REQUEST)
+            .run(|call| change(call, "", Change::Tune)),
+        Route::new("mounts/{*path}")
+            .name(Name::PATH)
+            .read("mounts-read-configuration", "Read a mount.")
+            .returns(MOUNT)
+            .run(|call| read(call, ""))
+            .write("mounts-enable-secrets-engine", "Enable the secrets engine.")
+            .takes(MOUNT_REQUEST)
+            .run(|call| change(call, "", Change::Enable))
+            .delete(
+                "mounts-disable-secrets-engine",
+                "Disable it and delete its data.",
+            )
+            .run(|call| change(call, "", Change::Disable)),
+    ]
+}
+
+pub(in crate::vault) fn auth_routes() -> Vec<Route> {
+    vec![
+        Route::new("auth")
+            .read("auth-list-enabled-methods", "List the auth methods.")
+            .returns(Schema::inline("{Mount}").with(&[MOUNT]))
+            .run(|call| list(call, AUTH)),
+        Route::new("auth/{*path}/tune")
+            .access(Access::Sudo)
+            .tolerate_slash()
+            .read("auth-read-tuning-information", "Read a mount's settings.")
+            .returns(TUNING)
+            .run(|call| read_tuning(call, AUTH))
+            .write("auth-tune-configuration-parameters", "Change settings.")
+            .takes(TUNING_REQUEST)
+            .run(|call| change(call, AUTH, Change::Tune)),
+        Route::new("auth/{*path}")
+            .access(Access::Sudo)
+            .name(Name::PATH)
+            .read("auth-read-configuration", "Read a mount.")
+            .returns(MOUNT)
+            .run(|call| read(call, AUTH))
+            .write("auth-enable-method", "Enable the auth method.")
+            .takes(AUTH_REQUEST)
+            .run(|call| change(call, AUTH, Change::Enable))
+            .delete("auth-disable-method", "Disable it and delete its data.")
+            .run(|call| change(call, AUTH, Change::Disable)),
+    ]
+}
+
 impl Vault {
-    pub(super) async fn list_mounts(&self, session: &Session) -> Result<Response, VaultError> {
-        let table = MountTable::read(session).await?;
-        let mounts = table.secrets().map(|mount| {
-            let info = Value::Object(mount.entry.info());
-            (mount.entry.path().to_owned(), info)
-        });
-        Ok(data_twice(mounts.collect()))
-    }
-
-    /// `sys/mounts/…`. Ways to authenticate can be seen and tuned there, and no more:
-    /// `sys/auth/…` is guarded better.
-    pub(super) async fn secret_mount_path(
-        &self,
-        session: &Session,
-        path: &str,
-        request: &Request,
-    ) -> Result<Option<Response>, VaultError> {
-        if path.starts_with(AUTH) && !path.trim_end_matches('/').ends_with("/tune") {
-            let path = format!("{}/", path.trim_end_matches('/'));
-            match request.method {
-                Method::Update => return bad(format!("cannot mount {path:?}")),
-                Method::Delete => return bad(format!("cannot unmount {path:?}")),
-                _ => {}
-            }
-        }
-        self.mount_path(session, path, request).await
-    }
-
-    /// `sys/mounts/PATH`, `sys/auth/PATH` and `…/tune` of both; `None` asks for
-    /// another try. `path` is as requests name it: with `auth/`.
-    pub(super) async fn mount_path(
-        &self,
-        session: &Session,
-        path: &str,
-        request: &Request,
-    ) -> Result<Option<Response>, VaultError> {
-        let table = MountTable::read(session).await?;
-        if table.is_legacy && matches!(request.method, Method::Update | Method::Delete) {
-            return self.convert_legacy_tables(session).await.map(|()| None);
-        }
-        let trimmed = path.trim_end_matches('/');
-        if let Some(tuned) = trimmed.strip_suffix("/tune") {
-            return self
-                .tune(session, &table, &format!("{tuned}/"), request)
-                .await;
-        }
-        let path = format!("{trimmed}/");
-        match request.method {
-            Method::Read => match (table.at(&path), path.strip_prefix(AUTH)) {
-                (Some(mount), _) => Ok(Some(data_twice(mount.entry.info()))),
-                (None, Some(path)) => bad(format!("No auth engine at {path}")),
-                (None, None) => bad(format!("No secret engine mount at {path}")),
-            },
-            Method::Update => self.enable(session, &table, &path, request).await,
-            Method::Delete => self.disable(session, &table, &path).await,
-            Method::List | Method::Patch | Method::Help | Method::Recover => {
-                Err(VaultError::UnsupportedOperation)
-            }
-        }
-    }
-
     async fn tune(
         &self,
         session: &Session,
@@ -91,14 +91,7 @@ impl Vault {
         path: &str,
         request: &Request,
     ) -> Result<Option<Response>, VaultError> {
-        let mount = table.at(path);
-        if request.method == Method::Read {
-            let text = || format!("cannot fetch sysview for path {path:?}");
-            let mount = mount.ok_or_else(|| VaultError::BadRequest(text()))?;
-            return Ok(Some(data_twice(mount.entry.tuning(&self.settings()))));
-        }
-        only(request, Method::Update)?;
-        let Some(mount) = mount else {
+        let Some(mount) = table.at(path) else {
             return bad(format!(
                 "tune of path {path:?} failed: no mount entry found"
             ));
@@ -112,7 +105,7 @@ impl Vault {
             batch.expect(&mount.storage_path, Some(&mount.stored));
         }
         batch.put(&mount.storage_path, &tuned.to_json());
-        done(self.commit(batch).await?)
+        self.finish(batch, Response::default()).await
     }
 
     async fn enable(
@@ -145,7 +138,7 @@ impl Vault {
         let mut batch = session.batch();
         table.fence(&mut batch)?;
         batch.put(&entry.storage_path(), &entry.to_json());
-        done(self.commit(batch).await?)
+        self.finish(batch, Response::default()).await
     }
 
     // The entry is marked first: from then on no write can land below it, so
@@ -173,7 +166,7 @@ impl Vault {
             batch.expect(&mount.storage_path, Some(&mount.stored));
             batch.put(&mount.storage_path, &marked.to_json());
             batch.begin_removal();
-            self.commit(batch).await?;
+            self.commit_queued(batch).await?;
             return Ok(None);
         }
         if path.starts_with(AUTH) {
@@ -184,7 +177,7 @@ impl Vault {
         table.fence(&mut batch)?;
         batch.expect(&mount.storage_path, Some(&mount.stored));
         batch.delete(&mount.storage_path);
-        done(self.commit(batch).await?)
+        self.finish(batch, Response::default()).await
     }
 
     async fn delete_data(&self, session: &Session, mount: &StoredMount) -> Result<(), VaultError> {
@@ -202,6 +195,65 @@ impl Vault {
             self.commit(batch).await?;
         }
         Ok(())
+    }
+}
+
+/// The mount tables, and the path of the mount that a call names below `root`.
+async fn located(call: &Call, root: &str) -> Result<(Arc<MountTable>, String), VaultError> {
+    Ok((
+        MountTable::read(&call.session).await?,
+        format!("{root}{}/", call.param("path")),
+    ))
+}
+
+async fn list(call: Call, root: &str) -> Result<Response, VaultError> {
+    let table = MountTable::read(&call.session).await?;
+    let mounts = table
+        .all()
+        .map(|mount| &mount.entry)
+        .filter(|entry| entry.table.is_auth() == (root == AUTH));
+    Ok(data_twice(
+        mounts
+            .map(|entry| (entry.path().to_owned(), entry.info().into()))
+            .collect(),
+    ))
+}
+
+async fn read(call: Call, root: &str) -> Result<Response, VaultError> {
+    let (table, path) = located(&call, root).await?;
+    match (table.at(&path), path.strip_prefix(AUTH)) {
+        (Some(mount), _) => Ok(data_twice(mount.entry.info())),
+        (None, Some(path)) => bad(format!("No auth engine at {path}")),
+        (None, None) => bad(format!("No secret engine mount at {path}")),
+    }
+}
+
+async fn read_tuning(call: Call, root: &str) -> Result<Response, VaultError> {
+    let (table, path) = located(&call, root).await?;
+    match table.at(&path) {
+        Some(mount) => Ok(data_twice(mount.entry.tuning(&call.vault.settings()))),
+        None => bad(format!("cannot fetch sysview for path {path:?}")),
+    }
+}
+
+enum Change {
+    Enable,
+    Disable,
+    Tune,
+}
+
+async fn change(call: Call, root: &str, change: Change) -> Result<Option<Response>, VaultError> {
+    let (table, path) = located(&call, root).await?;
+    let (vault, session, request) = (&call.vault, &call.session, &call.request);
+    // Enabling or disabling an auth method needs the sudo capability of `sys/auth`.
+    let is_misplaced = root != AUTH && path.starts_with(AUTH);
+    match change {
+        _ if table.is_legacy => vault.convert_legacy_tables(session).await.map(|()| None),
+        Change::Enable if is_misplaced => bad(format!("cannot mount {path:?}")),
+        Change::Disable if is_misplaced => bad(format!("cannot unmount {path:?}")),
+        Change::Enable => vault.enable(session, &table, &path, request).await,
+        Change::Disable => vault.disable(session, &table, &path).await,
+        Change::Tune => vault.tune(session, &table, &path, request).await,
     }
 }
 
@@ -236,13 +288,6 @@ pub(super) async fn keys_below(
     Ok(keys)
 }
 
-fn done(committed: Committed) -> Result<Option<Response>, VaultError> {
-    match committed {
-        Committed::Applied => Ok(Some(Response::default())),
-        Committed::Conflict => Ok(None),
-    }
-}
-
 fn new_entry(path: &str, body: &Map<String, Value>) -> Result<MountEntry, VaultError> {
     let kind = text_field(body, "type");
     if kind.is_empty() {
@@ -251,17 +296,27 @@ fn new_entry(path: &str, body: &Map<String, Value>) -> Result<MountEntry, VaultE
     check_path(path)?;
     let options = body.get("options").cloned().unwrap_or(Value::Null);
     let version = options.get("version").and_then(version_text);
-    match (kind, version.as_deref()) {
-        ("kv" | "kv-v1" | "generic", None | Some("" | "1")) => {}
-        ("kv-v2", _) | ("kv" | "generic", Some("2")) => {
-            return bad("kv version 2 is not supported yet: use version 1");
+    // `kv-v1` stands for the type `kv` with the option `version = 1`.
+    let (base, implied) = kind
+        .rsplit_once("-v")
+        .map_or((kind, None), |(base, version)| (base, Some(version)));
+    for version in [implied, version.as_deref()].map(Option::unwrap_or_default) {
+        match find_backend(false, base, version) {
+            Some(_) => {}
+            None if find_backend(false, base, "").is_none() => {
+                return bad(format!("plugin not found in the catalog: {kind}"));
+            }
+            None if version == "2" => {
+                return bad(format!(
+                    "{base} version 2 is not supported yet: use version 1"
+                ));
+            }
+            None => {
+                return bad(format!(
+                    "nil backend of type \"{kind}\" returned from factory"
+                ));
+            }
         }
-        ("kv" | "kv-v1" | "generic", Some(_)) => {
-            return bad(format!(
-                "nil backend of type \"{kind}\" returned from factory"
-            ));
-        }
-        _ => return bad(format!("plugin not found in the catalog: {kind}")),
     }
     let local = body.get("local").and_then(Value::as_bool).unwrap_or(false);
     let table = if local {
@@ -269,13 +324,12 @@ fn new_entry(path: &str, body: &Map<String, Value>) -> Result<MountEntry, VaultE
     } else {
         Table::Secret
     };
-    let options = match (kind, options) {
-        ("kv-v1", _) => json!({"version": "1"}),
+    let options = match (implied, options) {
+        (Some(version), _) => json!({"version": version}),
         (_, Value::Object(options)) => Value::Object(options),
         _ => Value::Null,
     };
-    let kind = kind.trim_end_matches("-v1");
-    let entry = MountEntry::new(table, path, kind, text_field(body, "description"));
+    let entry = MountEntry::new(table, path, base, text_field(body, "description"));
     let seal_wrap = body.get("seal_wrap").and_then(Value::as_bool);
     entry
         .with("options", options)
@@ -287,7 +341,7 @@ fn new_auth(path: &str, body: &Map<String, Value>) -> Result<MountEntry, VaultEr
     let kind = text_field(body, "type");
     match kind {
         "" => return bad("backend type must be specified as a string"),
-        "userpass" => {}
+        _ if find_backend(true, kind, "").is_some() => {}
         "token" => return bad("token credential backend cannot be instantiated"),
         _ => return bad(format!("plugin not found in the catalog: {kind}")),
     }
@@ -338,3 +392,67 @@ fn check_path(path: &str) -> Result<(), VaultError> {
         false => bad(format!("invalid mount path {path:?}")),
     }
 }
+
+const MOUNT_REQUEST: Schema = Schema::new(
+    "MountRequest",
+    "type         string!   The type of secrets engine.
+     description  string
+     config       object    force_no_cache and the fields of the tune request.
+     options      {string}  version: 1.
+     local        boolean
+     seal_wrap    boolean",
+);
+const AUTH_REQUEST: Schema = Schema::new(
+    "AuthRequest",
+    "type         string!  The type of auth method.
+     description  string
+     config       object   The fields of the tune request.",
+);
+const TUNING_REQUEST: Schema = Schema::new(
+    "TuningRequest",
+    "default_lease_ttl             duration  `system` selects the server's value.
+     max_lease_ttl                 duration
+     description                   string
+     listing_visibility            string    hidden, or unauth to list it without a token.
+     token_type                    string    Auth methods only.
+     passthrough_request_headers   [string]
+     allowed_response_headers      [string]
+     audit_non_hmac_request_keys   [string]
+     audit_non_hmac_response_keys  [string]
+     options                       {string}
+     user_lockout_config           object    lockout_threshold, lockout_duration, lockout_counter_reset_duration, lockout_disable.",
+);
+pub(super) const MOUNT: Schema = Schema::new(
+    "Mount",
+    "accessor                 string!
+     config                   object!
+     description              string!
+     external_entropy_access  boolean!
+     local                    boolean!
+     options                  object?!
+     plugin_version           string!
+     running_plugin_version   string!
+     running_sha256           string!
+     seal_wrap                boolean!
+     type                     string!
+     uuid                     string!
+     deprecation_status       string",
+);
+const TUNING: Schema = Schema::new(
+    "Tuning",
+    "default_lease_ttl                    integer!
+     description                          string!
+     force_no_cache                       boolean!
+     max_lease_ttl                        integer!
+     options                              object
+     token_type                           string
+     listing_visibility                   string
+     passthrough_request_headers          [string]
+     allowed_response_headers             [string]
+     audit_non_hmac_request_keys          [string]
+     audit_non_hmac_response_keys         [string]
+     user_lockout_threshold               integer
+     user_lockout_duration                integer
+     user_lockout_counter_reset_duration  integer
+     user_lockout_disable                 boolean",
+);

@@ -4,11 +4,10 @@
 
 use serde_json::{Map, Value, json};
 
-use super::fields::Fields;
-use super::kv1::seconds;
 use super::mounts::MountEntry;
-use super::unseal::bad;
 use super::{Settings, VaultError, object};
+use crate::logical::fields::seconds_of as seconds;
+use crate::logical::{Fields, bad};
 use crate::membership::GoDuration;
 
 const NANOSECONDS: u64 = 1_000_000_000;
@@ -252,7 +251,7 @@ impl MountEntry {
         config: &mut Map<String, Value>,
         given: &Map<String, Value>,
     ) -> Result<(), VaultError> {
-        if self.kind() != "userpass" {
+        if !self.table.is_auth() || self.backend().is_none() {
             return bad(format!(
                 "tuning of user lockout configuration for auth type {:?} not allowed",
                 self.kind()

@@ -18,6 +18,8 @@ use serde_json::{Map, Value, json};
 use super::init::random_hex;
 use super::storage::{Batch, Session, malformed};
 use super::{Settings, VaultError, legacy_tables, lock, object, text_field, unsupported, uuid};
+use crate::builtin::REGISTRY;
+use crate::logical::{Backend, Class};
 use crate::types::StoredValue;
 
 /// Which table an entry is in.
@@ -136,21 +138,27 @@ impl MountEntry {
         self.fields.get("options").cloned().unwrap_or(Value::Null)
     }
 
-    /// KV without a version, or with version 1.
-    pub(super) fn is_kv_version_1(&self) -> bool {
-        let options = self.options();
-        let version = options.get("version").and_then(Value::as_str);
-        matches!(self.kind(), "kv" | "generic") && matches!(version, None | Some("" | "1"))
+    /// The backend that serves this mount, unless the server itself does.
+    pub(super) fn backend(&self) -> Option<&'static Backend> {
+        let version = self
+            .fields
+            .get("options")
+            .and_then(|options| options["version"].as_str());
+        find_backend(
+            self.table.is_auth(),
+            self.kind(),
+            version.unwrap_or_default(),
+        )
+    }
+
+    /// Each token has its own entries in this mount.
+    pub(super) fn is_per_token(&self) -> bool {
+        self.kind() == "cubbyhole"
     }
 
     /// Vault Enterprise keeps the mounts of all namespaces in one table.
     fn is_in_root_namespace(&self) -> bool {
         ["", "root"].contains(&text_field(&self.fields, "namespace_id"))
-    }
-
-    pub(super) fn is_served(&self) -> bool {
-        self.is_kv_version_1()
-            || ["system", "cubbyhole", "token", "userpass"].contains(&self.kind())
     }
 
     /// Being removed: nothing may be read or written there.
@@ -164,6 +172,9 @@ impl MountEntry {
 
     /// Where its data is.
     pub(super) fn data_prefix(&self) -> String {
+        if self.kind() == "token" {
+            return "sys/token/".to_owned();
+        }
         let kind = match self.table {
             Table::Auth | Table::LocalAuth => "auth",
             Table::Secret | Table::LocalSecret => "logical",
@@ -222,7 +233,10 @@ impl MountEntry {
             "type": self.kind(),
             "uuid": self.uuid(),
         }));
-        if ["kv", "userpass"].contains(&self.kind()) {
+        if REGISTRY
+            .iter()
+            .any(|backend| backend.types[0] == self.kind())
+        {
             info.insert("deprecation_status".to_owned(), json!("supported"));
         }
         info
@@ -402,5 +416,13 @@ fn parse(
         entry,
         storage_path,
         stored,
+    })
+}
+
+pub(super) fn find_backend(is_auth: bool, kind: &str, version: &str) -> Option<&'static Backend> {
+    REGISTRY.iter().find(|backend| {
+        matches!(backend.class, Class::Auth(_)) == is_auth
+            && backend.types.contains(&kind)
+            && backend.versions.contains(&version)
     })
 }

@@ -13,16 +13,15 @@ use zeroize::Zeroizing;
 use super::consent::{
     Consent, Consents, GivenShare, Purpose, must_open_seal, once_more, refuse_while_done,
 };
-use super::fields::Fields;
 use super::init::{seal_config, split};
 use super::rotation_paths::{KEYRING_CHANGED, rotated, stored_seal_config};
-use super::router::{data, for_older_clients};
 use super::seal_state::SealConfig;
 use super::storage::{Batch, Committed, SUCCESSION, Session};
-use super::unseal::bad;
-use super::{InitRequest, Method, Request, Response, Vault, VaultError, lock, object};
+use super::{InitRequest, Request, Response, Vault, VaultError, lock, object};
 use crate::barrier::{RootKey, UnsealKey};
+use crate::logical::{Body, Fields, Handler, Reply, Schema, bad, data, for_older_clients};
 use crate::physical::PhysicalError;
+use crate::vault::pipeline::{Call, Route};
 
 /// Of new shares that may be the only ones, or may be none.
 const UNKNOWN: &str = "nobody knows whether the new keys are in force: keep them and the old ones, \
@@ -53,55 +52,88 @@ struct Unverified {
     verification: Consent,
 }
 
+/// The same operations under OpenBao's paths and under Vault's.
+macro_rules! rotation_routes {
+    ($path:literal, $id:literal, $body:expr) => {
+        [
+            Route::new(concat!($path, "/init"))
+                .read(concat!($id, "-read-progress"), "Read the progress.")
+                .responds(200, $body)
+                .run(async |call| Ok(call.vault.rotation_status().await))
+                .write(concat!($id, "-initialize"), "Start replacing the shares.")
+                .takes(ROTATION_REQUEST)
+                .responds(200, $body)
+                .run(async |call| {
+                    call.vault
+                        .begin_rotation(&call.session, &call.request)
+                        .await
+                })
+                .delete(concat!($id, "-cancel"), "Cancel the rotation.")
+                .run(async |call| call.vault.cancel_rotation()),
+            Route::new(concat!($path, "/update"))
+                .write(concat!($id, "-update"), "Submit a current key share.")
+                .takes(SHARE_REQUEST)
+                .responds(200, $body)
+                .run(async |call| {
+                    call.vault
+                        .consent_to_rotation(&call.session, &call.request)
+                        .await
+                }),
+            Route::new(concat!($path, "/verify"))
+                .read(concat!($id, "-read-verification"), "Read the progress.")
+                .responds(200, $body)
+                .run(async |call| call.vault.verification_status())
+                .write(concat!($id, "-verify"), "Submit a new key share.")
+                .takes(SHARE_REQUEST)
+                .responds(200, $body)
+                .run(async |call| call.vault.verify_shares(&call.session, &call.request).await)
+                .delete(concat!($id, "-restart-verification"), "Start over.")
+                .responds(200, $body)
+                .run(async |call| call.vault.restart_verification()),
+            Route::new(concat!($path, "/backup"))
+                .read(concat!($id, "-read-backup"), "Fails: PGP is not supported.")
+                .run(async |_| bad::<()>("no backed-up keys found"))
+                .delete(concat!($id, "-delete-backup"), "Does nothing.")
+                .run(async |_| Ok(())),
+        ]
+    };
+}
+
+pub(in crate::vault) fn routes() -> Vec<Route> {
+    let openbao = rotation_routes!("rotate/root", "rotate-root", Body::Data(ROTATION));
+    let vault = rotation_routes!("rekey", "rekey", Body::Json(ROTATION))
+        .map(|route| route.around(as_rekey));
+    // Only the active node holds the submitted shares.
+    openbao
+        .into_iter()
+        .chain(vault)
+        .map(Route::on_active)
+        .collect()
+}
+
+/// Responds with the fields that Vault's clients read.
+async fn as_rekey(call: Call, handler: Handler<Call>) -> Result<Reply, VaultError> {
+    let is_verification = call.request.path.ends_with("/verify");
+    let mut response = match handler(call).await? {
+        Reply::Response(response) => response,
+        other => return Ok(other),
+    };
+    let mut absent = json!({});
+    if let Some(data) = &mut response.data {
+        if data.get("verification_nonce") == Some(&json!("")) {
+            data.remove("verification_nonce");
+        }
+        if !is_verification && !data.contains_key("complete") {
+            absent = json!({
+                "nonce": "", "progress": 0, "pgp_fingerprints": null, "backup": false,
+                "verification_required": false,
+            });
+        }
+    }
+    Ok(for_older_clients(response, absent).into())
+}
+
 impl Vault {
-    /// Below either name.
-    pub(super) async fn new_shares_path(
-        &self,
-        session: &Session,
-        path: &str,
-        request: &Request,
-    ) -> Result<Response, VaultError> {
-        // The active node alone knows how far it is.
-        self.refuse_on_standby(request)?;
-        match (path, request.method) {
-            ("init", Method::Read) => Ok(self.rotation_status().await),
-            ("init", Method::Update) => self.begin_rotation(session, request).await,
-            ("init", Method::Delete) => self.cancel_rotation(),
-            ("update", Method::Update) => self.consent_to_rotation(session, request).await,
-            ("verify", Method::Read) => self.verification_status(),
-            ("verify", Method::Update) => self.verify_shares(session, request).await,
-            ("verify", Method::Delete) => self.restart_verification(),
-            // They would be encrypted with PGP keys, which nobody can give.
-            ("backup", Method::Read) => bad("no backed-up keys found"),
-            ("backup", Method::Delete) => Ok(Response::default()),
-            ("init" | "update" | "verify" | "backup", _) => Err(VaultError::UnsupportedOperation),
-            _ => Err(VaultError::UnsupportedPath),
-        }
-    }
-
-    /// `sys/rekey/…`, where the fields are what Vault's clients read.
-    pub(super) async fn rekey_path(
-        &self,
-        session: &Session,
-        step: &str,
-        request: &Request,
-    ) -> Result<Response, VaultError> {
-        let mut response = self.new_shares_path(session, step, request).await?;
-        let mut absent = json!({});
-        if let Some(data) = &mut response.data {
-            if data.get("verification_nonce") == Some(&json!("")) {
-                data.remove("verification_nonce");
-            }
-            if step != "verify" && !data.contains_key("complete") {
-                absent = json!({
-                    "nonce": "", "progress": 0, "pgp_fingerprints": null, "backup": false,
-                    "verification_required": false,
-                });
-            }
-        }
-        Ok(for_older_clients(response, absent))
-    }
-
     async fn rotation_status(&self) -> Response {
         let required = self.seal_config().await.map(|now| now.secret_threshold);
         let consents = lock(&self.consents);
@@ -392,3 +424,34 @@ fn new_shares(nonce: &str, shares: &[Zeroizing<Vec<u8>>], verification_nonce: &s
         "verification_nonce": verification_nonce,
     })))
 }
+
+const ROTATION_REQUEST: Schema = Schema::new(
+    "RotationRequest",
+    "secret_shares         integer!  How many key shares to make.
+     secret_threshold      integer!  Shares needed to unseal.
+     pgp_keys              [string]  Not supported.
+     backup                boolean   Not supported.
+     require_verification  boolean   Activate the new shares only after verification.",
+);
+pub(super) const SHARE_REQUEST: Schema = Schema::new(
+    "ShareRequest",
+    "key    string!  A key share, in hexadecimal or base64.
+     nonce  string!  The nonce of the operation.",
+);
+const ROTATION: Schema = Schema::new(
+    "Rotation",
+    "started                boolean
+     complete               boolean    The rotation has finished.
+     nonce                  string
+     t                      integer    Shares that will be needed.
+     n                      integer    Total new shares.
+     progress               integer    Shares submitted.
+     required               integer    Shares needed now.
+     keys                   [string]   The new shares in hexadecimal.
+     keys_base64            [string]   The same in base64.
+     backup                 boolean    Always false.
+     pgp_fingerprints       [string]?  Always null.
+     verification_required  boolean    The new shares await verification.
+     verification_nonce     string     The nonce for verification.
+     warnings               [string]   Below sys/rekey, which has no envelope.",
+);

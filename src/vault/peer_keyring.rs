@@ -6,11 +6,11 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 
-use super::router::data;
 use super::seal_state::Unsealed;
 use super::storage::{Batch, Committed, PEER_KEYRING, SUCCESSION, Session, decryption_failed};
 use super::{Response, Vault, VaultError, lock, object};
 use crate::barrier::UnsealKey;
+use crate::logical::data;
 use crate::membership::rotation::{Phase, Step};
 use crate::membership::{Keyring, KeyringWatch, MemberKey, PeerKeys, Rotation};
 use crate::physical::Reader;

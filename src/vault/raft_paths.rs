@@ -1,84 +1,40 @@
-//! `sys/storage/raft/…` behind a token: who takes part, and who answers for
-//! which path.
+//! `sys/storage/raft/…`: the membership, the peer keyring and the last restore.
 
 use serde_json::{Value, json};
 
-use super::router::data;
-use super::storage::Session;
-use super::sys_paths::only;
-use super::{Method, Request, Response, Vault, VaultError, lock, object, unsupported};
-use crate::physical::{MemberWish, RaftRole};
+use super::{Response, Vault, VaultError, lock, object, unsupported};
+use crate::logical::{Schema, data};
+use crate::vault::pipeline::{Call, Route};
 
-/// What only the active node can answer, reads included: it alone knows how
-/// the others are doing, and it alone restores.
-pub(super) const ACTIVE_ONLY: [&str; 5] = [
-    "sys/storage/raft/autopilot/",
-    "sys/storage/raft/keyring",
-    "sys/storage/raft/restore/",
-    "sys/storage/raft/snapshot-auto/",
-    "sys/storage/raft/snapshot-load",
-];
+pub(in crate::vault) fn routes() -> Vec<Route> {
+    vec![
+        Route::new("storage/raft/configuration")
+            .read("raft-read-configuration", "Read the committed membership.")
+            .returns(RAFT_CONFIGURATION)
+            .run(async |call| call.vault.configuration().await),
+        Route::new("storage/raft/restore/status")
+            .on_active()
+            .read(
+                "raft-read-restore-status",
+                "Read the last restore's status.",
+            )
+            .returns(RESTORE_STATUS)
+            .run(restore_status),
+        Route::new("storage/raft/keyring")
+            .on_active()
+            .read(
+                "raft-read-keyring",
+                "List the TLS keys of the cluster port.",
+            )
+            .returns(PEER_KEYRING)
+            .run(async |call| call.vault.keyring_status(&call.session).await),
+        Route::new("storage/raft/keyring/rotate")
+            .write("raft-rotate-keyring", "Rotate the cluster port's TLS key.")
+            .run(async |call| call.vault.rotate_keyring(&call.session).await),
+    ]
+}
 
 impl Vault {
-    /// `None` asks for another try.
-    pub(super) async fn raft_path(
-        &self,
-        session: &Session,
-        path: &str,
-        request: &Request,
-    ) -> Result<Option<Response>, VaultError> {
-        if self.backend.raft_role() == RaftRole::None {
-            return Err(VaultError::UnsupportedPath);
-        }
-        if let Some(rest) = path.strip_prefix("autopilot/") {
-            return self.autopilot_path(session, rest, request).await;
-        }
-        if let Some(rest) = path.strip_prefix("snapshot-auto/") {
-            return self.auto_snapshot_path(session, rest, request).await;
-        }
-        if let Some(id) = path.strip_prefix("snapshot-load/") {
-            return self.loaded_snapshot(id, request).map(Some);
-        }
-        let wish = match path {
-            "snapshot-load" => return self.loaded_snapshot("", request).map(Some),
-            "configuration" => {
-                only(request, Method::Read)?;
-                return self.configuration().await.map(Some);
-            }
-            // What `http` does not stream.
-            "snapshot" | "snapshot-force" => return Err(VaultError::UnsupportedOperation),
-            "restore/status" => {
-                only(request, Method::Read)?;
-                let mut status = self.restore_status();
-                // A client polls while a restore runs; the list would describe the old state.
-                if lock(&self.restore_trace).is_under_way() {
-                    return Ok(Some(data(status)));
-                }
-                status.insert(
-                    "unsupported".to_owned(),
-                    json!(unsupported::report(session).await?),
-                );
-                return Ok(Some(data(status)));
-            }
-            "keyring" => {
-                only(request, Method::Read)?;
-                return self.keyring_status(session).await.map(Some);
-            }
-            "keyring/rotate" => {
-                only(request, Method::Update)?;
-                return self.rotate_keyring(session).await;
-            }
-            "transfer-leader" => {
-                return self.transfer_leader(request).await.map(Some);
-            }
-            "remove-peer" => MemberWish::Remove,
-            "promote" => MemberWish::Promote,
-            "demote" => MemberWish::Demote,
-            _ => return Err(VaultError::UnsupportedPath),
-        };
-        self.change_member(wish, request).await.map(Some)
-    }
-
     async fn configuration(&self) -> Result<Response, VaultError> {
         let (index, servers) = self.backend.committed_servers().await?;
         let servers: Vec<Value> = servers
@@ -97,3 +53,53 @@ impl Vault {
         Ok(data(object(config)))
     }
 }
+
+async fn restore_status(call: Call) -> Result<Response, VaultError> {
+    let mut status = call.vault.restore_status();
+    // During a restore, the list would describe the old state.
+    if !lock(&call.vault.restore_trace).is_under_way() {
+        status.insert(
+            "unsupported".to_owned(),
+            json!(unsupported::report(&call.session).await?),
+        );
+    }
+    Ok(data(status))
+}
+
+const RAFT_CONFIGURATION: Schema =
+    Schema::new("RaftConfiguration", "config  RaftServers!").with(&[RAFT_SERVERS]);
+const PEER_KEYRING: Schema = Schema::new(
+    "PeerKeyring",
+    "phase            string!
+     active_key_id    string!
+     keys             [object]!  id and created_time.
+     rotation_period  integer!   Seconds.
+     waiting_for      [string]!  Members that do not have the keys yet.",
+);
+const RESTORE_STATUS: Schema = Schema::new(
+    "RestoreStatus",
+    "node_id      string!   The active node.
+     phase        string!   none, verifying, restoring, done or failed.
+     bytes_done   integer!  Bytes of the archive read in this phase.
+     bytes_total  integer!  Bytes to read in this phase.
+     force        boolean!
+     founds       boolean!  The archive bootstrapped a new cluster.
+     unsupported  [object]  Stored features that are not served: kind, name and effect.
+     begun        time?!
+     ended        time?!
+     error        string?!",
+);
+const RAFT_SERVERS: Schema = Schema::new(
+    "RaftServers",
+    "index    integer!
+     servers  [RaftServer]!",
+)
+.with(&[RAFT_SERVER]);
+const RAFT_SERVER: Schema = Schema::new(
+    "RaftServer",
+    "node_id           string!
+     address           string!
+     leader            boolean!
+     protocol_version  string!
+     voter             boolean!",
+);

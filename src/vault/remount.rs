@@ -9,14 +9,12 @@ use std::collections::VecDeque;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::fields::Fields;
 use super::mount_paths::{PROTECTED, is_sound};
 use super::mounts::MountTable;
-use super::router::{data, data_twice};
 use super::storage::{Committed, Session, malformed};
-use super::sys_paths::only;
-use super::unseal::bad;
-use super::{Method, Request, Response, Vault, VaultError, object, uuid};
+use super::{Request, Response, Vault, VaultError, object, uuid};
+use crate::logical::{Access, Fields, Schema, bad, data, data_twice};
+use crate::vault::pipeline::Route;
 
 /// The last moves, the newest one first.
 const MOVES: &str = "core/remounts";
@@ -33,29 +31,22 @@ struct Move {
     target: String,
 }
 
-impl Vault {
-    /// `remount` and `remount/status/ID`; `None` asks for another try.
-    pub(super) async fn remount_path(
-        &self,
-        session: &Session,
-        path: &str,
-        request: &Request,
-    ) -> Result<Option<Response>, VaultError> {
-        match path {
-            "remount" => {
-                only(request, Method::Update)?;
-                self.remount(session, request).await
-            }
-            _ => {
-                let id = path.strip_prefix("remount/status/");
-                let id = id.filter(|id| !id.is_empty());
-                let id = id.ok_or(VaultError::UnsupportedPath)?;
-                only(request, Method::Read)?;
-                status(session, id).await.map(Some)
-            }
-        }
-    }
+pub(in crate::vault) fn routes() -> Vec<Route> {
+    vec![
+        Route::new("remount")
+            .access(Access::Sudo)
+            .write("remount", "Move a mount to another path.")
+            .takes(REMOUNT_REQUEST)
+            .returns(REMOUNTED)
+            .run(async |call| call.vault.remount(&call.session, &call.request).await),
+        Route::new("remount/status/{migration_id}")
+            .read("remount-status", "Read one of the last hundred moves.")
+            .returns(REMOUNT_STATUS)
+            .run(async |call| status(&call.session, call.param("migration_id")).await),
+    ]
+}
 
+impl Vault {
     async fn remount(
         &self,
         session: &Session,
@@ -97,7 +88,7 @@ impl Vault {
         batch.expect(MOVES, stored.as_deref());
         let json = serde_json::to_vec(&moves).expect("plain fields always encode");
         batch.put(MOVES, &json);
-        match self.commit(batch).await? {
+        match self.commit_queued(batch).await? {
             Committed::Conflict => Ok(None),
             Committed::Applied => {
                 let source = &moves[0].source;
@@ -180,6 +171,21 @@ fn ends(from: &str, to: &str) -> Result<(String, String), VaultError> {
     }
     Ok((source, target))
 }
+
+const REMOUNT_REQUEST: Schema = Schema::new(
+    "RemountRequest",
+    "from  string!
+     to    string!",
+);
+const REMOUNTED: Schema = Schema::new(
+    "Remounted",
+    "migration_id  string!  Identifies the move in sys/remount/status.",
+);
+const REMOUNT_STATUS: Schema = Schema::new(
+    "RemountStatus",
+    "migration_id    string!
+     migration_info  object!  source_mount, target_mount, and status: success.",
+);
 
 #[cfg(test)]
 mod tests {

@@ -10,15 +10,14 @@ use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
 use super::consent::{Consent, GivenShare, Purpose, must_open_seal, once_more, refuse_while_done};
-use super::fields::Fields;
+use super::new_shares::SHARE_REQUEST;
 use super::rotation_paths::{KEYRING_CHANGED, stored_seal_config};
-use super::router::{data, for_older_clients};
 use super::storage::{Committed, Session};
-use super::sys_paths::only;
 use super::tokens::{self, ROOT_TOKEN_BYTES};
-use super::unseal::bad;
-use super::{Method, Request, Response, Vault, VaultError, lock, object, random_text};
+use super::{Request, Response, Vault, VaultError, lock, object, random_text};
 use crate::barrier::KEYRING_PATH;
+use crate::logical::{Access, Body, Fields, Handler, Reply, Schema, bad, data, for_older_clients};
+use crate::vault::pipeline::{Call, Route};
 
 /// A root token that waits for consent.
 pub(super) struct RootGeneration {
@@ -29,56 +28,80 @@ pub(super) struct RootGeneration {
     is_being_made: bool,
 }
 
+/// The same operations under OpenBao's paths and under Vault's.
+macro_rules! generation_routes {
+    ($name:literal, $body:expr) => {
+        [
+            Route::new(concat!($name, "/attempt"))
+                .read(concat!($name, "-read-progress"), "Read the progress.")
+                .responds(200, $body)
+                .responds(405, Body::ERRORS)
+                .run(async |call| call.vault.root_generation_status(&call.session, "").await)
+                .write(
+                    concat!($name, "-initialize"),
+                    "Start generating a root token.",
+                )
+                .takes(ROOT_GENERATION_REQUEST)
+                .responds(200, $body)
+                .responds(405, Body::ERRORS)
+                .run(async |call| {
+                    call.vault
+                        .begin_root_generation(&call.session, &call.request)
+                        .await
+                })
+                .delete(concat!($name, "-cancel"), "Cancel the attempt.")
+                .responds(405, Body::ERRORS)
+                .run(async |call| call.vault.cancel_root_generation()),
+            Route::new(concat!($name, "/update"))
+                .write(concat!($name, "-update"), "Submit a key share.")
+                .takes(SHARE_REQUEST)
+                .responds(200, $body)
+                .responds(405, Body::ERRORS)
+                .run(async |call| {
+                    let given = GivenShare::of(&call.request, Purpose::RootToken)?;
+                    call.vault
+                        .consent_to_root_token(&call.session, &given)
+                        .await
+                }),
+        ]
+    };
+}
+
+pub(in crate::vault) fn routes() -> Vec<Route> {
+    let openbao = generation_routes!("generate-root-token", Body::Data(ROOT_GENERATION));
+    let vault = generation_routes!("generate-root", Body::Json(ROOT_GENERATION))
+        .map(|route| route.access(Access::Unauthenticated).around(without_token));
+    // Only the active node holds the submitted shares.
+    openbao
+        .into_iter()
+        .chain(vault)
+        .map(Route::on_active)
+        .collect()
+}
+
+/// Serves Vault's paths if the listener enables them, with the fields that its clients read.
+async fn without_token(mut call: Call, handler: Handler<Call>) -> Result<Reply, VaultError> {
+    if !call.request.may_generate_root {
+        return Err(VaultError::SwitchedOff);
+    }
+    call.session = call.vault.session().await?.into();
+    let response = match handler(call).await? {
+        Reply::Response(response) => response,
+        other => return Ok(other),
+    };
+    let token = response
+        .data
+        .as_ref()
+        .and_then(|data| data.get("encoded_token"))
+        .cloned();
+    let absent = json!({
+        "nonce": "", "encoded_token": "", "pgp_fingerprint": "", "otp": "", "otp_length": 0,
+        "encoded_root_token": token.unwrap_or_else(|| json!("")),
+    });
+    Ok(for_older_clients(response, absent).into())
+}
+
 impl Vault {
-    /// Vault's name, which asks for no token: where the listener has it so.
-    ///
-    /// # Errors
-    /// `SwitchedOff` elsewhere.
-    pub(super) async fn open_root_generation(
-        &self,
-        step: &str,
-        request: &Request,
-    ) -> Result<Response, VaultError> {
-        if !request.may_generate_root {
-            return Err(VaultError::SwitchedOff);
-        }
-        self.refuse_on_standby(request)?;
-        let session = self.session().await?;
-        let response = self.root_generation_path(&session, step, request).await?;
-        let told = response.data.as_ref();
-        let token = told.and_then(|told| told.get("encoded_token")).cloned();
-        let absent = json!({
-            "nonce": "", "encoded_token": "", "pgp_fingerprint": "", "otp": "", "otp_length": 0,
-            "encoded_root_token": token.unwrap_or_else(|| json!("")),
-        });
-        Ok(for_older_clients(response, absent))
-    }
-
-    /// Below either name.
-    pub(super) async fn root_generation_path(
-        &self,
-        session: &Session,
-        step: &str,
-        request: &Request,
-    ) -> Result<Response, VaultError> {
-        // The active node alone knows how far it is.
-        self.refuse_on_standby(request)?;
-        match step {
-            "attempt" => match request.method {
-                Method::Read => self.root_generation_status(session, "").await,
-                Method::Update => self.begin_root_generation(session, request).await,
-                Method::Delete => self.cancel_root_generation(),
-                _ => Err(VaultError::UnsupportedOperation),
-            },
-            "update" => {
-                only(request, Method::Update)?;
-                let given = GivenShare::of(request, Purpose::RootToken)?;
-                self.consent_to_root_token(session, &given).await
-            }
-            _ => Err(VaultError::UnsupportedPath),
-        }
-    }
-
     fn cancel_root_generation(&self) -> Result<Response, VaultError> {
         let generation = &mut lock(&self.consents).root_generation;
         if generation.as_ref().is_some_and(|now| now.is_being_made) {
@@ -234,3 +257,22 @@ fn mask(token: &str, one_time_password: &str) -> String {
     let bytes = token.bytes().zip(one_time_password.bytes());
     BASE64.encode(bytes.map(|(left, right)| left ^ right).collect::<Vec<u8>>())
 }
+
+const ROOT_GENERATION_REQUEST: Schema = Schema::new(
+    "RootGenerationRequest",
+    "otp      string  One-time password of a root token's length; generated by default.
+     pgp_key  string  Not supported.",
+);
+const ROOT_GENERATION: Schema = Schema::new(
+    "RootGeneration",
+    "started             boolean!
+     complete            boolean!  The token was generated.
+     progress            integer!  Shares submitted.
+     required            integer!  Shares needed.
+     nonce               string
+     otp                 string    One-time password, returned only at the start.
+     otp_length          integer
+     encoded_token       string    Base64, without padding, of the token XOR the one-time password.
+     encoded_root_token  string    Its name below sys/generate-root.
+     pgp_fingerprint     string",
+);

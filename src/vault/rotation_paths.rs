@@ -9,13 +9,14 @@ use std::time::{Duration, SystemTime};
 
 use super::init::put_seal;
 use super::seal_state::{SealConfig, Unsealed};
-use super::storage::{Batch, Committed, SEAL_CONFIG, Session, decryption_failed};
-use super::sys_paths::only;
-use super::{Method, Request, Response, Vault, VaultError, rfc3339};
+use super::storage::{Batch, SEAL_CONFIG, Session, decryption_failed};
+use super::{Response, Vault, VaultError, rfc3339};
 use crate::barrier::{
     Barrier, KEYRING_PATH, Keyring, ROOT_KEY_PATH, RootKey, UPGRADES, UnsealKey, upgrade_path,
 };
+use crate::logical::Access;
 use crate::physical::Reader;
+use crate::vault::pipeline::Route;
 
 /// How long a node may be behind a rotation and still follow.
 const UPGRADES_KEPT_FOR: Duration = Duration::from_secs(120);
@@ -23,28 +24,27 @@ const UPGRADES_KEPT_FOR: Duration = Duration::from_secs(120);
 /// Somebody else replaced a key while shares were given.
 pub(super) const KEYRING_CHANGED: &str = "the keyring was changed meanwhile: give the shares again";
 
-impl Vault {
-    /// `sys/rotate`, `sys/rotate/keyring` and `sys/rotate/root`; `None` asks for
-    /// another try.
-    pub(super) async fn rotation_path(
-        &self,
-        session: &Session,
-        path: &str,
-        request: &Request,
-    ) -> Result<Option<Response>, VaultError> {
-        match path {
-            "rotate" | "rotate/keyring" => {
-                only(request, Method::Update)?;
-                self.rotate_barrier_key(session).await
-            }
-            "rotate/root" => {
-                only(request, Method::Update)?;
-                self.rotate_root_key(session).await
-            }
-            _ => Err(VaultError::UnsupportedPath),
-        }
-    }
+pub(in crate::vault) fn routes() -> Vec<Route> {
+    vec![
+        Route::new("rotate")
+            .access(Access::Sudo)
+            .write("encryption-key-rotate", "Rotate the encryption key.")
+            .run(async |call| call.vault.rotate_barrier_key(&call.session).await),
+        Route::new("rotate/keyring")
+            .access(Access::Sudo)
+            .write("rotate-keyring", "Rotate the encryption key.")
+            .run(async |call| call.vault.rotate_barrier_key(&call.session).await),
+        Route::new("rotate/root")
+            .access(Access::Sudo)
+            .write(
+                "rotate-root",
+                "Rotate the root key and keep the key shares.",
+            )
+            .run(async |call| call.vault.rotate_root_key(&call.session).await),
+    ]
+}
 
+impl Vault {
     async fn rotate_barrier_key(&self, session: &Session) -> Result<Option<Response>, VaultError> {
         let held = &session.unsealed;
         let now = rfc3339(SystemTime::now());
@@ -58,9 +58,8 @@ impl Vault {
         batch.put(ROOT_KEY_PATH, &next.keyring().root_key_entry());
         let path = upgrade_path(before);
         batch.put_plain(&path, held.barrier.encrypt(&path, &upgrade));
-        let committed = self.commit(batch).await?;
-        tracing::info!(term = before + 1, "a new key encrypts from now on");
-        Ok(done(committed))
+        let committed = self.finish(batch, Response::default()).await?;
+        Ok(committed.inspect(|_| tracing::info!(term = before + 1, "rotated the encryption key")))
     }
 
     // The shares stay: what they open holds another root key now.
@@ -68,7 +67,7 @@ impl Vault {
         let held = &session.unsealed;
         let config = stored_seal_config(session).await?;
         let batch = rotated(held, RootKey::generate(), &held.unseal_key, &config);
-        Ok(done(self.commit(batch).await?))
+        self.finish(batch, Response::default()).await
     }
 
     /// Ends the time in which a node may follow a rotation that it missed: who
@@ -113,11 +112,4 @@ pub(super) fn rotated<'a>(
     batch.delete("core/master");
     put_seal(&mut batch, &keyring, unseal_key, config);
     batch
-}
-
-fn done(committed: Committed) -> Option<Response> {
-    match committed {
-        Committed::Applied => Some(Response::default()),
-        Committed::Conflict => None,
-    }
 }

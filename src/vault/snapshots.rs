@@ -11,11 +11,11 @@ use serde_json::{Map, Value, json};
 use super::archived::{Archived, PeerKeyringAfter};
 use super::policies::Operation;
 use super::restore_status::{Progress, RestoreTurn, Restoring};
-use super::router::data;
 use super::seal_state::{OpenError, SHAMIR, SealConfig, Unsealed};
 use super::storage::{PEER_KEYRING, SUCCESSION, Session};
 use super::{Response, Vault, VaultError, lock, object, unsupported};
 use crate::barrier::UnsealKey;
+use crate::logical::data;
 use crate::physical::{ArchiveSource, EntryIterator, RestoreEntries};
 use crate::snapshot::archive::{ArchiveMeta, ArchiveServer, ArchiveWriter};
 
@@ -113,8 +113,8 @@ impl Vault {
     /// `Sealed`, `PermissionDenied`, `Unavailable` without a quorum.
     pub async fn snapshot_save(&self, token: Option<&str>) -> Result<SnapshotSource, VaultError> {
         let session = self.session().await?;
-        let permit = self.permit_to(&session, token, Operation::Read, SNAPSHOT);
-        let _permit = permit.await?;
+        self.authorize_endpoint(&session, token, Operation::Read, SNAPSHOT)
+            .await?;
         self.needs_raft_storage()?;
         let source = self.backend.archive_source().await?;
         Ok(SnapshotSource {
@@ -247,10 +247,10 @@ impl Vault {
             if !matches!(permit, Err(VaultError::NotAllowed)) {
                 break;
             }
-            let asked = self.permit_to(&session, token, Operation::Update, way);
+            let asked = self.authorize_endpoint(&session, token, Operation::Update, way);
             permit = asked.await;
         }
-        let _permit = permit?;
+        permit?;
         match loads {
             // Not after gigabytes were sent.
             false => self.needs_raft_storage(),
@@ -271,8 +271,8 @@ impl Vault {
             return Err(VaultError::Standby);
         }
         let session = self.session().await?;
-        let permit = self.permit_to(&session, token, Operation::Update, path);
-        let _permit = permit.await?;
+        self.authorize_endpoint(&session, token, Operation::Update, path)
+            .await?;
         self.needs_raft_storage()
     }
 

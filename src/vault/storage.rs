@@ -8,6 +8,7 @@ use zeroize::Zeroizing;
 use super::seal_state::Unsealed;
 use super::{Vault, VaultError};
 use crate::barrier::{Barrier, BarrierError, KEYRING_PATH};
+pub(super) use crate::logical::malformed;
 use crate::physical::{PhysicalError, RaftRole, Reader, VALUE_BYTES_MAX};
 use crate::types::{Operation, Outcome, Precondition, StoredValue, Transaction};
 
@@ -28,6 +29,7 @@ pub(super) const LOCAL_AUDIT: &str = "core/local-audit";
 pub(super) const INDEX_HEADER_KEY: &str = "core/index-header-hmac-key";
 
 /// One picture of storage with the keys that fit it.
+#[derive(Clone)]
 pub(super) struct Session {
     pub(super) reader: Arc<dyn Reader>,
     pub(super) unsealed: Arc<Unsealed>,
@@ -126,6 +128,34 @@ impl<'a> Batch<'a> {
         })
     }
 
+    /// Appends this batch's preconditions and writes to `other`.
+    pub(super) fn move_into(mut self, other: &mut Transaction) {
+        append(other, &mut self.transaction);
+    }
+
+    /// Takes over the preconditions and writes of `other`.
+    pub(super) fn take_from(&mut self, other: &mut Transaction) {
+        append(&mut self.transaction, other);
+    }
+
+    /// The keys that the batch both expects and changes.
+    pub(super) fn read_and_written(&self) -> Vec<String> {
+        let is_written = |read: &&String| {
+            self.transaction
+                .operations
+                .iter()
+                .any(|operation| match operation {
+                    Operation::Put { key, .. } | Operation::Delete { key } => key == *read,
+                })
+        };
+        let read = self
+            .transaction
+            .preconditions
+            .iter()
+            .map(|precondition| &precondition.key);
+        read.filter(is_written).cloned().collect()
+    }
+
     /// Whether it would change nothing.
     pub(super) fn is_empty(&self) -> bool {
         self.transaction.operations.is_empty()
@@ -153,6 +183,11 @@ impl<'a> Batch<'a> {
     }
 }
 
+fn append(to: &mut Transaction, from: &mut Transaction) {
+    to.preconditions.append(&mut from.preconditions);
+    to.operations.append(&mut from.operations);
+}
+
 /// Whether a batch took effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Committed {
@@ -167,6 +202,15 @@ impl Vault {
     }
 
     pub(super) async fn commit(&self, batch: Batch<'_>) -> Result<Committed, PhysicalError> {
+        let changed = self.commit_or_conflict(batch).await?;
+        Ok(changed.map_or(Committed::Applied, |_| Committed::Conflict))
+    }
+
+    /// Returns the key whose precondition failed, or `None` if the batch was applied.
+    pub(super) async fn commit_or_conflict(
+        &self,
+        batch: Batch<'_>,
+    ) -> Result<Option<String>, PhysicalError> {
         let bytes_max = self.entry_bytes_max();
         for (path, bytes) in batch.large_values(bytes_max) {
             tracing::warn!(
@@ -187,9 +231,9 @@ impl Vault {
         match outcome? {
             Outcome::Applied => {
                 self.expiry.look_at(leases);
-                Ok(Committed::Applied)
+                Ok(None)
             }
-            Outcome::PreconditionFailed { .. } => Ok(Committed::Conflict),
+            Outcome::PreconditionFailed { key } => Ok(Some(key)),
             Outcome::RestoreRefused { reason } => Err(PhysicalError::Refused {
                 reason: reason.to_owned(),
             }),
@@ -241,9 +285,4 @@ fn not_running_is_sealed(error: PhysicalError) -> VaultError {
 
 pub(super) fn decryption_failed(error: BarrierError) -> VaultError {
     VaultError::Internal(format!("decryption failed: {error}"))
-}
-
-/// A stored entry that does not parse; never quotes it.
-pub(super) fn malformed(path: &str) -> VaultError {
-    VaultError::Internal(format!("decode {path}: unexpected content"))
 }

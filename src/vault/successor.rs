@@ -27,9 +27,9 @@ use super::archived::OpeningEntries;
 use super::join::STORAGE_POLL;
 use super::seal_state::{SealConfig, SealState, Unsealed};
 use super::storage::Session;
-use super::unseal::bad;
 use super::{Vault, VaultError, lock};
 use crate::barrier::{STORED_ROOT_KEY_PATH, UnsealKey};
+use crate::logical::bad;
 
 /// The longest root key, as it is stored, that is left word of: in bytes, ten times
 /// what it takes. A forged archive may hold anything.

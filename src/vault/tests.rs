@@ -192,7 +192,7 @@ impl Node {
         unseal(&self.vault, shares).await
     }
 
-    async fn call(
+    pub(super) async fn call(
         &self,
         method: Method,
         path: &str,
@@ -223,7 +223,7 @@ fn key(text: &str) -> UnsealRequest {
     }
 }
 
-pub(super) fn request(
+pub(crate) fn request(
     method: Method,
     path: &str,
     token: Option<&str>,

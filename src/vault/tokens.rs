@@ -18,10 +18,11 @@
 
 mod accessors;
 mod batch_token;
-pub(super) mod cidrs;
+mod cidrs;
 mod creation;
 mod lease;
 mod login;
+mod lookup;
 mod new_token;
 mod policies;
 mod renewal;
@@ -41,16 +42,14 @@ use serde_json::{Map, Value, json};
 use subtle::ConstantTimeEq;
 use zeroize::Zeroizing;
 
-use super::fields::Fields;
 use super::policies::{Ask, Operation};
-use super::router::data;
 use super::storage::{Batch, Session, malformed};
-use super::unseal::bad;
-use super::{Method, Request, Response, Vault, VaultError, lock, object, rfc3339};
+use super::{Request, Vault, VaultError, lock, object, rfc3339};
+use crate::logical::bad;
 use crate::types::StoredValue;
+use crate::vault::pipeline::Route;
 
 pub(super) use lease::{LEASES, Lifetime};
-pub(super) use login::Grant;
 pub(super) use new_token::NewToken;
 pub(super) use policies::matches as matches_glob;
 pub(super) use revocation::{is_due, put_removal};
@@ -274,6 +273,20 @@ impl Token {
     }
 }
 
+/// The routes of `auth/token/`.
+pub(super) fn routes() -> Vec<Route> {
+    [
+        lookup::routes(),
+        creation::routes(),
+        renewal::routes(),
+        revocation::routes(),
+        roles::routes(),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
+}
+
 /// Where the token of this name is.
 pub(super) fn id_path(name: &str) -> String {
     format!("{ID_PREFIX}{name}")
@@ -329,7 +342,7 @@ pub(super) fn put_root_token(batch: &mut Batch<'_>, salt: &str) -> Zeroizing<Str
 impl Vault {
     /// Whose token it is, for what is no logical path. One of limited uses is not
     /// taken: they are counted where requests are routed. What it may do,
-    /// `policies::gate` finds out.
+    /// `pipeline` finds out.
     pub(super) async fn authenticate(
         &self,
         session: &Session,
@@ -404,68 +417,6 @@ impl Vault {
         let lifetime = lease::lifetime(session, token).await?;
         let now = self.clock.now();
         Ok(lifetime.is_some_and(|lifetime| lifetime.lasts(now)))
-    }
-
-    /// `auth/token/…`; `None` asks for another try.
-    pub(super) async fn token_path(
-        &self,
-        session: &Session,
-        caller: &Token,
-        path: &str,
-        request: &Request,
-    ) -> Result<Option<Response>, VaultError> {
-        let fields = Fields::of(request.body.as_ref());
-        if let Some(role) = path.strip_prefix("roles/") {
-            return self.role_path(session, role, request).await;
-        }
-        if let Some(role) = path.strip_prefix("create/") {
-            super::sys_paths::only(request, Method::Update)?;
-            let role = roles::to_create_with(session, role).await?;
-            return self
-                .create_token(session, caller, request, Some(&role))
-                .await;
-        }
-        match (path, request.method) {
-            ("lookup-self", Method::Read | Method::Update) | ("lookup", Method::Read) => {
-                self.look_up(session, caller).await.map(Some)
-            }
-            ("lookup", Method::Update) => {
-                let asked = Zeroizing::new(fields.text("token")?);
-                if asked.is_empty() {
-                    return self.look_up(session, caller).await.map(Some);
-                }
-                let found = self.live_token(session, &asked).await?;
-                let found = found.ok_or(VaultError::Forbidden("bad token"))?;
-                self.look_up(session, &found).await.map(Some)
-            }
-            ("create" | "create-orphan", Method::Update) => {
-                self.create_token(session, caller, request, None).await
-            }
-            ("renew" | "renew-self" | "renew-accessor", Method::Update) => {
-                self.renew_token(session, caller, path, fields).await
-            }
-            ("revoke" | "revoke-self" | "revoke-orphan" | "revoke-accessor", Method::Update) => {
-                self.revoke_token(session, caller, path, request)
-                    .await
-                    .map(Some)
-            }
-            ("lookup-accessor", Method::Update) => {
-                self.look_up_accessor(session, fields).await.map(Some)
-            }
-            ("accessors/", Method::List) => accessors::list(session).await.map(Some),
-            ("tidy", Method::Update) => Ok(Some(self.begin_tidying())),
-            ("lookup-self" | "lookup" | "create" | "create-orphan" | "tidy", _)
-            | ("renew" | "renew-self" | "renew-accessor" | "lookup-accessor", _)
-            | ("revoke" | "revoke-self" | "revoke-orphan" | "revoke-accessor", _)
-            | ("accessors" | "accessors/" | "roles", _) => Err(VaultError::UnsupportedOperation),
-            _ => Err(VaultError::UnsupportedPath),
-        }
-    }
-
-    async fn look_up(&self, session: &Session, token: &Token) -> Result<Response, VaultError> {
-        let lifetime = lease::lifetime(session, token).await?;
-        let now = self.clock.now();
-        Ok(data(token.entry.lookup(lifetime.as_deref(), now)))
     }
 }
 

@@ -5,33 +5,49 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 
-use super::fields::Fields;
-use super::router::data;
-use super::sys_paths::only;
-use super::unseal::bad;
-use super::{Method, Request, Response, VaultError, object};
+use super::{Request, Response, VaultError, object};
+use crate::logical::{Fields, Schema, bad, data};
+use crate::vault::pipeline::{Call, Route};
 
 const BYTES_DEFAULT: i64 = 32;
 const BYTES_MAX: i64 = 128 << 10;
 
-/// `random[/N|/SOURCE/N]` and `hash[/ALGORITHM]`.
-pub(super) fn tools_path(path: &str, request: &Request) -> Result<Response, VaultError> {
-    let (tool, rest) = path.split_once('/').unwrap_or((path, ""));
-    match tool {
-        "random" => {
-            only(request, Method::Update)?;
-            random(rest, request)
-        }
-        "hash" => {
-            only(request, Method::Update)?;
-            hash(rest, request)
-        }
-        _ => Err(VaultError::UnsupportedPath),
-    }
+pub(in crate::vault) fn routes() -> Vec<Route> {
+    vec![
+        Route::new("tools/random")
+            .tolerate_slash()
+            .write("generate-random", "Generate random bytes.")
+            .takes(RANDOM_REQUEST)
+            .returns(RANDOM)
+            .run(random),
+        Route::new("tools/random/{urlbytes}")
+            .write("generate-random-with-bytes", "Generate random bytes.")
+            .takes(RANDOM_FORMAT)
+            .returns(RANDOM)
+            .run(random),
+        Route::new("tools/random/{source}/{*urlbytes}")
+            .write(
+                "generate-random-with-source-and-bytes",
+                "Generate random bytes; the source is always the platform.",
+            )
+            .takes(RANDOM_FORMAT)
+            .returns(RANDOM)
+            .run(random),
+        Route::new("tools/hash")
+            .write("generate-hash", "Hash the input.")
+            .takes(HASH_REQUEST)
+            .returns(HASH)
+            .run(hash),
+        Route::new("tools/hash/{*urlalgorithm}")
+            .write("generate-hash-with-algorithm", "Hash the input.")
+            .takes(HASH_REQUEST)
+            .returns(HASH)
+            .run(hash),
+    ]
 }
 
-fn random(path: &str, request: &Request) -> Result<Response, VaultError> {
-    let (source, count) = path.split_once('/').unwrap_or(("", path));
+async fn random(call: Call) -> Result<Response, VaultError> {
+    let (source, count, request) = (call.param("source"), call.param("urlbytes"), &call.request);
     if !["", "platform", "seal", "all"].contains(&source) {
         return bad(format!(
             "unsupported entropy source {source:?}; must be \"platform\" or \"seal\", or \"all\""
@@ -80,9 +96,9 @@ fn count_of(request: &Request, fields: Fields<'_>) -> Result<i64, VaultError> {
     }
 }
 
-fn hash(path: &str, request: &Request) -> Result<Response, VaultError> {
-    let fields = Fields::of(request.body.as_ref());
-    let named = match path {
+async fn hash(call: Call) -> Result<Response, VaultError> {
+    let fields = call.fields();
+    let named = match call.param("urlalgorithm") {
         "" => fields.text("algorithm")?,
         algorithm => algorithm.to_owned(),
     };
@@ -119,16 +135,35 @@ fn encoding(format: &str, default: &str) -> Option<fn(&[u8]) -> String> {
     }
 }
 
+const RANDOM_REQUEST: Schema = Schema::new(
+    "RandomRequest",
+    "bytes   integer  1 to 131072; 32 by default.
+     format  string   base64 or hex.",
+);
+const RANDOM_FORMAT: Schema = Schema::new("RandomFormat", "format  string  base64 or hex.");
+const HASH_REQUEST: Schema = Schema::new(
+    "HashRequest",
+    "input      string!  In base64.
+     algorithm  string   sha2-224, sha2-256, sha2-384, sha2-512, sha3-256, sha3-384 or sha3-512.
+     format     string   hex or base64.",
+);
+const RANDOM: Schema = Schema::new("Random", "random_bytes  string!");
+const HASH: Schema = Schema::new("Hash", "sum  string!");
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn ask(path: &str, body: Value) -> Result<Response, VaultError> {
-        let body = Some(object(body));
-        tools_path(
-            path,
-            &super::super::tests::request(Method::Update, path, None, body),
-        )
+        tokio::runtime::Runtime::new().unwrap().block_on(async {
+            let node = crate::vault::tests::unsealed().await;
+            node.call(
+                crate::vault::Method::Update,
+                &format!("sys/tools/{path}"),
+                Some(body),
+            )
+            .await
+        })
     }
 
     // As a real OpenBao 2.7.2 answers.

@@ -8,6 +8,7 @@ use zeroize::Zeroizing;
 use super::seal_state::{OpenError, Unsealed};
 use super::{SealStatus, UnsealRequest, Vault, VaultError, lock, uuid};
 use crate::barrier::{BarrierError, KEY_BYTES, KEYRING_PATH, STORED_ROOT_KEY_PATH, UnsealKey};
+use crate::logical::bad;
 use crate::membership::PeerKeys;
 use crate::physical::RaftRole;
 use crate::seal::{Progress, Provided};
@@ -208,8 +209,4 @@ fn wrong_shares<T>() -> Result<T, VaultError> {
         "unable to retrieve stored keys: invalid key: failed to decrypt keys from storage: \
          cipher: message authentication failed",
     )
-}
-
-pub(super) fn bad<T>(text: impl Into<String>) -> Result<T, VaultError> {
-    Err(VaultError::BadRequest(text.into()))
 }

@@ -9,6 +9,7 @@ use serde_json::{Map, Value};
 
 use super::identity::IdentityStore;
 use super::mounts::{MountEntry, MountTable};
+use super::pipeline::routes_of;
 use super::policies::unenforceable_policies;
 use super::storage::{AUDIT, LOCAL_AUDIT, Session, malformed};
 use super::{Vault, VaultError, legacy_tables, text_field};
@@ -107,7 +108,7 @@ async fn collect(session: &Session, items: &mut Vec<Unsupported>) -> Result<(), 
                     );
                 }
             }
-        } else if !mount.is_served() {
+        } else if routes_of(mount).is_none() {
             let effect = match mount.table.is_auth() {
                 true => "logins and renewals fail",
                 false => "requests fail and its leases are not revoked",

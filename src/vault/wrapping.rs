@@ -8,14 +8,15 @@ use serde_json::{Map, Value, json};
 use zeroize::Zeroizing;
 
 use super::cubbyhole::{self, RESPONSE};
-use super::fields::nanoseconds;
-use super::router::{CONFLICTS_MAX, data};
+use super::pipeline::ATTEMPTS_MAX;
 use super::storage::{Batch, Committed, Session, malformed};
 use super::tokens::{self, NewToken, Token, Visitor};
-use super::unseal::bad;
 use super::{
     Method, Request, Response, Shape, Vault, VaultError, object, rfc3339, text_field, uuid,
 };
+use crate::logical::fields::nanoseconds;
+use crate::logical::{Access, Body, Schema, bad, data};
+use crate::vault::pipeline::{Call, Route};
 
 /// The right to nothing but the reply.
 const POLICY: &str = "response-wrapping";
@@ -118,60 +119,41 @@ fn whole(body: Map<String, Value>) -> Response {
     }
 }
 
+pub(in crate::vault) fn routes() -> Vec<Route> {
+    vec![
+        Route::new("wrapping/wrap")
+            .write("wrap", "Wrap the body; needs the header X-Vault-Wrap-TTL.")
+            .takes(Schema::OBJECT)
+            .responds(200, Body::Json(Schema::OBJECT))
+            .run(wrap_body),
+        Route::new("wrapping/lookup")
+            .access(Access::Unauthenticated)
+            .write(
+                "read-wrapping-properties",
+                "Read a wrapping token's origin.",
+            )
+            .takes(WRAPPING_TOKEN)
+            .returns(WRAPPING_PROPERTIES)
+            .responds(403, Body::ERRORS)
+            .run(look_up)
+            .also(Method::Read),
+        Route::new("wrapping/unwrap")
+            .access(Access::WrappingToken)
+            .write("unwrap", "Return the wrapped response, once.")
+            .takes(WRAPPING_TOKEN)
+            .responds(200, Body::Json(Schema::OBJECT))
+            .run(unwrap),
+        Route::new("wrapping/rewrap")
+            .write("rewrap", "Exchange a wrapping token for a new one.")
+            .takes(WRAPPING_TOKEN)
+            .responds(200, Body::Json(Schema::OBJECT))
+            .run(rewrap),
+    ]
+}
+
 impl Vault {
-    /// `sys/wrapping/…`; `None` asks for another try.
-    pub(super) async fn wrapping_path(
-        &self,
-        session: &Session,
-        path: &str,
-        request: &Request,
-        visitor: &mut Visitor,
-    ) -> Result<Option<Response>, VaultError> {
-        match (path, request.method) {
-            // Whoever has the token may know how old it is.
-            ("lookup", Method::Update | Method::Read) if request.wrap_ttl.is_some() => {
-                // One token would store any number of others.
-                return Err(VaultError::PermissionDenied);
-            }
-            ("lookup", Method::Update | Method::Read) => {
-                let (token, _) = self.wrapping_token(session, request).await?;
-                return about(session, &token).await.map(Some);
-            }
-            ("unwrap", Method::Update) => {
-                let (token, is_own) = self.wrapping_token(session, request).await?;
-                // Its own right to the reply is all that it has. Without another
-                // token, one in the body stands for the request's.
-                if !is_own && request.token.is_some() {
-                    let caller = self.identify(session, request, visitor).await?;
-
-                    let _permit = self.permit(session, &caller, request).await?;
-                }
-                return self.unwrapped(session, &token).await;
-            }
-            _ => {}
-        }
-        let caller = self.identify(session, request, visitor).await?;
-
-        let _permit = self.permit(session, &caller, request).await?;
-        match (path, request.method) {
-            ("wrap", Method::Update) if request.wrap_ttl.is_none() => {
-                bad("endpoint requires response wrapping to be used")
-            }
-            ("wrap", Method::Update) => {
-                let body = request.body.clone();
-                Ok(Some(data(body.unwrap_or_default())))
-            }
-            ("rewrap", Method::Update) => {
-                let (token, _) = self.wrapping_token(session, request).await?;
-                self.rewrapped(session, &token).await
-            }
-            ("wrap" | "unwrap" | "rewrap" | "lookup", _) => Err(VaultError::UnsupportedOperation),
-            _ => Err(VaultError::UnsupportedPath),
-        }
-    }
-
     /// The one in the body, or else the request's own; and which of them.
-    async fn wrapping_token(
+    pub(super) async fn wrapping_token(
         &self,
         session: &Session,
         request: &Request,
@@ -216,7 +198,7 @@ impl Vault {
         let body = serde_json::from_str(&body).map_err(|_| malformed("cubbyhole/"))?;
         let mut batch = session.batch();
         put_removal(session, &mut batch, token).await?;
-        Ok(match self.commit(batch).await? {
+        Ok(match self.commit_queued(batch).await? {
             Committed::Conflict => None,
             Committed::Applied => Some(whole(body)),
         })
@@ -241,7 +223,7 @@ impl Vault {
         put_removal(session, &mut batch, token).await?;
         let now = self.clock.now();
         let response = again.put(session, &mut batch, now, REWRAP).await?;
-        Ok(match self.commit(batch).await? {
+        Ok(match self.commit_queued(batch).await? {
             Committed::Conflict => None,
             Committed::Applied => Some(response),
         })
@@ -279,7 +261,7 @@ impl Vault {
             display_name: caller.map_or("", |caller| &caller.entry.display_name),
             accessor,
         };
-        for _ in 0..CONFLICTS_MAX {
+        for _ in 0..ATTEMPTS_MAX {
             let session = self.session().await?;
             let mut batch = session.batch();
             let now = self.clock.now();
@@ -294,6 +276,37 @@ impl Vault {
             "storage changed while the reply was wrapped: it is lost".to_owned(),
         ))
     }
+}
+
+async fn wrap_body(call: Call) -> Result<Response, VaultError> {
+    match call.request.wrap_ttl {
+        Some(_) => Ok(data(call.request.body.clone().unwrap_or_default())),
+        None => bad("endpoint requires response wrapping to be used"),
+    }
+}
+
+async fn look_up(Call { vault, request, .. }: Call) -> Result<Response, VaultError> {
+    if request.wrap_ttl.is_some() {
+        return Err(VaultError::PermissionDenied);
+    }
+    let session = vault.session().await?;
+    about(&session, &vault.wrapping_token(&session, &request).await?.0).await
+}
+
+async fn unwrap(call: Call) -> Result<Option<Response>, VaultError> {
+    let (token, _) = call
+        .vault
+        .wrapping_token(&call.session, &call.request)
+        .await?;
+    call.vault.unwrapped(&call.session, &token).await
+}
+
+async fn rewrap(call: Call) -> Result<Option<Response>, VaultError> {
+    let (token, _) = call
+        .vault
+        .wrapping_token(&call.session, &call.request)
+        .await?;
+    call.vault.rewrapped(&call.session, &token).await
 }
 
 fn forbidden<T>(text: &'static str) -> Result<T, VaultError> {
@@ -337,6 +350,17 @@ async fn put_removal(
     }
     tokens::put_removal(session, batch, token).await
 }
+
+const WRAPPING_TOKEN: Schema = Schema::new(
+    "WrappingToken",
+    "token  string  The request's own by default.",
+);
+const WRAPPING_PROPERTIES: Schema = Schema::new(
+    "WrappingProperties",
+    "creation_path  string!
+     creation_time  time!
+     creation_ttl   integer!",
+);
 
 #[cfg(test)]
 mod tests {

@@ -7,12 +7,7 @@ use crate::source::{is_test_file, product_code_of};
 
 /// What finds out whose token it is, and who calls that.
 const FINDERS: [&str; 2] = [".authenticate(", ".identify("];
-const ENTRANCES: [&str; 3] = [
-    "src/vault/policies/gate.rs",
-    // Hand it to the gate in the next lines.
-    "src/vault/router.rs",
-    "src/vault/wrapping.rs",
-];
+const ENTRANCES: [&str; 1] = ["src/vault/pipeline/authorization.rs"];
 
 fn bypasses(file: &TextFile) -> Vec<String> {
     if ENTRANCES.contains(&file.path.as_str()) || is_test_file(&file.path) {
@@ -22,7 +17,13 @@ fn bypasses(file: &TextFile) -> Vec<String> {
     let calls = code.lines().enumerate();
     let calls = calls.filter(|(_, line)| FINDERS.iter().any(|finder| line.contains(finder)));
     calls
-        .map(|(number, _)| format!("{}:{}: ask `permit_to` instead", file.path, number + 1))
+        .map(|(number, _)| {
+            format!(
+                "{}:{}: ask `authorize_endpoint` instead",
+                file.path,
+                number + 1
+            )
+        })
         .collect()
 }
 
@@ -40,5 +41,5 @@ fn planted_bypass_is_found() {
         text: "fn seal() { self.authenticate(&session, token).await?; }".into(),
     };
     assert_eq!(bypasses(&file("src/vault/active.rs")).len(), 1);
-    assert!(bypasses(&file("src/vault/policies/gate.rs")).is_empty());
+    assert!(bypasses(&file("src/vault/pipeline/authorization.rs")).is_empty());
 }

@@ -3,7 +3,6 @@
 //! so a rule is right about this code base, not about all of Rust.
 
 mod argument;
-mod described;
 mod entrance;
 mod files;
 mod imports;

@@ -7,8 +7,7 @@ use serde_json::{Map, Value, json};
 use zeroize::Zeroizing;
 
 use crate::depot::{AwsS3, AzureBlob, Credentials, Destination, GoogleGcs, Local, Place};
-use crate::vault::fields::Fields;
-use crate::vault::unseal::bad;
+use crate::logical::{Fields, bad};
 use crate::vault::{VaultError, object};
 
 /// More would make the record too long.

@@ -6,10 +6,9 @@ use std::time::{Duration, Instant};
 use super::config::Config;
 use super::{CONFIGS, read_config, read_record};
 use crate::depot::{Depot, Place};
-use crate::vault::fields::Fields;
+use crate::logical::{Fields, bad};
 use crate::vault::loaded_snapshot::{KEPT_FOR, Origin};
 use crate::vault::storage::Session;
-use crate::vault::unseal::bad;
 use crate::vault::{Request, Response, Vault, VaultError};
 
 /// Between two that load by themselves, however short the interval is.

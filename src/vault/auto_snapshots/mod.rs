@@ -11,16 +11,14 @@ mod load;
 mod record;
 mod take;
 
-use serde_json::json;
 use zeroize::Zeroizing;
 
-use super::fields::Fields;
-use super::router::data;
+use super::loaded_snapshot::LOADED_SNAPSHOT;
 use super::storage::{Committed, Session, malformed};
-use super::sys_paths::only;
-use super::unseal::bad;
-use super::{Method, Request, Response, Vault, VaultError, object};
+use super::{Method, Request, Response, Vault, VaultError};
+use crate::logical::{Access, Fields, Name, Schema, bad, data, is_generic_name, keys};
 use crate::physical::measure::Metric;
+use crate::vault::pipeline::{Call, Route};
 use config::Config;
 use load::loads_by_itself;
 use record::Record;
@@ -31,62 +29,76 @@ const RECORDS: &str = "core/raft/snapshot-auto/record/";
 /// Each is looked at every second.
 const CONFIGS_MAX: usize = 100;
 const NAME_BYTES_MAX: usize = 128;
+const NAME: Name = Name {
+    canonical: |name| {
+        (name.len() <= NAME_BYTES_MAX && is_generic_name(name)).then(|| name.to_owned())
+    },
+    ..Name::VERBATIM
+};
+
+pub(in crate::vault) fn routes() -> Vec<Route> {
+    vec![
+        Route::new("storage/raft/snapshot-auto/config")
+            .access(Access::Sudo)
+            .on_active()
+            .read(
+                "raft-list-auto-snapshot-configurations",
+                "List the schedules.",
+            )
+            .returns(AUTO_SNAPSHOT_NAMES)
+            .run(async |call| keys(call.session.reader.list(CONFIGS).await?))
+            .also(Method::List),
+        Route::new("storage/raft/snapshot-auto/config/{*name}")
+            .access(Access::Sudo)
+            .name(NAME)
+            .on_active()
+            .read(
+                "raft-read-auto-snapshot-configuration",
+                "Read a schedule, without its credentials.",
+            )
+            .returns(Schema::OBJECT)
+            .run(async |call| Ok(data(named(&call).await?.shown())))
+            .write(
+                "raft-write-auto-snapshot-configuration",
+                "Replace a schedule; its first snapshot is taken at once.",
+            )
+            .takes(AUTO_SNAPSHOT_REQUEST)
+            .run(async |call| {
+                call.vault
+                    .configure_schedule(&call.session, call.param("name"), &call.request)
+                    .await
+            })
+            .delete(
+                "raft-delete-auto-snapshot-configuration",
+                "Delete a schedule and keep its snapshots.",
+            )
+            .run(delete),
+        Route::new("storage/raft/snapshot-auto/status/{name}")
+            .name(NAME)
+            .on_active()
+            .read(
+                "raft-read-auto-snapshot-status",
+                "Read a schedule's results.",
+            )
+            .returns(AUTO_SNAPSHOT_STATUS)
+            .run(status),
+        Route::new("storage/raft/snapshot-auto/snapshot-load/{name}")
+            .name(NAME)
+            .write(
+                "raft-load-auto-snapshot",
+                "Start loading a stored snapshot.",
+            )
+            .takes(AUTO_SNAPSHOT_LOAD)
+            .returns(LOADED_SNAPSHOT)
+            .run(async |call| {
+                call.vault
+                    .load_scheduled(&call.session, call.param("name"), &call.request)
+                    .await
+            }),
+    ]
+}
 
 impl Vault {
-    /// `None` asks for another try.
-    pub(super) async fn auto_snapshot_path(
-        &self,
-        session: &Session,
-        path: &str,
-        request: &Request,
-    ) -> Result<Option<Response>, VaultError> {
-        self.needs_raft_storage()?;
-        if matches!(path, "config" | "config/") {
-            if request.method != Method::List {
-                only(request, Method::Read)?;
-            }
-            let keys = session.reader.list(CONFIGS).await?;
-            if keys.is_empty() {
-                return Err(VaultError::NotFound);
-            }
-            return Ok(Some(data(object(json!({"keys": keys})))));
-        }
-        let (kind, name) = path.split_once('/').ok_or(VaultError::UnsupportedPath)?;
-        if !is_name(name) {
-            return Err(VaultError::UnsupportedPath);
-        }
-        match (kind, request.method) {
-            ("config", Method::Read) => {
-                let config = read_config(session, name).await?;
-                let (config, _) = config.ok_or(VaultError::NotFound)?;
-                Ok(Some(data(config.shown())))
-            }
-            ("config", Method::Update) => self.configure_schedule(session, name, request).await,
-            ("config", Method::Delete) => {
-                let mut batch = session.batch();
-                batch.delete(&format!("{CONFIGS}{name}"));
-                batch.delete(&format!("{RECORDS}{name}"));
-                self.commit(batch).await?;
-                Ok(Some(Response::default()))
-            }
-            ("status", _) => {
-                only(request, Method::Read)?;
-                let config = read_config(session, name).await?;
-                let (config, _) = config.ok_or(VaultError::NotFound)?;
-                let record = read_record(session, name).await?.0;
-                let mut shown = record.shown(config.interval_seconds);
-                shown.extend(self.loaded_snapshot.as_of(name, config.autoload_enabled));
-                Ok(Some(data(shown)))
-            }
-            ("snapshot-load", _) => {
-                only(request, Method::Update)?;
-                self.load_scheduled(session, name, request).await.map(Some)
-            }
-            ("config", _) => Err(VaultError::UnsupportedOperation),
-            _ => Err(VaultError::UnsupportedPath),
-        }
-    }
-
     /// Of each schedule, as far as it can be read.
     pub(super) async fn auto_snapshot_metrics(&self, session: &Session) -> Vec<Metric> {
         let mut metrics = Vec::new();
@@ -136,7 +148,7 @@ impl Vault {
         let mut batch = session.batch();
         batch.expect(&path, present.as_ref().map(|(_, stored)| &**stored));
         batch.put(&path, &config.encode());
-        match self.commit(batch).await? {
+        match self.commit_queued(batch).await? {
             Committed::Conflict => Ok(None),
             Committed::Applied => {
                 tracing::info!(name, "automated snapshots configured");
@@ -144,18 +156,6 @@ impl Vault {
             }
         }
     }
-}
-
-/// What a path may name, as in real servers.
-fn is_name(name: &str) -> bool {
-    let is_word = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'_';
-    let bytes = name.as_bytes();
-    let ends = [bytes.first(), bytes.last()];
-    ends.into_iter().all(|end| end.is_some_and(is_word))
-        && bytes.len() <= NAME_BYTES_MAX
-        && bytes
-            .iter()
-            .all(|byte| is_word(byte) || b".-".contains(byte))
 }
 
 type Stored = crate::types::StoredValue;
@@ -185,3 +185,88 @@ async fn read_record(
     let record = serde_json::from_slice(&json).map_err(|_| malformed(&path))?;
     Ok((record, Some(stored)))
 }
+
+async fn named(call: &Call) -> Result<Config, VaultError> {
+    Ok(read_config(&call.session, call.param("name"))
+        .await?
+        .ok_or(VaultError::NotFound)?
+        .0)
+}
+
+async fn delete(call: Call) -> Result<Option<Response>, VaultError> {
+    let mut batch = call.session.batch();
+    for prefix in [CONFIGS, RECORDS] {
+        batch.delete(&format!("{prefix}{}", call.param("name")));
+    }
+    call.vault.finish(batch, Response::default()).await
+}
+
+async fn status(call: Call) -> Result<Response, VaultError> {
+    let (name, config) = (call.param("name"), named(&call).await?);
+    let mut shown = read_record(&call.session, name)
+        .await?
+        .0
+        .shown(config.interval_seconds);
+    shown.extend(
+        call.vault
+            .loaded_snapshot
+            .as_of(name, config.autoload_enabled),
+    );
+    Ok(data(shown))
+}
+
+const AUTO_SNAPSHOT_REQUEST: Schema = Schema::new(
+    "AutoSnapshotRequest",
+    "interval                       duration!  Time between snapshots.
+     storage_type                   string!    local, aws-s3, google-gcs or azure-blob.
+     path_prefix                    string!    Folder.
+     file_prefix                    string     Prefix of each file name.
+     retain                         integer    How many are kept.
+     autoload_enabled               boolean    Keep the newest snapshot loaded.
+     local_max_space                integer    Bytes.
+     aws_s3_bucket                  string
+     aws_s3_region                  string
+     aws_s3_endpoint                string
+     aws_s3_disable_tls             boolean
+     aws_s3_force_path_style        boolean
+     aws_s3_enable_kms              boolean
+     aws_s3_kms_key                 string
+     aws_s3_server_side_encryption  boolean
+     aws_access_key_id              string
+     aws_secret_access_key          string
+     aws_session_token              string
+     google_gcs_bucket              string
+     google_endpoint                string
+     google_disable_tls             boolean
+     google_service_account_key     string
+     azure_container_name           string
+     azure_account_name             string
+     azure_account_key              string
+     azure_auth_mode                string
+     azure_client_id                string
+     azure_blob_environment         string
+     azure_endpoint                 string",
+);
+const AUTO_SNAPSHOT_LOAD: Schema = Schema::new(
+    "AutoSnapshotLoad",
+    "url  string!  The snapshot's URL, from the schedule's status.",
+);
+const AUTO_SNAPSHOT_NAMES: Schema = Schema::new("AutoSnapshotNames", "keys  [string]!");
+const AUTO_SNAPSHOT_STATUS: Schema = Schema::new(
+    "AutoSnapshotStatus",
+    "consecutive_errors          integer!
+     last_snapshot_start         string!    Of the last attempt; a time, or empty.
+     last_snapshot_end           string!
+     last_snapshot_error         string!
+     last_snapshot_url           string!
+     next_snapshot_start         string!
+     snapshot_start              string!    Of the last one that was stored and verified.
+     snapshot_url                string!
+     in_progress                 boolean!
+     retention_error             string!    Why old snapshots were not removed.
+     snapshots                   [object]!  Those that are kept, oldest first.
+     loaded_snapshot_id          string     While one of them is loaded.
+     loaded_snapshot_status      string
+     loaded_snapshot_expires_at  time
+     loading_error               string     Why loading failed.",
+);

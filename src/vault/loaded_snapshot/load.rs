@@ -10,13 +10,12 @@ use tokio_util::sync::CancellationToken;
 use super::entries::{Entries, LoadedReader};
 use super::{LoadedSnapshot, Origin, refuse_second};
 use crate::depot::Depot;
+use crate::logical::{bad, data};
 use crate::snapshot::archive::ArchiveError;
 use crate::vault::archived::{Archived, PeerKeyringAfter};
-use crate::vault::router::data;
 use crate::vault::seal_state::{OpenError, Unsealed};
 use crate::vault::snapshots::{SNAPSHOT_LOAD, verified_archive};
 use crate::vault::storage::Session;
-use crate::vault::unseal::bad;
 use crate::vault::{Response, Scratch, Vault, VaultError};
 
 /// Where secrets engines keep their data: all that is ever read. Tokens and

@@ -17,15 +17,11 @@ use std::time::{Duration, Instant, SystemTime};
 use serde_json::{Map, Value, json};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::fields::Fields;
-use super::router::data;
 use super::storage::Session;
-use super::unseal::bad;
-use super::{
-    Method, Request, Response, Scratch, ScratchError, Vault, VaultError, lock, object, rfc3339,
-    uuid,
-};
-pub(super) use requests::is_about_snapshot;
+use super::{Response, Scratch, ScratchError, VaultError, lock, object, rfc3339, uuid};
+use crate::logical::{Fields, Schema, bad, data, keys};
+use crate::vault::pipeline::{Call, Route};
+pub(super) use requests::{is_about_snapshot, serve_from_snapshot};
 
 /// As long as Vault Enterprise keeps it.
 pub(super) const KEPT_FOR: Duration = Duration::from_secs(72 * 3600);
@@ -298,39 +294,66 @@ impl LoadedSnapshot {
     }
 }
 
-impl Vault {
-    /// `sys/storage/raft/snapshot-load/…`; an empty `id` means all.
-    pub(super) fn loaded_snapshot(
-        &self,
-        id: &str,
-        request: &Request,
-    ) -> Result<Response, VaultError> {
-        self.needs_raft_storage()?;
-        let present = self.loaded_snapshot.present();
-        let named = || present.as_ref().filter(|present| present.id == id);
-        match request.method {
-            Method::Read | Method::List if id.is_empty() => {
-                let present = present.as_ref().ok_or(VaultError::NotFound)?;
-                Ok(data(object(json!({"keys": [present.id]}))))
-            }
-            Method::Read => {
-                let present = named().ok_or(VaultError::NotFound)?;
-                Ok(data(present.json()))
-            }
-            Method::Delete if !id.is_empty() => {
-                let query = request.query.iter();
-                let query = query.map(|(name, text)| (name.clone(), json!(text)));
-                let force = Fields::of(Some(&query.collect())).boolean("force")?;
-                if force != Some(true) && named().is_some_and(|present| present.is_loading()) {
-                    return bad("the snapshot is still being loaded: force=true gives it up");
-                }
-                self.loaded_snapshot.remove(id);
-                Ok(Response::default())
-            }
-            _ => Err(VaultError::UnsupportedOperation),
-        }
-    }
+pub(in crate::vault) fn routes() -> Vec<Route> {
+    vec![
+        Route::new("storage/raft/snapshot-load/{*snapshot_id}")
+            .on_active()
+            .read(
+                "raft-read-loaded-snapshot",
+                "Read the loaded snapshot's status.",
+            )
+            .returns(LOADED_SNAPSHOT)
+            .run(async |call| Ok(data(named(&call)?.ok_or(VaultError::NotFound)?.json())))
+            .delete("raft-unload-snapshot", "Unload the snapshot.")
+            .query("force  boolean  Also cancel a load in progress.")
+            .run(unload),
+    ]
 }
+
+pub(super) async fn list_loaded(call: Call) -> Result<Response, VaultError> {
+    call.vault.needs_raft_storage()?;
+    let present = call
+        .vault
+        .loaded_snapshot
+        .present()
+        .ok_or(VaultError::NotFound)?;
+    keys(vec![present.id.clone()])
+}
+
+fn named(call: &Call) -> Result<Option<Arc<LoadedSnapshot>>, VaultError> {
+    call.vault.needs_raft_storage()?;
+    Ok(call
+        .vault
+        .loaded_snapshot
+        .present()
+        .filter(|present| present.id == call.param("snapshot_id")))
+}
+
+async fn unload(call: Call) -> Result<(), VaultError> {
+    let query = call
+        .request
+        .query
+        .iter()
+        .map(|(name, text)| (name.clone(), json!(text)));
+    let force = Fields::of(Some(&query.collect())).boolean("force")?;
+    if named(&call)?.is_some_and(|present| present.is_loading()) && force != Some(true) {
+        return bad("the snapshot is still being loaded: force=true gives it up");
+    }
+    call.vault.loaded_snapshot.remove(call.param("snapshot_id"));
+    Ok(())
+}
+
+pub(super) const LOADED_SNAPSHOT: Schema = Schema::new(
+    "LoadedSnapshot",
+    "snapshot_id       string!
+     status            string!  loading, ready or error.
+     error             string   Why it could not be loaded.
+     cluster_id        string!
+     created_at        time!    When it was loaded.
+     expires_at        time!    When it will be dropped.
+     auto_config_name  string   The schedule that stored it.
+     url               string   Where it is stored.",
+);
 
 #[cfg(test)]
 mod tests {

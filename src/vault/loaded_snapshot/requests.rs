@@ -3,11 +3,10 @@
 //! its data tells whether it is the one that the snapshot knows; another at the
 //! same path has nothing there.
 
-use crate::vault::mounts::MountTable;
-use crate::vault::policies::Permit;
+use crate::logical::{Reply, Storage, bad};
+use crate::vault::pipeline::{Call, Route, Target};
 use crate::vault::storage::Session;
-use crate::vault::unseal::bad;
-use crate::vault::{Method, Request, Response, Vault, VaultError};
+use crate::vault::{Method, Request, Response, VaultError};
 
 /// Of reads and lists.
 const READ_FROM: &str = "read_snapshot_id";
@@ -35,44 +34,47 @@ fn parameter<'a>(request: &'a Request, name: &str) -> Option<&'a str> {
     Some(text.as_str()).filter(|text| !text.is_empty())
 }
 
-impl Vault {
-    /// A request that names a snapshot; `None` asks for another try.
-    pub(in crate::vault) async fn answer_from_snapshot(
-        &self,
-        session: &Session,
-        permit: &Permit,
-        request: &Request,
-    ) -> Result<Option<Response>, VaultError> {
-        let Some(id) = snapshot_id(request) else {
-            return bad("X-Vault-Recover-Snapshot-Id must name a loaded snapshot");
-        };
-        let table = MountTable::read(session).await?;
-        let routed = table.route(&request.path);
-        let Some((mount, path)) = routed.filter(|(mount, _)| mount.entry.is_kv_version_1()) else {
-            return bad(
-                "only secrets of the key/value engine, version 1, are in a loaded snapshot",
-            );
-        };
-        let snapshot = self.loaded_snapshot.ready(id)?;
-        match request.method {
-            Method::Read | Method::List => {
-                self.kv_version_1((&snapshot, permit), mount, path, request)
-                    .await
-            }
-            Method::Recover => {
-                let source = match parameter(request, SOURCE) {
-                    None => path,
-                    Some(source) => match table.route(source.trim_start_matches('/')) {
-                        Some((other, source)) if other.entry.uuid() == mount.entry.uuid() => source,
-                        _ => return bad("a secret is recovered within its mount only"),
-                    },
-                };
-                self.kv_recover((session, permit), mount, path, (&snapshot, source))
-                    .await
-            }
-            Method::Update | Method::Delete | Method::Patch | Method::Help => {
-                bad("a loaded snapshot is read only")
-            }
+/// Serves a request that names a snapshot, on a recoverable route.
+pub(in crate::vault) async fn serve_from_snapshot(
+    mut call: Call,
+    route: &Route,
+) -> Result<Reply, VaultError> {
+    let Some(id) = snapshot_id(&call.request) else {
+        return bad("X-Vault-Recover-Snapshot-Id must name a loaded snapshot");
+    };
+    let snapshot = call.vault.loaded_snapshot.ready(id)?;
+    match call.request.method {
+        method @ (Method::Read | Method::List) => {
+            call.session = snapshot;
+            route.handler(method)?(call).await
         }
+        Method::Recover => recover(&call, &snapshot).await,
+        _ => bad("a loaded snapshot is read only"),
     }
+}
+
+async fn recover(call: &Call, snapshot: &Session) -> Result<Reply, VaultError> {
+    let source = parameter(&call.request, SOURCE).unwrap_or(&call.request.path);
+    let source = Target::find(&call.session, source.trim_start_matches('/')).await?;
+    let ends = [&source, call.target()];
+    let [from, to] = ends.map(|end| Some(end.mount.as_ref()?.entry.data_prefix()));
+    let Some(prefix) = from.filter(|from| Some(from) == to.as_ref()) else {
+        return bad("a secret is recovered within its mount only");
+    };
+    let keys = ends.map(|end| {
+        end.storage_key()
+            .filter(|key| !key.is_empty() && !key.ends_with('/'))
+    });
+    let [Some(from), Some(to)] = keys else {
+        return bad("only a secret can be recovered, not a folder");
+    };
+    let Some(value) = snapshot.value(&format!("{prefix}{from}")).await? else {
+        return bad(
+            "the snapshot holds no such secret; a mount that was made after it, \
+             even at the same path, is another one",
+        );
+    };
+    let storage = call.storage()?;
+    storage.put(&to, &value);
+    call.commit(&storage, Response::default()).await
 }

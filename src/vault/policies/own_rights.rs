@@ -3,53 +3,67 @@
 use serde_json::{Map, Value, json};
 
 use super::acl::Acl;
-use super::gate::Permit;
-use crate::vault::fields::Fields;
-use crate::vault::router::data_twice;
-use crate::vault::storage::Session;
-use crate::vault::sys_paths::only;
-use crate::vault::unseal::bad;
-use crate::vault::{Method, Request, Response, Vault, VaultError};
+use crate::logical::{Schema, bad, data_twice};
+use crate::vault::pipeline::{Call, Route};
+use crate::vault::{Request, Response, VaultError};
 
 /// So many paths are looked at in one request.
 const PATHS_MAX: usize = 1000;
 /// And so long, all of them.
 const PATHS_BYTES_MAX: usize = 1 << 20;
 
-impl Vault {
-    /// `sys/capabilities`, `…-self` and `…-accessor`.
-    pub(in crate::vault) async fn capabilities_path(
-        &self,
-        session: &Session,
-        permit: &Permit,
-        path: &str,
-        request: &Request,
-    ) -> Result<Response, VaultError> {
-        only(request, Method::Update)?;
-        let fields = Fields::of(request.body.as_ref());
-        let token = match path {
-            "capabilities-self" => return told(permit.acl(), request),
-            "capabilities-accessor" => {
-                let accessor = fields.text("accessor")?;
-                if accessor.is_empty() {
-                    return bad("missing accessor");
-                }
-                let entry = self.entry_of_accessor(session, &accessor).await?;
-                entry.ok_or_else(|| refused("invalid accessor"))?
-            }
-            "capabilities" => {
-                let token = fields.text("token")?;
-                if token.is_empty() {
-                    return Err(VaultError::Internal("no token found".to_owned()));
-                }
-                let found = self.live_token(session, &token).await?;
-                let found = found.ok_or_else(|| refused("invalid token"))?;
-                found.entry
-            }
-            _ => return Err(VaultError::UnsupportedPath),
-        };
-        told(&*self.acl(session, &token).await?, request)
+const BY_PATH: Schema = Schema::inline("{[string]}");
+
+pub(in crate::vault) fn routes() -> Vec<Route> {
+    vec![
+        Route::new("capabilities")
+            .write("query-token-capabilities", "Query a token's capabilities.")
+            .takes(CAPABILITIES_REQUEST)
+            .returns(BY_PATH)
+            .run(of_token),
+        Route::new("capabilities-self")
+            .write("query-token-self-capabilities", "Query your capabilities.")
+            .takes(OWN_CAPABILITIES_REQUEST)
+            .returns(BY_PATH)
+            .run(async |call| told(call.acl(), &call.request)),
+        Route::new("capabilities-accessor")
+            .write(
+                "query-token-accessor-capabilities",
+                "Query them by accessor.",
+            )
+            .takes(ACCESSOR_CAPABILITIES_REQUEST)
+            .returns(BY_PATH)
+            .run(of_accessor),
+    ]
+}
+
+async fn of_token(call: Call) -> Result<Response, VaultError> {
+    let token = zeroize::Zeroizing::new(call.fields().text("token")?);
+    if token.is_empty() {
+        return Err(VaultError::Internal("no token found".to_owned()));
     }
+    let found = call.vault.live_token(&call.session, &token).await?;
+    let entry = found.ok_or_else(|| refused("invalid token"))?.entry;
+    told(
+        &*call.vault.acl(&call.session, &entry).await?,
+        &call.request,
+    )
+}
+
+async fn of_accessor(call: Call) -> Result<Response, VaultError> {
+    let accessor = call.fields().text("accessor")?;
+    if accessor.is_empty() {
+        return bad("missing accessor");
+    }
+    let entry = call
+        .vault
+        .entry_of_accessor(&call.session, &accessor)
+        .await?;
+    let entry = entry.ok_or_else(|| refused("invalid accessor"))?;
+    told(
+        &*call.vault.acl(&call.session, &entry).await?,
+        &call.request,
+    )
 }
 
 fn told(acl: &Acl, request: &Request) -> Result<Response, VaultError> {
@@ -95,3 +109,15 @@ fn paths_of(body: Option<&Map<String, Value>>) -> Result<Vec<String>, VaultError
         _ => Ok(paths),
     }
 }
+
+const CAPABILITIES_REQUEST: Schema = Schema::new(
+    "CapabilitiesRequest",
+    "token  string!
+     paths  [string]!",
+);
+const OWN_CAPABILITIES_REQUEST: Schema = Schema::new("OwnCapabilitiesRequest", "paths  [string]!");
+const ACCESSOR_CAPABILITIES_REQUEST: Schema = Schema::new(
+    "AccessorCapabilitiesRequest",
+    "accessor  string!
+     paths     [string]!",
+);

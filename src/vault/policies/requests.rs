@@ -6,62 +6,90 @@ use serde_json::{Map, Value, json};
 
 use super::rules::{Policy, point_in_time};
 use super::store::{DEFAULT, POLICIES, RESPONSE_WRAPPING, ROOT, StoredPolicy, find, now, path_of};
+use crate::logical::{Fields, Name, Schema, bad, data, data_twice};
 use crate::membership::timestamp::Timestamp;
-use crate::vault::fields::Fields;
 use crate::vault::mount_paths::keys_below;
-use crate::vault::router::{data, data_twice};
+use crate::vault::pipeline::{Call, Route};
 use crate::vault::storage::{Committed, Session};
-use crate::vault::unseal::bad;
 use crate::vault::{Method, Request, Response, Vault, VaultError, object};
 
 /// Which of the two names of one thing was asked for.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(in crate::vault) enum Generation {
+enum Generation {
     /// `sys/policy`: answers in two places, and calls the text `rules`.
     First,
     /// `sys/policies/acl`.
     Second,
 }
 
+const NAME: Name = Name {
+    canonical: |name| Some(name.trim().to_lowercase()).filter(|_| !name.starts_with('/')),
+    reference: |name| {
+        let parts: Vec<&str> = name
+            .trim()
+            .split('/')
+            .filter(|part| !part.is_empty())
+            .collect();
+        // Go lowercases each character to exactly one character.
+        Some(
+            parts
+                .join("/")
+                .chars()
+                .filter_map(|letter| letter.to_lowercase().next())
+                .collect(),
+        )
+    },
+};
+
+pub(in crate::vault) fn routes() -> Vec<Route> {
+    vec![
+        Route::new("policies/acl")
+            .list("policies-list-acl-policies", "List the policies.")
+            .run(|call| list(call, Generation::Second)),
+        Route::new("policies/acl/{*name}")
+            .name(NAME)
+            .read("policies-read-acl-policy", "Read a policy.")
+            .returns(POLICY)
+            .run(|call| read(call, Generation::Second))
+            .list("", "List the policies with this prefix.")
+            .run(|call| list(call, Generation::Second))
+            .write("policies-write-acl-policy", "Create or replace a policy.")
+            .takes(POLICY_REQUEST)
+            .may_return(Schema::NO_DATA)
+            .run(|call| write(call, Generation::Second))
+            .delete("policies-delete-acl-policy", "Delete a policy.")
+            .run(delete),
+        Route::new("policy")
+            .read("policies-list-acl-policies-2", "List the policies.")
+            .returns(POLICY_NAMES)
+            .run(|call| list(call, Generation::First))
+            .also(Method::List),
+        Route::new("policy/{*name}")
+            .name(NAME)
+            .read("policies-read-acl-policy-2", "Read a policy.")
+            .returns(OLDER_POLICY)
+            .run(|call| read(call, Generation::First))
+            .list("", "List the policies with this prefix.")
+            .run(|call| list(call, Generation::First))
+            .write("policies-write-acl-policy-2", "Create or replace a policy.")
+            .takes(OLDER_POLICY_REQUEST)
+            .may_return(Schema::NO_DATA)
+            .run(|call| write(call, Generation::First))
+            .delete("policies-delete-acl-policy-2", "Delete a policy.")
+            .run(delete),
+    ]
+}
+
 impl Vault {
-    /// A policy by its name, or all of them; `None` asks for another try.
-    pub(in crate::vault) async fn policy(
+    async fn set_policy(
         &self,
         session: &Session,
         generation: Generation,
         name: &str,
         request: &Request,
     ) -> Result<Option<Response>, VaultError> {
-        let given = name.strip_prefix('/').unwrap_or(name);
-        if given.starts_with('/') {
-            // Rules for the policy of that name would not have been asked.
-            return Err(VaultError::UnsupportedPath);
-        }
-        let name = given.trim().to_lowercase();
-        let is_folder = name.is_empty() || name.ends_with('/');
-        match request.method {
-            Method::List => list(session, generation, &name).await.map(Some),
-            Method::Read if name.is_empty() && generation == Generation::First => {
-                list(session, generation, &name).await.map(Some)
-            }
-            _ if is_folder => Err(VaultError::UnsupportedOperation),
-            Method::Read => read(session, generation, &name).await.map(Some),
-            Method::Update => self.set_policy(session, generation, given, request).await,
-            Method::Delete => self.delete_policy(session, &name).await,
-            Method::Patch | Method::Help | Method::Recover => Err(VaultError::UnsupportedOperation),
-        }
-    }
-
-    async fn set_policy(
-        &self,
-        session: &Session,
-        generation: Generation,
-        given: &str,
-        request: &Request,
-    ) -> Result<Option<Response>, VaultError> {
-        let name = given.trim().to_lowercase();
         let mut warnings = Vec::new();
-        if name != given {
+        if !request.path.ends_with(&format!("/{name}")) {
             warnings.push(format!("policy name was converted to {name}"));
         }
         let body = request.body.as_ref();
@@ -70,11 +98,11 @@ impl Vault {
             Ok(policy) => policy,
             Err(reason) => return bad(format!("failed to parse policy: {reason}")),
         };
-        if [ROOT, RESPONSE_WRAPPING].contains(&name.as_str()) {
+        if [ROOT, RESPONSE_WRAPPING].contains(&name) {
             return bad(format!("cannot update {name:?} policy"));
         }
         let cas_required = Fields::of(body).boolean("cas_required")?.unwrap_or(false);
-        let (known, stored) = find(session, &name).await?;
+        let (known, stored) = find(session, name).await?;
         let known = known.unwrap_or_default();
         check_version(body, known.data_version, known.cas_required || cas_required)?;
         let now = now();
@@ -98,12 +126,12 @@ impl Vault {
             },
         };
         warnings.extend(policy.warnings);
-        let path = path_of(&name);
+        let path = path_of(name);
         let mut batch = session.batch();
         batch.expect(&path, stored.as_deref());
         batch.put(&path, &next.to_json());
         warnings.extend(batch.warnings(self.entry_bytes_max()));
-        Ok(match self.commit(batch).await? {
+        Ok(match self.commit_queued(batch).await? {
             Committed::Conflict => None,
             Committed::Applied => Some(Response {
                 warnings,
@@ -124,16 +152,30 @@ impl Vault {
         }
         let mut batch = session.batch();
         batch.delete(&path_of(name));
-        self.commit(batch).await?;
-        Ok(Some(Response::default()))
+        self.finish(batch, Response::default()).await
     }
 }
 
-async fn list(
-    session: &Session,
-    generation: Generation,
-    prefix: &str,
-) -> Result<Response, VaultError> {
+/// The name of one policy, as opposed to a folder of them.
+fn name_of(call: &Call) -> Result<&str, VaultError> {
+    let name = Some(call.param("name")).filter(|name| !name.is_empty() && !name.ends_with('/'));
+    name.ok_or(VaultError::UnsupportedOperation)
+}
+
+async fn write(call: Call, generation: Generation) -> Result<Option<Response>, VaultError> {
+    call.vault
+        .set_policy(&call.session, generation, name_of(&call)?, &call.request)
+        .await
+}
+
+async fn delete(call: Call) -> Result<Option<Response>, VaultError> {
+    call.vault
+        .delete_policy(&call.session, name_of(&call)?)
+        .await
+}
+
+async fn list(call: Call, generation: Generation) -> Result<Response, VaultError> {
+    let (session, prefix) = (&call.session, call.param("name"));
     let mut names = Vec::new();
     for path in keys_below(session, path_of(prefix)).await? {
         let name = path.strip_prefix(POLICIES).unwrap_or_default();
@@ -158,11 +200,8 @@ async fn list(
     })
 }
 
-async fn read(
-    session: &Session,
-    generation: Generation,
-    name: &str,
-) -> Result<Response, VaultError> {
+async fn read(call: Call, generation: Generation) -> Result<Response, VaultError> {
+    let (session, name) = (&call.session, name_of(&call)?);
     let policy = match name {
         ROOT => StoredPolicy::default(),
         _ => find(session, name).await?.0.ok_or(VaultError::NotFound)?,
@@ -260,3 +299,42 @@ fn expiration(
         Some(expires) => Ok(Some(expires)),
     }
 }
+
+const POLICY_NAMES: Schema = Schema::new(
+    "PolicyNames",
+    "keys      [string]!
+     policies  [string]!",
+);
+const POLICY: Schema = Schema::new(
+    "Policy",
+    "name          string!
+     policy        string!  Its text.
+     cas_required  boolean
+     version       integer  The value for cas; present if cas_required is set.
+     expiration    time",
+);
+const OLDER_POLICY: Schema = Schema::new(
+    "OlderPolicy",
+    "name          string!
+     rules         string!  Its text.
+     cas_required  boolean
+     version       integer
+     expiration    time",
+);
+const POLICY_REQUEST: Schema = Schema::new(
+    "PolicyRequest",
+    "policy        string!   HCL or JSON; also in base64.
+     cas           integer   The version that it replaces, -1 for none.
+     cas_required  boolean   Require cas in later writes.
+     expiration    time      When the policy expires.
+     ttl           duration  Time until the policy expires.",
+);
+const OLDER_POLICY_REQUEST: Schema = Schema::new(
+    "OlderPolicyRequest",
+    "policy        string    HCL or JSON; also in base64.
+     rules         string    Deprecated.
+     cas           integer   The version that it replaces, -1 for none.
+     cas_required  boolean   Require cas in later writes.
+     expiration    time      When the policy expires.
+     ttl           duration  Time until the policy expires.",
+);

@@ -12,8 +12,8 @@ use super::capabilities::Capabilities;
 use super::permissions::{Guard, Parameters, Permissions, merge_parameters};
 use super::template::{Rendered, is_balanced, render};
 use crate::hcl::{self, Data, Entry, Node};
+use crate::logical::fields::{integer, nanoseconds};
 use crate::membership::timestamp::Timestamp;
-use crate::vault::fields::{integer, nanoseconds};
 use crate::vault::identity::Identity;
 
 /// A policy, understood.

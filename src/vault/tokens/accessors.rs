@@ -6,9 +6,10 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::{
-    ACCESSOR_PREFIX, Fields, Response, Session, Token, TokenEntry, Vault, VaultError, Zeroized,
-    data, find, lease, malformed, object, present_salt, salted,
+    ACCESSOR_PREFIX, Session, Token, TokenEntry, Vault, VaultError, Zeroized, find, lease,
+    malformed, object, present_salt, salted,
 };
+use crate::logical::{Fields, Response, data};
 
 #[derive(Deserialize)]
 pub(super) struct Accessor {

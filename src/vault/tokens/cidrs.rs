@@ -1,14 +1,9 @@
 //! The client addresses that a token, role or user is bound to.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 
-use ipnet::IpNet;
-
-use crate::vault::fields::Fields;
-use crate::vault::unseal::bad;
+use crate::logical::cidrs::network;
 use crate::vault::{VaultError, client_address};
-
-const CIDRS_MAX: usize = 1024;
 
 /// Checks the current client against `cidrs`; an empty list admits every client.
 pub(in crate::vault) fn check_client(cidrs: &[String]) -> Result<(), VaultError> {
@@ -28,40 +23,4 @@ pub(in crate::vault) fn known_client() -> Result<IpAddr, VaultError> {
     client_address().ok_or(VaultError::Forbidden(
         "permission denied: bound CIDRs cannot be checked because the client's address is unknown",
     ))
-}
-
-/// Applies the fields `token_bound_cidrs` and its deprecated name `bound_cidrs`.
-pub(in crate::vault) fn update(
-    fields: Fields<'_>,
-    current: &mut Option<Vec<String>>,
-    deprecated: &mut Option<Vec<String>>,
-) -> Result<(), VaultError> {
-    for (name, is_deprecated) in [("bound_cidrs", true), ("token_bound_cidrs", false)] {
-        let Some(given) = fields.comma_texts(name)? else {
-            continue;
-        };
-        if CIDRS_MAX < given.len() {
-            return bad(format!("{name} has more than {CIDRS_MAX} entries"));
-        }
-        let cidrs = given.iter().map(|cidr| match network(cidr) {
-            Some(host) if host.prefix_len() == host.max_prefix_len() => Ok(host.addr().to_string()),
-            Some(network) => Ok(network.to_string()),
-            None => bad(format!(
-                "invalid {name} {cidr:?}: expected an IP address or a CIDR block"
-            )),
-        });
-        *current = Some(cidrs.collect::<Result<_, _>>()?);
-        *deprecated = current.clone().filter(|_| is_deprecated);
-    }
-    Ok(())
-}
-
-fn network(cidr: &str) -> Option<IpNet> {
-    let host = || {
-        cidr.parse()
-            .or_else(|_| cidr.parse().map(|socket: SocketAddr| socket.ip()))
-    };
-    cidr.parse()
-        .ok()
-        .or_else(|| Some(host().ok()?.to_canonical().into()))
 }

@@ -8,13 +8,15 @@ use zeroize::Zeroizing;
 
 use super::lease::Terms;
 use super::new_token::NewToken;
-use super::roles::Role;
+use super::roles::{self, Role};
 use super::{
-    GENERATIONS_MAX, REVOKED, TYPE_BATCH, Token, TokenEntry, Zeroized, bad, batch_token, find,
+    GENERATIONS_MAX, REVOKED, TYPE_BATCH, Token, TokenEntry, Zeroized, batch_token, find,
     find_named, id_path, name_of, policies, present_salt,
 };
-use crate::vault::fields::{Fields, nanoseconds};
+use crate::logical::fields::{Fields, nanoseconds};
+use crate::logical::{Name, Schema, bad};
 use crate::vault::mounts::{MountEntry, MountTable};
+use crate::vault::pipeline::{Call, Route};
 use crate::vault::policies::policy_exists;
 use crate::vault::storage::{Committed, Session};
 use crate::vault::{Request, Response, Settings, Vault, VaultError};
@@ -39,6 +41,27 @@ struct Spans {
 pub(super) struct Limits {
     usual: i64,
     max: i64,
+}
+
+pub(in crate::vault) fn routes() -> Vec<Route> {
+    vec![
+        Route::new("create")
+            .write("token-create", "Create a child of the calling token.")
+            .takes(TOKEN_REQUEST)
+            .returns(Schema::NO_DATA)
+            .run(create),
+        Route::new("create-orphan")
+            .write("token-create-orphan", "Create a token without a parent.")
+            .takes(TOKEN_REQUEST)
+            .returns(Schema::NO_DATA)
+            .run(create),
+        Route::new("create/{role_name}")
+            .name(Name::GENERIC)
+            .write("token-create-against-role", "Create a token from a role.")
+            .takes(TOKEN_REQUEST)
+            .returns(Schema::NO_DATA)
+            .run(create),
+    ]
 }
 
 impl Vault {
@@ -126,7 +149,7 @@ impl Vault {
         // Somebody may have chosen the same one.
         batch.expect(&id_path(&name_of(&salt, token.text())), None);
         token.put(&mut batch, &salt);
-        match self.commit(batch).await? {
+        match self.commit_queued(batch).await? {
             Committed::Conflict => Ok(None),
             Committed::Applied => Ok(Some(Response {
                 auth: Some(token.shown()),
@@ -135,6 +158,16 @@ impl Vault {
             })),
         }
     }
+}
+
+async fn create(call: Call) -> Result<Option<Response>, VaultError> {
+    let role = match call.param("role_name") {
+        "" => None,
+        name => Some(roles::to_create_with(&call.session, name).await?),
+    };
+    call.vault
+        .create_token(&call.session, call.token()?, &call.request, role.as_ref())
+        .await
 }
 
 /// A child keeps its parent's entity and, unless a role sets them, its addresses.
@@ -467,6 +500,24 @@ fn readable(nanoseconds: i64) -> String {
     };
     text.replace("h0m", "h")
 }
+
+const TOKEN_REQUEST: Schema = Schema::new(
+    "TokenRequest",
+    "policies           [string]  Those of the request's token by default.
+     no_default_policy  boolean   Omit the default policy.
+     ttl                duration
+     explicit_max_ttl   duration  A limit that renewal cannot extend.
+     period             duration  The TTL after each renewal, without a limit.
+     renewable          boolean   true by default.
+     num_uses           integer   0 is unlimited.
+     no_parent          boolean   It outlives the request's token.
+     type               string    service or batch.
+     display_name       string
+     meta               {string}
+     id                 string    A custom token value.
+     lease              duration  The older name of ttl.
+     entity_alias       string    Not supported.",
+);
 
 #[cfg(test)]
 mod tests {

@@ -6,49 +6,18 @@ use super::creation::{Limits, sealed};
 use super::new_token::NewToken;
 use super::policies::{check_assignable, sanitized};
 use super::{GENERATIONS_MAX, TokenEntry, cidrs, find, present_salt};
-use crate::types::StoredValue;
+use crate::logical::{Grant, bad};
 use crate::vault::identity::{Identity, IdentityStore};
 use crate::vault::mounts::{MountTable, StoredMount};
-use crate::vault::storage::{Committed, Session};
-use crate::vault::unseal::bad;
+use crate::vault::storage::{Batch, Committed, Session};
 use crate::vault::{Response, Vault, VaultError};
-
-/// What a way to authenticate grants. Spans are in nanoseconds; 0 says nothing.
-#[derive(Default)]
-pub(in crate::vault) struct Grant {
-    /// Who it is.
-    pub(in crate::vault) name: String,
-    pub(in crate::vault) policies: Vec<String>,
-    pub(in crate::vault) is_without_default: bool,
-    pub(in crate::vault) ttl: i64,
-    pub(in crate::vault) max_ttl: i64,
-    pub(in crate::vault) explicit_max_ttl: i64,
-    pub(in crate::vault) period: i64,
-    pub(in crate::vault) num_uses: i64,
-    pub(in crate::vault) bound_cidrs: Vec<String>,
-    /// The token works only from the address that logs in.
-    pub(in crate::vault) binds_client: bool,
-    /// The stored `token_type`; the mount may override it.
-    pub(in crate::vault) token_type: u8,
-}
 
 /// What the name is called in the token.
 pub(super) const NAME: &str = "username";
 
-impl Grant {
-    /// With the policy that everybody gets, in order.
-    fn all_policies(&self) -> Vec<String> {
-        sanitized(&self.policies, !self.is_without_default)
-    }
-
-    /// Whether a token still has what it would get now.
-    pub(super) fn is_of(&self, policies: &[String]) -> bool {
-        let others = |policies: &[String]| -> Vec<String> {
-            let others = policies.iter().filter(|policy| *policy != "default");
-            others.cloned().collect()
-        };
-        others(&self.all_policies()) == others(policies)
-    }
+/// Whether a token still has the policies that it would be granted now.
+pub(super) fn has_policies_of(grant: &Grant, policies: &[String]) -> bool {
+    sanitized(&grant.policies, true) == sanitized(policies, true)
 }
 
 impl TokenEntry {
@@ -91,16 +60,17 @@ impl TokenEntry {
 }
 
 impl Vault {
-    /// A token for whoever logged in at `path`, of this mount, and is still stored as
-    /// `who` says; `None` asks for another try.
+    /// Issues the token of a login at `path`, in one transaction with what the auth method
+    /// read and wrote. `None` asks for another try.
     pub(in crate::vault) async fn token_of_login(
         &self,
         session: &Session,
         mount: &StoredMount,
         path: &str,
-        (grant, who): (Grant, &(String, StoredValue)),
+        grant: Grant,
+        mut batch: Batch<'_>,
     ) -> Result<Option<Response>, VaultError> {
-        let policies = grant.all_policies();
+        let policies = sanitized(&grant.policies, !grant.is_without_default);
         if policies.iter().any(|policy| policy == "root") {
             return bad("auth methods cannot create root tokens");
         }
@@ -138,7 +108,11 @@ impl Vault {
             if entry.is_limited() {
                 return bad("batch tokens cannot have a limited use count");
             }
-            return Ok(Some(sealed(session, entry, warnings)));
+            let response = sealed(session, entry, warnings);
+            return match batch.is_empty() {
+                true => Ok(Some(response)),
+                false => self.finish(batch, response).await,
+            };
         }
         let mut token = NewToken::of(entry, now);
         token.terms.renewable = true;
@@ -146,12 +120,8 @@ impl Vault {
         token.terms.period = grant.period;
         token.terms.explicit_max_ttl = grant.explicit_max_ttl;
         let salt = present_salt(session).await?;
-        let mut batch = session.batch();
-        // Not after the mount was moved or disabled: nobody would revoke it.
-        batch.expect(&mount.storage_path, Some(&mount.stored));
-        batch.expect(&who.0, Some(&who.1));
         token.put(&mut batch, &salt);
-        match self.commit(batch).await? {
+        match self.commit_queued(batch).await? {
             Committed::Conflict => Ok(None),
             Committed::Applied => Ok(Some(Response {
                 auth: Some(token.shown()),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::roles::Role;
 use super::{TokenEntry, VaultError, bad};
-use crate::vault::fields::Fields;
+use crate::logical::Fields;
 
 /// What only the server gives.
 const NOT_ASSIGNABLE: [&str; 2] = ["response-wrapping", "control-group"];

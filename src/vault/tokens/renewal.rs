@@ -6,49 +6,35 @@ use zeroize::Zeroizing;
 
 use super::creation::Limits;
 use super::lease::{self, LEASES, Moment, Terms};
-use super::{Fields, Response, Session, Token, Vault, VaultError, Zeroized, bad, login, roles};
-use crate::vault::fields::nanoseconds;
+use super::{Session, Token, Vault, VaultError, Zeroized, login, roles};
+use crate::logical::fields::nanoseconds;
+use crate::logical::{Class, Grant, Response, Schema, bad};
+use crate::vault::mounts::MountTable;
+use crate::vault::pipeline::{Call, MountStorage, Route};
 use crate::vault::storage::Committed;
-use crate::vault::userpass;
+use crate::vault::unsupported;
+
+pub(in crate::vault) fn routes() -> Vec<Route> {
+    vec![
+        Route::new("renew-self")
+            .write("token-renew-self", "Renew the calling token.")
+            .takes(OWN_RENEWAL)
+            .returns(Schema::NO_DATA)
+            .run(async |call| renew(&call, call.token()?, true).await),
+        Route::new("renew")
+            .write("token-renew", "Renew a token.")
+            .takes(TOKEN_RENEWAL)
+            .returns(Schema::NO_DATA)
+            .run(renew_named),
+        Route::new("renew-accessor")
+            .write("token-renew-accessor", "Renew a token by accessor.")
+            .takes(ACCESSOR_RENEWAL)
+            .returns(Schema::NO_DATA)
+            .run(renew_by_accessor),
+    ]
+}
 
 impl Vault {
-    /// `None` asks for another try.
-    pub(super) async fn renew_token(
-        &self,
-        session: &Session,
-        caller: &Token,
-        path: &str,
-        fields: Fields<'_>,
-    ) -> Result<Option<Response>, VaultError> {
-        let increment = fields.text("increment")?;
-        let increment = nanoseconds(&increment).map_err(VaultError::BadRequest)?;
-        let token = match path {
-            "renew-self" => caller.clone(),
-            "renew-accessor" => self.live_token_of_accessor(session, fields).await?,
-            _ => {
-                let asked = Zeroizing::new(fields.text("token")?);
-                if asked.is_empty() {
-                    return bad("missing token ID");
-                }
-                match self.live_token(session, &asked).await? {
-                    Some(token) => token,
-                    None => return bad("token not found"),
-                }
-            }
-        };
-        let renewed = self.renew(session, &token, increment).await?;
-        Ok(renewed.map(|(mut terms, warnings)| {
-            if path == "renew-accessor" {
-                terms.client_token = Zeroized::default();
-            }
-            Response {
-                auth: Some(terms.shown("service")),
-                warnings,
-                ..Response::default()
-            }
-        }))
-    }
-
     async fn renew(
         &self,
         session: &Session,
@@ -92,7 +78,7 @@ impl Vault {
         batch.expect(&token.id_path(), token.stored.as_deref());
         batch.expect(&format!("{LEASES}{}", token.lease_id()), Some(&stored));
         lease.put(&mut batch);
-        Ok(match self.commit(batch).await? {
+        Ok(match self.commit_queued(batch).await? {
             Committed::Applied => Some((terms, warnings)),
             Committed::Conflict => None,
         })
@@ -132,10 +118,10 @@ impl Vault {
         }
         let name = entry.meta.as_ref().and_then(|meta| meta.get(login::NAME));
         let name = name.map_or("", String::as_str);
-        let Some(grant) = userpass::grant_of(session, &entry.path, name).await? else {
-            return bad("whoever got the token no longer exists, not renewing");
+        let Some(grant) = grant_of(session, &entry.path, name).await? else {
+            return bad("the user no longer exists, not renewing");
         };
-        if !grant.is_of(entry.policies()) {
+        if !login::has_policies_of(&grant, entry.policies()) {
             return Err(VaultError::Internal(
                 "policies have changed, not renewing".to_owned(),
             ));
@@ -145,3 +131,73 @@ impl Vault {
         Ok(())
     }
 }
+
+async fn renew_named(call: Call) -> Result<Option<Response>, VaultError> {
+    let asked = Zeroizing::new(call.fields().text("token")?);
+    if asked.is_empty() {
+        return bad("missing token ID");
+    }
+    match call.vault.live_token(&call.session, &asked).await? {
+        Some(token) => renew(&call, &token, true).await,
+        None => bad("token not found"),
+    }
+}
+
+async fn renew_by_accessor(call: Call) -> Result<Option<Response>, VaultError> {
+    let token = call
+        .vault
+        .live_token_of_accessor(&call.session, call.fields())
+        .await?;
+    renew(&call, &token, false).await
+}
+
+async fn renew(
+    call: &Call,
+    token: &Token,
+    shows_token: bool,
+) -> Result<Option<Response>, VaultError> {
+    let increment =
+        nanoseconds(&call.fields().text("increment")?).map_err(VaultError::BadRequest)?;
+    let renewed = call.vault.renew(&call.session, token, increment).await?;
+    Ok(renewed.map(|(mut terms, warnings)| {
+        if !shows_token {
+            terms.client_token = Zeroized::default();
+        }
+        Response {
+            auth: Some(terms.shown("service")),
+            warnings,
+            ..Response::default()
+        }
+    }))
+}
+
+/// What the auth method that serves `path` would grant `name` now.
+async fn grant_of(session: &Session, path: &str, name: &str) -> Result<Option<Grant>, VaultError> {
+    let table = MountTable::read(session).await?;
+    let Some((mount, _)) = table.route(path) else {
+        return Ok(None);
+    };
+    let Some(Class::Auth(renew)) = mount.entry.backend().map(|backend| &backend.class) else {
+        return Err(unsupported::refusal(&mount.entry));
+    };
+    renew(
+        MountStorage::new(session.clone().into(), mount.entry.data_prefix()),
+        name.to_owned(),
+    )
+    .await
+}
+
+const OWN_RENEWAL: Schema = Schema::new(
+    "OwnRenewal",
+    "increment  duration  The requested TTL, from now.",
+);
+const TOKEN_RENEWAL: Schema = Schema::new(
+    "TokenRenewal",
+    "token      string!
+     increment  duration  The requested TTL, from now.",
+);
+const ACCESSOR_RENEWAL: Schema = Schema::new(
+    "AccessorRenewal",
+    "accessor   string!
+     increment  duration  The requested TTL, from now.",
+);

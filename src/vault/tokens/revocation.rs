@@ -14,58 +14,56 @@ use std::time::SystemTime;
 use zeroize::Zeroizing;
 
 use super::lease::{self, LEASES, Lease, Moment, Terms};
+use super::lookup::{ACCESSOR_REQUEST, TOKEN_LOOKUP};
 use super::{
-    ACCESSOR_PREFIX, Batch, Fields, PARENT_PREFIX, REVOKED, Request, Response, Session, Token,
-    TokenEntry, Vault, VaultError, bad, find, find_named, is_for_others, name_of, present_salt,
-    salted,
+    ACCESSOR_PREFIX, Batch, PARENT_PREFIX, REVOKED, Session, Token, TokenEntry, Vault, VaultError,
+    find, find_named, is_for_others, name_of, present_salt, salted,
 };
+use crate::logical::{Body, Response, Schema, bad};
 use crate::vault::cubbyhole;
 use crate::vault::mount_paths::{bounded_count, keys_below};
+use crate::vault::pipeline::{Call, Route};
 use crate::vault::storage::Committed;
 
 /// How many tokens change in one transaction, if they are small.
 const TOGETHER: usize = 64;
 const TRIES: usize = 8;
 
+pub(in crate::vault) fn routes() -> Vec<Route> {
+    vec![
+        Route::new("revoke-self")
+            .write(
+                "token-revoke-self",
+                "Revoke the calling token and its descendants.",
+            )
+            .run(revoke_self),
+        Route::new("revoke")
+            .write("token-revoke", "Revoke a token and its descendants.")
+            .takes(TOKEN_LOOKUP)
+            .run(revoke_named),
+        Route::new("revoke-orphan")
+            .write(
+                "token-revoke-orphan",
+                "Revoke a token and orphan its children.",
+            )
+            .takes(TOKEN_LOOKUP)
+            .run(revoke_and_orphan),
+        Route::new("revoke-accessor")
+            .write("token-revoke-accessor", "Revoke a token by accessor.")
+            .takes(ACCESSOR_REQUEST)
+            .may_return(Schema::NO_DATA)
+            .run(revoke_by_accessor),
+        Route::new("tidy")
+            .write("token-tidy", "Delete leftovers of revoked tokens.")
+            .responds(202, Body::Data(Schema::NO_DATA))
+            .run(async |call| Ok(call.vault.begin_tidying())),
+    ]
+}
+
 impl Vault {
-    pub(super) async fn revoke_token(
-        &self,
-        session: &Session,
-        caller: &Token,
-        path: &str,
-        request: &Request,
-    ) -> Result<Response, VaultError> {
-        let fields = Fields::of(request.body.as_ref());
-        if path == "revoke-orphan" && !self.has_sudo(session, caller, request).await? {
-            return bad("root or sudo privileges required to revoke and orphan");
-        }
-        // Also one that is refused here: it may be good for another server.
-        let found = match path {
-            "revoke-self" => Some(caller.clone()),
-            "revoke-accessor" => self.token_of_accessor(session, fields).await?,
-            _ => {
-                let asked = Zeroizing::new(fields.text("token")?);
-                if asked.is_empty() {
-                    return bad("missing token ID");
-                }
-                find(session, &asked).await?
-            }
-        };
-        let Some(token) = found else {
-            return match path {
-                "revoke-orphan" => bad("token to revoke not found"),
-                "revoke-accessor" => Ok(Response {
-                    warnings: vec!["No token found with this accessor".to_owned()],
-                    ..Response::default()
-                }),
-                _ => Ok(Response::default()),
-            };
-        };
+    async fn revoke_token(&self, caller: &Token, token: Token) -> Result<Response, VaultError> {
         if token.entry.is_batch() {
             return bad("batch tokens cannot be revoked");
-        }
-        if path == "revoke-orphan" {
-            self.set_children_free(&token.name).await?;
         }
         let is_own = token.name == caller.name;
         let marked = self.mark_all(&[token.name], false).await?;
@@ -286,6 +284,53 @@ impl Vault {
             }
         }
         changed_too_often()
+    }
+}
+
+/// The token in the body, even if it is refused here: another server may accept it.
+async fn named(call: &Call) -> Result<Option<Token>, VaultError> {
+    let asked = Zeroizing::new(call.fields().text("token")?);
+    if asked.is_empty() {
+        return bad("missing token ID");
+    }
+    find(&call.session, &asked).await
+}
+
+async fn revoke_self(call: Call) -> Result<Response, VaultError> {
+    let token = call.token()?;
+    call.vault.revoke_token(token, token.clone()).await
+}
+
+async fn revoke_named(call: Call) -> Result<Response, VaultError> {
+    match named(&call).await? {
+        Some(token) => call.vault.revoke_token(call.token()?, token).await,
+        None => Ok(Response::default()),
+    }
+}
+
+async fn revoke_and_orphan(call: Call) -> Result<Response, VaultError> {
+    // As in OpenBao, a missing sudo capability is a 400 here.
+    let (vault, caller) = (&call.vault, call.token()?);
+    if !vault.has_sudo(&call.session, caller, &call.request).await? {
+        return bad("root or sudo privileges required to revoke and orphan");
+    }
+    let Some(token) = named(&call).await? else {
+        return bad("token to revoke not found");
+    };
+    if !token.entry.is_batch() {
+        vault.set_children_free(&token.name).await?;
+    }
+    vault.revoke_token(caller, token).await
+}
+
+async fn revoke_by_accessor(call: Call) -> Result<Response, VaultError> {
+    let found = call.vault.token_of_accessor(&call.session, call.fields());
+    match found.await? {
+        Some(token) => call.vault.revoke_token(call.token()?, token).await,
+        None => Ok(Response {
+            warnings: vec!["No token found with this accessor".to_owned()],
+            ..Response::default()
+        }),
     }
 }
 

@@ -1,13 +1,14 @@
 //! `auth/token/roles/…`: what tokens get that are made with a role.
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::policies::{lowercase, matches, sanitized};
-use super::{bad, cidrs, data, object, seconds};
-use crate::vault::fields::Fields;
-use crate::vault::storage::{Committed, Session, malformed};
-use crate::vault::{Method, Request, Response, Vault, VaultError};
+use super::{cidrs, object, seconds};
+use crate::logical::{Fields, Name, Schema, bad, data, keys};
+use crate::vault::pipeline::{Call, Route};
+use crate::vault::storage::{Session, malformed};
+use crate::vault::{Response, VaultError};
 
 const ROLES: &str = "sys/token/roles/";
 const NAME_BYTES_MAX: usize = 256;
@@ -75,6 +76,32 @@ impl Default for Role {
             allowed_entity_aliases: None,
         }
     }
+}
+
+pub(in crate::vault) fn routes() -> Vec<Route> {
+    vec![
+        Route::new("roles")
+            .list("token-list-roles", "List the roles.")
+            .run(async |call| keys(call.session.reader.list(ROLES).await?)),
+        Route::new("roles/{role_name}")
+            .name(Name::GENERIC)
+            .stored_at(|params| format!("roles/{}", params.get("role_name")))
+            .read("token-read-role", "Read a role.")
+            .returns(TOKEN_ROLE)
+            .run(show)
+            .write(
+                "token-write-role",
+                "Create a role, or change the given fields.",
+            )
+            .takes(TOKEN_ROLE_REQUEST)
+            .may_return(Schema::NO_DATA)
+            .run(write)
+            .delete(
+                "token-delete-role",
+                "Delete a role; its tokens cannot be renewed.",
+            )
+            .run(delete),
+    ]
 }
 
 fn listed(names: Option<&Vec<String>>) -> &[String] {
@@ -169,7 +196,7 @@ impl Role {
         {
             return bad("allowed_entity_aliases is not supported");
         }
-        cidrs::update(fields, &mut self.token_bound_cidrs, &mut self.bound_cidrs)?;
+        crate::logical::cidrs::update(fields, &mut self.token_bound_cidrs, &mut self.bound_cidrs)?;
         if let Some(is_bound) = fields.boolean("token_strictly_bind_ip")? {
             self.token_strictly_bind_ip = is_bound;
         }
@@ -312,21 +339,8 @@ fn path_suffix(suffix: String) -> Result<String, VaultError> {
     Ok(suffix)
 }
 
-fn is_name(name: &str) -> bool {
-    let is_word = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
-    name.len() <= NAME_BYTES_MAX
-        && name.starts_with(is_word)
-        && name.ends_with(is_word)
-        && name
-            .chars()
-            .all(|letter| is_word(letter) || "-.".contains(letter))
-}
-
 /// The role that tokens are to be made with.
 pub(super) async fn to_create_with(session: &Session, name: &str) -> Result<Role, VaultError> {
-    if !is_name(name) {
-        return Err(VaultError::UnsupportedPath);
-    }
     match read(session, name).await? {
         Some(role) => Ok(role),
         None => bad(format!("unknown role {name}")),
@@ -351,62 +365,69 @@ pub(super) async fn read(session: &Session, name: &str) -> Result<Option<Role>, 
     Ok(Some(role))
 }
 
-impl Vault {
-    pub(super) async fn role_path(
-        &self,
-        session: &Session,
-        name: &str,
-        request: &Request,
-    ) -> Result<Option<Response>, VaultError> {
-        if name.is_empty() {
-            if request.method != Method::List {
-                return Err(VaultError::UnsupportedOperation);
-            }
-            let keys: Vec<Value> = session
-                .reader
-                .list(ROLES)
-                .await?
-                .into_iter()
-                .map(Value::from)
-                .collect();
-            if keys.is_empty() {
-                return Err(VaultError::NotFound);
-            }
-            return Ok(Some(data(object(json!({"keys": keys})))));
-        }
-        if !is_name(name) {
-            return Err(VaultError::UnsupportedPath);
-        }
-        let path = format!("{ROLES}{name}");
-        let mut batch = session.batch();
-        let mut warnings = Vec::new();
-        match request.method {
-            Method::Read => {
-                let role = read(session, name).await?.ok_or(VaultError::NotFound)?;
-                return Ok(Some(role.shown()));
-            }
-            Method::Update => {
-                let stored = session.stored(&path).await?;
-                let mut role = read(session, name).await?.unwrap_or_default();
-                name.clone_into(&mut role.name);
-                warnings = role.change(
-                    Fields::of(request.body.as_ref()),
-                    self.settings().max_lease_seconds(),
-                )?;
-                let mut json = serde_json::to_vec(&role).expect("plain fields always encode");
-                json.push(b'\n');
-                batch.expect(&path, stored.as_deref());
-                batch.put(&path, &json);
-            }
-            Method::Delete => batch.delete(&path),
-            _ => return Err(VaultError::UnsupportedOperation),
-        }
-        match self.commit(batch).await? {
-            Committed::Conflict => Ok(None),
-            Committed::Applied => Ok(Some(Response {
-                warnings,
-                ..Response::default()
-            })),
-        }
-    }
+async fn show(call: Call) -> Result<Response, VaultError> {
+    let role = read(&call.session, call.param("role_name")).await?;
+    Ok(role.ok_or(VaultError::NotFound)?.shown())
 }
+
+async fn write(call: Call) -> Result<Option<Response>, VaultError> {
+    let (session, name) = (&call.session, call.param("role_name"));
+    let mut role = read(session, name).await?.unwrap_or_default();
+    name.clone_into(&mut role.name);
+    let warnings = role.change(call.fields(), call.vault.settings().max_lease_seconds())?;
+    let mut json = serde_json::to_vec(&role).expect("plain fields always encode");
+    json.push(b'\n');
+    let (mut batch, path) = (session.batch(), format!("{ROLES}{name}"));
+    batch.expect(&path, session.stored(&path).await?.as_deref());
+    batch.put(&path, &json);
+    let response = Response {
+        warnings,
+        ..Response::default()
+    };
+    call.vault.finish(batch, response).await
+}
+
+async fn delete(call: Call) -> Result<Option<Response>, VaultError> {
+    let mut batch = call.session.batch();
+    batch.delete(&format!("{ROLES}{}", call.param("role_name")));
+    call.vault.finish(batch, Response::default()).await
+}
+
+const TOKEN_ROLE: Schema = Schema::new(
+    "TokenRole",
+    "name                      string!
+     allowed_policies          [string]?!
+     allowed_policies_glob     [string]?!
+     disallowed_policies       [string]?!
+     disallowed_policies_glob  [string]?!
+     allowed_entity_aliases    [string]?!
+     orphan                    boolean!
+     renewable                 boolean!
+     path_suffix               string!
+     period                    integer!
+     explicit_max_ttl          integer!
+     token_period              integer!
+     token_explicit_max_ttl    integer!
+     token_no_default_policy   boolean!
+     token_num_uses            integer
+     token_type                string!",
+);
+const TOKEN_ROLE_REQUEST: Schema = Schema::new(
+    "TokenRoleRequest",
+    "allowed_policies          [string]  Allowed even if the creator lacks them.
+     allowed_policies_glob     [string]  The same, with * for any text.
+     disallowed_policies       [string]
+     disallowed_policies_glob  [string]
+     orphan                    boolean
+     renewable                 boolean
+     path_suffix               string    Appended to the lease path of its tokens.
+     token_period              duration
+     token_explicit_max_ttl    duration
+     token_no_default_policy   boolean
+     token_num_uses            integer
+     token_type                string    service, batch, default-service or default-batch.
+     period                    duration  The older name of token_period.
+     explicit_max_ttl          duration  The older name of token_explicit_max_ttl.
+     token_bound_cidrs         [string]  Client addresses that may use the token.
+     token_strictly_bind_ip    boolean   Bind the token to the requesting address.",
+);

@@ -1,9 +1,9 @@
 //! `tidy`: removes what other servers may have left behind of tokens that are gone.
 
 use super::{
-    ACCESSOR_PREFIX, PARENT_PREFIX, Response, Vault, VaultError, accessors, id_path, name_of,
-    present_salt,
+    ACCESSOR_PREFIX, PARENT_PREFIX, Vault, VaultError, accessors, id_path, name_of, present_salt,
 };
+use crate::logical::Response;
 
 const BEGUN: &str = "Tidy operation successfully started. Any information from the operation will \
                      be printed to the server's logs.";

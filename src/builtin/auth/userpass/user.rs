@@ -5,10 +5,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use crate::vault::fields::Fields;
-use crate::vault::tokens::{Grant, cidrs};
-use crate::vault::unseal::bad;
-use crate::vault::{VaultError, object};
+use crate::logical::{Fields, Grant, VaultError, bad, cidrs, object};
 
 const NANOSECONDS: i64 = 1_000_000_000;
 

@@ -5,27 +5,53 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::document::{Mount, around, paths};
-use super::paths::{Access, Operation, Path, Verb};
-use super::{paths as table, shapes};
 use crate::http::fake::{Nowhere, ask, listen, router};
 use crate::http::server::Limits;
-use crate::vault::tests::vault_with_token_of;
+use crate::logical::{Method, object};
+use crate::vault::tests::{request, vault_with_token_of};
 
-fn document(generic: bool) -> Value {
-    let mount = |root, path: &str, paths| Mount {
-        root,
-        path: path.to_owned(),
-        paths,
+async fn document(generic: bool) -> Value {
+    let (vault, token) = vault_with_token_of(&["root"]).await;
+    let write = async |path: &str, body| {
+        vault
+            .handle(request(
+                Method::Update,
+                path,
+                Some(&token),
+                Some(object(body)),
+            ))
+            .await
+            .unwrap()
     };
-    let mounts = [
-        mount("", "kv", &[table::KEY_VALUES]),
-        mount("", "team/kv", &[table::KEY_VALUES]),
-        mount("auth/", "people", table::USERPASS),
-    ];
-    around(paths(&mounts, generic), "2.7.2")
+    for (path, kind) in [
+        ("mounts/kv", "kv"),
+        ("mounts/team/kv", "kv"),
+        ("auth/people", "userpass"),
+    ] {
+        write(&format!("sys/{path}"), json!({"type": kind})).await;
+    }
+    json!(
+        write(
+            "sys/internal/specs/openapi",
+            json!({"generic_mount_paths": generic})
+        )
+        .await
+        .data
+    )
+}
+
+/// Verb, path and description of every operation.
+fn operations(document: &Value) -> Vec<(String, &str, &Value)> {
+    let paths = document["paths"].as_object().unwrap().iter();
+    paths
+        .flat_map(|(path, item)| {
+            ["get", "head", "post", "delete"]
+                .into_iter()
+                .filter_map(|verb| Some((verb.to_uppercase(), &path[1..], item.get(verb)?)))
+        })
+        .collect()
 }
 
 /// Every `$ref`, wherever it is.
@@ -42,48 +68,58 @@ fn references(value: &Value, found: &mut BTreeSet<String>) {
     }
 }
 
-#[test]
-fn every_shape_that_is_named_is_described_and_every_described_one_named() {
-    let document = document(false);
+#[tokio::test]
+async fn every_shape_that_is_named_is_described_and_every_described_one_named() {
+    let document = document(false).await;
     let mut named = BTreeSet::new();
     references(&document, &mut named);
-    let described: BTreeSet<String> = shapes::all()
+    let described: BTreeSet<String> = document["components"]["schemas"]
+        .as_object()
+        .unwrap()
+        .iter()
         .map(|(name, _)| format!("#/components/schemas/{name}"))
         .collect();
     assert_eq!(named, described);
 }
 
-#[test]
-fn operations_have_names_of_their_own_and_describe_a_success_or_say_why_not() {
+#[tokio::test]
+async fn operations_have_names_of_their_own_and_describe_a_success_or_say_why_not() {
     let mut ids = BTreeSet::new();
-    let of_mounts = [&table::KEY_VALUES].into_iter().chain(table::USERPASS);
-    for path in table::all().chain(of_mounts) {
-        assert!(!path.operations.is_empty(), "{}", path.path);
-        for operation in path.operations {
-            assert!(ids.insert(operation.id), "twice: {}", operation.id);
-            assert!(!operation.answers.is_empty(), "{}", operation.id);
-        }
+    let document = document(false).await;
+    for (_, path, operation) in operations(&document) {
+        assert!(
+            ids.insert(operation["operationId"].as_str()),
+            "twice: {path}"
+        );
+        assert!(
+            operation["responses"]
+                .as_object()
+                .unwrap()
+                .keys()
+                .any(|status| status.starts_with('2')),
+            "{path}"
+        );
     }
 }
 
-#[test]
-fn engines_are_described_where_they_are_mounted() {
-    let fixed = document(false);
+#[tokio::test]
+async fn engines_are_described_where_they_are_mounted() {
+    let fixed = document(false).await;
     let key_values = &fixed["paths"]["/team/kv/{path}"];
     assert_eq!(key_values["get"]["operationId"], "kv-read-path-2");
     assert_eq!(key_values["parameters"][0]["name"], "path");
     let login = &fixed["paths"]["/auth/people/login/{username}"]["post"];
     assert_eq!(login["operationId"], "userpass-login");
-    let generic = document(true);
+    let generic = document(true).await;
     let key_values = &generic["paths"]["/{team_kv_mount_path}/{path}"];
     assert_eq!(key_values["parameters"][0]["schema"]["default"], "team/kv");
     let login = &generic["paths"]["/auth/{people_mount_path}/login/{username}"];
     assert_eq!(login["parameters"][0]["schema"]["default"], "people");
 }
 
-#[test]
-fn path_is_described_in_the_shape_of_real_servers() {
-    let document = document(false);
+#[tokio::test]
+async fn path_is_described_in_the_shape_of_real_servers() {
+    let document = document(false).await;
     assert_eq!(document["openapi"], "3.0.2");
     let removal = &document["paths"]["/sys/storage/raft/remove-peer"]["post"];
     assert_eq!(removal["operationId"], "raft-remove-peer");
@@ -133,23 +169,16 @@ const DEFAULT: [&str; 13] = [
 
 /// Every operation that needs a token, asked with one that has these policies:
 /// path and status.
-async fn answers(policies: &[&str]) -> Vec<(&'static str, &'static str, u16, String)> {
+async fn answers(policies: &[&str]) -> Vec<(String, String, u16, String)> {
     let (vault, token) = vault_with_token_of(policies).await;
     let server = listen(router(&Arc::new(vault), Nowhere), LIMITS).await;
     let headers = format!("X-Vault-Token: {token}\r\n");
     // The token has to last for all of them.
-    let guarded =
-        |path: &&Path| path.access == Access::Token && !path.path.ends_with("/revoke-self");
+    let document = document(false).await;
     let mut answers = Vec::new();
-    for path in table::all().chain([&table::KEY_VALUES]).filter(guarded) {
-        for Operation { verb, .. } in path.operations {
-            let name = match verb {
-                Verb::Get => "GET",
-                Verb::Head => "HEAD",
-                Verb::Post => "POST",
-                Verb::Delete => "DELETE",
-            };
-            let pieces = path.path.split(['{', '}']).enumerate();
+    for (name, path, operation) in operations(&document) {
+        if operation.get("security").is_some() && !path.ends_with("/revoke-self") {
+            let pieces = path.split(['{', '}']).enumerate();
             let concrete: String = pieces
                 .map(|(position, piece)| if position % 2 == 1 { "kv/x" } else { piece })
                 .collect();
@@ -164,7 +193,7 @@ async fn answers(policies: &[&str]) -> Vec<(&'static str, &'static str, u16, Str
                 400.. => reply.error(),
                 _ => String::new(),
             };
-            answers.push((name, path.path, reply.status, error));
+            answers.push((name, path.to_owned(), reply.status, error));
         }
     }
     answers
@@ -175,7 +204,7 @@ async fn token_without_rights_is_refused_everywhere() {
     let answers = answers(&[]).await;
     assert!(80 < answers.len(), "{}", answers.len());
     for (verb, path, status, error) in answers {
-        let says = match path {
+        let says = match path.as_str() {
             SHOWN_TO_ALL => "preflight capability check returned 403",
             _ => "1 error occurred:\n\t* permission denied\n\n",
         };
@@ -188,8 +217,37 @@ async fn token_without_rights_is_refused_everywhere() {
 async fn default_policy_allows_what_it_names() {
     for (verb, path, status, error) in answers(&["default"]).await {
         // It may look itself up by reading.
-        let is_update = (verb, path) == ("POST", "auth/token/lookup-self");
-        let is_allowed = DEFAULT.contains(&path) && !is_update;
+        let is_update = (&*verb, &*path) == ("POST", "auth/token/lookup-self");
+        let is_allowed = DEFAULT.contains(&&*path) && !is_update;
         assert_eq!(status != 403, is_allowed, "{verb} {path}: {status} {error}");
     }
+}
+
+#[tokio::test]
+async fn paths_that_need_sudo_are_openbaos() {
+    let document = document(false).await;
+    let paths = document["paths"].as_object().unwrap().iter();
+    let sudo: Vec<_> = paths
+        .filter(|(_, item)| item["x-vault-sudo"] == true)
+        .map(|(path, _)| path)
+        .collect();
+    assert_eq!(
+        sudo,
+        [
+            "/auth/token/accessors",
+            "/sys/auth/{path}",
+            "/sys/auth/{path}/tune",
+            "/sys/leases/lookup/{prefix}",
+            "/sys/leases/revoke-force/{prefix}",
+            "/sys/leases/revoke-prefix/{prefix}",
+            "/sys/remount",
+            "/sys/rotate",
+            "/sys/rotate/keyring",
+            "/sys/rotate/root",
+            "/sys/seal",
+            "/sys/step-down",
+            "/sys/storage/raft/snapshot-auto/config",
+            "/sys/storage/raft/snapshot-auto/config/{name}"
+        ]
+    );
 }

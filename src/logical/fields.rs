@@ -11,13 +11,13 @@ use crate::membership::GoDuration;
 
 /// The fields of one request.
 #[derive(Clone, Copy)]
-pub(super) struct Fields<'a> {
+pub struct Fields<'a> {
     body: Option<&'a Map<String, Value>>,
 }
 
 impl<'a> Fields<'a> {
     /// Of a body; without one every field is absent.
-    pub(super) fn of(body: Option<&'a Map<String, Value>>) -> Self {
+    pub fn of(body: Option<&'a Map<String, Value>>) -> Self {
         Self { body }
     }
 
@@ -26,7 +26,7 @@ impl<'a> Fields<'a> {
     }
 
     /// Whether it was sent, whatever it says.
-    pub(super) fn has(self, name: &str) -> bool {
+    pub fn has(self, name: &str) -> bool {
         self.raw(name).is_some()
     }
 
@@ -34,7 +34,7 @@ impl<'a> Fields<'a> {
     ///
     /// # Errors
     /// `BadRequest`, as of all below.
-    pub(super) fn text(self, name: &str) -> Result<String, VaultError> {
+    pub fn text(self, name: &str) -> Result<String, VaultError> {
         match self.raw(name) {
             None | Some(Value::Null) => Ok(String::new()),
             Some(Value::String(text)) => Ok(text.clone()),
@@ -45,7 +45,7 @@ impl<'a> Fields<'a> {
     }
 
     /// A boolean; `None` when absent.
-    pub(super) fn boolean(self, name: &str) -> Result<Option<bool>, VaultError> {
+    pub fn boolean(self, name: &str) -> Result<Option<bool>, VaultError> {
         let text = match self.raw(name) {
             None => return Ok(None),
             Some(Value::Null) => return Ok(Some(false)),
@@ -65,13 +65,13 @@ impl<'a> Fields<'a> {
     }
 
     /// A count; 0 when absent.
-    pub(super) fn count(self, name: &str) -> Result<u64, VaultError> {
+    pub fn count(self, name: &str) -> Result<u64, VaultError> {
         let parsed = self.integer(name)?;
         u64::try_from(parsed).map_err(|_| negative(name, parsed))
     }
 
     /// A number, negative or not; 0 when absent.
-    pub(super) fn integer(self, name: &str) -> Result<i64, VaultError> {
+    pub fn integer(self, name: &str) -> Result<i64, VaultError> {
         let text = match self.raw(name) {
             None | Some(Value::Null) => return Ok(0),
             Some(Value::Bool(value)) => return Ok(i64::from(*value)),
@@ -87,7 +87,7 @@ impl<'a> Fields<'a> {
     }
 
     /// A list of texts; one alone is a list, too. Empty when absent.
-    pub(super) fn texts(self, name: &str) -> Result<Vec<String>, VaultError> {
+    pub fn texts(self, name: &str) -> Result<Vec<String>, VaultError> {
         match self.raw(name) {
             None | Some(Value::Null) => Ok(Vec::new()),
             Some(Value::Array(values)) => {
@@ -104,7 +104,7 @@ impl<'a> Fields<'a> {
     }
 
     /// The same, also as one text with commas; `None` when absent.
-    pub(super) fn comma_texts(self, name: &str) -> Result<Option<Vec<String>>, VaultError> {
+    pub fn comma_texts(self, name: &str) -> Result<Option<Vec<String>>, VaultError> {
         if !self.has(name) {
             return Ok(None);
         }
@@ -115,7 +115,7 @@ impl<'a> Fields<'a> {
     }
 
     /// Names with a text each: an object, or `name=text`. `None` when absent.
-    pub(super) fn pairs(self, name: &str) -> Result<Option<BTreeMap<String, String>>, VaultError> {
+    pub fn pairs(self, name: &str) -> Result<Option<BTreeMap<String, String>>, VaultError> {
         let Some(Value::Object(fields)) = self.raw(name) else {
             let texts = self.texts(name)?;
             let pairs = texts.iter().map(|text| {
@@ -135,7 +135,7 @@ impl<'a> Fields<'a> {
     }
 
     /// Whole seconds; 0 when absent.
-    pub(super) fn seconds(self, name: &str) -> Result<u64, VaultError> {
+    pub fn seconds(self, name: &str) -> Result<u64, VaultError> {
         let text = match self.raw(name) {
             None | Some(Value::Null) => return Ok(0),
             Some(Value::String(text)) if text.is_empty() => return Ok(0),
@@ -149,7 +149,7 @@ impl<'a> Fields<'a> {
 }
 
 /// As Go's `ParseInt` with base 0.
-pub(super) fn integer(text: &str) -> Result<i64, &'static str> {
+pub fn integer(text: &str) -> Result<i64, &'static str> {
     let (sign, digits) = match text.strip_prefix('-') {
         Some(digits) => ("-", digits),
         None => ("", text.strip_prefix('+').unwrap_or(text)),
@@ -177,7 +177,7 @@ const SECOND: i64 = 1_000_000_000;
 
 /// A span as real servers take it: seconds, days (`1d`), or as Go writes it.
 /// Nothing is 0.
-pub(super) fn nanoseconds(text: &str) -> Result<i64, String> {
+pub fn nanoseconds(text: &str) -> Result<i64, String> {
     let whole = |count: i64, seconds: i64| {
         let span = count.checked_mul(seconds * SECOND);
         span.ok_or_else(|| {
@@ -217,6 +217,32 @@ fn invalid(name: &str, reason: &str) -> VaultError {
     VaultError::BadRequest(format!(
         "Field validation failed: error converting input for field \"{name}\": {reason}"
     ))
+}
+
+/// Seconds in the forms clients write: `90`, `"90"`, `"1h30m"`, `"2d"`.
+pub fn seconds_of(value: &Value) -> Option<u64> {
+    match value {
+        Value::Number(number) => number.as_u64(),
+        Value::String(text) => text_seconds(text.trim()),
+        _ => None,
+    }
+}
+
+fn text_seconds(text: &str) -> Option<u64> {
+    const DAY_SECONDS: u64 = 86_400;
+    if text.is_empty() {
+        return Some(0);
+    }
+    if let Ok(seconds) = text.parse() {
+        return Some(seconds);
+    }
+    if let Some(days) = text.strip_suffix('d')
+        && let Ok(days) = days.parse::<u64>()
+    {
+        return days.checked_mul(DAY_SECONDS);
+    }
+    let duration = GoDuration::parse(text).ok()?;
+    u64::try_from(duration.nanoseconds / 1_000_000_000).ok()
 }
 
 #[cfg(test)]

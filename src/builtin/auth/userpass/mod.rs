@@ -1,0 +1,229 @@
+//! Ways to authenticate of type `userpass`: people with names and passwords, who get
+//! a token for them. Entries are OpenBao's, at `auth/UUID/user/NAME`; passwords are
+//! hashed with bcrypt.
+
+mod user;
+
+use std::sync::Arc;
+
+use tokio::sync::Semaphore;
+use zeroize::Zeroizing;
+
+use crate::logical::{
+    Access, Backend, Class, Context, Grant, Name, Reply, Response, Route, Schema, Storage,
+    VaultError, bad, data, is_generic_name, keys, malformed,
+};
+use user::{Changes, User};
+
+pub const BACKEND: Backend = Backend {
+    types: &["userpass"],
+    versions: &[""],
+    class: Class::Auth(|storage, name| Box::pin(renew(storage, name))),
+    routes,
+};
+
+const NAME_BYTES_MAX: usize = 256;
+/// More than bcrypt looks at.
+const PASSWORD_BYTES_MAX: usize = 72;
+/// As OpenBao's.
+const COST: u32 = 10;
+/// Beyond it, one login would take minutes.
+const COST_MAX: u32 = 16;
+/// Of a password that nobody knows: an unknown name takes as long as a known one.
+const NOBODY: &str = "$2a$10$7EqJtq98hPqEX7fNZaFWoOhi5Y2yB8q0nIBxWzqzK1GZQ4pGmOZ8y";
+
+/// Hashing a new password takes a core for a tenth of a second.
+static HASHING: Semaphore = Semaphore::const_new(1);
+
+const USERNAME: Name = Name {
+    canonical: canonical_name,
+    reference: |name| is_generic_name(name).then(|| name.to_lowercase()),
+};
+/// Below `users/NAME/`, OpenBao checks the name as it was sent.
+const OWNER: Name = Name {
+    canonical: canonical_name,
+    ..Name::VERBATIM
+};
+
+fn routes() -> Vec<Route<Context>> {
+    vec![
+        Route::new("login/{*username}")
+            .access(Access::Login("username"))
+            .name(USERNAME)
+            .write("userpass-login", "Log in with a password.")
+            .takes(PASSWORD_REQUEST)
+            .returns(Schema::NO_DATA)
+            .run(login),
+        Route::new("users")
+            .list("userpass-list-users", "List the users.")
+            .run(async |cx: Context| keys(cx.storage().list(&key_of("")).await?)),
+        Route::new("users/{username}")
+            .name(USERNAME)
+            .stored_at(|params| key_of(params.get("username")))
+            .read("userpass-read-user", "Read a user's token settings.")
+            .returns(USER)
+            .run(read)
+            .write(
+                "userpass-write-user",
+                "Create a user, or change the given fields.",
+            )
+            .takes(USER_REQUEST)
+            .run(|cx| write(cx, Changes::Everything))
+            .delete("userpass-delete-user", "Delete a user.")
+            .run(delete),
+        Route::new("users/{username}/password")
+            .name(OWNER)
+            .write("userpass-reset-password", "Change a user's password.")
+            .takes(PASSWORD_REQUEST)
+            .run(|cx| write(cx, Changes::Password)),
+        Route::new("users/{username}/policies")
+            .name(OWNER)
+            .write(
+                "userpass-update-policies",
+                "Set the policies for later logins.",
+            )
+            .takes(USER_POLICIES_REQUEST)
+            .run(|cx| write(cx, Changes::Policies)),
+    ]
+}
+
+async fn read(cx: Context) -> Result<Response, VaultError> {
+    let user = parse(cx.storage().get(&key_of(cx.param("username"))).await?)?;
+    Ok(data(user.ok_or(VaultError::NotFound)?.shown()))
+}
+
+async fn write(cx: Context, changes: Changes) -> Result<(), VaultError> {
+    let (key, fields) = (key_of(cx.param("username")), cx.fields());
+    let known = parse(cx.storage().get_for_update(&key).await?)?;
+    if known.is_none() && changes != Changes::Everything {
+        return Err(VaultError::Internal("username does not exist".to_owned()));
+    }
+    let is_new = known.is_none();
+    let mut user = known.unwrap_or_default();
+    if changes != Changes::Password {
+        user.set(fields, changes)?;
+    }
+    if changes != Changes::Policies {
+        let password = Zeroizing::new(fields.text("password")?);
+        let hash = fields.text("password_hash")?;
+        match (password.is_empty(), hash.is_empty()) {
+            (true, true) if is_new || changes == Changes::Password => {
+                return bad("must provide either password or password_hash");
+            }
+            (true, true) => {}
+            (false, false) => return bad("provide either password or password_hash"),
+            (false, true) => user.set_hash(&hashed(password).await?),
+            (true, false) if is_hash(&hash) => user.set_hash(&hash),
+            (true, false) => return bad("password_hash is not a valid bcrypt hash"),
+        }
+    }
+    cx.storage().put(&key, &user.to_json());
+    Ok(())
+}
+
+async fn delete(cx: Context) -> Result<(), VaultError> {
+    cx.storage().delete(&key_of(cx.param("username")));
+    Ok(())
+}
+
+async fn login(cx: Context) -> Result<Reply, VaultError> {
+    let name = cx.param("username");
+    let password = Zeroizing::new(cx.fields().text("password")?);
+    if password.is_empty() {
+        return bad("missing password");
+    }
+    // No token is issued if the user is changed or deleted meanwhile.
+    let user = parse(cx.storage().get_for_update(&key_of(name)).await?)?;
+    let hash = user
+        .as_ref()
+        .and_then(User::hash)
+        .filter(|hash| is_hash(hash));
+    let is_known = hash.is_some();
+    let verify = move || {
+        bcrypt::verify(password.as_bytes(), hash.as_deref().unwrap_or(NOBODY)).unwrap_or(false)
+            && password.len() <= PASSWORD_BYTES_MAX
+    };
+    let is_right = tokio::task::spawn_blocking(verify)
+        .await
+        .map_err(internal)?;
+    Ok(match user.filter(|_| is_right && is_known) {
+        Some(user) => Reply::Login(user.grant(name)),
+        None => Reply::InvalidCredentials { is_known },
+    })
+}
+
+async fn renew(storage: Arc<dyn Storage>, name: String) -> Result<Option<Grant>, VaultError> {
+    let user = parse(storage.get(&key_of(&name.to_lowercase())).await?)?;
+    Ok(user.map(|user| user.grant(&name)))
+}
+
+fn key_of(name: &str) -> String {
+    format!("user/{name}")
+}
+
+fn parse(json: Option<Zeroizing<Vec<u8>>>) -> Result<Option<User>, VaultError> {
+    let user = json.map(|json| serde_json::from_slice(&json).map(User::upgraded));
+    user.transpose().map_err(|_| malformed("auth/…/user/"))
+}
+
+fn canonical_name(name: &str) -> Option<String> {
+    let is_kept = |letter: char| letter.is_alphanumeric() || "_-.@+".contains(letter);
+    ((1..=NAME_BYTES_MAX).contains(&name.len()) && name.chars().all(is_kept))
+        .then(|| name.to_lowercase())
+}
+
+async fn hashed(password: Zeroizing<String>) -> Result<String, VaultError> {
+    if PASSWORD_BYTES_MAX < password.len() {
+        return bad("bcrypt: password length exceeds 72 bytes");
+    }
+    let _turn = HASHING.acquire().await;
+    let hash = move || bcrypt::hash_with_result(password.as_bytes(), COST);
+    let parts = tokio::task::spawn_blocking(hash).await.map_err(internal)?;
+    Ok(parts
+        .map_err(internal)?
+        .format_for_version(bcrypt::Version::TwoA))
+}
+
+fn internal(error: impl ToString) -> VaultError {
+    VaultError::Internal(error.to_string())
+}
+
+fn is_hash(text: &str) -> bool {
+    let parts = text.parse::<bcrypt::HashParts>();
+    parts.is_ok_and(|parts| parts.get_cost() <= COST_MAX)
+}
+
+const USER: Schema = Schema::new(
+    "User",
+    "policies                 [string]   Deprecated.
+     ttl                      integer    Deprecated.
+     max_ttl                  integer    Deprecated.
+     token_bound_cidrs        [string]!
+     token_explicit_max_ttl   integer!
+     token_max_ttl            integer!
+     token_no_default_policy  boolean!
+     token_num_uses           integer!
+     token_period             integer!
+     token_policies           [string]!
+     token_strictly_bind_ip   boolean!
+     token_ttl                integer!
+     token_type               string!",
+);
+const USER_REQUEST: Schema = Schema::new(
+    "UserRequest",
+    "password                 string    Of at most 72 bytes.
+     password_hash            string    A bcrypt hash, instead of the password.
+     token_policies           [string]
+     token_ttl                duration
+     token_max_ttl            duration
+     token_explicit_max_ttl   duration
+     token_period             duration
+     token_num_uses           integer
+     token_no_default_policy  boolean
+     token_type               string    service, batch or default.
+     token_bound_cidrs        [string]  Client addresses that may use the token.
+     token_strictly_bind_ip   boolean   Bind the token to the requesting address.",
+);
+const USER_POLICIES_REQUEST: Schema =
+    Schema::new("UserPoliciesRequest", "token_policies  [string]");
+const PASSWORD_REQUEST: Schema = Schema::new("PasswordRequest", "password  string!");

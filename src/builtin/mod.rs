@@ -1,0 +1,13 @@
+//! The secrets engines and auth methods. Each is one folder and one line of [`REGISTRY`].
+
+mod auth {
+    pub mod userpass;
+}
+mod secrets {
+    pub mod kv1;
+}
+
+use crate::logical::Backend;
+
+/// Every backend that can be mounted.
+pub static REGISTRY: &[Backend] = &[auth::userpass::BACKEND, secrets::kv1::BACKEND];

@@ -1,0 +1,109 @@
+//! KV version 1: one JSON object a path, stored as OpenBao's passthrough
+//! engine stores it.
+
+use serde_json::{Map, Value};
+use zeroize::Zeroizing;
+
+use crate::logical::fields::seconds_of;
+use crate::logical::{
+    Backend, Class, Context, GoDuration, LeaseLimits, Response, Route, Schema, VaultError, bad,
+    keys, malformed,
+};
+
+pub const BACKEND: Backend = Backend {
+    types: &["kv", "generic"],
+    versions: &["", "1"],
+    class: Class::Secrets,
+    routes,
+};
+
+const RECOVERY: &str = "
+    recover_snapshot_id  string  Copy the secret from this loaded snapshot; ignore the body.
+    recover_source_path  string  Its path in the snapshot, if that differs.";
+
+fn routes() -> Vec<Route<Context>> {
+    vec![
+        Route::new("{*path}")
+            .stored_at(|params| params.get("path").to_owned())
+            .recoverable()
+            .read("kv-read-path", "Read a secret.")
+            .query("read_snapshot_id  string  Read from this loaded snapshot.")
+            .returns(Schema::OBJECT)
+            .run(read)
+            .list("", "List the keys in a folder.")
+            .run(async |cx| keys(cx.storage().list(cx.param("path")).await?))
+            .write("kv-write-path", "Create or replace a secret.")
+            .query(RECOVERY)
+            .takes(Schema::OBJECT)
+            .may_return(Schema::NO_DATA)
+            .run(write)
+            .delete("kv-delete-path", "Delete a secret.")
+            .run(delete),
+    ]
+}
+
+async fn read(cx: Context) -> Result<Response, VaultError> {
+    let path = cx.param("path");
+    if names_nothing(path) {
+        return Err(VaultError::NotFound);
+    }
+    let json = cx.storage().get(path).await?.ok_or(VaultError::NotFound)?;
+    let data = serde_json::from_slice(&json).map_err(|_| malformed(cx.raw_path()))?;
+    let (lease_duration, warnings) = lease(cx.leases(), &data);
+    Ok(Response {
+        data: Some(data),
+        lease_duration,
+        warnings,
+        ..Response::default()
+    })
+}
+
+async fn write(cx: Context) -> Result<(), VaultError> {
+    if cx.raw_path().ends_with('/') {
+        return bad("cannot write to a path ending in '/'");
+    }
+    if cx.param("path").is_empty() {
+        return bad("missing path");
+    }
+    let Some(body) = cx.body() else {
+        return bad("missing data fields");
+    };
+    let json = serde_json::to_vec(body).expect("JSON values always encode");
+    cx.storage().put(cx.param("path"), &Zeroizing::new(json));
+    Ok(())
+}
+
+async fn delete(cx: Context) -> Result<(), VaultError> {
+    if !names_nothing(cx.param("path")) {
+        cx.storage().delete(cx.param("path"));
+    }
+    Ok(())
+}
+
+// What the secret asks for in `ttl` (or the older `lease`), within the mount's
+// bounds. Advice to the reader: nothing is revoked.
+fn lease(limits: LeaseLimits, data: &Map<String, Value>) -> (u64, Vec<String>) {
+    let asked = data.get("ttl").or_else(|| data.get("lease"));
+    let asked = asked.and_then(seconds_of).filter(|seconds| 0 < *seconds);
+    let max = limits.max_seconds;
+    match asked {
+        None => (limits.default_seconds.min(max), Vec::new()),
+        Some(seconds) if max < seconds => {
+            let text = format!(
+                "TTL of \"{}\" exceeded the effective max_ttl of \"{}\"; TTL value is capped accordingly",
+                go_duration(seconds),
+                go_duration(max)
+            );
+            (max, vec![text])
+        }
+        Some(seconds) => (seconds, Vec::new()),
+    }
+}
+
+fn go_duration(seconds: u64) -> GoDuration {
+    GoDuration::from_seconds(i64::try_from(seconds).unwrap_or(i64::MAX))
+}
+
+fn names_nothing(path: &str) -> bool {
+    path.is_empty() || path.ends_with('/')
+}

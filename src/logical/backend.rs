@@ -1,0 +1,57 @@
+//! What the server needs to know of a secrets engine or auth method.
+
+use std::sync::Arc;
+
+use super::{BoxFuture, Context, Route, Storage, VaultError};
+
+/// One type of mount.
+pub struct Backend {
+    /// The mount's `type`, followed by its aliases.
+    pub types: &'static [&'static str],
+    /// The values of the mount option `version` that select this backend; `""` if unset.
+    pub versions: &'static [&'static str],
+    /// Where it is mounted.
+    pub class: Class,
+    /// Its routes, relative to the mount. The first that matches serves a request.
+    pub routes: fn() -> Vec<Route<Context>>,
+}
+
+/// Whether a backend is mounted under `sys/mounts` or `sys/auth`.
+pub enum Class {
+    /// A secrets engine.
+    Secrets,
+    /// An auth method.
+    Auth(Renew),
+}
+
+/// Returns what a login under this name would be granted now, or `None` if the name no
+/// longer exists. A token is renewed only while its policies are unchanged.
+pub type Renew = fn(Arc<dyn Storage>, String) -> BoxFuture<Result<Option<Grant>, VaultError>>;
+
+/// The token that an auth method asks the server to issue. Durations are in
+/// nanoseconds, and 0 leaves a value to the mount.
+#[derive(Debug, Default)]
+pub struct Grant {
+    /// The name that logged in, which is also its entity alias.
+    pub name: String,
+    /// The policies besides `default`.
+    pub policies: Vec<String>,
+    /// Omits the `default` policy.
+    pub is_without_default: bool,
+    /// The initial TTL.
+    pub ttl: i64,
+    /// The limit for renewals, unless the token is periodic.
+    pub max_ttl: i64,
+    /// The limit for all renewals.
+    pub explicit_max_ttl: i64,
+    /// The TTL after each renewal of a periodic token.
+    pub period: i64,
+    /// The number of requests that the token can make.
+    pub num_uses: i64,
+    /// The addresses that may log in and use the token.
+    pub bound_cidrs: Vec<String>,
+    /// The token works only from the address that logs in.
+    pub binds_client: bool,
+    /// The stored `token_type`; the mount may override it.
+    pub token_type: u8,
+}

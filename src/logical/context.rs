@@ -1,0 +1,92 @@
+//! What a backend's handler can reach.
+
+use std::sync::Arc;
+
+use serde_json::{Map, Value};
+use zeroize::Zeroizing;
+
+use super::{Fields, Params, Request, VaultError};
+
+/// One mount's entries, under keys relative to the mount.
+///
+/// Reads come from one linearizable view and do not see the request's own writes. Writes
+/// are committed as one transaction if the handler succeeds. After a conflict the handler
+/// runs again, so it must have no other effects.
+#[async_trait::async_trait]
+pub trait Storage: Send + Sync {
+    /// The entry's plaintext.
+    async fn get(&self, key: &str) -> Result<Option<Zeroizing<Vec<u8>>>, VaultError>;
+    /// Like `get`, and the transaction conflicts if the entry changes. The log carries
+    /// the expected value, so use it only for read-modify-write.
+    async fn get_for_update(&self, key: &str) -> Result<Option<Zeroizing<Vec<u8>>>, VaultError>;
+    /// The sorted names directly below `prefix`; those of folders end in `/`.
+    async fn list(&self, prefix: &str) -> Result<Vec<String>, VaultError>;
+    /// Creates or replaces an entry.
+    fn put(&self, key: &str, value: &[u8]);
+    /// Deletes an entry if it exists.
+    fn delete(&self, key: &str);
+}
+
+/// A mount's effective lease durations.
+#[derive(Clone, Copy, Debug)]
+pub struct LeaseLimits {
+    /// The duration of a lease that asks for none.
+    pub default_seconds: u64,
+    /// The longest lease.
+    pub max_seconds: u64,
+}
+
+/// One authorized request to a backend. It does not expose the client's token.
+pub struct Context {
+    request: Arc<Request>,
+    params: Params,
+    storage: Arc<dyn Storage>,
+    leases: LeaseLimits,
+}
+
+impl Context {
+    /// Called by the server for each attempt at a request.
+    pub fn new(
+        request: Arc<Request>,
+        params: Params,
+        storage: Arc<dyn Storage>,
+        leases: LeaseLimits,
+    ) -> Self {
+        Self {
+            request,
+            params,
+            storage,
+            leases,
+        }
+    }
+
+    /// The canonical value of a parameter in the route's pattern.
+    pub fn param(&self, name: &str) -> &str {
+        self.params.get(name)
+    }
+
+    /// The whole path as the client sent it. Act on [`Self::param`] instead.
+    pub fn raw_path(&self) -> &str {
+        &self.request.path
+    }
+
+    /// The request body, unless it is absent or empty.
+    pub fn body(&self) -> Option<&Map<String, Value>> {
+        self.request.body.as_ref().filter(|body| !body.is_empty())
+    }
+
+    /// The body's fields, converted as Vault converts them.
+    pub fn fields(&self) -> Fields<'_> {
+        Fields::of(self.body())
+    }
+
+    /// The mount's storage.
+    pub fn storage(&self) -> &dyn Storage {
+        &*self.storage
+    }
+
+    /// The mount's lease durations.
+    pub fn leases(&self) -> LeaseLimits {
+        self.leases
+    }
+}

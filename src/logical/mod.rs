@@ -1,0 +1,28 @@
+//! The interface between the server and its secrets engines and auth methods.
+//!
+//! A [`Backend`] declares each [`Route`] once. The server derives dispatch, ACL input,
+//! forwarding, help and OpenAPI from that declaration. A handler gets a [`Context`] with
+//! its own mount's storage, and never sees the barrier, Raft or another mount.
+
+mod backend;
+pub mod cidrs;
+mod context;
+mod error;
+pub mod fields;
+mod message;
+pub mod openapi;
+mod pattern;
+mod route;
+mod schema;
+pub mod testing;
+
+pub use backend::{Backend, Class, Grant, Renew};
+pub use context::{Context, LeaseLimits, Storage};
+pub use error::{VaultError, bad, malformed};
+pub use fields::Fields;
+pub use message::*;
+pub use pattern::{Name, Params, is_generic_name};
+pub use route::{Access, BoxFuture, Handler, Matched, Operation, Reply, Route, find_route};
+pub use schema::{Body, Schema};
+
+pub use crate::membership::GoDuration;

@@ -1,0 +1,331 @@
+//! The one declaration of a path: its access, names, operations and documentation.
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use super::pattern::capture;
+use super::{Body, Grant, Method, Name, Params, Response, Schema, VaultError};
+
+/// A future that owns its data.
+pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+
+/// Serves one operation, given a context of type `C`.
+pub type Handler<C> = Arc<dyn Fn(C) -> BoxFuture<Result<Reply, VaultError>> + Send + Sync>;
+
+/// What a client must present.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    /// A token whose policies allow the request.
+    Token,
+    /// The same, with the `sudo` capability.
+    Sudo,
+    /// Any valid token. The handler shows only what its policies reach.
+    AnyToken,
+    /// The same, or no token at all.
+    OptionalToken,
+    /// A wrapping token. If a second token presents it, its policies must allow that.
+    WrappingToken,
+    /// Credentials for the name in this path parameter. The server limits concurrent
+    /// logins and applies user lockout.
+    Login(&'static str),
+    /// Nothing. The response is never wrapped.
+    Unauthenticated,
+}
+
+/// A handler's result.
+#[derive(Debug)]
+pub enum Reply {
+    /// The response for the client.
+    Response(Response),
+    /// The credentials are valid; the server issues the token.
+    Login(Grant),
+    /// The credentials are wrong, which counts towards a lockout.
+    InvalidCredentials {
+        /// Whether the name exists. The client cannot tell.
+        is_known: bool,
+    },
+    /// Storage changed; the server runs the request again on a newer view.
+    Retry,
+}
+
+impl From<Response> for Reply {
+    fn from(response: Response) -> Self {
+        Self::Response(response)
+    }
+}
+
+impl From<()> for Reply {
+    fn from((): ()) -> Self {
+        Self::Response(Response::default())
+    }
+}
+
+impl From<Option<Response>> for Reply {
+    fn from(response: Option<Response>) -> Self {
+        response.map_or(Self::Retry, Self::Response)
+    }
+}
+
+/// The documentation of one method of a route.
+#[derive(Clone)]
+pub struct Operation {
+    /// The method.
+    pub method: Method,
+    /// The OpenAPI `operationId`; empty leaves the operation out of the document.
+    pub id: &'static str,
+    pub(super) summary: &'static str,
+    pub(super) query: &'static str,
+    pub(super) takes: Body,
+    pub(super) responses: Vec<(u16, Body)>,
+    pub(super) head_id: Option<&'static str>,
+}
+
+/// A path and its operations. Build it with [`Route::new`]; the methods from
+/// [`Route::takes`] on apply to the operation added last.
+pub struct Route<C> {
+    /// `{name}` matches one segment, and `{*name}` any text.
+    pub pattern: &'static str,
+    /// See [`Route::access`].
+    pub access: Access,
+    /// See [`Route::on_active`].
+    pub reads_on_active: bool,
+    /// See [`Route::stored_at`].
+    pub storage_key: Option<fn(&Params) -> String>,
+    /// See [`Route::recoverable`].
+    pub is_recoverable: bool,
+    /// In the order of declaration.
+    pub operations: Vec<Operation>,
+    handlers: Vec<(Method, Handler<C>)>,
+    name: Name,
+    tolerates_slash: bool,
+}
+
+/// A route with what it captured from a path.
+pub struct Matched<'r, C> {
+    /// The first route that matches.
+    pub route: &'r Route<C>,
+    /// Canonical values; `None` if the route rejects the name.
+    pub params: Option<Params>,
+    /// The path with the canonical name.
+    pub canonical: String,
+    /// The path that OpenBao's ACL checks; `None` if OpenBao has no route for it.
+    pub reference: Option<String>,
+    /// It matched only through [`Route::tolerate_slash`].
+    pub has_extra_slash: bool,
+}
+
+/// Finds the route for `path`, which is relative to the routes' mount.
+pub fn find_route<'r, C>(routes: &'r [Route<C>], path: &str) -> Option<Matched<'r, C>> {
+    routes.iter().find_map(|route| route.matched(path))
+}
+
+impl<C> Route<C> {
+    /// A route that needs a token and has no operations yet.
+    pub fn new(pattern: &'static str) -> Self {
+        Self {
+            pattern,
+            access: Access::Token,
+            reads_on_active: false,
+            storage_key: None,
+            is_recoverable: false,
+            operations: Vec::new(),
+            handlers: Vec::new(),
+            name: Name::VERBATIM,
+            tolerates_slash: false,
+        }
+    }
+
+    /// Sets what a client must present.
+    pub fn access(self, access: Access) -> Self {
+        Self { access, ..self }
+    }
+
+    /// Validates and normalizes the first parameter.
+    pub fn name(self, name: Name) -> Self {
+        Self { name, ..self }
+    }
+
+    /// Forwards reads to the active node too. Writes are always forwarded.
+    pub fn on_active(mut self) -> Self {
+        self.reads_on_active = true;
+        self
+    }
+
+    /// Names the entry whose existence decides whether a write needs `create` or `update`.
+    /// Without it, every write needs `update`.
+    pub fn stored_at(mut self, key: fn(&Params) -> String) -> Self {
+        self.storage_key = Some(key);
+        self
+    }
+
+    /// Lets clients read from a loaded snapshot, and copy the `stored_at` entry out of it.
+    pub fn recoverable(mut self) -> Self {
+        self.is_recoverable = true;
+        self
+    }
+
+    /// Also matches with trailing slashes, where no policy has to be checked.
+    pub fn tolerate_slash(mut self) -> Self {
+        self.tolerates_slash = true;
+        self
+    }
+
+    /// Adds GET.
+    pub fn read(self, id: &'static str, summary: &'static str) -> Self {
+        self.operation(Method::Read, id, summary)
+    }
+
+    /// Adds LIST.
+    pub fn list(self, id: &'static str, summary: &'static str) -> Self {
+        self.operation(Method::List, id, summary)
+    }
+
+    /// Adds POST and PUT.
+    pub fn write(self, id: &'static str, summary: &'static str) -> Self {
+        self.operation(Method::Update, id, summary)
+    }
+
+    /// Adds DELETE.
+    pub fn delete(self, id: &'static str, summary: &'static str) -> Self {
+        self.operation(Method::Delete, id, summary)
+    }
+
+    /// Documents the JSON request body.
+    pub fn takes(self, schema: Schema) -> Self {
+        self.last(|operation| operation.takes = Body::Json(schema))
+    }
+
+    /// Documents an archive as the request body.
+    pub fn takes_archive(self) -> Self {
+        self.last(|operation| operation.takes = Body::Archive)
+    }
+
+    /// Documents query parameters, in the notation of [`Schema`].
+    pub fn query(self, fields: &'static str) -> Self {
+        self.last(|operation| operation.query = fields)
+    }
+
+    /// Documents a 200 response. Without one, a list returns keys and others return 204.
+    pub fn returns(self, schema: Schema) -> Self {
+        self.responds(200, Body::Data(schema))
+    }
+
+    /// Documents a response that is either 200 or 204.
+    pub fn may_return(self, schema: Schema) -> Self {
+        self.returns(schema).responds(204, Body::Empty)
+    }
+
+    /// Documents any other response. Common errors are added automatically.
+    pub fn responds(self, status: u16, body: Body) -> Self {
+        self.last(|operation| operation.responses.push((status, body)))
+    }
+
+    /// Documents that HEAD returns the same statuses.
+    pub fn also_head(self, id: &'static str) -> Self {
+        self.last(|operation| operation.head_id = Some(id))
+    }
+
+    /// Sets the handler.
+    pub fn run<F, R>(mut self, handler: impl Fn(C) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<R, VaultError>> + Send + 'static,
+        R: Into<Reply>,
+    {
+        let method = self.operations.last().expect(NO_OPERATION).method;
+        let handler: Handler<C> = Arc::new(move |context| {
+            let reply = handler(context);
+            Box::pin(async { reply.await.map(Into::into) })
+        });
+        self.handlers.push((method, handler));
+        self
+    }
+
+    /// Serves another method with the same handler.
+    pub fn also(mut self, method: Method) -> Self {
+        let handler = Arc::clone(&self.handlers.last().expect(NO_OPERATION).1);
+        self.handlers.push((method, handler));
+        self
+    }
+
+    /// The handler of `method`.
+    pub fn handler(&self, method: Method) -> Result<&Handler<C>, VaultError> {
+        let found = self.handlers.iter().find(|(served, _)| *served == method);
+        found
+            .map(|(_, handler)| handler)
+            .ok_or(VaultError::UnsupportedOperation)
+    }
+
+    /// Runs `outer` in place of each handler, which it may call in turn.
+    pub fn around<D, F>(self, outer: fn(D, Handler<C>) -> F) -> Route<D>
+    where
+        C: 'static,
+        D: 'static,
+        F: Future<Output = Result<Reply, VaultError>> + Send + 'static,
+    {
+        let wrap = |(method, inner): (Method, Handler<C>)| -> (Method, Handler<D>) {
+            (
+                method,
+                Arc::new(move |context| Box::pin(outer(context, Arc::clone(&inner)))),
+            )
+        };
+        Route {
+            handlers: self.handlers.into_iter().map(wrap).collect(),
+            pattern: self.pattern,
+            access: self.access,
+            reads_on_active: self.reads_on_active,
+            storage_key: self.storage_key,
+            is_recoverable: self.is_recoverable,
+            operations: self.operations,
+            name: self.name,
+            tolerates_slash: self.tolerates_slash,
+        }
+    }
+
+    /// Matches `path`. The path of a list ends in a slash that the pattern need not have.
+    pub fn matched(&self, path: &str) -> Option<Matched<'_, C>> {
+        let folder = path
+            .strip_suffix('/')
+            .filter(|_| self.handler(Method::List).is_ok());
+        let exact = capture(self.pattern, path).or_else(|| capture(self.pattern, folder?));
+        let has_extra_slash = exact.is_none();
+        let trimmed = self.tolerates_slash.then(|| path.trim_end_matches('/'));
+        let mut params = exact.or_else(|| capture(self.pattern, trimmed?))?;
+        let (mut canonical, mut reference) = (Some(path.to_owned()), Some(path.to_owned()));
+        if let Some((_, value)) = params.0.first_mut() {
+            let (before, rest) = path.split_at(self.pattern.find('{')?);
+            let after = &rest[value.len()..];
+            let respelled = |name: &str| format!("{before}{name}{after}");
+            let name = (self.name.canonical)(value);
+            reference = (self.name.reference)(value).as_deref().map(respelled);
+            canonical = name.as_deref().map(respelled);
+            *value = name.unwrap_or_default();
+        }
+        Some(Matched {
+            route: self,
+            params: canonical.is_some().then_some(params),
+            canonical: canonical.unwrap_or_else(|| path.to_owned()),
+            reference,
+            has_extra_slash,
+        })
+    }
+
+    fn operation(mut self, method: Method, id: &'static str, summary: &'static str) -> Self {
+        self.operations.push(Operation {
+            method,
+            id,
+            summary,
+            query: "",
+            takes: Body::Empty,
+            responses: Vec::new(),
+            head_id: None,
+        });
+        self
+    }
+
+    fn last(mut self, change: impl FnOnce(&mut Operation)) -> Self {
+        change(self.operations.last_mut().expect(NO_OPERATION));
+        self
+    }
+}
+
+const NO_OPERATION: &str = "a route adds an operation before it describes or serves one";

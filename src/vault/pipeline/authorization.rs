@@ -1,0 +1,176 @@
+//! The one place that authenticates a client and checks its ACL.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use serde_json::{Map, Value};
+
+use super::Target;
+use super::host::storage_prefix;
+use crate::logical::{Access, bad};
+use crate::vault::member_paths::refuse_dr_operation_token;
+use crate::vault::policies::{Acl, Ask, Operation};
+use crate::vault::storage::Session;
+use crate::vault::tokens::{Token, Visitor};
+use crate::vault::{Method, Request, Vault, VaultError};
+
+/// The result of authorizing one attempt.
+#[derive(Default)]
+pub(super) struct Permit {
+    pub(super) token: Option<Token>,
+    pub(super) acl: Arc<Acl>,
+    /// The entry that the write was allowed to create, and so must not overwrite.
+    pub(super) creates: Option<String>,
+}
+
+impl Vault {
+    pub(super) async fn authorize(
+        &self,
+        session: &Session,
+        target: &Target,
+        request: &Request,
+        visitor: &mut Visitor,
+    ) -> Result<Permit, VaultError> {
+        let access = target.access(request.method);
+        let needs_token = match access {
+            Access::Token | Access::Sudo | Access::AnyToken => true,
+            // Wrapping a response is a write, which an anonymous client may not cause.
+            Access::OptionalToken => request.token.is_some() || request.wrap_ttl.is_some(),
+            Access::WrappingToken if request.method != Method::Update => true,
+            Access::WrappingToken => {
+                let (_, is_own) = self.wrapping_token(session, request).await?;
+                !is_own && request.token.is_some()
+            }
+            Access::Login(_) | Access::Unauthenticated => false,
+        };
+        if !needs_token {
+            return Ok(Permit::default());
+        }
+        refuse_dr_operation_token(request)?;
+        let token = self.identify(session, request, visitor).await?;
+        let acl = self.acl(session, &token.entry).await?;
+        if !acl.is_root() && request.path.split('/').any(|segment| segment == ".") {
+            return bad("relative paths not supported");
+        }
+        let mut creates = None;
+        if !acl.is_root() && !matches!(access, Access::AnyToken | Access::OptionalToken) {
+            if matches!(request.method, Method::Update | Method::Recover)
+                && let Some((mount, key)) = target.mount.as_ref().zip(target.storage_key())
+            {
+                let key = storage_prefix(mount, Some(&token))? + &key;
+                creates = session.stored(&key).await?.is_none().then_some(key);
+            }
+            visitor.page_max = check_request(&acl, target, request, creates.is_some())?;
+        }
+        Ok(Permit {
+            token: Some(token),
+            acl,
+            creates,
+        })
+    }
+
+    /// Authorizes a request to an [`Endpoint`](crate::vault::Endpoint), with the access
+    /// that its route declares.
+    pub(in crate::vault) async fn authorize_endpoint(
+        &self,
+        session: &Session,
+        token: Option<&str>,
+        operation: Operation,
+        path: &str,
+    ) -> Result<(), VaultError> {
+        let target = Target::system(path).ok_or(VaultError::UnsupportedPath)?;
+        let token = self.authenticate(session, token).await?;
+        let acl = self.acl(session, &token).await?;
+        check(
+            &acl,
+            &Ask::new(operation, path),
+            target.access(Method::Update),
+        )
+        .map(drop)
+    }
+
+    /// Checks that a token is valid without spending a use, so that the HTTP layer
+    /// can reject a request before it buffers a large body.
+    pub(crate) async fn check_token(&self, token: Option<&str>) -> Result<(), VaultError> {
+        let session = self.session().await?;
+        self.presented(&session, token).await.map(drop)
+    }
+}
+
+/// Checks both spellings of the path. Returns the page size for a list; 0 is unlimited.
+fn check_request(
+    acl: &Acl,
+    target: &Target,
+    request: &Request,
+    creates: bool,
+) -> Result<u64, VaultError> {
+    let path = request.path.as_str();
+    if matches!(request.method, Method::Update | Method::Patch) && path.ends_with('/') {
+        return bad("cannot write to a path ending in '/'");
+    }
+    if request.method == Method::Recover
+        && let Some(source) = request.query.get("recover_source_path")
+    {
+        // The client can read the copy afterwards.
+        check(acl, &Ask::new(Operation::Read, source), Access::Token)?;
+    }
+    let parameters = parameters(request);
+    let check_as = |rest: &str, creates: bool| {
+        let operation = match request.method {
+            Method::Read | Method::Help => Operation::Read,
+            Method::List => Operation::List,
+            Method::Delete => Operation::Delete,
+            Method::Patch => Operation::Patch,
+            Method::Update | Method::Recover if creates => Operation::Create,
+            Method::Update | Method::Recover => Operation::Update,
+        };
+        let mut path = format!("{}{rest}", target.prefix);
+        if operation == Operation::List && !path.ends_with('/') {
+            path.push('/');
+        }
+        let ask = Ask {
+            operation,
+            path: &path,
+            parameters: Cow::Borrowed(&parameters),
+            wrap_ttl: request.wrap_ttl,
+        };
+        check(acl, &ask, target.access(request.method))
+    };
+    let sent = &path[target.prefix.len()..];
+    let Some(matched) = &target.matched else {
+        return check_as(sent, false);
+    };
+    let page_max = check_as(&matched.canonical, creates)?;
+    if matched.reference.as_ref() != Some(&matched.canonical) {
+        // Without a route, OpenBao checks the path as it was sent, and every write as an update.
+        let reference = matched.reference.as_deref();
+        check_as(reference.unwrap_or(sent), creates && reference.is_some())?;
+    }
+    match matched.has_extra_slash {
+        true => Err(VaultError::UnsupportedPath),
+        false => Ok(page_max),
+    }
+}
+
+fn check(acl: &Acl, ask: &Ask<'_>, access: Access) -> Result<u64, VaultError> {
+    let verdict = acl.judge(ask);
+    match verdict.is_allowed && (verdict.has_sudo || access != Access::Sudo) {
+        true => Ok(verdict.page_max),
+        false => Err(verdict
+            .unenforceable
+            .map_or(VaultError::NotAllowed, VaultError::Forbidden)),
+    }
+}
+
+// Of reads the query is what a body is of writes.
+fn parameters(request: &Request) -> Cow<'_, Map<String, Value>> {
+    match (&request.body, request.method) {
+        (Some(body), Method::Update | Method::Patch) => Cow::Borrowed(body),
+        (_, Method::Read | Method::List) => {
+            let query = request.query.iter();
+            let query = query.map(|(name, text)| (name.clone(), Value::from(text.as_str())));
+            Cow::Owned(query.collect())
+        }
+        _ => Cow::default(),
+    }
+}

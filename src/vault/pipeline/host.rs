@@ -1,0 +1,173 @@
+//! Runs a backend's handler on its own mount's storage and commits what it wrote.
+
+use std::sync::{Arc, Mutex};
+
+use zeroize::Zeroizing;
+
+use super::{Call, Route, login};
+use crate::logical::{self, Access, Context, Handler, LeaseLimits, Reply, Storage, bad};
+use crate::physical::PhysicalError;
+use crate::types::Transaction;
+use crate::vault::mounts::StoredMount;
+use crate::vault::storage::{Batch, Committed, Session};
+use crate::vault::tokens::Token;
+use crate::vault::{Response, VaultError, lock};
+
+/// The entries below one prefix, with the writes that a handler has made so far.
+pub(in crate::vault) struct MountStorage {
+    session: Arc<Session>,
+    prefix: String,
+    pending: Mutex<Transaction>,
+}
+
+impl MountStorage {
+    pub(in crate::vault) fn new(session: Arc<Session>, prefix: String) -> Arc<Self> {
+        Arc::new(Self {
+            session,
+            prefix,
+            pending: Mutex::default(),
+        })
+    }
+
+    fn path(&self, key: &str) -> String {
+        format!("{}{key}", self.prefix)
+    }
+
+    fn record(&self, write: impl FnOnce(&mut Batch<'_>)) {
+        let mut batch = Batch::new(&self.session.unsealed.barrier);
+        write(&mut batch);
+        batch.move_into(&mut lock(&self.pending));
+    }
+}
+
+#[async_trait::async_trait]
+impl Storage for MountStorage {
+    async fn get(&self, key: &str) -> Result<Option<Zeroizing<Vec<u8>>>, VaultError> {
+        self.session.value(&self.path(key)).await
+    }
+
+    async fn get_for_update(&self, key: &str) -> Result<Option<Zeroizing<Vec<u8>>>, VaultError> {
+        let path = self.path(key);
+        let stored = self.session.stored(&path).await?;
+        self.record(|batch| batch.expect(&path, stored.as_deref()));
+        stored
+            .map(|stored| self.session.decrypt(&path, &stored))
+            .transpose()
+    }
+
+    async fn list(&self, prefix: &str) -> Result<Vec<String>, VaultError> {
+        Ok(self.session.reader.list(&self.path(prefix)).await?)
+    }
+
+    fn put(&self, key: &str, value: &[u8]) {
+        self.record(|batch| batch.put(&self.path(key), value));
+    }
+
+    fn delete(&self, key: &str) {
+        self.record(|batch| batch.delete(&self.path(key)));
+    }
+}
+
+/// Where the entries of `mount` are stored for the holder of `token`.
+pub(super) fn storage_prefix(
+    mount: &StoredMount,
+    token: Option<&Token>,
+) -> Result<String, VaultError> {
+    let prefix = mount.entry.data_prefix();
+    if !mount.entry.is_per_token() {
+        return Ok(prefix);
+    }
+    match token.filter(|token| !token.entry.is_batch()) {
+        Some(token) => Ok(format!("{prefix}{}/", token.cubbyhole(mount.entry.uuid()))),
+        None => bad("cubbyhole operations are only supported by 'service' type tokens"),
+    }
+}
+
+/// Makes a backend's route one that the pipeline can run.
+pub(in crate::vault) fn hosted(route: logical::Route<Context>) -> Route {
+    route.around(run)
+}
+
+async fn run(call: Call, handler: Handler<Context>) -> Result<Reply, VaultError> {
+    let storage = call.storage()?;
+    let (mount, settings) = (&call.mount()?.entry, call.vault.settings());
+    let leases = LeaseLimits {
+        default_seconds: mount.default_lease_seconds(&settings),
+        max_seconds: mount.max_lease_seconds(&settings),
+    };
+    let context = Context::new(
+        Arc::clone(&call.request),
+        call.params.clone(),
+        storage.clone(),
+        leases,
+    );
+    if let Access::Login(param) = call.target.access(call.request.method) {
+        return login::run(&call, call.param(param), &storage, handler(context)).await;
+    }
+    match handler(context).await? {
+        Reply::Response(response) => call.commit(&storage, response).await,
+        Reply::Retry => Ok(Reply::Retry),
+        Reply::Login(_) | Reply::InvalidCredentials { .. } => Err(VaultError::Internal(
+            "only a login route can issue a token".to_owned(),
+        )),
+    }
+}
+
+impl Call {
+    /// The storage of the target's mount.
+    pub(in crate::vault) fn storage(&self) -> Result<Arc<MountStorage>, VaultError> {
+        let prefix = storage_prefix(self.mount()?, self.token().ok())?;
+        Ok(MountStorage::new(Arc::clone(&self.session), prefix))
+    }
+
+    /// The pending writes. They apply only while the keyring and the mount are unchanged,
+    /// so nothing is left behind in a mount or cubbyhole that is being deleted.
+    pub(super) fn batch(&self, storage: &MountStorage) -> Result<Batch<'_>, VaultError> {
+        let (mut batch, mount) = (self.session.batch(), self.mount()?);
+        match mount.entry.is_per_token() {
+            true => self.token()?.fence(&mut batch),
+            false => batch.expect(&mount.storage_path, Some(&mount.stored)),
+        }
+        if let Some(key) = &self.permit.creates {
+            batch.expect(key, None);
+        }
+        batch.take_from(&mut lock(&storage.pending));
+        Ok(batch)
+    }
+
+    /// Commits the pending writes, if there are any, and then replies with `response`.
+    pub(in crate::vault) async fn commit(
+        &self,
+        storage: &MountStorage,
+        mut response: Response,
+    ) -> Result<Reply, VaultError> {
+        if lock(&storage.pending).operations.is_empty() {
+            return Ok(response.into());
+        }
+        let batch = self.batch(storage)?;
+        response
+            .warnings
+            .extend(batch.warnings(self.vault.entry_bytes_max()));
+        Ok(
+            match self
+                .vault
+                .commit_queued(batch)
+                .await
+                .map_err(failed_to_write)?
+            {
+                Committed::Applied => response.into(),
+                Committed::Conflict => Reply::Retry,
+            },
+        )
+    }
+}
+
+// The engine's words around storage's, where clients have seen them.
+fn failed_to_write(error: PhysicalError) -> VaultError {
+    match error {
+        PhysicalError::ValueTooLarge { .. } | PhysicalError::KeyTooLarge { .. } => {
+            VaultError::Internal(format!("failed to write: {error}"))
+        }
+        other => VaultError::Physical(other),
+    }
+}

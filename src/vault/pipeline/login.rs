@@ -1,0 +1,68 @@
+//! What the server does around an auth method's login: admission, lockout and the token.
+
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use super::lockout::Failures;
+use super::{Call, MountStorage};
+use crate::logical::{BoxFuture, Reply, bad};
+use crate::vault::VaultError;
+
+/// Checking a password takes a core for a tenth of a second, and needs no token.
+const RUNNING_MAX: usize = 2;
+const WAITING_MAX: usize = 64;
+
+/// The active node's state for logins.
+pub(in crate::vault) struct Logins {
+    running: Semaphore,
+    waiting: Semaphore,
+    pub(super) failures: Failures,
+}
+
+impl Default for Logins {
+    fn default() -> Self {
+        Self {
+            running: Semaphore::new(RUNNING_MAX),
+            waiting: Semaphore::new(WAITING_MAX),
+            failures: Failures::default(),
+        }
+    }
+}
+
+impl Logins {
+    /// Waits until another login may run.
+    pub(super) async fn admit(&self) -> Result<SemaphorePermit<'_>, VaultError> {
+        const TOO_MANY: VaultError = VaultError::TooMany("too many logins at once: try again");
+        let _place = self.waiting.try_acquire().map_err(|_| TOO_MANY)?;
+        self.running.acquire().await.map_err(|_| TOO_MANY)
+    }
+}
+
+/// Runs `handler` unless `name` is locked out, and acts on its verdict.
+pub(super) async fn run(
+    call: &Call,
+    name: &str,
+    storage: &MountStorage,
+    handler: BoxFuture<Result<Reply, VaultError>>,
+) -> Result<Reply, VaultError> {
+    let (vault, session, mount) = (&call.vault, &call.session, call.mount()?);
+    vault.refuse_locked_out(session, mount, name).await?;
+    match handler.await? {
+        Reply::Login(grant) => {
+            vault.forget_failures(session, mount, name).await?;
+            let rest = call
+                .target
+                .matched
+                .as_ref()
+                .map_or("", |matched| &matched.canonical);
+            let path = mount.entry.api_path() + rest;
+            let issued = vault.token_of_login(session, mount, &path, grant, call.batch(storage)?);
+            issued.await.map(Reply::from)
+        }
+        Reply::InvalidCredentials { is_known } => {
+            vault.note_failure(session, mount, name, is_known).await?;
+            bad("invalid username or password")
+        }
+        Reply::Response(response) => call.commit(storage, response).await,
+        Reply::Retry => Ok(Reply::Retry),
+    }
+}

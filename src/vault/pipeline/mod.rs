@@ -1,0 +1,219 @@
+//! The steps that every logical request takes, in order: check the seal, forward to the
+//! active node, match the route and canonicalize its name, authenticate, authorize, run
+//! the handler and commit, then page and wrap the response.
+//!
+//! An attempt sees one linearizable view. After a conflict the whole attempt is repeated,
+//! authorization included, but a token's use is counted once. A commit with an unknown
+//! outcome is never repeated.
+
+mod authorization;
+mod contention;
+mod host;
+mod lockout;
+mod login;
+mod routing;
+
+use std::sync::Arc;
+
+use serde_json::Value;
+
+use super::loaded_snapshot::{is_about_snapshot, serve_from_snapshot};
+use super::mounts::StoredMount;
+use super::policies::Acl;
+use super::storage::Session;
+use super::system;
+use super::tokens::{Token, Visitor, is_for_others};
+use super::{Method, Request, Response, Vault, VaultError};
+use crate::logical::{self, Access, Fields, Params, Reply, bad};
+use crate::physical::PhysicalError;
+use authorization::Permit;
+pub(super) use contention::WriteQueues;
+pub(super) use host::{MountStorage, hosted};
+pub(super) use lockout::locks_of;
+pub(super) use login::Logins;
+pub(super) use routing::{Target, routes_of};
+
+/// A queued writer needs two attempts; this bounds what unrelated changes can cause.
+pub(super) const ATTEMPTS_MAX: usize = 100;
+
+/// A route of the server itself, or a backend's route behind [`hosted`].
+pub(super) type Route = logical::Route<Call>;
+
+/// One authorized attempt at a request. Only the pipeline constructs it.
+pub(super) struct Call {
+    pub(super) vault: Arc<Vault>,
+    pub(super) session: Arc<Session>,
+    pub(super) request: Arc<Request>,
+    target: Target,
+    params: Params,
+    permit: Permit,
+}
+
+impl Call {
+    /// The canonical value of a parameter in the route's pattern.
+    pub(super) fn param(&self, name: &str) -> &str {
+        self.params.get(name)
+    }
+
+    pub(super) fn fields(&self) -> Fields<'_> {
+        Fields::of(self.request.body.as_ref())
+    }
+
+    pub(super) fn token(&self) -> Result<&Token, VaultError> {
+        self.permit
+            .token
+            .as_ref()
+            .ok_or(VaultError::PermissionDenied)
+    }
+
+    /// The caller's ACL; empty without a token.
+    pub(super) fn acl(&self) -> &Acl {
+        &self.permit.acl
+    }
+
+    pub(super) fn target(&self) -> &Target {
+        &self.target
+    }
+
+    fn mount(&self) -> Result<&Arc<StoredMount>, VaultError> {
+        self.target
+            .mount
+            .as_ref()
+            .ok_or(VaultError::UnsupportedPath)
+    }
+}
+
+impl Vault {
+    /// Serves one logical request.
+    ///
+    /// # Errors
+    /// See [`VaultError`]. `Standby` asks the caller to forward; a request
+    /// that was forwarded already gets `NoActiveNode` instead.
+    pub async fn handle(&self, request: Request) -> Result<Response, VaultError> {
+        if self.unsealed.load().is_none() {
+            return self
+                .founding_status(&request)
+                .await
+                .ok_or(VaultError::Sealed);
+        }
+        let is_read = matches!(request.method, Method::Read | Method::List | Method::Help);
+        if !is_read || request.wrap_ttl.is_some() || is_about_snapshot(&request) {
+            self.refuse_on_standby(&request)?;
+        }
+        contention::scope(self.serve(Arc::new(request))).await
+    }
+
+    async fn serve(&self, request: Arc<Request>) -> Result<Response, VaultError> {
+        let (mut visitor, mut login_turn) = (Visitor::default(), None);
+        for _ in 0..ATTEMPTS_MAX {
+            self.write_queues.wait_for_turn().await;
+            let (session, target) = self
+                .resolve(&request)
+                .await
+                .map_err(|error| visitor.failure(error))?;
+            let access = target.access(request.method);
+            if matches!(access, Access::Login(_)) && login_turn.is_none() {
+                // The view may be stale after the wait.
+                drop(session);
+                login_turn = Some(self.logins.admit().await?);
+                continue;
+            }
+            let reply = self.attempt(session, target, &request, &mut visitor).await;
+            let Reply::Response(mut response) = reply.map_err(|error| visitor.failure(error))?
+            else {
+                continue;
+            };
+            if request.method == Method::List {
+                take_page(&request, &mut response, visitor.page_max)?;
+            }
+            return match request
+                .wrap_ttl
+                .filter(|_| access != Access::Unauthenticated)
+            {
+                Some(ttl) => {
+                    let wrapped = self.wrap(&request, &visitor, response, ttl).await;
+                    wrapped.map_err(|error| reply_lost(&request, error))
+                }
+                None => Ok(response),
+            };
+        }
+        Err(PhysicalError::Busy.into())
+    }
+
+    async fn attempt(
+        &self,
+        session: Session,
+        target: Target,
+        request: &Arc<Request>,
+        visitor: &mut Visitor,
+    ) -> Result<Reply, VaultError> {
+        let permit = self.authorize(&session, &target, request, visitor).await?;
+        if request.method == Method::Help {
+            return system::help(self, &target, &request.path).map(Reply::from);
+        }
+        let is_from_snapshot = is_about_snapshot(request);
+        if is_from_snapshot && !target.is_recoverable() {
+            return bad(
+                "only secrets of the key/value engine, version 1, are in a loaded snapshot",
+            );
+        }
+        let (route, params) = target.route(&request.path)?;
+        let call = Call {
+            vault: self.this.upgrade().ok_or(VaultError::Sealed)?,
+            session: Arc::new(session),
+            request: Arc::clone(request),
+            target,
+            params,
+            permit,
+        };
+        match is_from_snapshot {
+            true => serve_from_snapshot(call, route).await,
+            false => route.handler(request.method)?(call).await,
+        }
+    }
+
+    pub(super) fn refuse_on_standby(&self, request: &Request) -> Result<(), VaultError> {
+        match (self.is_active(), request.forwarded) {
+            (true, _) => Ok(()),
+            (false, false) => Err(VaultError::Standby),
+            (false, true) => Err(VaultError::NoActiveNode),
+        }
+    }
+}
+
+/// Of a request that was carried out, and whose reply could not be kept: whoever gets
+/// this must not try it again as if nothing had happened.
+fn reply_lost(request: &Request, error: VaultError) -> VaultError {
+    let is_read = [Method::Read, Method::List].contains(&request.method);
+    match !is_read && is_for_others(&error) {
+        true => VaultError::Internal(format!("done, but the reply is lost: {error}")),
+        false => error,
+    }
+}
+
+/// `after` and `limit` of a list, as OpenBao has them; `page_max` is what policies
+/// allow at most, if it is not 0.
+fn take_page(request: &Request, response: &mut Response, page_max: u64) -> Result<(), VaultError> {
+    let asked = match request.query.get("limit").map(String::as_str) {
+        None | Some("" | "max") => 0,
+        Some(text) => match text.parse::<i64>() {
+            Ok(limit) => u64::try_from(limit).unwrap_or(0),
+            Err(_) => return bad(format!("invalid limit {text:?}: expected an integer")),
+        },
+    };
+    let limits = [asked, page_max].into_iter().filter(|limit| 0 < *limit);
+    let limit = limits.min().and_then(|limit| usize::try_from(limit).ok());
+    let after = request.query.get("after").filter(|after| !after.is_empty());
+    // Policies are listed under two names.
+    for name in ["keys", "policies"] {
+        let names = response.data.as_mut().and_then(|data| data.get_mut(name));
+        let Some(Value::Array(names)) = names else {
+            continue;
+        };
+        if let Some(after) = after {
+            names.retain(|key| key.as_str().is_none_or(|key| after.as_str() < key));
+        }
+        names.truncate(limit.unwrap_or(usize::MAX));
+    }
+    Ok(())
+}

@@ -1,0 +1,139 @@
+//! Finds the mount and the route of a path.
+
+use std::sync::{Arc, LazyLock};
+
+use super::{Call, Route, hosted};
+use crate::builtin::REGISTRY;
+use crate::logical::{Access, Backend, Matched, Params, find_route};
+use crate::vault::mounts::{MountEntry, MountTable, StoredMount};
+use crate::vault::storage::Session;
+use crate::vault::{Method, Request, Vault, VaultError, system, unsupported};
+
+/// The routes of each backend, in the order of [`REGISTRY`].
+static BACKEND_ROUTES: LazyLock<Vec<Vec<Route>>> = LazyLock::new(|| {
+    let routes = |backend: &Backend| (backend.routes)().into_iter().map(hosted).collect();
+    REGISTRY.iter().map(routes).collect()
+});
+
+/// The routes of a mount, relative to it; `None` if Holdfast does not serve its type.
+pub(in crate::vault) fn routes_of(mount: &MountEntry) -> Option<&'static [Route]> {
+    let Some(backend) = mount.backend() else {
+        return system::routes_of(mount.kind());
+    };
+    let index = REGISTRY
+        .iter()
+        .position(|known| std::ptr::eq(known, backend))?;
+    Some(&BACKEND_ROUTES[index])
+}
+
+/// What a path leads to. Whether it leads anywhere is disclosed only after authorization.
+pub(in crate::vault) struct Target {
+    /// `None` for `sys/`, which works without the mount table, and for unmounted paths.
+    pub(in crate::vault) mount: Option<Arc<StoredMount>>,
+    /// The part of the path that names the mount.
+    pub(in crate::vault) prefix: String,
+    pub(in crate::vault) matched: Option<Matched<'static, Call>>,
+    routes: Option<&'static [Route]>,
+    table: Option<Arc<MountTable>>,
+}
+
+impl Target {
+    pub(in crate::vault) async fn find(session: &Session, path: &str) -> Result<Self, VaultError> {
+        if let Some(target) = Self::system(path) {
+            return Ok(target);
+        }
+        let table = MountTable::read(session).await?;
+        let (mount, rest) = table
+            .route(path)
+            .map(|(mount, rest)| (Arc::clone(mount), rest))
+            .unzip();
+        let routes = mount.as_ref().and_then(|mount| routes_of(&mount.entry));
+        Ok(Self {
+            mount,
+            table: Some(table),
+            ..Self::within(routes, path, rest.unwrap_or(path))
+        })
+    }
+
+    pub(super) fn system(path: &str) -> Option<Self> {
+        let rest = path.strip_prefix("sys/")?;
+        Some(Self::within(system::routes_of("system"), path, rest))
+    }
+
+    fn within(routes: Option<&'static [Route]>, path: &str, rest: &str) -> Self {
+        Self {
+            mount: None,
+            prefix: path[..path.len() - rest.len()].to_owned(),
+            matched: routes.and_then(|routes| find_route(routes, rest)),
+            routes,
+            table: None,
+        }
+    }
+
+    /// What the client must present. An unknown path needs a token like any other.
+    pub(super) fn access(&self, method: Method) -> Access {
+        match &self.matched {
+            _ if method == Method::Help => Access::AnyToken,
+            Some(matched) => matched.route.access,
+            None => Access::Token,
+        }
+    }
+
+    pub(super) fn is_recoverable(&self) -> bool {
+        self.matched
+            .as_ref()
+            .is_some_and(|matched| matched.route.is_recoverable)
+    }
+
+    /// The key, within the mount, of the entry that the path names.
+    pub(in crate::vault) fn storage_key(&self) -> Option<String> {
+        let matched = self.matched.as_ref()?;
+        Some(matched.route.storage_key?(matched.params.as_ref()?))
+    }
+
+    /// All routes of the mount, or the reason why `path` has none.
+    pub(in crate::vault) fn routes(&self, path: &str) -> Result<&'static [Route], VaultError> {
+        self.routes.ok_or_else(|| match (&self.mount, &self.table) {
+            (Some(mount), _) => unsupported::refusal(&mount.entry),
+            (None, Some(table)) => table.no_route(path),
+            (None, None) => VaultError::UnsupportedPath,
+        })
+    }
+
+    pub(super) fn route(&self, path: &str) -> Result<(&'static Route, Params), VaultError> {
+        self.routes(path)?;
+        let found = self
+            .matched
+            .as_ref()
+            .and_then(|matched| Some((matched.route, matched.params.clone()?)));
+        found.ok_or(VaultError::UnsupportedPath)
+    }
+}
+
+impl Vault {
+    /// The view for one attempt, and the request's target in it.
+    pub(super) async fn resolve(&self, request: &Request) -> Result<(Session, Target), VaultError> {
+        let check_node = |target: &Target| match &target.matched {
+            Some(matched) if matched.route.reads_on_active => self.refuse_on_standby(request),
+            _ => Ok(()),
+        };
+        if let Some(target) = Target::system(&request.path) {
+            check_node(&target)?;
+            // An unauthenticated handler applies its rate limit before it asks for a quorum.
+            let session = match target.access(request.method) {
+                Access::Unauthenticated => self.session_over(self.backend.local()).await?,
+                _ => self.session().await?,
+            };
+            return Ok((session, target));
+        }
+        let session = self.session().await?;
+        let target = Target::find(&session, &request.path).await?;
+        check_node(&target)?;
+        if let Some(mount) = &target.mount
+            && unsupported::is_public(&mount.entry, &request.path[target.prefix.len()..])
+        {
+            target.routes(&request.path)?;
+        }
+        Ok((session, target))
+    }
+}

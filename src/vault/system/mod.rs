@@ -1,0 +1,77 @@
+//! The mounts that the server itself serves: `sys/`, `auth/token/` and `cubbyhole/`.
+//! Each subject declares its routes beside their handlers.
+
+mod documentation;
+mod endpoints;
+
+use std::sync::LazyLock;
+
+use crate::logical::{Handler, Reply, VaultError};
+use crate::physical::RaftRole;
+use crate::vault::pipeline::{Call, Route};
+use crate::vault::{
+    auto_snapshots, autopilot_paths, cubbyhole, join_leader, lease_paths, loaded_snapshot,
+    member_paths, mount_paths, new_shares, policies, raft_paths, remount, root_generation,
+    rotation_paths, sys_paths, tokens, tools, wrapping,
+};
+pub(super) use documentation::help;
+pub(crate) use endpoints::Endpoint;
+
+static SYSTEM: LazyLock<Vec<Route>> = LazyLock::new(|| {
+    let schedules = auto_snapshots::routes()
+        .into_iter()
+        .map(|route| route.around(with_raft_storage));
+    let raft = [
+        raft_paths::routes(),
+        member_paths::routes(),
+        autopilot_paths::routes(),
+        join_leader::routes(),
+        loaded_snapshot::routes(),
+        schedules.collect(),
+    ];
+    let others = [
+        endpoints::routes(),
+        documentation::routes(),
+        sys_paths::routes(),
+        mount_paths::secrets_routes(),
+        mount_paths::auth_routes(),
+        remount::routes(),
+        policies::routes(),
+        policies::capability_routes(),
+        lease_paths::routes(),
+        wrapping::routes(),
+        tools::routes(),
+        rotation_paths::routes(),
+        new_shares::routes(),
+        root_generation::routes(),
+    ];
+    let raft = raft
+        .into_iter()
+        .flatten()
+        .map(|route| route.around(with_raft));
+    others.into_iter().flatten().chain(raft).collect()
+});
+static TOKEN: LazyLock<Vec<Route>> = LazyLock::new(tokens::routes);
+static CUBBYHOLE: LazyLock<Vec<Route>> = LazyLock::new(cubbyhole::routes);
+
+/// The routes of the server's own mount of type `kind`.
+pub(super) fn routes_of(kind: &str) -> Option<&'static [Route]> {
+    match kind {
+        "system" => Some(&SYSTEM),
+        "token" => Some(&TOKEN),
+        "cubbyhole" => Some(&CUBBYHOLE),
+        _ => None,
+    }
+}
+
+async fn with_raft(call: Call, handler: Handler<Call>) -> Result<Reply, VaultError> {
+    match call.vault.backend.raft_role() {
+        RaftRole::None => Err(VaultError::UnsupportedPath),
+        _ => handler(call).await,
+    }
+}
+
+async fn with_raft_storage(call: Call, handler: Handler<Call>) -> Result<Reply, VaultError> {
+    call.vault.needs_raft_storage()?;
+    handler(call).await
+}
