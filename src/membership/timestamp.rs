@@ -4,6 +4,8 @@
 
 use std::fmt;
 
+use chrono::{DateTime, Datelike as _, Utc};
+
 /// Seconds and nanoseconds since 1970-01-01T00:00:00Z.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Timestamp {
@@ -19,38 +21,11 @@ impl Timestamp {
     /// when it is anything else.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        let bytes = text.as_bytes();
-        if !text.is_ascii() || bytes.len() < 20 {
-            return None;
-        }
-        for (at, expected) in [(4, b'-'), (7, b'-'), (10, b'T'), (13, b':'), (16, b':')] {
-            if bytes[at] != expected {
-                return None;
-            }
-        }
-        let (year, month, day) = (
-            digits(&text[0..4])?,
-            digits(&text[5..7])?,
-            digits(&text[8..10])?,
-        );
-        let (hour, minute, second) = (
-            digits(&text[11..13])?,
-            digits(&text[14..16])?,
-            digits(&text[17..19])?,
-        );
-        if !(1..=12).contains(&month)
-            || !(1..=days_in_month(year, month)).contains(&day)
-            || hour > 23
-            || minute > 59
-            || second > 59
-        {
-            return None;
-        }
-        let (nanoseconds, zone) = fraction(&text[19..])?;
-        let seconds =
-            days_from_civil(year, month, day) * 86_400 + hour * 3600 + minute * 60 + second
-                - offset_seconds(zone)?;
-        Some(Self {
+        let time = DateTime::parse_from_rfc3339(text).ok()?;
+        let (seconds, nanoseconds) = (time.timestamp(), time.timestamp_subsec_nanos());
+        // Unlike chrono, Go refuses lower case, a space and leap seconds.
+        let is_strict = text.is_ascii() && !text.contains(['t', 'z', ' ']);
+        (is_strict && nanoseconds < 1_000_000_000).then_some(Self {
             seconds,
             nanoseconds,
         })
@@ -59,99 +34,17 @@ impl Timestamp {
 
 impl fmt::Display for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (year, month, day) = civil_from_days(self.seconds.div_euclid(86_400));
-        let second = self.seconds.rem_euclid(86_400);
-        write!(
-            f,
-            "{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}",
-            second / 3600,
-            second / 60 % 60,
-            second % 60
-        )?;
+        // chrono's calendar ends about 262,000 years either side of year 0.
+        let (min, max) = (DateTime::<Utc>::MIN_UTC, DateTime::<Utc>::MAX_UTC);
+        let limit = if self.seconds < 0 { min } else { max };
+        let time = DateTime::from_timestamp(self.seconds, 0).unwrap_or(limit);
+        write!(f, "{:04}-{}", time.year(), time.format("%m-%dT%H:%M:%S"))?;
         if self.nanoseconds != 0 {
             let digits = format!("{:09}", self.nanoseconds);
             write!(f, ".{}", digits.trim_end_matches('0'))?;
         }
         f.write_str("Z")
     }
-}
-
-fn digits(text: &str) -> Option<i64> {
-    if text.bytes().all(|byte| byte.is_ascii_digit()) {
-        text.parse().ok()
-    } else {
-        None
-    }
-}
-
-/// Splits `.625Z` into nanoseconds and the zone.
-fn fraction(rest: &str) -> Option<(u32, &str)> {
-    let Some(tail) = rest.strip_prefix('.') else {
-        return Some((0, rest));
-    };
-    let count = tail.bytes().take_while(u8::is_ascii_digit).count();
-    if count == 0 {
-        return None;
-    }
-    let kept = &tail[..count.min(9)];
-    let nanoseconds = format!("{kept:0<9}").parse().ok()?;
-    Some((nanoseconds, &tail[count..]))
-}
-
-fn offset_seconds(zone: &str) -> Option<i64> {
-    if zone == "Z" {
-        return Some(0);
-    }
-    let bytes = zone.as_bytes();
-    if bytes.len() != 6 || bytes[3] != b':' {
-        return None;
-    }
-    let (hours, minutes) = (digits(&zone[1..3])?, digits(&zone[4..6])?);
-    if hours > 23 || minutes > 59 {
-        return None;
-    }
-    match bytes[0] {
-        b'+' => Some(hours * 3600 + minutes * 60),
-        b'-' => Some(-(hours * 3600 + minutes * 60)),
-        _ => None,
-    }
-}
-
-fn days_in_month(year: i64, month: i64) -> i64 {
-    let leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
-    match month {
-        2 if leap => 29,
-        2 => 28,
-        4 | 6 | 9 | 11 => 30,
-        _ => 31,
-    }
-}
-
-/// Days since 1970-01-01 in the proleptic Gregorian calendar. Years are
-/// counted from March, so that the leap day is the last of its year.
-fn days_from_civil(year: i64, month: i64, day: i64) -> i64 {
-    let year = if month <= 2 { year - 1 } else { year };
-    let (era, year_of_era) = (year.div_euclid(400), year.rem_euclid(400));
-    let day_of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
-    era * 146_097 + year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year - 719_468
-}
-
-/// The inverse of [`days_from_civil`].
-fn civil_from_days(days: i64) -> (i64, i64, i64) {
-    let days = days + 719_468;
-    let (era, day_of_era) = (days.div_euclid(146_097), days.rem_euclid(146_097));
-    let year_of_era =
-        (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let march_month = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * march_month + 2) / 5 + 1;
-    let month = if march_month < 10 {
-        march_month + 3
-    } else {
-        march_month - 9
-    };
-    let year = year_of_era + era * 400 + i64::from(month <= 2);
-    (year, month, day)
 }
 
 #[cfg(test)]
@@ -196,6 +89,8 @@ mod tests {
             "2026-11-23T02:51:39.Z",
             "2026-11-23T02:51:39+2:00",
             "2026-11-23 02:51:39Z",
+            "2026-11-23t02:51:39z",
+            "2016-12-31T23:59:60Z",
             "+026-11-23T02:51:39Z",
         ] {
             assert_eq!(Timestamp::parse(text), None, "{text}");
