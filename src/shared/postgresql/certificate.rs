@@ -1,7 +1,6 @@
-//! What rustls does not do with certificates: channel binding, and X.509 v1, which
+//! What rustls does not do with certificates: X.509 v1, which
 //! `openssl x509 -req` issues when it is given no extensions.
 
-use aws_lc_rs::digest;
 use rustls::{CertificateError, Error};
 use rustls_pki_types::{CertificateDer, SignatureVerificationAlgorithm, UnixTime};
 use x509_parser::asn1_rs::Any;
@@ -68,21 +67,4 @@ pub(super) fn verify_issuer(
     is_issued
         .then_some(())
         .ok_or(CertificateError::UnknownIssuer)
-}
-
-/// The `tls-server-end-point` channel binding: the certificate, hashed as for its
-/// signature. A wrong choice of hash makes the server reject the login.
-pub(super) fn end_point_hash(der: &[u8]) -> Option<Vec<u8>> {
-    let signature = parse(der)
-        .ok()?
-        .signature_algorithm
-        .algorithm
-        .to_id_string();
-    // RSA and ECDSA.
-    let hash = match signature.as_str() {
-        "1.2.840.113549.1.1.12" | "1.2.840.10045.4.3.3" => &digest::SHA384,
-        "1.2.840.113549.1.1.13" | "1.2.840.10045.4.3.4" => &digest::SHA512,
-        _ => &digest::SHA256,
-    };
-    Some(digest::digest(hash, der).as_ref().to_vec())
 }

@@ -7,12 +7,11 @@ use tokio_postgres::{Client, Config, Error};
 use zeroize::Zeroizing;
 
 use super::address::Address;
-use super::stream::Connector;
 use crate::physical::BoxFuture;
 
 pub(super) struct Dialer {
     pub(super) address: Address,
-    pub(super) tls: Connector,
+    pub(super) tls: tokio_postgres_rustls::MakeRustlsConnect,
 }
 
 type Connected = Result<(Client, JoinHandle<()>), Error>;

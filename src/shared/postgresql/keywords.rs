@@ -155,15 +155,7 @@ fn split_port(host: &str) -> (&str, &str) {
 
 /// A `%` that starts no escape stands for itself.
 fn percent_decoded(text: &str) -> Option<String> {
-    let mut parts = text.split('%');
-    let mut bytes = parts.next()?.as_bytes().to_vec();
-    for part in parts {
-        match part.get(..2).and_then(|digits| hex::decode(digits).ok()) {
-            Some(byte) => bytes.extend(byte.into_iter().chain(part.bytes().skip(2))),
-            None => bytes.extend("%".bytes().chain(part.bytes())),
-        }
-    }
-    String::from_utf8(bytes).ok()
+    String::from_utf8(percent_encoding::percent_decode_str(text).collect()).ok()
 }
 
 fn split_pairs(mut text: &str) -> Option<Vec<(String, String)>> {

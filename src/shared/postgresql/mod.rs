@@ -15,7 +15,6 @@ mod picture;
 mod seen;
 mod settings;
 mod sql;
-mod stream;
 mod tls;
 
 use std::future::Future;
@@ -29,6 +28,7 @@ use deadpool_postgres::{
 use futures_util::future::join3;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Row, SimpleQueryMessage};
+use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::{Change, SharedStorage, StepError, Succession};
 use crate::physical::{BoxFuture, PhysicalError, Reader};
@@ -38,7 +38,6 @@ use dialer::Dialer;
 use picture::Picture;
 use seen::Seen;
 use sql::{Place, Statements, storage_path};
-use stream::Connector;
 
 /// For a connection: to be made, or to become free.
 const CONNECTION_WAIT: Duration = Duration::from_secs(5);
@@ -87,7 +86,7 @@ impl Postgresql {
         let refused = |reason: String| PhysicalError::Refused {
             reason: format!("storage \"postgresql\": {reason}"),
         };
-        let tls = Arc::new(tls::configure(&options.address.tls).map_err(refused)?);
+        let tls = MakeRustlsConnect::new(tls::configure(&options.address.tls).map_err(refused)?);
         let pool = |size| pool(&options.address, &tls, size).map_err(refused);
         let storage = Arc::new(Self {
             pictures: pool(options.max_parallel)?,
@@ -395,10 +394,10 @@ impl<'a> Arrays<'a> {
 /// By this name the sessions of all nodes know each other.
 const APPLICATION: &str = "holdfast";
 
-fn pool(address: &Address, tls: &Arc<rustls::ClientConfig>, size: usize) -> Result<Pool, String> {
+fn pool(address: &Address, tls: &MakeRustlsConnect, size: usize) -> Result<Pool, String> {
     let dialer = Dialer {
         address: address.clone(),
-        tls: Connector(Arc::clone(tls)),
+        tls: tls.clone(),
     };
     let recycling = ManagerConfig {
         recycling_method: RecyclingMethod::Fast,
