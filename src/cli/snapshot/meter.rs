@@ -1,111 +1,99 @@
-//! How far a transfer is: a line that is written over on a terminal, a line now
-//! and then elsewhere; on standard error.
+//! Transfer progress on standard error: a live line on a terminal, and a line
+//! every ten seconds elsewhere.
 
-use std::io::{IsTerminal, Write};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::io::Write as _;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Shared by who counts and who shows.
-#[derive(Clone)]
-pub struct Meter(Arc<Mutex<State>>);
+use indicatif::{HumanBytes, ProgressBar, ProgressFinish, ProgressStyle};
 
-struct State {
-    phase: String,
-    /// Where the phase was when it was first seen.
-    first: u64,
-    done: u64,
-    total: u64,
-    /// What else there is to tell.
-    aside: String,
-    begun: Instant,
-    shown: Option<Instant>,
-    is_terminal: bool,
+/// Clones share the current phase.
+#[derive(Clone)]
+pub struct Meter(Arc<Mutex<Option<Phase>>>);
+
+struct Phase {
+    bar: ProgressBar,
+    /// Bytes done before the phase was first seen; not part of the rate.
+    start: u64,
+    /// Time and position of the last line written without a terminal.
+    logged: Option<(Instant, u64)>,
 }
 
-const TERMINAL_PAUSE: Duration = Duration::from_millis(200);
-const LOG_PAUSE: Duration = Duration::from_secs(10);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Meter {
-    /// Nothing yet.
+    /// Shows nothing until the first phase starts.
     #[must_use]
     pub fn new() -> Self {
-        Self(Arc::new(Mutex::new(State {
-            phase: String::new(),
-            first: 0,
-            done: 0,
-            total: 0,
-            aside: String::new(),
-            begun: Instant::now(),
-            shown: None,
-            is_terminal: std::io::stderr().is_terminal(),
-        })))
+        Self(Arc::default())
     }
 
-    /// How far a phase is; another name begins another phase.
+    /// Sets the progress in bytes; a new name starts a new phase.
     pub fn set(&self, phase: &str, done: u64, total: u64) {
         self.tell(phase, (done, total), String::new());
     }
 
-    /// As [`Self::set`], with more to say behind the numbers.
-    pub fn tell(&self, phase: &str, (done, total): (u64, u64), aside: String) {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if state.phase != phase {
-            state.finish();
-            phase.clone_into(&mut state.phase);
-            (state.begun, state.shown, state.first) = (Instant::now(), None, done);
-        }
-        (state.done, state.total, state.aside) = (done, total, aside);
-        let pause = if state.is_terminal {
-            TERMINAL_PAUSE
-        } else {
-            LOG_PAUSE
-        };
-        // The first line of a phase says that it has begun.
-        if state.shown.is_none_or(|shown| shown.elapsed() >= pause) {
-            state.show();
+    /// Like [`Self::set`], with text after the numbers.
+    pub fn tell(&self, name: &str, (done, total): (u64, u64), aside: String) {
+        let mut current = self.lock();
+        current.take_if(|phase| phase.bar.prefix() != name);
+        let phase = current.get_or_insert_with(|| {
+            let bar = ProgressBar::no_length()
+                .with_style(ProgressStyle::with_template("{msg}").expect("a valid template"))
+                .with_prefix(name.to_owned())
+                .with_finish(ProgressFinish::Abandon);
+            Phase {
+                bar,
+                start: done,
+                logged: None,
+            }
+        });
+        let bar = &phase.bar;
+        bar.set_position(done);
+        let rate = done.saturating_sub(phase.start) as f64 / bar.elapsed().as_secs_f64().max(0.001);
+        bar.set_message(line(name, done, total, rate as u64) + &aside);
+        if phase
+            .logged
+            .is_none_or(|(at, _)| LOG_INTERVAL <= at.elapsed())
+        {
+            phase.log();
         }
     }
 
-    /// Whether this phase has come so far, or is over.
+    /// Whether this phase has reached `done` or has ended.
     #[must_use]
-    pub fn is_beyond(&self, phase: &str, done: u64) -> bool {
-        let state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        !state.phase.is_empty() && (state.phase != phase || done <= state.done)
+    pub fn is_beyond(&self, name: &str, done: u64) -> bool {
+        let is_beyond = |phase: &Phase| phase.bar.prefix() != name || done <= phase.bar.position();
+        self.lock().as_ref().is_some_and(is_beyond)
     }
 
-    /// Shows the end of the last phase.
+    /// Ends the current phase.
     pub fn finish(&self) {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        state.finish();
-        state.phase.clear();
+        self.lock().take();
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Phase>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl State {
-    fn show(&mut self) {
-        let passed = self.done.saturating_sub(self.first);
-        let rate = passed as f64 / self.begun.elapsed().as_secs_f64().max(0.001);
-        let text = line(&self.phase, self.done, self.total, rate as u64) + &self.aside;
-        let mut output = std::io::stderr().lock();
-        // Progress that cannot be shown is no reason to stop.
-        let _ = match self.is_terminal {
-            true => write!(output, "\r\x1b[K{text}"),
-            false => writeln!(output, "{text}"),
-        };
-        self.shown = Some(Instant::now());
+impl Phase {
+    fn log(&mut self) {
+        if self.bar.is_hidden() {
+            // A closed standard error must not stop the transfer.
+            let _ = writeln!(std::io::stderr(), "{}", self.bar.message());
+        }
+        self.logged = Some((Instant::now(), self.bar.position()));
     }
+}
 
-    fn finish(&mut self) {
-        if self.phase.is_empty() {
-            return;
-        }
-        if !self.is_terminal && self.done == self.first {
-            // The first line has told all.
-            return;
-        }
-        self.show();
-        if self.is_terminal {
-            eprintln!();
+impl Drop for Phase {
+    fn drop(&mut self) {
+        if self
+            .logged
+            .is_some_and(|(_, done)| done != self.bar.position())
+        {
+            self.log();
         }
     }
 }
@@ -127,19 +115,9 @@ fn line(phase: &str, done: u64, total: u64, rate: u64) -> String {
     }
 }
 
-/// `1.5 GiB`.
+/// `1.50 GiB`.
 pub fn bytes(count: u64) -> String {
-    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let mut unit = 0;
-    let mut value = count as f64;
-    while value >= 1024.0 && unit + 1 < UNITS.len() {
-        value /= 1024.0;
-        unit += 1;
-    }
-    match unit {
-        0 => format!("{count} B"),
-        _ => format!("{value:.1} {}", UNITS[unit]),
-    }
+    HumanBytes(count).to_string()
 }
 
 #[cfg(test)]
@@ -151,7 +129,7 @@ mod tests {
         let told = |done, total, rate| line("sending", done, total, rate);
         assert_eq!(
             told(1 << 30, 4 << 30, 512 << 20),
-            "sending: 1.0 GiB of 4.0 GiB (25 %), 512.0 MiB/s"
+            "sending: 1.00 GiB of 4.00 GiB (25 %), 512.00 MiB/s"
         );
         assert_eq!(told(1000, 0, 500), "sending: 1000 B, 500 B/s");
         assert_eq!(told(0, 0, 0), "sending");
