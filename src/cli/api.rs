@@ -4,29 +4,25 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::header::HOST;
 use hyper::{Method, Request};
-use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
-use tokio::net::TcpStream;
 
-const EXCHANGE_TIME_MAX: Duration = Duration::from_secs(20);
+use crate::discovery::{JoinTarget, Origin, exchange};
+
 const REPLY_BYTES_MAX: usize = 1 << 20;
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// One server.
 pub(super) struct Api {
-    authority: String,
+    target: JoinTarget,
 }
 
 impl Api {
     /// Of `http://host:port`.
     pub fn new(address: &str) -> anyhow::Result<Self> {
-        let authority = address.strip_prefix("http://");
-        let authority = authority.with_context(|| format!("{address} is no http URL"))?;
+        let origin = Origin::parse(address).with_context(|| format!("invalid URL {address}"))?;
         Ok(Self {
-            authority: authority.to_owned(),
+            target: JoinTarget::of(origin),
         })
     }
 
@@ -38,40 +34,16 @@ impl Api {
         token: &str,
         body: &Value,
     ) -> anyhow::Result<(u16, Value)> {
-        let exchange = self.exchange_untimed(method, path, token, body);
-        tokio::time::timeout(EXCHANGE_TIME_MAX, exchange)
-            .await
-            .with_context(|| format!("{}/v1/{path} did not answer", self.authority))?
-    }
-
-    async fn exchange_untimed(
-        &self,
-        method: Method,
-        path: &str,
-        token: &str,
-        body: &Value,
-    ) -> anyhow::Result<(u16, Value)> {
-        let stream = TcpStream::connect(&self.authority).await?;
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-        tokio::spawn(connection);
         let body = match body {
             Value::Null => Bytes::new(),
             body => Bytes::from(body.to_string()),
         };
-        let mut request = Request::builder()
-            .method(method)
-            .uri(format!("/v1/{path}"))
-            .header(HOST, &self.authority);
+        let mut request = Request::builder().method(method).uri(format!("/v1/{path}"));
         if !token.is_empty() {
             request = request.header("X-Vault-Token", token);
         }
-        let reply = sender.send_request(request.body(Full::new(body))?).await?;
-        let status = reply.status().as_u16();
-        let body = Limited::new(reply.into_body(), REPLY_BYTES_MAX)
-            .collect()
-            .await;
-        let body = body.map_err(|error| anyhow::anyhow!(error))?.to_bytes();
+        let reply = exchange(&self.target, request.body(body)?, REPLY_BYTES_MAX).await?;
+        let (status, body) = (reply.status().as_u16(), reply.into_body());
         let value = if body.is_empty() {
             Value::Null
         } else {
@@ -85,7 +57,7 @@ impl Api {
         let (status, reply) = self.exchange(Method::PUT, path, token, body).await?;
         if status >= 300 {
             let errors = &reply["errors"];
-            bail!("PUT {}/v1/{path}: {status} {errors}", self.authority);
+            bail!("PUT {}/v1/{path}: {status} {errors}", self.target.origin());
         }
         Ok(reply)
     }
@@ -109,7 +81,7 @@ impl Api {
         };
         tokio::time::timeout(time_max, waiting)
             .await
-            .with_context(|| format!("{}/v1/{path}: not ready in time", self.authority))
+            .with_context(|| format!("{}/v1/{path}: not ready in time", self.target.origin()))
     }
 
     /// A key-value engine at `secret/`, as development servers have it.

@@ -12,8 +12,8 @@ use tokio::sync::mpsc;
 use tokio_util::io::{StreamReader, SyncIoBridge};
 use tokio_util::sync::CancellationToken;
 
-use super::transport::Transport;
 use super::{DepotError, Parcel, Stoppable};
+use crate::discovery::Transport;
 
 /// A folder in a bucket.
 pub struct Bucket {

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::path::Path;
@@ -15,9 +15,8 @@ use zeroize::Zeroizing;
 
 use super::bucket::Bucket;
 use super::destination::endpoint;
-use super::transport::Transport;
 use super::{AwsS3, AzureBlob, DepotError, Destination, GoogleGcs, Place};
-use crate::discovery::target::Origin;
+use crate::discovery::{Environment, Origin, Transport, aws};
 
 /// Secrets by the names that the API gives them.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -103,6 +102,20 @@ fn s3(place: &AwsS3, credentials: &Credentials, transport: &Transport) -> Opened
     if let Some(token) = credentials.get("aws_session_token") {
         builder = builder.with_token(token);
     }
+    let (source, environment) = (
+        builder.clone().with_retry(retries()),
+        Environment::of_process(),
+    );
+    let provider = aws::credentials(source, &place.aws_s3_region, &environment, transport)?;
+    // Buckets with Object Lock refuse uploads without a checksum.
+    if builder
+        .get_config_value(&AmazonS3ConfigKey::Checksum)
+        .is_none()
+        && !std::env::var("AWS_REQUEST_CHECKSUM_CALCULATION")
+            .is_ok_and(|when| when.eq_ignore_ascii_case("when_required"))
+    {
+        builder = builder.with_checksum_algorithm(Checksum::SHA256);
+    }
     let encryption = match (place.aws_s3_enable_kms, place.aws_s3_server_side_encryption) {
         (true, _) => [
             ("aws_server_side_encryption", "aws:kms"),
@@ -124,6 +137,7 @@ fn s3(place: &AwsS3, credentials: &Credentials, transport: &Transport) -> Opened
         false => url.trim_end_matches(&place.aws_s3_bucket).to_owned(),
     };
     let store = builder
+        .with_credentials(provider)
         .with_bucket_name(&place.aws_s3_bucket)
         .with_region(&place.aws_s3_region)
         // Of all that can name a server, this counts: the environment gives
@@ -141,9 +155,7 @@ fn s3(place: &AwsS3, credentials: &Credentials, transport: &Transport) -> Opened
 /// Where the bucket is, and whether its name is part of the host's.
 fn s3_url(place: &AwsS3) -> Result<(String, bool), String> {
     let bucket = &place.aws_s3_bucket;
-    let region = &place.aws_s3_region;
-    let suffix = if region.starts_with("cn-") { ".cn" } else { "" };
-    let amazon = format!("s3.{region}.amazonaws.com{suffix}");
+    let amazon = aws::endpoint("s3", &place.aws_s3_region);
     let given = endpoint("aws_s3_endpoint", &place.aws_s3_endpoint)?;
     let origin = match given {
         Some(origin) => origin,
@@ -154,7 +166,7 @@ fn s3_url(place: &AwsS3) -> Result<(String, bool), String> {
     // have nothing below them.
     let is_name = origin.host.contains('.') && origin.host.parse::<IpAddr>().is_err();
     let in_host = is_name && !bucket.contains('.') && !place.aws_s3_force_path_style;
-    let (scheme, host) = (scheme(&origin), authority(&origin));
+    let (scheme, host) = (scheme(&origin), origin.host_header());
     Ok(if in_host {
         (format!("{scheme}://{bucket}.{host}"), true)
     } else {
@@ -168,7 +180,7 @@ fn gcs(place: &GoogleGcs, credentials: &Credentials, transport: &Transport) -> O
         None => endpoint("google_endpoint", "storage.googleapis.com")?.ok_or("no endpoint")?,
     };
     let origin = without_tls(origin, place.google_disable_tls);
-    let base = format!("{}://{}", scheme(&origin), authority(&origin));
+    let base = format!("{}://{}", scheme(&origin), origin.host_header());
     let builder = if !origin.secure {
         // A token is good for whoever reads it.
         GoogleCloudStorageBuilder::new()
@@ -288,13 +300,6 @@ fn without_tls(origin: Origin, disabled: bool) -> Origin {
 
 fn scheme(origin: &Origin) -> &'static str {
     if origin.secure { "https" } else { "http" }
-}
-
-/// Without the scheme's own port, as requests are signed.
-fn authority(origin: &Origin) -> String {
-    let authority = origin.authority();
-    let own = if origin.secure { ":443" } else { ":80" };
-    authority.strip_suffix(own).unwrap_or(&authority).to_owned()
 }
 
 #[cfg(test)]

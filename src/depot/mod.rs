@@ -9,7 +9,6 @@ mod bucket;
 mod clouds;
 mod destination;
 mod folder;
-mod transport;
 
 use std::io::{self, Read, Write};
 

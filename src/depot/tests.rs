@@ -6,8 +6,8 @@ use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _};
 
-use super::transport::Transport;
 use super::*;
+use crate::discovery::Transport;
 
 fn bucket(store: &Arc<InMemory>) -> Depot {
     let store = Arc::clone(store) as Arc<dyn ObjectStore>;

@@ -127,7 +127,7 @@ impl JoinTarget {
     }
 
     /// A server that is verified as any other of the web.
-    pub(super) fn of(origin: Origin) -> Self {
+    pub(crate) fn of(origin: Origin) -> Self {
         Self {
             origin,
             server_name: None,

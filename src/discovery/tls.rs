@@ -1,10 +1,11 @@
 //! TLS towards a leader's API port: an ordinary client, unlike the pinned TLS
 //! between peers.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use rustls::{ClientConfig, RootCertStore};
+use rustls_native_certs::load_certs_from_paths;
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 
@@ -43,7 +44,7 @@ pub enum TlsSetupError {
 }
 
 /// Configuration and expected name for an `https` target. Without a CA of its
-/// own a target is verified against the public roots and `SSL_CERT_FILE`.
+/// own a target is verified against the system roots. Blocks on file reads.
 pub(super) fn configure(
     target: &JoinTarget,
 ) -> Result<(Arc<ClientConfig>, ServerName<'static>), TlsSetupError> {
@@ -82,20 +83,29 @@ pub(super) fn configure(
     Ok((Arc::new(config), server_name))
 }
 
-/// The public authorities and those in `SSL_CERT_FILE`; returns the latter.
+/// Adds the built-in public roots and the system trust store; returns the latter.
+/// As in Go, `SSL_CERT_FILE` replaces the system's bundle and `SSL_CERT_DIR` its
+/// directories. Unreadable entries of a directory are skipped.
 fn add_system_roots(
     roots: &mut RootCertStore,
 ) -> Result<Vec<CertificateDer<'static>>, TlsSetupError> {
     roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
-    let Some(path) = std::env::var_os("SSL_CERT_FILE").filter(|path| !path.is_empty()) else {
-        return Ok(Vec::new());
+    let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
+    let system = openssl_probe::probe();
+    let mut trusted = match variable("SSL_CERT_FILE").map(PathBuf::from) {
+        Some(path) => {
+            let pem =
+                read_bounded(&path).map_err(|source| TlsSetupError::Roots { path, source })?;
+            certificates("SSL_CERT_FILE", &pem)?
+        }
+        None => load_certs_from_paths(system.cert_file.as_deref(), None).certs,
     };
-    let path = Path::new(&path);
-    let pem = read_bounded(path).map_err(|source| TlsSetupError::Roots {
-        path: path.to_owned(),
-        source,
-    })?;
-    add(roots, "SSL_CERT_FILE", &pem)
+    let directories = variable("SSL_CERT_DIR").map(|list| std::env::split_paths(&list).collect());
+    for directory in directories.unwrap_or(system.cert_dir) {
+        trusted.extend(load_certs_from_paths(None, Some(&directory)).certs);
+    }
+    roots.add_parsable_certificates(trusted.iter().cloned());
+    Ok(trusted)
 }
 
 /// Adds the certificates of a PEM text; returns them.

@@ -5,16 +5,13 @@ use std::path::PathBuf;
 
 use anyhow::{Context, bail};
 use clap::Args;
-use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
-use hyper::client::conn::http1;
-use hyper::header::{CONTENT_LENGTH, HOST};
+use hyper::header::CONTENT_LENGTH;
 use hyper::{Method, Request, Response, StatusCode};
-use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use zeroize::Zeroizing;
 
-use crate::discovery::{JoinStanza, JoinTarget, dial};
+use crate::discovery::{JoinStanza, JoinTarget, read_body, send};
 use crate::http::Body;
 
 /// Each also has a variable: BAO_ADDR, BAO_CACERT, BAO_CLIENT_CERT,
@@ -116,20 +113,15 @@ impl Server {
         body: Body,
         length: u64,
     ) -> anyhow::Result<Response<Incoming>> {
-        let stream = dial(&self.target).await?;
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-        tokio::spawn(connection);
         let request = Request::builder()
             .method(method)
             .uri(format!("/v1/sys/storage/raft/{path}"))
-            .header(HOST, self.target.origin().authority())
             .header("X-Vault-Request", "true")
             .header("X-Vault-Token", self.token.as_str())
             .header(CONTENT_LENGTH, length)
             .body(body)
             .context("the token cannot be sent")?;
-        let answer = sender.send_request(request).await;
-        let answer = answer.with_context(|| format!("ask {}", self.target.origin()))?;
+        let answer = send(&self.target, request).await?;
         if answer.status().is_redirection() {
             let location = answer.headers().get("location");
             let location = location
@@ -150,13 +142,7 @@ impl Server {
 /// What the server says; an answer that is no JSON.
 pub async fn data_of(answer: Response<Incoming>) -> anyhow::Result<Value> {
     let status = answer.status();
-    let body = Limited::new(answer.into_body(), ANSWER_BYTES_MAX)
-        .collect()
-        .await;
-    let body = body
-        .map_err(|error| anyhow::anyhow!(error))
-        .context("read the answer")?;
-    let body = body.to_bytes();
+    let body = read_body(answer.into_body(), ANSWER_BYTES_MAX).await?;
     if status.is_success() && body.is_empty() {
         return Ok(Value::Null);
     }

@@ -25,6 +25,7 @@ use serde_json::Value;
 use super::meter::{Meter, bytes};
 use super::server::{Server, ServerFlags, data_of};
 use super::upload;
+use crate::discovery::ClientError;
 use crate::http::{Body, BodyError};
 
 /// Flags of `save`.
@@ -326,7 +327,7 @@ fn is_lost(answer: &anyhow::Result<Response<Incoming>>) -> bool {
             answer.status(),
             StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT
         ),
-        Err(error) => error.is::<hyper::Error>(),
+        Err(error) => matches!(error.downcast_ref(), Some(ClientError::Http { .. })),
     }
 }
 

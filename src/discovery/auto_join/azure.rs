@@ -11,6 +11,7 @@ use zeroize::Zeroizing;
 use super::service::{Service, bearer, encoded, form};
 use super::syntax::Keys;
 use super::{AskedBy, AutoJoinError, Environment, FindError, Host, Provider, required};
+use crate::discovery::target::read_bounded;
 
 struct Azure {
     subscription: String,
@@ -28,12 +29,18 @@ enum Wanted {
     ScaleSet { group: String, name: String },
 }
 
-/// An application that signs in with a secret.
+/// An application that signs in to Entra ID.
 struct Client {
     tenant: String,
     id: String,
-    secret: Zeroizing<String>,
+    proof: Proof,
     authority: String,
+}
+
+enum Proof {
+    Secret(Zeroizing<String>),
+    /// Workload identity. Kubernetes rotates the file, so each sign-in reads it.
+    TokenFile(String),
 }
 
 const NAME: &str = "the Azure resource manager";
@@ -69,15 +76,17 @@ pub(super) fn open(
         });
     }
     let or = |value: Option<String>, name: &str| value.or_else(|| environment.get(name));
+    let secret = or(secret, "ARM_CLIENT_SECRET").map(|secret| Proof::Secret(secret.into()));
+    let token_file = environment.get("AZURE_FEDERATED_TOKEN_FILE");
     let client = match (
-        or(tenant, "ARM_TENANT_ID"),
-        or(id, "ARM_CLIENT_ID"),
-        or(secret, "ARM_CLIENT_SECRET"),
+        or(or(tenant, "ARM_TENANT_ID"), "AZURE_TENANT_ID"),
+        or(or(id, "ARM_CLIENT_ID"), "AZURE_CLIENT_ID"),
+        secret.or(token_file.map(Proof::TokenFile)),
     ) {
-        (Some(tenant), Some(id), Some(secret)) => Some(Client {
+        (Some(tenant), Some(id), Some(proof)) => Some(Client {
             tenant,
             id,
-            secret: secret.into(),
+            proof,
             authority: environment.first(
                 &["AZURE_AUTHORITY_HOST"],
                 "https://login.microsoftonline.com/",
@@ -176,12 +185,26 @@ impl Azure {
 impl Client {
     async fn token(&self, manager: &str) -> Result<Value, FindError> {
         let scope = format!("{}/.default", manager.trim_end_matches('/'));
-        let body = form(&[
+        let mut fields = vec![
             ("grant_type", "client_credentials"),
             ("client_id", &self.id),
-            ("client_secret", &self.secret),
-            ("scope", &scope),
-        ]);
+        ];
+        let token;
+        match &self.proof {
+            Proof::Secret(secret) => fields.push(("client_secret", secret)),
+            Proof::TokenFile(path) => {
+                token = read_bounded(path.as_ref())
+                    .map(Zeroizing::new)
+                    .map_err(|error| {
+                        FindError::Unprepared(format!("read AZURE_FEDERATED_TOKEN_FILE: {error}"))
+                    })?;
+                let kind = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
+                fields.push(("client_assertion_type", kind));
+                fields.push(("client_assertion", token.trim()));
+            }
+        }
+        fields.push(("scope", &scope));
+        let body = form(&fields);
         let service = Service::at("the Azure sign-in", &self.authority)?;
         let path = format!("/{}/oauth2/v2.0/token", encoded(&self.tenant));
         let request = Request::post(path).header(CONTENT_TYPE, "application/x-www-form-urlencoded");

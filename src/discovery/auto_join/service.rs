@@ -2,11 +2,10 @@
 //! the service's own short word, never in its sentences, which may quote what
 //! was sent.
 
-use std::fmt::Write as _;
-
 use bytes::Bytes;
 use http::header::HeaderValue;
 use http::{Request, Response, request};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use zeroize::Zeroizing;
 
@@ -63,9 +62,9 @@ impl Service {
         self
     }
 
-    /// Its host, as requests name it.
-    pub fn host(&self) -> String {
-        self.target.origin().host_header()
+    /// The URL of the API's root path.
+    pub fn url(&self) -> String {
+        format!("{}{}/", self.target.origin(), self.base)
     }
 
     /// Path and query of a URL of this API, below its own path; `None` if it is
@@ -183,15 +182,12 @@ pub(super) fn form(pairs: &[(&str, &str)]) -> String {
 /// A text as part of a path or a query: everything but letters, digits and
 /// `-._~` by its bytes.
 pub(super) fn encoded(text: &str) -> String {
-    let mut encoded = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            encoded.push(char::from(byte));
-        } else {
-            write!(encoded, "%{byte:02X}").expect("a string takes everything");
-        }
-    }
-    encoded
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'.')
+        .remove(b'_')
+        .remove(b'~');
+    utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 #[cfg(test)]

@@ -1,21 +1,20 @@
 //! `provider=aws`: instances of EC2 with a tag.
 
-mod credentials;
-mod signature;
-
-use std::time::SystemTime;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::Request;
 use http::header::CONTENT_TYPE;
+use object_store::RetryConfig;
+use object_store::aws::{AmazonS3Builder, AwsAuthorizer, AwsCredential};
 use quick_xml::events::Event;
+use zeroize::Zeroizing;
 
 use super::service::{Service, form};
 use super::syntax::Keys;
 use super::{AskedBy, AutoJoinError, Environment, FindError, Host, Provider, required};
-use credentials::{Credentials, Keys as AccessKeys, Metadata};
-use signature::sign;
+use crate::discovery::{Transport, aws};
 
 struct Aws {
     region: Option<String>,
@@ -23,8 +22,14 @@ struct Aws {
     tag_value: String,
     addresses: AddressKind,
     endpoint: Option<String>,
-    credentials: Credentials,
-    metadata: Metadata,
+    given: Option<AccessKeys>,
+    environment: Environment,
+}
+
+struct AccessKeys {
+    access_key_id: String,
+    secret_access_key: Zeroizing<String>,
+    session_token: Option<Zeroizing<String>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,7 +68,9 @@ pub(super) fn open(
     if service.is_some_and(|service| service != "ec2") {
         return Err(invalid("service", "ec2"));
     }
-    if region.as_ref().is_some_and(|region| !is_region(region)) {
+    let is_trusted = asked_by == AskedBy::Operator || !given.access_key_id.is_empty();
+    let is_allowed = |region| is_region(region) && (is_trusted || is_aws_region(region));
+    if !region.as_deref().is_none_or(is_allowed) {
         return Err(invalid("region", "the name of a region, as in eu-west-1"));
     }
     if given.access_key_id.is_empty() != given.secret_access_key.is_empty() {
@@ -92,19 +99,14 @@ pub(super) fn open(
     };
     let configured = ["AWS_ENDPOINT_URL_EC2", "AWS_ENDPOINT_URL"];
     let configured = || configured.iter().find_map(|name| environment.get(name));
-    let metadata = Metadata::new(environment);
     Ok(Box::new(Aws {
-        region: region.or_else(|| {
-            let names = ["AWS_REGION", "AWS_DEFAULT_REGION"];
-            let region = names.iter().find_map(|name| environment.get(name));
-            region.filter(|region| is_region(region))
-        }),
+        region,
         tag_key: required("aws", "tag_key", tag_key)?,
         tag_value: required("aws", "tag_value", tag_value)?,
         addresses,
         endpoint: endpoint.or_else(configured),
-        credentials: Credentials::new(given, environment),
-        metadata,
+        given,
+        environment: environment.clone(),
     }))
 }
 
@@ -114,6 +116,12 @@ fn is_region(text: &str) -> bool {
     (1..=32).contains(&text.len()) && text.chars().all(fine)
 }
 
+/// Excludes labels such as `s3`: `sts.s3.amazonaws.com` is a customer's bucket,
+/// which must not receive this node's token.
+fn is_aws_region(text: &str) -> bool {
+    regex_lite::Regex::new("^[a-z]{2,4}(-[a-z]+)+-[0-9]+$").is_ok_and(|shape| shape.is_match(text))
+}
+
 impl Provider for Aws {
     fn find(&self) -> BoxFuture<'_, Result<Vec<Host>, FindError>> {
         Box::pin(self.instances())
@@ -121,22 +129,63 @@ impl Provider for Aws {
 }
 
 impl Aws {
-    async fn instances(&self) -> Result<Vec<Host>, FindError> {
-        let region = match &self.region {
-            Some(region) => region.clone(),
-            None => {
-                let region = self.metadata.region().await?;
-                Some(region)
-                    .filter(|region| is_region(region))
-                    .ok_or_else(|| {
-                        FindError::Unprepared("the instance metadata name no region".to_owned())
-                    })?
+    async fn region(&self) -> Result<String, FindError> {
+        let environment = &self.environment;
+        let configured = (self.region.clone())
+            .or_else(|| environment.get("AWS_REGION"))
+            .or_else(|| environment.get("AWS_DEFAULT_REGION"))
+            .or_else(|| Some(aws::profile(environment).ok()?.get("region")?.to_string()));
+        if let Some(region) = configured.filter(|region| is_region(region)) {
+            return Ok(region);
+        }
+        let metadata = Service::at(
+            "the EC2 metadata service",
+            &aws::metadata_endpoint(environment),
+        )?;
+        let request =
+            Request::put("/latest/api/token").header("x-aws-ec2-metadata-token-ttl-seconds", "60");
+        let token = metadata.line(request).await?;
+        let request = Request::get("/latest/meta-data/placement/region")
+            .header("x-aws-ec2-metadata-token", token);
+        let region = metadata.line(request).await?;
+        is_region(&region)
+            .then_some(region)
+            .ok_or_else(|| metadata.unexpected())
+    }
+
+    async fn keys(&self, region: &str) -> Result<Arc<AwsCredential>, FindError> {
+        // The join loop retries.
+        let mut builder = AmazonS3Builder::new().with_retry(RetryConfig {
+            max_retries: 0,
+            ..RetryConfig::default()
+        });
+        if let Some(given) = &self.given {
+            builder = builder
+                .with_access_key_id(&given.access_key_id)
+                .with_secret_access_key(&*given.secret_access_key);
+            if let Some(token) = &given.session_token {
+                builder = builder.with_token(token.as_str());
             }
-        };
-        let keys = self.credentials.keys(&self.metadata).await?;
+        }
+        let transport = Transport::default();
+        let provider = aws::credentials(builder, region, &self.environment, &transport)
+            .map_err(FindError::Unprepared)?;
+        // object_store's own error may quote a token.
+        provider.get_credential().await.map_err(|_| {
+            let reason = transport.last_trouble();
+            let reason = reason
+                .as_deref()
+                .unwrap_or("malformed keys or unreadable token file");
+            FindError::Unprepared(format!("failed to get AWS credentials: {reason}"))
+        })
+    }
+
+    async fn instances(&self) -> Result<Vec<Host>, FindError> {
+        let region = self.region().await?;
+        let keys = self.keys(&region).await?;
         let api = match &self.endpoint {
             Some(endpoint) => Service::at(NAME, endpoint)?,
-            None => Service::at(NAME, &endpoint_of(&region))?,
+            None => Service::at(NAME, &aws::endpoint("ec2", &region))?,
         };
         let mut hosts = Vec::new();
         let mut next = String::new();
@@ -156,7 +205,7 @@ impl Aws {
         &self,
         api: &Service,
         region: &str,
-        keys: &AccessKeys,
+        keys: &AwsCredential,
         next: &str,
     ) -> Result<Page, FindError> {
         let tag = format!("tag:{}", self.tag_key);
@@ -172,17 +221,22 @@ impl Aws {
         if !next.is_empty() {
             fields.push(("NextToken", next));
         }
-        let request = Request::post("/")
+        let unsignable =
+            || FindError::Unprepared(format!("{NAME}: cannot sign a request to this endpoint"));
+        // The signer panics on a URL that this parser refuses.
+        let url = url::Url::parse(&api.url()).map_err(|_| unsignable())?;
+        let body = Bytes::from(form(&fields));
+        let request = Request::post(url.as_str())
             .header(
                 CONTENT_TYPE,
                 "application/x-www-form-urlencoded; charset=utf-8",
             )
-            .body(Bytes::from(form(&fields)));
-        let mut request = request.map_err(|_| api.unexpected())?;
-        let now = SystemTime::now();
-        sign(&mut request, &api.host(), keys, (region, "ec2"), now)
-            .ok_or_else(|| FindError::Unprepared("the access key is none".to_owned()))?;
-        let answer = api.ask(request).await?;
+            .body(body.clone().into());
+        let mut request = request.map_err(|_| unsignable())?;
+        let signed = AwsAuthorizer::new(keys, "ec2", region).try_authorize(&mut request, None);
+        signed.map_err(|_| unsignable())?;
+        *request.uri_mut() = http::Uri::from_static("/");
+        let answer = api.ask(request.map(|_| body)).await?;
         let page = Page::parse(answer.body()).ok_or_else(|| api.unexpected());
         match answer.status().is_success() {
             true => page,
@@ -192,11 +246,6 @@ impl Aws {
             }
         }
     }
-}
-
-fn endpoint_of(region: &str) -> String {
-    let china = if region.starts_with("cn-") { ".cn" } else { "" };
-    format!("https://ec2.{region}.amazonaws.com{china}")
 }
 
 /// What an answer to `DescribeInstances` says.

@@ -4,6 +4,9 @@ use super::super::tests::{asked, configured, host};
 use super::*;
 use crate::discovery::tests::{http, server};
 
+const KEYS: &str = r#"{"AccessKeyId": "ASIA1", "SecretAccessKey": "s3cret", "Token": "t0ken",
+    "Expiration": "2999-01-01T00:00:00Z"}"#;
+
 const PAGE: &str = r#"<?xml version="1.0" encoding="UTF-8"?>
 <DescribeInstancesResponse xmlns="http://ec2.amazonaws.com/doc/2016-11-15/">
   <requestId>r</requestId>
@@ -37,13 +40,12 @@ fn each_kind_of_address_is_read_from_its_own_place() {
 #[tokio::test]
 async fn role_of_the_instance_signs_and_all_pages_are_read() {
     let ok = |body: &str| http("200 OK", "", body);
-    let keys = r#"{"AccessKeyId": "ASIA1", "SecretAccessKey": "s3cret", "Token": "t0ken"}"#;
     let (metadata, mut asked_metadata) = server(vec![
         ok("session1"),
         ok("eu-west-1"),
         ok("session2"),
         ok("holdfast-role"),
-        ok(keys),
+        ok(KEYS),
     ])
     .await;
     let pages = ["<nextToken>more</nextToken>", ""].map(|next| ok(&PAGE.replace("NEXT", next)));
@@ -119,6 +121,10 @@ fn keys_of_this_machine_go_only_where_this_machine_says() {
             "access_key_id=AKIA1",
             "discover-aws: secret_access_key is missing",
         ),
+        (
+            "region=s3-us-west-2",
+            "discover-aws: region must be the name of a region, as in eu-west-1",
+        ),
         ("service=ecs", "discover-aws: service must be ec2"),
     ] {
         let error = asked(&format!("{tag} {text}"), &[]).expect_err(text);
@@ -126,7 +132,95 @@ fn keys_of_this_machine_go_only_where_this_machine_says() {
     }
     configured(&format!("{tag} endpoint=https://ec2.internal"), &[]);
     assert_eq!(
-        endpoint_of("cn-north-1"),
+        aws::endpoint("ec2", "cn-north-1"),
         "https://ec2.cn-north-1.amazonaws.com.cn"
     );
+}
+
+/// The request that EC2 receives, or the error. The metadata service refuses.
+async fn signed(keys: &str, variables: &[(&str, &str)]) -> Result<String, String> {
+    let (api, mut requests) = server(vec![http("200 OK", "", PAGE)]).await;
+    let (other, _requests) = server(vec![http("403 Forbidden", "", "")]).await;
+    let (api, other) = (format!("http://{api}"), format!("http://{other}"));
+    let doubles = [
+        ("AWS_ENDPOINT_URL_EC2", api.as_str()),
+        ("AWS_EC2_METADATA_SERVICE_ENDPOINT", &other),
+        ("AWS_ENDPOINT_URL_STS", &other),
+    ];
+    let text = format!("provider=aws tag_key=a tag_value=b {keys}");
+    let found = asked(&text, &[&doubles, variables].concat()).unwrap();
+    found.hosts().await.map_err(|error| error.to_string())?;
+    Ok(requests.recv().await.unwrap())
+}
+
+#[tokio::test]
+async fn profile_supplies_keys_and_region_or_is_refused() {
+    let home = tempfile::tempdir().unwrap();
+    let folder = home.path().join(".aws");
+    std::fs::create_dir(&folder).unwrap();
+    let config =
+        "[profile a]\nregion = eu-north-1 # near\n[profile b]\nrole_arn=r\nsource_profile=a";
+    let keys = "[default]\naws_access_key_id=D\naws_secret_access_key=s\n\
+                [a]\r\naws_access_key_id = A\r\naws_secret_access_key = s=\r\n";
+    std::fs::write(folder.join("config"), config).unwrap();
+    std::fs::write(folder.join("credentials"), keys).unwrap();
+    for (profile, keys, expected) in [
+        ("", "region=eu-west-1", "Credential=D/"),
+        ("a", "", "Credential=A/"),
+        ("a", "", "/eu-north-1/ec2/"),
+        ("b", "region=eu-west-1", "unsupported AWS profile"),
+        ("c", "region=eu-west-1", "AWS_PROFILE is not in"),
+    ] {
+        let variables = [
+            ("HOME", home.path().to_str().unwrap()),
+            ("AWS_PROFILE", profile),
+        ];
+        let (Ok(text) | Err(text)) = signed(keys, &variables).await;
+        assert!(text.contains(expected), "{text}");
+    }
+}
+
+#[tokio::test]
+async fn container_endpoint_supplies_keys_within_a_size_limit() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "of-the-pod").unwrap();
+    for token in [
+        ("AWS_CONTAINER_AUTHORIZATION_TOKEN", "of-the-pod"),
+        (
+            "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
+            file.path().to_str().unwrap(),
+        ),
+    ] {
+        let bodies = [KEYS, &" ".repeat(65 << 10)];
+        let (agent, mut requests) =
+            server(bodies.map(|body| http("200 OK", "", body)).into()).await;
+        let url = format!("http://{agent}/keys");
+        let variables = [token, ("AWS_CONTAINER_CREDENTIALS_FULL_URI", &url)];
+        let request = signed("region=eu-west-1", &variables).await.unwrap();
+        assert!(request.contains("Credential=ASIA1/"));
+        assert!(
+            requests
+                .recv()
+                .await
+                .unwrap()
+                .contains("authorization: of-the-pod")
+        );
+        let error = signed("region=eu-west-1", &variables).await.unwrap_err();
+        assert!(error.contains("too large"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn inline_keys_are_validated_and_never_mixed_with_the_nodes() {
+    let keys = "region=eu-west-1 secret_access_key=s access_key_id=A";
+    let request = signed(keys, &[("AWS_SESSION_TOKEN", "of-the-node")]).await;
+    assert!(!request.unwrap().contains("of-the-node"));
+    for (more, expected) in [
+        ("\u{1}", "malformed keys"),
+        (" session_token=\u{7f}", "malformed keys"),
+        (" endpoint=http://127.0.0.999", "cannot sign"),
+    ] {
+        let error = signed(&format!("{keys}{more}"), &[]).await.unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
 }

@@ -93,3 +93,28 @@ fn secret_of_this_machine_goes_to_its_own_tenant() {
     let unclear = asked("provider=azure tag_name=a resource_group=b", &secret);
     assert!(unclear.is_err());
 }
+
+#[tokio::test]
+async fn workload_identity_signs_in_with_the_token_file() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "of-the-pod\n").unwrap();
+    let page = json!({"value": [interface("10.0.0.1", "a")]});
+    let (double, mut requests) =
+        server(vec![ok(&json!({"access_token": "t0ken"})), ok(&page)]).await;
+    let url = format!("http://{double}");
+    let variables = [
+        ("AZURE_FEDERATED_TOKEN_FILE", file.path().to_str().unwrap()),
+        ("AZURE_TENANT_ID", "t"),
+        ("AZURE_CLIENT_ID", "c"),
+        ("AZURE_AUTHORITY_HOST", &url),
+        ("AZURE_POD_IDENTITY_AUTHORITY_HOST", &url),
+        ("AZURE_RESOURCE_MANAGER_URL", &url),
+    ];
+    let text = "provider=azure subscription_id=s tag_name=role tag_value=a";
+    let hosts = asked(text, &variables).unwrap().hosts().await.unwrap();
+    assert_eq!(hosts, [host("10.0.0.1", None)]);
+    let request = requests.recv().await.unwrap();
+    assert!(request.starts_with("POST /t/oauth2/v2.0/token "));
+    assert!(request.contains("jwt-bearer&client_assertion=of-the-pod&"));
+    assert!(asked(&format!("{text} tenant_id=other"), &variables).is_err());
+}

@@ -1,23 +1,16 @@
-//! How a cloud's client reaches the network: a connection for each request,
-//! with the TLS that leaders are asked with. Every wait is bounded.
+//! Adapts the outbound client to object_store. Every wait is bounded.
 //!
 //! It also remembers why the last request failed. The client's own errors
 //! repeat the cloud's answer, and that repeats what was signed.
 
-use std::error::Error;
-use std::fmt::Write as _;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use bytes::Bytes;
 use futures_util::stream;
-use http::header::{HOST, HeaderValue};
-use http::{Response, StatusCode, Uri};
-use http_body_util::{BodyExt, Limited, StreamBody};
+use http::{Response, StatusCode};
+use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Incoming;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use object_store::ClientOptions;
 use object_store::client::{
     ClientConfigKey, HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest,
@@ -25,12 +18,14 @@ use object_store::client::{
 };
 use tokio::time::timeout;
 
-use crate::discovery::{self, JoinStanza, JoinTarget};
+use super::{ClientError, JoinTarget, Origin, chain, read_body, send};
 
 /// Makes clients that share one memory of what went wrong.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Transport {
+pub(crate) struct Transport {
     allow_http: bool,
+    /// Responses are small and are read whole.
+    is_buffered: bool,
     trouble: Arc<Mutex<Option<String>>>,
 }
 
@@ -38,12 +33,21 @@ pub(super) struct Transport {
 const REQUEST_LIMIT: Duration = Duration::from_secs(300);
 /// Between two pieces of an answer.
 const PAUSE_LIMIT: Duration = Duration::from_secs(60);
-/// Of an answer that reports an error.
-const REFUSAL_BYTES_MAX: usize = 64 << 10;
+/// Of an error response or credentials.
+const BUFFERED_BYTES_MAX: usize = 64 << 10;
 
 impl Transport {
+    /// A transport for credential endpoints that shares this one's last error.
+    pub(super) fn for_credentials(&self) -> Self {
+        Self {
+            allow_http: true,
+            is_buffered: true,
+            ..self.clone()
+        }
+    }
+
     /// What the last request that failed met.
-    pub(super) fn last_trouble(&self) -> Option<String> {
+    pub(crate) fn last_trouble(&self) -> Option<String> {
         self.trouble().take()
     }
 
@@ -57,41 +61,26 @@ impl Transport {
     }
 
     async fn exchange(&self, request: HttpRequest) -> Result<Response<Incoming>, HttpError> {
-        let (mut parts, body) = request.into_parts();
-        let target = target(&parts.uri).ok_or_else(|| {
-            self.fail(
-                HttpErrorKind::Unknown,
-                "not an http or https URL".to_owned(),
-            )
-        })?;
-        if !target.origin().secure && !self.allow_http {
-            let reason = format!("{} is not asked without TLS", target.origin());
-            return Err(self.fail(HttpErrorKind::Unknown, reason));
+        let refuse = |reason| Err(self.fail(HttpErrorKind::Unknown, reason));
+        let Some(origin) = Origin::parse(&request.uri().to_string()) else {
+            return refuse("not an http or https URL".to_owned());
+        };
+        if !origin.secure && !self.allow_http {
+            return refuse(format!("refusing to contact {origin} without TLS"));
         }
-        let stream = discovery::dial(&target).await;
-        let stream = stream.map_err(|error| self.fail(HttpErrorKind::Connect, chain(&error)))?;
-        let greeted = http1::handshake(TokioIo::new(stream)).await;
-        let (mut sender, connection) =
-            greeted.map_err(|error| self.fail(HttpErrorKind::Connect, chain(&error)))?;
-        // It ends with the answer's body.
-        tokio::spawn(connection);
-        if !parts.headers.contains_key(HOST)
-            && let Some(host) = parts.uri.authority()
-            && let Ok(host) = HeaderValue::from_str(host.as_str())
-        {
-            parts.headers.insert(HOST, host);
-        }
-        let path = parts.uri.path_and_query().cloned();
-        parts.uri = path.map_or_else(|| Uri::from_static("/"), Uri::from);
-        let asked = sender.send_request(http::Request::from_parts(parts, body));
-        match timeout(REQUEST_LIMIT, asked).await {
-            Err(_) => {
-                let reason = format!("{} did not answer in time", target.origin());
-                Err(self.fail(HttpErrorKind::Timeout, reason))
+        let target = JoinTarget::of(origin.clone());
+        let (kind, reason) = match timeout(REQUEST_LIMIT, send(&target, request)).await {
+            Ok(Ok(response)) => return Ok(response),
+            Ok(Err(error @ ClientError::Http { .. })) => {
+                (HttpErrorKind::Interrupted, chain(&error))
             }
-            Ok(Err(error)) => Err(self.fail(HttpErrorKind::Interrupted, chain(&error))),
-            Ok(Ok(response)) => Ok(response),
-        }
+            Ok(Err(error)) => (HttpErrorKind::Connect, chain(&error)),
+            Err(_) => (
+                HttpErrorKind::Timeout,
+                format!("request to {origin} timed out"),
+            ),
+        };
+        Err(self.fail(kind, reason))
     }
 }
 
@@ -100,7 +89,7 @@ impl HttpConnector for Transport {
         let allow_http = options.get_config_value(&ClientConfigKey::AllowHttp);
         Ok(HttpClient::new(Self {
             allow_http: allow_http.as_deref() == Some("true"),
-            trouble: Arc::clone(&self.trouble),
+            ..self.clone()
         }))
     }
 }
@@ -109,25 +98,22 @@ impl HttpConnector for Transport {
 impl HttpService for Transport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let (parts, body) = self.exchange(request).await?.into_parts();
-        if parts.status.is_success() {
+        if parts.status.is_success() && !self.is_buffered {
             return Ok(Response::from_parts(parts, unhurried(body)));
         }
-        let read = timeout(PAUSE_LIMIT, Limited::new(body, REFUSAL_BYTES_MAX).collect()).await;
-        let text = match read {
-            Ok(Ok(body)) => body.to_bytes(),
-            _ => Bytes::new(),
+        let text = match timeout(PAUSE_LIMIT, read_body(body, BUFFERED_BYTES_MAX)).await {
+            Ok(Ok(text)) => text,
+            _ if parts.status.is_success() => {
+                let reason = "the response is incomplete or too large".to_owned();
+                return Err(self.fail(HttpErrorKind::Interrupted, reason));
+            }
+            _ => Vec::new(),
         };
-        *self.trouble() = Some(refusal(parts.status, &text));
+        if !parts.status.is_success() {
+            *self.trouble() = Some(refusal(parts.status, &text));
+        }
         Ok(Response::from_parts(parts, text.into()))
     }
-}
-
-fn target(uri: &Uri) -> Option<JoinTarget> {
-    let stanza = JoinStanza {
-        leader_api_addr: format!("{}://{}", uri.scheme_str()?, uri.authority()?),
-        ..JoinStanza::default()
-    };
-    JoinTarget::new(&stanza).ok()
 }
 
 /// The body, given up when nothing comes any more.
@@ -158,16 +144,6 @@ fn refusal(status: StatusCode, body: &[u8]) -> String {
         Some(code) => format!("answered {status}, {code}"),
         None => format!("answered {status}"),
     }
-}
-
-fn chain(error: &dyn Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        let _ = write!(text, ": {cause}");
-        source = cause.source();
-    }
-    text
 }
 
 #[cfg(test)]
