@@ -30,17 +30,17 @@ use source::{Entries, Flaw, Source};
 /// The commands.
 #[derive(Debug, Subcommand)]
 pub(super) enum SnapshotCommand {
-    /// Saves a snapshot of a running cluster, through any node.
+    /// Save a snapshot of a running cluster, through any node.
     Save(transfer::Save),
-    /// Replaces the state of a running cluster, through any node. A node without
-    /// a cluster founds one of it, and asks for no token.
+    /// Replace the state of a running cluster, through any node. An uninitialized
+    /// node bootstraps a cluster from the snapshot and requires no token.
     Restore(transfer::Restore),
     /// Show the last restore, and list stored features that Holdfast does not support.
     Status(server::ServerFlags),
-    /// Loads a snapshot beside the state of a running cluster, so that single
-    /// secrets can be read and recovered from it; prints its id.
+    /// Load a snapshot without restoring it, to read or recover individual
+    /// secrets. Prints the snapshot ID.
     Load(load::Load),
-    /// Verifies a snapshot and prints what it holds, by prefix of the keys.
+    /// Verify a snapshot and summarize its contents by key prefix.
     Inspect {
         /// A snapshot archive or snapshot file.
         #[arg(value_name = "FILE")]
@@ -48,19 +48,18 @@ pub(super) enum SnapshotCommand {
         #[command(flatten)]
         shape: Shape,
     },
-    /// Reads all of a snapshot and checks every sum and entry.
+    /// Check every checksum and entry of a snapshot.
     Verify {
         /// A snapshot archive or snapshot file.
         #[arg(value_name = "FILE")]
         file: PathBuf,
     },
-    /// Says what the second snapshot has that the first has not, and the other
-    /// way, by prefix of the keys.
+    /// Count added, removed and changed entries between two snapshots, by key prefix.
     Diff {
-        /// The older one.
+        /// The older snapshot.
         #[arg(value_name = "FILE")]
         before: PathBuf,
-        /// The newer one.
+        /// The newer snapshot.
         #[arg(value_name = "FILE")]
         after: PathBuf,
         #[command(flatten)]
@@ -68,16 +67,16 @@ pub(super) enum SnapshotCommand {
     },
 }
 
-/// How to print.
+/// Output format.
 #[derive(Args, Debug)]
 pub(super) struct Shape {
-    /// Parts of a key that make its prefix.
+    /// Number of path segments to group keys by.
     #[arg(long, value_name = "COUNT", default_value_t = 2)]
     depth: usize,
-    /// Only keys that begin so.
+    /// Show only keys with this prefix.
     #[arg(long, value_name = "PREFIX", default_value = "")]
     filter: String,
-    /// How to print.
+    /// Output format.
     #[arg(long, value_enum, default_value_t = Format::Table)]
     format: Format,
 }

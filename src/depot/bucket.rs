@@ -120,7 +120,7 @@ impl Bucket {
             (Ok(()), _) => Err(DepotError::Cloud {
                 action: "upload",
                 url: self.url(name),
-                reason: "the archive could not be made".to_owned(),
+                reason: "failed to create the archive".to_owned(),
             }),
         };
         if let Err(error) = written {
@@ -170,7 +170,7 @@ impl Bucket {
         // The words of an error may repeat a request.
         let content = found
             .into_stream()
-            .map_err(|_| io::Error::other("download broke off"));
+            .map_err(|_| io::Error::other("the download was interrupted"));
         let mut input = Stoppable {
             inner: SyncIoBridge::new(StreamReader::new(content)),
             stop: stop.clone(),
@@ -192,7 +192,7 @@ impl Bucket {
         let kind = match error {
             Error::NotFound { .. } => "not found",
             Error::PermissionDenied { .. } => "permission denied",
-            Error::Unauthenticated { .. } => "the credentials are not accepted",
+            Error::Unauthenticated { .. } => "authentication failed",
             _ => "failed",
         };
         DepotError::Cloud {

@@ -65,12 +65,12 @@ pub(super) fn open(
 ) -> Result<Bucket, DepotError> {
     let folder = destination.path_prefix.trim_matches('/');
     let folder = Path::parse(folder).map_err(|_| {
-        let text = "path_prefix has characters that no object may have in its name";
+        let text = "path_prefix contains characters that are invalid in an object name";
         DepotError::Settings(text.to_owned())
     })?;
     let transport = Transport::default();
     let opened = match &destination.place {
-        Place::Local(_) => Err("storage_type=local is no cloud".to_owned()),
+        Place::Local(_) => Err("storage_type=local is not a cloud storage type".to_owned()),
         Place::AwsS3(place) => s3(place, credentials, &transport),
         Place::GoogleGcs(place) => gcs(place, credentials, &transport),
         Place::AzureBlob(place) => azure(place, credentials, &transport),
@@ -148,7 +148,7 @@ fn s3(place: &AwsS3, credentials: &Credentials, transport: &Transport) -> Opened
         .with_retry(retries())
         .with_http_connector(transport.clone())
         .build();
-    let store = store.map_err(|_| "the credentials or settings of aws-s3 are not usable")?;
+    let store = store.map_err(|_| "invalid aws-s3 credentials or settings")?;
     Ok((Arc::new(store), url))
 }
 
@@ -198,7 +198,7 @@ fn gcs(place: &GoogleGcs, credentials: &Credentials, transport: &Transport) -> O
         .with_retry(retries())
         .with_http_connector(transport.clone())
         .build();
-    let store = store.map_err(|_| "the credentials of google-gcs are not usable")?;
+    let store = store.map_err(|_| "invalid google-gcs credentials")?;
     Ok((
         Arc::new(store),
         format!("{base}/{}", place.google_gcs_bucket),
@@ -252,14 +252,14 @@ fn azure(place: &AzureBlob, credentials: &Credentials, transport: &Transport) ->
         .with_retry(retries())
         .with_http_connector(transport.clone())
         .build();
-    let store = store.map_err(|_| "the credentials or settings of azure-blob are not usable")?;
+    let store = store.map_err(|_| "invalid azure-blob credentials or settings")?;
     Ok((
         Arc::new(store),
         format!("{url}/{}", place.azure_container_name),
     ))
 }
 
-/// Names the service that gives tokens of the machine's own identity, where it
+/// Names the token endpoint of the machine's own identity, where it
 /// is not the usual one: the variables are those of Azure's own libraries.
 fn identified_by_machine(builder: MicrosoftAzureBuilder) -> MicrosoftAzureBuilder {
     let set = |name| std::env::var(name).ok().filter(|value| !value.is_empty());

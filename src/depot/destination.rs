@@ -146,7 +146,7 @@ impl AwsS3 {
             .bytes()
             .all(|byte| byte.is_ascii_graphic())
         {
-            return Err("aws_s3_kms_key is not the name of a key".to_owned());
+            return Err("aws_s3_kms_key is not a valid key ID, ARN or alias".to_owned());
         }
         endpoint("aws_s3_endpoint", &self.aws_s3_endpoint).map(drop)
     }
@@ -237,7 +237,7 @@ fn required(field: &str, name: &str) -> Result<(), String> {
     }
     if name.len() > NAME_BYTES_MAX || !is_plain(name) || name.starts_with('.') {
         return Err(format!(
-            "{field} is not a name: letters, digits, '.', '_' and '-'"
+            "{field} is not a name: use letters, digits, '.', '_' and '-'"
         ));
     }
     Ok(())

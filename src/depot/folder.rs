@@ -90,14 +90,14 @@ impl Folder {
     fn make_room(&self, bytes: u64) -> Result<(), DepotError> {
         let mut builder = DirBuilder::new();
         let created = builder.recursive(true).mode(0o700).create(&self.path);
-        created.map_err(failed("create folder", &self.path))?;
-        let used = self.used().map_err(failed("read folder", &self.path))?;
+        created.map_err(failed("create directory", &self.path))?;
+        let used = self.used().map_err(failed("read directory", &self.path))?;
         if self.bytes_max < used.saturating_add(bytes) {
             let max = self.bytes_max;
             return Err(DepotError::Allowance { bytes, used, max });
         }
         let disk = statvfs(&self.path).map_err(io::Error::from);
-        let disk = disk.map_err(failed("measure the disk of", &self.path))?;
+        let disk = disk.map_err(failed("check free space in", &self.path))?;
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
         if free < bytes.saturating_add(RESERVE_BYTES) {
             let reserve = RESERVE_BYTES;
@@ -150,7 +150,7 @@ impl Folder {
         self.verify(&file, parcel.verify, stop, &partial)?;
         fs::rename(&partial, &path).map_err(failed("rename", &partial))?;
         let folder = File::open(&self.path).and_then(|folder| folder.sync_all());
-        folder.map_err(failed("sync folder", &self.path))
+        folder.map_err(failed("fsync directory", &self.path))
     }
 
     fn verify(

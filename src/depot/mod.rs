@@ -156,7 +156,9 @@ impl Depot {
         stop: &CancellationToken,
     ) -> Result<T, DepotError> {
         match self {
-            Self::Folder(_) => Err(DepotError::Settings("folders are not read".to_owned())),
+            Self::Folder(_) => Err(DepotError::Settings(
+                "cannot load a snapshot from storage_type=local".to_owned(),
+            )),
             Self::Bucket(bucket) => bucket.fetch(name, take, stop).await,
         }
     }

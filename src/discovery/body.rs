@@ -7,13 +7,13 @@ use hyper::body::{Body, Incoming};
 #[derive(Debug, thiserror::Error)]
 pub enum BodyError {
     /// The server sends more than an answer of this API can be.
-    #[error("the answer exceeds {bytes_max} bytes")]
+    #[error("the response exceeds {bytes_max} bytes")]
     TooLarge {
         /// As much would have been read.
         bytes_max: usize,
     },
     /// The connection failed.
-    #[error("read the answer")]
+    #[error("failed to read the response")]
     Read(#[source] hyper::Error),
 }
 

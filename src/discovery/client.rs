@@ -69,7 +69,7 @@ pub enum ClientError {
         source: hyper::Error,
     },
     /// Its answer could not be read.
-    #[error("answer of {origin}")]
+    #[error("invalid response from {origin}")]
     Body {
         /// Whom.
         origin: Origin,
@@ -78,7 +78,7 @@ pub enum ClientError {
         source: BodyError,
     },
     /// It took too long.
-    #[error("{origin} did not answer within {limit:?} ({stage})")]
+    #[error("{origin} did not respond within {limit:?} ({stage})")]
     TimedOut {
         /// Whom.
         origin: Origin,
@@ -98,7 +98,7 @@ pub enum ClientError {
         reason: &'static str,
     },
     /// Its answer is not what this API answers.
-    #[error("answer of {origin}: {what} is missing or malformed")]
+    #[error("invalid response from {origin}: {what} is missing or malformed")]
     Shape {
         /// Whom.
         origin: Origin,
@@ -113,14 +113,14 @@ impl ClientError {
     pub fn step(&self) -> &'static str {
         match self {
             Self::TlsSetup { .. } => "set up TLS",
-            Self::Resolve { .. } => "resolve its name",
+            Self::Resolve { .. } => "DNS lookup",
             Self::Connect { .. } => "connect",
             Self::Tls { .. } => "TLS handshake",
             Self::Http { .. } => "HTTP exchange",
-            Self::Body { .. } => "read its answer",
-            Self::TimedOut { .. } => "no answer in time",
-            Self::Redirect { .. } => "it redirects",
-            Self::Shape { .. } => "malformed request or answer",
+            Self::Body { .. } => "read the response",
+            Self::TimedOut { .. } => "timed out",
+            Self::Redirect { .. } => "redirect refused",
+            Self::Shape { .. } => "malformed request or response",
         }
     }
 }

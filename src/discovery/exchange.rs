@@ -51,7 +51,7 @@ pub(crate) async fn exchange(
         .await
         .map_err(|_| ClientError::TimedOut {
             origin: origin.clone(),
-            stage: "waiting for the answer",
+            stage: "waiting for the response",
             limit: REQUEST_LIMIT,
         })?
 }

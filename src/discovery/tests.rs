@@ -241,7 +241,7 @@ async fn certificate_of_the_leader_is_verified() {
     let ClientError::TlsSetup { source, .. } = error else {
         panic!("{error:?}");
     };
-    assert_eq!(source.to_string(), "leader_ca_cert holds no certificate");
+    assert_eq!(source.to_string(), "leader_ca_cert contains no certificate");
 }
 
 #[tokio::test]

@@ -24,7 +24,7 @@ pub enum TlsSetupError {
         reason: String,
     },
     /// No certificate at all in it.
-    #[error("{0} holds no certificate")]
+    #[error("{0} contains no certificate")]
     Empty(&'static str),
     /// `SSL_CERT_FILE` names a file that cannot be read.
     #[error("read SSL_CERT_FILE {}", path.display())]

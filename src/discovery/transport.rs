@@ -124,8 +124,8 @@ fn unhurried(body: Incoming) -> HttpResponseBody {
         match timeout(PAUSE_LIMIT, body.frame()).await {
             Ok(None) => None,
             Ok(Some(Ok(frame))) => Some((Ok(frame), Some(body))),
-            Ok(Some(Err(_))) => Some((Err(broken("the answer broke off")), None)),
-            Err(_) => Some((Err(broken("the answer stopped")), None)),
+            Ok(Some(Err(_))) => Some((Err(broken("the response was interrupted")), None)),
+            Err(_) => Some((Err(broken("the response timed out")), None)),
         }
     });
     HttpResponseBody::new(StreamBody::new(frames))
@@ -141,8 +141,8 @@ fn refusal(status: StatusCode, body: &[u8]) -> String {
         (1..=64).contains(&code.len()) && code.bytes().all(|byte| byte.is_ascii_alphanumeric())
     };
     match code.map(|(code, _)| code).filter(is_code) {
-        Some(code) => format!("answered {status}, {code}"),
-        None => format!("answered {status}"),
+        Some(code) => format!("server returned {status}, {code}"),
+        None => format!("server returned {status}"),
     }
 }
 
@@ -156,7 +156,7 @@ mod tests {
             b"<Error><Code>SignatureDoesNotMatch</Code><CanonicalRequest>x-amz-security-token:\
             secret</CanonicalRequest></Error>";
         let told = refusal(StatusCode::FORBIDDEN, answer);
-        assert_eq!(told, "answered 403 Forbidden, SignatureDoesNotMatch");
+        assert_eq!(told, "server returned 403 Forbidden, SignatureDoesNotMatch");
         for other in [
             &b"<Code>a secret</Code>"[..],
             b"<Code></Code>",
@@ -165,7 +165,7 @@ mod tests {
         ] {
             assert_eq!(
                 refusal(StatusCode::BAD_GATEWAY, other),
-                "answered 502 Bad Gateway"
+                "server returned 502 Bad Gateway"
             );
         }
     }

@@ -108,7 +108,7 @@ def test_restore_is_followed_when_its_connection_is_lost(cluster, tmp_path, is_w
     assert value(cluster) == ("before" if is_whole else "later")
 
 
-@pytest.mark.parametrize("length, complaint", [(100_000, "broke off"), (50_000, "another digest")])
+@pytest.mark.parametrize("length, complaint", [(100_000, "interrupted"), (50_000, "checksum")])
 def test_save_keeps_no_archive_that_is_not_what_was_told(cluster, tmp_path, length, complaint):
     class Liar(http.server.BaseHTTPRequestHandler):
         def do_GET(self):

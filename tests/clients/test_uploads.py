@@ -71,7 +71,7 @@ def test_restore_goes_on_where_its_connections_were_cut(cluster, tmp_path):
         cutter = Cutter(node, lasts=7_000_000)
         told = holdfast(node, token, "restore", archive, VAULT_ADDR=cutter.address)
         cutter.listener.close()
-        assert "going on from" in told and "restored" in told
+        assert "resuming from" in told and "restored" in told
         assert value(cluster) == "before"
         assert cutter.cuts >= 2
         assert cutter.sent < length * 1.5, "it began anew"

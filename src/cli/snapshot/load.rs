@@ -49,7 +49,9 @@ pub async fn load(load: &Load) -> anyhow::Result<()> {
         told = data_of(answer).await?;
     }
     if told["status"] != "ready" {
-        let reason = told["error"].as_str().unwrap_or("for no reason it tells");
+        let reason = told["error"]
+            .as_str()
+            .unwrap_or("the server gave no reason");
         bail!("the snapshot could not be loaded: {reason}");
     }
     println!("{id}");

@@ -14,24 +14,24 @@ use zeroize::Zeroizing;
 use crate::discovery::{JoinStanza, JoinTarget, read_body, send};
 use crate::http::Body;
 
-/// Each also has a variable: BAO_ADDR, BAO_CACERT, BAO_CLIENT_CERT,
+/// Each flag has a variable: BAO_ADDR, BAO_CACERT, BAO_CLIENT_CERT,
 /// BAO_CLIENT_KEY, BAO_TLS_SERVER_NAME, or the same with VAULT_. The token is
-/// BAO_TOKEN, or what `bao login` left in the home directory.
+/// BAO_TOKEN, or ~/.vault-token as written by `bao login`.
 #[derive(Args, Debug)]
 pub struct ServerFlags {
-    /// URL of any node's API; https://127.0.0.1:8200 when not given.
+    /// URL of any node's API (default: https://127.0.0.1:8200).
     #[arg(long, value_name = "URL")]
     address: Option<String>,
-    /// PEM file of the authority that signed its certificate.
+    /// PEM file of the CA that signed the server's certificate.
     #[arg(long, value_name = "FILE")]
     ca_cert: Option<String>,
     /// PEM file of a client certificate.
     #[arg(long, value_name = "FILE")]
     client_cert: Option<String>,
-    /// PEM file of its key.
+    /// PEM file of the client certificate's private key.
     #[arg(long, value_name = "FILE")]
     client_key: Option<String>,
-    /// Name expected in its certificate.
+    /// Name expected in the server's certificate.
     #[arg(long, value_name = "NAME")]
     tls_server_name: Option<String>,
 }
@@ -120,14 +120,14 @@ impl Server {
             .header("X-Vault-Token", self.token.as_str())
             .header(CONTENT_LENGTH, length)
             .body(body)
-            .context("the token cannot be sent")?;
+            .context("the token contains invalid characters")?;
         let answer = send(&self.target, request).await?;
         if answer.status().is_redirection() {
             let location = answer.headers().get("location");
             let location = location
                 .and_then(|it| it.to_str().ok())
                 .unwrap_or("another server");
-            bail!("the server points to {location}: set BAO_ADDR to it");
+            bail!("the server redirects to {location}: set BAO_ADDR to it");
         }
         if answer.status() == StatusCode::FORBIDDEN && self.token.is_empty() {
             bail!("no token: set BAO_TOKEN, or log in with `bao login`");
@@ -152,5 +152,5 @@ pub async fn data_of(answer: Response<Incoming>) -> anyhow::Result<Value> {
     }
     let texts = answer["errors"].as_array().into_iter().flatten();
     let texts: Vec<&str> = texts.filter_map(Value::as_str).collect();
-    bail!("the server answered {status}: {}", texts.join("; "));
+    bail!("the server returned {status}: {}", texts.join("; "));
 }

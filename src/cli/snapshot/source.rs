@@ -77,7 +77,7 @@ impl Source {
                 Ok(Box::new(entries.map(move |entry| {
                     let (key, value) = entry.map_err(archive_error)?;
                     if last.as_ref().is_some_and(|last| *last >= key) {
-                        let reason = "storage entries are not in the order of their keys";
+                        let reason = "storage entries are not sorted by key";
                         return Err(archive_error(ArchiveError::Content {
                             reason: reason.into(),
                         }));
@@ -153,7 +153,7 @@ impl Source {
                     let count = info.state.staged_count;
                     lines.push((
                         "restore",
-                        format!("{count} entries gathered, not in effect"),
+                        format!("{count} entries staged, not yet applied"),
                     ));
                 }
                 lines.push(("sha256", hex::encode(info.sha256)));
@@ -226,4 +226,4 @@ fn snapshot_error(error: SnapshotError) -> anyhow::Error {
 
 const SNAPSHOT_MAGIC: &[u8] = b"HFSNAP01";
 /// What cannot be known here.
-const SUMS: &str = "sound; who sealed them only the unseal keys can tell";
+const SUMS: &str = "valid; authenticity cannot be checked without the unseal keys";

@@ -44,10 +44,10 @@ pub struct Restore {
     /// A snapshot archive.
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Takes an archive that was sealed with other keys, of another cluster.
+    /// Accept an archive sealed with different keys, such as another cluster's.
     #[arg(long)]
     force: bool,
-    /// Says what restoring it would do, and changes nothing.
+    /// Report what the restore would do without changing anything.
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -85,10 +85,10 @@ pub async fn save(save: &Save) -> anyhow::Result<()> {
     meter.finish();
     let whole = received.and_then(|(count, sha256)| {
         let told = total.is_none_or(|total| total == count);
-        ensure!(told, "the snapshot broke off after {count} bytes");
+        ensure!(told, "the download was interrupted after {count} bytes");
         let sha256 = format!("sha-256=:{}:", BASE64.encode(sha256));
         let told = digest.is_none_or(|digest| digest == sha256);
-        ensure!(told, "the snapshot has another digest than was told");
+        ensure!(told, "the snapshot does not match the server's checksum");
         Ok(count)
     });
     if is_special {
@@ -96,7 +96,7 @@ pub async fn save(save: &Save) -> anyhow::Result<()> {
     }
     match whole {
         Ok(count) => {
-            let place = || format!("name {}", save.file.display());
+            let place = || format!("rename the download to {}", save.file.display());
             fs::rename(&partial, &save.file).with_context(place)?;
             eprintln!("saved {} ({})", save.file.display(), bytes(count));
             Ok(())
@@ -121,7 +121,8 @@ async fn receive(
     let mut output = BufWriter::with_capacity(PIECE_BYTES, file);
     let (mut count, mut sha256) = (0, Digest::new(&SHA256));
     while let Some(frame) = body.frame().await {
-        let frame = frame.with_context(|| format!("the snapshot broke off after {count} bytes"))?;
+        let frame =
+            frame.with_context(|| format!("the download was interrupted after {count} bytes"))?;
         let Ok(piece) = frame.into_data() else {
             continue;
         };
@@ -188,9 +189,9 @@ pub async fn restore(restore: &Restore) -> anyhow::Result<()> {
         eprintln!("restored {} ({})", restore.file.display(), bytes(length));
         let status = restore_status(&server).await.unwrap_or_default();
         if status["founds"] == true {
-            eprintln!("this node is a cluster now: unseal it with the keys of the snapshot");
+            eprintln!("bootstrapped a new cluster: unseal it with the keys of the snapshot");
         } else if restore.force {
-            eprintln!("if it is another cluster's, unseal the nodes with that cluster's keys");
+            eprintln!("if the snapshot is from another cluster, unseal with that cluster's keys");
         }
         eprint!("{}", unsupported(&status));
     }
@@ -356,13 +357,15 @@ async fn await_end(
         match status["phase"].as_str() {
             Some("done") => return Ok(Value::Null),
             Some("failed") => {
-                let error = status["error"].as_str().unwrap_or("for no reason it tells");
+                let error = status["error"]
+                    .as_str()
+                    .unwrap_or("the server gave no reason");
                 bail!("the restore failed: {error}");
             }
             _ => show(&status, meter),
         }
     }
-    Err(lost.context("all was sent, but nobody tells how the restore ended"))
+    Err(lost.context("the upload completed, but the result of the restore is unknown"))
 }
 
 /// No body.

@@ -44,7 +44,7 @@ pub async fn send(
         return Ok(None);
     };
     if 0 < received {
-        eprintln!("an earlier upload is there: going on with it");
+        eprintln!("resuming an earlier upload");
     }
     let mut last_news = Instant::now();
     while received < length {
@@ -63,11 +63,13 @@ pub async fn send(
                 // Less, if another node has become active.
                 (received, last_news) = (now, Instant::now());
                 if let Some(trouble) = trouble {
-                    eprintln!("{trouble:#}: going on from {received} bytes");
+                    eprintln!("{trouble:#}: resuming from {received} bytes");
                 }
             }
             Ok(_) | Err(_) if last_news.elapsed() < TRY_FOR => {}
-            Ok(_) => bail!(trouble.unwrap_or_else(|| anyhow::anyhow!("nothing arrives"))),
+            Ok(_) => bail!(
+                trouble.unwrap_or_else(|| anyhow::anyhow!("the upload is making no progress"))
+            ),
             Err(error) => return Err(error),
         }
     }
@@ -92,10 +94,10 @@ async fn received(server: &Server, id: &str) -> anyhow::Result<u64> {
     let path = format!("snapshot-upload/{id}");
     let asked = server.ask(Method::GET, &path, nothing(), 0);
     let asked = tokio::time::timeout(STILL_MAX, asked).await;
-    let told = data_of(asked.context("the server does not answer")??).await?;
+    let told = data_of(asked.context("the request timed out")??).await?;
     told["bytes_received"]
         .as_u64()
-        .context("the server does not tell how much it has")
+        .context("the response has no bytes_received")
 }
 
 enum Trouble {
@@ -123,7 +125,7 @@ async fn send_part(
     let path = format!("snapshot-upload/{id}?offset={start}");
     let answer = tokio::select! {
         answer = server.ask(Method::POST, &path, body, end - start) => answer,
-        () = until_still(&sent) => Err(anyhow::anyhow!("the connection stands still")),
+        () = until_still(&sent) => Err(anyhow::anyhow!("the connection stalled")),
     };
     let answer = answer.map_err(Trouble::Passing)?;
     let status = answer.status();

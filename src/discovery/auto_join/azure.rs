@@ -72,7 +72,7 @@ pub(super) fn open(
             } else {
                 "client_id"
             },
-            condition: "needs secret_access_key beside it",
+            condition: "also requires secret_access_key",
         });
     }
     let or = |value: Option<String>, name: &str| value.or_else(|| environment.get(name));
@@ -101,7 +101,7 @@ pub(super) fn open(
             return Err(AutoJoinError::Value {
                 provider: "azure",
                 key: "tag_name",
-                expected: "given with tag_value; or else resource_group with vm_scale_set",
+                expected: "set with tag_value, unless resource_group and vm_scale_set are set instead",
             });
         }
     };
@@ -171,7 +171,7 @@ impl Azure {
         let answer = match &self.client {
             Some(client) => client.token(&self.manager).await?,
             None => {
-                let service = Service::at("the instance metadata of Azure", &self.identity)?;
+                let service = Service::at("the Azure metadata service", &self.identity)?;
                 let query = form(&[("api-version", "2018-02-01"), ("resource", &self.manager)]);
                 let path = format!("/metadata/identity/oauth2/token?{query}");
                 let request = Request::get(path).header("metadata", "true");
@@ -205,7 +205,7 @@ impl Client {
         }
         fields.push(("scope", &scope));
         let body = form(&fields);
-        let service = Service::at("the Azure sign-in", &self.authority)?;
+        let service = Service::at("the Azure token endpoint", &self.authority)?;
         let path = format!("/{}/oauth2/v2.0/token", encoded(&self.tenant));
         let request = Request::post(path).header(CONTENT_TYPE, "application/x-www-form-urlencoded");
         service.json(request, Bytes::from(body)).await

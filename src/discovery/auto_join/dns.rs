@@ -93,8 +93,8 @@ const PORT: u16 = 53;
 /// answers. Priorities and weights are left aside: all are asked at once.
 pub(super) async fn service(servers: &[SocketAddr], name: &str) -> Result<Vec<Host>, FindError> {
     let unresolved = |text: &str| FindError::Unresolved(text.to_owned());
-    let name = Name::new(name.trim_end_matches('.')).map_err(|_| unresolved("it is no name"))?;
-    let mut last = unresolved("no DNS server answered in time");
+    let name = Name::new(name.trim_end_matches('.')).map_err(|_| unresolved("invalid DNS name"))?;
+    let mut last = unresolved("all DNS servers timed out");
     for server in (0..ATTEMPTS).flat_map(|_| servers) {
         let Ok(Ok(answer)) = timeout(ANSWER_LIMIT, ask(*server, &name)).await else {
             continue;
@@ -102,7 +102,7 @@ pub(super) async fn service(servers: &[SocketAddr], name: &str) -> Result<Vec<Ho
         match read(&answer, &name) {
             Ok(hosts) => return Ok(hosts),
             Err(RCODE::NameError) => return Err(unresolved("there is no such service")),
-            Err(_) => last = unresolved("no DNS server gave a usable answer"),
+            Err(_) => last = unresolved("no DNS server returned a valid response"),
         }
     }
     Err(last)
@@ -178,7 +178,7 @@ fn read(answer: &[u8], name: &Name<'_>) -> Result<Vec<Host>, RCODE> {
 fn random() -> io::Result<[u8; 2]> {
     let mut random = [0; 2];
     let drawn = aws_lc_rs::rand::fill(&mut random);
-    drawn.map_err(|_| io::Error::other("no random bytes"))?;
+    drawn.map_err(|_| io::Error::other("failed to generate a query ID"))?;
     Ok(random)
 }
 

@@ -95,7 +95,7 @@ pub enum FindError {
         code: Option<String>,
     },
     /// An API answered something else than it is known to.
-    #[error("{0}: unexpected answer")]
+    #[error("{0}: unexpected response")]
     Unexpected(&'static str),
     /// What it needs of this machine is not there.
     #[error("{0}")]
@@ -104,7 +104,7 @@ pub enum FindError {
     #[error("{0}")]
     Unresolved(String),
     /// It took too long altogether.
-    #[error("nothing found within {0:?}")]
+    #[error("discovery timed out after {0:?}")]
     TimedOut(Duration),
 }
 

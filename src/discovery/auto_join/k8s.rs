@@ -83,8 +83,9 @@ impl Kubernetes {
         let api = self.api()?;
         let token = Zeroizing::new(self.account_file("token")?);
         let bearer = Zeroizing::new(format!("Bearer {}", token.trim()));
-        let mut bearer = HeaderValue::from_str(&bearer)
-            .map_err(|_| FindError::Unprepared("the service account's token is none".to_owned()))?;
+        let mut bearer = HeaderValue::from_str(&bearer).map_err(|_| {
+            FindError::Unprepared("the service account token is invalid".to_owned())
+        })?;
         bearer.set_sensitive(true);
         // go-discover looks in `default`; the members are beside the joiner.
         let namespace = match &self.namespace {
@@ -140,7 +141,9 @@ impl Kubernetes {
     fn api(&self) -> Result<Service, FindError> {
         let variable = |name: &str| {
             self.environment.get(name).ok_or_else(|| {
-                FindError::Unprepared(format!("{name} is not set: this is no pod of Kubernetes"))
+                FindError::Unprepared(format!(
+                    "{name} is not set: the server is not running in a Kubernetes pod"
+                ))
             })
         };
         let host = variable("KUBERNETES_SERVICE_HOST")?;

@@ -31,7 +31,8 @@ impl Service {
     /// # Errors
     /// `Unprepared`: it is no URL.
     pub fn at(what: &'static str, url: &str) -> Result<Self, FindError> {
-        let malformed = || FindError::Unprepared(format!("{what}: its address is no URL"));
+        let malformed =
+            || FindError::Unprepared(format!("{what}: its address is not an http or https URL"));
         let origin = Origin::parse(url).ok_or_else(malformed)?;
         let uri: http::Uri = url.trim().parse().map_err(|_| malformed())?;
         Ok(Self {
@@ -166,7 +167,7 @@ pub(super) fn bearer(answer: &Value) -> Result<HeaderValue, FindError> {
     let token = answer["access_token"].as_str();
     let bearer = token.map(|token| Zeroizing::new(format!("Bearer {token}")));
     let bearer = bearer.and_then(|bearer| HeaderValue::from_str(&bearer).ok());
-    let mut bearer = bearer.ok_or(FindError::Unexpected("the service that gives tokens"))?;
+    let mut bearer = bearer.ok_or(FindError::Unexpected("the token endpoint"))?;
     bearer.set_sensitive(true);
     Ok(bearer)
 }
@@ -241,7 +242,10 @@ mod tests {
             "https://user:secret@a.example",
         ] {
             let error = Service::at("the API", url).err().expect(url);
-            assert_eq!(error.to_string(), "the API: its address is no URL");
+            assert_eq!(
+                error.to_string(),
+                "the API: its address is not an http or https URL"
+            );
         }
     }
 }

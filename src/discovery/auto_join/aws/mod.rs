@@ -88,7 +88,7 @@ pub(super) fn open(
         return Err(AutoJoinError::NotForEverybody {
             provider: "aws",
             key: "endpoint",
-            condition: "needs access_key_id and secret_access_key beside it",
+            condition: "also requires access_key_id and secret_access_key",
         });
     }
     let addresses = match addr_type.as_deref() {

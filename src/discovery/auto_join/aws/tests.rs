@@ -110,8 +110,8 @@ fn keys_of_this_machine_go_only_where_this_machine_says() {
     for (text, reason) in [
         (
             "endpoint=https://evil.example",
-            "discover-aws: endpoint in a request needs access_key_id and secret_access_key \
-             beside it",
+            "discover-aws: endpoint in a request also requires access_key_id and \
+             secret_access_key",
         ),
         (
             "region=evil.example/x",

@@ -72,7 +72,7 @@ async fn scale_set_is_found_as_the_machine_and_its_token_goes_to_nobody_else() {
     let error = found.hosts().await.expect_err("sent elsewhere");
     assert_eq!(
         error.to_string(),
-        "the Azure resource manager: unexpected answer"
+        "the Azure resource manager: unexpected response"
     );
     assert!(stolen.try_recv().is_err());
 }
@@ -87,7 +87,7 @@ fn secret_of_this_machine_goes_to_its_own_tenant() {
     let error = asked(&format!("{tag} tenant_id=evil client_id=c"), &secret);
     assert_eq!(
         error.expect_err("another tenant").to_string(),
-        "discover-azure: tenant_id in a request needs secret_access_key beside it"
+        "discover-azure: tenant_id in a request also requires secret_access_key"
     );
     configured(&format!("{tag} tenant_id=own client_id=c"), &secret);
     let unclear = asked("provider=azure tag_name=a resource_group=b", &secret);

@@ -71,7 +71,7 @@ impl Metadata {
     }
 
     fn service(&self) -> Result<Service, FindError> {
-        Service::at("the instance metadata of Compute Engine", &self.url)
+        Service::at("the Compute Engine metadata service", &self.url)
     }
 
     fn get(&self, path: &str) -> http::request::Builder {
@@ -93,13 +93,13 @@ async fn of_file(path: &Path) -> Result<Value, FindError> {
     let text = read_bounded(path).map(Zeroizing::new);
     let text = text.map_err(|error| unusable(&error.to_string()))?;
     // The parser's word might quote the key.
-    let account: Account = serde_json::from_str(&text)
-        .map_err(|_| unusable("it is no key of a service account, as JSON"))?;
+    let account: Account =
+        serde_json::from_str(&text).map_err(|_| unusable("not a JSON service account key"))?;
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     let now = now.unwrap_or_default().as_secs();
     let assertion = account.assertion(now);
-    let assertion = assertion.ok_or_else(|| unusable("its private_key cannot be used"))?;
-    let (service, path) = Service::of("the token service of Google Cloud", &account.token_uri)?;
+    let assertion = assertion.ok_or_else(|| unusable("invalid private_key"))?;
+    let (service, path) = Service::of("the Google Cloud token endpoint", &account.token_uri)?;
     let grant = "urn:ietf:params:oauth:grant-type:jwt-bearer";
     let body = form(&[("grant_type", grant), ("assertion", &assertion)]);
     let request = Request::post(path).header(CONTENT_TYPE, "application/x-www-form-urlencoded");

@@ -42,7 +42,7 @@ pub(super) fn open(
         return Err(AutoJoinError::NotForEverybody {
             provider: "gce",
             key: "credentials_file",
-            condition: "is not taken: name the file in the configuration",
+            condition: "is not allowed: set it in the configuration file",
         });
     }
     let endpoint = ["CLOUDSDK_API_ENDPOINT_OVERRIDES_COMPUTE"];

@@ -108,8 +108,8 @@ async fn key_of_a_service_account_signs_for_a_token() {
     let refused = asked(&text, &variables).expect_err("anybody would read files");
     assert_eq!(
         refused.to_string(),
-        "discover-gce: credentials_file in a request is not taken: name the file in the \
-         configuration"
+        "discover-gce: credentials_file in a request is not allowed: set it in the \
+         configuration file"
     );
 }
 
@@ -127,6 +127,6 @@ async fn file_that_is_no_key_is_not_quoted() {
         .await
         .expect_err("no key")
         .to_string();
-    assert!(error.ends_with("it is no key of a service account, as JSON"));
+    assert!(error.ends_with("not a JSON service account key"));
     assert!(!error.contains("s3cret"));
 }

@@ -104,6 +104,6 @@ async fn machine_outside_of_a_pod_says_so() {
     let error = provider.expect("a provider").find().await;
     assert_eq!(
         error.expect_err("no pod").to_string(),
-        "KUBERNETES_SERVICE_HOST is not set: this is no pod of Kubernetes"
+        "KUBERNETES_SERVICE_HOST is not set: the server is not running in a Kubernetes pod"
     );
 }
