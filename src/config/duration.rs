@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::membership::GoDuration;
+
 pub(super) const EXPECTED: &str = "a duration such as \"10s\" or \"1h30m\"";
 
 /// `1h30m`, `500ms`, `2d`; a bare number is seconds. `None` for anything else,
@@ -9,31 +11,27 @@ pub(super) const EXPECTED: &str = "a duration such as \"10s\" or \"1h30m\"";
 /// years, so that it can be added to a timestamp.
 #[must_use]
 pub fn parse(text: &str) -> Option<Duration> {
-    const MAX: f64 = 100.0 * 366.0 * 86_400.0;
+    const MAX: Duration = Duration::from_secs(100 * 366 * 86_400);
     let text = text.trim();
-    let mut seconds = 0.0;
-    let mut rest = text;
-    while !rest.is_empty() {
-        let digits = rest.find(|character: char| !character.is_ascii_digit() && character != '.');
-        let (number, tail) = rest.split_at(digits.unwrap_or(rest.len()));
-        let unit_end = tail.find(|character: char| character.is_ascii_digit() || character == '.');
-        let (unit, tail) = tail.split_at(unit_end.unwrap_or(tail.len()));
-        let scale = match unit {
-            "" if number.len() == text.len() => 1.0,
-            "ns" => 1e-9,
-            "us" | "µs" => 1e-6,
-            "ms" => 1e-3,
-            "s" => 1.0,
-            "m" => 60.0,
-            "h" => 3600.0,
-            "d" => 86_400.0,
-            _ => return None,
-        };
-        seconds += number.parse::<f64>().ok()? * scale;
-        rest = tail;
+    let is_number = |c: char| c.is_ascii_digit() || c == '.';
+    // The prefix lets the text be empty, and rules out a sign.
+    let go = |text: &str| {
+        let nanoseconds = GoDuration::parse(&format!("0h{text}")).ok()?.nanoseconds;
+        Some(Duration::from_nanos(nanoseconds.try_into().ok()?))
+    };
+    let mut total = Duration::ZERO;
+    // Go has neither days nor bare seconds.
+    for part in text.split_inclusive('d') {
+        total = total.checked_add(match part.strip_suffix('d') {
+            Some(part) => {
+                let (before, days) = part.split_at(part.trim_end_matches(is_number).len());
+                go(before)? + go(&format!("{days}h"))? * 24
+            }
+            None if text.chars().all(is_number) => go(&format!("{part}s"))?,
+            None => go(part)?,
+        })?;
     }
-    (!text.is_empty() && seconds <= i64::MAX as f64 / 1e9)
-        .then(|| Duration::from_secs_f64(MAX.min(seconds)))
+    (!text.is_empty() && i64::try_from(total.as_nanos()).is_ok()).then_some(total.min(MAX))
 }
 
 #[cfg(test)]
@@ -48,6 +46,9 @@ mod tests {
             ("1.5s", Some(1500)),
             ("500ms", Some(500)),
             ("2d", Some(172_800_000)),
+            ("1h1.5d1s", Some(133_201_000)),
+            ("d", None),
+            ("1d5", None),
             ("0", Some(0)),
             ("0s", Some(0)),
             ("90", Some(90_000)),
