@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde_json::{Map, Value};
 
 use crate::discovery::{
-    self, AutoJoin, ClientError, Environment, FindError, Host, JoinStanza, LeaderClient,
+    self, AutoJoin, ClientError, Environment, FindError, Host, JoinStanza, LeaderClient, chain,
 };
 use crate::http::forward::{Dial, Stream};
 use crate::node::RaftNode;
@@ -215,15 +215,4 @@ fn error_text(answer: &Value) -> String {
     let texts = texts.into_iter().flatten().filter_map(Value::as_str);
     let text = texts.collect::<Vec<_>>().join("; ");
     text.chars().take(1000).collect()
-}
-
-fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        text.push_str(": ");
-        text.push_str(&cause.to_string());
-        source = cause.source();
-    }
-    text
 }
