@@ -17,59 +17,22 @@
 //! confirmed picture of storage, whose keyring was checked against the one
 //! held. What it must never do: trust the clock for order, or log a secret.
 
-mod active;
 mod api;
-mod archived;
-mod auto_snapshots;
-mod autopilot_paths;
-mod autopilot_state;
+mod backup;
 mod client;
-mod clock;
+mod cluster;
 mod compression;
-mod consent;
-mod cubbyhole;
-mod expiry;
-mod farewell;
-mod founding;
-mod ha_only;
 mod identity;
-mod init;
-mod join;
-mod join_leader;
-mod join_search;
-mod join_status;
-mod labels;
-mod lease_paths;
-mod legacy_tables;
-mod loaded_snapshot;
-mod member_paths;
+mod leases;
+mod lifecycle;
 mod metrics;
-mod migration;
-mod mount_paths;
-mod mount_settings;
 mod mounts;
-mod new_shares;
-mod peer_keyring;
 mod pipeline;
 mod policies;
-mod raft_paths;
-mod remount;
-mod restore_status;
-mod root_generation;
-mod rotation_paths;
-mod scratch;
-mod seal_state;
 mod settings;
-mod snapshots;
 mod storage;
-mod successor;
-mod sys_paths;
 mod system;
 mod tokens;
-mod tools;
-mod unseal;
-mod unsupported;
-mod wrapping;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, SystemTime};
@@ -83,31 +46,31 @@ use crate::membership::timestamp::Timestamp;
 use crate::membership::{self, AutopilotConfig, ChallengeKey};
 use crate::physical::Backend;
 use crate::physical::measure::Series;
-use active::ActiveState;
-use clock::Clock;
-use consent::Consents;
-use expiry::Expiry;
-use join::JOINS_MAX;
-use join_leader::Rate;
-use join_status::JoinTrace;
-use loaded_snapshot::SnapshotSlot;
-use peer_keyring::PeerKeyringState;
+use backup::loaded_snapshot::SnapshotSlot;
+use backup::restore_status::RestoreTrace;
+use cluster::join::JOINS_MAX;
+use cluster::join_leader::Rate;
+use cluster::join_status::JoinTrace;
+use cluster::peer_keyring::PeerKeyringState;
+use leases::clock::Clock;
+use leases::expiry::Expiry;
+use lifecycle::active::ActiveState;
+use lifecycle::consent::Consents;
+use lifecycle::seal_state::{SealState, Unsealed};
 use pipeline::{Logins, WriteQueues};
-use restore_status::RestoreTrace;
-use seal_state::{SealState, Unsealed};
 use tokens::UseLocks;
 
 pub use crate::logical::{Method, Request, Response, Shape, VaultError};
 pub use api::*;
+pub use backup::scratch::{Scratch, ScratchError};
+pub use backup::snapshots::{AcceptedSnapshot, PreparedSnapshot, SnapshotSource};
 pub(crate) use client::{client_address, with_client_address};
-pub use join_search::{LeaderApi, LeaderApiError, MemberSeal};
-pub use join_status::JoinFailure;
-pub use migration::{MIGRATION, refuse_migrating};
-pub use scratch::{Scratch, ScratchError};
+pub use cluster::join_search::{LeaderApi, LeaderApiError, MemberSeal};
+pub use cluster::join_status::JoinFailure;
+pub use lifecycle::migration::{MIGRATION, refuse_migrating};
 pub(crate) use settings::{Settings, UserLockout};
-pub use snapshots::{AcceptedSnapshot, PreparedSnapshot, SnapshotSource};
 pub(crate) use system::Endpoint;
-pub use wrapping::wrap_ttl;
+pub use system::wrapping::wrap_ttl;
 
 /// The OpenBao version whose API is answered: clients gate features on it.
 pub const COMPATIBLE_VERSION: &str = "2.7.2";
@@ -228,14 +191,14 @@ impl Vault {
             write_queues: WriteQueues::default(),
             settings: ArcSwap::default(),
         });
-        tokio::spawn(active::watch(
+        tokio::spawn(lifecycle::active::watch(
             Arc::downgrade(&vault),
             vault.backend.leadership(),
         ));
-        tokio::spawn(peer_keyring::watch(Arc::downgrade(&vault)));
-        tokio::spawn(auto_snapshots::watch(Arc::downgrade(&vault)));
-        tokio::spawn(unsupported::watch(Arc::downgrade(&vault)));
-        tokio::spawn(expiry::watch(Arc::downgrade(&vault)));
+        tokio::spawn(cluster::peer_keyring::watch(Arc::downgrade(&vault)));
+        tokio::spawn(backup::auto_snapshots::watch(Arc::downgrade(&vault)));
+        tokio::spawn(backup::unsupported::watch(Arc::downgrade(&vault)));
+        tokio::spawn(leases::expiry::watch(Arc::downgrade(&vault)));
         vault
     }
 

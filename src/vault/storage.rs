@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use zeroize::Zeroizing;
 
-use super::seal_state::Unsealed;
+use super::lifecycle::seal_state::Unsealed;
 use super::{Vault, VaultError};
 use crate::barrier::{Barrier, BarrierError, KEYRING_PATH};
 pub(super) use crate::logical::malformed;

@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 use super::Target;
 use super::host::storage_prefix;
 use crate::logical::{Access, bad};
-use crate::vault::member_paths::refuse_dr_operation_token;
+use crate::vault::cluster::member_paths::refuse_dr_operation_token;
 use crate::vault::policies::{Acl, Ask, Operation};
 use crate::vault::storage::Session;
 use crate::vault::tokens::{Token, Visitor};

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use super::loaded_snapshot::{is_about_snapshot, serve_from_snapshot};
+use super::backup::loaded_snapshot::{is_about_snapshot, serve_from_snapshot};
 use super::mounts::StoredMount;
 use super::policies::Acl;
 use super::storage::Session;

@@ -5,9 +5,10 @@ use std::sync::{Arc, LazyLock};
 use super::{Call, Route, hosted};
 use crate::builtin::REGISTRY;
 use crate::logical::{Access, Backend, Matched, Params, find_route};
+use crate::vault::backup::unsupported;
 use crate::vault::mounts::{MountEntry, MountTable, StoredMount};
 use crate::vault::storage::Session;
-use crate::vault::{Method, Request, Vault, VaultError, system, unsupported};
+use crate::vault::{Method, Request, Vault, VaultError, system};
 
 /// The routes of each backend, in the order of [`REGISTRY`].
 static BACKEND_ROUTES: LazyLock<Vec<Vec<Route>>> = LazyLock::new(|| {

@@ -8,7 +8,7 @@ use super::rules::{Policy, point_in_time};
 use super::store::{DEFAULT, POLICIES, RESPONSE_WRAPPING, ROOT, StoredPolicy, find, now, path_of};
 use crate::logical::{Fields, Name, Schema, bad, data, data_twice};
 use crate::membership::timestamp::Timestamp;
-use crate::vault::mount_paths::keys_below;
+use crate::vault::mounts::mount_paths::keys_below;
 use crate::vault::pipeline::{Call, Route};
 use crate::vault::storage::{Committed, Session};
 use crate::vault::{Method, Request, Response, Vault, VaultError, object};

@@ -15,7 +15,7 @@ use super::rules::Policy;
 use crate::membership::timestamp::Timestamp;
 use crate::types::StoredValue;
 use crate::vault::identity::{Identity, IdentityStore};
-use crate::vault::mount_paths::keys_below;
+use crate::vault::mounts::mount_paths::keys_below;
 use crate::vault::storage::{Batch, Session, malformed};
 use crate::vault::tokens::TokenEntry;
 use crate::vault::{Vault, VaultError, lock};

@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use crate::logical::Access::{Sudo, Unauthenticated};
 use crate::logical::Body::Json;
 use crate::logical::{Body, Method, Params, Schema};
-use crate::vault::loaded_snapshot::{LOADED_SNAPSHOT, list_loaded};
+use crate::vault::backup::loaded_snapshot::{LOADED_SNAPSHOT, list_loaded};
 use crate::vault::pipeline::Route;
 
 /// Selects the handler in `http`.

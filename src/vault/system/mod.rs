@@ -1,19 +1,24 @@
 //! The mounts that the server itself serves: `sys/`, `auth/token/` and `cubbyhole/`.
 //! Each subject declares its routes beside their handlers.
 
+pub(super) mod cubbyhole;
 mod documentation;
 mod endpoints;
+pub(super) mod sys_paths;
+pub(super) mod tools;
+pub(super) mod wrapping;
 
 use std::sync::LazyLock;
 
 use crate::logical::{Handler, Reply, VaultError};
 use crate::physical::RaftRole;
+use crate::vault::backup::{auto_snapshots, loaded_snapshot};
+use crate::vault::cluster::{autopilot_paths, join_leader, member_paths, raft_paths};
+use crate::vault::leases::lease_paths;
+use crate::vault::lifecycle::{new_shares, root_generation, rotation_paths};
+use crate::vault::mounts::{mount_paths, remount};
 use crate::vault::pipeline::{Call, Route};
-use crate::vault::{
-    auto_snapshots, autopilot_paths, cubbyhole, join_leader, lease_paths, loaded_snapshot,
-    member_paths, mount_paths, new_shares, policies, raft_paths, remount, root_generation,
-    rotation_paths, sys_paths, tokens, tools, wrapping,
-};
+use crate::vault::{policies, tokens};
 pub(super) use documentation::help;
 pub(crate) use endpoints::Endpoint;
 

@@ -7,8 +7,8 @@ use super::restores::saved;
 use super::*;
 use crate::barrier::UnsealKey;
 use crate::physical::{Physical, RestoreEntries};
+use crate::vault::lifecycle::successor::Successor;
 use crate::vault::storage::SUCCESSION;
-use crate::vault::successor::Successor;
 
 /// All that a node holds, to be restored elsewhere.
 async fn entries_of(node: &Node) -> RestoreEntries {

@@ -9,10 +9,10 @@ use super::lease::{self, LEASES, Moment, Terms};
 use super::{Session, Token, Vault, VaultError, Zeroized, login, roles};
 use crate::logical::fields::nanoseconds;
 use crate::logical::{Class, Grant, Response, Schema, bad};
+use crate::vault::backup::unsupported;
 use crate::vault::mounts::MountTable;
 use crate::vault::pipeline::{Call, MountStorage, Route};
 use crate::vault::storage::Committed;
-use crate::vault::unsupported;
 
 pub(in crate::vault) fn routes() -> Vec<Route> {
     vec![

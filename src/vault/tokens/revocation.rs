@@ -20,10 +20,10 @@ use super::{
     find, find_named, is_for_others, name_of, present_salt, salted,
 };
 use crate::logical::{Body, Response, Schema, bad};
-use crate::vault::cubbyhole;
-use crate::vault::mount_paths::{bounded_count, keys_below};
+use crate::vault::mounts::mount_paths::{bounded_count, keys_below};
 use crate::vault::pipeline::{Call, Route};
 use crate::vault::storage::Committed;
+use crate::vault::system::cubbyhole;
 
 /// How many tokens change in one transaction, if they are small.
 const TOGETHER: usize = 64;

@@ -1,0 +1,241 @@
+//! An archive that was sent to be restored: verified, and looked into for what
+//! opens its state.
+//!
+//! The entries that decide after a restore whether a node stays unsealed are
+//! read here as storage is, so that the same code decides before it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{self, Seek};
+use std::sync::Arc;
+
+use crate::barrier::{
+    KEYRING_PATH, ROOT_KEY_PATH, STORED_ROOT_KEY_PATH, UNSEAL_KEY_PATH, UPGRADES, UnsealKey,
+};
+use crate::physical::{BoxFuture, KEY_BYTES_MAX, PhysicalError, Reader, RestoreEntries};
+use crate::snapshot::archive::{ArchiveError, ArchiveReader};
+use crate::types::{Pair, StoredValue};
+use crate::vault::VaultError;
+use crate::vault::backup::restore_status::Progress;
+use crate::vault::backup::unsupported::is_read_by_report;
+use crate::vault::storage::{CLUSTER_INFO, PEER_KEYRING, SEAL_CONFIG, SUCCESSION};
+
+/// Without these nobody could ever unseal what was restored.
+const REQUIRED: [&str; 4] = [
+    KEYRING_PATH,
+    STORED_ROOT_KEY_PATH,
+    PEER_KEYRING,
+    SEAL_CONFIG,
+];
+
+/// What a node reads to open a state, beside the keys after older ones.
+const OPENING: [&str; 6] = [
+    KEYRING_PATH,
+    STORED_ROOT_KEY_PATH,
+    ROOT_KEY_PATH,
+    UNSEAL_KEY_PATH,
+    CLUSTER_INFO,
+    SEAL_CONFIG,
+];
+
+/// Of keys after older ones, each below 300 bytes: a forged archive may hold
+/// any number of any size.
+const UPGRADES_MAX: usize = 1000;
+const UPGRADE_BYTES_MAX: usize = 1 << 10;
+
+/// Bounds the memory for the tables, policies and identities of an archive.
+const METADATA_BYTES_MAX: usize = 64 << 20;
+const ENTRY_OVERHEAD_BYTES: usize = 128;
+
+/// An archive that may be restored.
+pub(in crate::vault) struct Archived {
+    pub(in crate::vault) archive: ArchiveReader,
+    pub(in crate::vault) opening: OpeningEntries,
+    /// What a dry run needs to list unsupported features; `None` if it is too large.
+    pub(in crate::vault) metadata: Option<OpeningEntries>,
+    /// Of all keys and values.
+    pub(in crate::vault) bytes: u64,
+    file: File,
+}
+
+impl Archived {
+    /// Verifies everything before anything is changed. Blocks.
+    ///
+    /// # Errors
+    /// `BadRequest` for an archive sealed with another key than `sealed_with`,
+    /// where that is told, or one nobody could unseal; `Internal` for a file that
+    /// is no archive.
+    pub(in crate::vault) fn verify(
+        file: File,
+        sealed_with: Option<&UnsealKey>,
+        progress: &Arc<Progress>,
+    ) -> Result<Self, VaultError> {
+        let mut input = &file;
+        progress.expect(2 * file.metadata().map_err(unreadable)?.len());
+        input.rewind().map_err(unreadable)?;
+        let archive = match sealed_with {
+            None => ArchiveReader::verify_unsealed(progress.of(input)),
+            Some(key) => {
+                let open = |sealed: &[u8]| key.open(sealed).map(|sums| sums.to_vec());
+                ArchiveReader::verify(progress.of(input), open)
+            }
+        };
+        let archive = archive.map_err(refused)?;
+
+        input.rewind().map_err(unreadable)?;
+        let mut missing: BTreeSet<&str> = REQUIRED.into_iter().collect();
+        let (mut opening, mut bytes) = (OpeningEntries::default(), 0);
+        let (mut metadata, mut metadata_bytes) = (OpeningEntries::default(), 0);
+        for entry in archive.entries(progress.of(input)).map_err(refused)? {
+            let (key, value) = entry.map_err(refused)?;
+            missing.remove(key.as_str());
+            bytes += (key.len() + value.len()) as u64;
+            if is_read_by_report(&key) && metadata_bytes <= METADATA_BYTES_MAX {
+                metadata_bytes += 2 * key.len() + value.len() + ENTRY_OVERHEAD_BYTES;
+                metadata
+                    .0
+                    .insert(key.clone(), Pair::new(&key, &value).stored());
+            }
+            opening.keep(key, &value);
+        }
+        if let Some(path) = missing.first() {
+            return Err(VaultError::BadRequest(format!(
+                "refused: the snapshot holds no {path}, nobody could unseal it"
+            )));
+        }
+        Ok(Self {
+            archive,
+            opening,
+            metadata: (metadata_bytes <= METADATA_BYTES_MAX).then_some(metadata),
+            bytes,
+            file,
+        })
+    }
+
+    /// What is restored, with `succession` for the members that miss it. Reads the
+    /// file once more while it is iterated over, which blocks.
+    ///
+    /// # Errors
+    /// The file cannot be read again.
+    pub(in crate::vault) fn into_entries(
+        self,
+        peer_keyring: PeerKeyringAfter,
+        mut succession: Option<Vec<u8>>,
+        progress: &Arc<Progress>,
+    ) -> Result<RestoreEntries, VaultError> {
+        let mut input = self.file;
+        progress.expect(input.metadata().map_err(unreadable)?.len());
+        input.rewind().map_err(unreadable)?;
+        let entries = self.archive.entries(progress.of(input)).map_err(refused)?;
+        Ok(Box::new(entries.flat_map(move |entry| {
+            let mut next = None;
+            let entry = match entry {
+                Ok((key, value)) if key == PEER_KEYRING => {
+                    // In the order of keys.
+                    let succession = succession.take();
+                    next = succession.map(|word| Ok((SUCCESSION.to_owned(), word)));
+                    match &peer_keyring {
+                        PeerKeyringAfter::OfArchive => Some(Ok((key, value))),
+                        PeerKeyringAfter::Present(present) => Some(Ok((key, present.clone()))),
+                        PeerKeyringAfter::None => None,
+                    }
+                }
+                // For members of the archive's cluster.
+                Ok((key, _)) if key == SUCCESSION => None,
+                Ok(entry) => Some(Ok(entry)),
+                Err(error) => Some(Err(PhysicalError::Refused {
+                    reason: error.to_string(),
+                })),
+            };
+            entry.into_iter().chain(next)
+        })))
+    }
+}
+
+/// Which peer keyring there is after a restore.
+pub(in crate::vault) enum PeerKeyringAfter {
+    /// Nobody here could read another.
+    OfArchive,
+    /// As stored, encrypted for the restored state. Like the membership that is
+    /// the cluster's and not its data's: members could not call each other while
+    /// some have restored and others have not, and a key that was given up long
+    /// ago would be good again.
+    Present(Vec<u8>),
+    /// Of a new cluster: who unseals it first makes one. The archive's cluster
+    /// may live on, and members of the two must not know each other's keys.
+    None,
+}
+
+/// The few entries of an archive that open the others.
+#[derive(Default)]
+pub(in crate::vault) struct OpeningEntries(BTreeMap<String, StoredValue>);
+
+impl OpeningEntries {
+    fn keep(&mut self, key: String, value: &[u8]) {
+        let is_upgrade = key.starts_with(UPGRADES)
+            && key.len() <= KEY_BYTES_MAX
+            && value.len() <= UPGRADE_BYTES_MAX
+            && self.0.len() < UPGRADES_MAX;
+        if is_upgrade || OPENING.contains(&key.as_str()) {
+            let stored = Pair::new(&key, value).stored();
+            self.0.insert(key, stored);
+        }
+    }
+
+    /// As it is stored.
+    pub(in crate::vault) fn seal_config(&self) -> &[u8] {
+        self.stored(SEAL_CONFIG)
+    }
+
+    /// The root key as it is stored: encrypted under the unseal key.
+    pub(in crate::vault) fn sealed_root_key(&self) -> &[u8] {
+        self.stored(STORED_ROOT_KEY_PATH)
+    }
+
+    fn stored(&self, path: &str) -> &[u8] {
+        let stored = self.0.get(path);
+        stored.map(|stored| &stored[..]).unwrap_or_default()
+    }
+}
+
+impl Reader for OpeningEntries {
+    fn value<'a>(
+        &'a self,
+        key: &'a str,
+    ) -> BoxFuture<'a, Result<Option<StoredValue>, PhysicalError>> {
+        Box::pin(async move { Ok(self.0.get(key).cloned()) })
+    }
+
+    fn list<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<String>, PhysicalError>> {
+        let below = self
+            .0
+            .range(prefix.to_owned()..)
+            .map_while(|(key, _)| key.strip_prefix(prefix));
+        let names = below.filter_map(|rest| rest.split_inclusive('/').next());
+        let mut names: Vec<String> = names.map(str::to_owned).collect();
+        names.dedup();
+        Box::pin(async { Ok(names) })
+    }
+
+    fn restore_epoch(&self) -> u64 {
+        0
+    }
+
+    fn applied_index(&self) -> u64 {
+        0
+    }
+}
+
+fn refused(error: ArchiveError) -> VaultError {
+    match error {
+        ArchiveError::SealedSums { ref reason } => {
+            tracing::warn!(%reason, "open the snapshot's sealed sums");
+            VaultError::BadRequest(error.to_string())
+        }
+        error => VaultError::Internal(error.to_string()),
+    }
+}
+
+fn unreadable(error: io::Error) -> VaultError {
+    VaultError::Internal(format!("read spooled snapshot: {error}"))
+}

@@ -1,0 +1,116 @@
+//! Stored snapshots that are looked into again: on request, or always the newest
+//! of one schedule (`autoload_enabled`).
+
+use std::time::{Duration, Instant};
+
+use super::config::Config;
+use super::{CONFIGS, read_config, read_record};
+use crate::depot::{Depot, Place};
+use crate::logical::{Fields, bad};
+use crate::vault::backup::loaded_snapshot::{KEPT_FOR, Origin};
+use crate::vault::storage::Session;
+use crate::vault::{Request, Response, Vault, VaultError};
+
+/// Between two that load by themselves, however short the interval is.
+const PAUSE: Duration = Duration::from_secs(3600);
+
+impl Vault {
+    /// `POST …/snapshot-load/:name`, with the URL that the status told.
+    pub(super) async fn load_scheduled(
+        &self,
+        session: &Session,
+        name: &str,
+        request: &Request,
+    ) -> Result<Response, VaultError> {
+        let config = read_config(session, name).await?;
+        let (config, _) = config.ok_or(VaultError::NotFound)?;
+        let url = Fields::of(request.body.as_ref()).text("url")?;
+        let origin = Origin {
+            config_name: name.to_owned(),
+            url,
+            by_itself: false,
+        };
+        self.load_from(&config, origin)
+    }
+
+    fn load_from(&self, config: &Config, origin: Origin) -> Result<Response, VaultError> {
+        if matches!(config.destination.place, Place::Local(_)) {
+            return bad("snapshots of storage_type=local are not loaded by name: \
+                 send the file to sys/storage/raft/snapshot-load");
+        }
+        let depot = Depot::open(&config.destination, &config.credentials);
+        let depot = depot.or_else(|error| bad(error.to_string()))?;
+        let place = depot.place();
+        match origin.url.strip_prefix(&place) {
+            Some(file) if !file.is_empty() => {
+                let file = file.to_owned();
+                self.load_stored_snapshot(depot, file, origin)
+            }
+            _ => bad(format!("url must be that of a snapshot in {place}")),
+        }
+    }
+
+    /// Loads the newest snapshot of the schedule that wants it. What an operator
+    /// has loaded stays. `last` is when that was done last, and with which URL.
+    pub(super) async fn load_newest(&self, last: &mut Option<(Instant, String)>) {
+        if !self.is_active() {
+            *last = None;
+            return;
+        }
+        let (since, last_url) = last.clone().unzip();
+        if since.is_some_and(|since: Instant| since.elapsed() < PAUSE) {
+            return;
+        }
+        // By then its time is over: nobody has to have unloaded it.
+        let last_url = last_url.filter(|_| since.is_some_and(|since| since.elapsed() < KEPT_FOR));
+        match self.newest_to_load(last_url.as_deref()).await {
+            Ok(None) => {}
+            Ok(Some((config, origin))) => {
+                *last = Some((Instant::now(), origin.url.clone()));
+                if let Err(error) = self.load_from(&config, origin) {
+                    tracing::warn!(%error, "newest automated snapshot not loaded");
+                }
+            }
+            Err(error) => tracing::debug!(%error, "look for a snapshot to load"),
+        }
+    }
+
+    async fn newest_to_load(
+        &self,
+        last_url: Option<&str>,
+    ) -> Result<Option<(Config, Origin)>, VaultError> {
+        let session = self.session_over(self.backend.local()).await?;
+        let Some((config_name, config)) = loads_by_itself(&session).await? else {
+            return Ok(None);
+        };
+        let (record, _) = read_record(&session, &config_name).await?;
+        let Some(url) = record.newest_url() else {
+            return Ok(None);
+        };
+        let was_loaded = last_url == Some(url);
+        if !self.loaded_snapshot.gives_way_to(url, was_loaded) {
+            return Ok(None);
+        }
+        let origin = Origin {
+            config_name,
+            url: url.to_owned(),
+            by_itself: true,
+        };
+        Ok(Some((config, origin)))
+    }
+}
+
+/// The schedule with `autoload_enabled`: there is one at most.
+pub(super) async fn loads_by_itself(
+    session: &Session,
+) -> Result<Option<(String, Config)>, VaultError> {
+    for name in session.reader.list(CONFIGS).await? {
+        // One that cannot be read does not stop the others.
+        if let Ok(Some((config, _))) = read_config(session, &name).await
+            && config.autoload_enabled
+        {
+            return Ok(Some((name, config)));
+        }
+    }
+    Ok(None)
+}

@@ -1,0 +1,272 @@
+//! `sys/storage/raft/snapshot-auto/…`: snapshots that the active node takes by
+//! a schedule, with the API of Vault Enterprise.
+//!
+//! Configuration and record of each are entries of the barrier, so that the
+//! schedule survives whoever led; its clock is the leader's. Credentials go in
+//! and never come out. Only what the record names is ever removed: other files
+//! in the same folder or bucket are somebody else's.
+
+mod config;
+mod load;
+mod record;
+mod take;
+
+use zeroize::Zeroizing;
+
+use crate::logical::{Access, Fields, Name, Schema, bad, data, is_generic_name, keys};
+use crate::physical::measure::Metric;
+use crate::vault::backup::loaded_snapshot::LOADED_SNAPSHOT;
+use crate::vault::pipeline::{Call, Route};
+use crate::vault::storage::{Committed, Session, malformed};
+use crate::vault::{Method, Request, Response, Vault, VaultError};
+use config::Config;
+use load::loads_by_itself;
+use record::Record;
+pub(in crate::vault) use take::watch;
+
+const CONFIGS: &str = "core/raft/snapshot-auto/config/";
+const RECORDS: &str = "core/raft/snapshot-auto/record/";
+/// Each is looked at every second.
+const CONFIGS_MAX: usize = 100;
+const NAME_BYTES_MAX: usize = 128;
+const NAME: Name = Name {
+    canonical: |name| {
+        (name.len() <= NAME_BYTES_MAX && is_generic_name(name)).then(|| name.to_owned())
+    },
+    ..Name::VERBATIM
+};
+
+pub(in crate::vault) fn routes() -> Vec<Route> {
+    vec![
+        Route::new("storage/raft/snapshot-auto/config")
+            .access(Access::Sudo)
+            .on_active()
+            .read(
+                "raft-list-auto-snapshot-configurations",
+                "List the schedules.",
+            )
+            .returns(AUTO_SNAPSHOT_NAMES)
+            .run(async |call| keys(call.session.reader.list(CONFIGS).await?))
+            .also(Method::List),
+        Route::new("storage/raft/snapshot-auto/config/{*name}")
+            .access(Access::Sudo)
+            .name(NAME)
+            .on_active()
+            .read(
+                "raft-read-auto-snapshot-configuration",
+                "Read a schedule, without its credentials.",
+            )
+            .returns(Schema::OBJECT)
+            .run(async |call| Ok(data(named(&call).await?.shown())))
+            .write(
+                "raft-write-auto-snapshot-configuration",
+                "Replace a schedule; its first snapshot is taken at once.",
+            )
+            .takes(AUTO_SNAPSHOT_REQUEST)
+            .run(async |call| {
+                call.vault
+                    .configure_schedule(&call.session, call.param("name"), &call.request)
+                    .await
+            })
+            .delete(
+                "raft-delete-auto-snapshot-configuration",
+                "Delete a schedule and keep its snapshots.",
+            )
+            .run(delete),
+        Route::new("storage/raft/snapshot-auto/status/{name}")
+            .name(NAME)
+            .on_active()
+            .read(
+                "raft-read-auto-snapshot-status",
+                "Read a schedule's results.",
+            )
+            .returns(AUTO_SNAPSHOT_STATUS)
+            .run(status),
+        Route::new("storage/raft/snapshot-auto/snapshot-load/{name}")
+            .name(NAME)
+            .write(
+                "raft-load-auto-snapshot",
+                "Start loading a stored snapshot.",
+            )
+            .takes(AUTO_SNAPSHOT_LOAD)
+            .returns(LOADED_SNAPSHOT)
+            .run(async |call| {
+                call.vault
+                    .load_scheduled(&call.session, call.param("name"), &call.request)
+                    .await
+            }),
+    ]
+}
+
+impl Vault {
+    /// Of each schedule, as far as it can be read.
+    pub(in crate::vault) async fn auto_snapshot_metrics(&self, session: &Session) -> Vec<Metric> {
+        let mut metrics = Vec::new();
+        for name in session.reader.list(CONFIGS).await.unwrap_or_default() {
+            let Ok((record, _)) = read_record(session, &name).await else {
+                continue;
+            };
+            let errors = Metric::gauge(
+                "holdfast.autosnapshots.consecutive_errors",
+                "Attempts of this schedule that have failed since the last good one.",
+                f64::from(record.consecutive_errors()),
+            );
+            let success = record.last_success().map(|seconds| {
+                Metric::gauge(
+                    "vault.autosnapshots.last.success.time",
+                    "When this schedule last stored a snapshot, in seconds since 1970.",
+                    seconds as f64,
+                )
+            });
+            let both = success.into_iter().chain([errors]);
+            metrics.extend(both.map(|metric| metric.of("snapshot_config_name", &name)));
+        }
+        metrics
+    }
+
+    async fn configure_schedule(
+        &self,
+        session: &Session,
+        name: &str,
+        request: &Request,
+    ) -> Result<Option<Response>, VaultError> {
+        let present = read_config(session, name).await?;
+        let fields = Fields::of(request.body.as_ref());
+        let config = Config::of(fields, present.as_ref().map(|(config, _)| config))?;
+        let path = format!("{CONFIGS}{name}");
+        if present.is_none() && CONFIGS_MAX <= session.reader.list(CONFIGS).await?.len() {
+            return bad(format!(
+                "there are {CONFIGS_MAX} configurations: no more are taken"
+            ));
+        }
+        if config.autoload_enabled
+            && let Some((other, _)) = loads_by_itself(session).await?
+            && other != name
+        {
+            return bad(format!("autoload_enabled is set for {other} already"));
+        }
+        let mut batch = session.batch();
+        batch.expect(&path, present.as_ref().map(|(_, stored)| &**stored));
+        batch.put(&path, &config.encode());
+        match self.commit_queued(batch).await? {
+            Committed::Conflict => Ok(None),
+            Committed::Applied => {
+                tracing::info!(name, "automated snapshots configured");
+                Ok(Some(Response::default()))
+            }
+        }
+    }
+}
+
+type Stored = crate::types::StoredValue;
+
+async fn read_config(
+    session: &Session,
+    name: &str,
+) -> Result<Option<(Config, Stored)>, VaultError> {
+    let path = format!("{CONFIGS}{name}");
+    let Some(stored) = session.stored(&path).await? else {
+        return Ok(None);
+    };
+    let json: Zeroizing<Vec<u8>> = session.decrypt(&path, &stored)?;
+    let config = Config::decode(&json).ok_or_else(|| malformed(&path))?;
+    Ok(Some((config, stored)))
+}
+
+async fn read_record(
+    session: &Session,
+    name: &str,
+) -> Result<(Record, Option<Stored>), VaultError> {
+    let path = format!("{RECORDS}{name}");
+    let Some(stored) = session.stored(&path).await? else {
+        return Ok((Record::default(), None));
+    };
+    let json = session.decrypt(&path, &stored)?;
+    let record = serde_json::from_slice(&json).map_err(|_| malformed(&path))?;
+    Ok((record, Some(stored)))
+}
+
+async fn named(call: &Call) -> Result<Config, VaultError> {
+    Ok(read_config(&call.session, call.param("name"))
+        .await?
+        .ok_or(VaultError::NotFound)?
+        .0)
+}
+
+async fn delete(call: Call) -> Result<Option<Response>, VaultError> {
+    let mut batch = call.session.batch();
+    for prefix in [CONFIGS, RECORDS] {
+        batch.delete(&format!("{prefix}{}", call.param("name")));
+    }
+    call.vault.finish(batch, Response::default()).await
+}
+
+async fn status(call: Call) -> Result<Response, VaultError> {
+    let (name, config) = (call.param("name"), named(&call).await?);
+    let mut shown = read_record(&call.session, name)
+        .await?
+        .0
+        .shown(config.interval_seconds);
+    shown.extend(
+        call.vault
+            .loaded_snapshot
+            .as_of(name, config.autoload_enabled),
+    );
+    Ok(data(shown))
+}
+
+const AUTO_SNAPSHOT_REQUEST: Schema = Schema::new(
+    "AutoSnapshotRequest",
+    "interval                       duration!  Time between snapshots.
+     storage_type                   string!    local, aws-s3, google-gcs or azure-blob.
+     path_prefix                    string!    Folder.
+     file_prefix                    string     Prefix of each file name.
+     retain                         integer    How many are kept.
+     autoload_enabled               boolean    Keep the newest snapshot loaded.
+     local_max_space                integer    Bytes.
+     aws_s3_bucket                  string
+     aws_s3_region                  string
+     aws_s3_endpoint                string
+     aws_s3_disable_tls             boolean
+     aws_s3_force_path_style        boolean
+     aws_s3_enable_kms              boolean
+     aws_s3_kms_key                 string
+     aws_s3_server_side_encryption  boolean
+     aws_access_key_id              string
+     aws_secret_access_key          string
+     aws_session_token              string
+     google_gcs_bucket              string
+     google_endpoint                string
+     google_disable_tls             boolean
+     google_service_account_key     string
+     azure_container_name           string
+     azure_account_name             string
+     azure_account_key              string
+     azure_auth_mode                string
+     azure_client_id                string
+     azure_blob_environment         string
+     azure_endpoint                 string",
+);
+const AUTO_SNAPSHOT_LOAD: Schema = Schema::new(
+    "AutoSnapshotLoad",
+    "url  string!  The snapshot's URL, from the schedule's status.",
+);
+const AUTO_SNAPSHOT_NAMES: Schema = Schema::new("AutoSnapshotNames", "keys  [string]!");
+const AUTO_SNAPSHOT_STATUS: Schema = Schema::new(
+    "AutoSnapshotStatus",
+    "consecutive_errors          integer!
+     last_snapshot_start         string!    Of the last attempt; a time, or empty.
+     last_snapshot_end           string!
+     last_snapshot_error         string!
+     last_snapshot_url           string!
+     next_snapshot_start         string!
+     snapshot_start              string!    Of the last one that was stored and verified.
+     snapshot_url                string!
+     in_progress                 boolean!
+     retention_error             string!    Why old snapshots were not removed.
+     snapshots                   [object]!  Those that are kept, oldest first.
+     loaded_snapshot_id          string     While one of them is loaded.
+     loaded_snapshot_status      string
+     loaded_snapshot_expires_at  time
+     loading_error               string     Why loading failed.",
+);

@@ -1,0 +1,182 @@
+//! From an archive to entries that can be read: verified first, and refused if
+//! it is not this cluster's; then written in the order of their keys.
+
+use std::fs::File;
+use std::io;
+use std::sync::Arc;
+
+use tokio_util::sync::CancellationToken;
+
+use super::entries::{Entries, LoadedReader};
+use super::{LoadedSnapshot, Origin, refuse_second};
+use crate::depot::Depot;
+use crate::logical::{bad, data};
+use crate::snapshot::archive::ArchiveError;
+use crate::vault::backup::archived::{Archived, PeerKeyringAfter};
+use crate::vault::backup::snapshots::{SNAPSHOT_LOAD, verified_archive};
+use crate::vault::lifecycle::seal_state::{OpenError, Unsealed};
+use crate::vault::storage::Session;
+use crate::vault::{Response, Scratch, Vault, VaultError};
+
+/// Where secrets engines keep their data: all that is ever read. Tokens and
+/// keys of the past are nobody's business.
+const SECRETS: &str = "logical/";
+
+/// An archive of this cluster, and the keys that it was encrypted under.
+struct OwnArchive {
+    archived: Archived,
+    unsealed: Unsealed,
+}
+
+impl Vault {
+    /// Whether a snapshot may be sent to be loaded: nobody shall learn that only
+    /// after gigabytes.
+    ///
+    /// # Errors
+    /// `BadRequest` while one is loaded.
+    pub fn may_load_snapshot(&self) -> Result<(), VaultError> {
+        refuse_second(self.loaded_snapshot.present().as_deref())
+    }
+
+    /// `POST sys/storage/raft/snapshot-load` with the archive spooled to a file.
+    /// Answers when it is verified; until its status is `ready` it cannot be read.
+    ///
+    /// # Errors
+    /// `Standby` on a node that is not active; `BadRequest` for an archive of
+    /// another cluster, and while one is loaded; `Internal` for a file that is no
+    /// archive.
+    pub async fn snapshot_load(
+        &self,
+        token: Option<&str>,
+        spooled: File,
+    ) -> Result<Response, VaultError> {
+        self.may_restore(token, SNAPSHOT_LOAD).await?;
+        let loaded = self.loaded_snapshot.begin(self.cluster_name_id(), None)?;
+        match self.own_archive(spooled).await {
+            Ok(_) if !self.loaded_snapshot.holds(&loaded) => {
+                bad("the snapshot was unloaded while it was being verified")
+            }
+            Ok(own) => {
+                self.extract(&loaded, own);
+                Ok(data(loaded.json()))
+            }
+            Err(error) => {
+                self.loaded_snapshot.remove(&loaded.id);
+                Err(error)
+            }
+        }
+    }
+
+    /// The same with one that a schedule has stored. Answers at once.
+    ///
+    /// # Errors
+    /// `BadRequest` while one is loaded.
+    pub(in crate::vault) fn load_stored_snapshot(
+        &self,
+        depot: Depot,
+        file: String,
+        origin: Origin,
+    ) -> Result<Response, VaultError> {
+        let loaded = self
+            .loaded_snapshot
+            .begin(self.cluster_name_id(), Some(origin))?;
+        let told = data(loaded.json());
+        let (vault, stop) = (self.this.clone(), loaded.stop.clone());
+        let scratch = Arc::clone(&self.parts.scratch);
+        let loaded = Arc::downgrade(&loaded);
+        tokio::spawn(async move {
+            let keep = move |input: &mut dyn io::Read| {
+                let kept = scratch.keep(input);
+                kept.map_err(|error| error.to_string())
+            };
+            let fetched = depot.fetch(&file, keep, &stop).await;
+            let Some(vault) = vault.upgrade() else { return };
+            let own = match fetched {
+                Ok(spooled) => vault.own_archive(spooled).await,
+                Err(error) => bad(error.to_string()),
+            };
+            let Some(loaded) = loaded.upgrade() else {
+                return;
+            };
+            match own {
+                Ok(own) => vault.extract(&loaded, own),
+                Err(error) => loaded.end(Err(error)),
+            }
+        });
+        Ok(told)
+    }
+
+    fn cluster_name_id(&self) -> String {
+        let unsealed = self.unsealed.load();
+        let id = unsealed
+            .as_ref()
+            .map(|unsealed| unsealed.cluster.id.clone());
+        id.unwrap_or_default()
+    }
+
+    /// Verifies an archive, and finds the keys it was made with: those held lead
+    /// to them if it is this cluster's, whether it is older than the last rotation
+    /// or newer than a restore.
+    async fn own_archive(&self, spooled: File) -> Result<OwnArchive, VaultError> {
+        let archived = verified_archive(spooled, None, &Arc::default()).await?;
+        // Only now: a node that was sealed meanwhile has forgotten its keys.
+        let held = self.session().await?.unsealed;
+        let unsealed = match self.reopen(&held, &archived.opening).await {
+            // Its id may be another: a founded cluster has the keys of the former.
+            Ok(unsealed) => unsealed,
+            Err(OpenError::WrongRootKey) => return bad(FOREIGN),
+            Err(OpenError::Other(error)) => return bad(format!("{FOREIGN}: {error}")),
+        };
+        let unseal = |sealed: &[u8]| unsealed.unseal_key.open(sealed).map(|sums| sums.to_vec());
+        match archived.archive.check_seal(unseal) {
+            Ok(()) => Ok(OwnArchive { archived, unsealed }),
+            Err(ArchiveError::SealedSums { .. }) => bad(FOREIGN),
+            Err(error) => bad(error.to_string()),
+        }
+    }
+
+    /// Goes on by itself for as long as `loaded` is wanted.
+    fn extract(&self, loaded: &Arc<LoadedSnapshot>, own: OwnArchive) {
+        let scratch = Arc::clone(&self.parts.scratch);
+        let (loaded, stop) = (Arc::downgrade(loaded), loaded.stop.clone());
+        tokio::task::spawn_blocking(move || {
+            let entries = extracted(own.archived, &scratch, &stop);
+            let session = entries.map(|entries| Session {
+                reader: Arc::new(LoadedReader::new(entries)),
+                unsealed: Arc::new(own.unsealed),
+            });
+            if let Some(loaded) = loaded.upgrade() {
+                loaded.end(session);
+            }
+        });
+    }
+}
+
+const FOREIGN: &str = "the snapshot is not of this cluster: its keys do not lead to it";
+
+fn extracted(
+    archived: Archived,
+    scratch: &Scratch,
+    stop: &CancellationToken,
+) -> Result<Entries, VaultError> {
+    let failed = |reason: String| VaultError::Internal(reason);
+    let file = scratch.file(archived.bytes);
+    let file = file.map_err(|error| failed(error.to_string()))?;
+    let entries = archived.into_entries(PeerKeyringAfter::None, None, &Arc::default())?;
+    let mut unmeasured = 0;
+    let entries = entries.map(|entry| {
+        if stop.is_cancelled() {
+            return Err(io::Error::other("it was given up"));
+        }
+        let (key, value) = entry.map_err(io::Error::other)?;
+        unmeasured += (key.len() + value.len()) as u64;
+        if Scratch::UNMEASURED_BYTES_MAX < unmeasured {
+            scratch.check_room(0).map_err(io::Error::other)?;
+            unmeasured = 0;
+        }
+        Ok((key, value))
+    });
+    let is_secret = |(key, _): &(String, Vec<u8>)| key.starts_with(SECRETS);
+    let entries = entries.filter(|entry| entry.as_ref().map_or(true, is_secret));
+    Entries::write(file, entries).map_err(|error| failed(error.to_string()))
+}

@@ -1,0 +1,484 @@
+//! A snapshot that is loaded beside the state, so that single secrets can be
+//! read and recovered while the cluster goes on: `sys/storage/raft/snapshot-load`,
+//! with the API of Vault Enterprise (D-045).
+//!
+//! One at a time, on the active node, for 72 hours; beside it only the one that a
+//! schedule loads in its place. It goes when another node becomes active, when
+//! this one is sealed, and with the process: nothing of it has a name on the disk,
+//! and nothing there is decrypted.
+
+mod entries;
+mod load;
+mod requests;
+
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant, SystemTime};
+
+use serde_json::{Map, Value, json};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use crate::logical::{Fields, Schema, bad, data, keys};
+use crate::vault::pipeline::{Call, Route};
+use crate::vault::storage::Session;
+use crate::vault::{Response, Scratch, ScratchError, VaultError, lock, object, rfc3339, uuid};
+pub(in crate::vault) use requests::{is_about_snapshot, serve_from_snapshot};
+
+/// As long as Vault Enterprise keeps it.
+pub(in crate::vault) const KEPT_FOR: Duration = Duration::from_secs(72 * 3600);
+
+/// Room for one loaded snapshot, and for its successor while that is loaded.
+#[derive(Default)]
+pub(in crate::vault) struct SnapshotSlot(Mutex<Held>);
+
+#[derive(Default)]
+struct Held {
+    /// What requests read.
+    present: Option<Arc<LoadedSnapshot>>,
+    /// The newest of the schedule that the present one is of, until it can be read.
+    /// Invariant: beside a present one only.
+    next: Option<Arc<LoadedSnapshot>>,
+}
+
+/// One that is loaded, or being loaded. Who does that holds it weakly: dropping
+/// it ends the work.
+pub(in crate::vault) struct LoadedSnapshot {
+    id: String,
+    cluster_id: String,
+    /// Unless it was sent.
+    origin: Option<Origin>,
+    created: SystemTime,
+    deadline: Instant,
+    phase: Mutex<Phase>,
+    stop: CancellationToken,
+    _stops: DropGuard,
+}
+
+/// The schedule that stored it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::vault) struct Origin {
+    pub(in crate::vault) config_name: String,
+    pub(in crate::vault) url: String,
+    /// Nobody asked for it: `autoload_enabled`.
+    pub(in crate::vault) by_itself: bool,
+}
+
+enum Phase {
+    Loading,
+    /// Its entries, and the keys that fit them.
+    Ready(Arc<Session>),
+    Failed(String),
+}
+
+impl SnapshotSlot {
+    /// What is in it; nothing whose time is over.
+    pub(in crate::vault) fn present(&self) -> Option<Arc<LoadedSnapshot>> {
+        self.up_to_date().present.clone()
+    }
+
+    /// Gives up what is in it when its time is over, or when the disk needs the
+    /// room: it must not keep the cluster from writing. A successor goes first.
+    pub(in crate::vault) fn tend(&self, scratch: &Scratch) {
+        let last = {
+            let held = self.up_to_date();
+            let mut all = [&held.next, &held.present].into_iter().flatten();
+            all.find(|loaded| !loaded.has_failed()).cloned()
+        };
+        if let Some(last) = last
+            && let Err(error @ ScratchError::NoRoom { .. }) = scratch.check_room(0)
+        {
+            last.stop.cancel();
+            last.end(Err(VaultError::Internal(error.to_string())));
+        }
+    }
+
+    /// Without what is over, and with a successor in its place once it is ready.
+    fn up_to_date(&self) -> MutexGuard<'_, Held> {
+        let mut held = lock(&self.0);
+        let is_over = |present: &mut Arc<LoadedSnapshot>| present.deadline <= Instant::now();
+        if held.present.take_if(is_over).is_some() {
+            tracing::info!("the time of the loaded snapshot is over");
+        }
+        let is_alone = held.present.is_none();
+        if let Some(next) = held.next.take_if(|next| is_alone || next.is_ready()) {
+            held.present = Some(next);
+        }
+        held
+    }
+
+    /// Takes the slot for a snapshot that is about to be loaded. One that a schedule
+    /// loads by itself leaves its predecessor there until it is ready.
+    ///
+    /// # Errors
+    /// `BadRequest` if it is taken.
+    fn begin(
+        &self,
+        cluster_id: String,
+        origin: Option<Origin>,
+    ) -> Result<Arc<LoadedSnapshot>, VaultError> {
+        let stop = CancellationToken::new();
+        let loaded = Arc::new(LoadedSnapshot {
+            id: uuid(),
+            cluster_id,
+            origin,
+            created: SystemTime::now(),
+            deadline: Instant::now() + KEPT_FOR,
+            phase: Mutex::new(Phase::Loading),
+            stop: stop.clone(),
+            _stops: stop.drop_guard(),
+        });
+        let mut held = self.up_to_date();
+        if loaded.is_by_itself() && held.has_room_for_next() {
+            held.next = Some(Arc::clone(&loaded));
+            return Ok(loaded);
+        }
+        refuse_second(held.present.as_deref())?;
+        *held = Held {
+            present: Some(Arc::clone(&loaded)),
+            next: None,
+        };
+        Ok(loaded)
+    }
+
+    /// Whether this one was neither unloaded nor dropped.
+    fn holds(&self, loaded: &LoadedSnapshot) -> bool {
+        let present = self.present();
+        present.is_some_and(|present| present.id == loaded.id)
+    }
+
+    /// Whether the newest snapshot of a schedule is to be loaded: in place of an
+    /// older one that was loaded in the same way, or of none. One that `was_loaded`
+    /// before and is there no more was unloaded by somebody: it stays so.
+    pub(in crate::vault) fn gives_way_to(&self, url: &str, was_loaded: bool) -> bool {
+        let held = self.up_to_date();
+        let Some(present) = &held.present else {
+            return !was_loaded;
+        };
+        let is_another = |origin: &Origin| origin.url != url;
+        present.has_failed()
+            || held.has_room_for_next() && present.origin.as_ref().is_some_and(is_another)
+    }
+
+    /// What the status of a schedule says of it.
+    pub(in crate::vault) fn as_of(
+        &self,
+        config_name: &str,
+        loads_by_itself: bool,
+    ) -> Map<String, Value> {
+        let held = self.up_to_date();
+        let (Some(present), next) = (&held.present, &held.next) else {
+            return Map::new();
+        };
+        let origin = present.origin.as_ref();
+        let is_its_own = origin.is_some_and(|origin| origin.config_name == config_name);
+        let told = present.json();
+        let mut shown = object(match told.get("error") {
+            Some(error) if is_its_own => json!({"loading_error": error}),
+            None if is_its_own => json!({
+                "loaded_snapshot_id": told["snapshot_id"],
+                "loaded_snapshot_status": told["status"],
+                "loaded_snapshot_expires_at": told["expires_at"],
+            }),
+            None if loads_by_itself => json!({"loading_error": SECOND}),
+            _ => json!({}),
+        });
+        let next = next.as_ref().filter(|_| is_its_own);
+        if let Some(error) = next.and_then(|next| next.json().remove("error")) {
+            shown.insert("loading_error".to_owned(), error);
+        }
+        shown
+    }
+
+    /// Drops this one, if it is still there.
+    pub(in crate::vault) fn remove(&self, id: &str) {
+        let removed = lock(&self.0).present.take_if(|present| present.id == id);
+        if removed.is_some() {
+            tracing::info!(id, "snapshot unloaded");
+        }
+    }
+
+    /// Drops whatever is there.
+    pub(in crate::vault) fn clear(&self) {
+        if std::mem::take(&mut *lock(&self.0)).present.is_some() {
+            tracing::info!("loaded snapshot dropped: this node is no longer active");
+        }
+    }
+
+    /// What requests read.
+    fn ready(&self, id: &str) -> Result<Arc<Session>, VaultError> {
+        let Some(present) = self.present().filter(|present| present.id == id) else {
+            return bad(
+                "no snapshot with this id is loaded: it is dropped after 72 hours, and when another \
+                 node becomes active; load it again",
+            );
+        };
+        match &*lock(&present.phase) {
+            Phase::Ready(session) => Ok(Arc::clone(session)),
+            Phase::Loading => bad("the snapshot is still being loaded"),
+            Phase::Failed(reason) => bad(format!("the snapshot could not be loaded: {reason}")),
+        }
+    }
+}
+
+impl Held {
+    /// Whether what is there is a schedule's own choice, can be read, and has no
+    /// successor yet: one that could not be loaded is none.
+    fn has_room_for_next(&self) -> bool {
+        let present = self.present.as_ref();
+        present.is_some_and(|present| present.is_by_itself() && present.is_ready())
+            && self.next.as_ref().is_none_or(|next| next.has_failed())
+    }
+}
+
+const SECOND: &str = "a snapshot is loaded already: unload it first";
+
+/// One that could not be loaded is in nobody's way.
+fn refuse_second(present: Option<&LoadedSnapshot>) -> Result<(), VaultError> {
+    match present {
+        Some(present) if !present.has_failed() => bad(SECOND),
+        _ => Ok(()),
+    }
+}
+
+impl LoadedSnapshot {
+    /// Whatever comes after a failure changes nothing.
+    fn end(&self, outcome: Result<Session, VaultError>) {
+        if self.has_failed() {
+            return;
+        }
+        let phase = match outcome {
+            Ok(session) => {
+                tracing::info!(id = self.id, "snapshot loaded");
+                Phase::Ready(Arc::new(session))
+            }
+            Err(error) => {
+                tracing::warn!(id = self.id, %error, "snapshot not loaded");
+                Phase::Failed(error.to_string())
+            }
+        };
+        *lock(&self.phase) = phase;
+    }
+
+    fn is_loading(&self) -> bool {
+        matches!(&*lock(&self.phase), Phase::Loading)
+    }
+
+    fn is_ready(&self) -> bool {
+        matches!(&*lock(&self.phase), Phase::Ready(_))
+    }
+
+    fn is_by_itself(&self) -> bool {
+        self.origin.as_ref().is_some_and(|origin| origin.by_itself)
+    }
+
+    fn has_failed(&self) -> bool {
+        matches!(&*lock(&self.phase), Phase::Failed(_))
+    }
+
+    fn json(&self) -> Map<String, Value> {
+        let (status, error) = match &*lock(&self.phase) {
+            Phase::Loading => ("loading", None),
+            Phase::Ready(_) => ("ready", None),
+            Phase::Failed(reason) => ("error", Some(reason.clone())),
+        };
+        let mut told = object(json!({
+            "cluster_id": self.cluster_id,
+            "created_at": rfc3339(self.created),
+            "expires_at": rfc3339(self.created + KEPT_FOR),
+            "snapshot_id": self.id,
+            "status": status,
+        }));
+        if let Some(error) = error {
+            told.insert("error".to_owned(), error.into());
+        }
+        if let Some(origin) = &self.origin {
+            told.insert("auto_config_name".to_owned(), json!(origin.config_name));
+            told.insert("url".to_owned(), json!(origin.url));
+        }
+        told
+    }
+}
+
+pub(in crate::vault) fn routes() -> Vec<Route> {
+    vec![
+        Route::new("storage/raft/snapshot-load/{*snapshot_id}")
+            .on_active()
+            .read(
+                "raft-read-loaded-snapshot",
+                "Read the loaded snapshot's status.",
+            )
+            .returns(LOADED_SNAPSHOT)
+            .run(async |call| Ok(data(named(&call)?.ok_or(VaultError::NotFound)?.json())))
+            .delete("raft-unload-snapshot", "Unload the snapshot.")
+            .query("force  boolean  Also cancel a load in progress.")
+            .run(unload),
+    ]
+}
+
+pub(in crate::vault) async fn list_loaded(call: Call) -> Result<Response, VaultError> {
+    call.vault.needs_raft_storage()?;
+    let present = call
+        .vault
+        .loaded_snapshot
+        .present()
+        .ok_or(VaultError::NotFound)?;
+    keys(vec![present.id.clone()])
+}
+
+fn named(call: &Call) -> Result<Option<Arc<LoadedSnapshot>>, VaultError> {
+    call.vault.needs_raft_storage()?;
+    Ok(call
+        .vault
+        .loaded_snapshot
+        .present()
+        .filter(|present| present.id == call.param("snapshot_id")))
+}
+
+async fn unload(call: Call) -> Result<(), VaultError> {
+    let query = call
+        .request
+        .query
+        .iter()
+        .map(|(name, text)| (name.clone(), json!(text)));
+    let force = Fields::of(Some(&query.collect())).boolean("force")?;
+    if named(&call)?.is_some_and(|present| present.is_loading()) && force != Some(true) {
+        return bad("the snapshot is still being loaded: force=true gives it up");
+    }
+    call.vault.loaded_snapshot.remove(call.param("snapshot_id"));
+    Ok(())
+}
+
+pub(in crate::vault) const LOADED_SNAPSHOT: Schema = Schema::new(
+    "LoadedSnapshot",
+    "snapshot_id       string!
+     status            string!  loading, ready or error.
+     error             string   Why it could not be loaded.
+     cluster_id        string!
+     created_at        time!    When it was loaded.
+     expires_at        time!    When it will be dropped.
+     auto_config_name  string   The schedule that stored it.
+     url               string   Where it is stored.",
+);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn by_itself(url: &str) -> Option<Origin> {
+        Some(Origin {
+            config_name: "nightly".to_owned(),
+            url: url.to_owned(),
+            by_itself: true,
+        })
+    }
+
+    #[test]
+    fn snapshot_whose_time_is_over_is_dropped_and_makes_room() {
+        let slot = SnapshotSlot::default();
+        drop(slot.begin("c".to_owned(), None).unwrap());
+        let stop = slot.present().unwrap().stop.clone();
+        assert!(slot.begin("c".to_owned(), None).is_err());
+        let mut held = lock(&slot.0);
+        let present = Arc::get_mut(held.present.as_mut().unwrap()).unwrap();
+        present.deadline = Instant::now();
+        drop(held);
+        assert!(slot.present().is_none());
+        assert!(stop.is_cancelled(), "nobody goes on loading it");
+        slot.begin("c".to_owned(), None).unwrap();
+    }
+
+    #[test]
+    fn snapshot_gives_way_to_what_the_cluster_writes() {
+        let slot = SnapshotSlot::default();
+        let loaded = slot.begin("c".to_owned(), None).unwrap();
+        let data = tempfile::tempdir().unwrap();
+        let roomy = Scratch::within(data.path(), || 0);
+        roomy.file(0).unwrap();
+        slot.tend(&roomy);
+        assert!(loaded.is_loading());
+        let full = Scratch::within(data.path(), || u64::MAX);
+        assert!(full.file(0).is_err());
+        slot.tend(&full);
+        assert!(loaded.stop.is_cancelled());
+        let reason = loaded.json()["error"].to_string();
+        assert!(reason.contains("not enough space"), "{reason}");
+    }
+
+    /// Its entries are nobody's business here.
+    async fn ready(loaded: &LoadedSnapshot) {
+        let node = crate::vault::tests::unsealed().await;
+        loaded.end(node.vault.session().await);
+    }
+
+    #[tokio::test]
+    async fn newest_of_a_schedule_takes_the_place_of_its_own_only() {
+        let slot = SnapshotSlot::default();
+        assert!(slot.gives_way_to("1", false));
+        let first = slot.begin("c".to_owned(), by_itself("1")).unwrap();
+        assert!(!slot.gives_way_to("1", true));
+        assert!(!slot.gives_way_to("2", false), "it is still being loaded");
+        assert!(slot.holds(&first));
+        slot.remove(&first.id);
+
+        let second = slot.begin("c".to_owned(), by_itself("2")).unwrap();
+        second.end(bad("the cloud is down"));
+        assert!(slot.gives_way_to("2", true), "it is tried again");
+        let third = slot.begin("c".to_owned(), by_itself("2")).unwrap();
+        slot.remove(&third.id);
+        assert!(!slot.gives_way_to("2", true), "somebody has unloaded it");
+
+        let loaded = slot.begin("c".to_owned(), None).unwrap();
+        ready(&loaded).await;
+        assert!(!slot.gives_way_to("3", false), "somebody has loaded it");
+        assert!(slot.begin("c".to_owned(), by_itself("3")).is_err());
+        let told = |by_itself| Value::Object(slot.as_of("nightly", by_itself));
+        assert_eq!(told(true), json!({"loading_error": SECOND}));
+        assert_eq!(told(false), json!({}));
+    }
+
+    #[tokio::test]
+    async fn snapshot_can_be_read_until_its_successor_is_ready() {
+        let slot = SnapshotSlot::default();
+        let first = slot.begin("c".to_owned(), by_itself("1")).unwrap();
+        ready(&first).await;
+        assert!(!slot.gives_way_to("1", true));
+        assert!(slot.gives_way_to("2", false));
+
+        let lost = slot.begin("c".to_owned(), by_itself("2")).unwrap();
+        assert!(!slot.gives_way_to("3", false), "one after the other");
+        assert!(slot.ready(&first.id).is_ok());
+        lost.end(bad("the cloud is down"));
+        assert!(slot.ready(&first.id).is_ok());
+        let told = slot.as_of("nightly", true);
+        assert_eq!(told["loaded_snapshot_id"], json!(first.id));
+        assert_eq!(told["loading_error"], json!("the cloud is down"));
+
+        assert!(slot.gives_way_to("2", true), "it is tried again");
+        let second = slot.begin("c".to_owned(), by_itself("2")).unwrap();
+        assert!(!slot.as_of("nightly", true).contains_key("loading_error"));
+        ready(&second).await;
+        assert!(slot.ready(&second.id).is_ok());
+        assert!(slot.ready(&first.id).is_err());
+
+        // What was being loaded is all that there is, if the other is unloaded.
+        let third = slot.begin("c".to_owned(), by_itself("3")).unwrap();
+        slot.remove(&second.id);
+        assert!(slot.holds(&third));
+        slot.clear();
+        assert!(slot.present().is_none());
+    }
+
+    #[tokio::test]
+    async fn successor_is_given_up_first_when_the_disk_is_full() {
+        let slot = SnapshotSlot::default();
+        let first = slot.begin("c".to_owned(), by_itself("1")).unwrap();
+        ready(&first).await;
+        let second = slot.begin("c".to_owned(), by_itself("2")).unwrap();
+        let data = tempfile::tempdir().unwrap();
+        let full = Scratch::within(data.path(), || u64::MAX);
+        assert!(full.file(0).is_err());
+        slot.tend(&full);
+        assert!(second.has_failed() && slot.ready(&first.id).is_ok());
+        slot.tend(&full);
+        assert!(slot.ready(&first.id).is_err());
+    }
+}

@@ -1,0 +1,243 @@
+//! `sys/storage/raft/autopilot/…`: how the members are doing, and the policy
+//! about them. The policy is an entry of the barrier, where OpenBao has it, so
+//! that it comes to every node and into every archive.
+
+use std::sync::Arc;
+
+use crate::logical::{Body, Fields, Schema, bad, data};
+use crate::membership::{AutopilotConfig, AutopilotUpdate};
+use crate::types::StoredValue;
+use crate::vault::cluster::autopilot_state::state_json;
+use crate::vault::lifecycle::seal_state::Unsealed;
+use crate::vault::pipeline::{Call, Route};
+use crate::vault::storage::{Committed, Session};
+use crate::vault::{Request, Response, Vault, VaultError, lock, object};
+
+/// The policy, JSON.
+pub(in crate::vault) const AUTOPILOT: &str = "core/raft/autopilot/configuration";
+
+pub(in crate::vault) fn routes() -> Vec<Route> {
+    vec![
+        Route::new("storage/raft/autopilot/state")
+            .on_active()
+            .read("raft-read-autopilot-state", "Read each server's health.")
+            .returns(AUTOPILOT_STATE)
+            .responds(404, Body::ERRORS)
+            .run(read_state),
+        Route::new("storage/raft/autopilot/configuration")
+            .on_active()
+            .read("raft-read-autopilot-configuration", "Read the settings.")
+            .returns(AUTOPILOT_CONFIGURATION)
+            .responds(404, Body::ERRORS)
+            .run(read_config)
+            .write("raft-configure-autopilot", "Change the given settings.")
+            .takes(AUTOPILOT_UPDATE)
+            .run(async |call| {
+                call.vault
+                    .update_autopilot(&call.session, &call.request)
+                    .await
+            }),
+    ]
+}
+
+impl Vault {
+    // Until somebody has set one, the configuration file's counts.
+    async fn autopilot_config(
+        &self,
+        session: &Session,
+    ) -> Result<(AutopilotConfig, Option<StoredValue>), VaultError> {
+        match session.stored(AUTOPILOT).await? {
+            None => Ok((self.autopilot_initial.clone(), None)),
+            Some(stored) => {
+                let json = session.decrypt(AUTOPILOT, &stored)?;
+                let config = parse(&json).unwrap_or_else(|| {
+                    tracing::warn!("the stored autopilot configuration makes no sense: kept back");
+                    self.backend.autopilot()
+                });
+                Ok((config, Some(stored)))
+            }
+        }
+    }
+
+    async fn update_autopilot(
+        &self,
+        session: &Session,
+        request: &Request,
+    ) -> Result<Option<Response>, VaultError> {
+        if self.options.autopilot_is_off {
+            return bad("autopilot is turned off on the active node (BAO_RAFT_AUTOPILOT_DISABLE)");
+        }
+        let update = update_of(Fields::of(request.body.as_ref()))?;
+        let (present, stored) = self.autopilot_config(session).await?;
+        let config = match update.applied_to(&present) {
+            Ok(config) => config,
+            Err(error) => return bad(error.to_string()),
+        };
+        let mut batch = session.batch();
+        batch.expect(AUTOPILOT, stored.as_deref());
+        batch.put(AUTOPILOT, &encode(&config));
+        match self.commit_queued(batch).await? {
+            Committed::Conflict => Ok(None),
+            Committed::Applied => {
+                tracing::info!(?config, "autopilot configured");
+                self.follow_autopilot(&session.unsealed).await;
+                Ok(Some(Response::default()))
+            }
+        }
+    }
+
+    /// Uses the policy that storage holds by now, here too: this node may lead
+    /// next, or a restore may have brought another.
+    pub(in crate::vault) async fn follow_autopilot(&self, unsealed: &Arc<Unsealed>) {
+        // One at a time, each over a newer picture than the one before.
+        let _turn = self.autopilot_turn.lock().await;
+        let session = &Session {
+            reader: self.backend.local(),
+            unsealed: Arc::clone(unsealed),
+        };
+        let Ok(stored) = session.stored(AUTOPILOT).await else {
+            return;
+        };
+        let followed = {
+            let mut state = lock(&self.active_state);
+            std::mem::replace(&mut state.autopilot, stored.clone())
+        };
+        if followed == stored {
+            return;
+        }
+        match self.autopilot_config(session).await {
+            Ok((config, _)) => self.backend.set_autopilot(config),
+            Err(error) => tracing::warn!(%error, "read the autopilot configuration"),
+        }
+    }
+}
+
+/// As it is stored.
+pub(in crate::vault) fn encode(config: &AutopilotConfig) -> Vec<u8> {
+    serde_json::to_vec(config).expect("plain fields always encode")
+}
+
+/// `None` also when no request would have been allowed to set it.
+fn parse(json: &[u8]) -> Option<AutopilotConfig> {
+    let config: AutopilotConfig = serde_json::from_slice(json).ok()?;
+    config.validate().is_ok().then_some(config)
+}
+
+fn update_of(fields: Fields<'_>) -> Result<AutopilotUpdate, VaultError> {
+    Ok(AutopilotUpdate {
+        cleanup_dead_servers: fields.boolean("cleanup_dead_servers")?,
+        dead_server_last_contact_threshold: fields.seconds("dead_server_last_contact_threshold")?,
+        last_contact_threshold: fields.seconds("last_contact_threshold")?,
+        max_trailing_logs: fields.count("max_trailing_logs")?,
+        min_quorum: fields.count("min_quorum")?,
+        server_stabilization_time: fields.seconds("server_stabilization_time")?,
+        disable_upgrade_migration: fields.boolean("disable_upgrade_migration")?,
+    })
+}
+
+async fn read_state(Call { vault, .. }: Call) -> Result<Response, VaultError> {
+    if vault.options.autopilot_is_off {
+        return Err(VaultError::NotFound);
+    }
+    Ok(data(state_json(
+        &vault.backend.cluster_health()?,
+        &vault.options.version,
+    )))
+}
+
+async fn read_config(Call { vault, session, .. }: Call) -> Result<Response, VaultError> {
+    if vault.options.autopilot_is_off {
+        return Err(VaultError::NotFound);
+    }
+    let (config, _) = vault.autopilot_config(&session).await?;
+    Ok(data(object(serde_json::json!(config))))
+}
+
+const AUTOPILOT_UPDATE: Schema = Schema::new(
+    "AutopilotUpdate",
+    "cleanup_dead_servers                boolean
+     dead_server_last_contact_threshold  duration
+     last_contact_threshold              duration
+     max_trailing_logs                   integer
+     min_quorum                          integer
+     server_stabilization_time           duration
+     disable_upgrade_migration           boolean",
+);
+const AUTOPILOT_CONFIGURATION: Schema = Schema::new(
+    "AutopilotConfiguration",
+    "cleanup_dead_servers                boolean!
+     dead_server_last_contact_threshold  string!
+     last_contact_threshold              string!
+     max_trailing_logs                   integer!
+     min_quorum                          integer!
+     server_stabilization_time           string!
+     disable_upgrade_migration           boolean   Omitted if false.",
+);
+const AUTOPILOT_STATE: Schema = Schema::new(
+    "AutopilotState",
+    "healthy                       boolean!
+     failure_tolerance             integer!
+     leader                        string!
+     voters                        [string]!
+     non_voters                    [string]
+     servers                       {AutopilotServer}!
+     optimistic_failure_tolerance  integer             Counts zone standbys too.
+     redundancy_zones              {AutopilotZone}
+     upgrade_info                  AutopilotUpgrade",
+)
+.with(&[AUTOPILOT_SERVER, AUTOPILOT_ZONE, AUTOPILOT_UPGRADE]);
+const AUTOPILOT_SERVER: Schema = Schema::new(
+    "AutopilotServer",
+    "id                 string!
+     name               string!
+     address            string!
+     node_status        string!   alive or left.
+     last_contact       string!
+     last_term          integer!
+     last_index         integer!
+     healthy            boolean!
+     stable_since       time!
+     status             string!   leader, voter or non-voter.
+     version            string!
+     node_type          string!   voter, non-voter, zone-voter, zone-extra-voter or zone-standby.
+     redundancy_zone    string
+     upgrade_version    string    The version that autopilot compares.
+     receives_snapshot  boolean
+     repair             object    Log entries that it is repairing.",
+);
+const AUTOPILOT_ZONE: Schema = Schema::new(
+    "AutopilotZone",
+    "servers            [string]
+     voters             [string]
+     failure_tolerance  integer",
+);
+const AUTOPILOT_UPGRADE: Schema = Schema::new(
+    "AutopilotUpgrade",
+    "status                        string!
+     target_version                string    The newest.
+     target_version_voters         [string]
+     target_version_non_voters     [string]
+     target_version_read_replicas  [string]  They never vote.
+     other_version_voters          [string]
+     other_version_non_voters      [string]
+     other_version_read_replicas   [string]
+     redundancy_zones              object    The same fields per zone.",
+);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_policy_that_nobody_could_have_set_is_not_used() {
+        let sound = AutopilotConfig::default();
+        assert_eq!(parse(&encode(&sound)), Some(sound.clone()));
+        let unsound = AutopilotConfig {
+            cleanup_dead_servers: true,
+            min_quorum: 0,
+            ..sound
+        };
+        assert_eq!(parse(&encode(&unsound)), None);
+        assert_eq!(parse(b"no"), None);
+    }
+}

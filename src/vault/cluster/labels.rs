@@ -1,0 +1,71 @@
+//! What the members say of themselves, kept in storage: a leader that has not
+//! met one that is gone knows it from there.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::membership::{Label, Labels};
+use crate::vault::lifecycle::seal_state::Unsealed;
+use crate::vault::storage::{Committed, Session};
+use crate::vault::{Vault, VaultError, lock};
+
+/// JSON by `node_id`; there only where zones or versions make a difference.
+const LABELS: &str = "core/raft/autopilot/members";
+/// Longer than a write takes while there is a quorum.
+const KEPT_WITHIN: Duration = Duration::from_secs(1);
+
+impl Vault {
+    /// Uses what storage holds by now; the active node adds what it has heard.
+    pub(in crate::vault) async fn follow_labels(&self, unsealed: &Arc<Unsealed>) {
+        let session = Session {
+            reader: self.backend.local(),
+            unsealed: Arc::clone(unsealed),
+        };
+        let keeping = self.exchange_labels(&session);
+        match tokio::time::timeout(KEPT_WITHIN, keeping).await {
+            // Late is not lost: it is looked at again.
+            Ok(Ok(())) | Err(_) => {}
+            Ok(Err(error)) => tracing::debug!(%error, "keep what the members say of themselves"),
+        }
+    }
+
+    async fn exchange_labels(&self, session: &Session) -> Result<(), VaultError> {
+        let stored = session.stored(LABELS).await?;
+        let recorded: Labels = match &stored {
+            Some(stored) => {
+                serde_json::from_slice(&session.decrypt(LABELS, stored)?).unwrap_or_default()
+            }
+            None => Labels::default(),
+        };
+        let known = std::mem::replace(&mut lock(&self.active_state).labels, stored.clone());
+        if known != stored {
+            self.backend.set_labels(recorded.clone());
+        }
+        if !self.is_active() {
+            return Ok(());
+        }
+        let mut said = self.backend.labels();
+        // A member that this leader knows nothing of yet is not forgotten.
+        for server in self.backend.servers().1 {
+            if let Some(label) = recorded.get(&server.node_id) {
+                said.entry(server.node_id).or_insert_with(|| label.clone());
+            }
+        }
+        let versions: BTreeSet<&str> = said.values().map(Label::version_text).collect();
+        let is_of_use = 1 < versions.len() || said.values().any(Label::is_chosen);
+        if said.is_empty() || said == recorded || (stored.is_none() && !is_of_use) {
+            return Ok(());
+        }
+        let mut batch = session.batch();
+        batch.expect(LABELS, stored.as_deref());
+        batch.put(
+            LABELS,
+            &serde_json::to_vec(&said).expect("texts always encode"),
+        );
+        match self.commit(batch).await? {
+            // Looked at again when this node has caught up.
+            Committed::Applied | Committed::Conflict => Ok(()),
+        }
+    }
+}

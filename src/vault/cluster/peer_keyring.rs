@@ -1,0 +1,301 @@
+//! The peers' TLS keyring: every unsealed node uses what storage holds, and the
+//! active one renews it. What is due, `membership::rotation` decides.
+
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use serde_json::{Value, json};
+
+use crate::barrier::UnsealKey;
+use crate::logical::data;
+use crate::membership::rotation::{Phase, Step};
+use crate::membership::{Keyring, KeyringWatch, MemberKey, PeerKeys, Rotation};
+use crate::physical::Reader;
+use crate::types::{LogIndex, Millis, StoredValue};
+use crate::vault::lifecycle::seal_state::Unsealed;
+use crate::vault::storage::{
+    Batch, Committed, PEER_KEYRING, SUCCESSION, Session, decryption_failed,
+};
+use crate::vault::{Response, Vault, VaultError, lock, object};
+
+/// How often storage and the other members are looked at.
+const POLL: Duration = Duration::from_millis(500);
+
+/// What is remembered of the stored keyring.
+pub(in crate::vault) struct PeerKeyringState {
+    begun: Instant,
+    watch: KeyringWatch,
+    used: Option<StoredValue>,
+}
+
+impl Default for PeerKeyringState {
+    fn default() -> Self {
+        Self {
+            begun: Instant::now(),
+            watch: KeyringWatch::default(),
+            used: None,
+        }
+    }
+}
+
+impl PeerKeyringState {
+    // Steady, whatever becomes of the clock.
+    fn now(&self) -> Millis {
+        Millis(u64::try_from(self.begun.elapsed().as_millis()).unwrap_or(u64::MAX))
+    }
+}
+
+/// The keyring as one picture of storage has it.
+struct Stored {
+    value: StoredValue,
+    keyring: Keyring,
+    index: u64,
+}
+
+/// Follows storage until the vault is gone.
+pub(in crate::vault) async fn watch(vault: Weak<Vault>) {
+    loop {
+        tokio::time::sleep(POLL).await;
+        let Some(vault) = vault.upgrade() else { return };
+        let Some(unsealed) = vault.unsealed.load_full() else {
+            continue;
+        };
+        if vault.follow_successor(&unsealed).await {
+            continue;
+        }
+        if let Err(error) = vault.follow_peer_keyring(&unsealed).await {
+            // Another cluster's storage, most likely: the vault is about to seal.
+            tracing::debug!(%error, "follow the raft TLS keyring");
+        }
+    }
+}
+
+/// What the node below speaks with its peers by.
+async fn peer_keys(reader: &dyn Reader, unsealed: &Unsealed) -> Result<PeerKeys, VaultError> {
+    let stored = reader.value(PEER_KEYRING).await?;
+    let missing = || VaultError::Internal(format!("{PEER_KEYRING} is missing"));
+    let keyring = unsealed
+        .barrier
+        .decrypt(PEER_KEYRING, &stored.ok_or_else(missing)?);
+    let succession = reader.value(SUCCESSION).await?;
+    Ok(PeerKeys {
+        keyring: keyring.map_err(decryption_failed)?,
+        as_of: LogIndex(reader.applied_index()),
+        member_key: Some(MemberKey::derived_from(unsealed.unseal_key.as_bytes())),
+        succession: succession.map(|word| word.to_vec()).unwrap_or_default(),
+    })
+}
+
+impl Vault {
+    /// As [`peer_keys`]; an empty keyring where storage has none yet: nobody
+    /// bootstrapped raft over it, or its entries came from an archive or a
+    /// migration.
+    pub(in crate::vault) async fn keys_for_peers(
+        &self,
+        reader: &dyn Reader,
+        unsealed: &Unsealed,
+    ) -> Result<PeerKeys, VaultError> {
+        if reader.value(PEER_KEYRING).await?.is_none() {
+            return Ok(PeerKeys::from(Vec::new()));
+        }
+        peer_keys(reader, unsealed).await
+    }
+
+    /// A keyring that nobody knows: with it a member can still ask the others for
+    /// theirs.
+    pub(in crate::vault) fn keys_to_ask_with(&self, unseal_key: &UnsealKey) -> PeerKeys {
+        PeerKeys {
+            member_key: Some(MemberKey::derived_from(unseal_key.as_bytes())),
+            ..PeerKeys::from((self.parts.generate_peer_keyring)())
+        }
+    }
+
+    async fn follow_peer_keyring(&self, unsealed: &Arc<Unsealed>) -> Result<(), VaultError> {
+        let session = Session {
+            reader: self.backend.local(),
+            unsealed: Arc::clone(unsealed),
+        };
+        let Some(stored) = stored_keyring(&session).await? else {
+            return Ok(());
+        };
+        if lock(&self.peer_keyring).used.as_ref() != Some(&stored.value) {
+            let keys = peer_keys(session.reader.as_ref(), unsealed).await?;
+            self.backend.set_tls_keyring(keys)?;
+            lock(&self.peer_keyring).used = Some(stored.value.clone());
+            self.follow_cluster_info(&session).await;
+        }
+        let is_new = {
+            let mut state = lock(&self.peer_keyring);
+            let now = state.now();
+            state.watch.note(&stored.keyring, now)
+        };
+        if is_new {
+            tracing::info!(phase = %stored.keyring.phase(), dials = stored.keyring.active_key_id,
+                keys = stored.keyring.keys.len(), "raft TLS keyring in use");
+        }
+        if self.is_active() && !lock(&self.restore_trace).is_under_way() {
+            self.renew_peer_keyring(&session, &stored).await?;
+        }
+        Ok(())
+    }
+
+    /// The name and id that clients see change without the barrier's keys: the
+    /// founder of a cluster from an archive writes them with the peers' keyring, and a
+    /// restored archive brings its own.
+    pub(in crate::vault) async fn follow_cluster_info(&self, session: &Session) {
+        let held = &session.unsealed;
+        let _guard = self.lifecycle.lock().await;
+        let now = self.unsealed.load_full();
+        if now.is_some_and(|now| Arc::ptr_eq(&now, held))
+            && let Ok(opened) = self.reopen(held, session.reader.as_ref()).await
+            && opened.cluster.id != held.cluster.id
+        {
+            self.unsealed.store(Some(Arc::new(opened)));
+        }
+    }
+
+    async fn renew_peer_keyring(
+        &self,
+        session: &Session,
+        stored: &Stored,
+    ) -> Result<(), VaultError> {
+        let behind = self.backend.members_without(stored.keyring.digest());
+        let seen = {
+            let state = lock(&self.peer_keyring);
+            let age = age_by_clock(&stored.keyring);
+            state.watch.observe(state.now(), age, behind.is_empty())
+        };
+        let Some(step) = self.rotation().due(&stored.keyring, &seen) else {
+            return Ok(());
+        };
+        if step != Step::Offer && !behind.is_empty() {
+            tracing::warn!(
+                members = behind.join(", "),
+                "the rotation of the raft TLS key goes on without members that do not follow: \
+                 they ask for the keyring when they are back"
+            );
+        }
+        self.take_step(session, stored, step).await.map(drop)
+    }
+
+    async fn take_step(
+        &self,
+        session: &Session,
+        stored: &Stored,
+        step: Step,
+    ) -> Result<Committed, VaultError> {
+        let next = match step {
+            Step::Offer => {
+                // It takes some milliseconds of a processor.
+                let made = tokio::task::spawn_blocking(self.parts.generate_peer_keyring).await;
+                let made = made.map_err(|error| VaultError::Internal(error.to_string()))?;
+                let made = parsed(&made)?.keys.pop();
+                let key = made.ok_or_else(|| {
+                    VaultError::Internal("generate raft TLS key: no key".to_owned())
+                })?;
+                stored.keyring.offering(key, stored.index + 1)
+            }
+            Step::Activate => stored.keyring.activated(),
+            Step::Retire => stored.keyring.retired(),
+        };
+        let mut batch = Batch::new(&session.unsealed.barrier);
+        batch.expect(PEER_KEYRING, Some(&stored.value));
+        batch.put(PEER_KEYRING, &next.to_stored());
+        let digest = stored.keyring.digest();
+        if step == Step::Offer && self.backend.members_without(digest).is_empty() {
+            // Everybody has had the restored storage for a period.
+            batch.delete(SUCCESSION);
+        }
+        let committed = self.commit(batch).await?;
+        if committed == Committed::Applied {
+            let newest = next.newest().map_or("", |key| key.id.as_str());
+            tracing::info!(
+                key = newest,
+                "{}",
+                match step {
+                    Step::Offer => "raft TLS: a new key is offered to the members",
+                    Step::Activate => "raft TLS: members call each other with the new key",
+                    Step::Retire => "raft TLS: only the new key is accepted",
+                }
+            );
+        }
+        Ok(committed)
+    }
+
+    fn rotation(&self) -> Rotation {
+        let period = self.options.keyring_rotation_period.as_millis();
+        Rotation {
+            period: Millis(u64::try_from(period).unwrap_or(u64::MAX)),
+        }
+    }
+
+    /// `GET sys/storage/raft/keyring`: how far the rotation is. No secret.
+    pub(in crate::vault) async fn keyring_status(
+        &self,
+        session: &Session,
+    ) -> Result<Response, VaultError> {
+        let stored = stored_keyring(session).await?;
+        let keyring = stored.ok_or(VaultError::NotFound)?.keyring;
+        let key = |key: &crate::membership::KeyringKey| -> Value {
+            json!({"id": key.id, "created_time": key.created.to_string()})
+        };
+        Ok(data(object(json!({
+            "phase": keyring.phase().to_string(),
+            "active_key_id": keyring.active_key_id,
+            "keys": keyring.keys.iter().map(key).collect::<Vec<_>>(),
+            "rotation_period": self.options.keyring_rotation_period.as_secs(),
+            "waiting_for": self.backend.members_without(keyring.digest()),
+        }))))
+    }
+
+    /// `POST sys/storage/raft/keyring/rotate`: now instead of when the period
+    /// is over. One that is under way is not begun again. `None` asks for
+    /// another try.
+    ///
+    /// # Errors
+    /// `BadRequest` during a restore, which keeps the keyring it began with.
+    pub(in crate::vault) async fn rotate_keyring(
+        &self,
+        session: &Session,
+    ) -> Result<Option<Response>, VaultError> {
+        lock(&self.restore_trace).refuse_if_under_way()?;
+        let stored = stored_keyring(session).await?.ok_or(VaultError::NotFound)?;
+        if stored.keyring.phase() != Phase::Settled {
+            return Ok(Some(Response::default()));
+        }
+        match self.take_step(session, &stored, Step::Offer).await? {
+            Committed::Applied => Ok(Some(Response::default())),
+            Committed::Conflict => Ok(None),
+        }
+    }
+}
+
+async fn stored_keyring(session: &Session) -> Result<Option<Stored>, VaultError> {
+    let Some(value) = session.stored(PEER_KEYRING).await? else {
+        return Ok(None);
+    };
+    let json = session.decrypt(PEER_KEYRING, &value)?;
+    Ok(Some(Stored {
+        keyring: parsed(&json)?,
+        index: session.reader.applied_index(),
+        value,
+    }))
+}
+
+fn parsed(json: &[u8]) -> Result<Keyring, VaultError> {
+    Keyring::parse(json).map_err(|error| VaultError::Internal(error.to_string()))
+}
+
+/// 0 for a key that this node's clock calls one of the future.
+fn age_by_clock(keyring: &Keyring) -> Millis {
+    let created = keyring.newest().map_or(0, |key| key.created.seconds);
+    let now = SystemTime::now().duration_since(UNIX_EPOCH);
+    let now = now.map_or(0, |since| {
+        i64::try_from(since.as_secs()).unwrap_or(i64::MAX)
+    });
+    Millis(
+        u64::try_from(now.saturating_sub(created))
+            .unwrap_or(0)
+            .saturating_mul(1000),
+    )
+}

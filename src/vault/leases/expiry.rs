@@ -1,0 +1,254 @@
+//! The active node ends what is due: tokens whose leases have run out, and what
+//! is left of revoked ones.
+//!
+//! In memory is when to look at which lease again, never more: what is done
+//! follows from storage. Each lease that is written is looked at, and all of them
+//! once when a node becomes active or the state was replaced. Tokens are refused
+//! by their leases, not by this: late is untidy, not unsafe.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, Weak};
+use std::time::{Duration, SystemTime};
+
+use crate::types::{Operation, Transaction};
+use crate::vault::mounts::mount_paths::keys_below;
+use crate::vault::storage::{Committed, Session};
+use crate::vault::tokens::{LEASES, Lifetime, is_due};
+use crate::vault::{Vault, VaultError, lock};
+
+const INTERVAL: Duration = Duration::from_millis(500);
+/// How many leases are read at a time …
+const READ_MAX: usize = 2000;
+/// … and how many tokens end.
+const ENDED_MAX: usize = 256;
+/// What failed is tried again after this.
+const PAUSE: Duration = Duration::from_secs(10);
+
+/// When to look at which lease.
+#[derive(Default)]
+pub(in crate::vault) struct Expiry(Mutex<Agenda>);
+
+#[derive(Default)]
+struct Agenda {
+    // The term and the state that it was made for; `None`: not active.
+    made_for: Option<(u64, u64)>,
+    times: BTreeSet<(SystemTime, String)>,
+    // The same, by lease: each is there once, however often it is written.
+    by_lease: BTreeMap<String, SystemTime>,
+    // Of writes that may still take effect.
+    in_doubt: BTreeSet<String>,
+}
+
+impl Agenda {
+    /// The earlier time counts: then it is seen what became of the lease.
+    fn add(&mut self, time: SystemTime, lease: String) {
+        if let Some(known) = self.by_lease.get_mut(&lease) {
+            if *known <= time {
+                return;
+            }
+            self.times.remove(&(*known, lease.clone()));
+            *known = time;
+        } else {
+            self.by_lease.insert(lease.clone(), time);
+        }
+        self.times.insert((time, lease));
+    }
+}
+
+impl Expiry {
+    /// Leases that a transaction writes.
+    pub(in crate::vault) fn leases_in(&self, transaction: &Transaction) -> Vec<String> {
+        let operations = transaction.operations.iter();
+        let leases = operations.filter_map(|operation| match operation {
+            Operation::Put { key, .. } if key.starts_with(LEASES) => Some(key.clone()),
+            _ => None,
+        });
+        leases.collect()
+    }
+
+    /// At the next opportunity. Whoever is not active finds them when it is.
+    pub(in crate::vault) fn look_at(&self, leases: Vec<String>) {
+        if !leases.is_empty() {
+            self.add(leases.into_iter().map(|key| (SystemTime::UNIX_EPOCH, key)));
+        }
+    }
+
+    /// Once it is decided what became of the write that has them.
+    pub(in crate::vault) fn doubt(&self, leases: &[String]) {
+        lock(&self.0).in_doubt.extend(leases.iter().cloned());
+    }
+
+    fn add(&self, leases: impl Iterator<Item = (SystemTime, String)>) {
+        let mut agenda = lock(&self.0);
+        if agenda.made_for.is_some() {
+            leases.for_each(|(time, lease)| agenda.add(time, lease));
+        }
+    }
+
+    /// All leases are looked at again.
+    pub(in crate::vault) fn begin_anew(&self) {
+        *lock(&self.0) = Agenda::default();
+    }
+
+    fn due(&self, now: SystemTime) -> Vec<String> {
+        let mut agenda = lock(&self.0);
+        let mut due = Vec::new();
+        while due.len() < READ_MAX
+            && let Some(first) = agenda.times.first()
+            && first.0 < now
+        {
+            if let Some((_, lease)) = agenda.times.pop_first() {
+                agenda.by_lease.remove(&lease);
+                due.push(lease);
+            }
+        }
+        due
+    }
+}
+
+pub(in crate::vault) async fn watch(vault: Weak<Vault>) {
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let Some(vault) = vault.upgrade() else { return };
+        if !vault.is_active() {
+            vault.expiry.begin_anew();
+        } else if let Err(error) = vault.end_what_is_due().await {
+            // Sealed, or another node is active: it will find the same.
+            tracing::debug!(%error, "end tokens that are due");
+        }
+    }
+}
+
+impl Vault {
+    pub(in crate::vault) async fn end_what_is_due(&self) -> Result<(), VaultError> {
+        self.settle_doubts().await?;
+        self.find_leases().await?;
+        let due = self.expiry.due(self.clock.now());
+        if due.is_empty() {
+            return Ok(());
+        }
+        let session = match self.session().await {
+            Ok(session) => session,
+            Err(error) => {
+                self.expiry.look_at(due);
+                return Err(error);
+            }
+        };
+        let mut ended = Vec::new();
+        for key in due {
+            if ended.len() < ENDED_MAX {
+                ended.extend(self.due_lease(&session, key).await);
+            } else {
+                self.expiry.look_at(vec![key]);
+            }
+        }
+        let names: Vec<String> = ended.iter().filter_map(|key| name_of(key)).collect();
+        if self.revoke_trees(names, true).await.is_err() && self.is_active() {
+            // One that cannot be read must not keep the others.
+            for key in &ended {
+                let name = name_of(key).into_iter().collect();
+                if let Err(error) = self.revoke_trees(name, true).await {
+                    tracing::warn!(%error, "end a token that is due");
+                    let later = (self.clock.now() + PAUSE, key.clone());
+                    self.expiry.add([later].into_iter());
+                }
+            }
+        }
+        self.forget_leases_without_token(&ended).await
+    }
+
+    /// Writes take effect in order: behind one more, those in doubt are decided.
+    async fn settle_doubts(&self) -> Result<(), VaultError> {
+        let leases = Vec::from_iter(std::mem::take(&mut lock(&self.expiry.0).in_doubt));
+        if leases.is_empty() {
+            return Ok(());
+        }
+        let behind = self.backend.commit(Transaction::default()).await;
+        behind.inspect_err(|_| self.expiry.doubt(&leases))?;
+        self.expiry.look_at(leases);
+        Ok(())
+    }
+
+    /// All there are, once.
+    async fn find_leases(&self) -> Result<(), VaultError> {
+        let term = self.backend.leadership().borrow().term;
+        let state = (term, self.backend.local().restore_epoch());
+        {
+            let mut agenda = lock(&self.expiry.0);
+            if agenda.made_for == Some(state) {
+                return Ok(());
+            }
+            // Before they are read: what is written meanwhile is added.
+            *agenda = Agenda {
+                made_for: Some(state),
+                in_doubt: std::mem::take(&mut agenda.in_doubt),
+                ..Agenda::default()
+            };
+        }
+        let found = match self.session().await {
+            Ok(session) => keys_below(&session, LEASES.to_owned()).await,
+            Err(error) => Err(error),
+        };
+        match found {
+            Ok(leases) => self.expiry.look_at(leases),
+            Err(error) => {
+                self.expiry.begin_anew();
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
+    /// The same lease, if it has run out; otherwise it is looked at when it has.
+    async fn due_lease(&self, session: &Session, key: String) -> Option<String> {
+        let now = self.clock.now();
+        let lifetime = match session.value(&key).await {
+            Ok(Some(json)) => Lifetime::parse(&json),
+            Ok(None) => return None,
+            Err(error) => Err(error),
+        };
+        match lifetime {
+            // Secrets of engines that are not here are not ours to revoke.
+            Ok(lifetime) if !lifetime.is_tokens => None,
+            Ok(lifetime) if is_due(lifetime.expires, now) => Some(key),
+            Ok(lifetime) => {
+                let again = lifetime.expires.map(|end| (end, key));
+                self.expiry.add(again.into_iter());
+                None
+            }
+            Err(error) => {
+                tracing::warn!(%error, "read a lease");
+                self.expiry.add([(now + PAUSE, key)].into_iter());
+                None
+            }
+        }
+    }
+
+    async fn forget_leases_without_token(&self, leases: &[String]) -> Result<(), VaultError> {
+        let session = self.session().await?;
+        for key in leases {
+            let Some(stored) = session.stored(key).await? else {
+                continue;
+            };
+            let lifetime = Lifetime::parse(&session.decrypt(key, &stored)?)?;
+            if !is_due(lifetime.expires, self.clock.now()) {
+                continue;
+            }
+            let Some(name) = name_of(key) else { continue };
+            let mut batch = session.batch();
+            batch.expect(&crate::vault::tokens::id_path(&name), None);
+            batch.expect(key, Some(&stored));
+            batch.delete(key);
+            if self.commit(batch).await? == Committed::Conflict {
+                self.expiry.look_at(vec![key.clone()]);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Of the token that a lease is of.
+pub(in crate::vault) fn name_of(lease: &str) -> Option<String> {
+    let (_, name) = lease.rsplit_once('/')?;
+    Some(name.to_owned()).filter(|name| !name.is_empty())
+}

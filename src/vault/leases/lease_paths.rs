@@ -1,0 +1,165 @@
+//! `sys/leases/…`: what ends by itself, by its lease. Only tokens have leases here;
+//! those of other secrets, out of another server's archive, are shown and left alone.
+
+use serde_json::json;
+
+use crate::logical::{Access, Body, Fields, Name, Schema, bad, data, keys};
+use crate::vault::leases::expiry::name_of;
+use crate::vault::mounts::mount_paths::keys_below;
+use crate::vault::pipeline::{Call, Route};
+use crate::vault::storage::Session;
+use crate::vault::tokens::{LEASES, Lifetime};
+use crate::vault::{Request, Response, Vault, VaultError, object, rfc3339};
+
+pub(in crate::vault) fn routes() -> Vec<Route> {
+    vec![
+        Route::new("leases/lookup")
+            .write("leases-read-lease", "Read a lease.")
+            .takes(LEASE_REQUEST)
+            .returns(LEASE)
+            .run(look_up),
+        Route::new("leases/lookup/{*prefix}")
+            .access(Access::Sudo)
+            .list("leases-look-up", "List the leases below a path.")
+            .run(list),
+        Route::new("leases/renew")
+            .write("leases-renew-lease", "Fails: renew tokens at auth/token.")
+            .takes(LEASE_REQUEST)
+            .run(renew),
+        Route::new("leases/renew/{*url_lease_id}")
+            .write("", "Fails: renew tokens at auth/token.")
+            .run(renew),
+        Route::new("leases/revoke")
+            .write("leases-revoke-lease", "Revoke a token and its descendants.")
+            .takes(LEASE_REQUEST)
+            .run(revoke),
+        Route::new("leases/revoke/{*url_lease_id}")
+            .write("", "Revoke a token and its descendants.")
+            .run(revoke),
+        Route::new("leases/revoke-prefix/{*prefix}")
+            .access(Access::Sudo)
+            .name(Name::PATH)
+            .write(
+                "leases-revoke-lease-with-prefix",
+                "Revoke all tokens that were issued below a path.",
+            )
+            .run(revoke_prefix),
+        Route::new("leases/revoke-force/{*prefix}")
+            .access(Access::Sudo)
+            .name(Name::PATH)
+            .write(
+                "leases-force-revoke-lease-with-prefix",
+                "The same as revoke-prefix.",
+            )
+            .run(revoke_prefix),
+        Route::new("leases/tidy")
+            .tolerate_slash()
+            .write("leases-tidy", "Delete leftovers of revoked tokens.")
+            .responds(202, Body::Data(Schema::NO_DATA))
+            .run(async |call| Ok(call.vault.begin_tidying())),
+    ]
+}
+
+impl Vault {
+    fn shown(&self, id: &str, lease: &Lifetime) -> Response {
+        data(object(json!({
+            "id": id,
+            "path": lease.path,
+            "issue_time": lease.issued.map(rfc3339),
+            "expire_time": lease.expires.map(rfc3339),
+            "last_renewal": lease.renewed.map(rfc3339),
+            "renewable": lease.is_renewable,
+            "ttl": lease.ttl(self.clock.now()),
+        })))
+    }
+
+    /// Ends all tokens that paths below this one gave out.
+    pub(in crate::vault) async fn revoke_leases_below(
+        &self,
+        session: &Session,
+        prefix: &str,
+    ) -> Result<Response, VaultError> {
+        let prefix = format!("{LEASES}{}/", prefix.trim_end_matches('/'));
+        let mut names = Vec::new();
+        for key in keys_below(session, prefix).await? {
+            let Some(json) = session.value(&key).await? else {
+                continue;
+            };
+            if Lifetime::parse(&json)?.is_tokens {
+                names.extend(name_of(&key));
+            }
+        }
+        self.revoke_trees(names, false).await?;
+        Ok(Response::default())
+    }
+}
+
+fn lease_id(request: &Request, in_path: &str) -> Result<String, VaultError> {
+    let fields = Fields::of(request.body.as_ref());
+    let id = match (in_path, fields.text("lease_id")?) {
+        ("", named) if named.is_empty() => fields.text("url_lease_id")?,
+        ("", named) => named,
+        (in_path, _) => in_path.to_owned(),
+    };
+    if id.is_empty() {
+        return bad("lease_id must be specified");
+    }
+    Ok(id)
+}
+
+/// The id that a call names, and its lease if there is one.
+async fn named(call: &Call) -> Result<(String, Option<Lifetime>), VaultError> {
+    let id = lease_id(&call.request, call.param("url_lease_id"))?;
+    let json = call.session.value(&format!("{LEASES}{id}")).await?;
+    Ok((id, json.map(|json| Lifetime::parse(&json)).transpose()?))
+}
+
+async fn list(call: Call) -> Result<Response, VaultError> {
+    let prefix = format!("{LEASES}{}", call.param("prefix"));
+    keys(call.session.reader.list(&prefix).await?)
+}
+
+async fn look_up(call: Call) -> Result<Response, VaultError> {
+    match named(&call).await? {
+        (id, Some(lease)) => Ok(call.vault.shown(&id, &lease)),
+        (_, None) => bad("invalid lease"),
+    }
+}
+
+async fn renew(call: Call) -> Result<(), VaultError> {
+    bad(match named(&call).await?.1 {
+        Some(lease) if lease.is_tokens => "tokens cannot be renewed through this endpoint",
+        Some(_) => "lease is not renewable",
+        None => "lease not found",
+    })
+}
+
+async fn revoke(call: Call) -> Result<(), VaultError> {
+    match named(&call).await? {
+        (id, Some(lease)) if lease.is_tokens => {
+            call.vault
+                .revoke_trees(name_of(&id).into_iter().collect(), false)
+                .await
+        }
+        (_, Some(_)) => bad("only leases of tokens can be revoked here"),
+        (_, None) => Ok(()),
+    }
+}
+
+async fn revoke_prefix(call: Call) -> Result<Response, VaultError> {
+    call.vault
+        .revoke_leases_below(&call.session, call.param("prefix"))
+        .await
+}
+
+const LEASE_REQUEST: Schema = Schema::new("LeaseRequest", "lease_id  string!");
+const LEASE: Schema = Schema::new(
+    "Lease",
+    "id            string!
+     path          string!
+     issue_time    time?!
+     expire_time   time?!
+     last_renewal  time?!
+     renewable     boolean!
+     ttl           integer!",
+);

@@ -1,0 +1,195 @@
+//! What holders of key shares agree on, each by giving one: new shares, or
+//! another root token.
+//!
+//! Only the active node knows of it, and only in memory: with leadership, and
+//! when the node seals, all of it is gone.
+
+use std::sync::MutexGuard;
+
+use zeroize::Zeroizing;
+
+use crate::barrier::{STORED_ROOT_KEY_PATH, UnsealKey};
+use crate::logical::{Fields, bad};
+use crate::seal::{Progress, Provided, SecretBytes};
+use crate::vault::lifecycle::new_shares::Rotation;
+use crate::vault::lifecycle::root_generation::RootGeneration;
+use crate::vault::lifecycle::unseal::{check_length, decode_share};
+use crate::vault::storage::Session;
+use crate::vault::{Request, Vault, VaultError, lock, uuid};
+
+/// Everything that is under way.
+#[derive(Default)]
+pub(in crate::vault) struct Consents {
+    pub(in crate::vault) rotation: Option<Rotation>,
+    pub(in crate::vault) root_generation: Option<RootGeneration>,
+}
+
+/// What shares are given for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::vault) enum Purpose {
+    NewShares,
+    /// That new shares have reached their holders.
+    Verification,
+    RootToken,
+}
+
+/// Shares that were given for one purpose, under one nonce.
+pub(in crate::vault) struct Consent {
+    purpose: Purpose,
+    nonce: String,
+    progress: Progress,
+}
+
+/// One share, as it was sent.
+pub(in crate::vault) struct GivenShare {
+    pub(in crate::vault) nonce: String,
+    key: Zeroizing<String>,
+}
+
+impl Consent {
+    pub(in crate::vault) fn new(purpose: Purpose, threshold: u8) -> Self {
+        Self {
+            purpose,
+            nonce: uuid(),
+            progress: Progress::new(usize::from(threshold)),
+        }
+    }
+
+    pub(in crate::vault) fn nonce(&self) -> &str {
+        &self.nonce
+    }
+
+    pub(in crate::vault) fn count(&self) -> usize {
+        self.progress.count()
+    }
+
+    pub(in crate::vault) fn required(&self) -> usize {
+        self.progress.threshold()
+    }
+
+    /// Forgets the shares; the next ones come under another nonce.
+    pub(in crate::vault) fn restart(&mut self) {
+        self.progress.reset();
+        self.nonce = uuid();
+    }
+
+    /// Takes a share; of the last one needed, gives what all of them make. They
+    /// are forgotten then, whether or not it is right.
+    ///
+    /// # Errors
+    /// `BadRequest` with a real server's texts.
+    pub(in crate::vault) fn give(
+        &mut self,
+        given: &GivenShare,
+    ) -> Result<Option<SecretBytes>, VaultError> {
+        let (what, during, sum) = match self.purpose {
+            Purpose::NewShares => ("rotation", "rotation", "combined key"),
+            Purpose::Verification => (
+                "this verify operation",
+                "verify operation",
+                "key for verification",
+            ),
+            Purpose::RootToken => (
+                "this root generation operation",
+                "generation operation",
+                "root key",
+            ),
+        };
+        let share = given.share()?;
+        if given.nonce != self.nonce {
+            return bad(format!(
+                "incorrect nonce supplied; nonce for {what} is {:?}",
+                self.nonce
+            ));
+        }
+        let count = self.count();
+        match self.progress.provide(share, String::new) {
+            Ok(Provided::Complete(combined)) => Ok(Some(combined)),
+            Ok(Provided::Pending) if self.count() == count => bad(format!(
+                "given key has already been provided during this {during}"
+            )),
+            Ok(Provided::Pending) => Ok(None),
+            Err(error) => bad(format!("failed to compute {sum}: {error}")),
+        }
+    }
+}
+
+impl GivenShare {
+    /// # Errors
+    /// `BadRequest` when a field is missing.
+    pub(in crate::vault) fn of(request: &Request, purpose: Purpose) -> Result<Self, VaultError> {
+        let fields = Fields::of(request.body.as_ref());
+        let (nonce, key) = (fields.text("nonce")?, Zeroizing::new(fields.text("key")?));
+        match (purpose, key.is_empty(), nonce.is_empty()) {
+            (Purpose::RootToken, _, true) => bad("nonce is required"),
+            (Purpose::RootToken, true, _) => bad("key is required"),
+            (_, true, _) => bad("missing required field 'key'"),
+            (_, _, true) => bad("missing required field 'nonce'"),
+            _ => Ok(Self { nonce, key }),
+        }
+    }
+
+    fn share(&self) -> Result<SecretBytes, VaultError> {
+        let share = decode_share(self.key.trim())?;
+        check_length(&share)?;
+        Ok(share)
+    }
+}
+
+impl Vault {
+    /// To begin something new, on the active node only: what ends its turn clears
+    /// everything afterwards.
+    ///
+    /// # Errors
+    /// `Standby`.
+    pub(in crate::vault) fn consents_to_begin(
+        &self,
+    ) -> Result<MutexGuard<'_, Consents>, VaultError> {
+        let consents = lock(&self.consents);
+        match self.is_active() {
+            true => Ok(consents),
+            false => Err(VaultError::Standby),
+        }
+    }
+}
+
+/// While what enough shares were given for is being done. No others count, and
+/// nobody can cancel it: that would deny what may be done already.
+pub(in crate::vault) fn refuse_while_done<T>() -> Result<T, VaultError> {
+    bad("enough key shares were given already: wait for what comes of it")
+}
+
+/// Why what enough shares were given for was not done. After other refusals
+/// clients and routers send the request again, and the last share would be taken
+/// for the first of another round.
+pub(in crate::vault) fn once_more(error: VaultError) -> VaultError {
+    match error {
+        VaultError::BadRequest(_) => error,
+        error => VaultError::BadRequest(format!("{error}: give the key shares again")),
+    }
+}
+
+/// Checks that shares together open the seal, as it is stored now.
+///
+/// That is not encrypted by the barrier: whoever can write to the storage can
+/// put a root key there that shares of their own open. So it must be this
+/// barrier's.
+///
+/// # Errors
+/// `BadRequest`, which begins with `refusal`.
+pub(in crate::vault) async fn must_open_seal(
+    session: &Session,
+    combined: &[u8],
+    refusal: &str,
+) -> Result<(), VaultError> {
+    let stored = session.stored(STORED_ROOT_KEY_PATH).await?;
+    let stored = stored.as_deref().unwrap_or_default();
+    let opened = UnsealKey::from_slice(combined).and_then(|key| key.open_root_key(stored));
+    let error = match opened {
+        Ok(root_key) if root_key == *session.unsealed.barrier.keyring().root_key() => return Ok(()),
+        Ok(_) => "it is not the one in use".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    tracing::warn!("enough key shares were given, and they do not open the seal");
+    bad(format!("{refusal}: {error}"))
+}

@@ -1,0 +1,248 @@
+//! `sys/init`: a new cluster of one node, in OpenBao's storage layout, so that
+//! an archive of it opens there too.
+
+use std::time::{Duration, SystemTime};
+
+use serde_json::json;
+use zeroize::Zeroizing;
+
+use crate::barrier::{
+    self, Barrier, KEYRING_PATH, Keyring, ROOT_KEY_PATH, RootKey, STORED_ROOT_KEY_PATH,
+    UNSEAL_KEY_PATH, UnsealKey,
+};
+use crate::logical::bad;
+use crate::physical::{PhysicalError, RaftRole};
+use crate::seal;
+use crate::vault::cluster::autopilot_paths::{AUTOPILOT, encode};
+use crate::vault::lifecycle::seal_state::SealConfig;
+use crate::vault::mounts::{MountEntry, Table};
+use crate::vault::policies::put_built_in;
+use crate::vault::storage::{
+    AUDIT, Batch, CLUSTER_INFO, Committed, INDEX_HEADER_KEY, LOCAL_AUDIT, PEER_KEYRING, SEAL_CONFIG,
+};
+use crate::vault::tokens;
+use crate::vault::{InitRequest, InitResponse, Vault, VaultError, lock, rfc3339, uuid};
+
+impl Vault {
+    /// `PUT sys/init`: keys and root token, once; sealed when it returns.
+    ///
+    /// # Errors
+    /// `AlreadyInitialized`; `TooMany` while another such request is under way;
+    /// `BadRequest` with a real server's texts, when a `retry_join` stanza leads to a
+    /// living cluster, and while an archive becomes the state of a new one.
+    pub async fn init(&self, request: InitRequest) -> Result<InitResponse, VaultError> {
+        let config = seal_config(&request)?;
+        self.may_init().await?;
+        let _turn = self.init_turn.try_lock().map_err(|_| {
+            VaultError::TooMany("another request to initialize this node is under way")
+        })?;
+        // Anybody may ask, and it takes a while: shares and joins do not wait for it.
+        self.refuse_beside_a_cluster().await?;
+        let _guard = self.lifecycle.lock().await;
+        self.may_init().await?;
+        let unseal_key = UnsealKey::generate();
+        let shares = split(&unseal_key, &config)?;
+        let keyring = Keyring::generate(RootKey::generate(), rfc3339(SystemTime::now()));
+        let barrier = Barrier::new(keyring).map_err(internal)?;
+
+        let mut batch = Batch::new(&barrier);
+        batch.expect(KEYRING_PATH, None);
+        put_seal(&mut batch, barrier.keyring(), &unseal_key, &config);
+        self.put_cluster(&mut batch)?;
+        put_tables(&mut batch);
+        put_built_in(&mut batch);
+        let salt = uuid();
+        batch.put(tokens::SALT, salt.as_bytes());
+        let root_token = tokens::put_root_token(&mut batch, &salt);
+
+        self.backend.bootstrap(*barrier::random_bytes()).await?;
+        let written = self.commit(batch).await;
+        if written.is_ok() {
+            self.make_known().await;
+        }
+        // Sealed until the first shares come: out of raft again.
+        self.backend.stop().await;
+        match written? {
+            Committed::Applied => Ok(InitResponse { shares, root_token }),
+            Committed::Conflict => Err(VaultError::Physical(PhysicalError::Refused {
+                reason: "cluster already has state".to_owned(),
+            })),
+        }
+    }
+
+    /// As far as this node knows.
+    async fn may_init(&self) -> Result<(), VaultError> {
+        if self.initialized().await {
+            return Err(VaultError::AlreadyInitialized);
+        }
+        self.refuse_migrating().await?;
+        lock(&self.restore_trace).refuse_if_under_way()
+    }
+
+    fn put_cluster(&self, batch: &mut Batch<'_>) -> Result<(), VaultError> {
+        let name = self.options.cluster_name.clone();
+        let name = name.unwrap_or_else(|| format!("vault-cluster-{}", random_hex()));
+        let info = json!({"name": name, "id": uuid()}).to_string();
+        batch.put(CLUSTER_INFO, info.as_bytes());
+        batch.put(INDEX_HEADER_KEY, uuid().as_bytes());
+        if self.backend.raft_role() == RaftRole::None {
+            return Ok(());
+        }
+        batch.put(AUTOPILOT, &encode(&self.autopilot_initial));
+        let peer_keyring = Zeroizing::new((self.parts.generate_peer_keyring)());
+        if peer_keyring.is_empty() {
+            return Err(VaultError::Internal("generate peer TLS keyring".to_owned()));
+        }
+        batch.put(PEER_KEYRING, &peer_keyring);
+        Ok(())
+    }
+}
+
+pub(in crate::vault) fn seal_config(request: &InitRequest) -> Result<SealConfig, VaultError> {
+    let (pgp, recovery): (Vec<&str>, Vec<&str>) = request
+        .unsupported
+        .iter()
+        .map(String::as_str)
+        .partition(|name| name.contains("pgp") && !name.starts_with("recovery"));
+    if !recovery.is_empty() {
+        return bad(format!(
+            "parameters {} not applicable to seal type shamir",
+            recovery.join(",")
+        ));
+    }
+    let invalid = |text: &str| bad(format!("invalid seal configuration: {text}"));
+    let (shares, threshold) = (request.secret_shares, request.secret_threshold);
+    if shares < 1 {
+        return invalid("shares must be at least one");
+    }
+    if threshold < 1 {
+        return invalid("threshold must be at least one");
+    }
+    if 1 < shares && threshold == 1 {
+        return invalid("threshold must be greater than one for multiple shares");
+    }
+    let Ok(shares) = u8::try_from(shares) else {
+        return invalid("shares must be less than 256");
+    };
+    let Ok(threshold) = u8::try_from(threshold) else {
+        return invalid("threshold must be less than 256");
+    };
+    if shares < threshold {
+        return invalid("threshold cannot be larger than shares");
+    }
+    if !pgp.is_empty() {
+        return invalid(&format!("{} is not supported", pgp.join(",")));
+    }
+    Ok(SealConfig::shamir(shares, threshold))
+}
+
+/// Makes the shares of an unseal key.
+pub(in crate::vault) fn split(
+    unseal_key: &UnsealKey,
+    config: &SealConfig,
+) -> Result<Vec<Zeroizing<Vec<u8>>>, VaultError> {
+    // A single share is the key itself, as everywhere in this format.
+    if config.secret_shares == 1 {
+        return Ok(vec![Zeroizing::new(unseal_key.as_bytes().to_vec())]);
+    }
+    let fill = |bytes: &mut [u8]| aws_lc_rs::rand::fill(bytes).is_ok();
+    let shares = usize::from(config.secret_shares);
+    let threshold = usize::from(config.secret_threshold);
+    seal::split(unseal_key.as_bytes(), shares, threshold, fill).map_err(internal)
+}
+
+/// The keys of a cluster, each under the one that opens it.
+pub(in crate::vault) fn put_seal(
+    batch: &mut Batch<'_>,
+    keyring: &Keyring,
+    unseal_key: &UnsealKey,
+    config: &SealConfig,
+) {
+    let json = serde_json::to_vec(config).expect("plain fields always encode");
+    batch.put_plain(SEAL_CONFIG, json);
+    batch.put_plain(
+        STORED_ROOT_KEY_PATH,
+        unseal_key.seal_root_key(keyring.root_key()),
+    );
+    batch.put_plain(KEYRING_PATH, keyring.seal());
+    batch.put(ROOT_KEY_PATH, &keyring.root_key_entry());
+    batch.put(UNSEAL_KEY_PATH, unseal_key.as_bytes());
+}
+
+fn put_tables(batch: &mut Batch<'_>) {
+    let system = MountEntry::new(
+        Table::Secret,
+        "sys/",
+        "system",
+        "system endpoints used for control, policy and debugging",
+    );
+    let identity = MountEntry::new(Table::Secret, "identity/", "identity", "identity store");
+    let cubbyhole = MountEntry::new(
+        Table::LocalSecret,
+        "cubbyhole/",
+        "cubbyhole",
+        "per-token private secret storage",
+    );
+    let token = MountEntry::new(Table::Auth, "token/", "token", "token based credentials");
+    let entries = [
+        system
+            .with("seal_wrap", json!(true))
+            .with("config", json!({"passthrough_request_headers": ["Accept"]})),
+        identity.with(
+            "config",
+            json!({"passthrough_request_headers": ["Authorization"]}),
+        ),
+        cubbyhole,
+        token,
+    ];
+    for entry in &entries {
+        batch.put(&entry.storage_path(), &entry.to_json());
+        if entry.kind() == "identity" {
+            put_identity_defaults(batch, &entry.data_prefix());
+        }
+    }
+    let no_devices = br#"{"type":"audit","entries":null}"#;
+    batch.put(AUDIT, no_devices);
+    batch.put(LOCAL_AUDIT, no_devices);
+}
+
+// An OpenBao standby that opens this state cannot write what it misses here,
+// and says so in errors.
+fn put_identity_defaults(batch: &mut Batch<'_>, prefix: &str) {
+    const DAY: Duration = Duration::from_secs(86_400);
+    let day_nanoseconds: u64 = 86_400_000_000_000;
+    let defaults = [
+        (
+            "oidc_provider/assignment/allow_all",
+            json!({"group_ids": ["*"], "entity_ids": ["*"]}),
+        ),
+        (
+            "oidc_provider/provider/default",
+            json!({"issuer": "", "allowed_client_ids": ["*"], "scopes_supported": []}),
+        ),
+        (
+            "oidc_tokens/named_keys/default",
+            json!({
+                "signing_algorithm": "RS256",
+                "verification_ttl": day_nanoseconds,
+                "rotation_period": day_nanoseconds,
+                "key_ring": null,
+                "signing_key": null,
+                "next_signing_key": null,
+                "next_rotation": rfc3339(SystemTime::now() + DAY),
+                "allowed_client_ids": ["*"],
+            }),
+        ),
+    ];
+    for (path, value) in defaults {
+        batch.put(&format!("{prefix}{path}"), format!("{value}\n").as_bytes());
+    }
+}
+
+pub(in crate::vault) fn random_hex() -> String {
+    hex::encode(*barrier::random_bytes::<4>())
+}
+
+fn internal(error: impl std::error::Error) -> VaultError {
+    VaultError::Internal(error.to_string())
+}

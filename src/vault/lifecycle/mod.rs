@@ -1,0 +1,13 @@
+//! Init, unseal, key rotation, root generation, and the active state.
+
+pub(super) mod active;
+pub(super) mod consent;
+pub(super) mod farewell;
+pub(super) mod init;
+pub(super) mod migration;
+pub(super) mod new_shares;
+pub(super) mod root_generation;
+pub(super) mod rotation_paths;
+pub(super) mod seal_state;
+pub(super) mod successor;
+pub(super) mod unseal;

@@ -1,0 +1,280 @@
+//! `sys/generate-root-token/…`, and Vault's `sys/generate-root/…`: another root
+//! token, for as many key shares as open the seal.
+//!
+//! It leaves masked: whoever gives the last share sees it only with the one-time
+//! password that who began was told, or chose.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
+use serde_json::{Value, json};
+use zeroize::Zeroizing;
+
+use crate::barrier::KEYRING_PATH;
+use crate::logical::{Access, Body, Fields, Handler, Reply, Schema, bad, data, for_older_clients};
+use crate::vault::lifecycle::consent::{
+    Consent, GivenShare, Purpose, must_open_seal, once_more, refuse_while_done,
+};
+use crate::vault::lifecycle::new_shares::SHARE_REQUEST;
+use crate::vault::lifecycle::rotation_paths::{KEYRING_CHANGED, stored_seal_config};
+use crate::vault::pipeline::{Call, Route};
+use crate::vault::storage::{Committed, Session};
+use crate::vault::tokens::{self, ROOT_TOKEN_BYTES};
+use crate::vault::{Request, Response, Vault, VaultError, lock, object, random_text};
+
+/// A root token that waits for consent.
+pub(in crate::vault) struct RootGeneration {
+    consent: Consent,
+    one_time_password: Zeroizing<String>,
+    /// Enough shares were given. No others count meanwhile: a second token under
+    /// the same password would give both away.
+    is_being_made: bool,
+}
+
+/// The same operations under OpenBao's paths and under Vault's.
+macro_rules! generation_routes {
+    ($name:literal, $body:expr) => {
+        [
+            Route::new(concat!($name, "/attempt"))
+                .read(concat!($name, "-read-progress"), "Read the progress.")
+                .responds(200, $body)
+                .responds(405, Body::ERRORS)
+                .run(async |call| call.vault.root_generation_status(&call.session, "").await)
+                .write(
+                    concat!($name, "-initialize"),
+                    "Start generating a root token.",
+                )
+                .takes(ROOT_GENERATION_REQUEST)
+                .responds(200, $body)
+                .responds(405, Body::ERRORS)
+                .run(async |call| {
+                    call.vault
+                        .begin_root_generation(&call.session, &call.request)
+                        .await
+                })
+                .delete(concat!($name, "-cancel"), "Cancel the attempt.")
+                .responds(405, Body::ERRORS)
+                .run(async |call| call.vault.cancel_root_generation()),
+            Route::new(concat!($name, "/update"))
+                .write(concat!($name, "-update"), "Submit a key share.")
+                .takes(SHARE_REQUEST)
+                .responds(200, $body)
+                .responds(405, Body::ERRORS)
+                .run(async |call| {
+                    let given = GivenShare::of(&call.request, Purpose::RootToken)?;
+                    call.vault
+                        .consent_to_root_token(&call.session, &given)
+                        .await
+                }),
+        ]
+    };
+}
+
+pub(in crate::vault) fn routes() -> Vec<Route> {
+    let openbao = generation_routes!("generate-root-token", Body::Data(ROOT_GENERATION));
+    let vault = generation_routes!("generate-root", Body::Json(ROOT_GENERATION))
+        .map(|route| route.access(Access::Unauthenticated).around(without_token));
+    // Only the active node holds the submitted shares.
+    openbao
+        .into_iter()
+        .chain(vault)
+        .map(Route::on_active)
+        .collect()
+}
+
+/// Serves Vault's paths if the listener enables them, with the fields that its clients read.
+async fn without_token(mut call: Call, handler: Handler<Call>) -> Result<Reply, VaultError> {
+    if !call.request.may_generate_root {
+        return Err(VaultError::SwitchedOff);
+    }
+    call.session = call.vault.session().await?.into();
+    let response = match handler(call).await? {
+        Reply::Response(response) => response,
+        other => return Ok(other),
+    };
+    let token = response
+        .data
+        .as_ref()
+        .and_then(|data| data.get("encoded_token"))
+        .cloned();
+    let absent = json!({
+        "nonce": "", "encoded_token": "", "pgp_fingerprint": "", "otp": "", "otp_length": 0,
+        "encoded_root_token": token.unwrap_or_else(|| json!("")),
+    });
+    Ok(for_older_clients(response, absent).into())
+}
+
+impl Vault {
+    fn cancel_root_generation(&self) -> Result<Response, VaultError> {
+        let generation = &mut lock(&self.consents).root_generation;
+        if generation.as_ref().is_some_and(|now| now.is_being_made) {
+            return refuse_while_done();
+        }
+        *generation = None;
+        Ok(Response::default())
+    }
+
+    async fn root_generation_status(
+        &self,
+        session: &Session,
+        one_time_password: &str,
+    ) -> Result<Response, VaultError> {
+        let required = stored_seal_config(session).await?.secret_threshold;
+        let consents = lock(&self.consents);
+        let generation = consents.root_generation.as_ref();
+        let mut status = object(json!({
+            "started": generation.is_some(),
+            "progress": generation.map_or(0, |generation| generation.consent.count()),
+            "required": required,
+            "complete": false,
+            "otp": one_time_password,
+            "otp_length": ROOT_TOKEN_BYTES,
+        }));
+        if let Some(generation) = generation {
+            status.insert("nonce".to_owned(), json!(generation.consent.nonce()));
+            status.insert("pgp_fingerprint".to_owned(), json!(""));
+        }
+        Ok(data(status))
+    }
+
+    async fn begin_root_generation(
+        &self,
+        session: &Session,
+        request: &Request,
+    ) -> Result<Response, VaultError> {
+        let fields = Fields::of(request.body.as_ref());
+        if !fields.text("pgp_key")?.is_empty() {
+            return bad("pgp_key is not supported: give an otp, or neither");
+        }
+        let mut one_time_password = Zeroizing::new(fields.text("otp")?);
+        let is_chosen = !one_time_password.is_empty();
+        if !is_chosen {
+            one_time_password = Zeroizing::new(random_text::<ROOT_TOKEN_BYTES>());
+        }
+        if one_time_password.len() != ROOT_TOKEN_BYTES {
+            return bad("OTP string has incorrect length");
+        }
+        // Who chose it knows it.
+        let told = match is_chosen {
+            true => Zeroizing::default(),
+            false => one_time_password.clone(),
+        };
+        let required = stored_seal_config(session).await?.secret_threshold;
+        {
+            let mut consents = self.consents_to_begin()?;
+            if consents.root_generation.is_some() {
+                return bad("root generation already in progress for this namespace");
+            }
+            consents.root_generation = Some(RootGeneration {
+                consent: Consent::new(Purpose::RootToken, required),
+                one_time_password,
+                is_being_made: false,
+            });
+        }
+        tracing::info!("somebody asks the holders of key shares for another root token");
+        self.root_generation_status(session, &told).await
+    }
+
+    // A real server refuses shares with 500 where it wants a token, and its own
+    // client takes that for a reason to send the same share again.
+    async fn consent_to_root_token(
+        &self,
+        session: &Session,
+        given: &GivenShare,
+    ) -> Result<Response, VaultError> {
+        let (combined, count, required, one_time_password) = {
+            let mut consents = lock(&self.consents);
+            let Some(generation) = consents.root_generation.as_mut() else {
+                return bad("no root generation in progress");
+            };
+            if generation.is_being_made {
+                return refuse_while_done();
+            }
+            let consent = &mut generation.consent;
+            let combined = consent.give(given)?;
+            generation.is_being_made = combined.is_some();
+            let password = generation.one_time_password.clone();
+            (combined, consent.count(), consent.required(), password)
+        };
+        let told = |progress: usize, masked: String| -> Value {
+            json!({
+                "started": true,
+                "nonce": given.nonce,
+                "progress": progress,
+                "required": required,
+                "complete": progress == required,
+                "encoded_token": masked,
+                "pgp_fingerprint": "",
+            })
+        };
+        let Some(combined) = combined else {
+            return Ok(data(object(told(count, String::new()))));
+        };
+        let made = self.new_root_token(session, &combined).await;
+        self.end_root_generation(&given.nonce, made.is_ok());
+        let masked = mask(&made.map_err(once_more)?, &one_time_password);
+        Ok(data(object(told(required, masked))))
+    }
+
+    // Unless this node is no longer active. After a failure others may give shares.
+    fn end_root_generation(&self, nonce: &str, is_made: bool) {
+        let mut consents = lock(&self.consents);
+        let generation = &mut consents.root_generation;
+        if let Some(now) = generation
+            .as_mut()
+            .filter(|now| now.consent.nonce() == nonce)
+        {
+            now.is_being_made = false;
+            if is_made {
+                *generation = None;
+            }
+        }
+    }
+
+    async fn new_root_token(
+        &self,
+        session: &Session,
+        combined: &[u8],
+    ) -> Result<Zeroizing<String>, VaultError> {
+        let refusal = "root generation aborted: unable to authenticate: unable to retrieve stored \
+                       keys: invalid key: failed to decrypt keys from storage";
+        must_open_seal(session, combined, refusal).await?;
+        let salt = tokens::salt(session).await?;
+        let salt = salt.ok_or_else(|| VaultError::Internal("no salt of tokens".to_owned()))?;
+        let mut batch = session.batch();
+        // The shares are those of this keyring.
+        batch.expect(KEYRING_PATH, Some(&session.unsealed.keyring_stored));
+        let token = tokens::put_root_token(&mut batch, &salt);
+        match self.commit(batch).await? {
+            Committed::Applied => {
+                tracing::info!("the holders of key shares made another root token");
+                Ok(token)
+            }
+            Committed::Conflict => bad(KEYRING_CHANGED),
+        }
+    }
+}
+
+/// Both are as long.
+fn mask(token: &str, one_time_password: &str) -> String {
+    let bytes = token.bytes().zip(one_time_password.bytes());
+    BASE64.encode(bytes.map(|(left, right)| left ^ right).collect::<Vec<u8>>())
+}
+
+const ROOT_GENERATION_REQUEST: Schema = Schema::new(
+    "RootGenerationRequest",
+    "otp      string  One-time password of a root token's length; generated by default.
+     pgp_key  string  Not supported.",
+);
+const ROOT_GENERATION: Schema = Schema::new(
+    "RootGeneration",
+    "started             boolean!
+     complete            boolean!  The token was generated.
+     progress            integer!  Shares submitted.
+     required            integer!  Shares needed.
+     nonce               string
+     otp                 string    One-time password, returned only at the start.
+     otp_length          integer
+     encoded_token       string    Base64, without padding, of the token XOR the one-time password.
+     encoded_root_token  string    Its name below sys/generate-root.
+     pgp_fingerprint     string",
+);

@@ -1,0 +1,118 @@
+//! `sys/rotate…`: a new key for what is written from now on.
+//!
+//! Nothing that is stored is encrypted anew: the keyring keeps the keys of all
+//! terms. Nodes open the new keyring when they next look; one that missed
+//! several finds the keys in between at `core/upgrade/`, for two minutes.
+
+use std::sync::atomic::Ordering;
+use std::time::{Duration, SystemTime};
+
+use crate::barrier::{
+    Barrier, KEYRING_PATH, Keyring, ROOT_KEY_PATH, RootKey, UPGRADES, UnsealKey, upgrade_path,
+};
+use crate::logical::Access;
+use crate::physical::Reader;
+use crate::vault::lifecycle::init::put_seal;
+use crate::vault::lifecycle::seal_state::{SealConfig, Unsealed};
+use crate::vault::pipeline::Route;
+use crate::vault::storage::{Batch, SEAL_CONFIG, Session, decryption_failed};
+use crate::vault::{Response, Vault, VaultError, rfc3339};
+
+/// How long a node may be behind a rotation and still follow.
+const UPGRADES_KEPT_FOR: Duration = Duration::from_secs(120);
+
+/// Somebody else replaced a key while shares were given.
+pub(in crate::vault) const KEYRING_CHANGED: &str =
+    "the keyring was changed meanwhile: give the shares again";
+
+pub(in crate::vault) fn routes() -> Vec<Route> {
+    vec![
+        Route::new("rotate")
+            .access(Access::Sudo)
+            .write("encryption-key-rotate", "Rotate the encryption key.")
+            .run(async |call| call.vault.rotate_barrier_key(&call.session).await),
+        Route::new("rotate/keyring")
+            .access(Access::Sudo)
+            .write("rotate-keyring", "Rotate the encryption key.")
+            .run(async |call| call.vault.rotate_barrier_key(&call.session).await),
+        Route::new("rotate/root")
+            .access(Access::Sudo)
+            .write(
+                "rotate-root",
+                "Rotate the root key and keep the key shares.",
+            )
+            .run(async |call| call.vault.rotate_root_key(&call.session).await),
+    ]
+}
+
+impl Vault {
+    async fn rotate_barrier_key(&self, session: &Session) -> Result<Option<Response>, VaultError> {
+        let held = &session.unsealed;
+        let now = rfc3339(SystemTime::now());
+        let keyring = held.barrier.keyring().with_next_term(now);
+        let next = Barrier::new(keyring).map_err(decryption_failed)?;
+        let before = held.barrier.keyring().active_term();
+        let upgrade = next.keyring().upgrade_entry();
+        let mut batch = Batch::new(&next);
+        batch.expect(KEYRING_PATH, Some(&held.keyring_stored));
+        batch.put_plain(KEYRING_PATH, next.keyring().seal());
+        batch.put(ROOT_KEY_PATH, &next.keyring().root_key_entry());
+        let path = upgrade_path(before);
+        batch.put_plain(&path, held.barrier.encrypt(&path, &upgrade));
+        let committed = self.finish(batch, Response::default()).await?;
+        Ok(committed.inspect(|_| tracing::info!(term = before + 1, "rotated the encryption key")))
+    }
+
+    // The shares stay: what they open holds another root key now.
+    async fn rotate_root_key(&self, session: &Session) -> Result<Option<Response>, VaultError> {
+        let held = &session.unsealed;
+        let config = stored_seal_config(session).await?;
+        let batch = rotated(held, RootKey::generate(), &held.unseal_key, &config);
+        self.finish(batch, Response::default()).await
+    }
+
+    /// Ends the time in which a node may follow a rotation that it missed: who
+    /// knows an old key could follow, too.
+    pub(in crate::vault) async fn forget_upgrades(&self, held: &Unsealed, reader: &dyn Reader) {
+        let is_due = self.is_active() && UPGRADES_KEPT_FOR < held.since.elapsed();
+        if !is_due || held.upgrades_forgotten.load(Ordering::Relaxed) {
+            return;
+        }
+        let Ok(names) = reader.list(UPGRADES).await else {
+            return;
+        };
+        let mut batch = Batch::new(&held.barrier);
+        batch.expect(KEYRING_PATH, Some(&held.keyring_stored));
+        names
+            .iter()
+            .for_each(|name| batch.delete(&format!("{UPGRADES}{name}")));
+        if names.is_empty() || self.commit(batch).await.is_ok() {
+            held.upgrades_forgotten.store(true, Ordering::Relaxed);
+        }
+    }
+}
+
+// Not this node's own: that may be what it remembers of a storage out of reach.
+pub(in crate::vault) async fn stored_seal_config(
+    session: &Session,
+) -> Result<SealConfig, VaultError> {
+    let stored = session.stored(SEAL_CONFIG).await?;
+    let config = stored.and_then(|json| SealConfig::parse(&json));
+    config.ok_or_else(|| VaultError::Internal("no usable seal configuration in storage".to_owned()))
+}
+
+/// Everything that opens the barrier, under new keys.
+pub(in crate::vault) fn rotated<'a>(
+    held: &'a Unsealed,
+    root_key: RootKey,
+    unseal_key: &UnsealKey,
+    config: &SealConfig,
+) -> Batch<'a> {
+    let keyring: Keyring = held.barrier.keyring().with_root_key(root_key);
+    let mut batch = Batch::new(&held.barrier);
+    batch.expect(KEYRING_PATH, Some(&held.keyring_stored));
+    // Vault's copy of the root key that is being replaced.
+    batch.delete("core/master");
+    put_seal(&mut batch, &keyring, unseal_key, config);
+    batch
+}

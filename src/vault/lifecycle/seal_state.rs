@@ -1,0 +1,386 @@
+//! Sealed, unsealed and in between: the configuration of the seal, the keys
+//! held while unsealed, and how they are checked against storage.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Instant;
+
+use serde::{Deserialize, Serialize};
+use subtle::ConstantTimeEq;
+use zeroize::Zeroizing;
+
+use crate::barrier::{
+    Barrier, BarrierError, KEYRING_PATH, Keyring, ROOT_KEY_PATH, RootKey, UNSEAL_KEY_PATH,
+    UnsealKey, upgrade_path,
+};
+use crate::physical::{PhysicalError, RaftRole, Reader};
+use crate::seal::Progress;
+use crate::types::StoredValue;
+use crate::vault::cluster::join::HeldJoin;
+use crate::vault::identity::IdentityCache;
+use crate::vault::lifecycle::consent::Consents;
+use crate::vault::lifecycle::successor::Successor;
+use crate::vault::mounts::MountCache;
+use crate::vault::policies::AclCache;
+use crate::vault::storage::{CLUSTER_INFO, SEAL_CONFIG, decryption_failed, malformed};
+use crate::vault::tokens::TokenCache;
+use crate::vault::{SealStatus, Vault, VaultError, lock};
+
+/// The only seal there is.
+pub(in crate::vault) const SHAMIR: &str = "shamir";
+
+/// What `core/seal-config` says, and what a leader tells a joiner.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::vault) struct SealConfig {
+    #[serde(rename = "type")]
+    pub(in crate::vault) kind: String,
+    pub(in crate::vault) secret_shares: u8,
+    pub(in crate::vault) secret_threshold: u8,
+    #[serde(default)]
+    pgp_keys: Option<Vec<String>>,
+    #[serde(default)]
+    nonce: String,
+    #[serde(default)]
+    backup: bool,
+}
+
+impl SealConfig {
+    pub(in crate::vault) fn shamir(secret_shares: u8, secret_threshold: u8) -> Self {
+        Self {
+            kind: SHAMIR.to_owned(),
+            secret_shares,
+            secret_threshold,
+            pgp_keys: None,
+            nonce: String::new(),
+            backup: false,
+        }
+    }
+
+    /// `None` also when it is not sound.
+    pub(in crate::vault) fn parse(json: &[u8]) -> Option<Self> {
+        serde_json::from_slice(json).ok().filter(Self::is_sound)
+    }
+
+    /// Checks what a stranger sent or an archive held.
+    pub(in crate::vault) fn is_sound(&self) -> bool {
+        0 < self.secret_threshold && self.secret_threshold <= self.secret_shares
+    }
+}
+
+/// What is remembered while sealed.
+#[derive(Default)]
+pub(in crate::vault) struct SealState {
+    pub(in crate::vault) progress: Option<Progress>,
+    pub(in crate::vault) join: Option<HeldJoin>,
+    /// The shares were right and the rest of joining goes on by itself.
+    pub(in crate::vault) joining: bool,
+    /// Whose shares are asked for instead of those of the storage here.
+    pub(in crate::vault) successor: Option<Successor>,
+}
+
+impl SealState {
+    /// Unless it is being answered.
+    pub(in crate::vault) fn forget_join(&mut self) {
+        if !self.joining {
+            self.join = None;
+        }
+    }
+}
+
+/// The keys of an unsealed vault, as one stored keyring has them. Another
+/// keyring makes another `Unsealed`.
+pub(in crate::vault) struct Unsealed {
+    pub(in crate::vault) unseal_key: UnsealKey,
+    pub(in crate::vault) barrier: Barrier,
+    pub(in crate::vault) cluster: ClusterInfo,
+    pub(in crate::vault) mounts: MountCache,
+    pub(in crate::vault) tokens: TokenCache,
+    pub(in crate::vault) acls: AclCache,
+    pub(in crate::vault) identities: IdentityCache,
+    /// As the keyring was read, for preconditions.
+    pub(in crate::vault) keyring_stored: StoredValue,
+    /// Since when this keyring is open here.
+    pub(in crate::vault) since: Instant,
+    /// The way to its keys from older ones is gone.
+    pub(in crate::vault) upgrades_forgotten: AtomicBool,
+}
+
+/// What clients see as the cluster's name and id.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(in crate::vault) struct ClusterInfo {
+    pub(in crate::vault) name: String,
+    pub(in crate::vault) id: String,
+}
+
+impl Unsealed {
+    /// Opens what `reader` holds with the root key.
+    pub(in crate::vault) async fn open(
+        reader: &dyn Reader,
+        root_key: &RootKey,
+        unseal_key: UnsealKey,
+    ) -> Result<Self, OpenError> {
+        let missing = |path: &str| VaultError::Internal(format!("{path} is missing"));
+        let keyring_stored = reader.value(KEYRING_PATH).await.map_err(VaultError::from)?;
+        let keyring_stored = keyring_stored.ok_or_else(|| missing(KEYRING_PATH))?;
+        let barrier = match Barrier::open(root_key, &keyring_stored) {
+            Err(BarrierError::Authentication) => return Err(OpenError::WrongRootKey),
+            opened => opened.map_err(decryption_failed)?,
+        };
+        let cluster = match plaintext(reader, &barrier, CLUSTER_INFO).await? {
+            Some(json) => serde_json::from_slice(&json).map_err(|_| malformed(CLUSTER_INFO))?,
+            None => ClusterInfo::default(),
+        };
+        let unseal_key = match plaintext(reader, &barrier, UNSEAL_KEY_PATH).await? {
+            Some(key) => UnsealKey::from_slice(&key).map_err(decryption_failed)?,
+            None => unseal_key,
+        };
+        Ok(Self {
+            unseal_key,
+            barrier,
+            cluster,
+            mounts: MountCache::default(),
+            tokens: TokenCache::default(),
+            acls: AclCache::default(),
+            identities: IdentityCache::default(),
+            keyring_stored,
+            since: Instant::now(),
+            upgrades_forgotten: AtomicBool::new(false),
+        })
+    }
+
+    fn has_shares_of(&self, other: &Self) -> bool {
+        let (key, other) = (self.unseal_key.as_bytes(), other.unseal_key.as_bytes());
+        key.ct_eq(other).into()
+    }
+
+    // Values are shared, not copied: almost always the pointers are equal.
+    async fn fits(&self, reader: &dyn Reader) -> Result<bool, VaultError> {
+        let keyring = reader.value(KEYRING_PATH).await?;
+        Ok(same(keyring.as_ref(), Some(&self.keyring_stored)))
+    }
+
+    // The root key after it was replaced: stored under the active key of the
+    // keyring. If that is newer than this node's, the keys in between are
+    // stored under each other. `None`: there is no way to it.
+    async fn newer_root_key(&self, reader: &dyn Reader) -> Result<Option<RootKey>, VaultError> {
+        let Some(stored) = reader.value(ROOT_KEY_PATH).await? else {
+            return Ok(None);
+        };
+        let mut newer: Option<Barrier> = None;
+        loop {
+            let barrier = newer.as_ref().unwrap_or(&self.barrier);
+            match barrier.decrypt(ROOT_KEY_PATH, &stored) {
+                Ok(json) => return Ok(Keyring::parse_root_key_entry(&json).ok()),
+                // Each turn knows one term more, or is the last.
+                Err(BarrierError::UnknownTerm { .. }) => {
+                    newer = upgraded(reader, barrier).await?;
+                    if newer.is_none() {
+                        return Ok(None);
+                    }
+                }
+                Err(_) => return Ok(None),
+            }
+        }
+    }
+}
+
+async fn upgraded(reader: &dyn Reader, barrier: &Barrier) -> Result<Option<Barrier>, VaultError> {
+    let path = upgrade_path(barrier.keyring().active_term());
+    let stored = reader.value(&path).await?;
+    let json = stored.and_then(|stored| barrier.decrypt(&path, &stored).ok());
+    let keyring = json.and_then(|json| barrier.keyring().upgraded(&json).ok());
+    Ok(keyring.and_then(|keyring| Barrier::new(keyring).ok()))
+}
+
+/// Why storage did not open.
+pub(in crate::vault) enum OpenError {
+    /// It is encrypted under another root key.
+    WrongRootKey,
+    Other(VaultError),
+}
+
+impl From<VaultError> for OpenError {
+    fn from(error: VaultError) -> Self {
+        Self::Other(error)
+    }
+}
+
+impl Vault {
+    /// The seal's configuration: what storage says, else what a leader told
+    /// us. Read anew each time, so that a restore cannot leave an old one.
+    pub(in crate::vault) async fn seal_config(&self) -> Option<SealConfig> {
+        let joined_by = || {
+            let state = lock(&self.seal_state);
+            state.join.as_ref().map(|join| join.seal_config.clone())
+        };
+        if let Some(successor) = &lock(&self.seal_state).successor {
+            return Some(successor.seal_config());
+        }
+        // A removed member that joins again needs the shares of today.
+        if self.is_removed()
+            && let Some(config) = joined_by()
+        {
+            return Some(config);
+        }
+        let stored = self.backend.local().value(SEAL_CONFIG).await.ok().flatten();
+        match stored {
+            Some(json) => SealConfig::parse(&json),
+            None => joined_by(),
+        }
+    }
+
+    /// `GET sys/seal-status`; never waits for anything under way.
+    pub async fn seal_status(&self) -> SealStatus {
+        let initialized = self.initialized().await;
+        let config = self.seal_config().await;
+        let unsealed = self.unsealed.load_full();
+        let state = lock(&self.seal_state);
+        let progress = state.progress.as_ref();
+        SealStatus {
+            kind: SHAMIR.to_owned(),
+            initialized,
+            sealed: unsealed.is_none(),
+            threshold: config.as_ref().map_or(0, |config| config.secret_threshold),
+            shares: config.as_ref().map_or(0, |config| config.secret_shares),
+            progress: progress.map_or(0, |progress| {
+                u8::try_from(progress.count()).unwrap_or(u8::MAX)
+            }),
+            nonce: progress.map_or_else(String::new, |progress| progress.nonce().to_owned()),
+            cluster_name: unsealed.as_ref().map(|keys| keys.cluster.name.clone()),
+            cluster_id: unsealed.as_ref().map(|keys| keys.cluster.id.clone()),
+            removed_from_cluster: self.is_removed(),
+        }
+    }
+
+    /// Whether there is a cluster here: initialised, joined, or a join
+    /// challenge held.
+    pub async fn initialized(&self) -> bool {
+        let is_stored = self.backend.raft_role() == RaftRole::Storage && self.backend.is_member();
+        if is_stored || self.unsealed.load().is_some() {
+            return true;
+        }
+        {
+            let state = lock(&self.seal_state);
+            if state.join.is_some() || state.joining {
+                return true;
+            }
+        }
+        let stored = self.backend.local().value(SEAL_CONFIG).await;
+        stored.is_ok_and(|config| config.is_some())
+    }
+
+    /// The keys that fit `reader`: the ones held, or newly opened ones after a
+    /// rotation or restore. Storage of another cluster seals this node.
+    pub(in crate::vault) async fn fresh(
+        &self,
+        held: Arc<Unsealed>,
+        reader: &dyn Reader,
+    ) -> Result<Arc<Unsealed>, VaultError> {
+        if held.fits(reader).await? {
+            return Ok(held);
+        }
+        let guard = self.lifecycle.lock().await;
+        // Another request may have opened it meanwhile.
+        let held = self.unsealed.load_full().ok_or(VaultError::Sealed)?;
+        if held.fits(reader).await? {
+            return Ok(held);
+        }
+        // Only the newest picture decides: the caller's may be from before a
+        // restore that this node has been unsealed after.
+        let newest = self.backend.local();
+        if held.fits(newest.as_ref()).await? {
+            return Err(replaced_meanwhile());
+        }
+        match self.reopen(&held, newest.as_ref()).await {
+            Ok(opened) => {
+                tracing::info!("the keyring in storage changed: opened the new one");
+                let peer_keys = self.keys_for_peers(newest.as_ref(), &opened).await?;
+                self.backend.set_tls_keyring(peer_keys)?;
+                let opened = Arc::new(opened);
+                {
+                    let mut consents = lock(&self.consents);
+                    self.unsealed.store(Some(Arc::clone(&opened)));
+                    if !opened.has_shares_of(&held) {
+                        // What waits for shares waits for those of another key.
+                        *consents = Consents::default();
+                    }
+                }
+                if !opened.fits(reader).await? {
+                    return Err(replaced_meanwhile());
+                }
+                Ok(opened)
+            }
+            Err(OpenError::Other(error)) => Err(error),
+            Err(OpenError::WrongRootKey) => {
+                tracing::warn!(
+                    "storage was replaced by another cluster's: sealing; \
+                     unseal with the keys of the restored snapshot"
+                );
+                self.close_barrier();
+                drop(guard);
+                self.stop_after_replacement();
+                Err(VaultError::Sealed)
+            }
+        }
+    }
+
+    /// The keyring in `reader`, opened by a node that holds an older one.
+    pub(in crate::vault) async fn reopen(
+        &self,
+        held: &Unsealed,
+        reader: &dyn Reader,
+    ) -> Result<Unsealed, OpenError> {
+        let unseal_key = held.unseal_key.clone();
+        let root_key = held.barrier.keyring().root_key();
+        match Unsealed::open(reader, root_key, unseal_key.clone()).await {
+            Err(OpenError::WrongRootKey) => {}
+            result => return result,
+        }
+        match held.newer_root_key(reader).await? {
+            Some(root_key) => Unsealed::open(reader, &root_key, unseal_key).await,
+            None => Err(OpenError::WrongRootKey),
+        }
+    }
+
+    /// Forgets the keys and all shares.
+    pub(in crate::vault) fn close_barrier(&self) {
+        self.unsealed.store(None);
+        self.loaded_snapshot.clear();
+        *lock(&self.consents) = Consents::default();
+        *lock(&self.seal_state) = SealState::default();
+    }
+
+    /// Whether this node may answer for the cluster.
+    pub(in crate::vault) fn is_active(&self) -> bool {
+        self.unsealed.load().is_some() && self.backend.leadership().borrow().is_leader
+    }
+}
+
+fn replaced_meanwhile() -> VaultError {
+    // Nothing was done yet: whoever asks again gets the new picture.
+    VaultError::Physical(PhysicalError::Unavailable {
+        reason: "storage was replaced under this request".to_owned(),
+    })
+}
+
+async fn plaintext(
+    reader: &dyn Reader,
+    barrier: &Barrier,
+    path: &str,
+) -> Result<Option<Zeroizing<Vec<u8>>>, VaultError> {
+    match reader.value(path).await? {
+        Some(stored) => {
+            let plaintext = barrier.decrypt(path, &stored);
+            plaintext.map(Some).map_err(decryption_failed)
+        }
+        None => Ok(None),
+    }
+}
+
+fn same(left: Option<&StoredValue>, right: Option<&StoredValue>) -> bool {
+    match (left, right) {
+        (Some(left), Some(right)) => left.is_same(right) || left == right,
+        (None, None) => true,
+        _ => false,
+    }
+}

@@ -1,0 +1,212 @@
+//! A member that was away while another cluster's storage was restored.
+//!
+//! What it holds are the former storage and its keys, with which the others no
+//! longer speak. Whoever restores leaves it word in the new storage, sealed with the
+//! former unseal key: that this happened, and what the new shares must open. The
+//! others hand it to whoever asks for their keyring (`peer::inquiry`).
+//!
+//! ```text
+//! former shares ──► unsealed, without a leader ──► hears of its successor ──► sealed
+//!    new shares ──► open the successor's root key ──► its storage arrives ──► unsealed
+//! ```
+//!
+//! So nobody replaces what a member holds who could not have opened it before, and
+//! nobody is told the peers' keyring without the shares that are in force. The word
+//! counts for one cluster, and not after the restore that it is of.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use serde::{Deserialize, Serialize};
+use tokio::sync::MutexGuard;
+
+use crate::barrier::{STORED_ROOT_KEY_PATH, UnsealKey};
+use crate::logical::bad;
+use crate::vault::backup::archived::OpeningEntries;
+use crate::vault::cluster::join::STORAGE_POLL;
+use crate::vault::lifecycle::active::SERVING_WITHIN;
+use crate::vault::lifecycle::seal_state::{SealConfig, SealState, Unsealed};
+use crate::vault::storage::Session;
+use crate::vault::{Vault, VaultError, lock};
+
+/// The longest root key, as it is stored, that is left word of: in bytes, ten times
+/// what it takes. A forged archive may hold anything.
+const ROOT_KEY_BYTES_MAX: usize = 1 << 10;
+
+/// By then a cluster that has a quorum has elected somebody.
+const ALONE_AFTER: Duration = Duration::from_secs(3);
+
+/// The storage that took the place of this node's.
+#[derive(Clone, Serialize, Deserialize)]
+pub(in crate::vault) struct Successor {
+    /// Raft's id of the cluster: the members stay.
+    cluster_id: [u8; 16],
+    /// How many restores there had been before.
+    restore_epoch: u64,
+    secret_shares: u8,
+    secret_threshold: u8,
+    /// Its root key as it is stored, encrypted under its unseal key; base64.
+    root_key: String,
+}
+
+impl Successor {
+    /// Reads the word of another member. `None`: it is not for who holds this unseal
+    /// key, or storage that has seen so many restores.
+    pub(in crate::vault) fn open(
+        unseal_key: &UnsealKey,
+        word: &[u8],
+        cluster_id: [u8; 16],
+        restore_epoch: u64,
+    ) -> Option<Self> {
+        let json = unseal_key.open(word).ok()?;
+        let successor: Self = serde_json::from_slice(&json).ok()?;
+        let is_ahead = restore_epoch <= successor.restore_epoch;
+        let is_sound = successor.seal_config().is_sound();
+        (successor.cluster_id == cluster_id && is_ahead && is_sound).then_some(successor)
+    }
+
+    pub(in crate::vault) fn seal_config(&self) -> SealConfig {
+        SealConfig::shamir(self.secret_shares, self.secret_threshold)
+    }
+
+    fn is_opened_by(&self, unseal_key: &UnsealKey) -> bool {
+        let stored = BASE64.decode(&self.root_key).unwrap_or_default();
+        unseal_key.open_root_key(&stored).is_ok()
+    }
+}
+
+impl Vault {
+    /// What is left for the members that miss the restore of another cluster's
+    /// archive.
+    pub(in crate::vault) fn succession(
+        &self,
+        session: &Session,
+        archive: &OpeningEntries,
+    ) -> Option<Vec<u8>> {
+        let root_key = archive.sealed_root_key();
+        let config = SealConfig::parse(archive.seal_config())?;
+        let successor = Successor {
+            cluster_id: self.backend.cluster_id()?,
+            restore_epoch: session.reader.restore_epoch(),
+            secret_shares: config.secret_shares,
+            secret_threshold: config.secret_threshold,
+            root_key: BASE64.encode(root_key),
+        };
+        let json = serde_json::to_vec(&successor).expect("plain fields always encode");
+        let is_short = root_key.len() <= ROOT_KEY_BYTES_MAX;
+        is_short.then(|| session.unsealed.unseal_key.seal(&json))
+    }
+
+    /// Seals this node if the others say that its storage has a successor, and prove
+    /// it; whether they do. Nobody says so to a node that has a leader: there may be
+    /// word of a restore that was broken off.
+    pub(in crate::vault) async fn follow_successor(&self, held: &Arc<Unsealed>) -> bool {
+        if self.silence().is_none_or(|silence| silence < ALONE_AFTER) {
+            return false;
+        }
+        let told = self.backend.successions();
+        let Some(cluster_id) = self.backend.cluster_id().filter(|_| !told.is_empty()) else {
+            return false;
+        };
+        let _guard = self.lifecycle.lock().await;
+        let now = self.unsealed.load_full();
+        if !now.is_some_and(|now| Arc::ptr_eq(&now, held)) {
+            return false;
+        }
+        let epoch = self.backend.local().restore_epoch();
+        let told = told.iter();
+        let opened =
+            told.filter_map(|word| Successor::open(&held.unseal_key, word, cluster_id, epoch));
+        let Some(successor) = opened.max_by_key(|it| it.restore_epoch) else {
+            return false;
+        };
+        tracing::warn!(
+            "storage was replaced by another cluster's while this node was away: sealing; \
+             unseal with the keys of the restored snapshot"
+        );
+        self.close_barrier();
+        lock(&self.seal_state).successor = Some(successor);
+        self.backend.stop().await;
+        true
+    }
+
+    /// Takes part again with the successor's unseal key, and opens its storage when it
+    /// is here. Waits for that, but not forever. `guard` is the lifecycle lock.
+    ///
+    /// # Errors
+    /// `BadRequest` for other shares than the successor's.
+    pub(in crate::vault) async fn open_successor(
+        &self,
+        guard: MutexGuard<'_, ()>,
+        unseal_key: UnsealKey,
+        successor: &Successor,
+    ) -> Result<(), VaultError> {
+        if !successor.is_opened_by(&unseal_key) {
+            return bad(
+                "invalid key: a snapshot of another cluster was restored while this node was \
+                 away: unseal it with the keys of that cluster",
+            );
+        }
+        let keys = self.keys_to_ask_with(&unseal_key);
+        self.backend.start(keys).await?;
+        lock(&self.seal_state).joining = true;
+        drop(guard);
+        tracing::info!("waiting for the restored storage");
+        let this = self.this.clone();
+        let arriving = tokio::spawn(async move {
+            match this.upgrade() {
+                Some(vault) => vault.successor_arrives(unseal_key).await,
+                None => Ok(()),
+            }
+        });
+        match tokio::time::timeout(SERVING_WITHIN, arriving).await {
+            Ok(Ok(opened)) => opened,
+            Ok(Err(error)) => Err(VaultError::Internal(error.to_string())),
+            // It goes on; the status tells.
+            Err(_) => Ok(()),
+        }
+    }
+
+    async fn successor_arrives(&self, unseal_key: UnsealKey) -> Result<(), VaultError> {
+        let arrived = self.await_successor(&unseal_key).await;
+        let _guard = self.lifecycle.lock().await;
+        // Not given up meanwhile.
+        if !std::mem::take(&mut *lock(&self.seal_state)).joining {
+            return Ok(());
+        }
+        let opened = match arrived {
+            Ok(()) => self.open_joined(unseal_key).await,
+            error => error,
+        };
+        if let Err(error) = &opened {
+            tracing::warn!(%error, "open the restored storage");
+            self.backend.stop().await;
+        }
+        opened
+    }
+
+    async fn await_successor(&self, unseal_key: &UnsealKey) -> Result<(), VaultError> {
+        while lock(&self.seal_state).joining {
+            let stored = self.backend.local().value(STORED_ROOT_KEY_PATH).await?;
+            if stored.is_some_and(|key| unseal_key.open_root_key(&key).is_ok()) {
+                break;
+            }
+            tokio::time::sleep(STORAGE_POLL).await;
+        }
+        Ok(())
+    }
+
+    /// Asks for the shares of the storage that is here again: the successor may have
+    /// been replaced in its turn. Whether there was one. The caller holds the lifecycle
+    /// lock.
+    pub(in crate::vault) async fn forget_successor(&self) -> bool {
+        let had_one = lock(&self.seal_state).successor.is_some();
+        if had_one {
+            *lock(&self.seal_state) = SealState::default();
+            self.backend.stop().await;
+        }
+        had_one
+    }
+}

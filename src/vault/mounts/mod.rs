@@ -1,0 +1,434 @@
+//! The mount tables: one entry a mount, at `core/mounts/<uuid>`,
+//! `core/local-mounts/<uuid>`, `core/auth/<uuid>` and `core/local-auth/<uuid>` (the
+//! layout OpenBao uses on storage with transactions).
+//!
+//! An entry's JSON is kept whole: fields that nothing here knows survive.
+//!
+//! Two mounts at one path would be two different keys, so a precondition on
+//! either would not see the other. Every change of the tables therefore also
+//! writes the `sys/` entry anew, expecting the old bytes: a fence in a format
+//! that needs no key of its own.
+
+pub(super) mod legacy_tables;
+pub(super) mod mount_paths;
+pub(super) mod mount_settings;
+pub(super) mod remount;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::{Arc, Mutex};
+
+use serde_json::{Map, Value, json};
+
+use super::backup::unsupported;
+use super::lifecycle::init::random_hex;
+use super::storage::{Batch, Session, malformed};
+use super::{Settings, VaultError, lock, object, text_field, uuid};
+use crate::builtin::REGISTRY;
+use crate::logical::{Backend, Class};
+use crate::types::StoredValue;
+
+/// Which table an entry is in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Table {
+    Secret,
+    LocalSecret,
+    Auth,
+    LocalAuth,
+}
+
+impl Table {
+    pub(super) const ALL: [Self; 4] =
+        [Self::Secret, Self::LocalSecret, Self::Auth, Self::LocalAuth];
+
+    pub(super) fn is_auth(self) -> bool {
+        matches!(self, Self::Auth | Self::LocalAuth)
+    }
+
+    /// Where Vault stores the whole table.
+    pub(super) fn legacy_path(self) -> &'static str {
+        self.prefix().trim_end_matches('/')
+    }
+
+    pub(super) fn prefix(self) -> &'static str {
+        match self {
+            Self::Secret => "core/mounts/",
+            Self::LocalSecret => "core/local-mounts/",
+            Self::Auth => "core/auth/",
+            Self::LocalAuth => "core/local-auth/",
+        }
+    }
+}
+
+/// One mount.
+#[derive(Clone)]
+pub(super) struct MountEntry {
+    pub(super) table: Table,
+    fields: Map<String, Value>,
+}
+
+impl MountEntry {
+    pub(super) fn new(table: Table, path: &str, kind: &str, description: &str) -> Self {
+        let (name, accessor) = match table {
+            Table::Auth | Table::LocalAuth => ("auth", format!("auth_{kind}_{}", random_hex())),
+            _ => ("mounts", format!("{kind}_{}", random_hex())),
+        };
+        let fields = json!({
+            "table": name,
+            "path": path,
+            "type": kind,
+            "description": description,
+            "uuid": uuid(),
+            "backend_aware_uuid": uuid(),
+            "accessor": accessor,
+            "config": {},
+            "options": null,
+            "local": table == Table::LocalSecret,
+            "seal_wrap": false,
+            "namespace_id": "root",
+        });
+        Self {
+            table,
+            fields: object(fields),
+        }
+    }
+
+    pub(super) fn of(table: Table, fields: Map<String, Value>) -> Option<Self> {
+        let entry = Self { table, fields };
+        let sound = entry.path().ends_with('/') && !entry.uuid().is_empty();
+        sound.then_some(entry)
+    }
+
+    #[must_use]
+    pub(super) fn with(mut self, field: &str, value: Value) -> Self {
+        self.fields.insert(field.to_owned(), value);
+        self
+    }
+
+    pub(super) fn to_json(&self) -> Vec<u8> {
+        let mut json = serde_json::to_vec(&self.fields).expect("JSON values always encode");
+        json.push(b'\n');
+        json
+    }
+
+    /// Ends in `/`.
+    pub(super) fn path(&self) -> &str {
+        text_field(&self.fields, "path")
+    }
+
+    /// As requests name it.
+    pub(super) fn api_path(&self) -> String {
+        match self.table {
+            Table::Auth | Table::LocalAuth => format!("auth/{}", self.path()),
+            Table::Secret | Table::LocalSecret => self.path().to_owned(),
+        }
+    }
+
+    pub(super) fn kind(&self) -> &str {
+        text_field(&self.fields, "type")
+    }
+
+    pub(super) fn accessor(&self) -> &str {
+        text_field(&self.fields, "accessor")
+    }
+
+    pub(super) fn uuid(&self) -> &str {
+        text_field(&self.fields, "uuid")
+    }
+
+    pub(super) fn description(&self) -> &str {
+        text_field(&self.fields, "description")
+    }
+
+    pub(super) fn options(&self) -> Value {
+        self.fields.get("options").cloned().unwrap_or(Value::Null)
+    }
+
+    /// The backend that serves this mount, unless the server itself does.
+    pub(super) fn backend(&self) -> Option<&'static Backend> {
+        let version = self
+            .fields
+            .get("options")
+            .and_then(|options| options["version"].as_str());
+        find_backend(
+            self.table.is_auth(),
+            self.kind(),
+            version.unwrap_or_default(),
+        )
+    }
+
+    /// Each token has its own entries in this mount.
+    pub(super) fn is_per_token(&self) -> bool {
+        self.kind() == "cubbyhole"
+    }
+
+    /// Vault Enterprise keeps the mounts of all namespaces in one table.
+    fn is_in_root_namespace(&self) -> bool {
+        ["", "root"].contains(&text_field(&self.fields, "namespace_id"))
+    }
+
+    /// Being removed: nothing may be read or written there.
+    pub(super) fn is_tainted(&self) -> bool {
+        self.fields.get("tainted") == Some(&Value::Bool(true))
+    }
+
+    pub(super) fn storage_path(&self) -> String {
+        format!("{}{}", self.table.prefix(), self.uuid())
+    }
+
+    /// Where its data is.
+    pub(super) fn data_prefix(&self) -> String {
+        if self.kind() == "token" {
+            return "sys/token/".to_owned();
+        }
+        let kind = match self.table {
+            Table::Auth | Table::LocalAuth => "auth",
+            Table::Secret | Table::LocalSecret => "logical",
+        };
+        format!("{kind}/{}/", self.uuid())
+    }
+
+    pub(super) fn default_lease_seconds(&self, server: &Settings) -> u64 {
+        match self.setting_seconds("default_lease_ttl") {
+            0 => server
+                .default_lease_seconds()
+                .min(self.max_lease_seconds(server)),
+            seconds => seconds,
+        }
+    }
+
+    pub(super) fn max_lease_seconds(&self, server: &Settings) -> u64 {
+        match self.setting_seconds("max_lease_ttl") {
+            0 => server.max_lease_seconds(),
+            seconds => seconds,
+        }
+    }
+
+    /// Everything that is set of it, as it is stored.
+    pub(super) fn settings(&self) -> Map<String, Value> {
+        let config = self.fields.get("config").and_then(Value::as_object);
+        config.cloned().unwrap_or_default()
+    }
+
+    pub(super) fn setting(&self, name: &str) -> Option<&Value> {
+        self.fields
+            .get("config")
+            .and_then(|config| config.get(name))
+    }
+
+    // Stored in nanoseconds.
+    pub(super) fn setting_seconds(&self, name: &str) -> u64 {
+        let nanoseconds = self.setting(name).and_then(Value::as_u64);
+        nanoseconds.unwrap_or(0) / 1_000_000_000
+    }
+
+    /// As `sys/mounts` shows it.
+    pub(super) fn info(&self) -> Map<String, Value> {
+        let flag = |name: &str| self.fields.get(name).and_then(Value::as_bool);
+        let mut info = object(json!({
+            "accessor": self.accessor(),
+            "config": self.shown_settings(),
+            "description": self.description(),
+            "external_entropy_access": false,
+            "local": flag("local").unwrap_or(false),
+            "options": self.options(),
+            "plugin_version": "",
+            "running_plugin_version": RUNNING_VERSION,
+            "running_sha256": "",
+            "seal_wrap": flag("seal_wrap").unwrap_or(false),
+            "type": self.kind(),
+            "uuid": self.uuid(),
+        }));
+        if REGISTRY
+            .iter()
+            .any(|backend| backend.types[0] == self.kind())
+        {
+            info.insert("deprecation_status".to_owned(), json!("supported"));
+        }
+        info
+    }
+}
+
+const RUNNING_VERSION: &str = concat!("v", env!("CARGO_PKG_VERSION"), "+builtin.holdfast");
+
+impl fmt::Debug for MountEntry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} at {}", self.kind(), self.path())
+    }
+}
+
+/// An entry and the bytes it was read from, for preconditions.
+#[derive(Clone, Debug)]
+pub(super) struct StoredMount {
+    pub(super) entry: MountEntry,
+    pub(super) storage_path: String,
+    pub(super) stored: StoredValue,
+}
+
+/// All tables at one moment.
+pub(super) struct MountTable {
+    /// By API path.
+    mounts: BTreeMap<String, Arc<StoredMount>>,
+    /// The longest API path, which bounds the cost of routing.
+    path_bytes_max: usize,
+    restore_epoch: u64,
+    /// Paths of restored namespaces, which are not served.
+    namespaces: Vec<String>,
+    /// Some table is still in Vault's form and must be converted before a change.
+    pub(super) is_legacy: bool,
+}
+
+/// The last table read: reused until the fence changes or a snapshot is restored.
+#[derive(Default)]
+pub(super) struct MountCache(Mutex<Option<Arc<MountTable>>>);
+
+impl MountTable {
+    /// Reads the tables.
+    pub(super) async fn read(session: &Session) -> Result<Arc<Self>, VaultError> {
+        let held = lock(&session.unsealed.mounts.0).clone();
+        if let Some(held) = &held
+            && held.is_current(session).await?
+        {
+            return Ok(Arc::clone(held));
+        }
+        let known = held.iter().flat_map(|held| held.all());
+        let known: BTreeMap<_, _> = known.map(|mount| (&mount.storage_path, mount)).collect();
+        let (mut mounts, mut is_legacy) = (Vec::new(), false);
+        for table in Table::ALL {
+            if let Some(stored) = session.stored(table.legacy_path()).await? {
+                is_legacy = true;
+                for entry in legacy_tables::mounts(session, table).await? {
+                    mounts.push(Arc::new(StoredMount {
+                        entry,
+                        storage_path: table.legacy_path().to_owned(),
+                        stored: stored.clone(),
+                    }));
+                }
+                continue;
+            }
+            for name in session.reader.list(table.prefix()).await? {
+                let storage_path = format!("{}{name}", table.prefix());
+                let Some(stored) = session.stored(&storage_path).await? else {
+                    continue;
+                };
+                mounts.push(match known.get(&storage_path) {
+                    Some(mount) if mount.stored.is_same(&stored) => Arc::clone(mount),
+                    _ => Arc::new(parse(session, table, storage_path, stored)?),
+                });
+            }
+        }
+        mounts.retain(|mount| mount.entry.is_in_root_namespace());
+        let mounts: BTreeMap<_, _> = mounts
+            .into_iter()
+            .map(|mount| (mount.entry.api_path(), mount))
+            .collect();
+        let table = Arc::new(Self {
+            path_bytes_max: mounts.keys().map(String::len).max().unwrap_or(0),
+            mounts,
+            restore_epoch: session.reader.restore_epoch(),
+            is_legacy,
+            namespaces: unsupported::namespaces(session).await?,
+        });
+        *lock(&session.unsealed.mounts.0) = Some(Arc::clone(&table));
+        Ok(table)
+    }
+
+    async fn is_current(&self, session: &Session) -> Result<bool, VaultError> {
+        let Some(fence) = self.at("sys/").filter(|_| !self.is_legacy) else {
+            return Ok(false);
+        };
+        let stored = session.stored(&fence.storage_path).await?;
+        Ok(self.restore_epoch == session.reader.restore_epoch()
+            && stored.as_ref() == Some(&fence.stored))
+    }
+
+    pub(super) fn secrets(&self) -> impl Iterator<Item = &Arc<StoredMount>> {
+        self.all().filter(|mount| !mount.entry.table.is_auth())
+    }
+
+    pub(super) fn auths(&self) -> impl Iterator<Item = &Arc<StoredMount>> {
+        self.all().filter(|mount| mount.entry.table.is_auth())
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = &Arc<StoredMount>> {
+        self.mounts.values()
+    }
+
+    /// The mount at exactly this path (as requests name it, ending in `/`).
+    pub(super) fn at(&self, path: &str) -> Option<&Arc<StoredMount>> {
+        self.mounts.get(path)
+    }
+
+    /// The mount that serves `path`, and the rest of the path below it. A mount's own
+    /// path matches with and without its last slash.
+    pub(super) fn route<'p>(&self, path: &'p str) -> Option<(&Arc<StoredMount>, &'p str)> {
+        let folder = format!("{path}/");
+        let ends = folder.rmatch_indices('/').map(|(slash, _)| slash + 1);
+        ends.filter(|end| *end <= self.path_bytes_max)
+            .find_map(|end| {
+                let mount = self
+                    .at(&folder[..end])
+                    .filter(|mount| !mount.entry.is_tainted())?;
+                Some((mount, path.get(end..).unwrap_or_default()))
+            })
+    }
+
+    /// The error for a path that no mount serves.
+    pub(super) fn no_route(&self, path: &str) -> VaultError {
+        match self
+            .namespaces
+            .iter()
+            .find(|name| name.ends_with('/') && path.starts_with(*name))
+        {
+            Some(name) => VaultError::BadRequest(format!(
+                "Holdfast does not support the namespace {name:?}; its data is kept"
+            )),
+            None => VaultError::NoRoute {
+                path: path.to_owned(),
+            },
+        }
+    }
+
+    /// A mount that another at `path` (ending in `/`) would hide or be hidden by.
+    pub(super) fn conflict(&self, path: &str) -> Option<&MountEntry> {
+        let mut entries = self.all().map(|mount| &mount.entry);
+        entries.find(|entry| {
+            let taken = entry.api_path();
+            path.starts_with(&taken) || taken.starts_with(path)
+        })
+    }
+
+    /// Makes `batch` conflict with every other change of the tables.
+    pub(super) fn fence(&self, batch: &mut Batch<'_>) -> Result<(), VaultError> {
+        let system = self.at("sys/").ok_or_else(|| malformed("core/mounts"))?;
+        batch.expect(&system.storage_path, Some(&system.stored));
+        batch.put(&system.storage_path, &system.entry.to_json());
+        Ok(())
+    }
+}
+
+fn parse(
+    session: &Session,
+    table: Table,
+    storage_path: String,
+    stored: StoredValue,
+) -> Result<StoredMount, VaultError> {
+    let json = session.decrypt(&storage_path, &stored)?;
+    let entry = serde_json::from_slice(&json)
+        .ok()
+        .and_then(|fields| MountEntry::of(table, fields))
+        .ok_or_else(|| malformed(&storage_path))?;
+    Ok(StoredMount {
+        entry,
+        storage_path,
+        stored,
+    })
+}
+
+pub(super) fn find_backend(is_auth: bool, kind: &str, version: &str) -> Option<&'static Backend> {
+    REGISTRY.iter().find(|backend| {
+        matches!(backend.class, Class::Auth(_)) == is_auth
+            && backend.types.contains(&kind)
+            && backend.versions.contains(&version)
+    })
+}

@@ -1,0 +1,459 @@
+//! `sys/mounts` and `sys/auth`: list, read, enable, disable, tune.
+
+use std::sync::Arc;
+
+use serde_json::{Map, Value, json};
+
+use crate::logical::{Access, Name, Schema, bad, data_twice};
+use crate::vault::mounts::{MountEntry, MountTable, StoredMount, Table, find_backend};
+use crate::vault::pipeline::locks_of;
+use crate::vault::pipeline::{Call, Route};
+use crate::vault::storage::Session;
+use crate::vault::{Request, Response, Vault, VaultError, text_field};
+
+/// Paths that belong to the server.
+pub(in crate::vault) const PROTECTED: [&str; 5] =
+    ["audit/", "auth/", "sys/", "cubbyhole/", "identity/"];
+const AUTH: &str = "auth/";
+/// Whose entry every change of the tables writes.
+const SYSTEM: &str = "sys/";
+/// The longest mount path, in bytes.
+const PATH_BYTES_MAX: usize = 512;
+/// Data of a disabled mount goes in transactions of so many keys …
+const DELETE_KEYS_MAX: usize = 500;
+/// … and so many bytes of keys.
+const DELETE_BYTES_MAX: usize = 1 << 20;
+
+pub(in crate::vault) fn secrets_routes() -> Vec<Route> {
+    vec![
+        Route::new("mounts")
+            .tolerate_slash()
+            .read("mounts-list-secrets-engines", "List the secrets engines.")
+            .returns(Schema::inline("{Mount}").with(&[MOUNT]))
+            .run(|call| list(call, "")),
+        Route::new("mounts/{*path}/tune")
+            .tolerate_slash()
+            .read("mounts-read-tuning-information", "Read a mount's settings.")
+            .returns(TUNING)
+            .run(|call| read_tuning(call, ""))
+            .write("mounts-tune-configuration-parameters", "Change settings.")
+            .takes(TUNING_REQUEST)
+            .run(|call| change(call, "", Change::Tune)),
+        Route::new("mounts/{*path}")
+            .name(Name::PATH)
+            .read("mounts-read-configuration", "Read a mount.")
+            .returns(MOUNT)
+            .run(|call| read(call, ""))
+            .write("mounts-enable-secrets-engine", "Enable the secrets engine.")
+            .takes(MOUNT_REQUEST)
+            .run(|call| change(call, "", Change::Enable))
+            .delete(
+                "mounts-disable-secrets-engine",
+                "Disable it and delete its data.",
+            )
+            .run(|call| change(call, "", Change::Disable)),
+    ]
+}
+
+pub(in crate::vault) fn auth_routes() -> Vec<Route> {
+    vec![
+        Route::new("auth")
+            .read("auth-list-enabled-methods", "List the auth methods.")
+            .returns(Schema::inline("{Mount}").with(&[MOUNT]))
+            .run(|call| list(call, AUTH)),
+        Route::new("auth/{*path}/tune")
+            .access(Access::Sudo)
+            .tolerate_slash()
+            .read("auth-read-tuning-information", "Read a mount's settings.")
+            .returns(TUNING)
+            .run(|call| read_tuning(call, AUTH))
+            .write("auth-tune-configuration-parameters", "Change settings.")
+            .takes(TUNING_REQUEST)
+            .run(|call| change(call, AUTH, Change::Tune)),
+        Route::new("auth/{*path}")
+            .access(Access::Sudo)
+            .name(Name::PATH)
+            .read("auth-read-configuration", "Read a mount.")
+            .returns(MOUNT)
+            .run(|call| read(call, AUTH))
+            .write("auth-enable-method", "Enable the auth method.")
+            .takes(AUTH_REQUEST)
+            .run(|call| change(call, AUTH, Change::Enable))
+            .delete("auth-disable-method", "Disable it and delete its data.")
+            .run(|call| change(call, AUTH, Change::Disable)),
+    ]
+}
+
+impl Vault {
+    async fn tune(
+        &self,
+        session: &Session,
+        table: &MountTable,
+        path: &str,
+        request: &Request,
+    ) -> Result<Option<Response>, VaultError> {
+        let Some(mount) = table.at(path) else {
+            return bad(format!(
+                "tune of path {path:?} failed: no mount entry found"
+            ));
+        };
+        let nothing = Map::new();
+        let body = request.body.as_ref().unwrap_or(&nothing);
+        let tuned = mount.entry.clone().tuned(body)?;
+        let mut batch = session.batch();
+        table.fence(&mut batch)?;
+        if mount.entry.path() != SYSTEM {
+            batch.expect(&mount.storage_path, Some(&mount.stored));
+        }
+        batch.put(&mount.storage_path, &tuned.to_json());
+        self.finish(batch, Response::default()).await
+    }
+
+    async fn enable(
+        &self,
+        session: &Session,
+        table: &MountTable,
+        path: &str,
+        request: &Request,
+    ) -> Result<Option<Response>, VaultError> {
+        let nothing = Map::new();
+        let body = request.body.as_ref().unwrap_or(&nothing);
+        let entry = match path.strip_prefix(AUTH) {
+            Some(path) => new_auth(path, body)?,
+            None => new_entry(path, body)?,
+        };
+        if !path.starts_with(AUTH) && PROTECTED.iter().any(|taken| path.starts_with(taken)) {
+            return bad(format!("cannot mount \"{path}\""));
+        }
+        let max = entry.max_lease_seconds(&self.settings());
+        if self.settings().max_lease_ttl.is_some()
+            && max < entry.setting_seconds("default_lease_ttl")
+        {
+            return bad(format!(
+                "given default lease TTL greater than system max lease TTL of {max}"
+            ));
+        }
+        if let Some(taken) = table.conflict(path) {
+            return bad(format!("path is already in use at {}", taken.path()));
+        }
+        let mut batch = session.batch();
+        table.fence(&mut batch)?;
+        batch.put(&entry.storage_path(), &entry.to_json());
+        self.finish(batch, Response::default()).await
+    }
+
+    // The entry is marked first: from then on no write can land below it, so
+    // what is deleted stays deleted. A crash half way leaves the mark, and
+    // disabling again goes on.
+    async fn disable(
+        &self,
+        session: &Session,
+        table: &MountTable,
+        path: &str,
+    ) -> Result<Option<Response>, VaultError> {
+        if path == "auth/token/" {
+            return bad("token credential backend cannot be disabled");
+        }
+        if !path.starts_with(AUTH) && PROTECTED.iter().any(|taken| path.starts_with(taken)) {
+            return bad(format!("cannot unmount \"{path}\""));
+        }
+        let Some(mount) = table.at(path) else {
+            return Ok(Some(Response::default()));
+        };
+        if !mount.entry.is_tainted() {
+            let mut batch = session.batch();
+            table.fence(&mut batch)?;
+            let marked = mount.entry.clone().with("tainted", json!(true));
+            batch.expect(&mount.storage_path, Some(&mount.stored));
+            batch.put(&mount.storage_path, &marked.to_json());
+            batch.begin_removal();
+            self.commit_queued(batch).await?;
+            return Ok(None);
+        }
+        if path.starts_with(AUTH) {
+            self.revoke_leases_below(session, path).await?;
+        }
+        self.delete_data(session, mount).await?;
+        let mut batch = session.batch();
+        table.fence(&mut batch)?;
+        batch.expect(&mount.storage_path, Some(&mount.stored));
+        batch.delete(&mount.storage_path);
+        self.finish(batch, Response::default()).await
+    }
+
+    async fn delete_data(&self, session: &Session, mount: &StoredMount) -> Result<(), VaultError> {
+        let mut keys = keys_below(session, mount.entry.data_prefix()).await?;
+        keys.append(&mut keys_below(session, locks_of(&mount.entry)).await?);
+        let mut rest = keys.as_slice();
+        while !rest.is_empty() {
+            let (some, later) = rest.split_at(bounded_count(rest));
+            rest = later;
+            let mut batch = session.batch();
+            batch.expect(&mount.storage_path, Some(&mount.stored));
+            some.iter().for_each(|key| batch.delete(key));
+            // A conflict means that somebody else is deleting it, or that a
+            // restore brought it back: the last step notices.
+            self.commit(batch).await?;
+        }
+        Ok(())
+    }
+}
+
+/// The mount tables, and the path of the mount that a call names below `root`.
+async fn located(call: &Call, root: &str) -> Result<(Arc<MountTable>, String), VaultError> {
+    Ok((
+        MountTable::read(&call.session).await?,
+        format!("{root}{}/", call.param("path")),
+    ))
+}
+
+async fn list(call: Call, root: &str) -> Result<Response, VaultError> {
+    let table = MountTable::read(&call.session).await?;
+    let mounts = table
+        .all()
+        .map(|mount| &mount.entry)
+        .filter(|entry| entry.table.is_auth() == (root == AUTH));
+    Ok(data_twice(
+        mounts
+            .map(|entry| (entry.path().to_owned(), entry.info().into()))
+            .collect(),
+    ))
+}
+
+async fn read(call: Call, root: &str) -> Result<Response, VaultError> {
+    let (table, path) = located(&call, root).await?;
+    match (table.at(&path), path.strip_prefix(AUTH)) {
+        (Some(mount), _) => Ok(data_twice(mount.entry.info())),
+        (None, Some(path)) => bad(format!("No auth engine at {path}")),
+        (None, None) => bad(format!("No secret engine mount at {path}")),
+    }
+}
+
+async fn read_tuning(call: Call, root: &str) -> Result<Response, VaultError> {
+    let (table, path) = located(&call, root).await?;
+    match table.at(&path) {
+        Some(mount) => Ok(data_twice(mount.entry.tuning(&call.vault.settings()))),
+        None => bad(format!("cannot fetch sysview for path {path:?}")),
+    }
+}
+
+enum Change {
+    Enable,
+    Disable,
+    Tune,
+}
+
+async fn change(call: Call, root: &str, change: Change) -> Result<Option<Response>, VaultError> {
+    let (table, path) = located(&call, root).await?;
+    let (vault, session, request) = (&call.vault, &call.session, &call.request);
+    // Enabling or disabling an auth method needs the sudo capability of `sys/auth`.
+    let is_misplaced = root != AUTH && path.starts_with(AUTH);
+    match change {
+        _ if table.is_legacy => vault.convert_legacy_tables(session).await.map(|()| None),
+        Change::Enable if is_misplaced => bad(format!("cannot mount {path:?}")),
+        Change::Disable if is_misplaced => bad(format!("cannot unmount {path:?}")),
+        Change::Enable => vault.enable(session, &table, &path, request).await,
+        Change::Disable => vault.disable(session, &table, &path).await,
+        Change::Tune => vault.tune(session, &table, &path, request).await,
+    }
+}
+
+/// How many of these keys go in one transaction.
+// At least one: a key alone is always within a transaction's bounds.
+pub(in crate::vault) fn bounded_count(keys: &[String]) -> usize {
+    let mut bytes = 0;
+    let within = keys.iter().take(DELETE_KEYS_MAX).take_while(|key| {
+        bytes += key.len();
+        bytes <= DELETE_BYTES_MAX
+    });
+    within.count().max(1)
+}
+
+/// Every key that begins so, in no particular order.
+pub(in crate::vault) async fn keys_below(
+    session: &Session,
+    prefix: String,
+) -> Result<Vec<String>, VaultError> {
+    let mut keys = Vec::new();
+    let mut directories = vec![prefix];
+    while let Some(directory) = directories.pop() {
+        for name in session.reader.list(&directory).await? {
+            let path = format!("{directory}{name}");
+            if name.ends_with('/') {
+                directories.push(path);
+            } else {
+                keys.push(path);
+            }
+        }
+    }
+    Ok(keys)
+}
+
+fn new_entry(path: &str, body: &Map<String, Value>) -> Result<MountEntry, VaultError> {
+    let kind = text_field(body, "type");
+    if kind.is_empty() {
+        return bad("backend type must be specified as a string");
+    }
+    check_path(path)?;
+    let options = body.get("options").cloned().unwrap_or(Value::Null);
+    let version = options.get("version").and_then(version_text);
+    // `kv-v1` stands for the type `kv` with the option `version = 1`.
+    let (base, implied) = kind
+        .rsplit_once("-v")
+        .map_or((kind, None), |(base, version)| (base, Some(version)));
+    for version in [implied, version.as_deref()].map(Option::unwrap_or_default) {
+        match find_backend(false, base, version) {
+            Some(_) => {}
+            None if find_backend(false, base, "").is_none() => {
+                return bad(format!("plugin not found in the catalog: {kind}"));
+            }
+            None if version == "2" => {
+                return bad(format!(
+                    "{base} version 2 is not supported yet: use version 1"
+                ));
+            }
+            None => {
+                return bad(format!(
+                    "nil backend of type \"{kind}\" returned from factory"
+                ));
+            }
+        }
+    }
+    let local = body.get("local").and_then(Value::as_bool).unwrap_or(false);
+    let table = if local {
+        Table::LocalSecret
+    } else {
+        Table::Secret
+    };
+    let options = match (implied, options) {
+        (Some(version), _) => json!({"version": version}),
+        (_, Value::Object(options)) => Value::Object(options),
+        _ => Value::Null,
+    };
+    let entry = MountEntry::new(table, path, base, text_field(body, "description"));
+    let seal_wrap = body.get("seal_wrap").and_then(Value::as_bool);
+    entry
+        .with("options", options)
+        .with("seal_wrap", json!(seal_wrap.unwrap_or(false)))
+        .configured(body.get("config"))
+}
+
+fn new_auth(path: &str, body: &Map<String, Value>) -> Result<MountEntry, VaultError> {
+    let kind = text_field(body, "type");
+    match kind {
+        "" => return bad("backend type must be specified as a string"),
+        _ if find_backend(true, kind, "").is_some() => {}
+        "token" => return bad("token credential backend cannot be instantiated"),
+        _ => return bad(format!("plugin not found in the catalog: {kind}")),
+    }
+    check_path(path)?;
+    let options = body.get("options").cloned().unwrap_or_default();
+    if options
+        .get("version")
+        .and_then(version_text)
+        .is_some_and(|text| !text.is_empty())
+    {
+        return bad(format!(
+            "auth method {kind:?} does not allow setting a version"
+        ));
+    }
+    let entry = MountEntry::new(Table::Auth, path, kind, text_field(body, "description"));
+    entry
+        .with(
+            "options",
+            json!(options.as_object().cloned().unwrap_or_default()),
+        )
+        .with("config", json!({"token_type": 3}))
+        .configured(body.get("config"))
+}
+
+fn version_text(version: &Value) -> Option<String> {
+    match version {
+        Value::String(text) => Some(text.clone()),
+        Value::Number(number) => Some(number.to_string()),
+        _ => None,
+    }
+}
+
+/// Whether a path (ending in `/`) can be one of a mount.
+pub(in crate::vault) fn is_sound(path: &str) -> bool {
+    let inside = path.trim_end_matches('/');
+    !inside.is_empty()
+        && inside.len() <= PATH_BYTES_MAX
+        && inside
+            .split('/')
+            .all(|part| !matches!(part, "" | "." | ".."))
+        && inside.trim() == inside
+        && !inside.chars().any(char::is_control)
+}
+
+fn check_path(path: &str) -> Result<(), VaultError> {
+    match is_sound(path) {
+        true => Ok(()),
+        false => bad(format!("invalid mount path {path:?}")),
+    }
+}
+
+const MOUNT_REQUEST: Schema = Schema::new(
+    "MountRequest",
+    "type         string!   The type of secrets engine.
+     description  string
+     config       object    force_no_cache and the fields of the tune request.
+     options      {string}  version: 1.
+     local        boolean
+     seal_wrap    boolean",
+);
+const AUTH_REQUEST: Schema = Schema::new(
+    "AuthRequest",
+    "type         string!  The type of auth method.
+     description  string
+     config       object   The fields of the tune request.",
+);
+const TUNING_REQUEST: Schema = Schema::new(
+    "TuningRequest",
+    "default_lease_ttl             duration  `system` selects the server's value.
+     max_lease_ttl                 duration
+     description                   string
+     listing_visibility            string    hidden, or unauth to list it without a token.
+     token_type                    string    Auth methods only.
+     passthrough_request_headers   [string]
+     allowed_response_headers      [string]
+     audit_non_hmac_request_keys   [string]
+     audit_non_hmac_response_keys  [string]
+     options                       {string}
+     user_lockout_config           object    lockout_threshold, lockout_duration, lockout_counter_reset_duration, lockout_disable.",
+);
+pub(in crate::vault) const MOUNT: Schema = Schema::new(
+    "Mount",
+    "accessor                 string!
+     config                   object!
+     description              string!
+     external_entropy_access  boolean!
+     local                    boolean!
+     options                  object?!
+     plugin_version           string!
+     running_plugin_version   string!
+     running_sha256           string!
+     seal_wrap                boolean!
+     type                     string!
+     uuid                     string!
+     deprecation_status       string",
+);
+const TUNING: Schema = Schema::new(
+    "Tuning",
+    "default_lease_ttl                    integer!
+     description                          string!
+     force_no_cache                       boolean!
+     max_lease_ttl                        integer!
+     options                              object
+     token_type                           string
+     listing_visibility                   string
+     passthrough_request_headers          [string]
+     allowed_response_headers             [string]
+     audit_non_hmac_request_keys          [string]
+     audit_non_hmac_response_keys         [string]
+     user_lockout_threshold               integer
+     user_lockout_duration                integer
+     user_lockout_counter_reset_duration  integer
+     user_lockout_disable                 boolean",
+);

@@ -1,0 +1,228 @@
+//! `sys/remount`: a mount gets another path. What it holds lies where its id says, so
+//! one entry of the mount table changes, and the move is done when it is answered.
+//!
+//! Real servers need a while and are asked how it goes; clients of theirs ask here,
+//! too, through any node. So the last moves are remembered in storage.
+
+use std::collections::VecDeque;
+
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::logical::{Access, Fields, Schema, bad, data, data_twice};
+use crate::vault::mounts::MountTable;
+use crate::vault::mounts::mount_paths::{PROTECTED, is_sound};
+use crate::vault::pipeline::Route;
+use crate::vault::storage::{Committed, Session, malformed};
+use crate::vault::{Request, Response, Vault, VaultError, object, uuid};
+
+/// The last moves, the newest one first.
+const MOVES: &str = "core/remounts";
+const MOVES_MAX: usize = 100;
+
+/// The method that keeps tokens stays where it is.
+const TOKENS: &str = "auth/token/";
+const AUTH: &str = "auth/";
+
+#[derive(Serialize, Deserialize)]
+struct Move {
+    id: String,
+    source: String,
+    target: String,
+}
+
+pub(in crate::vault) fn routes() -> Vec<Route> {
+    vec![
+        Route::new("remount")
+            .access(Access::Sudo)
+            .write("remount", "Move a mount to another path.")
+            .takes(REMOUNT_REQUEST)
+            .returns(REMOUNTED)
+            .run(async |call| call.vault.remount(&call.session, &call.request).await),
+        Route::new("remount/status/{migration_id}")
+            .read("remount-status", "Read one of the last hundred moves.")
+            .returns(REMOUNT_STATUS)
+            .run(async |call| status(&call.session, call.param("migration_id")).await),
+    ]
+}
+
+impl Vault {
+    async fn remount(
+        &self,
+        session: &Session,
+        request: &Request,
+    ) -> Result<Option<Response>, VaultError> {
+        let fields = Fields::of(request.body.as_ref());
+        let (source, target) = ends(&fields.text("from")?, &fields.text("to")?)?;
+        let table = MountTable::read(session).await?;
+        if table.is_legacy {
+            return self.convert_legacy_tables(session).await.map(|()| None);
+        }
+        let mut mounts = table.all();
+        let mount = mounts.find(|mount| mount.entry.api_path() == source);
+        let Some(mount) = mount.filter(|mount| !mount.entry.is_tainted()) else {
+            return bad(format!("no matching mount at {source:?}"));
+        };
+        if let Some(taken) = table.conflict(&target) {
+            return bad(format!("path already in use at {:?}", taken.api_path()));
+        }
+        if source.starts_with(AUTH) {
+            // Also afterwards, and now in case this node stops in between.
+            self.revoke_leases_below(session, &source).await?;
+        }
+        let stored = session.stored(MOVES).await?;
+        let mut moves = moves(session).await?;
+        moves.truncate(MOVES_MAX - 1);
+        let id = uuid();
+        moves.push_front(Move {
+            id: id.clone(),
+            source,
+            target: target.clone(),
+        });
+        let path = target.strip_prefix(AUTH).unwrap_or(&target);
+        let moved = mount.entry.clone().with("path", json!(path));
+        let mut batch = session.batch();
+        table.fence(&mut batch)?;
+        batch.expect(&mount.storage_path, Some(&mount.stored));
+        batch.put(&mount.storage_path, &moved.to_json());
+        batch.expect(MOVES, stored.as_deref());
+        let json = serde_json::to_vec(&moves).expect("plain fields always encode");
+        batch.put(MOVES, &json);
+        match self.commit_queued(batch).await? {
+            Committed::Conflict => Ok(None),
+            Committed::Applied => {
+                let source = &moves[0].source;
+                tracing::info!(from = source, to = target, "a mount was moved");
+                let mut response = data_twice(object(json!({"migration_id": id})));
+                // As real servers do: whom they belong to is asked at their path.
+                if source.starts_with(AUTH)
+                    && let Err(error) = self.revoke_again(source).await
+                {
+                    response.warnings.push(format!(
+                        "the mount was moved, but tokens made meanwhile may live on: {error}; \
+                         revoke them with sys/leases/revoke-prefix/{source}"
+                    ));
+                }
+                Ok(Some(response))
+            }
+        }
+    }
+
+    async fn revoke_again(&self, source: &str) -> Result<(), VaultError> {
+        let session = self.session().await?;
+        self.revoke_leases_below(&session, source).await.map(drop)
+    }
+}
+
+async fn moves(session: &Session) -> Result<VecDeque<Move>, VaultError> {
+    match session.value(MOVES).await? {
+        None => Ok(VecDeque::new()),
+        Some(json) => serde_json::from_slice(&json).map_err(|_| malformed(MOVES)),
+    }
+}
+
+async fn status(session: &Session, id: &str) -> Result<Response, VaultError> {
+    let moves = moves(session).await?;
+    let found = moves.into_iter().find(|moved| moved.id == id);
+    let Move { source, target, .. } = found.ok_or(VaultError::NotFound)?;
+    Ok(data(object(json!({
+        "migration_id": id,
+        "migration_info": {"source_mount": source, "target_mount": target, "status": "success"},
+    }))))
+}
+
+/// Both with one slash, at the end.
+fn ends(from: &str, to: &str) -> Result<(String, String), VaultError> {
+    if from.is_empty() || to.is_empty() {
+        return bad("both 'from' and 'to' path must be specified as a string");
+    }
+    for (name, path) in [("from", from), ("to", to)] {
+        if path.starts_with(' ') || path.ends_with(' ') {
+            return bad(format!("'{name}' path cannot contain trailing whitespace"));
+        }
+    }
+    let sanitized = |path: &str| format!("{}/", path.trim_matches('/'));
+    let (source, target) = (sanitized(from), sanitized(to));
+    if !is_sound(&target) {
+        let parts = target.split('/').filter(|part| !matches!(*part, "" | "."));
+        let cleaned: Vec<&str> = parts.collect();
+        return bad(format!(
+            "invalid destination mount: path '{target}' does not match cleaned path '{}/'",
+            cleaned.join("/")
+        ));
+    }
+    let is_protected = |path: &str| PROTECTED.iter().any(|taken| path.starts_with(taken));
+    if source.starts_with(AUTH) {
+        if !target.starts_with(AUTH) || target == AUTH {
+            return bad(format!(
+                "cannot remount auth mount to non-auth mount {target:?}"
+            ));
+        }
+        if source.starts_with(TOKENS) {
+            return bad(format!("cannot remount {source:?}"));
+        }
+        if target.starts_with(TOKENS) {
+            return bad(format!("cannot remount to destination {target:?}"));
+        }
+    } else if is_protected(&source) {
+        return bad(format!("cannot remount {source:?}"));
+    } else if is_protected(&target) {
+        return bad(format!("cannot remount to destination {target}"));
+    }
+    Ok((source, target))
+}
+
+const REMOUNT_REQUEST: Schema = Schema::new(
+    "RemountRequest",
+    "from  string!
+     to    string!",
+);
+const REMOUNTED: Schema = Schema::new(
+    "Remounted",
+    "migration_id  string!  Identifies the move in sys/remount/status.",
+);
+const REMOUNT_STATUS: Schema = Schema::new(
+    "RemountStatus",
+    "migration_id    string!
+     migration_info  object!  source_mount, target_mount, and status: success.",
+);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // As a real OpenBao 2.7.2 refuses them.
+    #[test]
+    fn refusals_are_a_real_servers() {
+        let missing = "both 'from' and 'to' path must be specified as a string";
+        for (from, to, expected) in [
+            ("", "a", missing),
+            ("a", "", missing),
+            ("sys", "a", "cannot remount \"sys/\""),
+            ("a", "sys/x", "cannot remount to destination sys/x/"),
+            ("a", "auth/x", "cannot remount to destination auth/x/"),
+            (
+                "auth/up",
+                "a",
+                "cannot remount auth mount to non-auth mount \"a/\"",
+            ),
+            ("auth/token", "auth/a", "cannot remount \"auth/token/\""),
+            (
+                "auth/up",
+                "auth/token",
+                "cannot remount to destination \"auth/token/\"",
+            ),
+            ("a ", "b", "'from' path cannot contain trailing whitespace"),
+            ("a", "b ", "'to' path cannot contain trailing whitespace"),
+            (
+                "a",
+                "b//c",
+                "invalid destination mount: path 'b//c/' does not match cleaned path 'b/c/'",
+            ),
+        ] {
+            assert_eq!(ends(from, to).unwrap_err().to_string(), expected);
+        }
+        let moved = ends("a/", "/b/c").unwrap();
+        assert_eq!(moved, ("a/".to_owned(), "b/c/".to_owned()));
+    }
+}

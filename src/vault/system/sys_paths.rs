@@ -1,0 +1,185 @@
+//! The `sys/` paths that are not about one subject of their own.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use serde_json::{Map, Value, json};
+
+use crate::logical::{Access, Schema, data, data_twice};
+use crate::physical::ServerInfo;
+use crate::vault::lifecycle::active::as_url;
+use crate::vault::mounts::mount_paths::MOUNT;
+use crate::vault::mounts::{MountTable, StoredMount};
+use crate::vault::pipeline::{Call, Route};
+use crate::vault::policies::Acl;
+use crate::vault::storage::Session;
+use crate::vault::{Response, Vault, VaultError, object, rfc3339};
+
+pub(in crate::vault) fn routes() -> Vec<Route> {
+    vec![
+        Route::new("key-status")
+            .read(
+                "status-encryption-key",
+                "Read the encryption key's term and age.",
+            )
+            .returns(KEY_STATUS)
+            .run(async |call| Ok(key_status(&call.session))),
+        Route::new("ha-status")
+            .read("ha-status", "List the nodes.")
+            .returns(HIGH_AVAILABILITY)
+            .run(async |call| Ok(call.vault.ha_status())),
+        Route::new("internal/ui/resultant-acl")
+            .read(
+                "internal-ui-read-resultant-acl",
+                "Read the token's merged rules.",
+            )
+            .returns(ACL)
+            .run(async |call| Ok(data(call.acl().told()))),
+        Route::new("internal/ui/mounts")
+            .access(Access::OptionalToken)
+            .tolerate_slash()
+            .read(
+                "internal-ui-list-enabled-visible-mounts",
+                "List the mounts that the client may see.",
+            )
+            .returns(VISIBLE_MOUNTS)
+            .run(visible_mounts),
+        Route::new("internal/ui/mounts/{*path}")
+            .access(Access::AnyToken)
+            .read("internal-ui-read-mount-information", "Read a path's mount.")
+            .returns(MOUNT)
+            .run(visible_mounts),
+    ]
+}
+
+impl Vault {
+    // API addresses are known of this node and of the active one.
+    fn ha_status(&self) -> Response {
+        let leadership = self.backend.leadership().borrow().clone();
+        let leader = leadership.leader.unwrap_or_default();
+        let status = self.backend.status();
+        let own = self.backend.node_id();
+        let node = |server: &ServerInfo| {
+            let api_address = if server.node_id == own {
+                self.options.api_address.as_str()
+            } else if server.node_id == leader.node_id {
+                leader.api_address.as_str()
+            } else {
+                ""
+            };
+            let contact = status.peers.get(&server.node_id);
+            let contact = contact.and_then(|(_, milliseconds)| *milliseconds);
+            let last_echo = contact
+                .and_then(|ms| SystemTime::now().checked_sub(Duration::from_millis(ms)))
+                .filter(|_| !server.leader)
+                .map(rfc3339);
+            json!({
+                "hostname": server.node_id,
+                "api_address": api_address,
+                "cluster_address": as_url(&server.address),
+                "active_node": server.leader,
+                "last_echo": last_echo,
+                "version": self.options.version,
+                "upgrade_version": self.options.version,
+            })
+        };
+        let (_, servers) = self.backend.servers();
+        let nodes: Vec<Value> = servers.iter().map(node).collect();
+        data_twice(object(json!({"nodes": nodes})))
+    }
+}
+
+fn key_status(session: &Session) -> Response {
+    let barrier = &session.unsealed.barrier;
+    data_twice(object(json!({
+        "term": barrier.keyring().active_term(),
+        "install_time": barrier.keyring().active_install_time(),
+        "encryptions": barrier.encryptions(),
+    })))
+}
+
+// What the CLI asks before every KV command, and user interfaces. Only what the
+// token can use is told.
+async fn ui_mounts(session: &Session, acl: &Acl, path: &str) -> Result<Response, VaultError> {
+    let table = MountTable::read(session).await?;
+    if path.is_empty() {
+        let told = |mounts: Vec<&Arc<StoredMount>>| -> Map<String, Value> {
+            let visible = mounts.into_iter().map(|mount| &mount.entry);
+            let visible = visible.filter(|entry| acl.reaches(&entry.api_path()));
+            visible
+                .map(|entry| (entry.path().to_owned(), Value::Object(entry.info())))
+                .collect()
+        };
+        return Ok(data(object(json!({
+            "auth": told(table.auths().collect()),
+            "secret": told(table.secrets().collect()),
+        }))));
+    }
+    let mount = table.route(path).map(|(mount, _)| &mount.entry);
+    let mount = mount.filter(|entry| acl.reaches(&entry.api_path()));
+    let entry = mount.ok_or_else(|| VaultError::NotVisible {
+        path: format!("{}/", path.trim_end_matches('/')),
+    })?;
+    let mut info = entry.info();
+    info.insert("path".to_owned(), json!(entry.path()));
+    Ok(data(info))
+}
+
+async fn visible_mounts(call: Call) -> Result<Response, VaultError> {
+    let session = &call.session;
+    if call.token().is_ok() {
+        return ui_mounts(
+            session,
+            call.acl(),
+            call.param("path").trim_start_matches('/'),
+        )
+        .await;
+    }
+    let table = MountTable::read(session).await?;
+    let told = |mounts: Vec<&Arc<StoredMount>>| -> Map<String, Value> {
+        let entries = mounts.into_iter().map(|mount| &mount.entry);
+        let visible = entries.filter(|entry| entry.is_visible_to_strangers());
+        let told = visible.map(|entry| {
+            let about = json!({
+                "type": entry.kind(),
+                "description": entry.description(),
+                "options": entry.options(),
+            });
+            (entry.path().to_owned(), about)
+        });
+        told.collect()
+    };
+    Ok(data(object(json!({
+        "auth": told(table.auths().collect()),
+        "secret": told(table.secrets().collect()),
+    }))))
+}
+
+const KEY_STATUS: Schema = Schema::new(
+    "KeyStatus",
+    "term          integer!  Of the barrier key in use.
+     install_time  time!
+     encryptions   integer!",
+);
+const HIGH_AVAILABILITY: Schema = Schema::new("HighAvailability", "nodes  [Node]!").with(&[NODE]);
+const VISIBLE_MOUNTS: Schema = Schema::new(
+    "VisibleMounts",
+    "auth    {object}!
+     secret  {object}!",
+);
+const ACL: Schema = Schema::new(
+    "Acl",
+    "root         boolean!  The token has the root policy.
+     exact_paths  object    Rules by path.
+     glob_paths   object    Rules by path prefix.",
+);
+const NODE: Schema = Schema::new(
+    "Node",
+    "hostname         string!
+     api_address      string!
+     cluster_address  string!
+     active_node      boolean!
+     last_echo        time?!
+     version          string!
+     upgrade_version  string!",
+);
