@@ -5,7 +5,6 @@ import functools
 import re
 
 VERBS = {"LIST": "get", "PUT": "post"}
-TABLE = "src/http/openapi/paths"
 
 # (verb, path, status) of requests since the last comparison.
 answers = set()
@@ -37,7 +36,7 @@ def assert_described():
     if _document is None:
         return
     unknown = [text for answer in sorted(seen) if (text := _complaint(*answer))]
-    assert not unknown, f"answers that {TABLE} does not describe:\n" + "\n".join(unknown)
+    assert not unknown, "answers that their routes do not declare:\n" + "\n".join(unknown)
 
 
 def _complaint(verb, path, status):
