@@ -4,6 +4,8 @@
 
 mod reseed;
 
+pub(in crate::node) use reseed::finish_reseed;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -66,12 +68,13 @@ impl DataDirectory {
     /// See [`DirectoryError`].
     pub fn lock(path: &Path) -> Result<Self, DirectoryError> {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk::new());
-        if !disk.exists(&path.join(WAL_FOLDER))? {
+        if !disk.exists(&path.join(WAL_FOLDER))? && reseed::unfinished(&*disk, path)?.is_none() {
             return Err(DirectoryError::NotOne(path.to_path_buf()));
         }
         let lock = disk
             .lock(&path.join(LOCK_NAME))
             .map_err(DirectoryError::Locked)?;
+        finish_reseed(&*disk, path)?;
         Ok(Self {
             owner: DirectoryIdentity::read(&*disk, path)?,
             disk,

@@ -26,7 +26,7 @@ use crate::types::{ClusterId, LogIndex, NodeId};
 use super::anew::finish_setting_aside;
 use super::board::Board;
 use super::clock::Clock;
-use super::directory::{LOCK_NAME, SNAPSHOT_FOLDER, WAL_FOLDER};
+use super::directory::{LOCK_NAME, SNAPSHOT_FOLDER, WAL_FOLDER, finish_reseed};
 use super::error::NodeError;
 use super::event::EventSender;
 use super::failure::Failure;
@@ -155,6 +155,7 @@ fn claim(options: &NodeOptions, former: Option<&Inner>) -> Result<Claimed, NodeE
     let lock = disk
         .lock(&directory.join(LOCK_NAME))
         .map_err(NodeError::Locked)?;
+    finish_reseed(&*disk, &directory).map_err(NodeError::Directory)?;
     // Recovery runbooks write `raft/peers.json` without creating the folder.
     disk.create_dir_all(&directory.join(super::survivors::FOLDER))
         .map_err(NodeError::Directory)?;

@@ -101,20 +101,26 @@ impl Restored {
         reason
     }
 
-    /// Runs the tool, checks that all nodes serve again, and returns its output.
-    async fn recover(&mut self) -> String {
+    /// Runs the tool and returns its output.
+    fn apply(&self) -> String {
         let done = Command::new(env!("CARGO_BIN_EXE_holdfast"))
             .args(["operator", "recover", "-apply"])
             .args([0, 1, 2].map(|index| self.directory(index)))
             .output()
             .unwrap();
         assert!(done.status.success(), "{done:?}");
+        String::from_utf8(done.stdout).unwrap()
+    }
+
+    /// Runs the tool, checks that all nodes serve again, and returns its output.
+    async fn recover(&mut self) -> String {
+        let output = self.apply();
         self.start(&[0, 1, 2]).await;
         self.write_everywhere("recovered").await;
         self.expect("early", Some("1")).await;
         self.cluster.until_voters(3).await;
         assert_eq!(*self.refusals.lock().unwrap(), [""; 0]);
-        String::from_utf8(done.stdout).unwrap()
+        output
     }
 }
 
@@ -161,6 +167,43 @@ async fn writes_since_the_restore_win_and_the_other_log_is_quarantined() {
     let output = restored.recover().await;
     assert!(output.contains("diverged: the log of n3"), "{output}");
     assert!(restored.directory(2).join("diverged/1/wal").is_dir());
+    restored.expect("since", Some("1")).await;
+    restored.expect("late", None).await;
+}
+
+/// A crash between the tool's renames left no `wal`: the tool refused the directory,
+/// and the server started as uninitialized.
+#[tokio::test(flavor = "multi_thread")]
+async fn interrupted_log_replacement_is_completed_by_the_tool_or_the_server() {
+    let shape = Shape {
+        snapshot_entries: 4,
+        ..Shape::default()
+    };
+    let mut restored = Restored::new(shape).await;
+    restored.outrun_the_third().await;
+    restored.write_everywhere("since").await;
+    restored.stop().await;
+    restored.apply();
+    let directory = restored.directory(2);
+    let undo_renames = |count| {
+        std::fs::create_dir_all(directory.join("diverged/1/new")).unwrap();
+        let renames = [
+            ("wal", "diverged/1/new/wal"),
+            ("snapshots", "diverged/1/new/snapshots"),
+            ("diverged/1/snapshots", "snapshots"),
+        ];
+        for (from, to) in renames.into_iter().take(count) {
+            std::fs::rename(directory.join(from), directory.join(to)).unwrap();
+        }
+    };
+    for count in 1..=3 {
+        undo_renames(count);
+        let output = restored.apply();
+        assert!(!output.contains("diverged"), "{output}");
+    }
+    undo_renames(3);
+    restored.start(&[0, 1, 2]).await;
+    restored.write_everywhere("recovered").await;
     restored.expect("since", Some("1")).await;
     restored.expect("late", None).await;
 }

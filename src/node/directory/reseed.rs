@@ -4,7 +4,8 @@
 //! The copy is built in `diverged/<n>/new/`. Then the old folders move to
 //! `diverged/<n>/` and the new ones take their place. `wal` leaves first and
 //! arrives last, so a crash never pairs a log with the other history's snapshots.
-//! Nothing is deleted.
+//! Once it has left, the next server or tool to lock the directory completes the
+//! swap. Nothing is deleted.
 
 use std::fs;
 use std::io::{Error, Result};
@@ -13,11 +14,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::{DataDirectory, SNAPSHOT_FOLDER, WAL_FOLDER};
+use crate::disk::{Disk, DiskResult};
 use crate::raft::Recovered;
 use crate::types::{Entry, HardState, LogIndex, LogWrite, Term};
 use crate::wal::{Identity, Wal, WalOptions};
 
 const QUARANTINE_FOLDER: &str = "diverged";
+const STAGED_FOLDER: &str = "new";
 
 impl DataDirectory {
     /// Copies the history of `source` here and returns where the old one is kept.
@@ -33,21 +36,12 @@ impl DataDirectory {
             number += 1;
         }
         let quarantine = parent.join(number.to_string());
-        let staged = quarantine.join("new");
+        let staged = quarantine.join(STAGED_FOLDER);
         self.stage(source, term, &staged)?;
         give_to(&fs::metadata(self.wal())?, &staged)?;
-        for (name, from, to) in [
-            (WAL_FOLDER, &self.path, &quarantine),
-            (SNAPSHOT_FOLDER, &self.path, &quarantine),
-            (SNAPSHOT_FOLDER, &staged, &self.path),
-            (WAL_FOLDER, &staged, &self.path),
-        ] {
-            if from.join(name).try_exists()? {
-                fs::rename(from.join(name), to.join(name))?;
-                fs::File::open(to)?.sync_all()?;
-                fs::File::open(from)?.sync_all()?;
-            }
-        }
+        move_folder(&*self.disk, WAL_FOLDER, &self.path, &quarantine)
+            .and_then(|()| finish_reseed(&*self.disk, &self.path))
+            .map_err(Error::other)?;
         fs::remove_dir(staged)?;
         Ok(quarantine)
     }
@@ -89,6 +83,48 @@ impl DataDirectory {
         })
         .map_err(Error::other)
     }
+}
+
+/// The quarantine folder of a swap that has moved the old log out of `directory`
+/// and not yet moved the new one in.
+pub(super) fn unfinished(disk: &dyn Disk, directory: &Path) -> DiskResult<Option<PathBuf>> {
+    let parent = directory.join(QUARANTINE_FOLDER);
+    if !disk.exists(&parent)? || disk.exists(&directory.join(WAL_FOLDER))? {
+        return Ok(None);
+    }
+    for quarantine in (1_u64..).map(|number| parent.join(number.to_string())) {
+        if !disk.exists(&quarantine)? {
+            break;
+        }
+        if disk.exists(&quarantine.join(WAL_FOLDER))?
+            && disk.exists(&quarantine.join(STAGED_FOLDER).join(WAL_FOLDER))?
+        {
+            return Ok(Some(quarantine));
+        }
+    }
+    Ok(None)
+}
+
+/// Completes an unfinished swap in a locked directory. Without its log, the member
+/// would start as uninitialized and accept `sys/init`.
+pub(in crate::node) fn finish_reseed(disk: &dyn Disk, directory: &Path) -> DiskResult<()> {
+    let Some(quarantine) = unfinished(disk, directory)? else {
+        return Ok(());
+    };
+    let staged = quarantine.join(STAGED_FOLDER);
+    if disk.exists(&staged.join(SNAPSHOT_FOLDER))? {
+        if disk.exists(&directory.join(SNAPSHOT_FOLDER))? {
+            move_folder(disk, SNAPSHOT_FOLDER, directory, &quarantine)?;
+        }
+        move_folder(disk, SNAPSHOT_FOLDER, &staged, directory)?;
+    }
+    move_folder(disk, WAL_FOLDER, &staged, directory)
+}
+
+fn move_folder(disk: &dyn Disk, name: &str, from: &Path, to: &Path) -> DiskResult<()> {
+    disk.rename(&from.join(name), &to.join(name))?;
+    disk.sync_dir(to)?;
+    disk.sync_dir(from)
 }
 
 /// The writes that rebuild `log` in an empty WAL, in `term` or a later one.
