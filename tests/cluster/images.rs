@@ -1,5 +1,6 @@
 //! All nodes are restored from volume images taken at different times.
 
+use std::os::unix::fs::{MetadataExt, chown};
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::{Arc, Mutex};
@@ -164,8 +165,18 @@ async fn writes_since_the_restore_win_and_the_other_log_is_quarantined() {
     restored.outrun_the_third().await;
     restored.write_everywhere("since").await;
     restored.stop().await;
+    let directories = [0, 1, 2].map(|index| restored.directory(index));
+    let owner = |path: PathBuf| path.metadata().unwrap().uid();
+    // If the tool runs as root, the servers' files belong to another user.
+    let user = owner(restored.directory(0)).max(1);
+    for directory in &directories {
+        chown(directory.join("wal"), Some(user), None).unwrap();
+    }
     let output = restored.recover().await;
     assert!(output.contains("diverged: the log of n3"), "{output}");
+    for made in ["raft", "diverged", "diverged/1", "wal", "snapshots"] {
+        assert_eq!(owner(directories[2].join(made)), user, "{made}");
+    }
     assert!(restored.directory(2).join("diverged/1/wal").is_dir());
     restored.expect("since", Some("1")).await;
     restored.expect("late", None).await;

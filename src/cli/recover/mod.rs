@@ -10,6 +10,7 @@ mod plan;
 mod report;
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
@@ -147,6 +148,13 @@ fn write(directory: &Path, peers: &str) -> anyhow::Result<PathBuf> {
         std::fs::create_dir_all(&folder)?;
         let file = std::fs::File::create(&path)?;
         std::io::Write::write_all(&mut &file, peers.as_bytes())?;
+        // The server must read the file and replace it, and need not run as root.
+        let owner = std::fs::metadata(directory.join("wal"))?;
+        if file.metadata()?.uid() == 0 && owner.uid() != 0 {
+            for made in [&folder, &path] {
+                lchown(made, Some(owner.uid()), Some(owner.gid()))?;
+            }
+        }
         file.sync_all()?;
         std::fs::File::open(&folder)?.sync_all()
     };

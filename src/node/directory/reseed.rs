@@ -37,8 +37,11 @@ impl DataDirectory {
         }
         let quarantine = parent.join(number.to_string());
         let staged = quarantine.join(STAGED_FOLDER);
-        self.stage(source, term, &staged)?;
-        give_to(&fs::metadata(self.wal())?, &staged)?;
+        let outcome = self.stage(source, term, &staged);
+        // Opening a log with a torn tail, as an image may have, creates a segment.
+        give_to(&fs::metadata(source.wal())?, &source.wal())?;
+        outcome?;
+        give_to(&fs::metadata(self.wal())?, &parent)?;
         move_folder(&*self.disk, WAL_FOLDER, &self.path, &quarantine)
             .and_then(|()| finish_reseed(&*self.disk, &self.path))
             .map_err(Error::other)?;
