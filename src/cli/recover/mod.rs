@@ -93,7 +93,7 @@ pub(super) fn run(command: &Recover) -> anyhow::Result<Ending> {
     let plan = Plan::of(reports)?;
     print!("{plan}");
     let is_needed = !plan.is_quorum() || !plan.rollbacks().is_empty();
-    // With every member present nothing can be lost, so a restore script may always apply.
+    // With every member present none is dropped, so a restore script may always apply.
     ensure!(
         is_needed || command.force || (command.apply && plan.is_complete()),
         "the survivors are a quorum of the last membership: start them, nothing needs to be \

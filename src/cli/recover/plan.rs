@@ -23,10 +23,10 @@ impl Plan {
     /// They do not belong together, or nobody of them can vote.
     pub(super) fn of(mut survivors: Vec<Report>) -> anyhow::Result<Self> {
         survivors.sort_by_key(|report| std::cmp::Reverse(report.end()));
-        if survivors
+        let is_forked = survivors
             .iter()
-            .any(|one| survivors[0].lacks_commit_of(one))
-        {
+            .any(|one| survivors[0].lacks_commit_of(one));
+        if is_forked {
             // The history has forked. A branch on which restored nodes only held an
             // election must not displace writes on the other.
             survivors.sort_by_key(|report| std::cmp::Reverse(report.history.last_write));
@@ -42,6 +42,16 @@ impl Plan {
                 other.node_id,
                 first.cluster_id,
                 other.cluster_id
+            );
+        }
+        if let Some(old) = survivors
+            .iter()
+            .find(|one| is_forked && one.starts.is_none())
+        {
+            bail!(
+                "the logs have diverged, and the report of {} does not record its latest write: \
+                 run -report again with this version",
+                old.node_id
             );
         }
         let names: BTreeSet<&str> = survivors.iter().map(|one| one.node_id.as_str()).collect();
@@ -271,6 +281,15 @@ mod tests {
         let all = others.into_iter().chain([left_out]).collect();
         let all = Plan::of(all).expect("a plan");
         assert!(all.is_quorum(), "the others need no help");
+    }
+
+    /// The older report counted as a log without writes, so its writes were dropped.
+    #[test]
+    fn fork_is_not_judged_from_the_report_of_an_older_release() {
+        let mut image = Report::made_up("a", (4, 90), 90, &FIVE);
+        (image.starts, image.history.last_write) = (Some(1), (4, 90));
+        let error = plan(vec![image, Report::made_up("b", (5, 80), 80, &FIVE)]).unwrap_err();
+        assert!(error.contains("the report of b"), "{error}");
     }
 
     #[test]
