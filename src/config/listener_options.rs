@@ -48,7 +48,12 @@ pub(super) fn read(section: &mut Section<'_>) -> Result<ListenerOptions, ConfigE
 const REDACTIONS: [(&str, &[&str]); 3] = [
     (
         "redact_addresses",
-        &["leader_address", "leader_cluster_address", "targets"],
+        &[
+            "leader_address",
+            "leader_cluster_address",
+            "cluster_addr",
+            "targets",
+        ],
     ),
     ("redact_cluster_name", &["cluster_name"]),
     (

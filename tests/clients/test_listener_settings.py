@@ -177,6 +177,14 @@ def test_redaction_and_request_duration(start):
     assert status(connect(node), "/v1/sys/unseal", {"Content-Length": "9"}, "PUT") == 500
 
 
+@pytest.mark.beyond_openbao("it has no redaction and no join status")
+def test_join_status_redacts_the_cluster_address(start):
+    node = start(redact_addresses=True)
+    shares = {"secret_shares": 1, "secret_threshold": 1}
+    node.unseal(node.request("PUT", "sys/init", json=shares).json()["keys"])
+    assert node.request("GET", "sys/storage/raft/join/status").json()["cluster_addr"] == ""
+
+
 def test_tls_parameters_behind_a_proxy_and_automatic_reload(start, tls, tmp_path):
     own = Tls(tmp_path / "tls")
     node = start(
