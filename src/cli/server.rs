@@ -55,7 +55,17 @@ pub(super) async fn run(flags: &ServerFlags) -> anyhow::Result<()> {
     if extras.disable_core_dumps {
         memory::disable_core_dumps().context("disable_core_dumps")?;
     }
-    let server = Server::start(config, extras).await?;
+    // Opening storage can wait indefinitely, and is safe to interrupt as in a crash.
+    let server = tokio::select! {
+        started = Server::start(config, extras) => started?,
+        wish = signals.exit() => {
+            tracing::info!("stopped before storage was open");
+            if let (Wish::Orphaned, Some(folder)) = (wish, &flags.exit_with_parent) {
+                super::cluster::remove_folder(folder);
+            }
+            return Ok(());
+        }
+    };
     loop {
         match signals.next().await {
             Wish::Reload => server.reload(flags, &level),

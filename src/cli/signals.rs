@@ -54,6 +54,15 @@ impl Signals {
         })
     }
 
+    /// Waits for a reason to exit. A SIGHUP stays pending for [`Self::next`].
+    pub(super) async fn exit(&mut self) -> Wish {
+        tokio::select! {
+            _ = self.terminate.recv() => Wish::Stop,
+            _ = self.interrupt.recv() => Wish::Stop,
+            () = self.parent_gone.cancelled() => Wish::Orphaned,
+        }
+    }
+
     /// Waits for the next wish.
     pub async fn next(&mut self) -> Wish {
         tokio::select! {

@@ -125,6 +125,13 @@ def test_zero_retries_waits_for_the_database(database, launch):
     assert_starts(node)
 
 
+def test_sigterm_stops_a_server_that_waits_for_the_database(launch, tmp_path):
+    node = launch(f"host={tmp_path} user=vault", "max_connect_retries = 0")
+    await_that("a retry", lambda: "not ready" in node.log.read_text())
+    node.process.terminate()
+    assert node.process.wait(30) == 0
+
+
 def issue_version_1(folder, name, key_type):
     """Writes NAME.crt and NAME.key, issued by NAME.ca. All CAs have the same subject."""
 
