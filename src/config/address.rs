@@ -15,6 +15,14 @@ pub(super) fn origin(url: &str) -> String {
     format!("{}://{authority}", scheme.to_ascii_lowercase())
 }
 
+/// As [`origin`], with `scheme` if the text has none.
+pub(super) fn origin_or(scheme: &str, text: &str) -> String {
+    match text.contains("://") {
+        true => origin(text),
+        false => origin(&format!("{scheme}://{text}")),
+    }
+}
+
 /// A CIDR block, or one address with or without a port.
 pub(super) fn network(text: &str) -> Option<IpNet> {
     let with_port = |_| text.parse::<SocketAddr>().map(|address| address.ip());

@@ -316,11 +316,12 @@ impl Advertised {
                 is_guess: true,
             });
         };
-        let port = if text.starts_with("http://") { 80 } else { 443 };
-        let is_url = text.starts_with("http://") || text.starts_with("https://");
-        match HostPort::parse_url(&text, port) {
-            Some(address) if is_url => Ok(Self {
-                url: text.trim_end_matches('/').to_owned(),
+        let is_plain = listener.is_some_and(|first| first.tls.is_none());
+        let url = super::address::origin_or(if is_plain { "http" } else { "https" }, &text);
+        let port = if url.starts_with("http://") { 80 } else { 443 };
+        match HostPort::parse_url(&url, port) {
+            Some(address) => Ok(Self {
+                url,
                 address,
                 is_guess: false,
             }),

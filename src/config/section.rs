@@ -320,6 +320,35 @@ impl<'a> Section<'a> {
         Ok(blocks)
     }
 
+    /// The entries of this name, with each string replaced by the JSON that it holds.
+    pub(super) fn json_decoded(&mut self, key: &'static str) -> Result<Vec<Entry>, ConfigError> {
+        self.known.insert(key);
+        let mut decoded = Vec::new();
+        for entry in self.named(key) {
+            match &entry.node.data {
+                Data::Text(text) if text.is_empty() => {}
+                Data::Text(text) => {
+                    // The padding keeps the file's line numbers in later errors.
+                    let padding = "\n".repeat(entry.line.saturating_sub(1));
+                    let parsed = crate::hcl::parse(&format!("{padding}{{{key:?}: {text}}}"));
+                    let wrong =
+                        |_| self.error(entry.line, key, "a block, or a list of them as JSON");
+                    decoded.extend(parsed.map_err(wrong)?);
+                }
+                _ => decoded.push(entry.clone()),
+            }
+        }
+        Ok(decoded)
+    }
+
+    /// The same place in the file, with other entries.
+    pub(super) fn with_entries<'b>(&self, entries: &'b [Entry]) -> Section<'b> {
+        Section {
+            notes: self.notes.clone(),
+            ..Section::new(self.file.clone(), self.place.clone(), entries)
+        }
+    }
+
     fn bodies(&self, key: &str, node: &'a Node) -> Result<Vec<&'a [Entry]>, ConfigError> {
         match &node.data {
             Data::Object(entries) => Ok(vec![entries]),

@@ -77,6 +77,7 @@ pub(super) struct PostgresqlDraft {
 /// Three nodes stay below the 100 connections that a database allows unless it
 /// is told otherwise.
 const MAX_PARALLEL: u64 = 24;
+const MAX_PARALLEL_CEILING: u64 = 10_000;
 
 impl SharedDraft {
     /// `None` for a label that names no such storage.
@@ -131,10 +132,7 @@ impl SharedDraft {
             table: name(draft.table, "openbao_kv_store"),
             ha_table: name(draft.ha_table, "openbao_ha_locks"),
             max_parallel: usize::try_from(count).unwrap_or(usize::MAX),
-            connect_tries: match draft.connect_tries {
-                Some(0) => u64::MAX,
-                tries => tries.unwrap_or(1),
-            },
+            connect_tries: draft.connect_tries.unwrap_or(1),
             skip_create_table: draft.skip_create_table,
         }))
     }
@@ -151,9 +149,10 @@ impl PostgresqlDraft {
                 None => section.parsed("haTable", "a table's name", name)?,
             },
             max_parallel: section
-                .integer("max_parallel", 0, 10_000)?
-                .filter(|count| *count != 0),
-            connect_tries: section.integer("max_connect_retries", 0, 1 << 32)?,
+                .limit("max_parallel")?
+                .filter(|count| *count != u64::MAX)
+                .map(|count| count.min(MAX_PARALLEL_CEILING)),
+            connect_tries: section.limit("max_connect_retries")?,
             skip_create_table: section.boolean("skip_create_table")?.unwrap_or(false),
             ha_enabled: section.boolean("ha_enabled")?.unwrap_or(false),
         };
@@ -195,6 +194,21 @@ mod tests {
 
         let alone = load(database).unwrap_err();
         assert!(alone.contains("ha_enabled needs ha_storage"), "{alone}");
+    }
+
+    #[test]
+    fn negative_counts_mean_the_same_as_zero() {
+        for count in ["0", "-1", "\"-1\""] {
+            let keys = format!("max_parallel = {count}\nmax_connect_retries = {count}");
+            let config = load(&format!("storage \"postgresql\" {{ {keys} }}")).unwrap();
+            let Some(SharedStorageConfig::Postgresql(options)) = config.shared else {
+                panic!("another storage");
+            };
+            assert_eq!(
+                (options.max_parallel, options.connect_tries),
+                (24, u64::MAX)
+            );
+        }
     }
 
     #[test]

@@ -165,10 +165,7 @@ impl StorageConfig {
                 .unwrap_or_default(),
             ..Self::default()
         };
-        for join in section.blocks("retry_join")? {
-            let join = RetryJoin::read(&section, &join, kind == "ha_storage")?;
-            storage.retry_join.push(join);
-        }
+        storage.retry_join = RetryJoin::read_all(&mut section, kind == "ha_storage")?;
         storage.bootstrap_expect = bootstrap_expect(&mut section, block, (kind, &storage))?;
         storage.autopilot = AutopilotInitial::of(&mut section)?;
         warnings.extend(ignored(&mut section, &place)?);
@@ -315,6 +312,15 @@ impl fmt::Debug for RetryJoin {
 }
 
 impl RetryJoin {
+    fn read_all(storage: &mut Section<'_>, storage_tells: bool) -> Result<Vec<Self>, ConfigError> {
+        const KEY: &str = "retry_join";
+        let entries = storage.json_decoded(KEY)?;
+        let mut decoded = storage.with_entries(&entries);
+        let blocks = decoded.blocks(KEY)?;
+        let read = |block| Self::read(&decoded, block, storage_tells);
+        blocks.iter().map(read).collect()
+    }
+
     /// Where the storage is shared it can name the leader, and an address need
     /// not be given.
     fn read(
@@ -324,8 +330,8 @@ impl RetryJoin {
     ) -> Result<Self, ConfigError> {
         let mut section = storage.nested("retry_join", block);
         let address = |text: &str| {
-            let url = text.starts_with("http://") || text.starts_with("https://");
-            (url && HostPort::parse_url(text, 8200).is_some()).then(|| text.to_owned())
+            let url = super::address::origin_or("https", text);
+            HostPort::parse_url(&url, 8200).map(|_| url)
         };
         let expected = "a URL such as \"https://10.0.0.1:8200\"";
         let file = |value: Option<String>| value.filter(|path| !path.is_empty()).map(PathBuf::from);

@@ -435,6 +435,24 @@ fn loose_urls_long_durations_and_type_keys_are_accepted() {
 }
 
 #[test]
+fn retry_join_as_json_and_addresses_without_a_scheme_are_accepted() {
+    let joins = r#"retry_join = "[{\"leader_api_addr\":\"a:1\"},{\"leader_api_addr\":\"b:2/x\"}]"
+        retry_join { leader_api_addr = "HTTP://c:3/v1/" }"#;
+    let (config, _) = load_with(joins, "", "api_addr = \"d:4/x\"").unwrap();
+    let joins = config.storage.retry_join.iter();
+    let urls: Vec<_> = joins.map(|join| join.leader_api_addr.as_str()).collect();
+    assert_eq!(urls, ["https://a:1", "https://b:2", "http://c:3"]);
+    assert_eq!(config.api_addr, "http://d:4");
+    for json in ["[{", "[1]", "[{}]"] {
+        let error = load_with(&format!("retry_join = {json:?}"), "", "").unwrap_err();
+        assert!(
+            error.to_string().contains("a.hcl:4: \"retry_join\""),
+            "{error}"
+        );
+    }
+}
+
+#[test]
 fn limits_reach_the_vault_settings() {
     let top = "max_lease_ttl = \"8h\"\nuser_lockout \"UserPass\" { lockout_threshold = \"2\" }";
     let (config, Extras { settings, .. }) =
