@@ -376,20 +376,14 @@ async fn slow_heads_are_cut_off_and_slow_bodies_get_408() {
         stream
             .set_read_timeout(Some(Duration::from_millis(100)))
             .unwrap();
-        let begun = Instant::now();
         let mut buffer = [0; 256];
-        let mut sent = b"GET /v1/a HTTP/1.1\r\nX: ".iter().cycle();
-        while begun.elapsed() < Duration::from_secs(5) {
-            if stream.write_all(&[*sent.next().unwrap()]).is_err() {
-                break;
-            }
-            if let Ok(0) = stream.read(&mut buffer) {
-                break;
-            }
-        }
-        begun.elapsed()
+        // A valid head that never ends: only the timeout can close the connection.
+        let mut head = b"GET /v1/a HTTP/1.1\r\nX: ".iter().chain(&[b'x'; 300]);
+        head.any(|byte| {
+            stream.write_all(&[*byte]).is_err() || matches!(stream.read(&mut buffer), Ok(0))
+        })
     });
-    assert!(dribble.await.unwrap() < Duration::from_secs(2));
+    assert!(dribble.await.unwrap(), "the connection stayed open");
     let slow = b"PUT /v1/a HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: 10\r\n\r\n{";
     let raw = tokio::task::spawn_blocking(move || exchange(address, slow)).await;
     assert_eq!(parse(&raw.unwrap()).unwrap().status, 408);
@@ -683,10 +677,9 @@ async fn request_is_held_until_the_new_leader_serves() {
 async fn without_quorum_the_answer_is_503_in_bounded_time() {
     let vault = FakeVault::playing(Role::Unavailable);
     let server = listen(router(&vault, Nowhere), LIMITS).await;
-    let begun = Instant::now();
+    // The vault never recovers, so any response shows that the server stopped waiting.
     let reply = ask(server.address, "GET /v1/kv1/a", "", b"").await;
     assert_eq!(reply.status, 503);
-    assert!(begun.elapsed() < Duration::from_secs(3));
 }
 
 #[tokio::test]

@@ -78,8 +78,6 @@ MALFORMED = {
 @pytest.mark.parametrize("name", MALFORMED)
 @pytest.mark.parametrize("path", ["kv/hostile", "sys/mounts/hostile", "sys/unseal"])
 def test_malformed_body_is_refused(cluster, node, path, name):
-    if name == "bad UTF-8" and path == "kv/hostile":
-        pytest.skip("replacing what is no UTF-8 is what a JSON reader may do")
     answer = node.request("PUT", path, cluster.root_token, data=MALFORMED[name])
     assert answer.status_code == 400, f"{answer.status_code} {answer.text[:200]}"
     assert answer.json()["errors"]
