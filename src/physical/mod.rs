@@ -27,7 +27,7 @@ pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// The longest key accepted, in bytes.
 pub const KEY_BYTES_MAX: usize = 32 << 10;
-/// The largest value accepted, in bytes (ciphertext).
+/// The default `max_entry_size`: the largest value accepted, in bytes (ciphertext).
 pub const VALUE_BYTES_MAX: usize = 1 << 20;
 /// Over this, in bytes, whoever writes a value is warned: 80 % of the limit.
 pub const VALUE_BYTES_WARNED: usize = VALUE_BYTES_MAX / 5 * 4;
@@ -183,7 +183,7 @@ pub trait Physical: Send + Sync + 'static {
     fn local(&self) -> Arc<dyn Reader>;
 
     /// Applies a transaction, on the active node only. Keys and values are
-    /// bounded ([`KEY_BYTES_MAX`], [`VALUE_BYTES_MAX`]).
+    /// bounded by [`KEY_BYTES_MAX`] and `max_entry_size`.
     ///
     /// # Errors
     /// See [`PhysicalError`]; only `OutcomeUnknown` leaves doubt.
@@ -561,7 +561,7 @@ pub trait Backend: Physical {
     fn archive_source(&self) -> BoxFuture<'_, Result<ArchiveSource, PhysicalError>>;
 
     /// Active node: replaces the whole state through the log; returns when
-    /// applied here.
+    /// applied here. Values may have up to 7 MiB, whatever `max_entry_size` is.
     ///
     /// # Errors
     /// `OutcomeUnknown` or `Refused`; the old state stays when refused.
