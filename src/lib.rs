@@ -1,40 +1,20 @@
 //! Holdfast: a highly available secrets store. Modules in reading order.
 
-pub mod types;
+pub use holdfast_formats::hcl;
 
-pub mod sync;
+pub use holdfast_consensus::{codec, raft, types};
 
-pub mod codec;
+pub use holdfast_disk as disk;
 
-pub mod hcl;
+pub use holdfast_storage::{snapshot, store, sync, wal};
 
-pub mod raft;
+pub use holdfast_cluster::{membership, node, peer, physical, shared};
 
-pub mod disk;
-
-pub mod wal;
-
-pub mod snapshot;
-
-pub mod store;
-
-pub mod membership;
-
-pub mod discovery;
-
-pub mod peer;
-
-pub mod node;
+pub use holdfast_cloud::{depot, discovery};
 
 pub mod seal;
 
 pub mod barrier;
-
-pub mod physical;
-
-pub mod shared;
-
-pub mod depot;
 
 pub mod logical;
 
@@ -49,4 +29,4 @@ pub mod config;
 pub mod cli;
 
 #[cfg(feature = "sim")]
-pub mod sim;
+pub use holdfast_sim as sim;

@@ -21,8 +21,9 @@ use holdfast::types::{
     Transaction,
 };
 
-const OPENBAO: &[u8] = include_bytes!("../src/snapshot/archive/testdata/openbao.snap");
-const OPENBAO_KEYS: &str = include_str!("../src/snapshot/archive/testdata/openbao.keys.json");
+const OPENBAO: &[u8] = include_bytes!("../src/storage/snapshot/archive/testdata/openbao.snap");
+const OPENBAO_KEYS: &str =
+    include_str!("../src/storage/snapshot/archive/testdata/openbao.keys.json");
 
 /// Any three shares combine to the key that opens the sealed sums of the real
 /// archive: shares, cipher and archive agree with OpenBao's all at once.

@@ -4,6 +4,7 @@
 //!
 //! Exit codes: 0 the property held; 1 it was violated; 2 undecided (`check`);
 //! 3 too little of what was to be seen was seen (`sim`, `model`);
+//! 4 a seed was undecided (`sim`);
 //! 255 the harness itself could not do its work, which is not a verdict.
 
 mod api;
@@ -46,6 +47,8 @@ enum Command {
     Sim(sim::SimArguments),
     /// Which layer of tests notices the bugs of the catalogue?
     Mutants(mutants::MutantsArguments),
+    /// Tests every mutation of the Raft core that cargo-mutants generates.
+    CargoMutants(mutants::generated::GeneratedArguments),
     /// Everything a small cluster of production cores can do.
     Model(model::ModelArguments),
     #[command(flatten)]
@@ -118,6 +121,7 @@ async fn main() -> ExitCode {
         Command::Check(arguments) => return check::run(&arguments),
         Command::Sim(arguments) => return sim::run(&arguments),
         Command::Mutants(arguments) => return mutants::run(&arguments),
+        Command::CargoMutants(arguments) => return mutants::generated::run(&arguments),
         Command::Model(arguments) => return model::run(&arguments),
         Command::Experiment(experiment) => experiment,
     };

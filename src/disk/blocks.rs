@@ -140,7 +140,7 @@ pub(super) fn is_aligned(bytes: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::{BlockBuffer, LARGE_PAGE_BYTES, is_aligned};
-    use crate::disk::BLOCK_BYTES;
+    use crate::BLOCK_BYTES;
 
     #[test]
     fn content_stays_on_its_boundary_however_it_grows() {

@@ -31,7 +31,7 @@ pub(super) struct Packet {
     from_run: u64,
     to: usize,
     /// The life it was meant for: a connection does not outlive it.
-    to_life: crate::sim::history::Life,
+    to_life: crate::history::Life,
     hello: Arc<Hello>,
     message: Letter,
 }

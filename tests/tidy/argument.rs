@@ -28,8 +28,8 @@ impl Evidence {
             };
             files.iter().filter_map(|file| stem(&file.path)).collect()
         };
-        let functions = text("src/raft/invariants.rs");
-        let properties = text("src/sim/history/violation.rs");
+        let functions = text("src/consensus/raft/invariants.rs");
+        let properties = text("src/consensus/sim/history/violation.rs");
         Self {
             assertions: functions
                 .lines()
@@ -42,7 +42,7 @@ impl Evidence {
                 .filter(|name| name.chars().all(char::is_alphanumeric))
                 .map(str::to_owned)
                 .collect(),
-            transcripts: names("tests/raft/testdata", ".txt"),
+            transcripts: names("src/consensus/tests/raft/testdata", ".txt"),
             mutants: names("jepsen/mutants", ".patch"),
         }
     }
@@ -142,7 +142,11 @@ fn planted_names_are_missed() {
             .len()
     };
     assert_eq!(
-        row("`votes_stay`, VoteOnce", "`elect*`, `tests/raft`", "E1, E2"),
+        row(
+            "`votes_stay`, VoteOnce",
+            "`elect*`, `src/consensus/tests/raft`",
+            "E1, E2"
+        ),
         0
     );
     assert_eq!(row("`votes_go`", "`election`", "E1, E2"), 1);

@@ -29,6 +29,7 @@ fn bypasses(file: &TextFile) -> Vec<String> {
 
 #[test]
 fn nobody_serves_a_token_without_its_policies() {
+    files::assert_matched(&ENTRANCES);
     let files = files::under("src", ".rs");
     let bypasses: Vec<String> = files.iter().flat_map(bypasses).collect();
     assert_none("ways around the policies", &bypasses);

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 /// A text file: its path from the top of the repository, with `/`, and text.
 pub struct TextFile {
-    /// E.g. `src/raft/mod.rs`.
+    /// E.g. `src/consensus/raft/mod.rs`.
     pub path: String,
     /// All of it.
     pub text: String,
@@ -27,11 +27,34 @@ pub fn root() -> PathBuf {
 }
 
 /// Every text file under `folder` ending in `suffix`, in order of path.
+/// Panics if there is none: a rule that matches no file checks nothing.
 pub fn under(folder: &str, suffix: &str) -> Vec<TextFile> {
     let mut files = Vec::new();
     collect(&root().join(folder), suffix, &mut files);
+    assert!(!files.is_empty(), "no file matches {folder}/**/*{suffix}");
     files.sort_by(|left, right| left.path.cmp(&right.path));
     files
+}
+
+/// Panics unless each prefix begins the path of a Rust file under `src`.
+pub fn assert_matched(prefixes: &[&str]) {
+    let files = under("src", ".rs");
+    for prefix in prefixes {
+        let is_matched = files.iter().any(|file| file.path.starts_with(prefix));
+        assert!(is_matched, "no file matches {prefix}");
+    }
+}
+
+#[test]
+#[should_panic(expected = "no file matches")]
+fn rule_for_an_absent_folder_fails() {
+    under("src/absent", ".rs");
+}
+
+#[test]
+#[should_panic(expected = "no file matches")]
+fn rule_for_an_absent_prefix_fails() {
+    assert_matched(&["src/lib", "src/absent"]);
 }
 
 fn collect(folder: &Path, suffix: &str, files: &mut Vec<TextFile>) {

@@ -6,22 +6,18 @@ use crate::source::{is_test_file, product_code_of};
 
 /// Module → what it may name of this crate. A target with `::` allows only
 /// that submodule. `cli` and `config` may use anything and are not listed.
-const TABLE: [(&str, &[&str]); 21] = [
+const TABLE: &[(&str, &[&str])] = &[
     ("types", &[]),
     ("hcl", &[]),
     ("sync", &[]),
     ("codec", &["types"]),
     ("raft", &["types", "codec"]),
     ("store", &["types", "codec"]),
-    ("membership", &["types", "codec"]),
-    ("disk", &["types"]),
+    ("membership", &["types", "codec", "duration", "timestamp"]),
     ("wal", &["types", "sync", "codec", "disk"]),
     ("snapshot", &["types", "sync", "codec", "disk"]),
     ("peer", &["types", "codec", "raft::message", "membership"]),
-    (
-        "discovery",
-        &["types", "codec", "raft::message", "membership"],
-    ),
+    ("discovery", &["duration", "timestamp"]),
     (
         "node",
         &[
@@ -70,6 +66,10 @@ const TABLE: [(&str, &[&str]); 21] = [
     (
         "sim",
         &[
+            // Its crate root re-exports the checkers of `consensus`.
+            "history",
+            "notation",
+            "spec",
             "types",
             "codec",
             "raft",
@@ -86,45 +86,48 @@ const TABLE: [(&str, &[&str]); 21] = [
     ),
 ];
 
+/// Crates whose top-level modules have rows of their own.
+const CRATES: [&str; 5] = ["formats", "consensus", "storage", "cluster", "cloud"];
+
 /// Imports beyond the table: (file, import, reason).
 const EXCEPTIONS: [(&str, &str, &str); 8] = [
     (
-        "src/membership/autopilot.rs",
+        "src/cluster/membership/autopilot.rs",
         "raft::Role",
         "the policy judges what the core reports; it never calls the core",
     ),
     (
-        "src/membership/autopilot.rs",
+        "src/cluster/membership/autopilot.rs",
         "raft::Status",
         "the policy judges what the core reports; it never calls the core",
     ),
     (
-        "src/membership/autopilot.rs",
+        "src/cluster/membership/autopilot.rs",
         "raft::PeerStatus",
         "the policy judges what the core reports; it never calls the core",
     ),
     (
-        "src/membership/forecast.rs",
+        "src/cluster/membership/forecast.rs",
         "raft::Status",
         "the policy judges what the core reports; it never calls the core",
     ),
     (
-        "src/membership/losses.rs",
+        "src/cluster/membership/losses.rs",
         "raft::Status",
         "the policy judges what the core reports; it never calls the core",
     ),
     (
-        "src/membership/policy.rs",
+        "src/cluster/membership/policy.rs",
         "raft::Role",
         "the policy judges what the core reports; it never calls the core",
     ),
     (
-        "src/membership/policy.rs",
+        "src/cluster/membership/policy.rs",
         "raft::Status",
         "the policy judges what the core reports; it never calls the core",
     ),
     (
-        "src/membership/picture.rs",
+        "src/cluster/membership/picture.rs",
         "raft::Status",
         "the policy judges what the core reports; it never calls the core",
     ),
@@ -138,6 +141,11 @@ pub fn paths_named(code: &str) -> Vec<String> {
         .replace(":: ", "::")
         .replace(" ::", "::")
         .replace("{ ", "{");
+    // Naming a module through its crate is the same import.
+    let packed = CRATES.iter().fold(packed, |code, name| {
+        code.replace(&format!("holdfast_{name}::"), "crate::")
+    });
+    let packed = packed.replace("holdfast_disk::", "crate::disk::");
     let mut paths = Vec::new();
     for (start, mark) in packed.match_indices("crate::") {
         let rest = &packed[start + mark.len()..];
@@ -178,12 +186,20 @@ fn spell_out(prefix: &str, tree: &str, paths: &mut Vec<String>) {
     }
 }
 
+/// The table's name for a file: its top-level module within a crate under `src`,
+/// or else its folder under `src`.
+fn module_of(path: &str) -> Option<&str> {
+    let mut parts = path.strip_prefix("src/")?.split(['/', '.']);
+    let folder = parts.next()?;
+    if CRATES.contains(&folder) {
+        parts.next()
+    } else {
+        Some(folder)
+    }
+}
+
 fn forbidden(file: &TextFile) -> Vec<String> {
-    let module = file
-        .path
-        .trim_start_matches("src/")
-        .split(['/', '.'])
-        .next();
+    let module = module_of(&file.path);
     let Some((module, allowed)) = TABLE.iter().find(|(name, _)| Some(*name) == module) else {
         return Vec::new();
     };
@@ -216,6 +232,15 @@ fn imports_follow_the_architecture() {
 }
 
 #[test]
+fn every_row_matches_a_file() {
+    let files = files::under("src", ".rs");
+    for (name, _) in TABLE {
+        let is_matched = files.iter().any(|file| module_of(&file.path) == Some(name));
+        assert!(is_matched, "no file matches the row for {name}");
+    }
+}
+
+#[test]
 fn exceptions_are_needed() {
     let unneeded = EXCEPTIONS.iter().filter(|(path, import, _)| {
         let files = files::under("src", ".rs");
@@ -239,25 +264,33 @@ fn planted_imports_are_found() {
             text: text.into(),
         })
     };
-    let found = check("src/raft/x.rs", "use crate::store::Store;");
-    assert_eq!(found, ["src/raft/x.rs: crate::store::Store"]);
+    let found = check("src/consensus/raft/x.rs", "use crate::store::Store;");
+    assert_eq!(found, ["src/consensus/raft/x.rs: crate::store::Store"]);
     let grouped = "use crate::{\n    types::{Term, LogIndex},\n    wal::{Wal, reader::{A, B}},\n};";
-    let found = check("src/store/mod.rs", grouped);
+    let found = check("src/storage/store/mod.rs", grouped);
     assert_eq!(found.len(), 3, "{found:?}");
-    assert_eq!(check("src/peer/x.rs", "use crate::raft::Raft;").len(), 1);
+    assert_eq!(
+        check("src/cluster/peer/x.rs", "use crate::raft::Raft;").len(),
+        1
+    );
     assert_eq!(
         check("src/http/x.rs", "fn a() { crate::wal::open() }").len(),
         1
     );
+    let direct = "use holdfast_cluster::node::RaftNode;";
+    assert_eq!(check("src/vault/x.rs", direct).len(), 1);
     for fine in [
-        ("src/peer/x.rs", "use crate::raft::message::Message;"),
         (
-            "src/raft/x.rs",
+            "src/cluster/peer/x.rs",
+            "use crate::raft::message::Message;",
+        ),
+        (
+            "src/consensus/raft/x.rs",
             "use crate::types::Term; use crate::raft::api::Input;",
         ),
-        ("src/raft/x.rs", "// use crate::wal::Wal;"),
+        ("src/consensus/raft/x.rs", "// use crate::wal::Wal;"),
         (
-            "src/raft/x.rs",
+            "src/consensus/raft/x.rs",
             "#[cfg(test)] mod tests { use crate::wal::Wal; }",
         ),
         ("src/cli/x.rs", "use crate::wal::Wal;"),

@@ -6,12 +6,13 @@ use crate::source::{code_of, is_test_file, product_code_of, words};
 
 /// Folders and files whose code decides and performs nothing: no clock, no
 /// thread, no randomness, no I/O, no order that differs between runs.
-const PURE: [&str; 5] = [
+const PURE: [&str; 6] = [
     "src/sim/",
-    "src/raft/",
-    "src/store/",
-    "src/membership/",
-    "src/node/driver",
+    "src/consensus/",
+    "src/formats/",
+    "src/storage/store/",
+    "src/cluster/membership/",
+    "src/cluster/node/driver",
 ];
 
 const IMPURE_WORDS: [&str; 9] = [
@@ -85,7 +86,7 @@ fn bincode_outside_codec(file: &TextFile) -> Vec<String> {
         "use bincode::Decode;",
         "use bincode::{BorrowDecode, Decode, Encode};",
     ];
-    if file.path.starts_with("src/codec/") {
+    if file.path.starts_with("src/consensus/codec/") {
         return Vec::new();
     }
     let code = code_of(&file.text);
@@ -112,6 +113,7 @@ fn planted(path: &str, text: &str) -> TextFile {
 
 #[test]
 fn pure_folders_name_nothing_impure() {
+    files::assert_matched(&PURE);
     assert_none("impure names in pure folders", &all(impure));
 }
 
@@ -125,14 +127,14 @@ fn planted_impure_names_are_found() {
         "use tokio::sync::mpsc;",
     ] {
         assert!(
-            !impure(&planted("src/raft/x.rs", text)).is_empty(),
+            !impure(&planted("src/consensus/raft/x.rs", text)).is_empty(),
             "{text}"
         );
         assert!(impure(&planted("src/http/x.rs", text)).is_empty(), "{text}");
     }
     let fine = "// HashMap\nuse std::timeout;\n#[cfg(test)]\nmod tests { use std::fs; }";
     assert_eq!(
-        impure(&planted("src/raft/x.rs", fine)),
+        impure(&planted("src/consensus/raft/x.rs", fine)),
         Vec::<String>::new()
     );
 }
@@ -145,24 +147,30 @@ fn unsafe_is_only_in_disk() {
 #[test]
 fn planted_unsafe_is_found() {
     let text = "fn a() { unsafe { b() } }";
-    assert_eq!(unsafe_outside_disk(&planted("src/wal/x.rs", text)).len(), 1);
+    assert_eq!(
+        unsafe_outside_disk(&planted("src/storage/wal/x.rs", text)).len(),
+        1
+    );
     assert!(unsafe_outside_disk(&planted("src/disk/x.rs", text)).is_empty());
-    assert!(unsafe_outside_disk(&planted("src/wal/x.rs", "// unsafe\n")).is_empty());
+    assert!(unsafe_outside_disk(&planted("src/storage/wal/x.rs", "// unsafe\n")).is_empty());
 }
 
 #[test]
 fn bincode_is_only_in_codec_and_derives() {
-    assert_none("bincode outside src/codec", &all(bincode_outside_codec));
+    assert_none(
+        "bincode outside src/consensus/codec",
+        &all(bincode_outside_codec),
+    );
 }
 
 #[test]
 fn planted_bincode_is_found() {
     let derive = "use bincode::{Decode, Encode};\n#[derive(bincode::Encode)]\nstruct A;";
-    assert!(bincode_outside_codec(&planted("src/types/x.rs", derive)).is_empty());
+    assert!(bincode_outside_codec(&planted("src/consensus/types/x.rs", derive)).is_empty());
     let call = "let bytes = bincode::encode_to_vec(a, c);";
     assert_eq!(
-        bincode_outside_codec(&planted("src/types/x.rs", call)).len(),
+        bincode_outside_codec(&planted("src/consensus/types/x.rs", call)).len(),
         1
     );
-    assert!(bincode_outside_codec(&planted("src/codec/x.rs", call)).is_empty());
+    assert!(bincode_outside_codec(&planted("src/consensus/codec/x.rs", call)).is_empty());
 }

@@ -61,11 +61,13 @@ fn paths_given(text: &str) -> impl Iterator<Item = &str> {
 fn forgotten_scripts(files: &[TextFile]) -> Vec<String> {
     let is_forgotten = |file: &&TextFile| {
         let name = file.path.rsplit('/').next().unwrap_or_default();
-        if name == "conftest.py" || name.starts_with("test_") {
+        if ["conftest.py", "__init__.py"].contains(&name) || name.starts_with("test_") {
             return false;
         }
-        let import = format!("from {} import", name.trim_end_matches(".py"));
-        !files.iter().any(|other| other.text.contains(&import))
+        let module = name.trim_end_matches(".py");
+        let imports = [format!("from {module} import"), format!(".{module} import")];
+        let is_used = |import: &String| files.iter().any(|other| other.text.contains(import));
+        !imports.iter().any(is_used)
     };
     let forgotten = files.iter().filter(is_forgotten);
     forgotten.map(|file| file.path.clone()).collect()
@@ -73,14 +75,23 @@ fn forgotten_scripts(files: &[TextFile]) -> Vec<String> {
 
 #[test]
 fn every_source_file_is_reachable() {
-    for (folder, roots) in [
-        ("src", ["src/lib.rs", "src/main.rs"].as_slice()),
-        ("jepsen/src", &["jepsen/src/main.rs", "jepsen/src/lib.rs"]),
-    ] {
-        let roots: Vec<String> = roots.iter().map(|root| (*root).to_owned()).collect();
-        let violations = unreachable(&files::under(folder, ".rs"), &roots);
-        assert_none("unreachable sources", &violations);
-    }
+    let mut files = files::under("src", ".rs");
+    files.extend(files::under("jepsen/src", ".rs"));
+    let is_root = |path: &String| {
+        let parts: Vec<&str> = path.split('/').collect();
+        match parts[..] {
+            ["src", "lib.rs" | "main.rs"] | ["jepsen", "src", "lib.rs" | "main.rs"] => true,
+            ["src", name, "lib.rs"]
+            | ["src", name, "tests" | "examples", _]
+            | ["src", name, "tests", _, "main.rs"] => files::root()
+                .join(format!("src/{name}/Cargo.toml"))
+                .exists(),
+            _ => false,
+        }
+    };
+    let paths = files.iter().map(|file| file.path.clone());
+    let roots: Vec<String> = paths.filter(is_root).collect();
+    assert_none("unreachable sources", &unreachable(&files, &roots));
 }
 
 #[test]

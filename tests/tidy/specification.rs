@@ -7,9 +7,9 @@ use crate::imports::paths_named;
 
 /// Everything that the specification consists of.
 const FILES: [&str; 3] = [
-    "src/sim/spec/log.rs",
-    "src/sim/spec/raft.rs",
-    "src/sim/spec/said.rs",
+    "src/consensus/sim/spec/log.rs",
+    "src/consensus/sim/spec/raft.rs",
+    "src/consensus/sim/spec/said.rs",
 ];
 const LINES_MAX: usize = 500;
 const LINE_CHARS_MAX: usize = 100;
@@ -23,7 +23,7 @@ const VOCABULARY: [&str; 4] = [
 ];
 
 fn files() -> Vec<TextFile> {
-    let mut files = files::under("src/sim/spec", ".rs");
+    let mut files = files::under("src/consensus/sim/spec", ".rs");
     files.retain(|file| FILES.contains(&file.path.as_str()));
     files
 }
@@ -67,7 +67,7 @@ fn planted_import_of_the_specification_is_found() {
         "use super::mapping;",
     ] {
         let file = TextFile {
-            path: "src/sim/spec/raft.rs".into(),
+            path: "src/consensus/sim/spec/raft.rs".into(),
             text: planted.into(),
         };
         assert_eq!(foreign(&file).len(), 1, "{planted}");

@@ -111,8 +111,8 @@ fn both_forms_are_inspected_by_prefix() {
 
 #[test]
 fn archive_of_a_real_openbao_is_verified() {
-    let path =
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("src/snapshot/archive/testdata/openbao.snap");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("src/storage/snapshot/archive/testdata/openbao.snap");
     let ran = snapshot(&["inspect", text(&path)]);
     assert_eq!(ran.code, 0, "{}{}", ran.output, ran.errors);
     assert!(ran.output.contains("core/"), "{}", ran.output);
@@ -124,8 +124,8 @@ fn archive_of_a_real_openbao_is_verified() {
 /// own `operator raft snapshot inspect -depth=1`.
 #[test]
 fn archive_of_a_real_vault_is_verified_and_counted_as_vault_does() {
-    let path =
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("src/snapshot/archive/testdata/vault.snap");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("src/storage/snapshot/archive/testdata/vault.snap");
     let ran = snapshot(&["verify", text(&path)]);
     assert_eq!(ran.code, 0, "{}{}", ran.output, ran.errors);
     let ran = snapshot(&["inspect", "-depth=1", "-format=json", text(&path)]);

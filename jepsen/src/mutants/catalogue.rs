@@ -7,7 +7,7 @@
 //! # breaks: LC
 //! # source: where it was seen
 //! # expected: transcript
-//! --- a/src/raft/replication.rs
+//! --- a/src/consensus/raft/replication.rs
 //! …
 //! ```
 
@@ -140,7 +140,7 @@ fn read_mutant(path: &Path) -> anyhow::Result<Mutant> {
         bug: field("bug")?,
         source: field("source")?,
         expected: field("expected")?.parse()?,
-        patch: Patch::parse(&text)?,
+        patch: Patch(text),
         path: path.to_owned(),
         breaks,
         id,
@@ -197,7 +197,7 @@ mod tests {
             .mutants
             .iter()
             .filter_map(|mutant| {
-                let error = mutant.patch.apply(&root).err()?;
+                let error = mutant.patch.check(&root).err()?;
                 Some(format!("{}: {error}", mutant.path.display()))
             })
             .collect();

@@ -48,11 +48,21 @@ impl std::fmt::Display for LayerName {
     }
 }
 
+/// A package and one of its integration tests; `None` is its library.
+type Binary<'a> = (&'a str, Option<&'static str>);
+
+const RAFT: Binary = ("holdfast-consensus", Some("raft"));
+const MODEL: Binary = ("holdfast-consensus", Some("model"));
+const WAL: Binary = ("holdfast-storage", Some("wal"));
+const SIM: Binary = ("jepsen", Some("sim"));
+
 /// One test binary with a choice of its tests.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Run {
     /// The layer it belongs to.
     pub layer: LayerName,
+    /// The package that holds the tests.
+    package: String,
     /// The tests of the library, or a test binary by name.
     target: Option<&'static str>,
     /// Names, or parts of them, of the tests to run.
@@ -84,67 +94,72 @@ pub enum Outcome {
 /// A source file cannot be read.
 pub fn runs_for(patch: &Patch, tree: &Tree) -> anyhow::Result<Vec<Run>> {
     let modules = modules_of(patch);
-    let properties = tree.properties(&modules)?;
-    let touches = |names: &[&str]| names.iter().any(|name| modules.contains(*name));
-    let beside = modules.iter().map(|name| format!("{name}::")).collect();
-    let mut runs = vec![Run::of(LayerName::Unit, None, beside).without(&properties)];
-    if !properties.is_empty() {
-        runs.push(Run::of(LayerName::Proptest, None, properties));
+    let touches = |names: &[&str]| {
+        modules
+            .iter()
+            .any(|(krate, module)| names.contains(krate) || names.contains(module))
+    };
+    let mut runs = Vec::new();
+    for (krate, module) in &modules {
+        let package = format!("holdfast-{krate}");
+        let properties = tree.properties(&Path::new("src").join(krate).join(module))?;
+        let beside = vec![format!("{}::", module.trim_end_matches(".rs"))];
+        runs.push(Run::of(LayerName::Unit, (&package, None), beside).without(&properties));
+        if !properties.is_empty() {
+            runs.push(Run::of(LayerName::Proptest, (&package, None), properties));
+        }
     }
     if touches(&["raft", "codec", "types"]) {
         let told = ["transcripts", "script", "notation"].map(str::to_owned);
         runs.push(Run::of(
             LayerName::Transcript,
-            Some("raft"),
+            RAFT,
             vec!["transcripts".into()],
         ));
-        runs.push(Run::of(LayerName::Walk, Some("raft"), Vec::new()).without(&told));
-        runs.push(Run::of(LayerName::Model, Some("model"), Vec::new()));
+        runs.push(Run::of(LayerName::Walk, RAFT, Vec::new()).without(&told));
+        runs.push(Run::of(LayerName::Model, MODEL, Vec::new()));
     }
     if touches(&["wal", "disk", "codec", "types"]) {
         let drawn = ["properties".to_owned()];
-        runs.push(Run::of(LayerName::Proptest, Some("wal"), drawn.to_vec()));
-        runs.push(Run::of(LayerName::Crash, Some("wal"), Vec::new()).without(&drawn));
+        runs.push(Run::of(LayerName::Proptest, WAL, drawn.to_vec()));
+        runs.push(Run::of(LayerName::Crash, WAL, Vec::new()).without(&drawn));
     }
-    runs.retain(|run| run.target.is_none_or(|name| tree.has_test(name)));
     runs.sort();
     Ok(runs)
 }
 
 /// Seeds, one after the other, until one fails.
 #[must_use]
-pub fn seeds(tree: &Tree) -> Option<Run> {
+pub fn seeds() -> Run {
     let chosen = vec!["slice_of_seeds_holds".to_owned()];
-    let run = Run::of(LayerName::Sim, Some("sim"), chosen);
-    tree.has_simulation().then_some(run)
+    Run::of(LayerName::Sim, SIM, chosen)
 }
 
 /// The stories and walks of whole clusters with no other observer than the
 /// executable specification.
 #[must_use]
-pub fn specification_alone(tree: &Tree) -> Option<Run> {
+pub fn specification_alone() -> Run {
     let chosen = ["transcripts", "random"].map(str::to_owned);
-    let run = Run {
+    Run {
         observer: Some("spec"),
-        ..Run::of(LayerName::Walk, Some("raft"), chosen.into())
-    };
-    tree.has_specification().then_some(run)
+        ..Run::of(LayerName::Walk, RAFT, chosen.into())
+    }
 }
 
-/// The modules under `src` that a patch changes.
-fn modules_of(patch: &Patch) -> BTreeSet<String> {
-    let module = |path: &Path| {
-        let path = path.strip_prefix("src").ok()?;
-        let first = path.components().next()?.as_os_str().to_str()?;
-        Some(first.trim_end_matches(".rs").to_owned())
-    };
-    patch.paths().filter_map(module).collect()
+/// The crates under `src` that a patch changes, each with a top-level module.
+fn modules_of(patch: &Patch) -> BTreeSet<(&str, &str)> {
+    let modules = patch.paths().filter_map(|path| {
+        let mut parts = path.to_str()?.strip_prefix("src/")?.split('/');
+        parts.next().zip(parts.next())
+    });
+    modules.collect()
 }
 
 impl Run {
-    fn of(layer: LayerName, target: Option<&'static str>, chosen: Vec<String>) -> Self {
+    fn of(layer: LayerName, (package, target): Binary, chosen: Vec<String>) -> Self {
         Self {
             layer,
+            package: package.to_owned(),
             target,
             chosen,
             skipped: Vec::new(),
@@ -162,19 +177,11 @@ impl Run {
     /// # Errors
     /// It does not build: the first error of the compiler.
     pub fn build(&self, tree: &Tree) -> anyhow::Result<PathBuf> {
-        let mut command = Command::new("cargo");
-        command
-            .args(["test", "--offline", "--no-run", "--message-format", "json"])
-            .current_dir(&tree.root)
-            .env("CARGO_TARGET_DIR", &tree.target)
-            .stdin(Stdio::null());
+        let mut command = tree.build_tests(&self.package);
         match self.target {
             None => command.arg("--lib"),
             Some(name) => command.args(["--test", name]),
         };
-        if self.layer == LayerName::Sim {
-            command.args(["--package", "jepsen"]);
-        }
         let output = command.output().context("run cargo")?;
         let messages = String::from_utf8_lossy(&output.stdout);
         let messages = messages
@@ -182,7 +189,9 @@ impl Run {
             .filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
         let (mut executable, mut error) = (None, None);
         for message in messages {
-            if let Some(path) = message["executable"].as_str() {
+            if let Some(path) = message["executable"].as_str()
+                && message["profile"]["test"] == true
+            {
                 executable = Some(PathBuf::from(path));
             }
             if message["message"]["level"] == "error" && error.is_none() {
@@ -283,7 +292,7 @@ impl Subject {
             stems: stems
                 .map(|stem| stem.to_string_lossy().into_owned())
                 .collect(),
-            stories: tree.root.join("tests/raft/testdata"),
+            stories: tree.root.join("src/consensus/tests/raft/testdata"),
         }
     }
 
@@ -393,7 +402,7 @@ mod tests {
         assert_eq!(subject.complaint(differs, "a"), "election.txt:7");
         let told = Subject {
             id: "E1".to_owned(),
-            stories: super::super::repository().join("tests/raft/testdata"),
+            stories: super::super::repository().join("src/consensus/tests/raft/testdata"),
             ..Subject::default()
         };
         assert_eq!(told.complaint(differs, "a"), "figure_8.txt:9");

@@ -6,6 +6,7 @@
 //! changed, is an error, never a verdict.
 
 mod catalogue;
+pub mod generated;
 mod layer;
 mod patch;
 mod record;
@@ -67,7 +68,11 @@ pub struct MutantsArguments {
 /// question could not be answered.
 #[must_use]
 pub fn run(arguments: &MutantsArguments) -> ExitCode {
-    match answer(arguments) {
+    exit_code(answer(arguments))
+}
+
+fn exit_code(answer: anyhow::Result<bool>) -> ExitCode {
+    match answer {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::from(1),
         Err(error) => {
@@ -95,12 +100,14 @@ fn answer(arguments: &MutantsArguments) -> anyhow::Result<bool> {
     };
     let patience = Mutex::new(BTreeMap::new());
     let record = Record::open(&root, arguments.resume)?;
-    let queue = Mutex::new(mutants.iter().copied().collect::<VecDeque<_>>());
+    let mut queue = mutants.clone();
+    queue.sort_by_key(|mutant| mutant.patch.paths().min());
+    let queue = Mutex::new(VecDeque::from(queue));
     let rows = Mutex::new(Vec::new());
     std::thread::scope(|threads| {
         for worker in &workers {
             threads.spawn(|| {
-                while let Some(mutant) = next(&queue) {
+                while let Some(mutant) = next(&queue, std::ptr::eq(worker, &workers[0])) {
                     let key = worker.fingerprint(mutant, scope);
                     let row = record.find(mutant, key).unwrap_or_else(|| {
                         let row = worker.try_mutant(mutant, scope, &patience);
@@ -132,11 +139,15 @@ fn answer(arguments: &MutantsArguments) -> anyhow::Result<bool> {
         .all(|row| matches!(row.verdict, Verdict::Killed { .. })))
 }
 
-fn next<'a>(queue: &Mutex<VecDeque<&'a Mutant>>) -> Option<&'a Mutant> {
-    queue
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner)
-        .pop_front()
+/// The queue is ordered by crate. Only the first worker takes from its front, so
+/// the others do not build the many dependencies of `cluster`.
+fn next<'a>(queue: &Mutex<VecDeque<&'a Mutant>>, is_first: bool) -> Option<&'a Mutant> {
+    let mut queue = queue.lock().unwrap_or_else(PoisonError::into_inner);
+    if is_first {
+        queue.pop_front()
+    } else {
+        queue.pop_back()
+    }
 }
 
 /// Where the sources are: this program belongs to them.
@@ -173,7 +184,7 @@ fn choose<'a>(
 fn fit(root: &Path, mutants: &[&Mutant], refresh: bool) -> anyhow::Result<bool> {
     let mut misfits = 0;
     for mutant in mutants {
-        if let Err(error) = mutant.patch.apply(root) {
+        if let Err(error) = mutant.patch.check(root) {
             println!("{}: {error}", mutant.path.display());
             misfits += 1;
         } else if refresh {

@@ -1,4 +1,4 @@
-//! One worker: its trees, and trying a mutant in them.
+//! One worker: its tree, and trying a mutant in it.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -6,12 +6,12 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 
 use super::catalogue::Mutant;
 use super::layer::{LayerName, Outcome, Run, Subject, runs_for, seeds, specification_alone};
 use super::score::{HUNG, Row, Verdict};
-use super::tree::{Extent, Files, Tree};
+use super::tree::{Files, Tree};
 
 /// How long each run may take, as far as it was tried on the tree as it is;
 /// `None`: it has no tests.
@@ -34,38 +34,34 @@ impl Scope {
     }
 
     /// Only what happens in the core can contradict the specification.
-    fn specification(self, mutant: &Mutant, tree: &Tree) -> Option<Run> {
+    fn specification(self, mutant: &Mutant) -> Option<Run> {
         let in_core = mutant
             .patch
             .paths()
-            .all(|path| path.starts_with("src/raft"));
-        specification_alone(tree).filter(|_| self.specification && in_core)
+            .all(|path| path.starts_with("src/consensus/raft"));
+        (self.specification && in_core).then(specification_alone)
     }
 }
 
 /// See the module.
 pub struct Worker {
-    core: Tree,
-    node: Tree,
+    tree: Tree,
 }
 
 impl Worker {
-    /// Makes its trees, or brings them up to date.
+    /// Makes its tree, or brings it up to date.
     ///
     /// # Errors
     /// A file that cannot be read or written.
     pub fn prepare(root: &Path, number: usize) -> anyhow::Result<Self> {
-        Ok(Self {
-            core: Tree::prepare(root, Extent::Core, number)?,
-            node: Tree::prepare(root, Extent::Node, number)?,
-        })
+        let folder = root.join(format!("target/mutants/worker-{number}"));
+        Tree::prepare(root, &folder).map(|tree| Self { tree })
     }
 
     /// A hash of all that a verdict depends on.
     pub fn fingerprint(&self, mutant: &Mutant, scope: Scope) -> u64 {
         let mut hasher = DefaultHasher::new();
-        (self.core.fingerprint, self.node.fingerprint).hash(&mut hasher);
-        (format!("{:?}", mutant.patch), scope).hash(&mut hasher);
+        (self.tree.fingerprint, &mutant.patch, scope).hash(&mut hasher);
         hasher.finish()
     }
 
@@ -87,14 +83,10 @@ impl Worker {
         patience: &Patience,
         row: &mut Row,
     ) -> anyhow::Result<()> {
-        let smallest = [&self.core, &self.node]
-            .into_iter()
-            .find(|tree| tree.holds(&mutant.patch))
-            .context("it changes a file that no slim crate holds")?;
-        let mut runs = runs_for(&mutant.patch, smallest)?;
+        let mut runs = runs_for(&mutant.patch, &self.tree)?;
         runs.retain(|run| scope.asks(run.layer, mutant));
-        let specification = scope.specification(mutant, smallest);
-        let mut bench = Bench::new(smallest, mutant, patience);
+        let specification = scope.specification(mutant);
+        let mut bench = Bench::new(&self.tree, mutant, patience);
         let tried = bench.ask_until_killed(&runs, row).and_then(|()| {
             row.specification = specification
                 .map(|run| bench.contradicts(&run))
@@ -103,10 +95,9 @@ impl Worker {
         });
         bench.undo()?;
         tried?;
-        let seeds = seeds(&self.node).filter(|run| scope.asks(run.layer, mutant));
-        if let (Verdict::Survived, Some(run)) = (&row.verdict, seeds) {
-            let mut bench = Bench::new(&self.node, mutant, patience);
-            let tried = bench.ask_until_killed(&[run], row);
+        if matches!(row.verdict, Verdict::Survived) && scope.asks(LayerName::Sim, mutant) {
+            let mut bench = Bench::new(&self.tree, mutant, patience);
+            let tried = bench.ask_until_killed(&[seeds()], row);
             bench.undo()?;
             tried?;
         }

@@ -9,31 +9,22 @@
 // Each model uses a part of a tree that is whole elsewhere.
 #![allow(dead_code, unused_imports)]
 
-#[path = "../../../src/types/mod.rs"]
-mod types;
+use holdfast_consensus::{codec, raft, types};
+use holdfast_disk as disk;
 
 mod sync;
 
-#[path = "../../../src/codec/mod.rs"]
-mod codec;
-
-#[path = "../../../src/raft/mod.rs"]
-mod raft;
-
-#[path = "../../../src/disk/mod.rs"]
-mod disk;
-
-#[path = "../../../src/wal/mod.rs"]
+#[path = "../../../src/storage/wal/mod.rs"]
 mod wal;
 
 mod snapshot;
 
 mod peer;
 
-#[path = "../../../src/store/mod.rs"]
+#[path = "../../../src/storage/store/mod.rs"]
 mod store;
 
-#[path = "../../../src/physical/mod.rs"]
+#[path = "../../../src/cluster/physical/mod.rs"]
 mod physical;
 
 mod membership;

@@ -39,7 +39,7 @@ impl OwnDurableEnd {
     }
 }
 
-#[path = "../../../src/peer/address.rs"]
+#[path = "../../../src/cluster/peer/address.rs"]
 mod address;
 
 pub use address::check_beside;

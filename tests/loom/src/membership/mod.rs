@@ -1,28 +1,27 @@
 //! What the raft thread uses of the membership policy.
 
-#[path = "../../../../src/membership/autopilot.rs"]
+#[path = "../../../../src/cluster/membership/autopilot.rs"]
 pub mod autopilot;
 
-#[path = "../../../../src/membership/forecast.rs"]
+#[path = "../../../../src/cluster/membership/forecast.rs"]
 pub mod forecast;
 
-#[path = "../../../../src/membership/label.rs"]
+#[path = "../../../../src/cluster/membership/label.rs"]
 pub mod label;
 
-#[path = "../../../../src/membership/losses.rs"]
+#[path = "../../../../src/cluster/membership/losses.rs"]
 pub mod losses;
 
-#[path = "../../../../src/membership/picture.rs"]
+#[path = "../../../../src/cluster/membership/picture.rs"]
 pub mod picture;
 
-#[path = "../../../../src/membership/policy.rs"]
+#[path = "../../../../src/cluster/membership/policy.rs"]
 pub mod policy;
 
-#[path = "../../../../src/membership/settings.rs"]
+#[path = "../../../../src/cluster/membership/settings.rs"]
 pub mod settings;
 
-#[path = "../../../../src/membership/duration.rs"]
-pub mod duration;
+pub use holdfast_formats::duration;
 
 pub use duration::GoDuration;
 pub use forecast::{Forecast, Quorum};

@@ -1,11 +1,11 @@
-//! What `src/sync` names, as loom sees it. The queue and the permits are the
+//! What `src/storage/sync` names, as loom sees it. The queue and the permits are the
 //! production files; tokio's `oneshot`, `ArcSwap` and `OnceLock` are replaced
 //! by what their documentation promises, no more.
 
-#[path = "../../../../src/sync/permits.rs"]
+#[path = "../../../../src/storage/sync/permits.rs"]
 pub mod permits;
 
-#[path = "../../../../src/sync/queue.rs"]
+#[path = "../../../../src/storage/sync/queue.rs"]
 pub mod queue;
 
 pub mod oneshot;

@@ -3,7 +3,7 @@
 use super::Model;
 use super::scene::{BEGUN, Node, entry};
 use crate::node::driver::{Machine, Requests};
-use crate::node::event::Event;
+use crate::node::runtime::event::Event;
 use crate::physical::PhysicalError;
 use crate::sync::oneshot;
 use crate::sync::thread::spawn;

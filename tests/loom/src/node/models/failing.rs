@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::Model;
-use crate::node::event::{Event, EventSender};
-use crate::node::failure::Failure;
+use crate::node::runtime::event::{Event, EventSender};
+use crate::node::runtime::failure::Failure;
 use crate::sync::thread::spawn;
 
 pub const MODELS: &[Model] = &[

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::Model;
 use super::scene::{BEGUN, Node, SEGMENT_BYTES_MIN, entry};
 use crate::node::driver::Log;
-use crate::node::event::Event;
+use crate::node::runtime::event::Event;
 use crate::sync::atomic::{AtomicU64, Ordering};
 use crate::sync::thread::spawn;
 use crate::types::{LogIndex, LogWrite, Mark, Sequence, Term};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::Model;
-use crate::node::event::{Event, EventSender};
+use crate::node::runtime::event::{Event, EventSender};
 use crate::physical::PhysicalError;
 use crate::sync::permits::Permits;
 use crate::sync::queue::{self, Closed};

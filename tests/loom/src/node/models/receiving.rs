@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::Model;
-use crate::node::snapshots::Snapshots;
+use crate::node::snapshotting::snapshots::Snapshots;
 use crate::snapshot::{SnapshotDirectory, StagedSnapshot};
 use crate::sync::queue;
 use crate::sync::thread::spawn;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use super::Model;
 use super::scene::view;
-use crate::node::board::Board;
-use crate::node::standing::StatusBoard;
+use crate::node::runtime::board::Board;
+use crate::node::status::standing::StatusBoard;
 use crate::raft::Status;
 use crate::sync::thread::spawn;
 use crate::types::{LogIndex, Millis};

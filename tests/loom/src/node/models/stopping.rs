@@ -3,9 +3,9 @@
 
 use super::Model;
 use super::scene::{BEGUN, Node, put};
-use crate::node::clock::Clock;
-use crate::node::event::Event;
-use crate::node::threads::Parts;
+use crate::node::runtime::clock::Clock;
+use crate::node::runtime::event::Event;
+use crate::node::runtime::threads::Parts;
 use crate::physical::PhysicalError;
 use crate::store::Store;
 use crate::sync::oneshot::{Receiver, RecvError};
@@ -156,11 +156,7 @@ fn node_fails() {
 }
 
 /// What is in the log is applied after a restart, if not before.
-fn check_write(
-    answer: Receiver<Result<Outcome, PhysicalError>>,
-    store: &Store,
-    log: &WalReader,
-) {
+fn check_write(answer: Receiver<Result<Outcome, PhysicalError>>, store: &Store, log: &WalReader) {
     let is_there = store.view().value("a").is_some();
     let is_logged = log.entries(BEGUN.next(), BEGUN.next(), usize::MAX).is_ok();
     match answer.blocking_recv() {

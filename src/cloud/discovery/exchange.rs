@@ -1,0 +1,179 @@
+//! The outbound HTTP client, used for joins, cloud APIs, object stores and the
+//! CLI. Each request has its own connection, and redirects are not followed.
+
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use http::header::{HOST, HeaderValue, USER_AGENT};
+use http::{Request, Response, Uri};
+use http_body_util::Full;
+use hyper::body::{Body, Incoming};
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::client::ClientError;
+use super::proxy::Proxy;
+use super::target::{JoinTarget, Origin};
+use super::{BoxError, Environment, body, tls};
+
+/// Name resolution, TCP and TLS.
+const CONNECT_LIMIT: Duration = Duration::from_secs(5);
+
+/// How long one address is tried before the next is tried too (RFC 8305).
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+
+/// A whole exchange. Adding a server may wait for a commit.
+const REQUEST_LIMIT: Duration = Duration::from_secs(30);
+
+/// Sends one request, whose URI is a path, over a connection of its own; reads
+/// at most `body_bytes_max` of the answer.
+#[doc(hidden)]
+pub async fn exchange(
+    target: &JoinTarget,
+    request: Request<Bytes>,
+    body_bytes_max: usize,
+) -> Result<Response<Vec<u8>>, ClientError> {
+    let origin = &target.origin;
+    let exchange = async {
+        let (head, body) = send(target, request.map(Full::new)).await?.into_parts();
+        let bytes = body::read(body, body_bytes_max).await;
+        let bytes = bytes.map_err(|source| ClientError::Body {
+            origin: origin.clone(),
+            source,
+        })?;
+        Ok(Response::from_parts(head, bytes))
+    };
+    timeout(REQUEST_LIMIT, exchange)
+        .await
+        .map_err(|_| ClientError::TimedOut {
+            origin: origin.clone(),
+            stage: "waiting for the response",
+            limit: REQUEST_LIMIT,
+        })?
+}
+
+/// A connection to a server, in TLS if its address says so.
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+/// Connects to a server: name, TCP or proxy tunnel, TLS; within seconds.
+///
+/// # Errors
+/// `Resolve`, `Connect`, `TlsSetup`, `Tls`, `TimedOut`.
+pub async fn dial(target: &JoinTarget) -> Result<Box<dyn Stream>, ClientError> {
+    let origin = &target.origin;
+    let connecting = async {
+        let failed = |source| ClientError::Connect {
+            origin: origin.clone(),
+            source,
+        };
+        let stream = match Proxy::select(origin, &Environment::of_process()).map_err(failed)? {
+            Some(proxy) => proxy.tunnel(origin).await.map_err(failed)?,
+            None => connect(origin).await?,
+        };
+        secure(target, stream).await
+    };
+    timeout(CONNECT_LIMIT, connecting)
+        .await
+        .map_err(|_| ClientError::TimedOut {
+            origin: origin.clone(),
+            stage: "connecting",
+            limit: CONNECT_LIMIT,
+        })?
+}
+
+pub(super) async fn connect(origin: &Origin) -> Result<Box<dyn Stream>, ClientError> {
+    let origin = origin.clone();
+    match tokio::net::lookup_host((origin.host.clone(), origin.port)).await {
+        Err(source) => Err(ClientError::Resolve { origin, source }),
+        Ok(addresses) => match connect_any(addresses).await {
+            Err(source) => Err(ClientError::Connect { origin, source }),
+            Ok(tcp) => Ok(Box::new(tcp)),
+        },
+    }
+}
+
+/// Overlaps attempts, so an address that drops packets does not use up the timeout.
+pub(super) async fn connect_any(
+    mut addresses: impl Iterator<Item = SocketAddr>,
+) -> io::Result<TcpStream> {
+    let mut attempts = FuturesUnordered::new();
+    let mut last = io::Error::other("the name has no addresses");
+    loop {
+        attempts.extend(addresses.next().map(TcpStream::connect));
+        match timeout(ATTEMPT_DELAY, attempts.next()).await {
+            Ok(Some(Ok(tcp))) => return Ok(tcp),
+            Ok(Some(Err(error))) => last = error,
+            Ok(None) => return Err(last),
+            Err(_still_connecting) => {}
+        }
+    }
+}
+
+/// Performs the TLS handshake if the target is `https`.
+pub(super) async fn secure(
+    target: &JoinTarget,
+    stream: Box<dyn Stream>,
+) -> Result<Box<dyn Stream>, ClientError> {
+    if !target.origin.secure {
+        return Ok(stream);
+    }
+    let origin = || target.origin.clone();
+    let failed = |source| ClientError::Tls {
+        origin: origin(),
+        source,
+    };
+    let owned = target.clone();
+    let (config, name) = tokio::task::spawn_blocking(move || tls::configure(&owned))
+        .await
+        .map_err(|error| failed(error.into()))?
+        .map_err(|source| ClientError::TlsSetup {
+            origin: origin(),
+            source,
+        })?;
+    let handshake = tokio_rustls::TlsConnector::from(config).connect(name, stream);
+    Ok(Box::new(handshake.await.map_err(failed)?))
+}
+
+/// Sends a request to `target`, using only the path and query of its URI, and
+/// returns at the response head. The caller bounds the wait and the body.
+#[doc(hidden)]
+pub async fn send<B>(
+    target: &JoinTarget,
+    mut request: Request<B>,
+) -> Result<Response<Incoming>, ClientError>
+where
+    B: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+{
+    let origin = target.origin.clone();
+    let Ok(host) = HeaderValue::from_str(&origin.host_header()) else {
+        let what = "host of the request";
+        return Err(ClientError::Shape { origin, what });
+    };
+    let agent = HeaderValue::from_static(concat!("holdfast/", env!("CARGO_PKG_VERSION")));
+    request.headers_mut().entry(HOST).or_insert(host);
+    request.headers_mut().entry(USER_AGENT).or_insert(agent);
+    let path = request.uri().path_and_query().cloned();
+    *request.uri_mut() = path.map(Uri::from).unwrap_or_default();
+    let response = send_on(dial(target).await?, request).await;
+    response.map_err(|source| ClientError::Http { origin, source })
+}
+
+pub(super) async fn send_on<B>(
+    stream: Box<dyn Stream>,
+    request: Request<B>,
+) -> hyper::Result<Response<Incoming>>
+where
+    B: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+{
+    let (mut sender, connection) =
+        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+    // The task ends when the response is read or dropped.
+    tokio::spawn(connection.with_upgrades());
+    sender.send_request(request).await
+}

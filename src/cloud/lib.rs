@@ -1,0 +1,7 @@
+//! Outbound HTTP, peer discovery and object storage.
+
+use holdfast_formats::duration;
+
+pub mod discovery;
+
+pub mod depot;

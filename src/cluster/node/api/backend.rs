@@ -1,0 +1,478 @@
+//! The node as the layers above see it: `physical::Physical` and `Backend`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::membership::{
+    AutopilotConfig, ClusterHealth, Forecast, KeyringDigest, Labels, PeerKeys,
+};
+use crate::physical::bounds::check_bounds;
+use crate::physical::measure::Metric;
+use crate::physical::{
+    ArchiveSource, ArrivingSnapshot, Backend, BoxFuture, JoinGrant, JoinRequest, Lag, Leadership,
+    MemberWish, Physical, PhysicalError, RaftStatus, Reader, RepairStatus, RestoreEntries,
+    ServerInfo,
+};
+use crate::raft::{Role, Status};
+use crate::store::View;
+use crate::types::{Command, LogIndex, Outcome, Transaction};
+
+use super::handle::{Inner, RaftNode};
+use crate::node::data::space::{check_voters, takes_room};
+use crate::node::status::standing::servers_of;
+
+impl Physical for RaftNode {
+    fn confirmed(&self) -> BoxFuture<'_, Result<Arc<dyn Reader>, PhysicalError>> {
+        let inner = self.inner();
+        Box::pin(async move {
+            let view: Arc<dyn Reader> = inner.confirmed_view().await?;
+            Ok(view)
+        })
+    }
+
+    fn local(&self) -> Arc<dyn Reader> {
+        self.inner().board.newest()
+    }
+
+    fn commit(&self, transaction: Transaction) -> BoxFuture<'_, Result<Outcome, PhysicalError>> {
+        let inner = self.inner();
+        Box::pin(async move { inner.commit(transaction).await })
+    }
+
+    fn commit_removal(
+        &self,
+        transaction: Transaction,
+    ) -> BoxFuture<'_, Result<Outcome, PhysicalError>> {
+        let inner = self.inner();
+        Box::pin(async move { inner.counted(inner.propose(transaction)).await })
+    }
+}
+
+impl Inner {
+    async fn confirmed_view(&self) -> Result<Arc<View>, PhysicalError> {
+        let _permit = self
+            .readers
+            .try_acquire()
+            .map_err(|_| PhysicalError::Busy)?;
+        let deadline = Instant::now() + READ_WAIT;
+        loop {
+            let answer = self.running()?.events.read()?;
+            let error = match tokio::time::timeout_at(deadline, answer).await {
+                Ok(Ok(Ok(view))) => return Ok(view),
+                Ok(Ok(Err(error))) => error,
+                Ok(Err(_)) => return Err(self.stopped()),
+                Err(_) => PhysicalError::Unavailable {
+                    reason: "no quorum confirmed the read in time".into(),
+                },
+            };
+            // An election may be under way: a read is safe to try again.
+            let again = matches!(error, PhysicalError::Unavailable { .. });
+            if !again || deadline < Instant::now() + READ_PAUSE {
+                return Err(error);
+            }
+            tokio::time::sleep(READ_PAUSE).await;
+        }
+    }
+
+    pub(crate) async fn commit(&self, transaction: Transaction) -> Result<Outcome, PhysicalError> {
+        self.counted(self.propose_if_it_fits(transaction)).await
+    }
+
+    async fn counted(
+        &self,
+        commit: impl Future<Output = Result<Outcome, PhysicalError>>,
+    ) -> Result<Outcome, PhysicalError> {
+        let begun = Instant::now().into_std();
+        let outcome = commit.await;
+        self.tally.note_commit(begun, &outcome);
+        outcome
+    }
+
+    async fn propose_if_it_fits(&self, transaction: Transaction) -> Result<Outcome, PhysicalError> {
+        let _reservation = self.space.admit(&transaction, &self.board)?;
+        if let Err(error) = self.check_room_of_voters()
+            && takes_room(&transaction, &self.board.newest())
+        {
+            self.space.note_refusal();
+            return Err(error);
+        }
+        self.propose(transaction).await
+    }
+
+    fn check_room_of_voters(&self) -> Result<(), PhysicalError> {
+        let running = self.running.load();
+        let Some(network) = running.as_ref().and_then(|it| it.network.as_ref()) else {
+            return Ok(());
+        };
+        let (status, _) = self.status.newest();
+        check_voters(&status.membership, |id| network.transport.has_room(id))
+    }
+
+    async fn propose(&self, transaction: Transaction) -> Result<Outcome, PhysicalError> {
+        check_bounds(&transaction)?;
+        let answer = self
+            .running()?
+            .events
+            .propose(&Command::Transaction(transaction))?;
+        match tokio::time::timeout(COMMIT_WAIT, answer).await {
+            Ok(Ok(result)) => result,
+            Ok(Err(_)) => {
+                // It may be in the log: whatever ended the node, this is open.
+                Err(PhysicalError::OutcomeUnknown {
+                    reason: format!("the node stopped before it was applied: {}", self.stopped()),
+                })
+            }
+            Err(_) => Err(PhysicalError::OutcomeUnknown {
+                reason: format!("not committed within {} s", COMMIT_WAIT.as_secs()),
+            }),
+        }
+    }
+
+    async fn archive_source(&self) -> Result<ArchiveSource, PhysicalError> {
+        let view = self.confirmed_view().await?;
+        let (status, _) = self.status.newest();
+        let picture = Arc::clone(&view);
+        Ok(ArchiveSource {
+            index: view.applied_index().0,
+            term: view.applied_term().0,
+            servers: servers_of(view.membership(), status.leader),
+            membership_index: view.membership_index().0,
+            entries: Arc::new(move || Box::new(picture.scan())),
+        })
+    }
+
+    pub(crate) async fn replace_state(&self, entries: RestoreEntries) -> Result<(), PhysicalError> {
+        let events = self.leading()?;
+        let check = |gathered| {
+            self.space.check_restore(gathered, &self.board.newest())?;
+            self.check_room_of_voters()
+        };
+        check(0)?;
+        super::restore::restore(events, entries, &check).await
+    }
+
+    fn arriving_snapshot(&self) -> Option<ArrivingSnapshot> {
+        let running = self.running.load();
+        let transport = &running.as_ref()?.network.as_ref()?.transport;
+        let progress = transport.arriving_snapshot(self.board.applied())?;
+        Some(ArrivingSnapshot {
+            received_bytes: progress.held,
+            offered_bytes: progress.bytes,
+        })
+    }
+
+    fn lag(&self, status: &Status) -> Option<Lag> {
+        if status.role == Role::Leader || status.leader_commit == LogIndex(0) {
+            return None;
+        }
+        let now = self.clock.now().0;
+        Some(Lag {
+            entries: status
+                .leader_commit
+                .0
+                .saturating_sub(self.board.applied().0),
+            milliseconds: status.in_step_at.map(|at| now.saturating_sub(at.0)),
+        })
+    }
+
+    /// What the threads have noted, and what their boards say.
+    fn metrics(&self) -> Vec<Metric> {
+        let state = self.board.newest();
+        let mut metrics = self.tally.metrics();
+        metrics.extend([
+            Metric::gauge(
+                "holdfast.state.entries",
+                "Entries of the state, which is held in memory.",
+                state.len() as f64,
+            ),
+            Metric::gauge(
+                "holdfast.state.bytes",
+                "Bytes of their keys and values.",
+                state.bytes() as f64,
+            ),
+            Metric::gauge(
+                "holdfast.scrub.flaws",
+                "Damaged places found in the log and in snapshots since the node was started.",
+                self.scrub.newest().findings.len() as f64,
+            ),
+        ]);
+        if let Some(newest) = self.snapshots.newest_first().first() {
+            metrics.push(Metric::gauge(
+                "holdfast.snapshot.bytes",
+                "Length of the newest snapshot file of the log.",
+                newest.bytes as f64,
+            ));
+        }
+        if let Ok(free) = self.disk.free_bytes(&self.directory) {
+            metrics.push(Metric::gauge(
+                "holdfast.disk.free_bytes",
+                "Bytes that are free on the disk of the data directory.",
+                free as f64,
+            ));
+        }
+        metrics
+    }
+
+    fn raft_status(&self) -> RaftStatus {
+        let (status, at) = self.status.newest();
+        let name = |id| {
+            let member = status.membership.members.get(id);
+            member.map_or_else(|| format!("{id}"), |member| member.name.clone())
+        };
+        let repair = self.repair.newest().map(|progress| RepairStatus {
+            lost: progress.lost,
+            missing: progress.missing,
+            fetched: progress.fetched,
+        });
+        let now = self.clock.now().0;
+        let leader_silence = status.leader_heard_at.map(|at| now.saturating_sub(at.0));
+        RaftStatus {
+            leader_silence,
+            lag: self.lag(&status),
+            repair,
+            arriving_snapshot: self.arriving_snapshot(),
+            commit_index: status.commit_index.0,
+            applied_index: self.board.applied().0,
+            term: status.term.0,
+            peers: status
+                .peers
+                .iter()
+                .map(|(id, peer)| {
+                    let silence = peer
+                        .last_contact
+                        .map(|contact| at.0.saturating_sub(contact.0));
+                    (name(id), (peer.match_index.0, silence))
+                })
+                .collect(),
+        }
+    }
+}
+
+impl Backend for RaftNode {
+    fn is_member(&self) -> bool {
+        self.inner().is_member()
+    }
+
+    fn node_id(&self) -> String {
+        self.inner().identity.name.clone()
+    }
+
+    fn incarnation(&self) -> u64 {
+        self.inner().identity.incarnation.0
+    }
+
+    fn bootstrap(&self, cluster_id: [u8; 16]) -> BoxFuture<'_, Result<(), PhysicalError>> {
+        let inner = self.inner();
+        // In a task of its own: a caller that gives up must not leave the node
+        // between two states.
+        uninterrupted(async move { inner.bootstrap(cluster_id).await })
+    }
+
+    fn found(
+        &self,
+        cluster_id: [u8; 16],
+        entries: RestoreEntries,
+    ) -> BoxFuture<'_, Result<(), PhysicalError>> {
+        Box::pin(RaftNode::found(self, cluster_id, entries))
+    }
+
+    fn check_room_to_found(&self, state_bytes: u64) -> Result<(), PhysicalError> {
+        let inner = self.inner();
+        let free = inner.disk.free_bytes(&inner.directory);
+        inner
+            .space
+            .check_founding(free.unwrap_or(u64::MAX), state_bytes)
+    }
+
+    fn check_room_to_restore(&self, state_bytes: u64) -> Result<(), PhysicalError> {
+        let inner = self.inner();
+        let state = inner.board.newest();
+        inner.space.check_restore(state_bytes, &state)
+    }
+
+    fn start(&self, tls_keyring: PeerKeys) -> BoxFuture<'_, Result<(), PhysicalError>> {
+        let inner = self.inner();
+        uninterrupted(async move { inner.start(tls_keyring).await })
+    }
+
+    fn start_joined(&self, grant: JoinGrant) -> BoxFuture<'_, Result<(), PhysicalError>> {
+        let inner = self.inner();
+        uninterrupted(async move { inner.start_joined(grant).await })
+    }
+
+    fn begin_anew(&self) -> BoxFuture<'_, Result<(), PhysicalError>> {
+        Box::pin(RaftNode::begin_anew(self))
+    }
+
+    fn set_tls_keyring(&self, tls_keyring: PeerKeys) -> Result<(), PhysicalError> {
+        self.inner().set_tls_keyring(tls_keyring)
+    }
+
+    fn members_without(&self, keyring: KeyringDigest) -> Vec<String> {
+        self.inner().members_without(keyring)
+    }
+
+    fn suggest_addresses(&self, addresses: Vec<String>) {
+        self.probe_addresses(addresses);
+    }
+
+    fn successions(&self) -> Vec<Vec<u8>> {
+        self.inner().successions()
+    }
+
+    fn stop(&self) -> BoxFuture<'_, ()> {
+        let inner = self.inner();
+        let stopped = uninterrupted(async move {
+            inner.stop().await;
+            Ok(())
+        });
+        Box::pin(async {
+            if let Err(error) = stopped.await {
+                tracing::error!(%error, "stopping raft failed");
+            }
+        })
+    }
+
+    fn leadership(&self) -> watch::Receiver<Leadership> {
+        self.inner().leadership.subscribe()
+    }
+
+    fn servers(&self) -> (u64, Vec<ServerInfo>) {
+        let inner = self.inner();
+        let (status, _) = inner.status.newest();
+        if status.membership_index.0 == 0 {
+            // Not running yet: what was applied from the disk.
+            let view = inner.board.newest();
+            return (
+                view.membership_index().0,
+                servers_of(view.membership(), None),
+            );
+        }
+        (
+            status.membership_index.0,
+            servers_of(&status.membership, status.leader),
+        )
+    }
+
+    fn status(&self) -> RaftStatus {
+        self.inner().raft_status()
+    }
+
+    fn metrics(&self) -> Vec<Metric> {
+        self.inner().metrics()
+    }
+
+    fn cluster_id(&self) -> Option<[u8; 16]> {
+        self.inner().cluster().map(|cluster| cluster.0)
+    }
+
+    fn admit(&self, joiner: JoinRequest) -> BoxFuture<'_, Result<(), PhysicalError>> {
+        let inner = self.inner();
+        Box::pin(async move { inner.admit(joiner).await })
+    }
+
+    fn remove(&self, node_id: String, force: bool) -> BoxFuture<'_, Result<(), PhysicalError>> {
+        let inner = self.inner();
+        Box::pin(async move { inner.remove(&node_id, force).await })
+    }
+
+    fn change_vote(
+        &self,
+        node_id: String,
+        votes: bool,
+        force: bool,
+    ) -> BoxFuture<'_, Result<(), PhysicalError>> {
+        let inner = self.inner();
+        Box::pin(async move {
+            match votes {
+                true => inner.promote(&node_id, force).await,
+                false => inner.demote(&node_id, force).await,
+            }
+        })
+    }
+
+    fn forecast(&self, node_id: &str, wish: MemberWish) -> Result<Forecast, PhysicalError> {
+        self.inner().forecast(node_id, wish)
+    }
+
+    fn step_down(&self) -> BoxFuture<'_, Result<(), PhysicalError>> {
+        let inner = self.inner();
+        Box::pin(async move { inner.hand_over_to(None).await })
+    }
+
+    fn hand_over(&self, node_id: String) -> BoxFuture<'_, Result<(), PhysicalError>> {
+        let inner = self.inner();
+        Box::pin(async move { inner.hand_over_to_named(&node_id).await })
+    }
+
+    fn committed_servers(&self) -> BoxFuture<'_, Result<(u64, Vec<ServerInfo>), PhysicalError>> {
+        let inner = self.inner();
+        Box::pin(async move {
+            let view = inner.confirmed_view().await?;
+            let (status, _) = inner.status.newest();
+            let servers = servers_of(view.membership(), status.leader);
+            Ok((view.membership_index().0, servers))
+        })
+    }
+
+    fn autopilot(&self) -> AutopilotConfig {
+        self.inner().autopilot()
+    }
+
+    fn set_autopilot(&self, config: AutopilotConfig) {
+        self.inner().set_autopilot(config);
+    }
+
+    fn labels(&self) -> Labels {
+        self.inner().labels()
+    }
+
+    fn set_labels(&self, labels: Labels) {
+        self.inner().set_labels(labels);
+    }
+
+    fn cluster_health(&self) -> Result<ClusterHealth, PhysicalError> {
+        self.inner().cluster_health()
+    }
+
+    fn archive_source(&self) -> BoxFuture<'_, Result<ArchiveSource, PhysicalError>> {
+        let inner = self.inner();
+        Box::pin(async move { inner.archive_source().await })
+    }
+
+    fn restore(&self, entries: RestoreEntries) -> BoxFuture<'_, Result<(), PhysicalError>> {
+        let inner = self.inner();
+        Box::pin(async move {
+            inner.replace_state(entries).await?;
+            // Known to be committed with the next write, and there may be none before
+            // this node is unsealed again, perhaps with other keys.
+            if let Err(error) = inner.commit(Transaction::default()).await {
+                tracing::debug!(%error, "no write after the restore");
+            }
+            Ok(())
+        })
+    }
+}
+
+/// Runs to its end whatever becomes of the caller.
+fn uninterrupted<'a>(
+    work: impl Future<Output = Result<(), PhysicalError>> + Send + 'static,
+) -> BoxFuture<'a, Result<(), PhysicalError>> {
+    Box::pin(async {
+        tokio::spawn(work).await.unwrap_or_else(|error| {
+            Err(PhysicalError::Failed {
+                reason: format!("a task of the node ended early: {error}"),
+            })
+        })
+    })
+}
+
+/// For a read to be confirmed, elections included.
+const READ_WAIT: Duration = Duration::from_secs(5);
+/// Before a refused read is tried again.
+const READ_PAUSE: Duration = Duration::from_millis(50);
+/// For a commit's outcome to be known.
+const COMMIT_WAIT: Duration = Duration::from_secs(10);

@@ -1,0 +1,188 @@
+//! A data directory looked at while no server runs on it: for the tools.
+//!
+//! Holding one keeps servers out. Nothing is created in it but the lock file.
+
+mod reseed;
+
+pub(in crate::node) use reseed::finish_reseed;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use crate::disk::{Disk, DiskError, RealDisk};
+use crate::peer::Seen;
+use crate::snapshot::{SnapshotDirectory, SnapshotError};
+use crate::store::{Store, View};
+use crate::types::{ClusterId, Incarnation, LogIndex, NodeId, SnapshotMeta};
+use crate::wal::WalOptions;
+
+use super::identity::{DirectoryIdentity, IdentityError};
+use super::witness_file::WitnessFile;
+use crate::node::error::NodeError;
+use crate::node::snapshotting::snapshots::Snapshots;
+use crate::node::startup::recovery::{Recovery, recover};
+use crate::node::status::opening::OpeningBoard;
+
+/// Folders and lock of a data directory.
+pub(crate) const LOCK_NAME: &str = "holdfast.lock";
+pub(crate) const WAL_FOLDER: &str = "wal";
+pub(crate) const SNAPSHOT_FOLDER: &str = "snapshots";
+
+/// Whether there is a log in a data directory, which a server may run on.
+#[must_use]
+pub fn holds_log(path: &Path) -> bool {
+    let segments = RealDisk::new().list(&path.join(WAL_FOLDER));
+    segments.is_ok_and(|segments| !segments.is_empty())
+}
+
+/// A locked data directory.
+pub struct DataDirectory {
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+    owner: Option<DirectoryIdentity>,
+    _lock: Box<dyn Send + Sync>,
+}
+
+/// Why a data directory cannot be looked at.
+#[derive(Debug, thiserror::Error)]
+pub enum DirectoryError {
+    /// Not a data directory.
+    #[error("{} is no data directory: it has no folder {WAL_FOLDER:?}", .0.display())]
+    NotOne(PathBuf),
+    /// A server runs on it.
+    #[error("lock data directory: stop the server first")]
+    Locked(#[source] DiskError),
+    /// It does not say to whom it belongs.
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    /// The disk failed.
+    #[error("look at data directory")]
+    Disk(#[from] DiskError),
+}
+
+impl DataDirectory {
+    /// Locks the data directory of a server that is not running.
+    ///
+    /// # Errors
+    /// See [`DirectoryError`].
+    pub fn lock(path: &Path) -> Result<Self, DirectoryError> {
+        let disk: Arc<dyn Disk> = Arc::new(RealDisk::new());
+        if !disk.exists(&path.join(WAL_FOLDER))? && reseed::unfinished(&*disk, path)?.is_none() {
+            return Err(DirectoryError::NotOne(path.to_path_buf()));
+        }
+        let lock = disk
+            .lock(&path.join(LOCK_NAME))
+            .map_err(DirectoryError::Locked)?;
+        finish_reseed(&*disk, path)?;
+        Ok(Self {
+            owner: DirectoryIdentity::read(&*disk, path)?,
+            disk,
+            path: path.to_path_buf(),
+            _lock: lock,
+        })
+    }
+
+    /// The file system it is on.
+    #[must_use]
+    pub fn disk(&self) -> &Arc<dyn Disk> {
+        &self.disk
+    }
+
+    /// The folder of its log.
+    #[must_use]
+    pub fn wal(&self) -> PathBuf {
+        self.path.join(WAL_FOLDER)
+    }
+
+    /// The `node_id` it belongs to, as number, with its life; `None`: it does
+    /// not say.
+    #[must_use]
+    pub fn owner(&self) -> Option<(NodeId, Incarnation)> {
+        let owner = self.owner.as_ref()?;
+        Some((owner.id, owner.incarnation))
+    }
+
+    /// Position of the committed membership that excludes it, if it knows one.
+    #[must_use]
+    pub fn removed_at(&self) -> Option<LogIndex> {
+        self.owner.as_ref()?.removed_at
+    }
+
+    /// What its newest snapshot covers. Its header and footer are verified; one
+    /// without is set aside, as a start of the server would.
+    ///
+    /// # Errors
+    /// The disk failed.
+    pub fn newest_snapshot(&self) -> Result<Option<SnapshotMeta>, SnapshotError> {
+        let folder = self.path.join(SNAPSHOT_FOLDER);
+        if !self.disk.exists(&folder).map_err(SnapshotError::Disk)? {
+            return Ok(None);
+        }
+        let snapshots = SnapshotDirectory::open(Arc::clone(&self.disk), &folder)?;
+        Ok(snapshots.newest().map(|info| info.meta))
+    }
+
+    /// Its cluster and the state after the whole log, also after what nobody
+    /// knows to be committed: that may have been acknowledged. Reads the log as
+    /// a start of the server would. Blocks. `None`: there is no log.
+    ///
+    /// # Errors
+    /// As opening a node; damage is not repaired here.
+    pub fn state(&self) -> Result<Option<(ClusterId, View)>, NodeError> {
+        let Some((recovery, mut store, _)) = self.load()? else {
+            return Ok(None);
+        };
+        for entry in &recovery.recovered.entries {
+            if store.applied_index() < entry.index {
+                store.apply(entry);
+            }
+        }
+        Ok(Some((recovery.cluster, store.view())))
+    }
+
+    /// Reads snapshot and log as a starting server does.
+    fn load(&self) -> Result<Option<(Recovery, Store, Snapshots)>, NodeError> {
+        let wal = self.wal();
+        let owner = self.owner.as_ref().ok_or_else(|| NodeError::ForeignLog {
+            directory: wal.display().to_string(),
+        })?;
+        if owner.founding {
+            // Half a state, which the next server that opens it removes.
+            return Ok(None);
+        }
+        let folder = self.path.join(SNAPSHOT_FOLDER);
+        let snapshots = SnapshotDirectory::open(Arc::clone(&self.disk), &folder);
+        let snapshots = Snapshots::new(snapshots.map_err(NodeError::Snapshots)?);
+        let options = WalOptions {
+            prepare_in_background: false,
+            ..WalOptions::default()
+        };
+        let mut store = Store::new();
+        let unwatched = OpeningBoard::default();
+        let recovered = recover(
+            &self.disk, &wal, owner, &options, &snapshots, &mut store, &unwatched,
+        )?;
+        Ok(recovered.map(|recovery| (recovery, store, snapshots)))
+    }
+
+    /// How many times a server has started on it.
+    #[doc(hidden)]
+    pub fn starts(&self) -> u64 {
+        self.owner.as_ref().map_or(0, |owner| owner.run.number)
+    }
+
+    /// What its rollback and clone guards remember of the peers.
+    #[doc(hidden)]
+    pub fn peers_seen(&self) -> BTreeMap<NodeId, Seen> {
+        WitnessFile::open(Arc::clone(&self.disk), &self.path)
+            .witness()
+            .seen()
+    }
+
+    /// The configured `node_id` it belongs to.
+    #[must_use]
+    pub fn node_name(&self) -> Option<&str> {
+        self.owner.as_ref().map(|owner| owner.name.as_str())
+    }
+}

@@ -1,0 +1,8 @@
+//! The data directory: its identity, free space, scrubbing and compaction.
+
+pub(super) mod compaction;
+pub(super) mod directory;
+pub(super) mod identity;
+pub(super) mod space;
+pub(super) mod upkeep;
+pub(super) mod witness_file;

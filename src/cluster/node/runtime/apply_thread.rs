@@ -1,0 +1,291 @@
+//! The thread that owns the store: executes committed entries in order,
+//! publishes a picture after each group, answers those who wait for an index,
+//! and hands pictures to the snapshotter.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::raft::Recovered;
+use crate::store::{Store, View};
+use crate::sync::queue::{Receiver, Sender};
+use crate::types::{Entry, LogIndex, Outcome, SnapshotMeta};
+
+use super::board::Board;
+use super::event::{DueWaiters, Event, EventSender, ProposalReply, ReadReply};
+use super::failure::Failure;
+use super::wal_thread::chain;
+use crate::node::options::SnapshotThresholds;
+use crate::node::snapshotting::snapshots::Snapshots;
+
+/// What the apply thread is told.
+pub(crate) enum ApplyCommand {
+    /// Execute; then answer these.
+    Apply {
+        entries: Vec<Entry>,
+        waiters: DueWaiters,
+    },
+    /// Replace the state by a durable snapshot's.
+    Restore(SnapshotMeta),
+    /// Answer when this index is applied.
+    Read {
+        index: LogIndex,
+        replies: Vec<ReadReply>,
+    },
+    /// Take a snapshot, due or not.
+    TakeSnapshot,
+    /// The snapshotter is free again.
+    SnapshotEnded,
+    /// The raft thread has ended: nothing follows.
+    Stop,
+}
+
+/// Everything the thread owns; it gives the store back when it ends.
+pub(crate) struct ApplyThread {
+    pub store: Store,
+    pub board: Arc<Board>,
+    pub commands: Receiver<ApplyCommand>,
+    pub snapshotter: Sender<View>,
+    pub snapshots: Arc<Snapshots>,
+    pub thresholds: SnapshotThresholds,
+    pub failure: Arc<Failure>,
+    pub events: EventSender,
+    /// Entries between two comparisons with the other replicas.
+    pub checkpoint_interval: u64,
+    pub state: ApplyState,
+}
+
+/// What the thread keeps between groups.
+#[derive(Default)]
+pub(crate) struct ApplyState {
+    /// End of the newest durable snapshot, or of the last one begun: a failed
+    /// one is not tried again, the next is.
+    snapshot_index: LogIndex,
+    /// The state at the last position that all replicas take a snapshot of, until
+    /// the snapshotter has it.
+    due: Option<View>,
+    /// Entry bytes applied since that position.
+    bytes_since: u64,
+    snapshotting: bool,
+    /// A snapshot is asked for, due or not.
+    is_wanted: bool,
+    stopping: bool,
+    reads: BTreeMap<LogIndex, Vec<ReadReply>>,
+    /// Answers due once the picture is published.
+    answers: Vec<(ProposalReply, Outcome)>,
+}
+
+impl ApplyState {
+    /// After the newest snapshot on disk, and the entries that were replayed since:
+    /// a snapshot that was due among them is taken now.
+    pub fn after(recovered: &Recovered, store: &Store, thresholds: SnapshotThresholds) -> Self {
+        let covered = recovered.snapshot.as_ref();
+        let mut state = Self {
+            snapshot_index: covered.map_or(LogIndex(0), |meta| meta.index),
+            ..Self::default()
+        };
+        // From as far back as the log goes: the snapshot may be of another position.
+        let entries = recovered.entries.iter();
+        for entry in entries.take_while(|entry| entry.index <= store.applied_index()) {
+            let is_shared = state.is_shared_after(entry, thresholds);
+            state.is_wanted |= is_shared && state.snapshot_index < entry.index;
+        }
+        state
+    }
+
+    /// Counts an entry that was applied. Whether all replicas take a snapshot of
+    /// the state after it: equal files, so that what one leader began to send to a
+    /// peer the next one continues.
+    fn is_shared_after(&mut self, entry: &Entry, thresholds: SnapshotThresholds) -> bool {
+        self.bytes_since += entry.size() as u64;
+        let is_shared = entry.index.0.is_multiple_of(thresholds.entries)
+            || thresholds.bytes <= self.bytes_since;
+        if is_shared {
+            self.bytes_since = 0;
+        }
+        is_shared
+    }
+
+    /// A node cut off from the leader never reaches the index: those who gave
+    /// up must not pile up.
+    fn forget_abandoned(&mut self) {
+        if self.reads.len() < ABANDONED_MAX {
+            return;
+        }
+        self.reads.retain(|_, replies| {
+            replies.retain(|reply| !reply.is_closed());
+            !replies.is_empty()
+        });
+    }
+}
+
+impl ApplyThread {
+    pub fn run(mut self) -> Store {
+        while !self.state.stopping {
+            let Some(first) = self.commands.recv() else {
+                break;
+            };
+            if let Err(reason) = self.turn(first, GROUP_COMMANDS_MAX) {
+                self.failure.report(&reason);
+                // The core must not go on committing what nobody applies.
+                self.events.send(Event::Stop);
+                break;
+            }
+        }
+        self.store
+    }
+
+    /// Carries out `first` and what is queued behind it, `commands_max` in
+    /// all, and answers.
+    ///
+    /// # Errors
+    /// A snapshot that the log begins after cannot be loaded.
+    pub fn turn(&mut self, first: ApplyCommand, commands_max: usize) -> Result<(), String> {
+        let mut next = Some(first);
+        let mut count = 0;
+        while let Some(command) = next {
+            self.handle(command)?;
+            count += 1;
+            next = (count < commands_max)
+                .then(|| self.commands.try_recv().ok())
+                .flatten();
+        }
+        self.publish();
+        self.answer();
+        self.begin_snapshot();
+        Ok(())
+    }
+
+    fn handle(&mut self, command: ApplyCommand) -> Result<(), String> {
+        match command {
+            ApplyCommand::Apply { entries, waiters } => self.apply(&entries, waiters),
+            ApplyCommand::Restore(meta) => self.restore(&meta)?,
+            ApplyCommand::Read { index, replies } => {
+                self.state.reads.entry(index).or_default().extend(replies);
+                self.state.forget_abandoned();
+            }
+            ApplyCommand::TakeSnapshot => self.state.is_wanted = true,
+            ApplyCommand::SnapshotEnded => self.state.snapshotting = false,
+            ApplyCommand::Stop => self.state.stopping = true,
+        }
+        Ok(())
+    }
+
+    fn apply(&mut self, entries: &[Entry], waiters: DueWaiters) {
+        let mut waiters = waiters.into_iter().peekable();
+        for entry in entries {
+            // After a restart the core may hand over what the store already
+            // holds.
+            if entry.index <= self.store.applied_index() {
+                continue;
+            }
+            let outcome = self.store.apply(entry).unwrap_or(Outcome::Applied);
+            if self.state.is_shared_after(entry, self.thresholds) {
+                self.state.due = Some(self.store.view());
+            }
+            self.tell_checkpoint();
+            while let Some((_, reply)) = waiters.next_if(|(index, _)| *index == entry.index) {
+                self.state.answers.push((reply, outcome.clone()));
+            }
+        }
+    }
+
+    /// At positions that every replica shares the core is told what the state
+    /// amounts to.
+    fn tell_checkpoint(&self) {
+        if self
+            .store
+            .applied_index()
+            .0
+            .is_multiple_of(self.checkpoint_interval)
+        {
+            self.events.send(Event::Checkpoint(self.store.checkpoint()));
+        }
+    }
+
+    fn restore(&mut self, meta: &SnapshotMeta) -> Result<(), String> {
+        if meta.index <= self.store.applied_index() {
+            return Ok(());
+        }
+        let former = self
+            .snapshots
+            .load_into(&mut self.store, meta)
+            .map_err(|error| chain(&error))?;
+        let count = former.view().len();
+        drop_aside(former, count);
+        self.tell_checkpoint();
+        self.state.snapshot_index = self.state.snapshot_index.max(meta.index);
+        self.state.due = None;
+        self.state.bytes_since = 0;
+        Ok(())
+    }
+
+    fn publish(&mut self) {
+        if self.board.applied() == self.store.applied_index() {
+            return;
+        }
+        let view = Arc::new(self.store.view());
+        let epoch = view.restore_epoch();
+        let old = self.board.publish(view);
+        if old.restore_epoch() != epoch {
+            let count = old.len();
+            drop_aside(old, count);
+        }
+    }
+
+    fn answer(&mut self) {
+        for (reply, outcome) in self.state.answers.drain(..) {
+            reply.finish(Ok(outcome));
+        }
+        let applied = self.store.applied_index();
+        while let Some(first) = self.state.reads.first_entry() {
+            if *first.key() > applied {
+                break;
+            }
+            for reply in first.remove() {
+                let _ = reply.send(Ok(self.board.newest()));
+            }
+        }
+    }
+
+    /// Hands the snapshotter the picture that is due, or one of now if somebody
+    /// asked for it.
+    fn begin_snapshot(&mut self) {
+        if self.state.snapshotting || self.state.stopping {
+            return;
+        }
+        let due = self.state.due.take();
+        let view = match self.state.is_wanted {
+            true => Some(self.store.view()).filter(|view| view.applied_index() > LogIndex(0)),
+            // One that was asked for may reach further.
+            false => due.filter(|view| view.applied_index() > self.state.snapshot_index),
+        };
+        let Some(view) = view else { return };
+        let index = view.applied_index();
+        if self.snapshotter.send(view).is_ok() {
+            self.state.snapshotting = true;
+            self.state.is_wanted = false;
+            self.state.snapshot_index = index;
+        }
+    }
+}
+
+/// Frees something of that many entries where nobody waits.
+pub(crate) fn drop_aside<T: Send + 'static>(large: T, entry_count: usize) {
+    if entry_count < ASIDE_ENTRIES_MIN {
+        return;
+    }
+    // Without a thread it is freed here: slower, not wrong.
+    let _ = std::thread::Builder::new()
+        .name("reaper".into())
+        .spawn(move || drop(large));
+}
+
+/// Freeing fewer entries costs less than a thread.
+const ASIDE_ENTRIES_MIN: usize = 1024;
+/// Commands carried out before a picture is published, at most.
+const GROUP_COMMANDS_MAX: usize = 256;
+/// Indices waited for before abandoned waiters are looked for.
+const ABANDONED_MAX: usize = 256;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,8 @@
+//! Bootstrapping, recovering, starting and stopping a node.
+
+pub(super) mod anew;
+pub(super) mod founding;
+pub(super) mod lifecycle;
+pub(super) mod recovery;
+pub(super) mod replaying;
+pub(super) mod survivors;

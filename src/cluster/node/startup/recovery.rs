@@ -1,0 +1,357 @@
+//! What the disk holds when a node is opened or unsealed, made into a store
+//! and a state the core can start from.
+//!
+//! Crash points of taking in a snapshot (rule 8): a staged file is deleted on
+//! start; a published one whose reset record is missing is the newest snapshot
+//! and the log does not contain its end: the record is written now. A newest
+//! snapshot that does not verify is set aside, and the one before it serves,
+//! because the log is kept from there.
+
+use std::io::ErrorKind;
+use std::path::Path;
+use std::sync::Arc;
+
+use crate::disk::Disk;
+use crate::raft::Recovered;
+use crate::snapshot::SnapshotInfo;
+use crate::store::Store;
+use crate::types::{
+    ClusterId, Entry, HardState, Incarnation, LogIndex, LogWrite, NodeId, SnapshotMeta, Term,
+};
+use crate::wal::{Opened, Reading, Verdict, Wal, WalError, WalOptions, owner};
+
+use super::replaying::apply_all;
+use super::survivors::Forced;
+use crate::node::data::identity::DirectoryIdentity;
+use crate::node::error::NodeError;
+use crate::node::runtime::wal_thread::chain;
+use crate::node::snapshotting::snapshots::Snapshots;
+use crate::node::status::opening::{OpeningBoard, OpeningPhase};
+
+/// A log ready to be written, and what the core starts from.
+pub(crate) struct Recovery {
+    pub wal: Wal,
+    pub cluster: ClusterId,
+    pub recovered: Recovered,
+    /// The log ended in an unfinished write, which was cut.
+    #[cfg(feature = "sim")]
+    pub was_torn: bool,
+    /// What an operator says in place of the log.
+    pub forced: Option<Forced>,
+}
+
+impl Recovery {
+    /// Whether anything of a cluster has arrived here.
+    pub fn has_storage(&self) -> bool {
+        !self.recovered.entries.is_empty() || self.recovered.snapshot.is_some()
+    }
+}
+
+/// Opens the log and brings `store` (empty, or what this process already
+/// applied) up to the durable commit index. `None` when there is no log.
+///
+/// # Errors
+/// Damage, another node's log, a gap between snapshot and log, the disk.
+pub(crate) fn recover(
+    disk: &Arc<dyn Disk>,
+    directory: &Path,
+    identity: &DirectoryIdentity,
+    options: &WalOptions,
+    snapshots: &Snapshots,
+    store: &mut Store,
+    board: &OpeningBoard,
+) -> Result<Option<Recovery>, NodeError> {
+    let read = read_log(disk, directory, identity, options, snapshots, store, board)?;
+    let Some((mut wal, opened, loaded)) = read else {
+        return Ok(None);
+    };
+    let owner = wal.identity();
+    if (owner.node, owner.incarnation) != own(identity) {
+        return Err(foreign(directory));
+    }
+    let Opened {
+        mut hard_state,
+        base,
+        mut entries,
+        verdict,
+        ..
+    } = opened;
+    if let Verdict::TornTail { .. } = verdict {
+        tracing::warn!(?verdict, "the log ended in an unfinished write");
+    }
+    let snapshot = first_state(snapshots, store, (owner.cluster, base.0), loaded, board)?;
+    if let Some(meta) = &snapshot
+        && !contains(&entries, base, meta)
+    {
+        // The log does not know this snapshot: it was received, published, and
+        // the crash came before its record.
+        hard_state = redo_reset(&mut wal, hard_state, meta)?;
+        entries.clear();
+    }
+    let last_index = entries.last().map_or_else(
+        || snapshot.as_ref().map_or(base.0, |meta| meta.index),
+        |entry| entry.index,
+    );
+    if hard_state.commit_index > last_index {
+        // Written never ahead of the entries: the tail is lost, not torn.
+        return Err(NodeError::LostTail {
+            last: last_index,
+            commit: hard_state.commit_index,
+        });
+    }
+    replay(store, &entries, hard_state.commit_index, board)?;
+    // What was applied was committed, whatever was noted of it.
+    hard_state.commit_index = hard_state.commit_index.max(store.applied_index());
+    Ok(Some(Recovery {
+        wal,
+        #[cfg(feature = "sim")]
+        was_torn: matches!(verdict, Verdict::TornTail { .. }),
+        forced: None,
+        cluster: owner.cluster,
+        recovered: Recovered {
+            hard_state,
+            snapshot,
+            entries,
+            applied_index: store.applied_index(),
+        },
+    }))
+}
+
+fn own(identity: &DirectoryIdentity) -> (NodeId, Incarnation) {
+    (identity.id, identity.incarnation)
+}
+
+fn foreign(directory: &Path) -> NodeError {
+    let directory = directory.display().to_string();
+    NodeError::ForeignLog { directory }
+}
+
+/// A foreign snapshot beyond the log would pass for one received, and replace it.
+fn check_cluster(snapshots: &Snapshots, cluster: ClusterId) -> Result<(), NodeError> {
+    let files = snapshots.newest_first();
+    match files.iter().find(|info| info.cluster != cluster) {
+        Some(info) => Err(NodeError::ForeignSnapshot {
+            file: info.path.display().to_string(),
+        }),
+        None => Ok(()),
+    }
+}
+
+/// Which snapshot, if any, was loaded for a log that begins there.
+type Loaded = (LogIndex, Result<Option<SnapshotMeta>, NodeError>);
+
+/// Opens the log; `None` when there is none. What is committed is applied by then,
+/// as far as that was clear early.
+fn read_log(
+    disk: &Arc<dyn Disk>,
+    directory: &Path,
+    identity: &DirectoryIdentity,
+    options: &WalOptions,
+    snapshots: &Snapshots,
+    store: &mut Store,
+    board: &OpeningBoard,
+) -> Result<Option<(Wal, Opened, Option<Loaded>)>, NodeError> {
+    board.begin(OpeningPhase::ReadingLog, 0);
+    // Opening changes files: not those of another node.
+    match owner(&**disk, directory) {
+        Ok(Some(owner)) if (owner.node, owner.incarnation) != own(identity) => {
+            return Err(foreign(directory));
+        }
+        Ok(Some(owner)) => check_cluster(snapshots, owner.cluster)?,
+        Ok(None) => {}
+        Err(WalError::Disk(error)) if error.source.kind() == ErrorKind::NotFound => {
+            return Ok(None);
+        }
+        Err(error) => return Err(NodeError::Log(error)),
+    }
+    let mut early = Early {
+        own: own(identity),
+        snapshots,
+        store,
+        board,
+        loaded: None,
+    };
+    let disk = Arc::clone(disk);
+    match Wal::open_seen(disk, directory, None, *options, &mut |read| {
+        early.see(&read)
+    }) {
+        Ok((wal, opened)) => {
+            tracing::info!(appends = wal.append_way(), "the log is open");
+            Ok(Some((wal, opened, early.loaded)))
+        }
+        Err(WalError::Missing(_)) => Ok(None),
+        Err(error) => Err(NodeError::Log(error)),
+    }
+}
+
+/// Applies what is committed while the rest of the log is read. Whatever that
+/// turns out to be, a committed entry stays one.
+struct Early<'a> {
+    own: (NodeId, Incarnation),
+    snapshots: &'a Snapshots,
+    store: &'a mut Store,
+    board: &'a OpeningBoard,
+    loaded: Option<Loaded>,
+}
+
+impl Early<'_> {
+    fn see(&mut self, read: &Reading<'_>) {
+        let owner = (read.identity.node, read.identity.incarnation);
+        if owner != self.own || read.entries.is_empty() {
+            return;
+        }
+        let (since, _) = read.base;
+        let known = self.loaded.take().filter(|(begin, _)| *begin == since);
+        let (_, loaded) = self.loaded.insert(known.unwrap_or_else(|| {
+            let loaded = load_snapshot(self.snapshots, self.store, since, self.board);
+            (since, loaded)
+        }));
+        let continues = match loaded {
+            Ok(Some(meta)) => contains(read.entries, read.base, meta),
+            Ok(None) => true,
+            Err(_) => false,
+        };
+        if continues {
+            // A gap is told when all is read.
+            let _ = replay(self.store, read.entries, read.commit_index, self.board);
+        }
+    }
+}
+
+/// The snapshot that the log of this cluster, which begins after `base`, continues.
+/// Where there is none, those set aside are read again: the flaw may have been of
+/// the reading.
+fn first_state(
+    snapshots: &Snapshots,
+    store: &mut Store,
+    (cluster, base): (ClusterId, LogIndex),
+    early: Option<Loaded>,
+    board: &OpeningBoard,
+) -> Result<Option<SnapshotMeta>, NodeError> {
+    let loaded = match early {
+        Some((since, loaded)) if since == base => loaded,
+        _ => load_snapshot(snapshots, store, base, board),
+    };
+    if let Err(NodeError::Gap { .. }) = loaded {
+        let is_wanted = |info: &SnapshotInfo| info.cluster == cluster && base <= info.meta.index;
+        let reinstated = snapshots.directory().reinstate(is_wanted);
+        if reinstated.map_err(NodeError::Snapshots)? {
+            return load_snapshot(snapshots, store, base, board);
+        }
+    }
+    loaded
+}
+
+/// Loads the newest snapshot that verifies and that the log reaches back to;
+/// into a store that already holds later state nothing needs loading.
+fn load_snapshot(
+    snapshots: &Snapshots,
+    store: &mut Store,
+    base: LogIndex,
+    board: &OpeningBoard,
+) -> Result<Option<SnapshotMeta>, NodeError> {
+    let first = base.next();
+    let mut broken = None;
+    for info in snapshots.newest_first() {
+        let meta = info.meta.clone();
+        if meta.index.next() < first {
+            break;
+        }
+        if meta.index <= store.applied_index() {
+            return Ok(Some(meta));
+        }
+        board.begin(OpeningPhase::LoadingSnapshot, info.entries());
+        match snapshots.load_counted(store, &meta, || board.count()) {
+            Ok(_empty) => return Ok(Some(meta)),
+            Err(error) if error.is_damage() => {
+                broken = Some(chain(&error));
+                snapshots
+                    .set_aside(&info, error)
+                    .map_err(NodeError::Snapshots)?;
+            }
+            Err(error) => return Err(NodeError::Load(chain(&error))),
+        }
+    }
+    if LogIndex(1) < first {
+        return Err(NodeError::Gap {
+            first,
+            broken: broken.unwrap_or_else(|| "none".into()),
+        });
+    }
+    Ok(None)
+}
+
+/// Whether the log holds the snapshot's last entry, or begins right after it.
+fn contains(entries: &[Entry], base: (LogIndex, Term), meta: &SnapshotMeta) -> bool {
+    if base == (meta.index, meta.term) {
+        return true;
+    }
+    let Some(offset) = meta.index.0.checked_sub(base.0.0 + 1) else {
+        return false;
+    };
+    usize::try_from(offset)
+        .ok()
+        .and_then(|offset| entries.get(offset))
+        .is_some_and(|entry| entry.term == meta.term)
+}
+
+fn redo_reset(
+    wal: &mut Wal,
+    hard_state: HardState,
+    meta: &SnapshotMeta,
+) -> Result<HardState, NodeError> {
+    if meta.index <= hard_state.commit_index {
+        return Err(NodeError::ContradictingSnapshot(meta.index));
+    }
+    tracing::info!(
+        index = meta.index.0,
+        "resuming at a snapshot received before the last stop"
+    );
+    let mut next = hard_state;
+    if next.term < meta.term {
+        // Nothing was voted in that term: a vote would have raised the term.
+        next.term = meta.term;
+        next.vote = None;
+    }
+    next.commit_index = next.commit_index.max(meta.index);
+    wal.append(&[LogWrite {
+        hard_state: Some(next),
+        reset_to: Some(meta.clone()),
+        ..LogWrite::default()
+    }])
+    .map_err(NodeError::Log)?;
+    Ok(next)
+}
+
+fn replay(
+    store: &mut Store,
+    entries: &[Entry],
+    commit: LogIndex,
+    board: &OpeningBoard,
+) -> Result<(), NodeError> {
+    let missing = commit.0.saturating_sub(store.applied_index().0);
+    if missing == 0 {
+        return Ok(());
+    }
+    board.begin(OpeningPhase::ReplayingLog, missing);
+    let applied = store.applied_index();
+    let from = entries.partition_point(|entry| entry.index <= applied);
+    let to = entries.partition_point(|entry| entry.index <= commit);
+    let entries = entries.get(from..to).unwrap_or_default();
+    let expected = (applied.0 + 1..).map(LogIndex);
+    if let Some((entry, _)) = entries
+        .iter()
+        .zip(expected)
+        .find(|(it, at)| it.index != *at)
+    {
+        return Err(NodeError::Gap {
+            first: entry.index,
+            broken: "none".into(),
+        });
+    }
+    apply_all(store, entries, || board.count());
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;

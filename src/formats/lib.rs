@@ -1,0 +1,7 @@
+//! Text formats shared with Vault: HCL, and Go's durations and timestamps.
+
+pub mod hcl;
+
+pub mod duration;
+
+pub mod timestamp;

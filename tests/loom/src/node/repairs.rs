@@ -1,0 +1,4 @@
+//! What the models need of `node::repairs`.
+
+#[path = "../../../../src/cluster/node/repairs/repair.rs"]
+pub mod repair;
