@@ -1,12 +1,11 @@
 # Everything a person or a machine does with this repository.
 #
-#   make test     what every change must pass; needs a Rust toolchain and
-#                 Debian's python3, takes the rest from crates.io, PyPI and npm
+#   make check    the inner loop: lints, unit tests and repository rules
+#   make test     what every change must pass; installs or names the tools it needs
 #   make server   the release binary: target/release/holdfast
 #
-# Longer runs: sim, model, mutants, cargo-mutants, loom, kills, faults, archive,
-# bench, fuzz, openapi, unsafe. Each says what it does below; short slices of sim, model,
-# mutants, loom and openapi are part of `make test`.
+# Longer runs: sim, model, mutants, cargo-mutants, loom, kills, faults, archive, bench,
+# fuzz, openapi, differential, compat, histories, unsafe. Each is described below.
 
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
@@ -16,8 +15,8 @@ PYTHON ?= python3
 VENV := .venv
 PYTEST := $(VENV)/bin/pytest
 TOOLS := target/tools
-CARGO_DENY := $(TOOLS)/bin/cargo-deny
-CARGO_DENY_VERSION := 0.20.2
+CARGO_DENY := $(or $(shell command -v cargo-deny),$(TOOLS)/cargo-deny/bin/cargo-deny)
+CARGO_DENY_VERSION := 0.19.0
 CARGO_MUTANTS := $(TOOLS)/bin/cargo-mutants
 CARGO_MUTANTS_VERSION := 27.1.0
 AZURITE := $(TOOLS)/azurite/node_modules/.bin/azurite-blob
@@ -35,55 +34,87 @@ export PATH := $(CURDIR)/$(VENV)/bin:$(PATH)
 FUZZ_SECONDS ?= 600
 FUZZ_TARGETS := $(basename $(notdir $(wildcard fuzz/fuzz_targets/*.rs)))
 
-ALL := --workspace
+# Dependencies are compiled once, in the release profile. Tests, lints and docs use
+# that profile too, but build our own packages with debug assertions and overflow
+# checks. Their binaries go to target/checked and never replace the shipped one.
+PACKAGES := holdfast jepsen $(patsubst src/%/Cargo.toml,holdfast-%,$(wildcard src/*/Cargo.toml))
+# Their tests are CPU-bound.
+OPTIMIZED := $(addprefix holdfast-,consensus disk storage)
+CHECKED_CONFIG := target/checked.toml
+CHECKED := --locked --release --config $(CHECKED_CONFIG) --target-dir target/checked
+CHECKED_JEPSEN := target/checked/release/jepsen
+ALL := --workspace $(CHECKED)
 
 SEEDS ?= 0..20000
 JOBS ?= 2
-CLIENTS ?= 4
+CLIENTS ?= 6
 OPENAPI_EXAMPLES ?= 200
 OPENAPI_SEED ?= 1
 export PROPTEST_RNG_SEED ?= 1
 MODEL_SECONDS ?= 300
 
-STAGES := lint docs server unit mutants-short loom sim-short clients kills-short archive-short audit
-
-.PHONY: test stages lint docs audit server unit clients openapi kills-short kills lag bench storage fuzz calibrate clean
-.PHONY: compat differential histories
+.PHONY: test check lint lint-standalone docs audit server jepsen unit-build unit tools system-tools
+.PHONY: clients openapi kills-short kills lag bench storage fuzz calibrate clean compat differential histories
 .PHONY: enumerations archive archive-short postgresql sim sim-short model mutants mutants-short cargo-mutants loom faults unsafe
 
-# In the order in which a mistake shows fastest.
-test: $(STAGES)
+test:
+	@tests/run.sh
 
-stages:
-	@echo $(STAGES)
+## TESTS filters the tests by name.
+check: lint
+	cargo test $(ALL) --lib --test tidy --test compat -- --quiet $(TESTS)
+
+$(CHECKED_CONFIG): Makefile $(wildcard src/*/Cargo.toml)
+	@mkdir -p $(@D)
+	@{ echo 'build.build-dir = "{workspace-root}/target"'; \
+	for package in $(PACKAGES); do \
+	    [[ ' $(OPTIMIZED) ' == *" $$package "* ]] && level=1 || level=0; \
+	    printf '%s\n' "[profile.release.package.$$package]" "opt-level = $$level" \
+	        'debug-assertions = true' 'overflow-checks = true' \
+	        'incremental = true' 'codegen-units = 256'; \
+	done; } > $@
 
 ## Formatting and lints, warnings being errors; the server also without what
 ## only the simulator needs.
-lint:
+lint: $(CHECKED_CONFIG) $(VENV)/installed
 	cargo fmt --all --check
-	cargo clippy $(ALL) --all-targets --locked -- -D warnings
-	cargo clippy --package holdfast --locked -- -D warnings
-	cargo clippy --manifest-path tests/core/Cargo.toml --target-dir target/core \
-	    --all-targets --locked -- -D warnings
-	cargo clippy --manifest-path tests/disk/Cargo.toml --target-dir target/core \
-	    --all-targets --locked -- -D warnings
+	$(VENV)/bin/ruff check
+	cargo clippy $(ALL) --all-targets -- -D warnings
+	cargo clippy --package holdfast $(CHECKED) -- -D warnings
+
+## The packages outside the workspace. The fuzz targets reuse its dependencies and
+## are not linked, so libFuzzer need not be compiled.
+lint-standalone:
+	cargo clippy --locked --manifest-path tests/loom/Cargo.toml --target-dir target/loom -- -D warnings
+	cargo clippy --locked --manifest-path tests/vaultrs/Cargo.toml --target-dir target/vaultrs -- -D warnings
+	cargo clippy --locked --manifest-path jepsen/peers/Cargo.toml --target-dir target/peers -- -D warnings
+	CUSTOM_LIBFUZZER_PATH=unused/libfuzzer.a CARGO_PROFILE_RELEASE_DEBUG=line-tables-only \
+	    cargo clippy --release --manifest-path fuzz/Cargo.toml --target-dir target -- -D warnings
 
 ## Every public item is documented, every link leads somewhere.
-docs:
-	RUSTDOCFLAGS="-D warnings" cargo doc $(ALL) --no-deps --document-private-items --locked
+docs: $(CHECKED_CONFIG)
+	RUSTDOCFLAGS="-D warnings" cargo doc $(ALL) --no-deps --document-private-items
 
-## The binaries that the scenarios below run.
+## The shipped binary. It is built alone, because jepsen would turn on `sim`.
 server:
-	cargo build --release $(ALL) --locked
+	cargo build --release --locked --package holdfast
+
+## The optimized harness, for long campaigns and measurements.
+jepsen:
+	cargo build --release --locked --package jepsen
+
+## The Rust tests, and the harness for the short slices.
+unit-build: $(CHECKED_CONFIG)
+	cargo test $(ALL) --no-run
 
 ## Unit, transcript, crash and property tests, the house rules, and archives
 ## both ways with a real OpenBao.
-unit: $(VENV)/installed
-	cargo test $(ALL) --locked --no-fail-fast
+unit: $(CHECKED_CONFIG) $(VENV)/installed
+	cargo test $(ALL) --no-fail-fast
 
 ## The log's part of it again, with how many crashes and faults were tried.
-enumerations:
-	cargo test $(ALL) --locked --test wal -- --nocapture --test-threads $(JOBS)
+enumerations: $(CHECKED_CONFIG)
+	cargo test $(ALL) --test wal -- --nocapture --test-threads $(JOBS)
 
 ## Threads of the node under loom: every interleaving within a bound. A
 ## workspace of its own, because loom replaces the standard library's primitives.
@@ -94,36 +125,37 @@ loom:
 
 ## Whole clusters in simulation, one a seed: SEEDS=0..20000 JOBS=2. A failing
 ## seed is shrunk to a story; `jepsen sim --seed S --trace` tells any.
-sim: server
+sim: jepsen
 	$(JEPSEN) sim --seeds $(SEEDS) --jobs $(JOBS)
 
 ## A slice of it; only the full campaign must have seen everything.
-sim-short: server
-	$(JEPSEN) sim --seeds 0..150 --jobs $(JOBS) --lenient
+sim-short: unit-build
+	$(CHECKED_JEPSEN) sim --seeds 0..150 --jobs $(JOBS) --lenient
 
 ## Everything that a small cluster of production cores can do, each preset for
 ## at most MODEL_SECONDS; exits with 3 when one did not get to its end. Then
 ## figure 8, a volatile vote and the single-server bug of 2015 are planted: it
 ## must find them.
-model: server
+model: jepsen
 	$(JEPSEN) model --seconds $(MODEL_SECONDS)
 	$(JEPSEN) mutants --layer model --only E1,E2,M1
 
 ## Every bug of the catalogue, planted: which layer of tests notices it first?
-## MUTANTS=--resume goes on with a run that was interrupted.
-mutants: server
-	$(JEPSEN) mutants --specification --output target/mutants.md $(MUTANTS)
+## MUTANTS=--resume goes on with a run that was interrupted; MUTANTS=--specification
+## also reports what the executable specification catches alone, which is much slower.
+mutants: unit-build
+	$(CHECKED_JEPSEN) mutants --jobs $(JOBS) --output target/mutants.md $(MUTANTS)
 
-## A few of them.
-mutants-short: server
-	$(JEPSEN) mutants --check
-	$(JEPSEN) mutants --rotating 2
+## Two of them; ROUND=N selects another pair.
+mutants-short: unit-build
+	$(CHECKED_JEPSEN) mutants --check
+	$(CHECKED_JEPSEN) mutants --rotating 2 --round $(or $(ROUND),0)
 
 ## Every small change to the core that cargo-mutants can think of, on the core
 ## alone: about ten minutes. What survives its unit tests, transcripts and a few
 ## walks must be explained in jepsen/mutants/SURVIVORS.md.
-cargo-mutants: $(CARGO_MUTANTS)
-	cargo run --locked --manifest-path tests/core/Cargo.toml --target-dir target/core --bin mutants
+cargo-mutants: unit-build $(CARGO_MUTANTS)
+	$(CHECKED_JEPSEN) cargo-mutants
 
 $(CARGO_MUTANTS):
 	CARGO_PROFILE_DEV_DEBUG=0 cargo install cargo-mutants@$(CARGO_MUTANTS_VERSION) \
@@ -137,16 +169,16 @@ $(CARGO_MUTANTS):
 ## AddressSanitizer.
 unsafe:
 	MIRIFLAGS=-Zmiri-disable-isolation cargo +nightly miri test --locked \
-	    --manifest-path tests/disk/Cargo.toml --target-dir target/miri -- \
+	    --package holdfast-disk --lib --target-dir target/miri -- \
 	    mapped:: blocks:: memory_disk append_cut crash_undoes power_cut
 	RUSTC_BOOTSTRAP=1 RUSTFLAGS=-Zsanitizer=address cargo test --locked \
-	    --manifest-path tests/disk/Cargo.toml --target-dir target/sanitized \
+	    --package holdfast-disk --lib --target-dir target/sanitized \
 	    --target $$(rustc --print host-tuple)
 
 ## Real processes that are copied, wiped, removed, frozen, cut off, that join, and whose
 ## disks are full, rot or lose what no sync covered: needs root, loop devices and network
 ## namespaces.
-faults: server
+faults: server jepsen
 	$(JEPSEN) identities
 	$(JEPSEN) joins
 	$(JEPSEN) bridge
@@ -158,8 +190,10 @@ faults: server
 
 ## Real clients against real processes and a real database, CLIENTS files at a
 ## time: most of the time is waiting.
-clients: server $(VENV)/installed $(VAULTRS) $(NODE_VAULT) $(AZURITE) postgresql
-	$(PYTEST) --numprocesses $(CLIENTS) --dist loadfile tests/clients
+clients: server tools
+	$(PYTEST) --numprocesses $(CLIENTS) --dist loadfile --no-loadscope-reorder --durations 20 tests/clients
+
+tools: system-tools $(VENV)/installed $(NODE_VAULT) $(AZURITE) $(VAULTRS)
 
 $(VAULTRS): $(wildcard tests/vaultrs/Cargo.* tests/vaultrs/src/*.rs)
 	cargo build --locked --manifest-path tests/vaultrs/Cargo.toml --target-dir target/vaultrs
@@ -183,44 +217,44 @@ compat: server $(VENV)/installed
 	tests/compat/run.sh
 
 ## Checks the recorded histories in HISTORIES=DIR against their known verdicts.
-histories:
+histories: $(CHECKED_CONFIG)
 	HOLDFAST_HISTORIES=$(abspath $(HISTORIES)) \
-	    cargo test --locked -p jepsen --lib recorded_histories -- --ignored
+	    cargo test $(ALL) --lib recorded_histories -- --ignored
 
 ## The same tests against OpenBao: proves the tests, not us.
 calibrate: $(VENV)/installed
 	HOLDFAST_SERVER=openbao $(PYTEST) tests/clients
 
 ## A short slice of each experiment with killed processes.
-kills-short: server
-	$(JEPSEN) kill-leader --rounds 2
-	$(JEPSEN) kill-all --rounds 1
-	$(JEPSEN) lag
+kills-short: server unit-build
+	$(CHECKED_JEPSEN) kill-leader --rounds 2 --program $(HOLDFAST)
+	$(CHECKED_JEPSEN) kill-all --rounds 1 --program $(HOLDFAST)
+	$(CHECKED_JEPSEN) lag --program $(HOLDFAST)
 
 ## 5 GB restored and saved: time, and memory beyond the state. Needs the state
 ## in memory, and four times as much on disk. ARCHIVE passes options.
-archive: server
+archive: server jepsen
 	$(JEPSEN) archive $(ARCHIVE)
 
-archive-short: server
-	$(JEPSEN) archive --megabytes 300
+archive-short: server unit-build
+	$(CHECKED_JEPSEN) archive --megabytes 300 --program $(HOLDFAST)
 
 ## The full experiments.
-kills: server
+kills: server jepsen
 	$(JEPSEN) kill-leader --rounds 10
 	$(JEPSEN) kill-all --rounds 10
 	$(JEPSEN) lag
 
-lag: server
+lag: server jepsen
 	$(JEPSEN) lag
 
 ## Holdfast beside OpenBao on this machine; BENCH passes options.
-bench: server $(VENV)/installed
+bench: server jepsen $(VENV)/installed
 	$(JEPSEN) bench --output target/bench.md $(BENCH)
 
 ## The log beside the device, raft-engine and okaywal, and what a million
 ## entries cost; STORAGE passes options. Its report goes to target/storage.md.
-storage: server
+storage: server jepsen
 	cargo build --release --locked --manifest-path jepsen/peers/Cargo.toml --target-dir target/peers
 	$(JEPSEN) storage --directory target --output target/storage.md $(STORAGE)
 
@@ -249,41 +283,34 @@ $(TOOLS)/bin/cargo-fuzz:
 ## which needs access to GitHub.
 audit: $(CARGO_DENY)
 	cargo fetch --locked
-	$(CARGO_DENY) --offline check licenses bans sources
+	$(CARGO_DENY) --offline check --hide-inclusion-graph licenses bans sources
 	$(if $(ADVISORIES),$(CARGO_DENY) check advisories)
 
-# A debug build: compiled in a third of the time, and it runs for a second.
-$(CARGO_DENY):
+# Prebuilt from conda-forge where micromamba exists; otherwise compiled once.
+$(TOOLS)/cargo-deny/bin/cargo-deny:
+	command -v micromamba && micromamba create --quiet --yes --prefix $(CURDIR)/$(TOOLS)/cargo-deny \
+	    --override-channels --channel conda-forge cargo-deny=$(CARGO_DENY_VERSION) || \
 	CARGO_PROFILE_DEV_DEBUG=0 cargo install cargo-deny@$(CARGO_DENY_VERSION) \
-	    --locked --debug --root $(TOOLS) --target-dir target/tools/build
-	rm -rf target/tools/build
+	    --locked --debug --root $(TOOLS)/cargo-deny
 
 # The double of Azure's blobs. Later versions bring 200 MB of telemetry.
-$(AZURITE):
-	command -v npm || { apt-get update && apt-get install -y --no-install-recommends npm; }
+$(AZURITE): | system-tools
 	npm install --no-audit --no-fund --omit=optional --ignore-scripts --loglevel=error \
 	    --prefix $(TOOLS)/azurite azurite@$(AZURITE_VERSION)
 
 # A client library; Debian's npm brings the node that runs it.
-$(NODE_VAULT):
-	command -v npm || { apt-get update && apt-get install -y --no-install-recommends npm; }
+$(NODE_VAULT): | system-tools
 	npm install --no-audit --no-fund --ignore-scripts --loglevel=error \
 	    --prefix $(TOOLS)/node-vault node-vault@$(NODE_VAULT_VERSION)
 
-# Debian keeps ensurepip in a package of its own.
 $(VENV)/installed: tests/clients/requirements.txt
-	$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || \
-	    { apt-get update && apt-get install -y --no-install-recommends python3-venv; }
+	$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || tests/system-tools.sh
 	$(PYTHON) -m venv $(VENV)
 	$(VENV)/bin/pip install --quiet --requirement tests/clients/requirements.txt
 	touch $@
 
-# Debian's; the tests start servers of their own with it.
-postgresql:
-	@ls /usr/lib/postgresql/*/bin/postgres > /dev/null 2>&1 || \
-	    { apt-get update && apt-get install -y --no-install-recommends postgresql; }
-	@PATH=$$PATH:/usr/sbin command -v pgbouncer > /dev/null || \
-	    { apt-get update && apt-get install -y --no-install-recommends pgbouncer; }
+system-tools postgresql:
+	@tests/system-tools.sh
 
 clean:
 	cargo clean

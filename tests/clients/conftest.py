@@ -1,5 +1,6 @@
 """Fixtures: clusters of real processes, ended whatever a test does."""
 
+import collections
 import contextlib
 
 import pytest
@@ -7,8 +8,21 @@ import pytest
 from described import assert_described
 from servers import KIND, Bao, Cluster, Tls
 
+# Files with few tests that each run long.
+LONG = ("conformance", "differential", "interrupted_restores", "keyring", "openapi", "recordings")
+
+
+def longest_files_first(items):
+    """Lets parallel workers finish together. Starting clusters takes most of the time,
+    so a test with a directory of its own counts as ten that share a cluster."""
+    cost = collections.Counter({f"test_{name}": 80 for name in LONG})
+    for item in items:
+        cost[item.path.stem] += 10 if "tmp_path" in item.fixturenames else 1
+    items.sort(key=lambda item: (-cost[item.path.stem], item.path))
+
 
 def pytest_collection_modifyitems(items):
+    longest_files_first(items)
     if KIND != "openbao":
         return
     for item in items:

@@ -19,10 +19,14 @@ from waiting import await_that
 
 
 def _programs():
-    """The newest version that Debian has installed."""
+    """The newest version that Debian has installed, or else the one on PATH."""
     found = sorted(pathlib.Path("/usr/lib/postgresql").glob("*/bin"), key=lambda p: int(p.parent.name))
-    assert found, "PostgreSQL is missing: `make test` installs it"
-    return found[-1]
+    found = [path for path in found if (path / "initdb").exists()]
+    if found:
+        return found[-1]
+    initdb = shutil.which("initdb")
+    assert initdb, "PostgreSQL is missing: install it and add initdb to PATH"
+    return pathlib.Path(initdb).resolve().parent
 
 
 class Postgres:

@@ -35,7 +35,7 @@ def program_of(kind):
 
 
 _ports_handed_out = set()
-PORTS = range(30_000, 32_700)
+PORTS = range(24_000, 32_700)
 
 
 def own_ports():

@@ -5,7 +5,6 @@ import re
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-
 from waiting import await_that
 
 pytestmark = pytest.mark.beyond_openbao("has other logs, and needs peers.json for new addresses")

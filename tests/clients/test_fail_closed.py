@@ -72,7 +72,9 @@ def client(cluster):
         ("auth/userpass/users/admin", "PUT", "auth/userpass/users/ADMIN"),
         ("sys/mounts/kv/tune", "PUT", "sys/mounts/kv/tune/"),
         pytest.param("sys/mounts/gone", "DELETE", "sys/mounts/gone/", marks=stricter),
-        pytest.param("auth/+/+/admin/*", "PUT", "auth/userpass/users/ADMIN/password", marks=stricter),
+        pytest.param(
+            "auth/+/+/admin/*", "PUT", "auth/userpass/users/ADMIN/password", marks=stricter
+        ),
     ],
 )
 def test_deny_covers_every_spelling(client, denied, method, spelling):

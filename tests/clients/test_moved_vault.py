@@ -6,7 +6,6 @@ import subprocess
 
 import pytest
 import requests
-
 from conftest import running
 from moved_vault import FIXTURE, fill
 from servers import Cluster, program_of

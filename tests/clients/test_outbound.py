@@ -9,7 +9,6 @@ import socketserver
 import threading
 
 import pytest
-
 from identities import NOT_FOUND, TOKEN_OF_POD, Double, roles_of_amazon
 from waiting import await_that
 

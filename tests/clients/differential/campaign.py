@@ -38,9 +38,12 @@ def expected_refusal(caller: Caller, request: Request, ours: Outcome) -> str | N
     path = unquote(request.path)
     if request.area not in ("kv", "cubbyhole") and re.search(r"//|/$|/users/.*[A-Z].*/", path):
         return "stricter: the path is not canonical"
-    if ours.status == 403 and any(isinstance(value, list | int) for value in request.body.values()):
-        if any("denied_parameters" in str(rule) for rule in caller.rules):
-            return "stricter: denied_parameters match numbers and list elements"
+    if (
+        ours.status == 403
+        and any(isinstance(value, list | int) for value in request.body.values())
+        and any("denied_parameters" in str(rule) for rule in caller.rules)
+    ):
+        return "stricter: denied_parameters match numbers and list elements"
     if ours.status in (400, 404, 405) and request.area not in ("kv", "cubbyhole"):
         return "both authorize; Holdfast rejects the input"
     return None

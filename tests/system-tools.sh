@@ -1,0 +1,39 @@
+#!/usr/bin/env bash
+# Checks for the programs that `make test` needs. Root on Debian gets the missing
+# packages installed; other users get their names.
+set -euo pipefail
+
+has() {
+    PATH=$PATH:/usr/sbin command -v "$1" > /dev/null
+}
+
+need() { # description debian-package
+    missing+=("$1 (Debian package: $2)")
+    packages+=("$2")
+}
+
+survey() {
+    missing=() packages=()
+    for pair in cc:gcc git:git node:nodejs npm:npm openssl:openssl pgbouncer:pgbouncer xz:xz-utils; do
+        has "${pair%:*}" || need "${pair%:*}" "${pair#*:}"
+    done
+    has initdb || compgen -G '/usr/lib/postgresql/*/bin/initdb' > /dev/null ||
+        need "PostgreSQL's initdb" postgresql
+    "${PYTHON:-python3}" -c 'import ensurepip, venv' 2> /dev/null ||
+        need "Python 3 with venv" python3-venv
+}
+
+survey
+if ((${#missing[@]} && EUID == 0)) && has apt-get; then
+    apt-get update
+    DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends "${packages[@]}"
+    survey
+fi
+for program in cargo cargo-clippy rustfmt; do
+    has $program || missing+=("$program (part of the Rust toolchain)")
+done
+if ((${#missing[@]})); then
+    echo "The tests need these programs. Install them or add them to PATH:" >&2
+    printf '  %s\n' "${missing[@]}" >&2
+    exit 1
+fi
