@@ -156,7 +156,7 @@ impl Keyring {
         let key: KeyInput<'_> =
             serde_json::from_slice(json).map_err(|_| malformed("upgrade", "not a key"))?;
         if key.term != self.active_term() + 1 {
-            return Err(malformed("upgrade", "not of the next term"));
+            return Err(malformed("upgrade", "key term is not the next term"));
         }
         let next = TermKey {
             value: decode_key(key.value)?,

@@ -58,7 +58,7 @@ impl SegmentIo for RealSegment {
     fn way(&self) -> &'static str {
         match &self.writer {
             Writer::Writes(writer) => writer.way(),
-            Writer::Map(_) => "stores through a map and msync",
+            Writer::Map(_) => "mmap and msync",
         }
     }
 }

@@ -130,10 +130,7 @@ fn appends_in_every_mode_are_the_same_bytes() {
     check_appends(&MemoryDisk::new(), Path::new("/data"));
     let folder = tempfile::tempdir().unwrap();
     let ways = check_appends(&RealDisk, folder.path());
-    assert_eq!(
-        ways[1..],
-        ["synchronous writes", "stores through a map and msync"]
-    );
+    assert_eq!(ways[1..], ["synchronous writes", "mmap and msync"]);
     if let Ok(folder) = tempfile::tempdir_in("/dev/shm") {
         check_appends(&RealDisk, folder.path());
     }

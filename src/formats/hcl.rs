@@ -238,7 +238,7 @@ impl Parser<'_> {
                     "false" => Data::Bool(false),
                     "null" => Data::Null,
                     _ => {
-                        let reason = format!("expected a value, found {word}: texts need quotes");
+                        let reason = format!("expected a value, found {word}: strings need quotes");
                         return Err(self.error(reason));
                     }
                 }
@@ -260,7 +260,7 @@ impl Parser<'_> {
             let sign = if negative { "-" } else { "" };
             return Ok(Data::Number(format!("{sign}{word}")));
         }
-        Err(self.error(format!("{word} is no number: texts need quotes")))
+        Err(self.error(format!("{word} is not a number: strings need quotes")))
     }
 
     fn list(&mut self, depth: usize) -> Result<Vec<Node>, SyntaxError> {
@@ -385,12 +385,12 @@ impl Parser<'_> {
         let marker = self.word();
         self.take('\r');
         if marker.is_empty() || !self.take('\n') {
-            return Err(self.expected("a heredoc's end word and line end", self.peek()));
+            return Err(self.expected("a heredoc delimiter followed by a newline", self.peek()));
         }
         let mut lines = Vec::new();
         loop {
             if self.rest.is_empty() {
-                return Err(self.error(format!("the heredoc is not ended by {marker}")));
+                return Err(self.error(format!("the heredoc is not terminated by {marker}")));
             }
             let end = self.rest.find('\n').unwrap_or(self.rest.len());
             let line = self.rest[..end].trim_end_matches('\r');
@@ -487,9 +487,9 @@ mod tests {
             (
                 "a = raft",
                 1,
-                "expected a value, found raft: texts need quotes",
+                "expected a value, found raft: strings need quotes",
             ),
-            ("a = 10s", 1, "10s is no number: texts need quotes"),
+            ("a = 10s", 1, "10s is not a number: strings need quotes"),
             (
                 "storage \"raft\" {\n path = \"x\"\n",
                 3,
@@ -498,7 +498,7 @@ mod tests {
             ("a = [1 2]", 1, "expected \",\" or \"]\", found '2'"),
             ("= 5", 1, "expected a key, found '='"),
             ("{\"a\": 1} x", 1, "expected the end of the file, found 'x'"),
-            ("a = <<EOF\nx\n", 3, "the heredoc is not ended by EOF"),
+            ("a = <<EOF\nx\n", 3, "the heredoc is not terminated by EOF"),
             (
                 "a \"b\" = 1",
                 1,

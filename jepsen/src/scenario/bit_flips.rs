@@ -22,16 +22,16 @@ use crate::{Verdict, api};
 pub struct BitFlipsArguments {
     #[command(flatten)]
     cluster: ClusterArguments,
-    /// How often each kind of file is hit, with each way of appending.
+    /// Rounds per file type and `wal_io` mode.
     #[arg(long, default_value_t = 3)]
     rounds: u32,
-    /// What places, bits and their number are drawn from.
+    /// Random seed for the position and number of flipped bits.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Writes of 512 KiB at the beginning: over 128 of them close a segment.
+    /// Number of initial 512 KiB writes; more than 128 close a segment.
     #[arg(long, default_value_t = 150)]
     large_writes: u64,
-    /// Ways of appending (`wal_io`).
+    /// WAL I/O modes (`wal_io`).
     #[arg(long, value_delimiter = ',', default_values = ["direct", "mmap"])]
     wal_io: Vec<String>,
 }
@@ -76,8 +76,8 @@ pub async fn run(arguments: BitFlipsArguments) -> anyhow::Result<Verdict> {
         trial.judge().await?;
         let [unharmed, repaired, refused] = trial.counts;
         println!(
-            "wal_io {way}: {unharmed} times nothing was lost, {repaired} repaired from peers or an \
-             older snapshot, {refused} refused with the way out"
+            "wal_io {way}: {unharmed} times nothing was lost, {repaired} repaired from peers or \
+             an older snapshot, {refused} refused with recovery instructions"
         );
         violations += trial.violations;
     }
@@ -186,12 +186,12 @@ impl Trial {
             }
             if deadline < Instant::now() {
                 let said = self.said_since(victim, before);
-                bail!("the damaged node neither serves nor ends:\n{said}");
+                bail!("the damaged node neither serves nor exits:\n{said}");
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         let said = self.said_since(victim, before);
-        let losses = ["repaired from peers", "was set aside"];
+        let losses = ["repaired from peers", "quarantined a corrupt snapshot"];
         Ok(match losses.iter().any(|words| said.contains(words)) {
             true => Outcome::Repaired,
             false => Outcome::Unharmed,
@@ -226,7 +226,7 @@ impl Trial {
 
     fn check(&mut self, what: &str, holds: bool, said: &str) {
         if !holds {
-            println!("VIOLATION not: {what}. It said:\n{said}");
+            println!("VIOLATION expected: {what}. Node log:\n{said}");
             self.violations += 1;
         }
     }
@@ -252,7 +252,7 @@ impl Trial {
             let log = self.cluster.node(node).log();
             let differs = log
                 .lines()
-                .find(|line| line.contains("two replicas differ"));
+                .find(|line| line.contains("replica states have diverged"));
             let differs = differs.unwrap_or_default().to_owned();
             self.check("all replicas agree", differs.is_empty(), &differs);
         }

@@ -307,7 +307,7 @@ impl SnapshotDirectory {
             let renamed = self.disk().rename(&broken.path, &info.path);
             renamed.map_err(SnapshotError::Disk)?;
             self.sync()?;
-            tracing::warn!(path = %info.path.display(), "a snapshot that was set aside reads well now");
+            tracing::warn!(path = %info.path.display(), "a quarantined snapshot now passes verification");
             self.contents().broken.retain(|it| it.path != broken.path);
             self.enlist(info);
             is_found = true;
@@ -417,7 +417,7 @@ impl SnapshotDirectory {
                     self.enlist(info);
                     return Ok(());
                 }
-                "its name is that of another snapshot".to_owned()
+                "the file name does not match the snapshot header".to_owned()
             }
             Err(error) if error.is_about_content() => error.to_string(),
             Err(error) => return Err(error),
@@ -431,7 +431,7 @@ impl SnapshotDirectory {
         let mut name = path.to_owned().into_os_string();
         name.push(BROKEN_SUFFIX);
         let broken = PathBuf::from(name);
-        tracing::error!(path = %broken.display(), reason, "a snapshot is broken and was set aside");
+        tracing::error!(path = %broken.display(), reason, "quarantined a corrupt snapshot");
         let renamed = self.disk().rename(path, &broken);
         renamed.map_err(SnapshotError::Disk)?;
         Ok(BrokenSnapshot {

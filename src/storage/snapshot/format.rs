@@ -110,7 +110,7 @@ impl Header {
     pub fn decode(bytes: &[u8]) -> Result<(Self, u16), FormatError> {
         let (content, crc) = bytes.split_at(bytes.len() - CRC_BYTES);
         if codec::crc32(0, content).to_le_bytes() != crc {
-            return Err(FormatError::Damaged("header checksum differs"));
+            return Err(FormatError::Damaged("header checksum mismatch"));
         }
         let mut fields = Fields(&content[MAGIC.len()..]);
         let version = fields.number_u16();
@@ -141,7 +141,7 @@ impl Header {
             .get(..membership_length)
             .ok_or(FormatError::Damaged("membership longer than the header"))?;
         let membership = codec::decode("snapshot membership", membership)
-            .map_err(|_| FormatError::Damaged("membership does not decode"))?;
+            .map_err(|_| FormatError::Damaged("membership is malformed"))?;
         let meta = SnapshotMeta {
             index,
             term,
@@ -245,7 +245,7 @@ impl Footer {
         let crc_offset = bytes.len() - END_MAGIC.len() - CRC_BYTES;
         let crc = codec::crc32(0, &bytes[..crc_offset]);
         if crc.to_le_bytes() != bytes[crc_offset..][..CRC_BYTES] {
-            return Err(FormatError::Damaged("footer checksum differs"));
+            return Err(FormatError::Damaged("footer checksum mismatch"));
         }
         let mut fields = Fields(bytes);
         if table_bytes < 8 || fields.take::<4>() != *FOOTER_MAGIC {
@@ -253,7 +253,7 @@ impl Footer {
         }
         let chunk_count = fields.number_u32() as usize;
         if table_bytes - 8 != chunk_count * row_bytes {
-            return Err(FormatError::Damaged("chunk table has another length"));
+            return Err(FormatError::Damaged("chunk table length mismatch"));
         }
         let mut chunks = Vec::with_capacity(chunk_count);
         let mut end = header_bytes;

@@ -106,7 +106,7 @@ pub enum SnapshotError {
         reason: &'static str,
     },
     /// Written by a newer program.
-    #[error("snapshot {} has format version {version}, which this program does not know", path.display())]
+    #[error("snapshot {} has unsupported format version {version}", path.display())]
     Unsupported {
         /// Which file.
         path: PathBuf,

@@ -89,7 +89,7 @@ impl Output {
     ) -> Result<Self, SnapshotError> {
         let path = file.path().to_owned();
         let no_thread =
-            |error| SnapshotError::Disk(DiskError::new("begin a thread to write", &path, error));
+            |error| SnapshotError::Disk(DiskError::new("start a thread to write", &path, error));
         let large = BlockBuffer::with_capacity(BUFFER_BYTES);
         let pace = || Pace::beside(Arc::clone(log_writes));
         let mut checking = Checking::of(disk, &file, large, pace())?;
@@ -312,7 +312,7 @@ impl Checking {
                 return Err(SnapshotError::Damaged {
                     path: self.path.clone(),
                     offset: self.verified,
-                    reason: "the disk does not hold what was written",
+                    reason: "data read back from disk differs from what was written",
                 });
             }
             self.verified += piece.bytes as u64;

@@ -154,13 +154,13 @@ impl SnapshotReader {
     fn end(&mut self) -> Result<(), SnapshotError> {
         let state = &self.info.state;
         if (self.entry_count, self.staged_count) != (state.entry_count, state.staged_count) {
-            return Err(self.damaged("another number of records than the header says"));
+            return Err(self.damaged("record count does not match the header"));
         }
         let content = &mut self.content;
         let table = format::encode_table(content.version, &content.footer.chunks);
         content.sha256.update(&table);
         if sha256_of(content.sha256.clone()) != content.footer.sha256 {
-            return Err(self.damaged("SHA-256 differs"));
+            return Err(self.damaged("SHA-256 mismatch"));
         }
         Ok(())
     }
@@ -182,7 +182,7 @@ impl SnapshotReader {
         if self.fill(length)? {
             Ok(())
         } else {
-            Err(self.damaged("the last record is cut off"))
+            Err(self.damaged("the last record is truncated"))
         }
     }
 
@@ -229,7 +229,7 @@ impl Content {
             _ => format::digest(payload),
         };
         if header != expected || (crc, digest) != (chunk.crc, chunk.digest) {
-            let error = FormatError::Damaged("chunk checksum differs");
+            let error = FormatError::Damaged("chunk checksum mismatch");
             return Err(flaw(&self.path, offset, error));
         }
         if self.version == format::VERSION_WITHOUT_DIGESTS {
@@ -268,14 +268,14 @@ fn read_header(file: &dyn File, path: &Path, length: u64) -> Result<Vec<u8>, Sna
         return Err(flaw(
             path,
             length,
-            FormatError::Damaged("file ends too early"),
+            FormatError::Damaged("unexpected end of file"),
         ));
     }
     let mut block = [0; format::BLOCK_BYTES];
     read_at(file, path, 0, &mut block)?;
     let header_length = Header::length(&block).map_err(|error| flaw(path, 0, error))?;
     if length < header_length as u64 {
-        return Err(flaw(path, 0, FormatError::Damaged("header is cut off")));
+        return Err(flaw(path, 0, FormatError::Damaged("header is truncated")));
     }
     let mut header = vec![0; header_length];
     read_at(file, path, 0, &mut header)?;

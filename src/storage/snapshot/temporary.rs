@@ -131,7 +131,7 @@ impl Drop for TemporaryFile {
         if !self.renamed
             && let Err(error) = self.disk.remove(&self.path)
         {
-            tracing::warn!(%error, "an unfinished snapshot file stays until the next start");
+            tracing::warn!(%error, "failed to remove an incomplete snapshot file; will retry at the next start");
         }
     }
 }

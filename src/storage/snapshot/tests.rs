@@ -342,7 +342,7 @@ fn newest_that_rotted_gives_way_to_the_one_before() {
     assert_eq!(directory.all(), [older]);
     let broken = directory.broken();
     assert_eq!(broken.len(), 1);
-    assert!(broken[0].reason.contains("chunk checksum differs"));
+    assert!(broken[0].reason.contains("chunk checksum mismatch"));
     assert_eq!(open(&disk).broken().len(), 1);
 }
 

@@ -65,7 +65,8 @@ pub enum RestoreError<E> {
     /// A newer program wrote it; this one could execute what follows
     /// differently from its peers.
     #[error(
-        "snapshot at index {index} is of state machine version {found}, this program knows {known}"
+        "snapshot at index {index} has state machine version {found}, this program supports \
+         {known}"
     )]
     Version {
         /// The snapshot.
@@ -76,7 +77,7 @@ pub enum RestoreError<E> {
         known: u16,
     },
     /// Reading the records failed.
-    #[error("read snapshot records")]
+    #[error("failed to read snapshot records")]
     Records(#[source] E),
     /// Fewer or more records than the header says.
     #[error(
@@ -296,7 +297,7 @@ impl Store {
 }
 
 const UNDECODABLE: Outcome = Outcome::RestoreRefused {
-    reason: "the command does not decode",
+    reason: "the command is malformed",
 };
 
 #[cfg(test)]

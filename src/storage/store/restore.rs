@@ -93,4 +93,4 @@ fn refused(reason: &'static str) -> Step {
 
 const NOT_IN_PROGRESS: &str = "this restore is not in progress";
 const OUT_OF_SEQUENCE: &str = "a restore chunk is missing or repeated";
-const INCOMPLETE: &str = "the restore ends with another number of chunks than were gathered";
+const INCOMPLETE: &str = "the restore's chunk count does not match the staged chunks";

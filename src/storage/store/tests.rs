@@ -294,7 +294,7 @@ fn restore_step_that_does_not_fit_is_refused_and_changes_nothing() {
 
 const NOT_HERE: &str = "this restore is not in progress";
 const SEQUENCE: &str = "a restore chunk is missing or repeated";
-const COUNT: &str = "the restore ends with another number of chunks than were gathered";
+const COUNT: &str = "the restore's chunk count does not match the staged chunks";
 
 #[test]
 fn restore_begun_anew_discards_what_was_gathered() {

@@ -23,7 +23,7 @@ pub enum WalError {
     /// There is no room for another segment, and the reserve is used up.
     /// Nothing was begun that does not count: of an append, the first `done`
     /// writes are durable and the others may be tried again.
-    #[error("no room for another log segment")]
+    #[error("no free space for another log segment")]
     NoRoom {
         /// Writes that are durable.
         done: usize,
@@ -59,7 +59,7 @@ pub enum WalError {
     #[error("no log in {}", .0.display())]
     Missing(PathBuf),
     /// There is a log already where one was to be created.
-    #[error("there is a log already in {}", .0.display())]
+    #[error("a log already exists in {}", .0.display())]
     Exists(PathBuf),
     /// The position is not in the log: purged, or not yet written.
     #[error("log position {wanted} is not among those on disk ({first} to {last})")]

@@ -73,7 +73,7 @@ fn restore_headers(disk: &dyn Disk, dir: &Path, sequence: u64) -> Result<bool, W
     if again.is_ok_and(|segment| segment.has_both_headers()) {
         return Ok(true);
     }
-    let error = std::io::Error::other("what was written does not come back");
+    let error = std::io::Error::other("the data read back differs from what was written");
     let path = dir.join(segment_name(sequence));
     Err(DiskError::new("restore header of", &path, error).into())
 }

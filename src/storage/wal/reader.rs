@@ -242,7 +242,7 @@ fn decode(
         _ => {
             return Err(damaged(
                 extent.first,
-                "another batch header than was written",
+                "a batch header that differs from the one written",
             ));
         }
     };
@@ -262,7 +262,7 @@ fn decode(
             .payload()
             .ok_or_else(|| damaged(index, "an entry with a wrong checksum"))?;
         let payload = codec::decode_payload(record.header.kind, payload)
-            .map_err(|_| damaged(index, "an entry that does not decode"))?;
+            .map_err(|_| damaged(index, "a malformed entry"))?;
         entries.push(Entry {
             index,
             term: record.header.term,

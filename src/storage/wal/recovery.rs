@@ -470,7 +470,7 @@ fn look_again(
     if !segment.has_write_at(offset, chain) {
         return Ok(());
     }
-    let told = "a write that could not be read a moment ago can be read now; start again";
+    let told = "a previously unreadable write is now readable; restart the server";
     let name = PathBuf::from(segment_name(sequence));
     Err(DiskError::new("read", &name, std::io::Error::other(told)).into())
 }

@@ -254,7 +254,7 @@ impl Spare {
             return Ok(None);
         }
         self.disk.rename(&reserve, &self.dir.join(SPARE_NAME))?;
-        tracing::warn!("the disk is full: the log goes on in its reserve");
+        tracing::warn!("the disk is full: the log is using its reserved space");
         Ok(Some(self.prepared(file, length)))
     }
 

@@ -76,7 +76,7 @@ pub struct Wanted {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unsuitable {
     /// Nothing says that it is the one that was here.
-    #[error("entry {0} cannot be told from another entry at that position")]
+    #[error("entry {0} cannot be distinguished from another entry at that position")]
     Undetermined(LogIndex),
     /// Another entry was here.
     #[error("entry {index} is of term {found}, the lost one was of term {known}")]
@@ -683,7 +683,7 @@ fn unknown_end(segment: u64) -> WalError {
     WalError::Damaged(Damage {
         segment,
         offset: 0,
-        what: "nothing readable behind the damage, so that votes and the end of the log may be lost,",
+        what: "no readable data after the corruption (votes and the end of the log may be lost)",
         lost: None,
     })
 }

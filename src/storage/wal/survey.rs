@@ -94,7 +94,7 @@ impl fmt::Display for Outcome {
                 match discarded {
                     Some((first, last)) => write!(
                         f,
-                        ": entries {first} to {last} were never acknowledged and do not count"
+                        ": entries {first} to {last} were never acknowledged and are discarded"
                     ),
                     None => write!(f, ": an unfinished write that was never acknowledged"),
                 }

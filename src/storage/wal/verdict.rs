@@ -119,7 +119,7 @@ static TABLE: [Row; 9] = table! {
 const NO_SUCCESSOR: &str = "the segment after a closed one is missing, found";
 const UNREADABLE: &str = "an unreadable batch";
 const SHORT: &str = "an end of the log below the commit index";
-const NO_ROOM: &str = "no room to close the segment";
+const NO_ROOM: &str = "no space to close the segment";
 const HEADLESS: &str = "no batch to continue";
 
 /// The table's word on a finding.

@@ -588,8 +588,8 @@ fn decode_entries(
         // The body's checksum holds: this was written so.
         let record = record.map_err(|_| "a malformed record")?;
         let payload = record.payload().ok_or("a malformed record")?;
-        let payload = codec::decode_payload(record.header.kind, payload)
-            .map_err(|_| "an entry that does not decode")?;
+        let payload =
+            codec::decode_payload(record.header.kind, payload).map_err(|_| "a malformed entry")?;
         entries.push(Entry {
             index: record.header.index,
             term: record.header.term,

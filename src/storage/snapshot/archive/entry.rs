@@ -35,11 +35,11 @@ pub fn read(input: &mut impl BufRead, buffer: &mut Vec<u8>) -> io::Result<Option
     buffer.clear();
     input.take(length).read_to_end(buffer)?;
     if (buffer.len() as u64) < length {
-        return Err(invalid("storage entry is cut off"));
+        return Err(invalid("storage entry is truncated"));
     }
     match StorageEntry::decode(buffer.as_slice()) {
         Ok(entry) => Ok(Some(entry)),
-        Err(_) => Err(invalid("storage entry does not decode")),
+        Err(_) => Err(invalid("storage entry is malformed")),
     }
 }
 
@@ -48,7 +48,7 @@ fn read_length(input: &mut impl BufRead) -> io::Result<u64> {
     // Four groups of seven bits hold any acceptable length.
     for shift in [0, 7, 14, 21] {
         let Some(&byte) = input.fill_buf()?.first() else {
-            return Err(invalid("storage entry is cut off"));
+            return Err(invalid("storage entry is truncated"));
         };
         input.consume(1);
         length |= u64::from(byte & 0x7f) << shift;

@@ -81,10 +81,10 @@ pub enum ArchiveError {
         reason: String,
     },
     /// Reading the input failed, whatever it holds.
-    #[error("read snapshot archive")]
+    #[error("failed to read snapshot archive")]
     Read(#[source] io::Error),
     /// Writing the output failed: whoever receives it has an incomplete file.
-    #[error("write snapshot archive")]
+    #[error("failed to write snapshot archive")]
     Write(#[source] io::Error),
 }
 

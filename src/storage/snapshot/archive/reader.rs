@@ -76,7 +76,7 @@ impl ArchiveReader {
         })?;
         if opened != self.sums {
             return Err(ArchiveError::content(
-                "its sums are not those that were sealed",
+                "the checksums do not match the sealed checksums",
             ));
         }
         Ok(())
@@ -253,11 +253,12 @@ impl Parts {
         let failed = |reason: String| {
             ArchiveError::content(format!("failed checking integrity of snapshot: {reason}"))
         };
-        let sums = str::from_utf8(sums).map_err(|_| failed("sums are not text".to_owned()))?;
+        let sums = str::from_utf8(sums)
+            .map_err(|_| failed("the checksum file is not valid text".to_owned()))?;
         let mut missing = self.found.clone();
         for line in sums.lines() {
             let Some((sum, name)) = line.split_once("  ") else {
-                return Err(failed("malformed line of sums".to_owned()));
+                return Err(failed("malformed line in the checksum file".to_owned()));
             };
             match self.found.get(name) {
                 None => return Err(failed(format!("list missing hash for {name:?}"))),

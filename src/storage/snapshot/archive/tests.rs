@@ -290,7 +290,7 @@ fn archive_with_changed_members_is_refused_with_the_words_of_openbao() {
         ),
         (
             sums_plus(b"hello\n"),
-            format!("{INTEGRITY}malformed line of sums"),
+            format!("{INTEGRITY}malformed line in the checksum file"),
         ),
     ];
     for (archive, text) in cases {

@@ -73,7 +73,7 @@ impl Salvage {
         file.sync()?;
         file.drop_cache()?;
         if !sketch.is_in(&OpenSegment { header, file }) {
-            let error = std::io::Error::other("what was written does not come back");
+            let error = std::io::Error::other("the data read back differs from what was written");
             return Err(DiskError::new("verify repaired log in", &spare_path, error).into());
         }
         disk.rename(&spare_path, &dir.join(segment_name(header.sequence)))?;
