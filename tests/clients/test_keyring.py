@@ -154,7 +154,7 @@ def test_keys_are_renewed_under_load_whatever_happens(fresh_cluster, wrong_clock
         await_rotations(cluster, 2)
         writers.check()
         writers.bring_back(absent)
-        assert "took over a peer's" in absent.log.read_text()
+        assert "adopted a peer's keyring" in absent.log.read_text()
 
         # The leader dies at any step; the next one goes on from storage.
         for _ in range(2):

@@ -104,7 +104,7 @@ async fn directory_restored_from_a_backup_neither_votes_nor_acknowledges() {
     let (twin, words) = add_twin(&mut cluster, original, home);
     cluster.restart(twin).await;
     // As old, or as a second run of one start: whichever peer judges first.
-    refused(&words, &["peer", "says: the data directory of"]).await;
+    refused(&words, &["peer", "reported: the data directory of"]).await;
     cluster.down(twin).await;
     cluster.restart(original).await;
     cluster.write("after", "1").await;

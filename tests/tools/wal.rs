@@ -201,9 +201,13 @@ fn running_server_and_wrong_path_are_errors() {
     drop(lock);
     let ran = holdfast(&["wal", "verify", text(folder.path())]);
     assert_eq!(ran.code, 1);
-    assert!(ran.errors.contains("no data directory"), "{}", ran.errors);
+    assert!(
+        ran.errors.contains("not a data directory"),
+        "{}",
+        ran.errors
+    );
     assert!(!folder.path().join("holdfast.lock").exists());
     assert_eq!(holdfast(&["wal", "verfiy", "x"]).code, 2);
     let help = holdfast(&["wal", "--help"]);
-    assert!(help.output.contains("5  damaged"), "{}", help.output);
+    assert!(help.output.contains("5  corrupt"), "{}", help.output);
 }

@@ -46,8 +46,8 @@ impl Losses {
         for id in lost.difference(&self.0) {
             let name = name(id);
             notices.push(Notice::Lost(format!(
-                "voter {name} has not answered for {}: {} of {} voters are in contact, {} more may \
-                 fail; if it is gone for good: bao operator raft remove-peer {name}",
+                "voter {name} has not responded for {}: {} of {} voters are in contact, {} more \
+                 may fail; if it is permanently lost, run: bao operator raft remove-peer {name}",
                 config.last_contact_threshold,
                 quorum.voters_in_contact,
                 quorum.voters,
@@ -56,8 +56,8 @@ impl Losses {
         }
         for id in self.0.difference(&lost) {
             let how = match status.membership.voters.contains(id) {
-                true => "answers again",
-                false => "votes no more",
+                true => "is responding again",
+                false => "is no longer a voter",
             };
             notices.push(Notice::Over(format!("{} {how}", name(id))));
         }
@@ -109,12 +109,12 @@ mod tests {
         };
         assert_eq!(look(0, &status(0, 0)), []);
         assert_eq!(look(9_999, &status(9_999, 0)), []);
-        let told = "voter n3 has not answered for 10s: 2 of 3 voters are in contact, 0 more may \
-                    fail; if it is gone for good: bao operator raft remove-peer n3";
+        let told = "voter n3 has not responded for 10s: 2 of 3 voters are in contact, 0 more may \
+             fail; if it is permanently lost, run: bao operator raft remove-peer n3";
         let lost = status(10_000, 0);
         assert_eq!(look(10_000, &lost), [Notice::Lost(told.to_owned())]);
         assert_eq!(look(20_000, &status(20_000, 0)), [], "once");
-        let back = [Notice::Over("n3 answers again".to_owned())];
+        let back = [Notice::Over("n3 is responding again".to_owned())];
         assert_eq!(look(21_000, &status(21_000, 21_000)), back);
         // Another one leads.
         let mut follower = status(60_000, 0);

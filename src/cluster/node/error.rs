@@ -11,10 +11,10 @@ use crate::node::data::identity::IdentityError;
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
     /// Another process uses the directory.
-    #[error("lock data directory")]
+    #[error("failed to lock data directory")]
     Locked(#[source] DiskError),
     /// Creating folders failed.
-    #[error("prepare data directory")]
+    #[error("failed to prepare data directory")]
     Directory(#[source] DiskError),
     /// The directory belongs to another node, or does not say to whom.
     #[error(transparent)]
@@ -26,7 +26,10 @@ pub enum NodeError {
         directory: String,
     },
     /// A snapshot file is not of the cluster that the log is of.
-    #[error("the snapshot {file} belongs to another cluster than the log: move it out of there")]
+    #[error(
+        "the snapshot {file} belongs to another cluster than the log: move it out of the data \
+         directory"
+    )]
     ForeignSnapshot {
         /// Its path.
         file: String,
@@ -38,17 +41,17 @@ pub enum NodeError {
     )]
     ContradictingSnapshot(LogIndex),
     /// The log is damaged, or the disk failed.
-    #[error("open log")]
+    #[error("failed to open log")]
     Log(#[source] WalError),
     /// The snapshot folder cannot be used.
-    #[error("open snapshots")]
+    #[error("failed to open snapshots")]
     Snapshots(#[source] SnapshotError),
     /// A snapshot could not be read.
-    #[error("load snapshot: {0}")]
+    #[error("failed to load snapshot: {0}")]
     Load(String),
     /// Entries that no snapshot covers are gone from the log.
     #[error(
-        "the log begins at {first} and no readable snapshot reaches it (broken: {broken}): \
+        "the log begins at {first} and no readable snapshot reaches it (corrupt: {broken}): \
          remove this node from the cluster and let it join with an empty directory"
     )]
     Gap {
@@ -59,19 +62,20 @@ pub enum NodeError {
     },
     /// What is lost cannot be told, or nobody is there to ask.
     #[error(
-        "the data directory is damaged beyond repair from peers ({0}). If other members run: remove \
-         this node from the cluster (`operator raft remove-peer`), empty its data directory, and let \
-         it join again. If there are none, keep the directory, for it may be the only copy of what \
-         is left, and restore a backup (`operator raft snapshot restore`) into a new cluster"
+        "the data directory is damaged beyond repair from peers ({0}). If other members are \
+         running: remove this node from the cluster (`operator raft remove-peer`), empty its \
+         data directory, and let it join again. If there are none, keep the directory, because \
+         it may be the only copy of what is left, and restore a backup (`operator raft snapshot \
+         restore`) into a new cluster"
     )]
     Unrepairable(String),
     /// The operator named who is left, and none of them has what is lost.
     #[error(
-        "entry {0} was committed, is lost here, and none of the servers that raft/peers.json \
-         names has it: this node cannot be one of them. Stop them, make a cluster of the others \
-         (`holdfast operator recover -apply` with their data directories), then empty this node's \
-         data directory and let it join again. If there are no others, restore a backup \
-         (`operator raft snapshot restore`) into a new cluster"
+        "entry {0} was committed, is lost on this node, and none of the servers that \
+         raft/peers.json names has it: this node cannot be one of them. Stop them, recover the \
+         cluster from the others (`holdfast operator recover -apply` with their data \
+         directories), then empty this node's data directory and let it join again. If there are \
+         no others, restore a backup (`operator raft snapshot restore`) into a new cluster"
     )]
     NoSurvivorHas(LogIndex),
     /// The log is shorter than what is known to be committed.

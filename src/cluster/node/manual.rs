@@ -296,7 +296,7 @@ impl ManualNode {
         };
         let mark = group.last_mark;
         let written = match self.parts.wal.carry_out(group) {
-            Ok(_) if self.parts.wal.stalled.is_some() => Err("no room on the disk".into()),
+            Ok(_) if self.parts.wal.stalled.is_some() => Err("no free space on the disk".into()),
             written => written,
         };
         let written = self.latched(written)?;

@@ -32,10 +32,10 @@ const BACKDATE: Duration = Duration::from_secs(30);
 #[derive(Debug, thiserror::Error)]
 pub enum GenerateError {
     /// The random generator or the key generation failed.
-    #[error("generate raft TLS key: {0}")]
+    #[error("failed to generate raft TLS key: {0}")]
     Crypto(&'static str),
     /// The certificate could not be encoded or signed.
-    #[error("generate raft TLS certificate")]
+    #[error("failed to generate raft TLS certificate")]
     Certificate(#[source] rcgen::Error),
 }
 

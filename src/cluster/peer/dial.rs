@@ -53,7 +53,7 @@ pub enum DialError {
         source: io::Error,
     },
     /// Nobody accepts connections there.
-    #[error("connect to {address}")]
+    #[error("failed to connect to {address}")]
     Connect {
         /// Where.
         address: String,
@@ -63,7 +63,7 @@ pub enum DialError {
     },
     /// Whoever is there does not hold the cluster's keys, or refused this
     /// node's.
-    #[error("TLS handshake with {address}")]
+    #[error("TLS handshake with {address} failed")]
     Tls {
         /// Where.
         address: String,
@@ -81,7 +81,7 @@ pub enum DialError {
         source: GreetingError,
     },
     /// It took too long.
-    #[error("{stage} {address}: no answer within {limit:?}")]
+    #[error("{stage} {address}: timed out after {limit:?}")]
     TimedOut {
         /// What was being waited for.
         stage: &'static str,
@@ -349,7 +349,7 @@ pub(super) async fn accept_tls(shared: &Shared, tcp: TcpStream) -> io::Result<Ca
         .1
         .alpn_protocol()
         .and_then(Service::of_alpn)
-        .ok_or_else(|| io::Error::other("no service was named in the handshake"))?;
+        .ok_or_else(|| io::Error::other("the handshake negotiated no service (ALPN)"))?;
     Ok(Caller::Peer(PeerStream::Server(stream), service))
 }
 

@@ -123,7 +123,7 @@ pub enum FrameError {
         expected: u32,
     },
     /// Another version of the protocol.
-    #[error("read frame header: version {0}, this program speaks {VERSION}")]
+    #[error("read frame header: unsupported version {0}, expected {VERSION}")]
     Version(u8),
     /// A kind or flag of another version.
     #[error("read frame header: unknown kind {kind} or flags {flags:#06x}")]

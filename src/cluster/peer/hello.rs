@@ -119,7 +119,7 @@ pub enum Goodbye {
         proof: Option<MembershipProof>,
     },
     /// The one who answered is not the one who was called.
-    #[error("{found} answered there, not the node that was called")]
+    #[error("the address belongs to {found}, not to the node that was dialed")]
     WrongNode {
         /// Who answered.
         found: NodeId,
@@ -131,7 +131,7 @@ pub enum Goodbye {
         reason: String,
     },
     /// A newer stream took this one's place.
-    #[error("another snapshot took this one's place")]
+    #[error("another snapshot superseded this one")]
     Superseded,
     /// The receiver of a snapshot could not stage it.
     #[error("the snapshot was not accepted: {reason}")]
@@ -151,7 +151,7 @@ pub enum Goodbye {
          refused, {other} {}; stop the copy, empty its directory and let it join under \
          a node_id of its own; if this is the original, start it again then. {RESTORED_ALL}",
         incarnation.0,
-        if *answers { "still answers" } else { "came after it, or beside it" }
+        if *answers { "is still responding" } else { "started later or ran concurrently" }
     )]
     Copied {
         /// The `node_id` of both.
@@ -239,16 +239,16 @@ pub enum GreetingError {
     #[error("peer refused this node: {0}")]
     RefusedByPeer(Goodbye),
     /// Something other than a greeting arrived.
-    #[error("expected a greeting, got {0:?}")]
+    #[error("expected a handshake, got {0:?}")]
     Unexpected(FrameKind),
     /// The greeting does not decode.
-    #[error("decode greeting")]
+    #[error("failed to decode handshake")]
     Malformed(#[source] CodecError),
     /// The connection failed or something else speaks there.
-    #[error("exchange greetings")]
+    #[error("handshake failed")]
     Frame(#[source] FrameError),
     /// The greeting could not be sent.
-    #[error("send greeting")]
+    #[error("failed to send handshake")]
     Io(#[source] std::io::Error),
 }
 

@@ -37,7 +37,7 @@ const SILENT_INTERVALS: u32 = 10;
 /// anybody else could not make.
 const FORWARD_GRACE: Duration = Duration::from_secs(3600);
 
-const TOO_MANY: &str = "too many handshakes, this one took longest";
+const TOO_MANY: &str = "too many handshakes in progress; dropped the oldest";
 
 const READ_BUFFER_BYTES: usize = 64 << 10;
 
@@ -51,7 +51,7 @@ pub(super) async fn serve(shared: Arc<Shared>, listener: TcpListener) {
         let tcp = match accepted {
             Ok((tcp, _)) => tcp,
             Err(error) => {
-                tracing::warn!(%error, "accept on the cluster port");
+                tracing::warn!(%error, "failed to accept a connection on the cluster port");
                 sleep(ACCEPT_PAUSE).await;
                 continue;
             }
@@ -97,12 +97,12 @@ async fn admit(shared: Arc<Shared>, tcp: TcpStream, handshake: Handshake) {
     let (mut stream, service, hello) = match outcome {
         Ok(Ok(Some(admitted))) => admitted,
         Ok(Ok(None)) => {
-            tracing::info!(%from, "a member asked for the raft TLS keyring and has it");
+            tracing::info!(%from, "sent the raft TLS keyring to a member that requested it");
             return;
         }
         failed => {
             let reason = failed.map_or_else(
-                |_| "took too long".to_owned(),
+                |_| "handshake timed out".to_owned(),
                 |f| f.err().unwrap_or_default(),
             );
             if shared.complaints.may_speak() {
@@ -135,17 +135,17 @@ async fn admit(shared: Arc<Shared>, tcp: TcpStream, handshake: Handshake) {
 /// Why an inbound raft connection ended.
 #[derive(Debug, thiserror::Error)]
 enum ListenEnd {
-    #[error("read from the peer")]
+    #[error("failed to read from the peer")]
     Read(#[source] FrameError),
-    #[error("decode what the peer sent")]
+    #[error("failed to decode the peer's message")]
     Decode(#[source] CodecError),
-    #[error("the peer said goodbye: {0}")]
+    #[error("the peer closed the connection: {0}")]
     Goodbye(Goodbye),
     #[error("the peer sent an unexpected {0:?}")]
     Unexpected(FrameKind),
     #[error("the peer was silent for {0:?}")]
     Silent(Duration),
-    #[error("answer the peer's ping")]
+    #[error("failed to answer the peer's ping")]
     Write(#[source] std::io::Error),
 }
 
@@ -206,7 +206,7 @@ async fn deliver(
                 }
                 Err(error) => return ListenEnd::Decode(error),
             },
-            FrameKind::Repair => match codec::decode("word about repair", &frame.payload) {
+            FrameKind::Repair => match codec::decode("repair message", &frame.payload) {
                 Ok(message) => shared.handler.repair(hello.node, message),
                 Err(error) => return ListenEnd::Decode(error),
             },

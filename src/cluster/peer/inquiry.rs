@@ -174,7 +174,7 @@ async fn ask_all(shared: &Shared) -> bool {
                 }
                 Ok(Ok(_)) => false,
                 Ok(Err(error)) => {
-                    tracing::debug!(address, %error, "peer not asked for its keyring");
+                    tracing::debug!(address, %error, "failed to request a peer's raft TLS keyring");
                     false
                 }
                 Err(_) => false,
@@ -191,7 +191,7 @@ impl Shared {
         match self.tls.install(keys) {
             Ok(true) => {
                 tracing::info!(address, %as_of,
-                    "the raft TLS keyring was out of date: took over a peer's");
+                    "the raft TLS keyring was out of date: adopted a peer's keyring");
                 for peer in self.peers.load().values() {
                     peer.wake();
                 }
@@ -199,7 +199,7 @@ impl Shared {
             }
             Ok(false) => false,
             Err(error) => {
-                tracing::warn!(address, %error, "a peer's raft TLS keyring is of no use");
+                tracing::warn!(address, %error, "failed to use a peer's raft TLS keyring");
                 false
             }
         }
@@ -239,7 +239,9 @@ async fn ask(loaded: &LoadedKeyring, cluster: ClusterId, address: &str) -> io::R
         return Ok(Answer::Succession(text.to_vec()));
     }
     if !member_key.is_answer(cluster, &channel, text, proof) {
-        return Err(io::Error::other("its answer proves nothing"));
+        return Err(io::Error::other(
+            "the peer's response failed authentication",
+        ));
     }
     let Some((position, keyring)) = text.split_first_chunk::<POSITION_BYTES>() else {
         return Ok(Answer::Nothing);

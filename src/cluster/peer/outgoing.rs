@@ -34,23 +34,23 @@ const WRITE_BUFFER_BYTES: usize = 64 << 10;
 /// Why a standing connection ended.
 #[derive(Debug, thiserror::Error)]
 enum CallEnd {
-    #[error("write to the peer")]
+    #[error("failed to write to the peer")]
     Write(#[source] std::io::Error),
-    #[error("read from the peer")]
+    #[error("failed to read from the peer")]
     Read(#[source] FrameError),
-    #[error("the peer took nothing for {0:?}")]
+    #[error("write to the peer timed out after {0:?}")]
     Stalled(Duration),
     #[error("the peer was silent for {0:?}")]
     Silent(Duration),
-    #[error("the peer said goodbye: {0}")]
+    #[error("the peer closed the connection: {0}")]
     Goodbye(Goodbye),
     #[error("the peer sent an unexpected {0:?}")]
     Unexpected(FrameKind),
     #[error("disconnected by this node")]
     HungUp,
-    #[error("the peer's process was succeeded by another")]
+    #[error("a newer process replaced the peer")]
     Succeeded,
-    #[error("another connection has taken its place")]
+    #[error("a newer connection replaced this one")]
     Replaced(Box<(PeerStream, Hello)>),
 }
 
@@ -103,7 +103,7 @@ async fn call_forever(shared: &Arc<Shared>, peer: &Peer, queue: &mut mpsc::Recei
                 }
             }
             Err(error) => {
-                tracing::debug!(peer = %peer.id, error = %chain(&error), "peer not reached");
+                tracing::debug!(peer = %peer.id, error = %chain(&error), "failed to connect to peer");
                 note_failure(peer, &error);
                 if let Some((goodbye, refuser)) = error.goodbye() {
                     is_lasting = goodbye.is_lasting();
@@ -196,7 +196,7 @@ async fn succeed(
         match shared.dial(peer.id, Service::Raft).await {
             Ok(connected) => return connected,
             Err(error) => {
-                tracing::debug!(peer = %peer.id, error = %chain(&error), "not called by the new key");
+                tracing::debug!(peer = %peer.id, error = %chain(&error), "failed to reconnect to peer with the new TLS key");
             }
         }
         sleep(backoff.pause(jitter())).await;

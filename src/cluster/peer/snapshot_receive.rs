@@ -38,7 +38,7 @@ pub(super) async fn receive(shared: &Arc<Shared>, stream: PeerStream, hello: &He
     match outcome {
         Ok(()) => tracing::info!(peer = %hello.node, "snapshot received and staged"),
         Err(StreamEnd::Said(goodbye)) => {
-            tracing::info!(peer = %hello.node, %goodbye, "snapshot not received");
+            tracing::info!(peer = %hello.node, %goodbye, "failed to receive snapshot");
             let parting = async {
                 send_goodbye(&mut writer, &goodbye).await;
                 drain(&mut reader).await;
@@ -46,7 +46,7 @@ pub(super) async fn receive(shared: &Arc<Shared>, stream: PeerStream, hello: &He
             let _ = timeout(PARTING, parting).await;
         }
         Err(StreamEnd::Lost(error)) => {
-            tracing::info!(peer = %hello.node, %error, "snapshot stream was cut");
+            tracing::info!(peer = %hello.node, %error, "snapshot stream was interrupted");
         }
     }
 }

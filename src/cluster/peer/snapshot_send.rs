@@ -31,7 +31,7 @@ const FRUITLESS_ATTEMPTS_MAX: u32 = 4;
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotSendError {
     /// The peer could not be reached.
-    #[error("send snapshot to {peer}")]
+    #[error("failed to send snapshot to {peer}")]
     Dial {
         /// To whom.
         peer: NodeId,
@@ -40,7 +40,7 @@ pub enum SnapshotSendError {
         source: DialError,
     },
     /// The peer does not want it, or could not stage it.
-    #[error("send snapshot to {peer}: the peer refused: {goodbye}")]
+    #[error("failed to send snapshot to {peer}: the peer refused: {goodbye}")]
     Refused {
         /// To whom.
         peer: NodeId,
@@ -48,7 +48,9 @@ pub enum SnapshotSendError {
         goodbye: Goodbye,
     },
     /// The peer has taken all of it, and says that it is not what was offered.
-    #[error("send snapshot to {peer}: the peer had all of it: {goodbye}")]
+    #[error(
+        "failed to send snapshot to {peer}: the peer rejected it after the transfer: {goodbye}"
+    )]
     NotStaged {
         /// To whom.
         peer: NodeId,
@@ -56,7 +58,7 @@ pub enum SnapshotSendError {
         goodbye: Goodbye,
     },
     /// The connection failed.
-    #[error("send snapshot to {peer}, {sent} of {bytes} bytes sent")]
+    #[error("failed to send snapshot to {peer}, {sent} of {bytes} bytes sent")]
     Cut {
         /// To whom.
         peer: NodeId,
@@ -70,7 +72,8 @@ pub enum SnapshotSendError {
     },
     /// The peer neither took nor said anything.
     #[error(
-        "send snapshot to {peer}, {sent} of {bytes} bytes sent: no progress within {patience:?}"
+        "failed to send snapshot to {peer}, {sent} of {bytes} bytes sent: no progress within \
+         {patience:?}"
     )]
     Stalled {
         /// To whom.
@@ -83,7 +86,7 @@ pub enum SnapshotSendError {
         patience: Duration,
     },
     /// The peer broke the protocol.
-    #[error("send snapshot to {peer}: unexpected {found} from the peer")]
+    #[error("failed to send snapshot to {peer}: unexpected {found} from the peer")]
     Protocol {
         /// To whom.
         peer: NodeId,
@@ -91,7 +94,7 @@ pub enum SnapshotSendError {
         found: String,
     },
     /// The file cannot be read.
-    #[error("read snapshot at byte {offset}")]
+    #[error("failed to read snapshot at byte {offset}")]
     Source {
         /// Where.
         offset: u64,
@@ -164,7 +167,7 @@ async fn send_resuming(
         if !error.is_worth_retrying() || FRUITLESS_ATTEMPTS_MAX <= fruitless {
             return Err(error);
         }
-        tracing::debug!(%peer, %error, "snapshot stream was cut, resuming");
+        tracing::debug!(%peer, %error, "snapshot stream was interrupted, resuming");
         sleep(backoff.pause(jitter())).await;
     }
 }

@@ -92,7 +92,7 @@ pub enum TlsError {
     #[error("load raft TLS key: its id is not a DNS name")]
     ServerName,
     /// The TLS library refuses the configuration.
-    #[error("configure raft TLS")]
+    #[error("failed to configure raft TLS")]
     Configuration(#[source] Error),
 }
 
@@ -316,7 +316,7 @@ impl PinnedCertificates {
     }
 }
 
-pub(super) const NO_TLS12: &str = "peers speak TLS 1.3 only";
+pub(super) const NO_TLS12: &str = "peer connections require TLS 1.3";
 
 impl ServerCertVerifier for PinnedCertificates {
     fn verify_server_cert(

@@ -216,7 +216,7 @@ pub enum TransportError {
     #[error(transparent)]
     Address(#[from] AddressError),
     /// The cluster port cannot be listened on.
-    #[error("listen on {address}")]
+    #[error("failed to listen on {address}")]
     Listen {
         /// Where.
         address: SocketAddr,

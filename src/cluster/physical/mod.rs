@@ -86,7 +86,7 @@ pub enum PhysicalError {
     },
     /// The same of other voters, without whom there is no majority.
     #[error(
-        "storage is nearly full on {}, and the other voters that answer are no majority; \
+        "storage is nearly full on {}, and the other voters that respond are not a majority; \
          deletes are still accepted",
         names.join(", ")
     )]

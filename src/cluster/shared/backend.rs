@@ -127,8 +127,12 @@ impl Inner {
     pub(super) async fn let_another_try(&self) {
         let Some(raft) = &self.raft else { return };
         match raft.step_down().await {
-            Ok(()) => tracing::warn!("handed leadership over: the storage is out of reach here"),
-            Err(error) => tracing::warn!(%error, "nobody else can lead either"),
+            Ok(()) => {
+                tracing::warn!("transferred leadership because this node cannot reach the storage")
+            }
+            Err(error) => {
+                tracing::warn!(%error, "storage is unreachable and leadership transfer failed")
+            }
         }
     }
 
@@ -286,7 +290,7 @@ impl Backend for SharedBackend {
                 return self.inner.lead_alone().await;
             }
             let Some(raft) = self.raft_of_member() else {
-                tracing::info!("in no raft cluster: bootstrap one here, or join one");
+                tracing::info!("this node is not in a raft cluster: bootstrap or join one");
                 return Ok(());
             };
             raft.start(tls_keyring).await
@@ -300,7 +304,7 @@ impl Backend for SharedBackend {
             let cluster = present.map(|fence| fence.cluster);
             if cluster != Some(hex::encode(grant.cluster_id)) {
                 return Err(PhysicalError::Refused {
-                    reason: "that cluster writes to another storage than this node reads"
+                    reason: "that cluster uses a different storage backend than this node"
                         .to_owned(),
                 });
             }
@@ -369,7 +373,7 @@ impl Backend for SharedBackend {
         metrics.extend([
             Metric::new(
                 "holdfast.storage.write_ms",
-                "Milliseconds that a write to the shared storage took.",
+                "Milliseconds to write to the shared storage.",
                 Measured::Summary(self.inner.writes.read()),
             ),
             Metric::new(

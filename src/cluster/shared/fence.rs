@@ -50,7 +50,8 @@ impl Fence {
     pub fn parse(stored: &[u8]) -> Result<Self, PhysicalError> {
         serde_json::from_slice(stored).map_err(|_| PhysicalError::Refused {
             reason: format!(
-                "{FENCE_KEY} in storage is no fence: was it written by another program?"
+                "{FENCE_KEY} in storage is not a valid fencing record: was it written by another \
+                 program?"
             ),
         })
     }

@@ -156,7 +156,7 @@ impl State {
             let place = lines.read;
             let parsed = parse(line).ok_or_else(|| {
                 let path = lines.path.display();
-                let text = format!("{path}: the line at byte {place} was changed");
+                let text = format!("{path}: the line at byte {place} is corrupt");
                 io::Error::new(io::ErrorKind::InvalidData, text)
             })?;
             for (key, value) in parsed.0 {

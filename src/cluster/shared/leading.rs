@@ -41,7 +41,7 @@ pub(super) async fn follow(backend: Weak<Inner>, mut elected: watch::Receiver<Le
         let error = match inner.claim(seen.term).await {
             Ok((writer, lost)) => {
                 out_of_reach = None;
-                tracing::info!(term = seen.term, "this node writes to the storage now");
+                tracing::info!(term = seen.term, "this node is now the storage writer");
                 inner.publish(Some(writer), seen.clone());
                 let storage = Arc::clone(&inner.storage);
                 drop(inner);
@@ -67,7 +67,7 @@ pub(super) async fn follow(backend: Weak<Inner>, mut elected: watch::Receiver<Le
         inner.publish(None, unfit(&seen));
         if said != error.to_string() {
             said = error.to_string();
-            tracing::warn!(%error, "elected, but the storage cannot be taken over yet");
+            tracing::warn!(%error, "elected leader, but failed to take over the storage; will retry");
         }
         let since = *out_of_reach.get_or_insert_with(Instant::now);
         if PATIENCE < since.elapsed() {

@@ -81,7 +81,7 @@ impl Writer {
         }
         outcome.await.unwrap_or_else(|_| {
             Err(PhysicalError::OutcomeUnknown {
-                reason: "the writer ended before it answered".to_owned(),
+                reason: "the storage writer stopped before responding".to_owned(),
             })
         })
     }
@@ -113,7 +113,7 @@ impl Trouble {
         match self {
             Self::Refused(_) => None,
             Self::Told(_) => Some(Self::Told(PhysicalError::Unavailable {
-                reason: "the storage is out of reach".to_owned(),
+                reason: "the storage is unreachable".to_owned(),
             })),
             Self::Deposed(_) => Some(Self::Deposed(PhysicalError::NotLeader)),
         }
@@ -205,7 +205,7 @@ impl Holder {
             if deadline <= Instant::now() + PAUSE {
                 return Err(Trouble::Told(self.given_up(error)));
             }
-            tracing::warn!(%error, "write to storage: trying again");
+            tracing::warn!(%error, "failed to write to storage; will retry");
             tokio::time::sleep(PAUSE).await;
         }
     }
@@ -254,12 +254,12 @@ impl Holder {
                  backup restored, or a replica promoted that lagged behind?"
             );
         } else {
-            tracing::warn!("another leader writes to the storage");
+            tracing::warn!("another leader is writing to the storage");
         }
         Err(Trouble::Deposed(match self.open.is_empty() {
             true => PhysicalError::NotLeader,
             false => PhysicalError::OutcomeUnknown {
-                reason: "the answer was lost, and another leader has taken over since".to_owned(),
+                reason: "the response was lost, and another leader has taken over since".to_owned(),
             },
         }))
     }

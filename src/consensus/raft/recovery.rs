@@ -166,10 +166,10 @@ fn check_config(config: &Config) -> Result<(), RecoverError> {
     } else if config.inflight_messages_max == 0 {
         "at least one message must be allowed in flight"
     } else if config.disk_stall_timeout < min {
-        "a disk is not stalled before the shortest election timeout"
+        "the disk stall timeout must be at least the shortest election timeout"
     } else if matches!(config.read_mode, ReadMode::Lease { drift_permille } if DRIFT_MAX < drift_permille)
     {
-        "a lease between clocks that may differ tenfold is none: read with a quorum"
+        "the clock drift is too large for lease reads: use quorum reads"
     } else {
         return Ok(());
     };

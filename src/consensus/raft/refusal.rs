@@ -68,7 +68,7 @@ pub enum RecoverError {
         last: LogIndex,
     },
     /// A membership whose sets do not fit together.
-    #[error("recover membership at {index}: its sets do not fit together; {REJOIN}")]
+    #[error("recover membership at {index}: its member sets are inconsistent; {REJOIN}")]
     BadMembership {
         /// Its position.
         index: LogIndex,
@@ -143,7 +143,7 @@ pub enum Rejection {
 
 fn ask(leader: Option<NodeId>) -> String {
     match leader {
-        Some(leader) => format!("{leader} is, ask there"),
+        Some(leader) => format!("send the request to {leader}"),
         None => "none is known, try again once one is elected".to_owned(),
     }
 }
@@ -162,7 +162,7 @@ pub enum ChangeError {
     #[error("voter {0} has a new incarnation: replace it alone, not with other voters")]
     RebornVoter(NodeId),
     /// A membership entry was proposed like a command.
-    #[error("a membership is changed, not proposed")]
+    #[error("a membership change cannot be proposed as a command")]
     Proposed,
 }
 
@@ -170,7 +170,7 @@ pub enum ChangeError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TargetError {
     /// Nothing to hand over.
-    #[error("{0} leads already")]
+    #[error("{0} is already the leader")]
     LeadsAlready(NodeId),
     /// It could not lead.
     #[error("{0} is no voter: promote it first, or name another")]

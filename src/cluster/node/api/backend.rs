@@ -65,7 +65,7 @@ impl Inner {
                 Ok(Ok(Err(error))) => error,
                 Ok(Err(_)) => return Err(self.stopped()),
                 Err(_) => PhysicalError::Unavailable {
-                    reason: "no quorum confirmed the read in time".into(),
+                    reason: "timed out waiting for a quorum to confirm the read".into(),
                 },
             };
             // An election may be under way: a read is safe to try again.
@@ -122,7 +122,10 @@ impl Inner {
             Ok(Err(_)) => {
                 // It may be in the log: whatever ended the node, this is open.
                 Err(PhysicalError::OutcomeUnknown {
-                    reason: format!("the node stopped before it was applied: {}", self.stopped()),
+                    reason: format!(
+                        "the node stopped before the write was applied: {}",
+                        self.stopped()
+                    ),
                 })
             }
             Err(_) => Err(PhysicalError::OutcomeUnknown {
@@ -185,31 +188,31 @@ impl Inner {
         metrics.extend([
             Metric::gauge(
                 "holdfast.state.entries",
-                "Entries of the state, which is held in memory.",
+                "Number of storage entries, all held in memory.",
                 state.len() as f64,
             ),
             Metric::gauge(
                 "holdfast.state.bytes",
-                "Bytes of their keys and values.",
+                "Total size of stored keys and values in bytes.",
                 state.bytes() as f64,
             ),
             Metric::gauge(
                 "holdfast.scrub.flaws",
-                "Damaged places found in the log and in snapshots since the node was started.",
+                "Corruptions detected in the WAL and snapshots since the node started.",
                 self.scrub.newest().findings.len() as f64,
             ),
         ]);
         if let Some(newest) = self.snapshots.newest_first().first() {
             metrics.push(Metric::gauge(
                 "holdfast.snapshot.bytes",
-                "Length of the newest snapshot file of the log.",
+                "Size of the newest raft snapshot file in bytes.",
                 newest.bytes as f64,
             ));
         }
         if let Ok(free) = self.disk.free_bytes(&self.directory) {
             metrics.push(Metric::gauge(
                 "holdfast.disk.free_bytes",
-                "Bytes that are free on the disk of the data directory.",
+                "Free space on the data directory's file system in bytes.",
                 free as f64,
             ));
         }
@@ -331,7 +334,7 @@ impl Backend for RaftNode {
         });
         Box::pin(async {
             if let Err(error) = stopped.await {
-                tracing::error!(%error, "stopping raft failed");
+                tracing::error!(%error, "failed to stop raft");
             }
         })
     }
@@ -450,7 +453,7 @@ impl Backend for RaftNode {
             // Known to be committed with the next write, and there may be none before
             // this node is unsealed again, perhaps with other keys.
             if let Err(error) = inner.commit(Transaction::default()).await {
-                tracing::debug!(%error, "no write after the restore");
+                tracing::debug!(%error, "failed to commit an empty write after the restore");
             }
             Ok(())
         })

@@ -201,7 +201,7 @@ fn read_directory(
     }
     tracing::error!(
         error = chain(&error),
-        "the data directory is damaged: it is repaired from peers after the unseal"
+        "the data directory is corrupt; it will be repaired from peers after unsealing"
     );
     let patient = examine(disk, wal_path, identity, &options.wal, snapshots, store)?;
     if store.applied_index() == LogIndex(0) {
@@ -276,11 +276,11 @@ impl RaftNode {
         let leader = status
             .leader
             .filter(|leader| *leader != self.inner().identity.id)
-            .ok_or_else(|| unavailable("no other node leads".into()))?;
+            .ok_or_else(|| unavailable("no other node is the leader".into()))?;
         let network = running
             .network
             .as_ref()
-            .ok_or_else(|| unavailable("this node runs alone".into()))?;
+            .ok_or_else(|| unavailable("this node has no cluster transport".into()))?;
         network
             .transport
             .dial_forward(leader)

@@ -57,8 +57,8 @@ impl Inner {
             if deadline < Instant::now() {
                 return Err(PhysicalError::Unavailable {
                     reason: format!(
-                        "server {node_id} does not answer or has not caught up: \
-                         promote it when it has"
+                        "server {node_id} is unreachable or has not caught up: promote it after \
+                         it catches up"
                     ),
                 });
             }

@@ -190,7 +190,7 @@ impl Pipeline {
                 }
                 Outcome::PreconditionFailed { key } => {
                     return Err(PhysicalError::Refused {
-                        reason: format!("a restore step depended on {key}"),
+                        reason: format!("a restore step failed its precondition on {key}"),
                     });
                 }
             }

@@ -48,16 +48,16 @@ pub struct DataDirectory {
 #[derive(Debug, thiserror::Error)]
 pub enum DirectoryError {
     /// Not a data directory.
-    #[error("{} is no data directory: it has no folder {WAL_FOLDER:?}", .0.display())]
+    #[error("{} is not a data directory: it has no {WAL_FOLDER:?} subdirectory", .0.display())]
     NotOne(PathBuf),
     /// A server runs on it.
-    #[error("lock data directory: stop the server first")]
+    #[error("failed to lock data directory: stop the server first")]
     Locked(#[source] DiskError),
     /// It does not say to whom it belongs.
     #[error(transparent)]
     Identity(#[from] IdentityError),
     /// The disk failed.
-    #[error("look at data directory")]
+    #[error("failed to inspect data directory")]
     Disk(#[from] DiskError),
 }
 

@@ -62,7 +62,7 @@ pub enum IdentityError {
         reason: String,
     },
     /// No random bytes from the operating system.
-    #[error("draw an identity: no random bytes")]
+    #[error("failed to generate a node identity: no random bytes available")]
     Random,
     /// Reading or writing it failed.
     #[error(transparent)]
@@ -239,7 +239,7 @@ fn read(disk: &dyn Disk, path: &Path) -> Result<DirectoryIdentity, IdentityError
     let length = file.length()?;
     if length > FILE_BYTES_MAX {
         return Err(malformed(format!(
-            "{length} bytes, at most {FILE_BYTES_MAX}"
+            "{length} bytes exceeds the limit of {FILE_BYTES_MAX}"
         )));
     }
     let mut bytes = vec![0; usize::try_from(length).unwrap_or(0)];
@@ -248,7 +248,7 @@ fn read(disk: &dyn Disk, path: &Path) -> Result<DirectoryIdentity, IdentityError
         serde_json::from_slice(&bytes).map_err(|error| malformed(error.to_string()))?;
     if stored.version == 0 || VERSION < stored.version {
         return Err(malformed(format!(
-            "version {}, this program knows 1 to {VERSION}",
+            "unsupported version {}: expected 1 to {VERSION}",
             stored.version
         )));
     }

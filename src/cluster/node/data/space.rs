@@ -80,10 +80,10 @@ impl Space {
         if is_low && !was_low {
             tracing::error!(
                 free_bytes = free,
-                "the disk is nearly full: only what deletes is accepted"
+                "the disk is nearly full: accepting only deletes"
             );
         } else if was_low && !is_low {
-            tracing::info!(free_bytes = free, "there is room on the disk again");
+            tracing::info!(free_bytes = free, "the disk has enough free space again");
         }
         is_low
     }

@@ -102,7 +102,7 @@ impl ScrubBoard {
         if is_known || status.findings.len() >= FINDINGS_MAX {
             return;
         }
-        tracing::error!(%finding, "stored bytes have changed");
+        tracing::error!(%finding, "scrub detected corruption");
         status.findings.push(finding);
     }
 
@@ -180,7 +180,7 @@ impl Upkeep {
             return self.compaction.bound_log();
         }
         if let Err(error) = snapshots.give_up_used() {
-            tracing::warn!(%error, "a file that nobody needs stays on the disk");
+            tracing::warn!(%error, "failed to remove an obsolete file");
         }
         self.compaction.make_room(&state, self.space.free_bytes());
     }
@@ -211,7 +211,7 @@ impl Upkeep {
                     (read, false)
                 }
                 Err(error) => {
-                    tracing::warn!(error = chain(&error), "the log was not scrubbed");
+                    tracing::warn!(error = chain(&error), "failed to scrub the log");
                     (0, true)
                 }
             };
@@ -223,12 +223,15 @@ impl Upkeep {
                 (read, true)
             }
             Ok((SnapshotScrubbed::Flaw(info, error), read)) => {
-                tracing::warn!(error = chain(&error), "a snapshot is read again");
+                tracing::warn!(
+                    error = chain(&error),
+                    "scrub found an error in a snapshot; verifying it again"
+                );
                 self.replacing.replace(&info);
                 (read, false)
             }
             Err(error) => {
-                tracing::warn!(error = chain(&error), "a snapshot was not scrubbed");
+                tracing::warn!(error = chain(&error), "failed to scrub a snapshot");
                 self.log_is_done = false;
                 (0, true)
             }

@@ -65,7 +65,7 @@ impl WitnessFile {
             tracing::warn!(
                 reason,
                 file = FILE_NAME,
-                "what was seen of the peers is lost"
+                "failed to read the recorded peer state; starting without it"
             );
             BTreeMap::new()
         });
@@ -93,7 +93,7 @@ impl WitnessFile {
         let bytes = encode(&self.witness.seen());
         match replace_file(self.disk.as_ref(), &self.directory, FILE_NAME, &bytes) {
             Ok(()) => *written = changes,
-            Err(error) => tracing::warn!(error = %chain(&error), "peers.json not written"),
+            Err(error) => tracing::warn!(error = %chain(&error), "failed to write peers.json"),
         }
     }
 
@@ -151,7 +151,9 @@ fn read(disk: &dyn Disk, path: &Path) -> Result<BTreeMap<NodeId, Seen>, String> 
     let file = disk.open(path).map_err(failed)?;
     let length = file.length().map_err(failed)?;
     if FILE_BYTES_MAX < length {
-        return Err(format!("{length} bytes, at most {FILE_BYTES_MAX}"));
+        return Err(format!(
+            "{length} bytes exceeds the limit of {FILE_BYTES_MAX}"
+        ));
     }
     let mut bytes = vec![0; usize::try_from(length).unwrap_or(0)];
     file.read_at(0, &mut bytes).map_err(failed)?;

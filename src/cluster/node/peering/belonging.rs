@@ -104,8 +104,8 @@ impl Belonging {
         let index = read_out.max(shown_out).unwrap_or_default();
         tracing::warn!(
             index = index.0,
-            "this node was removed from the cluster by a committed membership: let it join \
-             again (`operator raft join`), or stop it for good"
+            "this node was removed from the cluster by a committed membership: let it join again \
+             (`operator raft join`), or shut it down permanently"
         );
         (self.directory.remember_removal)(index)
     }

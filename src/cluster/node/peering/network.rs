@@ -304,7 +304,7 @@ async fn is_set_aside(snapshots: Arc<Snapshots>, info: SnapshotInfo) -> bool {
     match looked.await {
         Ok(Ok(is_set_aside)) => is_set_aside,
         Ok(Err(error)) => {
-            tracing::warn!(%error, "cannot read a snapshot that a peer did not take");
+            tracing::warn!(%error, "failed to read a snapshot that a peer rejected");
             false
         }
         // The runtime is shutting down.

@@ -55,7 +55,8 @@ impl Refusals {
             return;
         }
         if self.ends_this_process(goodbye) {
-            self.failure.refuse(&format!("peer {peer} says: {goodbye}"));
+            self.failure
+                .refuse(&format!("peer {peer} reported: {goodbye}"));
             self.events.send(Event::Stop);
         } else if let Some(proof) = goodbye.proof() {
             self.events.send(Event::Excluded(proof.clone()));
@@ -87,7 +88,9 @@ impl Refusals {
             return;
         }
         match (refuser, goodbye.is_lasting()) {
-            (_, false) => tracing::debug!(%peer, reason = text, "no conversation with a peer"),
+            (_, false) => {
+                tracing::debug!(%peer, reason = text, "peer connection temporarily refused")
+            }
             (Refuser::This, true) => tracing::warn!(%peer, reason = text, "peer refused"),
             (Refuser::Peer, true) => {
                 tracing::warn!(%peer, reason = text, "refused by a peer");

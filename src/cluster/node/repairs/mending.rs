@@ -56,7 +56,7 @@ impl Inner {
                 return;
             };
             drop(node);
-            tracing::warn!(reason, retry_in = ?pause, "the damaged log is not repaired yet");
+            tracing::warn!(reason, retry_in = ?pause, "failed to repair the corrupt log; will retry");
             sleep(pause).await;
             pause = (2 * pause).min(RETRY_PAUSE_MAX);
         }
@@ -70,10 +70,10 @@ impl Inner {
         self.hand_over(&running).await?;
         let mut lifecycle = self.lifecycle.lock().await;
         let Some(network) = &running.network else {
-            return Err("the node runs alone".into());
+            return Err("the node has no cluster transport".into());
         };
         self.check_runs(&running)?;
-        tracing::warn!("consensus stops for a moment: the log is written anew");
+        tracing::warn!("pausing raft to rewrite the log");
         let keys = network.tls.keys();
         let keys = keys.ok_or("the node is being sealed")?;
         drop(running);
@@ -81,7 +81,7 @@ impl Inner {
         let started = self.start_network(&mut lifecycle, keys, &[]).await;
         if let Err(error) = started {
             // It took itself out of service: it must not stay so unnoticed.
-            let reason = format!("start again on a log to be repaired: {}", chain(&error));
+            let reason = format!("failed to restart for log repair: {}", chain(&error));
             self.failure.report(&reason);
             return Err(reason);
         }
@@ -163,13 +163,13 @@ impl Inner {
             let rehearsal = rehearse(&*disk, &path, snapshot, &options);
             let rehearsal = rehearsal.map_err(|error| chain(&error))?;
             if let Some(wanted) = rehearsal.missing.first() {
-                return Err(format!("entry {} is in no snapshot", wanted.first));
+                return Err(format!("entry {} is not in any snapshot", wanted.first));
             }
             let free = disk.free_bytes(&path).map_err(|error| chain(&error))?;
             match rehearsal.bytes <= free {
                 true => Ok(()),
                 false => Err(format!(
-                    "the new log takes {} bytes, and {free} are free",
+                    "the new log needs {} bytes, but only {free} are free",
                     rehearsal.bytes
                 )),
             }
@@ -186,7 +186,7 @@ impl Inner {
                 return Ok(());
             }
             if deadline < Instant::now() {
-                return Err("nobody takes over leadership".into());
+                return Err("no other voter took over leadership".into());
             }
             if let Ok(answer) = running.events.transfer(None) {
                 // Refused: it is asked again.

@@ -44,7 +44,8 @@ impl Patient {
     pub fn follow(&mut self, own: NodeId, survivors: Membership) {
         tracing::warn!(
             ?survivors,
-            "an operator says who is left of the cluster: nobody else is asked for what is lost"
+            "recovering from raft/peers.json: requesting lost entries only from the listed \
+             servers"
         );
         let others = survivors.members.keys().copied();
         self.repair.only_among(others.filter(|id| *id != own));
@@ -97,7 +98,7 @@ pub(crate) fn examine(
     let peers: Vec<NodeId> = peers.filter(|id| *id != identity.id).collect();
     if peers.is_empty() && !salvage.missing(position).is_empty() {
         let last = store.applied_index();
-        let reason = format!("it is whole up to entry {last}, and names no other member");
+        let reason = format!("the log is valid up to entry {last}, and names no other member");
         return Err(NodeError::Unrepairable(reason));
     }
     Ok(Patient {
@@ -134,7 +135,7 @@ fn newest_snapshot(
             Ok(true) => {}
             Ok(false) => continue,
             Err(error) if newest.is_some() => {
-                tracing::warn!(error = chain(&error), "an older snapshot was not looked at");
+                tracing::warn!(error = chain(&error), "failed to verify an older snapshot");
                 continue;
             }
             Err(error) => return Err(NodeError::Snapshots(error)),
@@ -301,7 +302,7 @@ impl RepairThread {
     /// The disk failed, or what is known by now cannot be written anew.
     pub fn round(&mut self) -> Result<(), String> {
         if let Some(meta) = self.snapshots.publish_staged(self.repair.snapshot().0)? {
-            tracing::info!(index = meta.index.0, "a snapshot of a peer is here");
+            tracing::info!(index = meta.index.0, "received a snapshot from a peer");
             self.repair.use_snapshot((meta.index, meta.term));
         }
         let (salvage, snapshot) = (self.repair.salvage(), self.repair.snapshot());
@@ -312,7 +313,7 @@ impl RepairThread {
             None => {}
             Some(Nowhere::Cut(first)) => tracing::error!(
                 first = first.0,
-                "no server that is left has this entry: the log ends before it"
+                "no surviving server has this entry; truncating the log before it"
             ),
             Some(Nowhere::Committed(first)) => {
                 return Err(NodeError::NoSurvivorHas(first).to_string());
@@ -390,13 +391,14 @@ impl RepairThread {
 }
 
 /// What helps if nobody has what is lost.
-const IDLE_ADVICE: &str = "\
-no peer gives what this node lost: start the other members. If its other copies are lost for good \
-and the others have a leader, remove this node from the cluster (`operator raft remove-peer`), \
-empty its data directory, and let it join again. If there is no leader without this node (other \
-members are lost, or lost the same), stop it and make a cluster of the members whose logs are \
-whole: `holdfast operator recover`. If none is, or this one holds what they lack, name it in their \
-raft/peers.json too: it then asks only those named, and gives up what none of them has";
+const IDLE_ADVICE: &str = "no peer has supplied the entries that this node lost: start the other \
+     members. If all other copies are permanently lost and the other members have a leader, \
+     remove this node from the cluster (`operator raft remove-peer`), empty its data directory, \
+     and let it join again. If they cannot elect a leader without this node (they are lost, or \
+     lost the same entries), stop it and recover the cluster from the members with valid logs: \
+     `holdfast operator recover`. If no log is valid, or this node has entries that the others \
+     lack, list it in their raft/peers.json too: it then asks only the listed servers and \
+     discards entries that none of them has";
 
 /// How often everybody is asked again.
 pub(crate) const ROUND: Duration = Duration::from_millis(200);

@@ -30,12 +30,14 @@ pub(crate) fn told(status: &Status, changes: &[MembershipChange]) -> String {
         None => id.to_string(),
     };
     let told = changes.iter().map(|change| match change {
-        MembershipChange::AddLearner { id, .. } => format!("{} is let in", name(id)),
-        MembershipChange::Promote(id) => format!("{} votes", name(id)),
-        MembershipChange::Demote(id) => format!("{} votes no more", name(id)),
-        MembershipChange::StandBy(id) => format!("{} stands by", name(id)),
-        MembershipChange::Remove(id) => format!("{}, long dead, is removed", name(id)),
-        MembershipChange::SetAddress { id, address } => format!("{} is at {address}", name(id)),
+        MembershipChange::AddLearner { id, .. } => format!("add {} as a non-voter", name(id)),
+        MembershipChange::Promote(id) => format!("promote {}", name(id)),
+        MembershipChange::Demote(id) => format!("demote {}", name(id)),
+        MembershipChange::StandBy(id) => format!("demote {} to a standby non-voter", name(id)),
+        MembershipChange::Remove(id) => format!("remove dead server {}", name(id)),
+        MembershipChange::SetAddress { id, address } => {
+            format!("change the address of {} to {address}", name(id))
+        }
     });
     told.collect::<Vec<_>>().join(", ")
 }
@@ -76,7 +78,8 @@ pub(crate) fn admission(
     let is_recent = |at: Millis| now.0.saturating_sub(at.0) < LIVE_WITHIN.0;
     match members.get(&id) {
         Some(present) if present.name != joiner.node_id => refused(format!(
-            "node id {:?} and the present {:?} go by the same number: choose another node_id",
+            "node id {:?} and existing node id {:?} map to the same raft id: choose another \
+             node_id",
             joiner.node_id, present.name
         )),
         Some(present) if present.incarnation == incarnation => Ok(MembershipChange::SetAddress {

@@ -149,7 +149,7 @@ impl ProposalReply {
             PhysicalError::NotLeader
         } else {
             PhysicalError::OutcomeUnknown {
-                reason: "another leader took over the change".into(),
+                reason: "leadership changed before the change was committed".into(),
             }
         };
         self.finish(Err(error));

@@ -35,7 +35,7 @@ impl Failure {
     /// Latches the first reason and calls the hook.
     pub fn report(&self, reason: &str) {
         if self.reason.set(reason.to_owned()).is_ok() {
-            tracing::error!(reason, "storage failed: the node stops");
+            tracing::error!(reason, "storage failed; stopping the node");
             (self.on_failure)(reason);
         }
     }
@@ -43,7 +43,7 @@ impl Failure {
     /// Latches that this process may not speak for its node.
     pub fn refuse(&self, reason: &str) {
         if self.reason.set(reason.to_owned()).is_ok() {
-            tracing::error!(reason, "refused by a peer: the node stops");
+            tracing::error!(reason, "refused by a peer; stopping the node");
             (self.on_refusal)(reason);
         }
     }

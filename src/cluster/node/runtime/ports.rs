@@ -140,7 +140,7 @@ impl Pending {
             .flatten()
         {
             waiter.reply.finish(Err(PhysicalError::OutcomeUnknown {
-                reason: "a snapshot replaced the log before it was applied".into(),
+                reason: "a snapshot replaced the log before the write was applied".into(),
             }));
         }
     }
@@ -153,7 +153,7 @@ impl Pending {
         }
         for waiter in std::mem::take(&mut self.waiters).into_values().flatten() {
             waiter.reply.finish(Err(PhysicalError::OutcomeUnknown {
-                reason: format!("the node stopped before it was committed: {error}"),
+                reason: format!("the node stopped before the write was committed: {error}"),
             }));
         }
         for reply in std::mem::take(&mut self.rounds).into_values().flatten() {
@@ -198,7 +198,7 @@ impl driver::LogReader for RuntimePorts {
             Err(WalError::Disk(error)) if error.is_passing() => {
                 tracing::warn!(
                     error = chain(&error),
-                    "entries for a follower were not read"
+                    "failed to read log entries for a follower"
                 );
                 Err(Unread::Gone)
             }
@@ -236,7 +236,7 @@ impl driver::Machine for RuntimePorts {
     }
 
     fn mismatched(&mut self, mismatch: Mismatch) {
-        tracing::error!(%mismatch, "two replicas differ");
+        tracing::error!(%mismatch, "replica states have diverged");
     }
 
     /// As with a failed disk: what this node would say is not to be trusted.

@@ -362,7 +362,7 @@ impl RaftThread {
         let votes = match step {
             Some(Step::Change(changes)) => Some(changes),
             Some(Step::HandOver(heir)) if !is_fuller(heir) => {
-                self.hand_over(now, heir, "it is of the newest version");
+                self.hand_over(now, heir, "the target runs the newest version");
                 None
             }
             _ => None,
@@ -391,7 +391,7 @@ impl RaftThread {
         };
         let since = *self.policy.in_the_way_since.get_or_insert(now);
         if ROOM_PATIENCE.0 <= now.0.saturating_sub(since.0) {
-            self.hand_over(now, heir, "the disk of this one is nearly full");
+            self.hand_over(now, heir, "this node's disk is nearly full");
         }
     }
 
@@ -424,7 +424,7 @@ impl RaftThread {
         // Held is as good: a transfer is going on.
         if (status.last_index, status.held_count) < (after.last_index, after.held_count) {
             self.progress.discarded = gathered;
-            tracing::info!("discarding what a restore gathered before its leader was lost");
+            tracing::info!("discarding data staged by a restore whose leader was lost");
         }
     }
 
@@ -494,7 +494,7 @@ impl RaftThread {
         tracing::info!(
             term = status.term.0,
             to = name,
-            "leadership is handed to another server: {reason}"
+            "transferring leadership: {reason}"
         );
         let (reply, _) = oneshot::channel();
         let id = self.ports.pending.add_transfer(reply);

@@ -273,7 +273,7 @@ impl Foundation {
         Builder::new()
             .name(name.to_owned())
             .spawn(watched)
-            .map_err(|error| format!("start thread {name}: {error}"))
+            .map_err(|error| format!("failed to start thread {name}: {error}"))
     }
 }
 
@@ -289,7 +289,7 @@ impl Drop for Watch {
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.failure
-                .report(&format!("the thread {} ended in a panic", self.name));
+                .report(&format!("thread {} panicked", self.name));
             self.events.send(Event::Stop);
         }
     }

@@ -206,7 +206,7 @@ impl WalThread {
             match written {
                 Ok(()) => self.begun = end,
                 Err(WalError::NoRoom { done, source }) => {
-                    tracing::error!(%source, "the log waits for room on the disk");
+                    tracing::error!(%source, "log writes are waiting for free disk space");
                     let durable = group.writes.drain(..done);
                     self.begun = durable.fold(self.begun, |end, write| end_after(end, &write));
                     self.durable.set(self.begun);

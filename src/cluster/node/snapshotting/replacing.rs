@@ -101,7 +101,7 @@ impl Replacing {
             Err(_) if self.files.all().iter().all(|it| it.path != info.path) => None,
             Err(error) if error.is_about_content() => Some(error),
             Err(error) => {
-                tracing::warn!(error = chain(&error), "a snapshot was not read again");
+                tracing::warn!(error = chain(&error), "failed to re-read a snapshot");
                 None
             }
         }
@@ -115,7 +115,10 @@ impl Replacing {
         match self.files.set_aside(info, error) {
             Ok(()) => self.scrub.add_repaired(),
             // Pruned since; or the next round tries again.
-            Err(error) => tracing::warn!(error = chain(&error), "the snapshot stays"),
+            Err(error) => tracing::warn!(
+                error = chain(&error),
+                "failed to quarantine a corrupt snapshot"
+            ),
         }
     }
 }

@@ -42,7 +42,7 @@ type Position = (LogIndex, Term);
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LoadError {
     /// No file covers that.
-    #[error("snapshot at index {0} is not here")]
+    #[error("snapshot at index {0} was not found")]
     Missing(LogIndex),
     /// It does not verify, or the disk failed.
     #[error(transparent)]
@@ -228,7 +228,7 @@ impl Snapshots {
             _ => SnapshotError::Damaged {
                 path: info.path.clone(),
                 offset: 0,
-                reason: "it holds another number of records than it says",
+                reason: "the record count does not match the header",
             },
         };
         self.directory.set_aside(info, &error)

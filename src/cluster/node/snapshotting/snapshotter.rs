@@ -47,7 +47,7 @@ impl Snapshotter {
             // Disk full, for example: the log still holds everything, and
             // another try follows after as many entries.
             Err(reason) => {
-                tracing::warn!(index = meta.index.0, reason, "snapshot given up");
+                tracing::warn!(index = meta.index.0, reason, "snapshot aborted");
             }
         }
         let _ = self.apply.send(ApplyCommand::SnapshotEnded);

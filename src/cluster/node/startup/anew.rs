@@ -47,8 +47,8 @@ impl RaftNode {
         let aside = self.succeed(&former, &mut lifecycle, set_aside).await?;
         tracing::warn!(
             aside = %aside.unwrap_or_default().display(),
-            "this node was removed and joins again: its former data is kept aside; \
-             delete it when nobody needs it"
+            "this removed node is rejoining; its old data is quarantined and can be deleted when \
+             no longer needed"
         );
         Ok(())
     }

@@ -32,7 +32,7 @@ impl RaftNode {
         // What another cluster has prepared here is not this one's to clear.
         if inner.cluster().is_some() {
             return Err(PhysicalError::Refused {
-                reason: "this node belongs to a cluster already".into(),
+                reason: "this node already belongs to a cluster".into(),
             });
         }
         inner.mark_founding(true).await?;
@@ -88,9 +88,7 @@ impl Inner {
 pub(crate) fn clear_unfinished(disk: &dyn Disk, directory: &Path) -> Result<(), NodeError> {
     let identity = DirectoryIdentity::read(disk, directory)?;
     if identity.is_some_and(|identity| identity.founding) {
-        tracing::warn!(
-            "founding a cluster from a snapshot was not finished: nothing is left of it"
-        );
+        tracing::warn!("discarded an incomplete bootstrap from a snapshot");
         clear(disk, directory).map_err(NodeError::Directory)?;
     }
     Ok(())

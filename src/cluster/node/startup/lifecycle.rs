@@ -76,7 +76,7 @@ impl Inner {
         let mut lifecycle = self.lifecycle.lock().await;
         if self.cluster().is_some() {
             return Err(PhysicalError::Refused {
-                reason: "this node belongs to a cluster already".into(),
+                reason: "this node already belongs to a cluster".into(),
             });
         }
         self.create_log(ClusterId(cluster), Some(self.alone()))
@@ -136,7 +136,7 @@ impl Inner {
             })
         };
         if self.is_member() || self.running.load().is_some() {
-            return refused("this node belongs to a cluster already");
+            return refused("this node already belongs to a cluster");
         }
         match self.cluster() {
             // A join that was interrupted before anything arrived.
@@ -326,7 +326,7 @@ impl Inner {
         let waiter_token = Arc::clone(&token);
         tokio::spawn(async move {
             let ending = work.await;
-            let ending = ending.unwrap_or_else(|_| Err("the repair ended in a panic".into()));
+            let ending = ending.unwrap_or_else(|_| Err("the repair thread panicked".into()));
             inner.end_repair(ending, waiter_token, tls).await;
         });
         *lifecycle = Lifecycle::Repairing(Box::new(Repairing {
@@ -361,10 +361,11 @@ impl Inner {
             match ending {
                 Ok(Ending::Stopped) => {}
                 Ok(Ending::Whole) => {
-                    tracing::info!("the log is whole again");
+                    tracing::info!("log repair completed");
                     if let Err(error) = self.start_network(&mut lifecycle, keys, &[]).await {
                         // It must not stay out of service unnoticed.
-                        let reason = format!("start on the repaired log: {}", chain(&error));
+                        let reason =
+                            format!("failed to start on the repaired log: {}", chain(&error));
                         self.failure.report(&reason);
                     }
                 }
@@ -499,7 +500,7 @@ impl Inner {
         };
         let thread = Builder::new().name("upkeep".into());
         if let Err(error) = thread.spawn(move || upkeep.run()) {
-            tracing::error!(%error, "nothing measures the disk: no thread");
+            tracing::error!(%error, "failed to start the free space monitor thread");
         }
         sender
     }
@@ -564,7 +565,7 @@ impl Inner {
                     recovery: None,
                 };
             }
-            _ => self.failure.report("a thread of the node ended in a panic"),
+            _ => self.failure.report("a node thread panicked"),
         }
     }
 

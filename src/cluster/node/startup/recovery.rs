@@ -305,7 +305,7 @@ fn redo_reset(
     }
     tracing::info!(
         index = meta.index.0,
-        "resuming at a snapshot received before the last stop"
+        "resuming from a snapshot received before the last shutdown"
     );
     let mut next = hard_state;
     if next.term < meta.term {

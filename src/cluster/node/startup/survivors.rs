@@ -83,7 +83,7 @@ pub enum SurvivorsError {
     },
     /// A server that the log does not name.
     #[error(
-        "raft/peers.json names {0:?}, of which the log of this node knows nothing: name only \
+        "raft/peers.json names {0:?}, which is not a member in this node's log: name only \
          members of the lost cluster, and let other servers join afterwards"
     )]
     Unknown(String),
@@ -95,14 +95,14 @@ pub enum SurvivorsError {
     NoVoter,
     /// This node, or its name with another directory.
     #[error(
-        "raft/peers.json does not name this node, {0:?}: stop it for good, or add it to the file \
-         on every survivor"
+        "raft/peers.json does not name this node, {0:?}: shut it down permanently, or add it to \
+         the file on every survivor"
     )]
     NotThisNode(String),
     /// Its name has joined again since with another directory.
     #[error(
-        "the member {0:?} in the log is another data directory than this one: empty this one and \
-         let it join again"
+        "the member {0:?} in the log has a different data directory: empty this one and let it \
+         join again"
     )]
     FormerLife(String),
     /// An address that peers could not use.
@@ -115,7 +115,7 @@ pub enum SurvivorsError {
         source: AddressError,
     },
     /// The disk failed.
-    #[error("read raft/peers.json")]
+    #[error("failed to read raft/peers.json")]
     Disk(#[from] DiskError),
 }
 
@@ -144,13 +144,13 @@ pub(crate) fn forced(
     let forget = forgetter(Arc::clone(disk), folder);
     if is_said(recovered, &stored) {
         if let Err(reason) = forget() {
-            tracing::warn!(reason, "raft/survivors.json stays");
+            tracing::warn!(reason, "failed to remove raft/survivors.json");
         }
         return Ok(None);
     }
     tracing::warn!(
         ?membership,
-        "an operator says who is left of the cluster: entries that only others held are lost"
+        "recovering from raft/peers.json: entries held only by unlisted servers are lost"
     );
     Ok(Some(Forced {
         membership: Arc::new(membership),
@@ -200,7 +200,7 @@ fn told(
     }
     let stored: Stored = parse(&read(disk, &own)?, &own)?;
     if stored.version != VERSION {
-        let reason = format!("version {}, this program knows {VERSION}", stored.version);
+        let reason = format!("unsupported version {}: expected {VERSION}", stored.version);
         return Err(malformed(&own, reason));
     }
     Ok(Some((stored, false)))
@@ -296,7 +296,7 @@ fn forgetter(
     Arc::new(move || {
         let removed = disk.remove(&folder.join(OWN_FILE));
         let removed = removed.and_then(|()| disk.sync_dir(&folder));
-        tracing::info!("the log says who is left of the cluster");
+        tracing::info!("the recovered membership is now in the log");
         removed.map_err(|error| chain(&error))
     })
 }
@@ -317,7 +317,7 @@ fn read(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, SurvivorsError> {
     let file = disk.map(path)?;
     let length = file.bytes().len() as u64;
     if FILE_BYTES_MAX < length {
-        let reason = format!("{length} bytes, at most {FILE_BYTES_MAX}");
+        let reason = format!("{length} bytes exceeds the limit of {FILE_BYTES_MAX}");
         return Err(malformed(path, reason));
     }
     file.load(0..file.bytes().len())

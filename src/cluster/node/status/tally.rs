@@ -41,7 +41,7 @@ impl Tally {
         vec![
             Metric::new(
                 "vault.raft.apply",
-                "Writes committed and applied by this node while it led.",
+                "Writes committed and applied by this node as leader.",
                 counter(&self.proposals),
             ),
             Metric::new(
@@ -51,17 +51,18 @@ impl Tally {
             ),
             Metric::new(
                 "holdfast.writes.refused",
-                "Writes refused for want of room on the disk or in memory, or because too many waited.",
+                "Writes rejected because of low disk space, the memory quota, or too many \
+                 pending writes.",
                 counter(&self.refusals),
             ),
             Metric::new(
                 "holdfast.log.write_ms",
-                "Milliseconds until a group of entries was durable in the log.",
+                "Milliseconds to persist a batch of entries in the WAL.",
                 summary(&self.log_writes),
             ),
             Metric::new(
                 "holdfast.snapshot.write_ms",
-                "Milliseconds that writing a snapshot of the state took.",
+                "Milliseconds to write a snapshot.",
                 summary(&self.snapshot_writes),
             ),
         ]

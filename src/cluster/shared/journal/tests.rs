@@ -83,5 +83,5 @@ async fn changed_line_is_refused_by_place() {
     bytes[20] ^= 1;
     std::fs::write(&path, bytes).unwrap();
     let error = Journal::open(directory.path()).err().unwrap().to_string();
-    assert!(error.ends_with("the line at byte 0 was changed"), "{error}");
+    assert!(error.ends_with("the line at byte 0 is corrupt"), "{error}");
 }

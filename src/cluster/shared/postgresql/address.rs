@@ -277,7 +277,7 @@ fn read_identity(
     let certificate = certificate.or_else(|| in_home(".postgresql/postgresql.crt", environment));
     let key = key.or_else(|| in_home(".postgresql/postgresql.key", environment));
     match certificate.zip(key) {
-        None if is_requested => Err("sslcert and sslkey go together".to_owned()),
+        None if is_requested => Err("sslcert and sslkey must be set together".to_owned()),
         identity => Ok(identity),
     }
 }
@@ -424,7 +424,7 @@ mod tests {
             ("ssl_max_protocol_version=TLSv1.1", "neither"),
             ("password='hunter2", "key=value"),
             ("hunter2", "key=value"),
-            ("password=hunter2 sslcert=a", "go together"),
+            ("password=hunter2 sslcert=a", "must be set together"),
             (
                 "password=hunter2 sslmode=require sslrootcert=system",
                 "needs sslmode=verify-full",

@@ -181,7 +181,7 @@ impl Postgresql {
     /// Ends those of our sessions that `waiting` has waited for too long: what
     /// was sent by a node that fell asleep in the middle.
     async fn end_predecessors(&self, waiting: i32) -> Result<(), PhysicalError> {
-        tracing::warn!("a former leader holds up the storage: ending its sessions");
+        tracing::warn!("a former leader is blocking the storage; terminating its sessions");
         let session = connection(&self.singles).await?;
         // PgBouncer may append the client's address to the name.
         let end = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
@@ -461,7 +461,7 @@ const PASSING: [&str; 8] = ["08", "25", "40", "53", "55", "57", "58", "XX"];
 impl From<Trouble> for PhysicalError {
     fn from(trouble: Trouble) -> Self {
         let Trouble::Database(error) = trouble else {
-            return unavailable("no answer within 5 s");
+            return unavailable("no response within 5 s");
         };
         if let Some(said) = error.as_db_error() {
             // Its details may repeat values: the message and the code do.

@@ -64,7 +64,7 @@ fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String
     let parsed: Result<Vec<_>, _> = parsed.collect();
     match parsed {
         Ok(chain) if !chain.is_empty() => Ok(chain),
-        Ok(_) => Err(failed("no certificate in it".to_owned())),
+        Ok(_) => Err(failed("the file contains no certificate".to_owned())),
         Err(error) => Err(failed(error.to_string())),
     }
 }

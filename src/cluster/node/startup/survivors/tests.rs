@@ -185,7 +185,7 @@ fn directory_that_joined_anew_is_not_taken_for_its_former_life() {
     let refused = take(&disk, &log(1, &[anew]))
         .map(|_| ())
         .expect_err("refused");
-    assert!(refused.to_string().contains("another data directory"));
+    assert!(refused.to_string().contains("a different data directory"));
 }
 
 #[test]
