@@ -28,28 +28,28 @@ use crate::statistics::Durations;
 /// Arguments of `jepsen bench`.
 #[derive(Args)]
 pub struct BenchArguments {
-    /// Length of each slice.
+    /// Duration of each measurement, in seconds.
     #[arg(long, default_value_t = 5)]
     seconds: u64,
-    /// Slices for each workload and server.
+    /// Number of measurements per workload and server.
     #[arg(long, default_value_t = 2)]
     slices: u32,
     /// Concurrent clients to measure with.
     #[arg(long, value_delimiter = ',', default_value = "1,16,64,256")]
     clients: Vec<usize>,
-    /// Leaders killed for each server.
+    /// Number of leader kills per server.
     #[arg(long, default_value_t = 3)]
     kills: u32,
-    /// Length of each value.
+    /// Size of each value, in bytes.
     #[arg(long, default_value_t = 256)]
     value_bytes: usize,
     /// Also write the report to this file.
     #[arg(long)]
     output: Option<PathBuf>,
-    /// The `holdfast` program.
+    /// Path to the `holdfast` executable.
     #[arg(long)]
     holdfast: Option<PathBuf>,
-    /// The `bao` program.
+    /// Path to the `bao` executable.
     #[arg(long)]
     openbao: Option<PathBuf>,
 }

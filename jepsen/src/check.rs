@@ -15,13 +15,13 @@ const UNREADABLE: u8 = 255;
 /// Arguments of `check`.
 #[derive(clap::Args, Debug)]
 pub struct CheckArguments {
-    /// The object that the histories are about.
+    /// Data model to check the histories against.
     #[arg(long, value_enum)]
     model: ModelName,
-    /// Wall clock for each file, in seconds.
+    /// Time limit per file, in seconds.
     #[arg(long, default_value_t = 60)]
     seconds: u64,
-    /// Search steps for each file.
+    /// Maximum search steps per file.
     #[arg(long, default_value_t = Budget::default().steps)]
     steps: u64,
     /// Histories: .jsonl (ours), .log and .txt (porcupine), .edn (knossos).

@@ -16,10 +16,11 @@ use crate::process::{Placement, Process, ServerKind, Tuning};
 /// Which servers an experiment runs.
 #[derive(Args, Clone, Debug)]
 pub struct ClusterArguments {
-    /// Which server.
+    /// Server implementation to test.
     #[arg(long, value_enum, default_value = "holdfast")]
     pub server: ServerKind,
-    /// Its program: by default the `holdfast` beside this one, or `bao` on PATH.
+    /// Server executable. Defaults to `holdfast` in this program's directory, or `bao`
+    /// on PATH.
     #[arg(long)]
     pub program: Option<PathBuf>,
     /// The servers' `performance_multiplier` (their own default if absent).
@@ -157,7 +158,7 @@ impl Cluster {
                     return Ok(position);
                 }
             }
-            bail!("no node answers as the active one")
+            bail!("no node reports being active")
         })
         .await
     }
@@ -231,7 +232,7 @@ impl Cluster {
     /// OpenBao's standbys learn of a new mount a little later.
     async fn await_mount(&self) -> anyhow::Result<()> {
         for node in &self.nodes {
-            let what = format!("{} to know the mount", node.name());
+            let what = format!("{} to see the mount", node.name());
             let mut client = api::administrator(node.address(), Some(self.token()));
             await_some(&what, FORMATION_LIMIT, async || {
                 let path = format!("/v1/{MOUNT}/formed");
@@ -289,7 +290,7 @@ async fn bring_up(node: &mut Process, shares: &[String]) -> anyhow::Result<()> {
     let address = node.address();
     // A node that has just come up may not be ready for shares yet; giving
     // them twice does no harm.
-    let what = format!("{} to take its shares", node.name());
+    let what = format!("{} to accept its key shares", node.name());
     await_some(&what, FORMATION_LIMIT, async || {
         api::unseal(address, shares).await
     })
@@ -311,7 +312,7 @@ pub async fn start_listening(node: &mut Process) -> anyhow::Result<()> {
 /// # Errors
 /// It is not within the limit.
 pub async fn await_health(node: &mut Process, wanted: &[u16]) -> anyhow::Result<()> {
-    let what = format!("{} to answer with a health of {wanted:?}", node.name());
+    let what = format!("{} to report health status {wanted:?}", node.name());
     await_some(&what, FORMATION_LIMIT, async || {
         node.check_alive()?;
         match api::health(node.address()).await {

@@ -201,7 +201,7 @@ impl std::fmt::Display for Violation {
                 found: None,
             } => write!(formatter, "acknowledged {acknowledged}, found nothing"),
             Fault::RefusedWriteApplied { found } => {
-                write!(formatter, "{found} was refused, yet it is there")
+                write!(formatter, "{found} was refused, but was stored")
             }
             Fault::ForeignValue { found } => {
                 write!(formatter, "{found} was never written to this key")

@@ -307,8 +307,8 @@ pub async fn judge(
 ) -> anyhow::Result<Verdict> {
     let counts = report.ledger.counts();
     println!(
-        "writes: {} acknowledged, {} refused, {} of unknown fate; {:.0}/s over {:.1} s; \
-         p50 {:.1} ms, p99 {:.1} ms",
+        "writes: {} acknowledged, {} refused, {} with unknown outcome; {:.0}/s over {:.1} s; p50 \
+         {:.1} ms, p99 {:.1} ms",
         counts.ok,
         counts.fail,
         counts.info,
@@ -321,7 +321,7 @@ pub async fn judge(
         println!("  {count} × {reason}");
     }
     if counts.ok == 0 {
-        bail!("no write was acknowledged: nothing to judge");
+        bail!("no write was acknowledged: nothing to check");
     }
     let begin = Instant::now();
     let ledger = Arc::new(report.ledger);
@@ -348,13 +348,13 @@ pub async fn judge(
 pub struct LoadArguments {
     #[command(flatten)]
     cluster: ClusterArguments,
-    /// Nodes of a running cluster instead of one of our own; needs --token.
+    /// Use these nodes of a running cluster instead of starting one. Requires --token.
     #[arg(long, value_delimiter = ',', requires = "token")]
     addresses: Vec<SocketAddr>,
-    /// A token of that cluster.
+    /// Token for the running cluster.
     #[arg(long)]
     token: Option<String>,
-    /// KV v1 mount of that cluster; mounted if it is not there.
+    /// KV v1 mount in the running cluster; created if missing.
     #[arg(long, default_value = MOUNT)]
     mount: String,
     /// Concurrent clients.
@@ -363,10 +363,10 @@ pub struct LoadArguments {
     /// How long to write, unless --count is given.
     #[arg(long, default_value_t = 10)]
     seconds: u64,
-    /// How many writes.
+    /// Number of writes.
     #[arg(long)]
     count: Option<u64>,
-    /// Length of each value.
+    /// Size of each value, in bytes.
     #[arg(long, default_value_t = 256)]
     value_bytes: usize,
 }

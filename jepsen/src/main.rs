@@ -41,15 +41,15 @@ enum Verdict {
 #[derive(Parser)]
 #[command(about = "Fault injection, load and checking with real processes")]
 enum Command {
-    /// Is a recorded history linearizable?
+    /// Check recorded histories for linearizability.
     Check(check::CheckArguments),
-    /// Deterministic simulations of whole clusters, one a seed.
+    /// Run deterministic cluster simulations, one per seed.
     Sim(sim::SimArguments),
-    /// Which layer of tests notices the bugs of the catalogue?
+    /// Inject the catalogued bugs and report which test layer detects each.
     Mutants(mutants::MutantsArguments),
     /// Tests every mutation of the Raft core that cargo-mutants generates.
     CargoMutants(mutants::generated::GeneratedArguments),
-    /// Everything a small cluster of production cores can do.
+    /// Model-check a small cluster running the production raft core.
     Model(model::ModelArguments),
     #[command(flatten)]
     Experiment(Experiment),
@@ -57,41 +57,41 @@ enum Command {
 
 #[derive(Subcommand)]
 enum Experiment {
-    /// Writes from many clients, then reads everything back through every node.
+    /// Write from many clients, then read everything back through every node.
     Load(load::LoadArguments),
-    /// Kills the leader again and again under load: time to the next
-    /// successful write, and no acknowledged write may be lost.
+    /// Repeatedly kill the leader under load. Measure failover time and check that no
+    /// acknowledged write is lost.
     KillLeader(scenario::kill_leader::KillLeaderArguments),
-    /// Kills all nodes at once under load, restarts and unseals them: no
-    /// acknowledged write may be lost.
+    /// Kill all nodes at once under load, then restart and unseal them. Check that no
+    /// acknowledged write is lost.
     KillAll(scenario::kill_all::KillAllArguments),
-    /// Freezes or fills the file system under the leader again and again: time
-    /// until another node takes writes. Needs root.
+    /// Repeatedly freeze or fill the leader's file system and measure failover time.
+    /// Requires root.
     StallDisk(scenario::stall_disk::StallDiskArguments),
-    /// Five nodes of which one reaches both sides, and a leader that is heard
-    /// and does not hear: time until writes go on. Needs root.
+    /// Measure recovery of five nodes from a bridge partition and from a leader that
+    /// can send but not receive. Requires root.
     Bridge(scenario::bridge::BridgeArguments),
-    /// A wiped, a removed, a copied and a restored data directory: each is
-    /// refused with its reason and remedy.
+    /// Check that wiped, removed, copied and restored data directories are rejected
+    /// with a reason and a remedy.
     Identities(scenario::identities::IdentitiesArguments),
-    /// Nodes join while the cluster is cut in two, while they are cut off, and
-    /// while its leader dies. Needs root.
+    /// Join nodes during a partition, while they are isolated, and while the leader is
+    /// killed. Requires root.
     Joins(scenario::joins::JoinsArguments),
-    /// Bits flip in every kind of file of a follower that is down: it repairs
-    /// itself or refuses, and nothing wrong is ever read.
+    /// Flip bits in each file type of a stopped follower. Check that it repairs itself
+    /// or refuses to run, and never serves corrupt data.
     BitFlips(scenario::bit_flips::BitFlipsArguments),
-    /// The power fails on all nodes at one instant, again and again: what was
-    /// answered before is there afterwards. Needs root.
+    /// Repeatedly simulate power loss on all nodes at once. Check that no acknowledged
+    /// write is lost. Requires root.
     PowerCut(scenario::power_cut::PowerCutArguments),
-    /// A follower misses many writes and several compactions, comes back,
-    /// catches up by snapshot and serves.
+    /// Check that a follower that missed several compactions catches up from a snapshot
+    /// and serves requests.
     Lag(scenario::lag::LagArguments),
-    /// A large archive is restored and saved: memory beyond the state.
+    /// Measure the memory overhead of restoring and saving a large snapshot archive.
     Archive(scenario::archive::ArchiveArguments),
-    /// Holdfast beside OpenBao: throughput, latency, recovery, memory.
+    /// Compare Holdfast with OpenBao: throughput, latency, recovery time and memory.
     Bench(bench::BenchArguments),
-    /// The log beside the device, raft-engine and okaywal; what a large state
-    /// costs.
+    /// Compare the WAL with the raw device, raft-engine and okaywal, and measure the
+    /// cost of a large state.
     Storage(storage::StorageArguments),
 }
 

@@ -15,28 +15,28 @@ use holdfast::sim::model::{self, Ending, Limits, Preset, Progress, Report};
 /// What to search, and how far.
 #[derive(Args)]
 pub struct ModelArguments {
-    /// Only these presets, e.g. `--preset election --preset fig8`.
+    /// Run only these presets, e.g. `--preset election --preset fig8`.
     #[arg(long)]
     preset: Vec<String>,
-    /// Only the presets that take seconds.
+    /// Run only the presets that take seconds.
     #[arg(long)]
     quick: bool,
-    /// Another bound for all chosen presets, e.g. `--bound crashes=2`.
+    /// Override a bound for all chosen presets, e.g. `--bound crashes=2`.
     #[arg(long, value_name = "NAME=NUMBER")]
     bound: Vec<String>,
-    /// Stop a preset after so many distinct states.
+    /// Stop a preset after this many distinct states.
     #[arg(long, default_value_t = 400_000_000)]
     states_max: usize,
-    /// Stop a preset beyond so much memory.
+    /// Stop a preset when it uses more than this many MiB.
     #[arg(long, default_value_t = 6144)]
     memory_mib: usize,
-    /// Stop a preset after so long.
+    /// Stop a preset after this many seconds.
     #[arg(long)]
     seconds: Option<u64>,
-    /// Paths of so many steps, instead of as many as each preset says.
+    /// Override each preset's maximum search depth.
     #[arg(long)]
     depth_max: Option<u32>,
-    /// Print the presets and stop.
+    /// List the presets and exit.
     #[arg(long)]
     list: bool,
 }

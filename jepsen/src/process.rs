@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, kill_process};
 /// Which server runs. Both take the same command line and configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum ServerKind {
-    /// The one under test.
+    /// The server under test.
     Holdfast,
     /// The reference: `bao server`.
     Openbao,
@@ -70,7 +70,8 @@ impl ServerKind {
         match self {
             ServerKind::Openbao => Ok(PathBuf::from("bao")),
             ServerKind::Holdfast => {
-                let harness = std::env::current_exe().context("find this program")?;
+                let harness =
+                    std::env::current_exe().context("failed to locate the holdfast executable")?;
                 let program = harness.with_file_name("holdfast");
                 if !program.is_file() {
                     bail!("{} is not built", program.display());
@@ -222,10 +223,10 @@ impl Process {
         let Some(child) = &mut self.child else {
             bail!("{} is not running", self.name);
         };
-        match child.try_wait().context("look at the process")? {
+        match child.try_wait().context("check the process status")? {
             None => Ok(()),
             Some(status) => bail!(
-                "{} ended by itself ({status}); its log ends:\n{}",
+                "{} exited unexpectedly ({status}); its log ends:\n{}",
                 self.name,
                 self.log_tail(20)
             ),
@@ -242,12 +243,12 @@ impl Process {
         };
         let deadline = Instant::now() + limit;
         loop {
-            if let Some(status) = child.try_wait().context("look at the process")? {
+            if let Some(status) = child.try_wait().context("check the process status")? {
                 self.child = None;
                 return Ok(status.code());
             }
             if deadline <= Instant::now() {
-                bail!("{} lives on after {limit:?}", self.name);
+                bail!("{} is still running after {limit:?}", self.name);
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }

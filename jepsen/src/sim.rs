@@ -19,22 +19,22 @@ pub struct SimArguments {
     /// Seeds to run, as `0..1000`.
     #[arg(long, default_value = "0..200", value_parser = parse_range)]
     seeds: std::ops::Range<u64>,
-    /// One seed instead: it is run, and shrunk if it fails.
+    /// Run a single seed, and shrink it if it fails.
     #[arg(long, conflicts_with = "seeds")]
     seed: Option<u64>,
-    /// Tell its story.
+    /// Print the event trace.
     #[arg(long, requires = "seed")]
     trace: bool,
-    /// Threads.
+    /// Number of threads.
     #[arg(long, default_value_t = 1)]
     jobs: usize,
     /// Stop after this many failing seeds.
     #[arg(long, default_value_t = 5)]
     failures: usize,
-    /// Runs that shrinking a failing seed may take; 0: it is not shrunk.
+    /// Maximum runs to spend shrinking a failing seed; 0 disables shrinking.
     #[arg(long, default_value_t = 300)]
     shrink: u64,
-    /// Marks of the coverage table that need not be hit.
+    /// Do not require coverage marks to be hit.
     #[arg(long)]
     lenient: bool,
 }

@@ -31,27 +31,26 @@ use crate::Verdict;
 /// Arguments of `jepsen storage`.
 #[derive(Args)]
 pub struct StorageArguments {
-    /// Where to write; on the device to be measured. A folder in it is made and
-    /// removed.
+    /// Directory on the device to measure. A temporary subdirectory is created in it.
     #[arg(long, default_value = ".")]
     directory: PathBuf,
-    /// Length of each slice.
+    /// Duration of each measurement, in seconds.
     #[arg(long, default_value_t = 100)]
     milliseconds: u64,
-    /// Slices for each contestant and shape.
+    /// Number of measurements per implementation and workload.
     #[arg(long, default_value_t = 60)]
     rounds: usize,
-    /// Only these parts: `appends`, `state`, `serving`; all without it.
+    /// Run only these parts: `appends`, `state`, `serving`. Defaults to all.
     #[arg(long)]
     only: Option<String>,
     /// The program built from `jepsen/peers`.
     #[arg(long, default_value = "target/peers/release/storage-peers")]
     peers: PathBuf,
-    /// Entries of the large state.
+    /// Number of entries in the large state.
     #[arg(long, default_value_t = 1_000_000)]
     entries: u64,
-    /// What the program asks itself: how long the part in `--only` of a restart
-    /// from this folder takes, in microseconds.
+    /// Internal: time the `--only` phase of a restart from this directory, in
+    /// microseconds.
     #[arg(long, hide = true)]
     restart: Option<PathBuf>,
     /// Also write the report to this file.

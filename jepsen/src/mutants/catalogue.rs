@@ -164,7 +164,7 @@ fn header(text: &str) -> anyhow::Result<BTreeMap<String, String>> {
             let field = line
                 .strip_prefix("# ")
                 .and_then(|line| line.split_once(": "));
-            let (name, value) = field.with_context(|| format!("`{line}` is no header line"))?;
+            let (name, value) = field.with_context(|| format!("`{line}` is not a header line"))?;
             fields.push((name.to_owned(), value.trim().to_owned()));
         }
     }

@@ -16,13 +16,13 @@ use super::tree::Tree;
 /// A way of testing; the order is that of their cost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, ValueEnum)]
 pub enum LayerName {
-    /// Tests beside the code, on chosen data.
+    /// Unit tests with fixed inputs.
     Unit,
-    /// Told stories, whole clusters in memory.
+    /// Scripted scenarios on in-memory clusters.
     Transcript,
-    /// Tests on drawn data against small models.
+    /// Property tests against small models.
     Proptest,
-    /// The log under a crash or a fault at every call.
+    /// WAL tests that inject a crash or fault at every disk call.
     Crash,
     /// Random walks of whole clusters in memory.
     Walk,
@@ -37,7 +37,7 @@ impl std::str::FromStr for LayerName {
 
     fn from_str(text: &str) -> anyhow::Result<Self> {
         <Self as ValueEnum>::from_str(text, false)
-            .map_err(|_| anyhow::anyhow!("`{text}` is no layer"))
+            .map_err(|_| anyhow::anyhow!("`{text}` is not a layer"))
     }
 }
 

@@ -32,16 +32,16 @@ use worker::{Scope, Worker};
 /// Arguments of `mutants`.
 #[derive(clap::Args, Debug)]
 pub struct MutantsArguments {
-    /// Only these numbers of the catalogue.
+    /// Run only the mutants with these catalogue numbers.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
-    /// Only this layer.
+    /// Run only this test layer.
     #[arg(long, value_enum)]
     layer: Option<LayerName>,
-    /// Mutants at a time, each with a tree of its own.
+    /// Number of mutants to run in parallel, each in its own source tree.
     #[arg(long, default_value_t = 1)]
     jobs: usize,
-    /// Also see what the executable specification notices alone.
+    /// Also report which mutants the executable specification detects on its own.
     #[arg(long)]
     specification: bool,
     /// Run only a slice of this many mutants, each against its expected layer.
@@ -50,16 +50,16 @@ pub struct MutantsArguments {
     /// Which slice `--rotating` runs; wraps around at the end of the catalogue.
     #[arg(long, default_value_t = 0, requires = "rotating")]
     round: usize,
-    /// Only see whether all patches fit the tree.
+    /// Only check that all patches apply.
     #[arg(long)]
     check: bool,
-    /// Write patches whose surroundings moved anew.
+    /// Regenerate patches whose context has moved.
     #[arg(long)]
     refresh: bool,
-    /// Keep the verdicts of a run of the same sources that was interrupted.
+    /// Reuse the results of an interrupted run of the same sources.
     #[arg(long)]
     resume: bool,
-    /// Also write the table of results here.
+    /// Also write the results table to this file.
     #[arg(long)]
     output: Option<PathBuf>,
 }

@@ -43,7 +43,7 @@ impl Record {
         if let Some(value) = write(row, key)
             && let Err(error) = fs::write(self.path(&row.id), value.to_string())
         {
-            eprintln!("the verdict on {} is not kept: {error}", row.id);
+            eprintln!("failed to save the result of {}: {error}", row.id);
         }
     }
 

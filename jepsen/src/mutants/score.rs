@@ -159,8 +159,9 @@ pub fn table(rows: &[Row], inapplicable: &BTreeMap<String, String>, took: Durati
         .collect();
     writeln!(
         text,
-        "\n{killed} of {} killed in {} s ({}); {} of {} in the core by the specification alone \
-         (not: {}); {} of the catalogue have no place here.",
+        "\n\
+         {killed} of {} killed in {} s ({}); {} of {} in the core by the specification alone \
+         (not: {}); {} of the catalogue do not apply.",
         rows.len(),
         took.as_secs(),
         layers.join(", "),

@@ -24,13 +24,13 @@ pub struct ArchiveArguments {
     /// Keys and values in the archive, in MB (10^6 bytes).
     #[arg(long, default_value_t = 5000)]
     megabytes: u64,
-    /// Length of each value.
+    /// Size of each value, in bytes.
     #[arg(long, default_value_t = 4096)]
     value_bytes: usize,
-    /// Nodes of the cluster; each holds all of it.
+    /// Number of nodes; each stores all the data.
     #[arg(long, default_value_t = 1)]
     nodes: usize,
-    /// Memory that a restore and a save may take beyond the state, in MB.
+    /// Maximum memory overhead of a restore or save, in MB.
     #[arg(long, default_value_t = 200)]
     extra_max: u64,
 }

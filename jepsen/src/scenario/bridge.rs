@@ -19,16 +19,16 @@ use crate::statistics::Durations;
 pub struct BridgeArguments {
     #[command(flatten)]
     cluster: ClusterArguments,
-    /// How often each partition is made.
+    /// Rounds per partition type.
     #[arg(long, default_value_t = 3)]
     rounds: u32,
     /// Concurrent load clients.
     #[arg(long, default_value_t = 10)]
     clients: usize,
-    /// All load clients together start at most this many writes a second.
+    /// Maximum writes per second across all load clients.
     #[arg(long, default_value_t = 150)]
     rate: u32,
-    /// Writes must go on within this many of the longest election timeouts.
+    /// Writes must resume within this many maximum election timeouts.
     #[arg(long, default_value_t = 12)]
     election_timeouts_max: u32,
 }
@@ -125,7 +125,7 @@ pub async fn run(arguments: BridgeArguments) -> anyhow::Result<Verdict> {
     let factor = arguments.cluster.performance_multiplier.unwrap_or(1).max(1);
     let limit = ELECTION_TIMEOUT * factor * arguments.election_timeouts_max;
     if limit < longest {
-        println!("VIOLATION writes stood still for {longest:.2?}, over {limit:.2?}");
+        println!("VIOLATION writes stalled for {longest:.2?}, over {limit:.2?}");
         return Ok(Verdict::Invalid);
     }
     Ok(verdict)

@@ -115,7 +115,7 @@ async fn copied_while_the_original_runs(
     );
     cluster.node_mut(victim).check_alive()?;
     cluster.await_caught_up().await?;
-    findings.check("the original goes on", true);
+    findings.check("the original keeps running", true);
     // It was copied before the original was started: both were start 2. The next
     // start of the copy is the higher one, and the original still answers.
     let code = run_until_it_ends(&mut copy, cluster.shares()).await?;
@@ -128,7 +128,7 @@ async fn copied_while_the_original_runs(
     findings.check_line(
         "the leader logs it",
         &cluster.node(leader).log(),
-        &["peer refused", "in use twice", "still answers"],
+        &["peer refused", "in use twice", "is still responding"],
     );
     Ok(())
 }
@@ -165,9 +165,9 @@ async fn restored_from_a_backup(
         ],
     );
     let starts = start_until_welcome(cluster, victim).await?;
-    println!("      starts of the original until all peers took it: {starts}");
+    println!("      starts of the original until all peers accepted it: {starts}");
     cluster.await_caught_up().await?;
-    findings.check("the directory with everything in it is welcome", true);
+    findings.check("the up-to-date directory is accepted", true);
     Ok(())
 }
 
@@ -209,7 +209,7 @@ async fn wiped_and_replaced(
     rename(&former, &data)?;
     start_removed(cluster, victim, findings).await?;
     findings.check_line(
-        "it says whose place it cannot take and what to do",
+        "it logs the conflicting member and the remedy",
         &cluster.node(victim).log(),
         &[
             "refused by a peer",
@@ -222,7 +222,7 @@ async fn wiped_and_replaced(
     rename(&newer, &data)?;
     cluster.restart(victim).await?;
     cluster.await_caught_up().await?;
-    findings.check("its successor is welcome", true);
+    findings.check("its successor is accepted", true);
     Ok(())
 }
 
@@ -243,7 +243,7 @@ async fn removed_while_away(
     start_removed(cluster, victim, findings).await?;
     let log = cluster.node(victim).log();
     findings.check_line(
-        "it says by what",
+        "it logs the membership that removed it",
         &log,
         &[
             "refused by a peer",
@@ -273,7 +273,7 @@ async fn removed_while_away(
     api::unseal(address, cluster.shares()).await?;
     await_health(cluster.node_mut(victim), &[429]).await?;
     cluster.await_voters().await?;
-    findings.check("it joins again, as another, when it is told to", true);
+    findings.check("it rejoins as a new incarnation on request", true);
     let removed = cluster.node(victim).data_directory().join("removed");
     let kept = fs::read_dir(removed).context("its former lives")?.count();
     findings.check("its former data is kept", kept == 1);
@@ -292,7 +292,7 @@ async fn start_removed(
     let address = node.address();
     // The last share is answered once somebody serves, which never happens.
     await_some(
-        "the shares to be taken",
+        "the key shares to be accepted",
         LIMIT,
         async || match api::health(address).await {
             Some(530) => Ok(()),
@@ -359,7 +359,7 @@ async fn start_until_welcome(cluster: &mut Cluster, victim: usize) -> anyhow::Re
         match node.await_exit(SETTLED).await {
             Ok(Some(EXIT_IDENTITY_REFUSED)) if node.log().contains("start it again then") => {}
             Ok(code) => bail!(
-                "{} ended with {code:?}:\n{}",
+                "{} exited with {code:?}:\n{}",
                 node.name(),
                 node.log_tail(10)
             ),

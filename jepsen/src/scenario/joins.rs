@@ -19,7 +19,7 @@ use crate::{Verdict, api};
 pub struct JoinsArguments {
     #[command(flatten)]
     cluster: ClusterArguments,
-    /// How often each trouble is made.
+    /// Rounds per fault type.
     #[arg(long, default_value_t = 2)]
     rounds: u32,
 }

@@ -15,17 +15,16 @@ use crate::process::Tuning;
 pub struct KillAllArguments {
     #[command(flatten)]
     cluster: ClusterArguments,
-    /// How often everything is killed.
+    /// Number of times to kill all nodes.
     #[arg(long, default_value_t = 3)]
     rounds: u32,
     /// Concurrent load clients.
     #[arg(long, default_value_t = 16)]
     clients: usize,
-    /// All load clients together start at most this many writes a second.
+    /// Maximum writes per second across all load clients.
     #[arg(long, default_value_t = 800)]
     rate: u32,
-    /// `snapshot_threshold` of the nodes: low, so that some kills meet a
-    /// snapshot being written.
+    /// `snapshot_threshold` of the nodes: low, so that some kills interrupt a snapshot.
     #[arg(long, default_value_t = 500)]
     snapshot_threshold: u32,
 }
@@ -60,7 +59,7 @@ pub async fn run(arguments: KillAllArguments) -> anyhow::Result<Verdict> {
         cluster.restart_all().await?;
         cluster.leader().await?;
         println!(
-            "round {round}: all killed; restarted, unsealed and led after {:.1} s",
+            "round {round}: all killed; restarted, unsealed and elected a leader after {:.1} s",
             begin.elapsed().as_secs_f64()
         );
         // A violation ends the experiment: later rounds could hide it.

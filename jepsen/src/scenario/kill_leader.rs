@@ -22,13 +22,13 @@ use crate::{Verdict, api};
 pub struct KillLeaderArguments {
     #[command(flatten)]
     cluster: ClusterArguments,
-    /// How often the leader is killed.
+    /// Number of times to kill the leader.
     #[arg(long, default_value_t = 10)]
     rounds: u32,
     /// Concurrent load clients.
     #[arg(long, default_value_t = 16)]
     clients: usize,
-    /// All load clients together start at most this many writes a second.
+    /// Maximum writes per second across all load clients.
     #[arg(long, default_value_t = 400)]
     rate: u32,
     /// Fail if the median recovery takes longer than this.

@@ -22,7 +22,7 @@ pub struct LagArguments {
     /// Concurrent clients.
     #[arg(long, default_value_t = 64)]
     clients: usize,
-    /// Length of each value.
+    /// Size of each value, in bytes.
     #[arg(long, default_value_t = 256)]
     value_bytes: usize,
     /// `snapshot_threshold` of the nodes; half of it is kept as `trailing_logs`.

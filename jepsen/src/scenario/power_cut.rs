@@ -29,26 +29,26 @@ use crate::process::{Placement, Tuning};
 pub struct PowerCutArguments {
     #[command(flatten)]
     cluster: ClusterArguments,
-    /// How often the power fails.
+    /// Number of power failures.
     #[arg(long, default_value_t = 100)]
     rounds: u32,
-    /// What the moments are drawn from.
+    /// Random seed for the timing of power failures.
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// Concurrent load clients.
     #[arg(long, default_value_t = 12)]
     clients: usize,
-    /// All load clients together start at most this many writes a second.
+    /// Maximum writes per second across all load clients.
     #[arg(long, default_value_t = 400)]
     rate: u32,
-    /// Length of every value. Long ones make writes that a cut may tear.
+    /// Size of each value, in bytes. Large values make torn writes possible.
     #[arg(long, default_value_t = 128)]
     value_bytes: usize,
-    /// `snapshot_threshold` of the nodes: low, so that some cuts meet a
-    /// snapshot being written.
+    /// `snapshot_threshold` of the nodes: low, so that some power failures interrupt a
+    /// snapshot.
     #[arg(long, default_value_t = 150)]
     snapshot_threshold: u32,
-    /// Way of appending (`wal_io`).
+    /// WAL I/O mode (`wal_io`).
     #[arg(long, default_value = "direct")]
     wal_io: String,
 }
@@ -104,7 +104,8 @@ pub async fn run(arguments: PowerCutArguments) -> anyhow::Result<Verdict> {
     let counts = all.counts();
     let violations = read_back(&cluster, Arc::new(all)).await?;
     println!(
-        "{} cuts: {} answered writes, {} of unknown fate, {violations} violations at the end",
+        "{} cuts: {} acknowledged writes, {} with unknown outcome, {violations} violations at \
+         the end",
         arguments.rounds, counts.ok, counts.info
     );
     cluster.check_alive()?;
@@ -146,8 +147,8 @@ async fn cut(
     let ledger = Arc::new(report.ledger);
     let violations = read_back(cluster, Arc::clone(&ledger)).await?;
     println!(
-        "after {moment:.2?}, copied in {stood:.2?}; {} answered before, {} of unknown fate; led \
-         again after {:.1} s; {violations} violations",
+        "after {moment:.2?}, copied in {stood:.2?}; {} acknowledged before, {} with unknown \
+         outcome; leader elected after {:.1} s; {violations} violations",
         counts.ok,
         counts.info,
         begin.elapsed().as_secs_f64(),

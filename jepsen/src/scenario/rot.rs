@@ -70,7 +70,7 @@ impl Target {
                 segments.push((path, blocks));
             }
         }
-        let (newest, blocks) = segments.last().context("no segment to hit")?;
+        let (newest, blocks) = segments.last().context("no segment to corrupt")?;
         let last = blocks[blocks.len() - 1];
         match self {
             Target::ClosedSegment => {

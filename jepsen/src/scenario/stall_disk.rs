@@ -23,19 +23,19 @@ use crate::statistics::Durations;
 pub struct StallDiskArguments {
     #[command(flatten)]
     cluster: ClusterArguments,
-    /// Fill the disk instead of freezing it, and at last all of them.
+    /// Fill the leader's disk instead of freezing it, and finally fill all disks.
     #[arg(long)]
     full: bool,
-    /// How often the leader's disk is frozen.
+    /// Number of times to freeze the leader's disk.
     #[arg(long, default_value_t = 5)]
     rounds: u32,
     /// Concurrent load clients.
     #[arg(long, default_value_t = 8)]
     clients: usize,
-    /// All load clients together start at most this many writes a second.
+    /// Maximum writes per second across all load clients.
     #[arg(long, default_value_t = 200)]
     rate: u32,
-    /// Fail if writes take longer than this to go on, in any round.
+    /// Fail if writes take more than this many seconds to resume in any round.
     #[arg(long, default_value_t = 20.0)]
     seconds_max: f64,
 }
@@ -89,7 +89,7 @@ pub async fn run(arguments: StallDiskArguments) -> anyhow::Result<Verdict> {
     report.ledger.merge(probes);
     let recoveries = Durations::new(recoveries);
     println!(
-        "{}: end of the leader's disk to the next successful write: {}",
+        "{}: failure of the leader's disk to the next successful write: {}",
         arguments.cluster.server.name(),
         recoveries.summary()
     );
@@ -97,7 +97,7 @@ pub async fn run(arguments: StallDiskArguments) -> anyhow::Result<Verdict> {
     let verdict = load::judge(report, &nodes, cluster.token(), MOUNT).await?;
     let longest = recoveries.quantile(1.0).as_secs_f64();
     if arguments.seconds_max < longest {
-        println!("VIOLATION writes stood still for {longest:.2} s");
+        println!("VIOLATION writes stalled for {longest:.2} s");
         return Ok(Verdict::Invalid);
     }
     if !has_stayed {
@@ -196,7 +196,7 @@ async fn leadership_stays(cluster: &Cluster, disks: &Disks) -> anyhow::Result<bo
     let prefix = "probe-all";
     let (recovery, _) = await_write(cluster.addresses(), cluster.token(), emptied, prefix).await?;
     println!(
-        "all disks full for {:.1} s: {} {}, next write {:.2} s after there was room",
+        "all disks full for {:.1} s: {} {}, next write {:.2} s after space was freed",
         (emptied - since).as_secs_f64(),
         cluster.node(leader).name(),
         if stays {

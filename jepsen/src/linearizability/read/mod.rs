@@ -17,7 +17,7 @@ use events::{Event, Kind, NilRead};
 /// Which object the caller says the history is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum ModelName {
-    /// One register (or one a key) with read, write and cas; also a mutex.
+    /// One register (or one per key) with read, write and cas; also a mutex.
     CasRegister,
     /// Strings with get, put and append.
     Kv,
