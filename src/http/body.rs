@@ -51,8 +51,8 @@ pub enum ReadError {
     Spool(#[source] std::io::Error),
     /// 507: the disk for the temporary file.
     #[error(
-        "not enough space: {bytes} bytes of the archive are to come, {free} are free on the disk, \
-         and {reserve} must stay free"
+        "not enough space: {bytes} bytes are needed for the archive, {free} are free on the \
+         disk, and {reserve} must stay free"
     )]
     NoRoom {
         /// Still to come, as far as their number was told.

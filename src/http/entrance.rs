@@ -209,8 +209,8 @@ impl Before {
         };
         let phase = opening.phase.replace('_', " ");
         let text = format!(
-            "storage is being opened ({phase}{counted}): try again later; sys/health tells how \
-             far it is"
+            "storage is being opened ({phase}{counted}): try again later; sys/health reports \
+             progress"
         );
         reply::errors(StatusCode::SERVICE_UNAVAILABLE, &[text])
     }

@@ -40,7 +40,7 @@ const AUTHORITY: &str = "v2.active";
 #[derive(Debug, thiserror::Error)]
 pub enum ForwardError {
     /// Certainly not executed: it never left.
-    #[error("forward to the active node: {reason}")]
+    #[error("failed to forward to the active node: {reason}")]
     NotSent {
         /// What was missing.
         reason: String,

@@ -199,7 +199,7 @@ fn wrap_ttl(call: &Call) -> Result<Option<Duration>, Box<Reply>> {
     let bad = |text: &str| refusal(StatusCode::BAD_REQUEST, Some(text));
     let ttl = vault::wrap_ttl(&asked).map_err(|text| bad(&text))?;
     if ttl.is_some() && header("x-vault-wrap-format").is_some_and(|format| format == "jwt") {
-        return Err(bad("replies are not wrapped in the format jwt"));
+        return Err(bad("the jwt wrap format is not supported"));
     }
     Ok(ttl)
 }

@@ -69,8 +69,11 @@ pub(super) async fn join_status(router: &Router, call: Call) -> Reply {
 
 fn parse(fields: &Fields) -> Result<JoinBody, JsonError> {
     let port = fields.unsigned("auto_join_port")?;
-    let auto_join_port = u16::try_from(port)
-        .map_err(|_| JsonError(format!("auto_join_port {port} is no port: 0 to 65535")))?;
+    let auto_join_port = u16::try_from(port).map_err(|_| {
+        JsonError(format!(
+            "invalid auto_join_port {port}: expected 0 to 65535"
+        ))
+    })?;
     Ok(JoinBody {
         auto_join_scheme: fields.string("auto_join_scheme")?,
         auto_join_port,
@@ -99,7 +102,10 @@ mod tests {
         };
         assert_eq!(parsed("8200").ok(), Some(8200));
         let refused = parsed("70000").expect_err("too large");
-        assert_eq!(refused.0, "auto_join_port 70000 is no port: 0 to 65535");
+        assert_eq!(
+            refused.0,
+            "invalid auto_join_port 70000: expected 0 to 65535"
+        );
         assert!(parsed("-1").is_err());
     }
 }

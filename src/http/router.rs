@@ -221,7 +221,7 @@ impl Router {
             Ok(reply) if reply.headers().contains_key(NOT_DONE) => None,
             Ok(reply) => Some(reply),
             Err(ForwardError::NotSent { reason }) => {
-                tracing::debug!(%reason, "request not forwarded");
+                tracing::debug!(%reason, "failed to forward request");
                 None
             }
             Err(ForwardError::Lost { .. }) if is_read(&call.method) => None,

@@ -195,7 +195,10 @@ pub async fn serve(
         .await
         .is_err()
     {
-        tracing::warn!(connections = connections.len(), "connections cut off");
+        tracing::warn!(
+            connections = connections.len(),
+            "closing connections that are still open"
+        );
     }
 }
 
@@ -207,7 +210,7 @@ async fn accept(
 ) -> std::io::Result<(Accepted, OwnedSemaphorePermit)> {
     let free = Arc::clone(slots).try_acquire_owned();
     if free.is_err() && !*is_full {
-        tracing::warn!("there are as many connections as there may be: others wait");
+        tracing::warn!("connection limit reached; new connections must wait");
     }
     *is_full = free.is_err();
     let slot = match free {

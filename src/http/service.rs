@@ -195,7 +195,7 @@ impl VaultService for Arc<Vault> {
             let vault = Arc::clone(self);
             tokio::spawn(with_client_address(client_address(), async move {
                 if let Err(error) = vault.snapshot_apply(accepted).await {
-                    tracing::error!(%error, "restore a snapshot that was accepted");
+                    tracing::error!(%error, "failed to restore the accepted snapshot");
                 }
             }));
             Ok(())

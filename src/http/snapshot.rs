@@ -121,7 +121,7 @@ fn archive_body(writer: ArchiveWriter, has_trailer: bool) -> Body {
         let mut buffered = io::BufWriter::with_capacity(PIECE_BYTES, PieceWriter(sender.clone()));
         let outcome = writer(&mut buffered).and_then(|()| buffered.flush());
         if let Err(error) = &outcome {
-            tracing::warn!(%error, "snapshot not sent to its end");
+            tracing::warn!(%error, "failed to send the complete snapshot");
         }
         // Nobody listening is one of the reasons to be here.
         let _ = sender.blocking_send(last_frame(outcome, has_trailer));
@@ -130,7 +130,7 @@ fn archive_body(writer: ArchiveWriter, has_trailer: bool) -> Body {
         let mut receiver = receiver?;
         match receiver.recv().await {
             // A writer that is gone without its last word did not finish.
-            None => Some((Err("the snapshot broke off".into()), None)),
+            None => Some((Err("the snapshot stream was interrupted".into()), None)),
             Some(Ok(frame)) if frame.data_ref().is_some_and(Bytes::is_empty) => None,
             Some(Ok(frame)) if frame.is_trailers() => Some((Ok(frame), None)),
             Some(Ok(frame)) => Some((Ok(frame), Some(receiver))),
@@ -159,7 +159,7 @@ impl Write for PieceWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0
             .blocking_send(Ok(Frame::data(Bytes::copy_from_slice(bytes))))
-            .map_err(|_| io::Error::new(io::ErrorKind::BrokenPipe, "the client went away"))?;
+            .map_err(|_| io::Error::new(io::ErrorKind::BrokenPipe, "the client disconnected"))?;
         Ok(bytes.len())
     }
 
@@ -244,7 +244,7 @@ async fn restore(router: &Router, call: Call, arrival: &Arrival, force: bool) ->
     }
 }
 
-const SECOND: &str = "another snapshot is being sent to this node, which is in no cluster";
+const SECOND: &str = "another snapshot is being uploaded to this uninitialized node";
 
 /// From then on no stranger may send anything.
 async fn until_initialized(router: &Router) {
@@ -322,7 +322,7 @@ pub(super) async fn pass_through(router: &Router, call: Call) -> Reply {
         return router.redirect_to_active(&call.uri).await;
     }
     if let Err(error) = router.connect_to_active().await {
-        tracing::debug!(%error, "snapshot not forwarded");
+        tracing::debug!(%error, "failed to forward snapshot");
         return errors::reply(&VaultError::NoActiveNode, Spelling::Logical);
     }
     let request = forward::request(&call.method, &call.uri, &call.headers, call.body);

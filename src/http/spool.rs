@@ -115,7 +115,7 @@ mod tests {
         let spool = Spool::over(Arc::new(Scratch::within(data.path(), || u64::MAX)));
         let refused = spool.take(full("archive"), PAUSE_MAX).await.unwrap_err();
         let text = refused.to_string();
-        let start = "not enough space: 7 bytes of the archive are to come, ";
+        let start = "not enough space: 7 bytes are needed for the archive, ";
         assert!(text.starts_with(start), "{text}");
     }
 }

@@ -124,7 +124,7 @@ async fn methods_and_paths_as_recorded() {
             "GET /v1/kv1/a",
             "X-Vault-Wrap-TTL: 60\r\nX-Vault-Wrap-Format: jwt\r\n",
             400,
-            "replies are not wrapped in the format jwt",
+            "the jwt wrap format is not supported",
         ),
         ("GET /v1/sys/health?standbycode=abc", "", 400, ""),
     ] {

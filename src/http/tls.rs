@@ -87,7 +87,7 @@ impl TlsOptions {
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// A file that cannot be read or holds no PEM of that kind.
-    #[error("read {what} from {}: {reason}", path.display())]
+    #[error("failed to read {what} from {}: {reason}", path.display())]
     File {
         /// Certificate or key.
         what: &'static str,
@@ -97,7 +97,7 @@ pub enum TlsError {
         reason: String,
     },
     /// Certificate and key do not fit, or an authority is unusable.
-    #[error("set up TLS with {}: {reason}", path.display())]
+    #[error("failed to set up TLS with {}: {reason}", path.display())]
     Refused {
         /// The certificate file.
         path: PathBuf,
@@ -211,7 +211,7 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
         .and_then(Iterator::collect::<Result<Vec<_>, _>>)
         .map_err(|error| failed(error.to_string()))?;
     if certificates.is_empty() {
-        return Err(failed("no certificate in it".into()));
+        return Err(failed("the file contains no certificate".into()));
     }
     Ok(certificates)
 }

@@ -94,15 +94,15 @@ impl Refusal {
     fn reply(&self) -> Reply {
         let (status, text) = match self {
             Self::Elsewhere(received) => {
-                let text = format!("{received} bytes are there: send what follows");
+                let text = format!("{received} bytes were received: resume from that offset");
                 (StatusCode::CONFLICT, text)
             }
             Self::TooMany => {
-                let text = format!("{UPLOADS_MAX} other uploads are under way");
+                let text = format!("{UPLOADS_MAX} other uploads are in progress");
                 (StatusCode::SERVICE_UNAVAILABLE, text)
             }
             Self::Lent => {
-                let text = "another request reads this upload at present";
+                let text = "another request is reading this upload";
                 (StatusCode::CONFLICT, text.to_owned())
             }
             Self::Unread(error) => return errors::unread(error),
@@ -338,7 +338,7 @@ pub(super) async fn serve(router: &Router, call: Call, arrival: &Arrival, id: &s
     }
     if id.len() != ID_DIGITS || !id.bytes().all(|digit| digit.is_ascii_hexdigit()) {
         return refuse(&format!(
-            "the id of an upload has {ID_DIGITS} hexadecimal digits"
+            "an upload id must have {ID_DIGITS} hexadecimal digits"
         ));
     }
     let id = id.to_ascii_lowercase();
@@ -350,7 +350,7 @@ pub(super) async fn serve(router: &Router, call: Call, arrival: &Arrival, id: &s
     }
     let query = urlencoded::query(call.uri.query().unwrap_or_default());
     let Some(offset) = query.get("offset").and_then(|text| text.parse().ok()) else {
-        return refuse("offset must say at which byte of the archive the body begins");
+        return refuse("offset must be the byte position of the body within the archive");
     };
     let mut body = call.body;
     let appended = router
@@ -402,7 +402,7 @@ pub(super) async fn archive(
     let lent = router.uploads.lend(&id.to_ascii_lowercase()).await;
     let lent = lent.map_err(|refusal| Box::new(refusal.reply()))?;
     lent.ok_or_else(|| {
-        let text = "there is no such upload: its time is over, or another node has become active";
+        let text = "there is no such upload: it expired, or another node has become active";
         Box::new(refuse(text))
     })
 }

@@ -119,9 +119,9 @@ impl<'a> Fields<'a> {
         let Some(Value::Object(fields)) = self.raw(name) else {
             let texts = self.texts(name)?;
             let pairs = texts.iter().map(|text| {
-                let (key, value) = text.split_once('=').ok_or_else(|| {
-                    invalid(name, "expected an object, or pairs written as name=text")
-                })?;
+                let (key, value) = text
+                    .split_once('=')
+                    .ok_or_else(|| invalid(name, "expected an object or key=value pairs"))?;
                 Ok((key.to_owned(), value.to_owned()))
             });
             let pairs: BTreeMap<_, _> = pairs.collect::<Result<_, VaultError>>()?;

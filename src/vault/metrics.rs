@@ -67,17 +67,17 @@ impl Vault {
         let mut metrics: Vec<Metric> = [
             (
                 "vault.raft_storage.stats.term",
-                "The raft term: each election begins another.",
+                "Current raft term.",
                 status.term,
             ),
             (
                 "vault.raft_storage.stats.commit_index",
-                "The last entry known to be committed.",
+                "Index of the last entry known to be committed.",
                 status.commit_index,
             ),
             (
                 "vault.raft_storage.stats.applied_index",
-                "The last entry applied.",
+                "Index of the last applied entry.",
                 status.applied_index,
             ),
             (
@@ -106,7 +106,7 @@ impl Vault {
             metrics.extend(lag.milliseconds.map(|milliseconds| {
                 Metric::gauge(
                     "holdfast.standby.lag_ms",
-                    "Milliseconds since the state here was known to be the leader's.",
+                    "Milliseconds since this node's state was last known to match the leader's.",
                     milliseconds as f64,
                 )
             }));
@@ -133,7 +133,8 @@ impl Vault {
             ),
             Metric::new(
                 "vault.raft.leader.lastContact",
-                "Milliseconds since the leader last heard of a member, looked at twice a second.",
+                "Milliseconds since the leader's last contact with a member, sampled twice a \
+                 second.",
                 contact,
             ),
         ];
@@ -159,14 +160,14 @@ impl Vault {
             let behind = status.commit_index.saturating_sub(*match_index);
             let behind = Metric::gauge(
                 "vault.raft_storage.follower.applied_index_delta",
-                "Committed entries that this member has not got yet.",
+                "Committed entries not yet replicated to this member.",
                 behind as f64,
             );
             metrics.push(behind.of("peer_id", id));
             metrics.extend(silence.map(|milliseconds| {
                 let silence = Metric::gauge(
                     "vault.raft_storage.follower.last_heartbeat_ms",
-                    "Milliseconds since the leader last heard of this member.",
+                    "Milliseconds since the leader's last contact with this member.",
                     milliseconds as f64,
                 );
                 silence.of("peer_id", id)

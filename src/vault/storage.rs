@@ -248,7 +248,8 @@ impl Vault {
             return;
         }
         if let Err(error) = self.backend.commit(Transaction::default()).await {
-            tracing::warn!(%error, "until the next write a restarted node may ask for the former keys");
+            tracing::warn!(%error, "failed to persist the commit index; until the next write, a \
+                 restarted node may require the old unseal keys");
         }
     }
 

@@ -96,7 +96,7 @@ def test_second_and_foreign_snapshots_are_refused(cluster, fresh_cluster, tmp_pa
     foreign = saved(stranger.nodes[0], stranger.root_token, tmp_path).read_bytes()
     refused = node.request("POST", LOADED, token, data=foreign)
     assert refused.status_code == 400
-    assert "not of this cluster" in refused.text
+    assert "not from this cluster" in refused.text
     assert node.request("POST", LOADED, token, data=foreign[:100]).status_code == 500
     assert node.request("POST", LOADED, None, data=foreign).status_code == 403
 
@@ -104,7 +104,7 @@ def test_second_and_foreign_snapshots_are_refused(cluster, fresh_cluster, tmp_pa
     snapshot = load(node, token, archive)
     second = cluster.standbys()[0].request("POST", LOADED, token, data=archive.read_bytes())
     assert second.status_code == 400
-    assert "a snapshot is loaded already" in second.text
+    assert "a snapshot is already loaded" in second.text
     unload(node, token, snapshot)
 
 

@@ -91,7 +91,7 @@ def test_token_of_disaster_recovery_is_refused_with_its_meaning(fresh_cluster, t
         for path in ("remove-peer", "autopilot/configuration"):
             arguments = ("write", f"sys/storage/raft/{path}", f"server_id={standby.name}", field)
             refused = Bao(standby, token).run(*arguments, code=2)
-            assert "this cluster is none: authenticate with a token instead" in refused
+            assert "this cluster is not one: authenticate with a token instead" in refused
             assert "of-another-cluster" not in refused
     assert standby.name in cluster.servers()
 

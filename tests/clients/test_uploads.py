@@ -90,8 +90,8 @@ def test_parts_are_taken_at_their_place_only(cluster):
         assert upload("GET", name, 200) == 0
         assert upload("POST", f"{name}?offset=0", 200, data=b"no arch") == 7
         assert upload("PUT", f"{name}?offset=7", 200, data=b"ive") == 10
-        assert "10 bytes are there" in upload("POST", f"{name}?offset=7", 409, data=b"ive")
-        assert "offset must say" in upload("POST", name, 400, data=b"x")
+        assert "10 bytes were received" in upload("POST", f"{name}?offset=7", 409, data=b"ive")
+        assert "offset must be" in upload("POST", name, 400, data=b"x")
         assert "32 hexadecimal digits" in upload("GET", "a", 400)
         for errors in ("failed to decompress snapshot", "there is no such upload"):
             refused = node.request("POST", f"sys/storage/raft/snapshot?upload={name}", token)

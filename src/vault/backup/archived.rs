@@ -100,7 +100,7 @@ impl Archived {
         }
         if let Some(path) = missing.first() {
             return Err(VaultError::BadRequest(format!(
-                "refused: the snapshot holds no {path}, nobody could unseal it"
+                "refused: the snapshot has no {path}, so it could not be unsealed"
             )));
         }
         Ok(Self {
@@ -229,7 +229,7 @@ impl Reader for OpeningEntries {
 fn refused(error: ArchiveError) -> VaultError {
     match error {
         ArchiveError::SealedSums { ref reason } => {
-            tracing::warn!(%reason, "open the snapshot's sealed sums");
+            tracing::warn!(%reason, "failed to verify the snapshot's sealed checksums");
             VaultError::BadRequest(error.to_string())
         }
         error => VaultError::Internal(error.to_string()),
@@ -237,5 +237,5 @@ fn refused(error: ArchiveError) -> VaultError {
 }
 
 fn unreadable(error: io::Error) -> VaultError {
-    VaultError::Internal(format!("read spooled snapshot: {error}"))
+    VaultError::Internal(format!("failed to read spooled snapshot: {error}"))
 }

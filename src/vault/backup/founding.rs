@@ -56,8 +56,9 @@ impl Vault {
     pub(in crate::vault) async fn needs_no_cluster(&self) -> Result<(), VaultError> {
         if let Some(leader) = self.awaited_leader() {
             return bad(format!(
-                "this node waits for the unseal keys of the cluster of {leader}, to join it: \
-                 restart it to found another, without a retry_join stanza that leads there"
+                "this node is waiting for unseal keys to join the cluster of {leader}: to \
+                 initialize a new cluster, restart it without a retry_join stanza for that \
+                 cluster"
             ));
         }
         if self.initialized().await {
@@ -66,8 +67,8 @@ impl Vault {
         self.needs_raft_storage()?;
         if self.backend.cluster_id().is_some() {
             return bad(
-                "the data directory was prepared for a cluster that this node was to join: use an \
-                 empty one to found another",
+                "the data directory was prepared for joining a cluster: use an empty one to \
+                 initialize a new cluster",
             );
         }
         Ok(())
@@ -117,7 +118,9 @@ impl Vault {
         let _guard = self.lifecycle.lock().await;
         self.needs_no_cluster().await?;
         self.backend.found(*random_bytes(), entries).await?;
-        tracing::info!("founded a cluster from a snapshot: unseal it with the snapshot's keys");
+        tracing::info!(
+            "bootstrapped a cluster from a snapshot: unseal it with the snapshot's keys"
+        );
         Ok(())
     }
 
@@ -175,9 +178,9 @@ impl Vault {
                 match seen {
                     Seen::Member(address, MemberSeal::Unsealed) => {
                         return bad(format!(
-                            "{address}, which a retry_join stanza leads to, is in a cluster \
-                             already: give this node the unseal keys of that cluster to join it, \
-                             or remove the stanza to found another"
+                            "retry_join target {address} is already in a cluster: unseal this \
+                             node with that cluster's keys to join it, or remove the stanza to \
+                             initialize a new cluster"
                         ));
                     }
                     Seen::Member(address, MemberSeal::Sealed) => others.sealed.push(address),
@@ -199,9 +202,9 @@ impl Vault {
     fn refuse_unless_first(&self, expected: usize, others: Others) -> Result<(), VaultError> {
         if let Some(address) = others.sealed.first() {
             return bad(format!(
-                "{address}, which a retry_join stanza leads to, is in a cluster already, and \
-                 sealed: unseal it, and this server joins; or remove the stanza and \
-                 bootstrap_expect to found another"
+                "retry_join target {address} is already in a cluster, and sealed: unseal it so \
+                 that this server can join, or remove the stanza and bootstrap_expect to \
+                 initialize a new cluster"
             ));
         }
         let mut newcomers = others.newcomers;
@@ -221,7 +224,8 @@ impl Vault {
         }
         match newcomers.first_key_value() {
             Some((first, address)) if *first != own => bad(format!(
-                "of the servers that expect each other, {first} founds the cluster: ask {address}"
+                "with bootstrap_expect, {first} bootstraps the cluster: send the request to \
+                 {address}"
             )),
             _ => Ok(()),
         }
@@ -252,7 +256,11 @@ async fn seen_by(api: Arc<dyn LeaderApi>, stanza: JoinTarget, own: Option<Origin
     let targets = match tokio::time::timeout(FIND_MAX, found(Arc::clone(&api), stanza)).await {
         Ok(Ok(targets)) => targets,
         Ok(Err(failure)) => return vec![Seen::Nothing(told(failure).1)],
-        Err(_) => return vec![Seen::Nothing("auto_join found nobody in time".to_owned())],
+        Err(_) => {
+            return vec![Seen::Nothing(
+                "auto_join timed out before finding a server".to_owned(),
+            )];
+        }
     };
     let mut looks = Vec::new();
     for target in &targets {

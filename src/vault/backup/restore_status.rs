@@ -116,7 +116,7 @@ impl RestoreTrace {
             return Ok(());
         }
         Err(VaultError::BadRequest(
-            "a restore is under way: sys/storage/raft/restore/status tells how far it is"
+            "a restore is in progress: sys/storage/raft/restore/status reports its status"
                 .to_owned(),
         ))
     }
@@ -184,7 +184,7 @@ impl RestoreTurn {
 impl Drop for RestoreTurn {
     fn drop(&mut self) {
         if !self.has_ended {
-            let error = VaultError::Internal("the restore was broken off".to_owned());
+            let error = VaultError::Internal("the restore was interrupted".to_owned());
             lock(&self.trace).end(Some(&error));
         }
     }
@@ -206,7 +206,7 @@ mod tests {
         assert!(RestoreTurn::take(&trace, FORCED).is_err());
         assert_eq!(lock(&trace).json()["force"], false);
         drop(turn);
-        assert_eq!(lock(&trace).json()["error"], "the restore was broken off");
+        assert_eq!(lock(&trace).json()["error"], "the restore was interrupted");
         RestoreTurn::take(&trace, FORCED).unwrap().end(None);
         assert_eq!(lock(&trace).json()["phase"], "done");
     }

@@ -31,8 +31,8 @@ pub enum ScratchError {
     File(#[source] io::Error),
     /// The disk is too full.
     #[error(
-        "not enough space: {bytes} bytes are to come, {free} are free on the disk, \
-         and {reserve} must stay free"
+        "not enough space: {bytes} bytes are needed, {free} are free on the disk, and {reserve} \
+         must stay free"
     )]
     NoRoom {
         /// To be written.
@@ -61,7 +61,7 @@ impl Scratch {
         match fs::remove_dir_all(&folder) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 let folder = folder.display();
-                tracing::warn!(%error, %folder, "left uploads are not removed");
+                tracing::warn!(%error, %folder, "failed to remove leftover uploads");
             }
             _ => {}
         }

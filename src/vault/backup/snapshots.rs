@@ -326,7 +326,7 @@ impl Vault {
             Err(OpenError::WrongRootKey) => Ok((archived, None)),
             // It would neither open nor seal the node.
             Err(OpenError::Other(error)) => Err(VaultError::BadRequest(format!(
-                "refused to restore: nobody could open the state: {error}"
+                "refused to restore: the restored data could not be decrypted: {error}"
             ))),
         }
     }
@@ -422,14 +422,14 @@ pub(in crate::vault) async fn verified_archive(
 /// Who keeps the root key elsewhere could never unseal it here.
 fn check_seal(config: &[u8]) -> Result<(), VaultError> {
     let refuse = |why: &str| {
-        let text = format!("refused to restore: nobody could unseal it here: {why}");
+        let text = format!("refused to restore: Holdfast could not unseal the snapshot: {why}");
         Err(VaultError::BadRequest(text))
     };
     match SealConfig::parse(config) {
         // Old clusters leave it out.
         Some(config) if config.kind == SHAMIR || config.kind.is_empty() => Ok(()),
-        Some(config) => refuse(&format!("its seal is {:?}, not Shamir's", config.kind)),
-        None => refuse("the configuration of its seal makes no sense"),
+        Some(config) => refuse(&format!("its seal type is {:?}, not shamir", config.kind)),
+        None => refuse("its seal configuration is invalid"),
     }
 }
 
@@ -454,9 +454,9 @@ mod seal_tests {
             assert!(check_seal(sound.as_bytes()).is_ok(), "{sound}");
         }
         for (unsound, says) in [
-            (config("awskms", 1), "its seal is \"awskms\""),
-            (config("shamir", 4), "makes no sense"),
-            ("{}".to_owned(), "makes no sense"),
+            (config("awskms", 1), "its seal type is \"awskms\""),
+            (config("shamir", 4), "configuration is invalid"),
+            ("{}".to_owned(), "configuration is invalid"),
         ] {
             let refused = check_seal(unsound.as_bytes()).unwrap_err().to_string();
             assert!(refused.contains(says), "{refused}");

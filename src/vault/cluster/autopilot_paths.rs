@@ -51,7 +51,7 @@ impl Vault {
             Some(stored) => {
                 let json = session.decrypt(AUTOPILOT, &stored)?;
                 let config = parse(&json).unwrap_or_else(|| {
-                    tracing::warn!("the stored autopilot configuration makes no sense: kept back");
+                    tracing::warn!("ignoring invalid stored autopilot configuration");
                     self.backend.autopilot()
                 });
                 Ok((config, Some(stored)))
@@ -107,7 +107,7 @@ impl Vault {
         }
         match self.autopilot_config(session).await {
             Ok((config, _)) => self.backend.set_autopilot(config),
-            Err(error) => tracing::warn!(%error, "read the autopilot configuration"),
+            Err(error) => tracing::warn!(%error, "failed to read the autopilot configuration"),
         }
     }
 }

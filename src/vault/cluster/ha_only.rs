@@ -108,7 +108,7 @@ impl Vault {
         let (opened, peer_keys) = self.open_local(keys.unseal_key.clone()).await?;
         self.backend.set_tls_keyring(peer_keys)?;
         self.opened(opened);
-        tracing::info!("the raft cluster of this node has its first keyring");
+        tracing::info!("created the raft cluster's first TLS keyring");
         Ok(())
     }
 
@@ -189,7 +189,9 @@ impl Vault {
         }
         match self.write_leader(keys).await {
             Ok(()) => lock(&self.active_state).advertised = Some(seen.term),
-            Err(error) => tracing::warn!(%error, "tell others by storage where this node is"),
+            Err(error) => {
+                tracing::warn!(%error, "failed to advertise this node's address in storage")
+            }
         }
     }
 

@@ -114,7 +114,7 @@ impl Vault {
             return Ok(false);
         }
         let Ok(_permit) = self.joins.try_acquire() else {
-            return Err(VaultError::TooMany("too many requests to join at once"));
+            return Err(VaultError::TooMany("too many concurrent join requests"));
         };
         lock(&self.join_trace).non_voter = body.non_voter;
         if role == RaftRole::Election {
@@ -172,7 +172,7 @@ impl Vault {
             }
             let joined = self.join_by_storage(targets, non_voter).await;
             if let Err(error) = &joined {
-                tracing::warn!(%error, "join the raft cluster of this storage");
+                tracing::warn!(%error, "failed to join the raft cluster of this storage");
             }
             return joined.is_ok();
         }
@@ -209,13 +209,13 @@ impl Vault {
             // pushed aside by somebody else.
             let leader = shown(&held.from.leader_api_addr);
             return bad(format!(
-                "failed to join raft cluster: this node holds a challenge of {leader} already: \
-                 give it the unseal keys, or restart it to join another"
+                "failed to join raft cluster: this node already holds a challenge from {leader}: \
+                 provide the unseal keys, or restart it to join another cluster"
             ));
         }
         tracing::info!(
             leader = shown(&challenge.from.leader_api_addr),
-            "holding a join challenge"
+            "received a join challenge"
         );
         state.join = Some(HeldJoin {
             seal_config: challenge.seal_config,
@@ -263,7 +263,7 @@ impl Vault {
             let joined = vault.complete_join(&unseal_key, held.clone()).await;
             vault.end_join(&held);
             if let Err(error) = &joined {
-                tracing::warn!(%error, "join raft cluster");
+                tracing::warn!(%error, "failed to join raft cluster");
             }
             joined
         });
@@ -315,8 +315,8 @@ impl Vault {
             return Ok(());
         }
         bad(
-            "this node was removed from a cluster that has other unseal keys, or had when it was \
-             removed: to join with these, start it with an empty data directory",
+            "this node was removed from a cluster that had different unseal keys at the time: to \
+             join with these keys, start it with an empty data directory",
         )
     }
 
@@ -374,7 +374,7 @@ impl Vault {
         let reply = self.parts.leader_api.put(&held.from, ANSWER_PATH, body);
         let granted = match reply.await {
             Ok(reply) => grant(unseal_key, &reply, claim.incarnation).ok_or_else(|| {
-                let text = "unexpected reply to the answer".to_owned();
+                let text = "unexpected response to the challenge answer".to_owned();
                 (JoinFailure::Protocol, text)
             }),
             Err(error) => Err(told((JoinFailure::of(&error), error.to_string()))),
@@ -459,7 +459,7 @@ impl HeldJoin {
 }
 
 const NO_CHALLENGE_THIS: &str =
-    "what it sent is sealed with this cluster's key and is no challenge";
+    "the server sent data that is encrypted with this cluster's key but is not a join challenge";
 
 /// Why a challenge is not answered.
 enum Unanswered {
@@ -478,7 +478,7 @@ fn open_challenge(unseal_key: &UnsealKey, sealed: &[u8]) -> Result<Answer, Unans
 }
 
 fn given_up<T>() -> Result<T, VaultError> {
-    Err(VaultError::Internal(format!("{NO_ANSWER}: given up")))
+    Err(VaultError::Internal(format!("{NO_ANSWER}: join canceled")))
 }
 
 impl JoinBody {

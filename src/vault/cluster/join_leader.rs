@@ -79,7 +79,7 @@ impl Vault {
         tracing::info!(
             node_id = joiner.node_id,
             address = joiner.cluster_address,
-            "peer joins"
+            "peer is joining"
         );
         self.backend.admit(joiner).await?;
         let cluster_id = self.backend.cluster_id().ok_or_else(|| {
@@ -87,7 +87,7 @@ impl Vault {
         })?;
         let (membership_index, servers) = self.backend.committed_servers().await?;
         if !servers.iter().any(|server| server.node_id == name) {
-            let text = format!("{name:?} was removed while it joined: let it ask again");
+            let text = format!("{name:?} was removed while joining: retry the join");
             return Err(VaultError::Internal(text));
         }
         // Read only now: from its admission on a rotation waits for the joiner.
@@ -151,7 +151,7 @@ impl Vault {
             return bad("invalid answer given");
         }
         let Some(incarnation) = incarnation else {
-            return bad("no incarnation provided: the joiner runs another program");
+            return bad("no incarnation provided: the joining node is not a Holdfast server");
         };
         Ok(JoinRequest {
             node_id: server_id.to_owned(),

@@ -113,7 +113,7 @@ impl Vault {
             Err(reasons) => reasons,
         };
         if reasons.is_empty() {
-            reasons.push("no address but this node's own".to_owned());
+            reasons.push("found only this node's own address".to_owned());
         }
         let error = format!("{NO_CHALLENGE}: {}", reasons.join("; "));
         tracing::warn!("{error}");

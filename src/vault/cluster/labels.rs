@@ -26,7 +26,7 @@ impl Vault {
         match tokio::time::timeout(KEPT_WITHIN, keeping).await {
             // Late is not lost: it is looked at again.
             Ok(Ok(())) | Err(_) => {}
-            Ok(Err(error)) => tracing::debug!(%error, "keep what the members say of themselves"),
+            Ok(Err(error)) => tracing::debug!(%error, "failed to store member labels"),
         }
     }
 

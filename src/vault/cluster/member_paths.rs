@@ -167,7 +167,7 @@ impl Vault {
             let target = |server: &&ServerHealth| server.node_id == ask.server_id;
             let target = health.servers.iter().find(target);
             if target.is_some_and(|server| HERE_WITHIN <= server.last_contact) {
-                let objection = format!("server {} does not answer", ask.server_id);
+                let objection = format!("server {} is not responding", ask.server_id);
                 told["allowed"] = Value::Bool(false);
                 told["objection"] = Value::String(objection);
             }
@@ -187,7 +187,7 @@ fn refused<T>(wish: MemberWish, objection: &str) -> Result<T, VaultError> {
     match wish {
         MemberWish::Promote => bad(objection),
         MemberWish::Remove | MemberWish::Demote => {
-            bad(format!("{objection}; set force to do it all the same"))
+            bad(format!("{objection}; set force to proceed anyway"))
         }
     }
 }
@@ -204,8 +204,8 @@ pub(in crate::vault) fn refuse_dr_operation_token(request: &Request) -> Result<(
         None | Some(Value::Null) => Ok(()),
         Some(Value::String(text)) if text.is_empty() => Ok(()),
         Some(_) => bad(
-            "dr_operation_token is for disaster recovery secondaries, and this cluster is none: \
-             authenticate with a token instead",
+            "dr_operation_token is for disaster recovery secondaries, and this cluster is not \
+             one: authenticate with a token instead",
         ),
     }
 }

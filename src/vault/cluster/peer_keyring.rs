@@ -65,7 +65,7 @@ pub(in crate::vault) async fn watch(vault: Weak<Vault>) {
         }
         if let Err(error) = vault.follow_peer_keyring(&unsealed).await {
             // Another cluster's storage, most likely: the vault is about to seal.
-            tracing::debug!(%error, "follow the raft TLS keyring");
+            tracing::debug!(%error, "failed to refresh the raft TLS keyring");
         }
     }
 }
@@ -171,8 +171,8 @@ impl Vault {
         if step != Step::Offer && !behind.is_empty() {
             tracing::warn!(
                 members = behind.join(", "),
-                "the rotation of the raft TLS key goes on without members that do not follow: \
-                 they ask for the keyring when they are back"
+                "continuing raft TLS key rotation without lagging members; they will request the \
+                 keyring when they reconnect"
             );
         }
         self.take_step(session, stored, step).await.map(drop)
@@ -214,7 +214,7 @@ impl Vault {
                 "{}",
                 match step {
                     Step::Offer => "raft TLS: a new key is offered to the members",
-                    Step::Activate => "raft TLS: members call each other with the new key",
+                    Step::Activate => "raft TLS: members now connect with the new key",
                     Step::Retire => "raft TLS: only the new key is accepted",
                 }
             );

@@ -61,7 +61,7 @@ impl Reading {
         if BELIEVED_AFTER <= at.saturating_duration_since(since) {
             tracing::warn!(
                 seconds = difference.as_secs(),
-                "the system's clock was set anew: tokens end by it from now on"
+                "the system clock changed; token expiry now follows the new time"
             );
             return believed;
         }

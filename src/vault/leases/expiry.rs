@@ -114,7 +114,7 @@ pub(in crate::vault) async fn watch(vault: Weak<Vault>) {
             vault.expiry.begin_anew();
         } else if let Err(error) = vault.end_what_is_due().await {
             // Sealed, or another node is active: it will find the same.
-            tracing::debug!(%error, "end tokens that are due");
+            tracing::debug!(%error, "failed to revoke expired tokens");
         }
     }
 }
@@ -148,7 +148,7 @@ impl Vault {
             for key in &ended {
                 let name = name_of(key).into_iter().collect();
                 if let Err(error) = self.revoke_trees(name, true).await {
-                    tracing::warn!(%error, "end a token that is due");
+                    tracing::warn!(%error, "failed to revoke expired token; will retry");
                     let later = (self.clock.now() + PAUSE, key.clone());
                     self.expiry.add([later].into_iter());
                 }
@@ -217,7 +217,7 @@ impl Vault {
                 None
             }
             Err(error) => {
-                tracing::warn!(%error, "read a lease");
+                tracing::warn!(%error, "failed to read a lease");
                 self.expiry.add([(now + PAUSE, key)].into_iter());
                 None
             }

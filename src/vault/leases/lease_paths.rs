@@ -141,7 +141,7 @@ async fn revoke(call: Call) -> Result<(), VaultError> {
                 .revoke_trees(name_of(&id).into_iter().collect(), false)
                 .await
         }
-        (_, Some(_)) => bad("only leases of tokens can be revoked here"),
+        (_, Some(_)) => bad("only token leases can be revoked"),
         (_, None) => Ok(()),
     }
 }

@@ -114,7 +114,7 @@ impl Vault {
                 self.forget_upgrades(&unsealed, reader.as_ref()).await;
                 self.advertise(seen, &unsealed).await;
             }
-            Err(error) => tracing::warn!(%error, "check of the keyring in storage"),
+            Err(error) => tracing::warn!(%error, "failed to check the keyring in storage"),
         }
     }
 
@@ -257,7 +257,7 @@ impl Vault {
         if self.is_active() {
             let handed_over = tokio::time::timeout(HAND_OVER_WITHIN, self.backend.step_down());
             if let Ok(Err(error)) = handed_over.await {
-                tracing::info!(%error, "seal without handing over leadership");
+                tracing::info!(%error, "sealing without transferring leadership");
             }
         }
         self.close_barrier();

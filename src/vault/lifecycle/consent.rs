@@ -156,7 +156,7 @@ impl Vault {
 /// While what enough shares were given for is being done. No others count, and
 /// nobody can cancel it: that would deny what may be done already.
 pub(in crate::vault) fn refuse_while_done<T>() -> Result<T, VaultError> {
-    bad("enough key shares were given already: wait for what comes of it")
+    bad("enough key shares were already provided: wait for the result")
 }
 
 /// Why what enough shares were given for was not done. After other refusals
@@ -165,7 +165,7 @@ pub(in crate::vault) fn refuse_while_done<T>() -> Result<T, VaultError> {
 pub(in crate::vault) fn once_more(error: VaultError) -> VaultError {
     match error {
         VaultError::BadRequest(_) => error,
-        error => VaultError::BadRequest(format!("{error}: give the key shares again")),
+        error => VaultError::BadRequest(format!("{error}: provide the key shares again")),
     }
 }
 
@@ -187,9 +187,9 @@ pub(in crate::vault) async fn must_open_seal(
     let opened = UnsealKey::from_slice(combined).and_then(|key| key.open_root_key(stored));
     let error = match opened {
         Ok(root_key) if root_key == *session.unsealed.barrier.keyring().root_key() => return Ok(()),
-        Ok(_) => "it is not the one in use".to_owned(),
+        Ok(_) => "the root key does not match the one in use".to_owned(),
         Err(error) => error.to_string(),
     };
-    tracing::warn!("enough key shares were given, and they do not open the seal");
+    tracing::warn!("the key share threshold was reached, but the combined key is invalid");
     bad(format!("{refusal}: {error}"))
 }

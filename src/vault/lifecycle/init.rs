@@ -34,7 +34,7 @@ impl Vault {
         let config = seal_config(&request)?;
         self.may_init().await?;
         let _turn = self.init_turn.try_lock().map_err(|_| {
-            VaultError::TooMany("another request to initialize this node is under way")
+            VaultError::TooMany("another request to initialize this node is in progress")
         })?;
         // Anybody may ask, and it takes a while: shares and joins do not wait for it.
         self.refuse_beside_a_cluster().await?;
@@ -91,7 +91,9 @@ impl Vault {
         batch.put(AUTOPILOT, &encode(&self.autopilot_initial));
         let peer_keyring = Zeroizing::new((self.parts.generate_peer_keyring)());
         if peer_keyring.is_empty() {
-            return Err(VaultError::Internal("generate peer TLS keyring".to_owned()));
+            return Err(VaultError::Internal(
+                "failed to generate peer TLS keyring".to_owned(),
+            ));
         }
         batch.put(PEER_KEYRING, &peer_keyring);
         Ok(())

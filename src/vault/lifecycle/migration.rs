@@ -39,17 +39,18 @@ pub async fn refuse_migrating(backend: &dyn Backend) -> Result<(), VaultError> {
         return Ok(());
     }
     let text = match serde_json::from_slice(&stored) {
-        Err(_) => format!("{MIGRATION} in storage holds something else than a migration"),
+        Err(_) => format!("{MIGRATION} in storage is not a valid migration marker"),
         Ok(Mark {
             start,
             copy: Some(Copy { source, copied }),
         }) => format!(
-            "this storage is an unfinished copy of {source} (begun {start}, {copied} keys so far): \
-             start `holdfast operator migrate` again, or empty it"
+            "this storage is an unfinished copy of {source} (started {start}, {copied} keys so \
+             far): run `holdfast operator migrate` again, or empty it"
         ),
         Ok(Mark { start, copy: None }) => format!(
-            "storage migration in progress (started: {start}): no server opens its source until it \
-             has ended. If it was given up, `holdfast operator migrate -reset` takes the lock away"
+            "storage migration in progress (started: {start}): servers cannot use the source \
+             until it completes. If it was abandoned, `holdfast operator migrate -reset` \
+             releases the lock"
         ),
     };
     Err(VaultError::Internal(text))

@@ -24,13 +24,13 @@ use crate::vault::storage::{Batch, Committed, SUCCESSION, Session};
 use crate::vault::{InitRequest, Request, Response, Vault, VaultError, lock, object};
 
 /// Of new shares that may be the only ones, or may be none.
-const UNKNOWN: &str = "nobody knows whether the new keys are in force: keep them and the old ones, \
-                       and try which unseal a node";
+const UNKNOWN: &str = "the new keys may or may not be in effect: keep both the new and the old \
+     keys, and test which set unseals a node";
 
 /// Also to who gives the last share a second time, the first answer being lost.
-const NOT_IN_PROGRESS: &str = "no rotation in progress: if enough of the new keys were given back, \
-                               they may be in force; keep them and the old ones, and try which \
-                               unseal a node";
+const NOT_IN_PROGRESS: &str = "no rotation in progress: if enough new keys were submitted for \
+     verification, they may be in effect; keep both the new and the old keys, and test which set \
+     unseals a node";
 
 /// A wrapped reply lies behind the barrier, which only the shares in it would open.
 const NOT_WRAPPED: &str = "new unseal keys are wrapped only with require_verification: if the \
@@ -303,7 +303,7 @@ impl Vault {
         let mut consents = lock(&self.consents);
         let rotation = consents.rotation.as_mut();
         let Some(rotation) = rotation.filter(|now| now.consent.nonce() == nonce) else {
-            return bad("the rotation is over: this node is no longer active");
+            return bad("the rotation was canceled: this node is no longer active");
         };
         let unverified = Unverified {
             unseal_key,

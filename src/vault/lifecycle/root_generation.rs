@@ -143,7 +143,7 @@ impl Vault {
     ) -> Result<Response, VaultError> {
         let fields = Fields::of(request.body.as_ref());
         if !fields.text("pgp_key")?.is_empty() {
-            return bad("pgp_key is not supported: give an otp, or neither");
+            return bad("pgp_key is not supported: provide an otp, or neither");
         }
         let mut one_time_password = Zeroizing::new(fields.text("otp")?);
         let is_chosen = !one_time_password.is_empty();
@@ -170,7 +170,7 @@ impl Vault {
                 is_being_made: false,
             });
         }
-        tracing::info!("somebody asks the holders of key shares for another root token");
+        tracing::info!("root token generation started");
         self.root_generation_status(session, &told).await
     }
 
@@ -239,14 +239,15 @@ impl Vault {
                        keys: invalid key: failed to decrypt keys from storage";
         must_open_seal(session, combined, refusal).await?;
         let salt = tokens::salt(session).await?;
-        let salt = salt.ok_or_else(|| VaultError::Internal("no salt of tokens".to_owned()))?;
+        let salt =
+            salt.ok_or_else(|| VaultError::Internal("the token salt is missing".to_owned()))?;
         let mut batch = session.batch();
         // The shares are those of this keyring.
         batch.expect(KEYRING_PATH, Some(&session.unsealed.keyring_stored));
         let token = tokens::put_root_token(&mut batch, &salt);
         match self.commit(batch).await? {
             Committed::Applied => {
-                tracing::info!("the holders of key shares made another root token");
+                tracing::info!("root token generation finished");
                 Ok(token)
             }
             Committed::Conflict => bad(KEYRING_CHANGED),

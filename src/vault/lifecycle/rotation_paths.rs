@@ -23,7 +23,7 @@ const UPGRADES_KEPT_FOR: Duration = Duration::from_secs(120);
 
 /// Somebody else replaced a key while shares were given.
 pub(in crate::vault) const KEYRING_CHANGED: &str =
-    "the keyring was changed meanwhile: give the shares again";
+    "the keyring changed during the operation: provide the key shares again";
 
 pub(in crate::vault) fn routes() -> Vec<Route> {
     vec![

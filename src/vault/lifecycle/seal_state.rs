@@ -359,7 +359,7 @@ impl Vault {
 fn replaced_meanwhile() -> VaultError {
     // Nothing was done yet: whoever asks again gets the new picture.
     VaultError::Physical(PhysicalError::Unavailable {
-        reason: "storage was replaced under this request".to_owned(),
+        reason: "storage was replaced during this request".to_owned(),
     })
 }
 

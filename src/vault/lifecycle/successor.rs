@@ -123,7 +123,7 @@ impl Vault {
             return false;
         };
         tracing::warn!(
-            "storage was replaced by another cluster's while this node was away: sealing; \
+            "storage was replaced by another cluster's while this node was offline: sealing; \
              unseal with the keys of the restored snapshot"
         );
         self.close_barrier();
@@ -146,7 +146,7 @@ impl Vault {
         if !successor.is_opened_by(&unseal_key) {
             return bad(
                 "invalid key: a snapshot of another cluster was restored while this node was \
-                 away: unseal it with the keys of that cluster",
+                 offline: unseal it with the keys of that cluster",
             );
         }
         let keys = self.keys_to_ask_with(&unseal_key);
@@ -181,7 +181,7 @@ impl Vault {
             error => error,
         };
         if let Err(error) = &opened {
-            tracing::warn!(%error, "open the restored storage");
+            tracing::warn!(%error, "failed to open the restored storage");
             self.backend.stop().await;
         }
         opened

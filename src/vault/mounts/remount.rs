@@ -99,8 +99,8 @@ impl Vault {
                     && let Err(error) = self.revoke_again(source).await
                 {
                     response.warnings.push(format!(
-                        "the mount was moved, but tokens made meanwhile may live on: {error}; \
-                         revoke them with sys/leases/revoke-prefix/{source}"
+                        "the mount was moved, but tokens created during the move may still be \
+                         valid: {error}; revoke them with sys/leases/revoke-prefix/{source}"
                     ));
                 }
                 Ok(Some(response))

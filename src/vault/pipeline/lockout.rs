@@ -151,7 +151,7 @@ impl Vault {
         tracing::warn!(
             mount = mount.entry.path(),
             name,
-            "too many wrong passwords: locked out"
+            "user locked out after too many failed logins"
         );
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         let now = format!("{}\n", now.unwrap_or_default().as_secs());

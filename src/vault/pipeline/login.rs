@@ -31,7 +31,7 @@ impl Default for Logins {
 impl Logins {
     /// Waits until another login may run.
     pub(super) async fn admit(&self) -> Result<SemaphorePermit<'_>, VaultError> {
-        const TOO_MANY: VaultError = VaultError::TooMany("too many logins at once: try again");
+        const TOO_MANY: VaultError = VaultError::TooMany("too many concurrent logins: try again");
         let _place = self.waiting.try_acquire().map_err(|_| TOO_MANY)?;
         self.running.acquire().await.map_err(|_| TOO_MANY)
     }

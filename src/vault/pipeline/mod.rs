@@ -153,9 +153,7 @@ impl Vault {
         }
         let is_from_snapshot = is_about_snapshot(request);
         if is_from_snapshot && !target.is_recoverable() {
-            return bad(
-                "only secrets of the key/value engine, version 1, are in a loaded snapshot",
-            );
+            return bad("a loaded snapshot serves only KV version 1 secrets");
         }
         let (route, params) = target.route(&request.path)?;
         let call = Call {
@@ -186,7 +184,9 @@ impl Vault {
 fn reply_lost(request: &Request, error: VaultError) -> VaultError {
     let is_read = [Method::Read, Method::List].contains(&request.method);
     match !is_read && is_for_others(&error) {
-        true => VaultError::Internal(format!("done, but the reply is lost: {error}")),
+        true => VaultError::Internal(format!(
+            "the operation succeeded, but its response was lost: {error}"
+        )),
         false => error,
     }
 }

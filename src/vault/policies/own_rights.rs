@@ -101,7 +101,7 @@ fn paths_of(body: Option<&Map<String, Value>>) -> Result<Vec<String>, VaultError
         paths = given("path");
     }
     if PATHS_BYTES_MAX < paths.iter().map(String::len).sum() {
-        return bad(format!("paths take more than {PATHS_BYTES_MAX} bytes"));
+        return bad(format!("paths exceed {PATHS_BYTES_MAX} bytes"));
     }
     match paths.len() {
         0 => bad("paths must be supplied"),

@@ -264,7 +264,7 @@ fn check_version(
         _ => None,
     };
     match given {
-        None => bad("cas must be a version, or -1 for a policy that is not there yet"),
+        None => bad("cas must be a version, or -1 for a policy that does not exist yet"),
         Some(-1) if version == 0 => Ok(()),
         Some(-1) => bad("check-and-set parameter set to -1 on existing entry"),
         Some(given) if given == version => Ok(()),
@@ -292,7 +292,7 @@ fn expiration(
         }
     };
     match expires {
-        None => bad("expiration must be a time as in RFC 3339, or seconds since 1970"),
+        None => bad("expiration must be an RFC 3339 time or Unix time in seconds"),
         Some(expires) if expires <= now => {
             bad("refusing to update policy as expiration time has already elapsed")
         }

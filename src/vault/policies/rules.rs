@@ -356,14 +356,14 @@ fn parameters(node: &Node) -> Result<Vec<(String, Vec<Value>)>, String> {
 fn text(node: &Node) -> Result<String, String> {
     match &node.data {
         Data::Text(text) | Data::Number(text) => Ok(text.clone()),
-        _ => Err(format!("expected a text in quotes on line {}", node.line)),
+        _ => Err(format!("expected a quoted string on line {}", node.line)),
     }
 }
 
 fn texts(node: &Node) -> Result<Vec<String>, String> {
     match &node.data {
         Data::List(nodes) => nodes.iter().map(text).collect(),
-        _ => Err(format!("expected a list of texts on line {}", node.line)),
+        _ => Err(format!("expected a list of strings on line {}", node.line)),
     }
 }
 

@@ -76,7 +76,7 @@ async fn random(call: Call) -> Result<Response, VaultError> {
     };
     let mut bytes = vec![0; usize::try_from(count).unwrap_or_default()];
     if rand::fill(&mut bytes).is_err() {
-        let text = "the system gives no random bytes";
+        let text = "failed to read random bytes from the operating system";
         return Err(VaultError::Internal(text.to_owned()));
     }
     let mut response = data(object(json!({"random_bytes": encode(&bytes)})));

@@ -273,7 +273,7 @@ impl Vault {
             }
         }
         Err(VaultError::Internal(
-            "storage changed while the reply was wrapped: it is lost".to_owned(),
+            "storage changed while wrapping the response: the response is lost".to_owned(),
         ))
     }
 }

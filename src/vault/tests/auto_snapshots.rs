@@ -248,7 +248,7 @@ async fn snapshots_are_loaded_only_from_where_their_schedule_stores_them() {
     for url in ["", "https://elsewhere/b/backups/x.snap"] {
         let refused = load(url).await.unwrap_err();
         assert!(
-            text_starts(&refused, "url must be that of a snapshot in "),
+            text_starts(&refused, "url must point to a snapshot in "),
             "{refused}"
         );
     }
@@ -282,6 +282,6 @@ async fn one_schedule_loads_by_itself() {
     let second = node.call(Method::Update, &other, Some(config)).await;
     assert_eq!(
         text(second.unwrap_err()),
-        "autoload_enabled is set for nightly already"
+        "autoload_enabled is already set for nightly"
     );
 }

@@ -177,7 +177,7 @@ async fn one_cluster_at_a_time_is_founded() {
     });
     for refused in [second, begun, joined.await.map(drop)] {
         let refused = text(refused.unwrap_err());
-        assert!(refused.starts_with("a restore is under way"), "{refused}");
+        assert!(refused.starts_with("a restore is in progress"), "{refused}");
     }
     vault.snapshot_apply(accepted).await.unwrap();
     assert!(matches!(
@@ -207,7 +207,7 @@ async fn archive_founds_no_cluster_beside_a_living_one() {
         vault.snapshot_restore(None, again(&archive), true).await,
     ] {
         let refused = text(refused.unwrap_err());
-        assert!(refused.contains("which a retry_join stanza leads to"));
+        assert!(refused.contains("retry_join target"));
     }
     // Nothing is left of it: the members being gone, it may.
     assert!(!vault.initialized().await);
@@ -337,5 +337,8 @@ async fn cluster_that_discovery_finds_late_is_found() {
     let vault = Vault::with_parts(InMemory::new("node2"), VaultOptions::default(), parts);
     *lock(&vault.join_stanzas) = vec![discovering("slow")];
     let refused = text(init(&vault).await.err().expect("there would be two"));
-    assert!(refused.starts_with("http://node1:8200, which"), "{refused}");
+    assert!(
+        refused.starts_with("retry_join target http://node1:8200 is"),
+        "{refused}"
+    );
 }

@@ -108,7 +108,7 @@ async fn join_names_each_targets_reason() {
             "http://nowhere:8200: connection refused",
         ),
         ("", "must provide leader address or auto-join metadata"),
-        ("http://node2:8200", "no address but this node's own"),
+        ("http://node2:8200", "found only this node's own address"),
     ];
     for (address, reason) in cases {
         let error = joiner.join(body_for(address)).await.unwrap_err();
@@ -490,8 +490,8 @@ async fn root_key_that_passes_for_a_challenge_is_not_answered() {
     let refused = joiner.unseal(key(&share)).await.unwrap_err();
     assert_eq!(
         text(refused),
-        "failed to send answer to raft leader node: http://evil:8200: what it sent is sealed \
-         with this cluster's key and is no challenge"
+        "failed to send answer to raft leader node: http://evil:8200: the server sent data that \
+         is encrypted with this cluster's key but is not a join challenge"
     );
     assert_eq!(*lock(&impostor.proofs), Vec::<Vec<u8>>::new());
     // Another leader may be tried.
@@ -528,7 +528,7 @@ async fn sealing_ends_a_join_that_asks_an_impostor_anew() {
     joiner.seal(None).await.unwrap();
     assert_eq!(phase(&joiner).await, "waiting_for_shares");
     let ended = unsealing.await.unwrap().unwrap_err();
-    assert!(text(ended).ends_with("given up"));
+    assert!(text(ended).ends_with("join canceled"));
     assert_eq!(joiner.seal_status().await.progress, 0);
     assert_eq!(lock(&impostor.proofs).len(), 1);
 }
@@ -559,7 +559,9 @@ async fn challenge_held_is_not_replaced_by_another_leaders() {
     let first = || body_for("http://node1:8200");
     assert!(joiner.join(first()).await.unwrap());
     let refused = joiner.join(body_for("http://other:8200")).await;
-    assert!(text(refused.unwrap_err()).contains("holds a challenge of http://node1:8200 already"));
+    assert!(
+        text(refused.unwrap_err()).contains("already holds a challenge from http://node1:8200")
+    );
     let status = joiner.seal_status().await;
     assert_eq!((status.threshold, status.shares), (2, 3));
     // The same leader's may be renewed.
@@ -607,7 +609,10 @@ async fn no_cluster_is_founded_beside_the_one_that_stanzas_lead_to() {
     let lifecycle = founder.lifecycle.lock().await;
     let refused = text(init().await.err().expect("there would be two"));
     drop(lifecycle);
-    assert!(refused.starts_with("http://node1:8200, which"), "{refused}");
+    assert!(
+        refused.starts_with("retry_join target http://node1:8200 is"),
+        "{refused}"
+    );
     assert!(!founder.initialized().await);
     // Sealed, absent, or the node itself: none of them is a cluster at work.
     leader.vault.seal(Some(&leader.root_token)).await.unwrap();
@@ -651,7 +656,10 @@ async fn of_servers_that_expect_each_other_one_founds_the_cluster() {
     let first = start("node1");
     for later in [&second, &third] {
         let refused = init(later).await.unwrap_err();
-        assert!(refused.ends_with("node1 founds the cluster: ask http://node1:8200"));
+        assert!(
+            refused
+                .ends_with("node1 bootstraps the cluster: send the request to http://node1:8200")
+        );
         assert!(matches!(
             later.may_found().await,
             Err(VaultError::BadRequest(_))
@@ -661,8 +669,14 @@ async fn of_servers_that_expect_each_other_one_founds_the_cluster() {
     // Sealed it is a member all the same, however many others are new.
     let _fourth = start("node4");
     let refused = init(&second).await.unwrap_err();
-    assert!(refused.starts_with("http://node1:8200, which"), "{refused}");
-    assert!(refused.contains("already, and sealed"), "{refused}");
+    assert!(
+        refused.starts_with("retry_join target http://node1:8200 is"),
+        "{refused}"
+    );
+    assert!(
+        refused.contains("already in a cluster, and sealed"),
+        "{refused}"
+    );
 }
 
 type SetField = fn(&mut JoinBody, String);

@@ -128,13 +128,13 @@ async fn what_cannot_be_recovered_is_refused_by_reason() {
     let id = node.loaded(archive).await;
     let recover = [("recover_snapshot_id", id.as_str())];
     for (path, source, text) in [
-        ("other/x", "", "a mount that was made after it"),
+        ("other/x", "", "a mount created after the snapshot"),
         ("kv/never", "", "the snapshot holds no such secret"),
         ("kv/app/", "", "not a folder"),
-        ("kv/new", "other/x", "within its mount only"),
-        ("kv/new", "nowhere/x", "within its mount only"),
-        ("sys/mounts/kv", "", "only secrets of the key/value engine"),
-        ("cubbyhole/x", "", "only secrets of the key/value engine"),
+        ("kv/new", "other/x", "only be recovered within its mount"),
+        ("kv/new", "nowhere/x", "only be recovered within its mount"),
+        ("sys/mounts/kv", "", "only KV version 1 secrets"),
+        ("cubbyhole/x", "", "only KV version 1 secrets"),
     ] {
         let query = [recover[0], ("recover_source_path", source)];
         let refused = refusal(node.with_query(Method::Recover, path, &query).await);
@@ -167,7 +167,7 @@ async fn one_is_loaded_at_a_time_until_it_is_unloaded() {
     let second = node.load(again.try_clone().unwrap()).await;
     assert_eq!(
         refusal(second),
-        "a snapshot is loaded already: unload it first"
+        "a snapshot is already loaded: unload it first"
     );
 
     let path = format!("{LOADED}/{id}");
@@ -181,7 +181,7 @@ async fn one_is_loaded_at_a_time_until_it_is_unloaded() {
 async fn archive_of_others_is_refused_and_leaves_room_for_the_next() {
     let node = with_secrets().await;
     let foreign = node.load(spooled(ARCHIVE)).await;
-    let text = "the snapshot is not of this cluster: its keys do not lead to it";
+    let text = "the snapshot is not from this cluster: this cluster's keys cannot decrypt it";
     assert_eq!(refusal(foreign), text);
     let garbage = node.load(spooled(b"garbage")).await;
     assert!(matches!(garbage, Err(VaultError::Internal(_))));

@@ -166,8 +166,7 @@ async fn restore_refuses_what_it_should_and_changes_nothing() {
     nothing.prepare().unwrap().write_to(&mut archive).unwrap();
     assert_eq!(
         text(restore(&archive, true).await),
-        "refused: the snapshot holds no core/hsm/barrier-unseal-keys, nobody could \
-         unseal it"
+        "refused: the snapshot has no core/hsm/barrier-unseal-keys, so it could not be unsealed"
     );
     for token in [None, Some("s.bogus")] {
         let refused = node

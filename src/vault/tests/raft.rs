@@ -332,7 +332,7 @@ async fn disaster_recovery_token_is_refused_with_its_meaning() {
             let request = request(Method::Update, &path, token, body);
             let refused = text(node.vault.handle(request).await.unwrap_err());
             assert!(
-                refused.contains("this cluster is none"),
+                refused.contains("this cluster is not one"),
                 "{path}: {refused}"
             );
         }

@@ -66,7 +66,7 @@ async fn one_restore_at_a_time_and_no_new_peer_key_beside_it() {
     let rotated = node.call(Method::Update, rotate, None).await.map(drop);
     for refused in [second, rotated] {
         assert!(matches!(&refused, Err(VaultError::BadRequest(_))));
-        assert!(text(refused.unwrap_err()).starts_with("a restore is under way"));
+        assert!(text(refused.unwrap_err()).starts_with("a restore is in progress"));
     }
     // The one that was refused has left no trace.
     let status = node.read("sys/storage/raft/restore/status").await.unwrap();

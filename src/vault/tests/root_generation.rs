@@ -133,14 +133,14 @@ async fn token_that_may_have_been_made_takes_the_shares_again() {
         let third = give(&node, nonce, &node.shares[2]).await.unwrap_err();
         let canceled = node.call(Method::Delete, ATTEMPT, None).await;
         for refused in [third, text(canceled.unwrap_err())] {
-            assert!(refused.starts_with("enough key shares were given already"));
+            assert!(refused.starts_with("enough key shares were already provided"));
         }
         *commit = Some(outcome_unknown());
         drop(commit);
     };
     let (last, ()) = tokio::join!(give(&node, nonce, &node.shares[1]), meanwhile);
     let lost = last.unwrap_err();
-    assert!(lost.ends_with("give the key shares again"), "{lost}");
+    assert!(lost.ends_with("provide the key shares again"), "{lost}");
 
     give(&node, nonce, &node.shares[2]).await.unwrap();
     let last = give(&node, nonce, &node.shares[1]).await.unwrap();

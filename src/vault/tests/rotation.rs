@@ -158,7 +158,7 @@ async fn new_shares_to_be_verified_are_in_force_once_enough_came_back() {
     assert_ne!(replaced.unwrap().unwrap(), stored);
     // Who did not get that answer asks again.
     let late = give(&node, "verify", &again["nonce"], &new[0]).await;
-    assert!(late.unwrap_err().contains("may be in force"));
+    assert!(late.unwrap_err().contains("may be in effect"));
 
     node.vault.seal(Some(&node.root_token)).await.unwrap();
     for share in &new[1..] {
@@ -197,7 +197,7 @@ async fn new_shares_that_may_be_in_force_are_told_with_a_warning() {
         let third = give(&node, "update", nonce, &old[2]).await.unwrap_err();
         let canceled = node.call(Method::Delete, init, None).await;
         for refused in [third, text(canceled.unwrap_err())] {
-            assert!(refused.starts_with("enough key shares were given already"));
+            assert!(refused.starts_with("enough key shares were already provided"));
         }
         *commit = Some(outcome_unknown());
         drop(commit);
@@ -206,7 +206,7 @@ async fn new_shares_that_may_be_in_force_are_told_with_a_warning() {
     let last = node.call(Method::Update, update, Some(body));
     let (last, ()) = tokio::join!(last, meanwhile);
     let last = last.unwrap();
-    assert!(last.warnings[0].starts_with("nobody knows whether the new keys are in force"));
+    assert!(last.warnings[0].starts_with("the new keys may or may not be in effect"));
 
     node.vault.seal(Some(&node.root_token)).await.unwrap();
     let new = &last.data.unwrap()["keys_base64"][0];
@@ -223,7 +223,7 @@ async fn what_waits_for_shares_ends_when_others_turn_out_to_be_in_force() {
     give(&node, "verify", &nonce, &new[0]).await.unwrap();
     *node.backend.next_commit().await = Some(outcome_unknown());
     let lost = give(&node, "verify", &nonce, &new[1]).await.unwrap_err();
-    assert!(lost.starts_with("nobody knows whether the new keys are in force"));
+    assert!(lost.starts_with("the new keys may or may not be in effect"));
     // The next look at the storage tells.
     assert_eq!(node.read(attempt).await.unwrap()["started"], false);
     assert_eq!(status(&node).await["started"], false);

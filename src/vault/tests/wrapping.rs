@@ -178,5 +178,7 @@ async fn change_whose_reply_is_lost_is_not_called_undone() {
     };
     let (created, ()) = tokio::join!(node.vault.handle(request), no_leader);
     let error = created.unwrap_err();
-    assert!(matches!(&error, VaultError::Internal(text) if text.starts_with("done, but")));
+    assert!(
+        matches!(&error, VaultError::Internal(text) if text.starts_with("the operation succeeded, but"))
+    );
 }

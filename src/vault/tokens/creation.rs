@@ -190,7 +190,8 @@ async fn has_its_family(session: &Session, token: &Token) -> Result<bool, VaultE
         generations += 1;
         if GENERATIONS_MAX < generations {
             return bad(format!(
-                "more than {GENERATIONS_MAX} generations of tokens: create an orphan instead"
+                "the token hierarchy is deeper than {GENERATIONS_MAX} levels: create an orphan \
+                 instead"
             ));
         }
         let parent = find_named(session, &name_of(&salt, entry.parent.as_str())).await?;
@@ -208,7 +209,7 @@ fn check_size(entry: &TokenEntry) -> Result<(), VaultError> {
     const BYTES_MAX: usize = 256 << 10;
     if BYTES_MAX < entry.to_json().len() {
         return bad(format!(
-            "policies, meta and display_name of a token take more than {BYTES_MAX} bytes"
+            "policies, meta and display_name of a token exceed {BYTES_MAX} bytes"
         ));
     }
     Ok(())

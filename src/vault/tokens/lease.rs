@@ -33,8 +33,8 @@ impl Serialize for Moment {
 impl<'de> Deserialize<'de> for Moment {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
-        let time = Timestamp::parse(&text)
-            .ok_or_else(|| serde::de::Error::custom("a time that is none"))?;
+        let time =
+            Timestamp::parse(&text).ok_or_else(|| serde::de::Error::custom("invalid timestamp"))?;
         let seconds = u64::try_from(time.seconds).ok();
         let since_epoch = seconds.map(|seconds| Duration::new(seconds, time.nanoseconds));
         let time = since_epoch.and_then(|since| SystemTime::UNIX_EPOCH.checked_add(since));

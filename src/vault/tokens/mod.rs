@@ -509,7 +509,7 @@ pub(super) async fn salt(session: &Session) -> Result<Option<Arc<Zeroizing<Strin
 /// The salt that every unsealed vault has.
 async fn present_salt(session: &Session) -> Result<Arc<Zeroizing<String>>, VaultError> {
     let salt = salt(session).await?;
-    salt.ok_or_else(|| VaultError::Internal("no salt of tokens".to_owned()))
+    salt.ok_or_else(|| VaultError::Internal("the token salt is missing".to_owned()))
 }
 
 #[cfg(test)]

@@ -45,7 +45,7 @@ impl Vault {
             return bad("batch tokens cannot be renewed");
         }
         if token.entry.num_uses < 0 {
-            return bad("the token was used for the last time: it cannot be renewed");
+            return bad("the token has no uses left: it cannot be renewed");
         }
         let Some((mut lease, stored)) = lease::read(session, token).await? else {
             return bad("invalid lease ID");

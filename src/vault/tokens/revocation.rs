@@ -70,7 +70,7 @@ impl Vault {
         match self.end_marked(marked).await {
             // Tried again elsewhere, the request would be refused for its token.
             Err(error) if is_own && is_for_others(&error) => Err(VaultError::Internal(format!(
-                "the token is revoked; the next active node revokes those that it made: {error}"
+                "the token is revoked; the next active node will revoke its child tokens: {error}"
             ))),
             ended => ended.map(|()| Response::default()),
         }

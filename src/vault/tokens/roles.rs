@@ -251,7 +251,7 @@ impl Role {
         if system_max < max.unsigned_abs() {
             warnings.push(format!(
                 "Given explicit max TTL of {max} is greater than system/mount allowed value of \
-                 {system_max} seconds; the lesser one counts"
+                 {system_max} seconds; the lesser value applies"
             ));
         }
         self.change_kind(fields)?;

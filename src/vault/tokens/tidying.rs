@@ -17,8 +17,8 @@ impl Vault {
                     return;
                 };
                 match vault.tidy().await {
-                    Ok(count) => tracing::info!(count, "tidied entries of tokens that were gone"),
-                    Err(error) => tracing::warn!(%error, "tidy entries of tokens"),
+                    Ok(count) => tracing::info!(count, "tidied entries of deleted tokens"),
+                    Err(error) => tracing::warn!(%error, "failed to tidy token entries"),
                 }
             });
         }

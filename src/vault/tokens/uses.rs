@@ -46,7 +46,7 @@ impl Visitor {
     pub(in crate::vault) fn failure(&self, error: VaultError) -> VaultError {
         match self.is_counted && is_for_others(&error) {
             true => VaultError::Internal(format!(
-                "a use of the token was counted, and nothing was done for it: {error}"
+                "a token use was consumed, but the request was not executed: {error}"
             )),
             false => error,
         }

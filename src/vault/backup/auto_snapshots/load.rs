@@ -46,7 +46,7 @@ impl Vault {
                 let file = file.to_owned();
                 self.load_stored_snapshot(depot, file, origin)
             }
-            _ => bad(format!("url must be that of a snapshot in {place}")),
+            _ => bad(format!("url must point to a snapshot in {place}")),
         }
     }
 
@@ -68,10 +68,10 @@ impl Vault {
             Ok(Some((config, origin))) => {
                 *last = Some((Instant::now(), origin.url.clone()));
                 if let Err(error) = self.load_from(&config, origin) {
-                    tracing::warn!(%error, "newest automated snapshot not loaded");
+                    tracing::warn!(%error, "failed to load the newest automated snapshot");
                 }
             }
-            Err(error) => tracing::debug!(%error, "look for a snapshot to load"),
+            Err(error) => tracing::debug!(%error, "failed to look for a snapshot to load"),
         }
     }
 

@@ -108,13 +108,13 @@ impl Vault {
             };
             let errors = Metric::gauge(
                 "holdfast.autosnapshots.consecutive_errors",
-                "Attempts of this schedule that have failed since the last good one.",
+                "Consecutive failed snapshot attempts for this schedule.",
                 f64::from(record.consecutive_errors()),
             );
             let success = record.last_success().map(|seconds| {
                 Metric::gauge(
                     "vault.autosnapshots.last.success.time",
-                    "When this schedule last stored a snapshot, in seconds since 1970.",
+                    "Unix time of this schedule's last successful snapshot, in seconds.",
                     seconds as f64,
                 )
             });
@@ -136,14 +136,14 @@ impl Vault {
         let path = format!("{CONFIGS}{name}");
         if present.is_none() && CONFIGS_MAX <= session.reader.list(CONFIGS).await?.len() {
             return bad(format!(
-                "there are {CONFIGS_MAX} configurations: no more are taken"
+                "the limit of {CONFIGS_MAX} configurations is reached: delete one first"
             ));
         }
         if config.autoload_enabled
             && let Some((other, _)) = loads_by_itself(session).await?
             && other != name
         {
-            return bad(format!("autoload_enabled is set for {other} already"));
+            return bad(format!("autoload_enabled is already set for {other}"));
         }
         let mut batch = session.batch();
         batch.expect(&path, present.as_ref().map(|(_, stored)| &**stored));

@@ -35,7 +35,7 @@ pub(in crate::vault) async fn watch(vault: Weak<Vault>) {
         match vault.snapshot_due().await {
             Ok(None) => {}
             Ok(Some(name)) => vault.take_while_active(&name).await,
-            Err(error) => tracing::debug!(%error, "read the schedules of snapshots"),
+            Err(error) => tracing::debug!(%error, "failed to read snapshot schedules"),
         }
         vault.load_newest(&mut last_loaded).await;
     }
@@ -80,7 +80,7 @@ impl Vault {
             }
         };
         if let Err(error) = outcome {
-            tracing::warn!(name, %error, "automated snapshot not recorded");
+            tracing::warn!(name, %error, "failed to record automated snapshot status");
         }
     }
 
@@ -156,7 +156,7 @@ impl Vault {
             match depot.remove(&snapshot.name).await {
                 Ok(()) => gone.push(snapshot.name),
                 Err(error) => {
-                    tracing::warn!(name, %error, "old snapshot not removed");
+                    tracing::warn!(name, %error, "failed to remove old snapshot");
                     retention_error = error.to_string();
                 }
             }
@@ -213,7 +213,7 @@ async fn store(
     let prepared = tokio::task::spawn_blocking(move || source.prepare()).await;
     let Ok(Ok(prepared)) = prepared else {
         return Err(DepotError::Settings(
-            "the archive could not be made".to_owned(),
+            "failed to create the archive".to_owned(),
         ));
     };
     let PreparedSnapshot { bytes, sha256, .. } = prepared;
@@ -248,7 +248,7 @@ fn verify(
         return Err(format!("{} bytes instead of {bytes}", input.bytes));
     }
     if input.sha256.finish().as_ref() != sha256 {
-        return Err("its SHA-256 is not that of what was written".to_owned());
+        return Err("its SHA-256 does not match the data written".to_owned());
     }
     Ok(())
 }

@@ -58,7 +58,7 @@ impl Entries {
         for entry in entries {
             let (key, value) = entry?;
             if last_key.is_some_and(|last| key <= last) {
-                return Err(invalid("the entries are not in the order of their keys"));
+                return Err(invalid("the entries are not sorted by key"));
             }
             if block_ends <= bytes {
                 blocks.push(Block {
@@ -199,7 +199,7 @@ impl<'a> Iterator for Records<'a> {
                 self.0 = rest;
                 Ok(record)
             }
-            None => Err(invalid("the file of the loaded snapshot is damaged")),
+            None => Err(invalid("the loaded snapshot's file is corrupt")),
         })
     }
 }
@@ -223,7 +223,7 @@ impl LoadedReader {
         let entries = Arc::clone(&self.0);
         Box::pin(async move {
             let refused = |reason: String| PhysicalError::Refused {
-                reason: format!("read the loaded snapshot: {reason}"),
+                reason: format!("failed to read the loaded snapshot: {reason}"),
             };
             let read = tokio::task::spawn_blocking(move || read(&entries)).await;
             let read = read.map_err(|error| refused(error.to_string()))?;
@@ -326,7 +326,7 @@ mod tests {
             let entries = keys.map(|key| Ok((key.to_owned(), Vec::new())));
             let refused = Entries::write(tempfile::tempfile().unwrap(), entries.into_iter());
             let refused = refused.err().unwrap().to_string();
-            assert_eq!(refused, "the entries are not in the order of their keys");
+            assert_eq!(refused, "the entries are not sorted by key");
         }
     }
 
@@ -336,7 +336,7 @@ mod tests {
         written.file.write_all_at(&[0xff; 4], 0).unwrap();
         for read in [written.value("key").map(drop), written.list("").map(drop)] {
             let text = read.unwrap_err().to_string();
-            assert_eq!(text, "the file of the loaded snapshot is damaged");
+            assert_eq!(text, "the loaded snapshot's file is corrupt");
         }
     }
 }

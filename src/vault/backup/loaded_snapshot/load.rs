@@ -152,7 +152,8 @@ impl Vault {
     }
 }
 
-const FOREIGN: &str = "the snapshot is not of this cluster: its keys do not lead to it";
+const FOREIGN: &str =
+    "the snapshot is not from this cluster: this cluster's keys cannot decrypt it";
 
 fn extracted(
     archived: Archived,
@@ -166,7 +167,7 @@ fn extracted(
     let mut unmeasured = 0;
     let entries = entries.map(|entry| {
         if stop.is_cancelled() {
-            return Err(io::Error::other("it was given up"));
+            return Err(io::Error::other("loading was canceled"));
         }
         let (key, value) = entry.map_err(io::Error::other)?;
         unmeasured += (key.len() + value.len()) as u64;

@@ -96,7 +96,7 @@ impl SnapshotSlot {
         let mut held = lock(&self.0);
         let is_over = |present: &mut Arc<LoadedSnapshot>| present.deadline <= Instant::now();
         if held.present.take_if(is_over).is_some() {
-            tracing::info!("the time of the loaded snapshot is over");
+            tracing::info!("loaded snapshot expired");
         }
         let is_alone = held.present.is_none();
         if let Some(next) = held.next.take_if(|next| is_alone || next.is_ready()) {
@@ -229,7 +229,7 @@ impl Held {
     }
 }
 
-const SECOND: &str = "a snapshot is loaded already: unload it first";
+const SECOND: &str = "a snapshot is already loaded: unload it first";
 
 /// One that could not be loaded is in nobody's way.
 fn refuse_second(present: Option<&LoadedSnapshot>) -> Result<(), VaultError> {
@@ -251,7 +251,7 @@ impl LoadedSnapshot {
                 Phase::Ready(Arc::new(session))
             }
             Err(error) => {
-                tracing::warn!(id = self.id, %error, "snapshot not loaded");
+                tracing::warn!(id = self.id, %error, "failed to load snapshot");
                 Phase::Failed(error.to_string())
             }
         };
@@ -341,7 +341,7 @@ async fn unload(call: Call) -> Result<(), VaultError> {
         .map(|(name, text)| (name.clone(), json!(text)));
     let force = Fields::of(Some(&query.collect())).boolean("force")?;
     if named(&call)?.is_some_and(|present| present.is_loading()) && force != Some(true) {
-        return bad("the snapshot is still being loaded: force=true gives it up");
+        return bad("the snapshot is still being loaded: use force=true to cancel");
     }
     call.vault.loaded_snapshot.remove(call.param("snapshot_id"));
     Ok(())

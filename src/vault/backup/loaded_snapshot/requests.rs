@@ -59,7 +59,7 @@ async fn recover(call: &Call, snapshot: &Session) -> Result<Reply, VaultError> {
     let ends = [&source, call.target()];
     let [from, to] = ends.map(|end| Some(end.mount.as_ref()?.entry.data_prefix()));
     let Some(prefix) = from.filter(|from| Some(from) == to.as_ref()) else {
-        return bad("a secret is recovered within its mount only");
+        return bad("a secret can only be recovered within its mount");
     };
     let keys = ends.map(|end| {
         end.storage_key()
@@ -70,8 +70,8 @@ async fn recover(call: &Call, snapshot: &Session) -> Result<Reply, VaultError> {
     };
     let Some(value) = snapshot.value(&format!("{prefix}{from}")).await? else {
         return bad(
-            "the snapshot holds no such secret; a mount that was made after it, \
-             even at the same path, is another one",
+            "the snapshot holds no such secret; a mount created after the snapshot is a \
+             different mount, even at the same path",
         );
     };
     let storage = call.storage()?;
