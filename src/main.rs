@@ -13,7 +13,7 @@ fn main() -> ExitCode {
             runtime.shutdown_timeout(std::time::Duration::from_secs(2));
             outcome
         }
-        Err(error) => Err(anyhow::Error::from(error).context("start the runtime")),
+        Err(error) => Err(anyhow::Error::from(error).context("failed to start the runtime")),
     };
     match outcome {
         Ok(code) => code,

@@ -81,7 +81,12 @@ impl Api {
         };
         tokio::time::timeout(time_max, waiting)
             .await
-            .with_context(|| format!("{}/v1/{path}: not ready in time", self.target.origin()))
+            .with_context(|| {
+                format!(
+                    "{}/v1/{path}: timed out waiting for the server to become ready",
+                    self.target.origin()
+                )
+            })
     }
 
     /// A key-value engine at `secret/`, as development servers have it.

@@ -81,7 +81,7 @@ fn create_folder() -> anyhow::Result<PathBuf> {
 /// Removes the folder of a development cluster, and no other.
 pub(super) fn remove_folder(folder: &Path) {
     if !folder.join(MARKER).is_file() {
-        tracing::warn!(folder = %folder.display(), "not a development cluster: not removed");
+        tracing::warn!(folder = %folder.display(), "not removing the directory: it does not belong to a development cluster");
         return;
     }
     // The other nodes may be at it too.
@@ -92,7 +92,7 @@ pub(super) fn remove_folder(folder: &Path) {
             Err(_) => std::thread::sleep(Duration::from_millis(50)),
         }
     }
-    tracing::warn!(folder = %folder.display(), "development cluster not removed");
+    tracing::warn!(folder = %folder.display(), "failed to remove the development cluster's directory");
 }
 
 async fn start(folder: &Path, nodes: &mut Vec<Node>) -> anyhow::Result<Credentials> {
@@ -105,15 +105,15 @@ async fn start(folder: &Path, nodes: &mut Vec<Node>) -> anyhow::Result<Credentia
         let is_ready = |status: u16, reply: &Value| status == 501 && reply["opening"].is_null();
         api.await_that("sys/health", "", READY_TIME_MAX, is_ready)
             .await
-            .with_context(|| format!("{} does not start", node.name))?;
+            .with_context(|| format!("{} failed to start", node.name))?;
     }
     let first = Api::new(&nodes[0].address)?;
     let body = json!({"secret_shares": 1, "secret_threshold": 1});
     let initialised = first.put("sys/init", "", &body).await?;
     let text = |value: &serde_json::Value| value.as_str().map(str::to_owned);
     let credentials = Credentials {
-        root_token: text(&initialised["root_token"]).context("init gave no root token")?,
-        unseal_key: text(&initialised["keys_base64"][0]).context("init gave no key")?,
+        root_token: text(&initialised["root_token"]).context("init returned no root token")?,
+        unseal_key: text(&initialised["keys_base64"][0]).context("init returned no unseal key")?,
     };
     let key = json!({"key": credentials.unseal_key});
     first.put("sys/unseal", "", &key).await?;
@@ -125,7 +125,7 @@ async fn start(folder: &Path, nodes: &mut Vec<Node>) -> anyhow::Result<Credentia
         api.put("sys/unseal", "", &key).await?;
         api.await_that("sys/health", "", READY_TIME_MAX, |status, _| status == 429)
             .await
-            .with_context(|| format!("{} does not become a standby", node.name))?;
+            .with_context(|| format!("{} did not become a standby", node.name))?;
     }
     await_voters(&first, &credentials.root_token).await?;
     Ok(credentials)
@@ -173,7 +173,7 @@ fn spawn(folder: &Path, number: usize, api: u16, cluster: u16) -> anyhow::Result
     std::fs::write(&config, configuration)?;
     let log = home.join("log");
     let output = std::fs::File::create(&log)?;
-    let mut child = Command::new(std::env::current_exe().context("find this program")?)
+    let mut child = Command::new(std::env::current_exe().context("failed to locate the holdfast executable")?)
         .arg("server")
         .arg(format!("-config={}", config.display()))
         .arg(format!("-exit-with-parent={}", folder.display()))
@@ -205,7 +205,7 @@ async fn watch(nodes: &mut [Node], signals: &mut Signals) -> Option<anyhow::Erro
         tokio::select! {
             ((name, ended), _, _) = futures_util::future::select_all(ends) => {
                 let status = ended.map_or_else(|error| error.to_string(), |s| s.to_string());
-                return Some(anyhow::anyhow!("{name} ended by itself: {status}"));
+                return Some(anyhow::anyhow!("{name} exited unexpectedly: {status}"));
             }
             wish = signals.next() => {
                 if wish != Wish::Reload {
@@ -231,7 +231,7 @@ async fn stop(mut nodes: Vec<Node>, folder: &Path) {
             .await
             .is_err()
         {
-            eprintln!("{} does not stop: killed", node.name);
+            eprintln!("{} did not stop in time and was killed", node.name);
             let _ = node.child.kill().await;
         }
     }
@@ -255,7 +255,7 @@ fn print_welcome(nodes: &[Node], credentials: &Credentials) {
         root_token,
         unseal_key,
     } = credentials;
-    println!("\nA cluster of three for development. Everything goes when it ends (Ctrl-C).\n");
+    println!("\nThree-node development cluster. All data is deleted on exit (Ctrl-C).\n");
     for node in nodes {
         println!(
             "  {}  {}  log {}",

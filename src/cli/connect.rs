@@ -40,7 +40,8 @@ impl Dial for NodeDial {
     fn dial(&self) -> BoxFuture<'_, std::io::Result<Box<dyn Stream>>> {
         Box::pin(async move {
             let node = self.0.as_ref();
-            let node = node.ok_or_else(|| std::io::Error::other("this server is alone"))?;
+            let node =
+                node.ok_or_else(|| std::io::Error::other("this server is not part of a cluster"))?;
             let (stream, _) = node.dial_forward().await.map_err(std::io::Error::other)?;
             Ok(Box::new(stream) as Box<dyn Stream>)
         })
@@ -77,7 +78,7 @@ impl LeaderApi for DiscoveredLeader {
             match answer.get("data") {
                 Some(Value::Object(data)) => Ok(data.clone()),
                 _ => {
-                    let reason = format!("{path}: an answer without data");
+                    let reason = format!("{path}: response has no data");
                     Err(unreachable(JoinFailure::Protocol, reason))
                 }
             }
@@ -204,7 +205,7 @@ async fn discovered(auto_join: &AutoJoinTarget) -> Result<Vec<Host>, LeaderApiEr
         failed(kind, format!("discover-{provider}: {error}"))
     })?;
     if found.is_empty() {
-        let reason = format!("discover-{provider}: it found no servers");
+        let reason = format!("discover-{provider}: no servers found");
         return Err(failed(JoinFailure::Target, reason));
     }
     Ok(found)

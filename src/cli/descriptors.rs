@@ -21,7 +21,7 @@ pub fn raise_limit() {
         .is_some_and(|current| Some(current) < wanted.current)
         && let Err(error) = setrlimit(Resource::Nofile, wanted)
     {
-        tracing::warn!(%error, "RLIMIT_NOFILE stays as it is");
+        tracing::warn!(%error, "failed to raise RLIMIT_NOFILE");
     }
 }
 

@@ -20,7 +20,7 @@ pub(super) async fn run(flags: &ServerFlags) -> anyhow::Result<()> {
         bail!("-dev-root-token-id: root tokens are always random; use the one that is printed");
     }
     if !flags.config.is_empty() {
-        bail!("-dev and -config exclude each other");
+        bail!("-dev and -config are mutually exclusive");
     }
     let mut signals = Signals::listen(false)?;
     let level = flags.log_level.as_deref().unwrap_or("info");
@@ -64,7 +64,9 @@ fn config(listen: &str, log_level: &'static str) -> anyhow::Result<Config> {
     let address = HostPort::parse(listen);
     let address = address.with_context(|| format!("-dev-listen-address: {listen:?}"))?;
     let cluster = address.next_port();
-    let cluster = cluster.context("-dev-listen-address: no port follows 65535")?;
+    let cluster = cluster.context(
+        "-dev-listen-address: the port must be below 65535 because the cluster uses the next port",
+    )?;
     Ok(Config {
         storage: StorageConfig {
             node_id: Some("dev".into()),
@@ -109,15 +111,18 @@ async fn initialise(server: &Server) -> anyhow::Result<(Zeroizing<String>, Zeroi
         ..UnsealRequest::default()
     };
     let status = server.vault.unseal(request).await.context("unseal")?;
-    anyhow::ensure!(!status.sealed, "still sealed after the only share");
+    anyhow::ensure!(
+        !status.sealed,
+        "still sealed after submitting the only key share"
+    );
     Ok((key, initialised.root_token))
 }
 
 fn print_welcome(address: &str, unseal_key: &str, root_token: &str) {
     let body = json!({"message": "hello"});
     println!(
-        "\nWARNING! dev mode is enabled! Everything is in memory, unsealed, and gone when this\n\
-         server ends. Never run a dev mode server in production!\n\n\
+        "\nWARNING! dev mode is enabled! Everything is in memory, unsealed, and lost when this\n\
+         server exits. Never run a dev mode server in production!\n\n\
          Set the address for the bao command:\n\n    \
          export BAO_ADDR='{address}'\n\n\
          Unseal Key: {unseal_key}\nRoot Token: {root_token}\n\n\

@@ -19,15 +19,15 @@ pub(super) enum Ending {
 /// a server whose disk failed.
 pub(super) const HELP: &str = "\
 Exit codes:
-  0  sound (diff: the same state)
-  1  the command failed: a wrong path, a running server, a failing disk
-  2  wrong arguments
-  4  not clean, and `wal repair` mends it (diff: the states differ)
-  5  damaged: data is lost or changed; nothing was touched
-  6  of another cluster, node, or life of its data directory
+  0  valid (diff: the states are equal)
+  1  the command failed: for example a wrong path, running server or disk error
+  2  invalid arguments
+  4  repairable with `wal repair` (diff: the states differ)
+  5  corrupt: data is lost or altered; no file was modified
+  6  belongs to another cluster, node, or data directory incarnation
 
-A server ends with 3 when its disk failed: a write or a sync that failed once
-is never tried again, because the disk may say that it succeeded.";
+A server exits with code 3 after a disk error. It never retries a failed write
+or fsync, because the retry can report success although data was lost.";
 
 impl From<Ending> for ExitCode {
     fn from(ending: Ending) -> Self {

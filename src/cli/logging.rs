@@ -34,7 +34,7 @@ pub fn start_with_file(
         BoxMakeWriter::new(std::io::stderr)
     } else {
         let opened = LogFile::open(file.clone())
-            .with_context(|| format!("open log_file {}", file.path.display()))?;
+            .with_context(|| format!("failed to open log_file {}", file.path.display()))?;
         BoxMakeWriter::new(std::io::stderr.and(Mutex::new(opened)))
     };
     let (filter, handle) = reload::Layer::new(filter(level));

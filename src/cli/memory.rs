@@ -32,9 +32,9 @@ pub fn lock() {
     if let Some(bytes) = getrlimit(Resource::Memlock).current {
         tracing::warn!(
             limit_bytes = bytes,
-            "memory is not locked and may reach the swap: RLIMIT_MEMLOCK is limited; \
-             run with `ulimit -l unlimited` (systemd: LimitMEMLOCK=infinity), \
-             or set disable_mlock = true where there is no swap"
+            "memory is not locked and may be swapped to disk: RLIMIT_MEMLOCK is limited; run \
+             with `ulimit -l unlimited` (systemd: LimitMEMLOCK=infinity), or set disable_mlock = \
+             true if the host has no swap"
         );
         return;
     }
@@ -42,8 +42,8 @@ pub fn lock() {
         Ok(()) => tracing::info!("memory is locked"),
         Err(error) => tracing::warn!(
             %error,
-            "memory could not be locked and may reach the swap: \
-             set disable_mlock = true where there is no swap"
+            "memory could not be locked and may be swapped to disk: set disable_mlock = true if \
+             the host has no swap"
         ),
     }
 }
@@ -77,5 +77,5 @@ pub fn use_large_pages() {
     }
     again.args(arguments).env(TUNABLES.0, TUNABLES.1);
     let error = again.env(LARGE_PAGES, "1").exec();
-    eprintln!("holdfast: goes on in small pages of memory: {error}");
+    eprintln!("holdfast: continuing without huge pages: {error}");
 }

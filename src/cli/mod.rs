@@ -88,20 +88,19 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Runs one server.
+    /// Start a server.
     Server(ServerFlags),
-    /// Runs a cluster of three servers on loopback, in a folder that goes
-    /// with it.
+    /// Start a three-node development cluster on loopback. Its data is deleted on exit.
     Dev,
-    /// Says which version this is.
+    /// Print the version.
     Version,
-    /// Looks at, checks and mends the log of a server that is not running.
+    /// Inspect, verify or repair the write-ahead log (WAL) of a stopped server.
     #[command(after_help = ending::HELP)]
     Wal {
         #[command(subcommand)]
         command: wal::WalCommand,
     },
-    /// What an operator does.
+    /// Manage clusters and storage.
     Operator {
         #[command(subcommand)]
         command: Operator,
@@ -110,27 +109,26 @@ enum Command {
 
 #[derive(Debug, Subcommand)]
 enum Operator {
-    /// Raft storage.
+    /// Manage raft storage.
     Raft {
         #[command(subcommand)]
         command: Raft,
     },
-    /// Makes a cluster of the servers that are left when a quorum is lost for
-    /// good.
+    /// Recover a cluster from the surviving servers after permanent loss of quorum.
     #[command(after_help = recover::HELP)]
     Recover(recover::Recover),
-    /// Copies all entries from one storage to another, while no server runs.
+    /// Copy all data between storage backends while the servers are stopped.
     #[command(after_help = migrate::HELP)]
     Migrate(migrate::Migrate),
 }
 
 #[derive(Debug, Subcommand)]
 enum Raft {
-    /// Lets a server join the cluster of another, and follows it there.
+    /// Join a server to an existing cluster.
     #[command(after_help = raft_join::HELP)]
     Join(Box<raft_join::Join>),
-    /// Saves and restores snapshots; looks at and checks snapshot files, without
-    /// a server and without keys.
+    /// Save and restore snapshots, or inspect and verify snapshot files offline without
+    /// keys.
     #[command(after_help = ending::HELP)]
     Snapshot {
         #[command(subcommand)]
@@ -141,32 +139,31 @@ enum Raft {
 /// Flags of `server`.
 #[derive(Args, Clone, Debug, Default)]
 struct ServerFlags {
-    /// A file, or a folder with *.hcl and *.json files; may be repeated.
+    /// Configuration file, or directory of *.hcl and *.json files; may be repeated.
     #[arg(long, value_name = "PATH")]
     config: Vec<PathBuf>,
-    /// trace, debug, info, warn or error.
+    /// Log level: trace, debug, info, warn or error.
     #[arg(long, value_name = "LEVEL")]
     log_level: Option<String>,
-    /// standard or json.
+    /// Log format: standard or json.
     #[arg(long, value_name = "FORMAT", value_parser = ["standard", "json"], conflicts_with = "dev")]
     log_format: Option<String>,
     /// Also write the log to this file.
     #[arg(long, value_name = "PATH", conflicts_with = "dev")]
     log_file: Option<PathBuf>,
-    /// One server in memory, initialised and unsealed. Not for secrets.
+    /// Start an initialized, unsealed in-memory server. Do not use it for real secrets.
     #[arg(long)]
     dev: bool,
-    /// Where the development server listens.
+    /// Listen address of the development server.
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:8200")]
     dev_listen_address: String,
-    /// Refused: root tokens are always random.
+    /// Not supported: root tokens are always random.
     #[arg(long, value_name = "TOKEN", hide = true)]
     dev_root_token_id: Option<String>,
-    /// Accepted; no token is ever stored in a file.
+    /// Accepted for compatibility; the token is never stored in a file.
     #[arg(long, hide = true)]
     dev_no_store_token: bool,
-    /// Ends when standard input does, and removes this folder of a
-    /// development cluster.
+    /// Exit when standard input closes, and remove this development cluster directory.
     #[arg(long, value_name = "FOLDER", hide = true)]
     exit_with_parent: Option<PathBuf>,
 }

@@ -14,7 +14,9 @@ pub(super) fn of(config: &Config, node_id: &str) -> HeaderMap {
     let mut headers = HeaderMap::new();
     let mut add = |name, text: &str| match HeaderValue::from_str(text.trim()) {
         Ok(value) => drop(headers.insert(name, value)),
-        Err(_) => tracing::warn!(%name, "no header: the text would not be printable"),
+        Err(_) => {
+            tracing::warn!(%name, "omitting response header: its value contains invalid characters")
+        }
     };
     if config.response_header_node_id && !node_id.is_empty() {
         add(NODE_ID, node_id);
@@ -22,7 +24,9 @@ pub(super) fn of(config: &Config, node_id: &str) -> HeaderMap {
     if config.response_header_hostname {
         match std::fs::read_to_string("/proc/sys/kernel/hostname") {
             Ok(hostname) => add(HOSTNAME, &hostname),
-            Err(error) => tracing::warn!(%error, "no header with the hostname"),
+            Err(error) => {
+                tracing::warn!(%error, "failed to read the hostname; omitting its response header")
+            }
         }
     }
     headers

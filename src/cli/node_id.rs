@@ -17,7 +17,7 @@ pub fn load_or_draw(path: &Path) -> anyhow::Result<String> {
         Ok(text) => {
             let name = text.trim();
             if name.is_empty() || name.len() > 128 || name.contains(char::is_whitespace) {
-                bail!("{} holds no node id", file.display());
+                bail!("{} contains no node id", file.display());
             }
             return Ok(name.to_owned());
         }

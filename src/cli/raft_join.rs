@@ -14,14 +14,14 @@ use crate::discovery::{JoinStanza, JoinTarget, LeaderClient};
 
 /// The exit codes.
 pub(super) const HELP: &str = "\
-ADDRESS is the API of a member, as in https://10.0.0.1:8200, or what discovery takes, as in
-\"provider=aws tag_key=role tag_value=holdfast\". Where raft only elects there is none: the
-storage says who leads. Certificates and keys are text, or @FILE.
+ADDRESS is the API URL of a member, such as https://10.0.0.1:8200, or an auto-join string, such as
+\"provider=aws tag_key=role tag_value=holdfast\". Omit it when raft is only ha_storage: the
+node finds the leader in storage. Certificates and keys are PEM text or @FILE.
 
 Exit codes:
-  0  done; with -wait: the node is a member
-  1  the server refused, cannot be reached, or did not get there; standard error says why
-  2  wrong arguments";
+  0  success; with -wait: the node is a member
+  1  the server refused, is unreachable, or did not finish joining; see standard error
+  2  invalid arguments";
 
 const JOIN: &str = "/v1/sys/storage/raft/join";
 const STATUS: &str = "/v1/sys/storage/raft/join/status";
@@ -32,37 +32,37 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// Flags of `operator raft join`.
 #[derive(Args, Debug)]
 pub(super) struct Join {
-    /// Of a member, or how to find one.
+    /// API address of a cluster member, or an auto-join string.
     #[arg(value_name = "ADDRESS", default_value = "", hide_default_value = true)]
     leader: String,
-    /// Go on asking in the background.
+    /// Keep retrying in the background.
     #[arg(long)]
     retry: bool,
-    /// Follow the node until it is a member.
+    /// Show progress and wait until the node is a member.
     #[arg(long)]
     wait: bool,
-    /// Never want a vote.
+    /// Join as a permanent non-voter.
     #[arg(long)]
     non_voter: bool,
-    /// Scheme of what discovery finds.
+    /// URL scheme for addresses found by auto-join.
     #[arg(long, value_name = "SCHEME", default_value = "https")]
     auto_join_scheme: String,
-    /// Port of what discovery finds; if absent, the one found, or 8200.
+    /// Port for addresses found by auto-join. Defaults to the discovered port, or 8200.
     #[arg(long, value_name = "PORT", default_value_t = 0)]
     auto_join_port: u16,
-    /// Authority that the member's certificate must be from.
+    /// CA certificate used to verify the member's certificate.
     #[arg(long, value_name = "PEM", default_value = "")]
     leader_ca_cert: String,
-    /// Certificate to show to the member.
+    /// Client certificate to present to the member.
     #[arg(long, value_name = "PEM", default_value = "")]
     leader_client_cert: String,
-    /// Its key.
+    /// Private key for the client certificate presented to the member.
     #[arg(long, value_name = "PEM", default_value = "")]
     leader_client_key: String,
     /// Name expected in the member's certificate.
     #[arg(long, value_name = "NAME", default_value = "")]
     leader_tls_servername: String,
-    /// How to print.
+    /// Output format.
     #[arg(long, value_enum, default_value_t = Format::Table)]
     format: Format,
     #[command(flatten)]
@@ -78,19 +78,19 @@ enum Format {
 /// The server that is to join.
 #[derive(Args, Debug)]
 struct ServerFlags {
-    /// Its API; else `BAO_ADDR` or `VAULT_ADDR`.
+    /// API address of the server. Defaults to `BAO_ADDR` or `VAULT_ADDR`.
     #[arg(long, value_name = "URL")]
     address: Option<String>,
-    /// File with the authority of its certificate; else `BAO_CACERT`.
+    /// CA certificate file used to verify the server. Defaults to `BAO_CACERT`.
     #[arg(long, value_name = "FILE")]
     ca_cert: Option<PathBuf>,
-    /// File with a certificate to show to it; else `BAO_CLIENT_CERT`.
+    /// Client certificate file. Defaults to `BAO_CLIENT_CERT`.
     #[arg(long, value_name = "FILE")]
     client_cert: Option<PathBuf>,
-    /// File with its key; else `BAO_CLIENT_KEY`.
+    /// Client private key file. Defaults to `BAO_CLIENT_KEY`.
     #[arg(long, value_name = "FILE")]
     client_key: Option<PathBuf>,
-    /// Name expected in its certificate; else `BAO_TLS_SERVER_NAME`.
+    /// Name expected in the server's certificate. Defaults to `BAO_TLS_SERVER_NAME`.
     #[arg(long, value_name = "NAME")]
     tls_server_name: Option<String>,
 }
@@ -171,7 +171,8 @@ impl ServerFlags {
             leader_client_key: file(&self.client_key, "CLIENT_KEY")?.into(),
             ..JoinStanza::default()
         };
-        let target = JoinTarget::new(&stanza).context("the server that is to join")?;
+        let target = JoinTarget::new(&stanza)
+            .context("invalid connection settings for the joining server")?;
         Ok(LeaderClient::new(target))
     }
 }
@@ -214,7 +215,7 @@ impl Following {
                     heard = Instant::now();
                     match self.look(&answer) {
                         Seen::Member => {
-                            self.tell("joined: it is a member", format);
+                            self.tell("joined: the node is a member", format);
                             return Ok(answer);
                         }
                         Seen::Failed(reason) => bail!("{reason}"),
@@ -248,10 +249,10 @@ impl Following {
             // What it is, it will know then.
             _ if status["opening"].is_object() => Seen::Going("storage is being opened".to_owned()),
             "joined" => Seen::Member,
-            "not_joining" => Seen::Failed(because("it does not join")),
+            "not_joining" => Seen::Failed(because("the node is not joining a cluster")),
             "removed" => Seen::Failed("the cluster removed this node".to_owned()),
             "waiting_for_shares" if before == "answering" => {
-                Seen::Failed(because("the cluster did not admit it"))
+                Seen::Failed(because("the cluster did not admit the node"))
             }
             "waiting_for_shares" => Seen::Going(
                 "waiting for shares: unseal this node with the cluster's keys".to_owned(),
@@ -307,11 +308,11 @@ mod tests {
         assert!(matches!(look(std::slice::from_ref(&held)), Seen::Going(_)));
         assert_eq!(
             look(&[answering, held]),
-            Seen::Failed("the cluster did not admit it: https://a: in use".to_owned())
+            Seen::Failed("the cluster did not admit the node: https://a: in use".to_owned())
         );
         assert_eq!(
             look(&[json!({"phase": "not_joining", "targets": refused})]),
-            Seen::Failed("it does not join: https://a: in use".to_owned())
+            Seen::Failed("the node is not joining a cluster: https://a: in use".to_owned())
         );
         let progress = json!({"applied_index": 3, "commit_index": 9});
         assert_eq!(

@@ -74,7 +74,7 @@ pub(super) async fn run(flags: &ServerFlags) -> anyhow::Result<()> {
                 return Ok(());
             }
             Wish::Orphaned => {
-                tracing::warn!("the process that started this server is gone");
+                tracing::warn!("parent process exited; shutting down");
                 server.stop().await;
                 if let Some(folder) = &flags.exit_with_parent {
                     super::cluster::remove_folder(folder);
@@ -171,7 +171,7 @@ impl Server {
         let router = open_router(&config, &opened, &vault, Spool::over(scratch));
         if let Some(path) = &config.pid_file {
             std::fs::write(path, format!("{}\n", std::process::id()))
-                .with_context(|| format!("write pid file {}", path.display()))?;
+                .with_context(|| format!("failed to write pid file {}", path.display()))?;
         }
         entrance.open(router);
         tracing::info!("storage is open");
@@ -189,13 +189,13 @@ impl Server {
     fn reload(&self, flags: &ServerFlags, level: &LogLevel) {
         for tls in &self.tls {
             match tls.reload() {
-                Ok(()) => tracing::info!("certificates read again"),
-                Err(error) => tracing::error!(%error, "certificates not reloaded"),
+                Ok(()) => tracing::info!("certificates reloaded"),
+                Err(error) => tracing::error!(%error, "failed to reload certificates"),
             }
         }
         match load(flags) {
             Ok((config, _)) => level.set(config.log_level),
-            Err(error) => tracing::error!(%error, "configuration not reloaded"),
+            Err(error) => tracing::error!(%error, "failed to reload configuration"),
         }
     }
 
@@ -209,12 +209,12 @@ impl Server {
             .await
             .is_err()
         {
-            tracing::warn!("the vault was not sealed in time");
+            tracing::warn!("timed out sealing the vault");
         }
         if let Some(path) = &self.config.pid_file
             && let Err(error) = std::fs::remove_file(path)
         {
-            tracing::warn!(%error, "pid file not removed");
+            tracing::warn!(%error, "failed to remove pid file");
         }
         tracing::info!("stopped");
     }
@@ -249,11 +249,11 @@ async fn bind(
             let resolved = base
                 .address
                 .resolve()
-                .with_context(|| format!("look up {address}"))?;
+                .with_context(|| format!("failed to look up {address}"))?;
             (address, Listener::bind(resolved, tls, base.limits).await)
         }
     };
-    let bound = bound.with_context(|| format!("listen on {address}"))?;
+    let bound = bound.with_context(|| format!("failed to listen on {address}"))?;
     tracing::info!(%address, scheme, "listening");
     Ok(bound
         .with_options(options)
@@ -266,7 +266,7 @@ async fn reload_periodically(tls: std::sync::Weak<ReloadableTls>, interval: Dura
         tokio::time::sleep(interval).await;
         let Some(tls) = tls.upgrade() else { return };
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || tls.reload()).await {
-            tracing::error!(%error, "certificates not reloaded");
+            tracing::error!(%error, "failed to reload certificates");
         }
     }
 }

@@ -85,7 +85,7 @@ pub(super) async fn open_shared(
             let path = path.clone();
             let shown = path.display().to_string();
             let opened = tokio::task::spawn_blocking(move || Journal::open(&path)).await?;
-            Ok(opened.with_context(|| format!("open storage \"file\" in {shown}"))?)
+            Ok(opened.with_context(|| format!("failed to open storage \"file\" in {shown}"))?)
         }
         SharedStorageConfig::InMemory => Ok(Journal::in_memory()),
     }
@@ -106,20 +106,20 @@ async fn open_postgresql(config: &PostgresqlConfig) -> anyhow::Result<Arc<dyn Sh
         connect_tries: config.connect_tries,
         skip_create_table: config.skip_create_table,
     });
-    Ok(opened.await.context("open storage")?)
+    Ok(opened.await.context("failed to open storage")?)
 }
 
 #[cfg(not(feature = "postgresql"))]
 async fn open_postgresql(_: &PostgresqlConfig) -> anyhow::Result<Arc<dyn SharedStorage>> {
-    anyhow::bail!("storage \"postgresql\": not in this build: it takes --features postgresql")
+    anyhow::bail!("storage \"postgresql\": not in this build: rebuild with --features postgresql")
 }
 
 async fn open_node(config: &Config, board: &Arc<OpeningBoard>) -> anyhow::Result<Arc<RaftNode>> {
     let (options, board) = (node_options(config)?, Arc::clone(board));
     tokio::task::spawn_blocking(move || RaftNode::open_watched(options, &board))
         .await
-        .context("open storage")?
-        .context("open storage")
+        .context("failed to open storage")?
+        .context("failed to open storage")
 }
 
 fn node_options(config: &Config) -> anyhow::Result<NodeOptions> {
@@ -127,7 +127,7 @@ fn node_options(config: &Config) -> anyhow::Result<NodeOptions> {
     let cluster_listen = config
         .cluster_listen
         .resolve()
-        .with_context(|| format!("look up {}", config.cluster_listen))?;
+        .with_context(|| format!("failed to look up {}", config.cluster_listen))?;
     let defaults = NodeOptions::new(
         node_name(storage)?,
         cluster_listen,

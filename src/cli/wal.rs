@@ -19,12 +19,12 @@ use crate::wal::{Outcome, Seen, Survey, WalOptions, mend, owner, survey};
 /// The commands.
 #[derive(Debug, Subcommand)]
 pub(super) enum WalCommand {
-    /// Prints every segment, batch and entry, without the contents of entries.
+    /// Print every segment, batch and entry, without the contents of entries.
     Dump(Directory),
-    /// Reads all of the log and says what it is.
+    /// Check the WAL for corruption.
     Verify(Directory),
-    /// Cuts a torn tail, closes its segment, and restores segment headers of
-    /// which one copy is left. A damaged log is left alone.
+    /// Truncate a torn tail, close its segment, and restore segment headers from their
+    /// remaining copy. Does not modify a corrupt WAL.
     Repair(Directory),
 }
 
@@ -66,7 +66,7 @@ fn dump(directory: &DataDirectory) -> anyhow::Result<Ending> {
     match broken_pipe {
         // `holdfast wal dump | head` is no failure.
         Some(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(error).context("write to standard output")
+            Err(error).context("failed to write to standard output")
         }
         _ => ending(&found),
     }
@@ -97,9 +97,9 @@ fn repair(directory: &DataDirectory, path: &std::path::Path) -> anyhow::Result<E
         &found.half_headers,
         WalOptions::default(),
     )
-    .context("repair log")?;
+    .context("failed to repair log")?;
     if mended.is_tail_cut {
-        println!("cut: {}", found.outcome);
+        println!("truncated: {}", found.outcome);
     }
     if mended.headers > 0 {
         println!("restored: {} segment headers", mended.headers);
@@ -114,7 +114,7 @@ fn repair(directory: &DataDirectory, path: &std::path::Path) -> anyhow::Result<E
 
 fn look(directory: &DataDirectory, see: &mut dyn FnMut(&Seen<'_>)) -> anyhow::Result<Survey> {
     let (disk, dir) = (&**directory.disk(), directory.wal());
-    let found = owner(disk, &dir).context("read log")?;
+    let found = owner(disk, &dir).context("failed to read log")?;
     let expected = match (found, directory.owner()) {
         // The cluster is only in the log itself: any, but one.
         (Some(found), Some((node, incarnation))) => Some(Identity {
@@ -124,7 +124,7 @@ fn look(directory: &DataDirectory, see: &mut dyn FnMut(&Seen<'_>)) -> anyhow::Re
         }),
         _ => None,
     };
-    survey(disk, &dir, expected, see).context("read log")
+    survey(disk, &dir, expected, see).context("failed to read log")
 }
 
 fn ending(found: &Survey) -> anyhow::Result<Ending> {
@@ -133,7 +133,7 @@ fn ending(found: &Survey) -> anyhow::Result<Ending> {
         Outcome::Clean | Outcome::TornTail { .. } => Ok(Ending::Notable),
         Outcome::Damaged(_) => Ok(Ending::Damaged),
         Outcome::Foreign { .. } => Ok(Ending::Foreign),
-        Outcome::Stopped(error) => Err(error.clone()).context("read log"),
+        Outcome::Stopped(error) => Err(error.clone()).context("failed to read log"),
     }
 }
 
@@ -145,11 +145,11 @@ fn advice(directory: &DataDirectory, path: &std::path::Path, found: &Survey) -> 
         Outcome::Clean if found.half_headers.is_empty() => None,
         Outcome::Clean => Some(format!("Run: holdfast wal repair {path}")),
         Outcome::TornTail { .. } => Some(format!(
-            "The server cuts this by itself when it starts; or run: holdfast wal repair {path}"
+            "The server truncates the torn tail at startup; or run: holdfast wal repair {path}"
         )),
         Outcome::Damaged(_) => Some(format!(
-            "Acknowledged entries are lost here. Start and unseal the server: it fetches them \
-             from the other members before it takes part again.\n\
+            "Acknowledged entries are lost on this node. Start and unseal the server: it fetches \
+             them from the other members before it participates in raft again.\n\
              Only if it refuses, with a quorum of the others running, replace this node:\n  \
              bao operator raft remove-peer {node}\n  \
              mv {path} {path}.damaged\n  \
@@ -157,8 +157,8 @@ fn advice(directory: &DataDirectory, path: &std::path::Path, found: &Survey) -> 
              Keep {path} in any case: it may hold what others have lost."
         )),
         Outcome::Foreign { .. } => Some(format!(
-            "This log was copied here from another data directory. \
-             Put back what belongs to {path}, or start with an empty directory."
+            "This log was copied here from another data directory. Restore the original log of \
+             {path}, or start with an empty directory."
         )),
         Outcome::Stopped(_) => None,
     }
@@ -184,7 +184,7 @@ fn print_summary(found: &Survey) {
         );
     }
     for flaw in &found.flaws {
-        println!("flaw       {flaw}");
+        println!("corrupt    {flaw}");
     }
 }
 
@@ -199,7 +199,7 @@ fn print_seen(output: &mut impl Write, seen: &Seen<'_>) -> io::Result<()> {
         }
         Seen::Batch { offset, header } => print_batch(output, *offset, header),
         Seen::Entry { header, payload } => print_entry(output, header, payload),
-        Seen::Flaw(damage) => writeln!(output, "  FLAW {damage}"),
+        Seen::Flaw(damage) => writeln!(output, "  CORRUPT {damage}"),
         Seen::Cut => writeln!(output, "  CUT: nothing from here on was acknowledged"),
     }
 }
@@ -263,7 +263,7 @@ fn print_entry(output: &mut impl Write, header: &RecordHeader, payload: &[u8]) -
         Ok(EntryPayload::Noop) => "no-op",
         Ok(EntryPayload::Command(_)) => "command",
         Ok(EntryPayload::Membership(_)) => "membership",
-        Err(_) => "of no kind known here",
+        Err(_) => "unknown kind",
     };
     writeln!(
         output,

@@ -112,7 +112,7 @@ impl HostPort {
             return Ok(SocketAddr::from((Ipv4Addr::LOCALHOST, self.port)));
         }
         let mut addresses = (self.host.as_str(), self.port).to_socket_addrs()?;
-        let none = || std::io::Error::other(format!("{self} has no address"));
+        let none = || std::io::Error::other(format!("{self} does not resolve to an address"));
         addresses.next().ok_or_else(none)
     }
 }

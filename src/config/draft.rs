@@ -237,7 +237,8 @@ impl Kept {
         let (place, raft) = match (storage, ha_storage, &shared) {
             (Some(_), Some(_), _) => {
                 return incomplete(
-                    "ha_storage beside storage \"raft\", which is highly available itself",
+                    "ha_storage cannot be combined with storage \"raft\", which already provides \
+                     high availability",
                 );
             }
             (Some(raft), None, _) => ("storage", Some(raft)),
@@ -302,7 +303,7 @@ impl Advertised {
             }
             if has_raft && address.is_unspecified() {
                 return incomplete(format!(
-                    "api_addr is missing and cannot be guessed from a listener on {address}"
+                    "api_addr is missing and cannot be derived from a listener on {address}"
                 ));
             }
             let scheme = if listener.is_some_and(|first| first.tls.is_some()) {
@@ -356,8 +357,8 @@ fn guessed_cluster_address(
             return Ok(address.clone());
         }
         if api.address.is_loopback() {
-            let text = "cluster_addr is missing and cannot be guessed from a listener on loopback: \
-                        set cluster_addr or api_addr";
+            let text = "cluster_addr is missing and cannot be derived from a listener on \
+                 loopback: set cluster_addr or api_addr";
             return Err(ConfigError::Incomplete(text.into()));
         }
     }
@@ -369,7 +370,9 @@ pub(super) fn no_listener() -> ConfigError {
 }
 
 fn no_next_port() -> ConfigError {
-    ConfigError::Incomplete("cluster_addr is missing and no port follows 65535".into())
+    ConfigError::Incomplete(
+        "cluster_addr is missing and cannot be derived from port 65535: set cluster_addr".into(),
+    )
 }
 
 /// Variables by their name without prefix; ours first, then OpenBao's, then
@@ -424,7 +427,8 @@ impl Environment<'_> {
 
     /// Of what nobody should forget that it is set.
     fn warnings(&self) -> Vec<String> {
-        let text = |(name, _)| format!("{name} is set: no autopilot while this node is active");
+        let text =
+            |(name, _)| format!("{name} is set: autopilot is disabled while this node is active");
         let set = self.find(AUTOPILOT_DISABLE);
         set.map(text).into_iter().collect()
     }

@@ -154,7 +154,7 @@ fn read_tls(section: &mut Section<'_>, block: &Block<'_>) -> Result<Option<TlsFi
     if client_certificate_required && client_authorities.is_none() {
         let line = section.line_of("tls_require_and_verify_client_cert");
         let key = "tls_require_and_verify_client_cert";
-        return Err(section.error(line, key, "tls_client_ca_file beside it"));
+        return Err(section.error(line, key, "tls_client_ca_file to be set too"));
     }
     Ok(Some(TlsFiles {
         certificate,

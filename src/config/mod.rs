@@ -36,7 +36,7 @@ use crate::http::tls::TlsVersion;
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// A file or folder that cannot be read.
-    #[error("read configuration {}: {reason}", path.display())]
+    #[error("failed to read configuration {}: {reason}", path.display())]
     Unreadable {
         /// Which.
         path: PathBuf,

@@ -108,7 +108,7 @@ impl<'a> Section<'a> {
         };
         match &entry.node.data {
             Data::Text(text) | Data::Number(text) => Ok(Some(text.clone())),
-            _ => Err(self.error(entry.node.line, key, "a text in quotes")),
+            _ => Err(self.error(entry.node.line, key, "a quoted string")),
         }
     }
 
@@ -175,7 +175,7 @@ impl<'a> Section<'a> {
         match value.filter(|value| (min..=max).contains(value)) {
             Some(value) => Ok(Some(value)),
             None => {
-                let expected = format!("a whole number from {min} to {max}");
+                let expected = format!("an integer from {min} to {max}");
                 Err(self.error(entry.node.line, key, &expected))
             }
         }
@@ -223,7 +223,7 @@ impl<'a> Section<'a> {
 
     /// An integer of either sign.
     pub fn signed(&mut self, key: &'static str) -> Result<Option<i64>, ConfigError> {
-        self.parsed(key, "a whole number", |text| text.parse().ok())
+        self.parsed(key, "an integer", |text| text.parse().ok())
     }
 
     /// An upper bound. Zero or less means no limit and gives `u64::MAX`.

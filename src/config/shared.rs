@@ -121,7 +121,7 @@ impl SharedDraft {
         };
         if draft.ha_enabled && !has_raft {
             let text = "storage \"postgresql\": ha_enabled needs ha_storage \"raft\" { path = … } \
-                        beside it: nodes are elected by raft";
+                 too: raft elects the active node";
             return Err(ConfigError::Incomplete(text.to_owned()));
         }
         let count = draft.max_parallel.unwrap_or(MAX_PARALLEL);
@@ -143,10 +143,10 @@ impl PostgresqlDraft {
         let name = |text: &str| (!text.is_empty()).then(|| text.to_owned());
         let draft = Self {
             connection_url: section.text("connection_url")?.unwrap_or_default().into(),
-            table: section.parsed("table", "a table's name", name)?,
-            ha_table: match section.parsed("ha_table", "a table's name", name)? {
+            table: section.parsed("table", "a table name", name)?,
+            ha_table: match section.parsed("ha_table", "a table name", name)? {
                 Some(table) => Some(table),
-                None => section.parsed("haTable", "a table's name", name)?,
+                None => section.parsed("haTable", "a table name", name)?,
             },
             max_parallel: section
                 .limit("max_parallel")?
@@ -231,7 +231,7 @@ mod tests {
             ),
             (
                 "storage \"raft\" { path = \"/d\" }\nha_storage \"raft\" { path = \"/e\" }",
-                "highly available itself",
+                "already provides high availability",
             ),
             (
                 "storage \"inmem\" {}\nha_storage \"raft\" {}",

@@ -242,7 +242,8 @@ fn read_mode(section: &mut Section<'_>, block: &Block<'_>) -> Result<ReadMode, C
         }),
         (_, None) => Ok(ReadMode::Quorum),
         (_, Some(_)) => {
-            let expected = "read_mode = \"lease\" beside it: a quorum trusts no clock";
+            let expected =
+                "read_mode = \"lease\" to be set too: quorum reads do not depend on clocks";
             Err(section.error(block.line, "clock_drift_permille", expected))
         }
     }
@@ -259,11 +260,12 @@ fn bootstrap_expect(
         return Ok(0);
     };
     if kind == "ha_storage" {
-        let expected = "storage \"raft\": whoever shares its storage finds the cluster there";
+        let expected =
+            "storage \"raft\": with ha_storage, nodes find the cluster through the shared storage";
         return Err(section.error(block.line, KEY, expected));
     }
     if 1 < count && storage.retry_join.is_empty() {
-        let expected = "retry_join beside it: where the other servers are";
+        let expected = "retry_join to be set too, to locate the other servers";
         return Err(section.error(block.line, KEY, expected));
     }
     Ok(usize::try_from(count).unwrap_or(usize::MAX))
@@ -373,7 +375,7 @@ impl RetryJoin {
                 &Environment::of_process(),
             )
         {
-            let expected = format!("another text: {error}");
+            let expected = format!("a valid auto-join string: {error}");
             return Err(storage.error(block.line, "auto_join", &expected));
         }
         Ok(join)

@@ -174,7 +174,7 @@ fn load_errors_name_file_line_key_and_expectation() {
         ),
         (
             "api_addr = [5]",
-            "a.hcl:1: \"api_addr\": expected a text in quotes",
+            "a.hcl:1: \"api_addr\": expected a quoted string",
         ),
         (
             "storage \"consul\" {}",
@@ -207,7 +207,8 @@ fn load_errors_name_file_line_key_and_expectation() {
         ),
         (
             "storage \"raft\" { performance_multiplier = 101 }",
-            "a.hcl:1: \"performance_multiplier\" in storage \"raft\": expected a whole number from 0 to 100",
+            "a.hcl:1: \"performance_multiplier\" in storage \"raft\": expected an integer from 0 \
+             to 100",
         ),
         (
             "storage \"raft\" { path = \"/d\"\n retry_join {} }",
@@ -215,11 +216,13 @@ fn load_errors_name_file_line_key_and_expectation() {
         ),
         (
             "storage \"raft\" { bootstrap_expect = 3 }",
-            "a.hcl:1: \"bootstrap_expect\" in storage \"raft\": expected retry_join beside it: where the other servers are",
+            "a.hcl:1: \"bootstrap_expect\" in storage \"raft\": expected retry_join to be set \
+             too, to locate the other servers",
         ),
         (
             "ha_storage \"raft\" { bootstrap_expect = 1 }",
-            "a.hcl:1: \"bootstrap_expect\" in ha_storage \"raft\": expected storage \"raft\": whoever shares its storage finds the cluster there",
+            "a.hcl:1: \"bootstrap_expect\" in ha_storage \"raft\": expected storage \"raft\": \
+             with ha_storage, nodes find the cluster through the shared storage",
         ),
         (
             "storage \"raft\" { read_mode = \"clock\" }",
@@ -227,7 +230,8 @@ fn load_errors_name_file_line_key_and_expectation() {
         ),
         (
             "storage \"raft\" { clock_drift_permille = 5 }",
-            "a.hcl:1: \"clock_drift_permille\" in storage \"raft\": expected read_mode = \"lease\" beside it: a quorum trusts no clock",
+            "a.hcl:1: \"clock_drift_permille\" in storage \"raft\": expected read_mode = \
+             \"lease\" to be set too: quorum reads do not depend on clocks",
         ),
         (
             "storage \"raft\" { autopilot_upgrade_version = \"1.11\" }",
@@ -333,7 +337,7 @@ fn load_unspecified_listener_needs_an_api_address() {
     let everywhere = "address = \":8200\"\n tls_disable";
     let without = MINIMAL.replace("tls_disable", everywhere).replace(said, "");
     let complaint = |text: &str| {
-        let error = load_text("a.hcl", text).expect_err("cannot be guessed");
+        let error = load_text("a.hcl", text).expect_err("cannot be derived");
         error.to_string()
     };
     assert!(complaint(&without).contains("api_addr is missing"));

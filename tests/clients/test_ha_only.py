@@ -391,7 +391,7 @@ def test_database_of_openbao_opens_and_gets_a_cluster(database, tmp_path):
         founded = node.request("POST", BOOTSTRAP)
         assert (founded.status_code, founded.content) == (200, b"")
         assert joining.end() == 0, joining.lines()
-        assert joining.lines()[-1] == "joined: it is a member"
+        assert joining.lines()[-1] == "joined: the node is a member"
         cluster.await_voters(2)
         assert put(second, token, "made/by", "holdfast").status_code == 204
         second.stop()

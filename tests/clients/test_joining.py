@@ -323,7 +323,7 @@ def test_removed_node_gives_up_nothing_for_a_stranger(fresh_cluster):
     body = {"leader_api_addr": first.address}
     assert removed.request("POST", JOIN, json=body).json() == {"joined": True}
     answer = removed.request("PUT", "sys/unseal", json={"key": stranger.keys[0]})
-    assert answer.status_code == 400 and "other unseal keys" in answer.text
+    assert answer.status_code == 400 and "different unseal keys" in answer.text
     assert (removed.data / "node.json").read_text() == former
     assert removed.health() == 530
 
@@ -335,7 +335,7 @@ def test_command_follows_a_join_to_its_end(joiner):
     await_that("it to wait", lambda: joining.lines()[-1].startswith("waiting for shares"))
     node.unseal(cluster.keys[:3])
     assert joining.end() == 0, joining.lines()
-    assert joining.lines()[-1] == "joined: it is a member"
+    assert joining.lines()[-1] == "joined: the node is a member"
 
 
 def test_command_says_why_a_node_does_not_join(joiner):

@@ -108,7 +108,7 @@ def test_killed_copy_is_no_storage_until_it_is_gone_on_with(database, tmp_path):
             assert process.wait(timeout=60) == 1
             assert said in server.log.read_text()
 
-        assert "going on with the copy" in migrate(tmp_path, text)
+        assert "resuming the copy" in migrate(tmp_path, text)
         cluster.nodes = [new]
         new.start().unseal(cluster.keys)
         assert value_at(new, token, "many/59") == "x" * 800_000

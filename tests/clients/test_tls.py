@@ -105,14 +105,14 @@ def test_certificates_are_read_again_without_a_dropped_connection(fresh_cluster,
     try:
         shutil.copy(others.certificate, own.certificate)
         # Half of a pair: what is in force stays.
-        reload("certificates not reloaded")
+        reload("failed to reload certificates")
         assert shown_certificate(node) == first
         shutil.copy(others.key, own.key)
-        reload("certificates read again")
+        reload("certificates reloaded")
         second = shown_certificate(node)
         assert second != first
         own.certificate.write_text("-----BEGIN CERTIFICATE-----\nnonsense\n")
-        reload("certificates not reloaded")
+        reload("failed to reload certificates")
         assert shown_certificate(node) == second
         assert str(own.certificate) in node.log.read_text()
         before = dict(counts)

@@ -42,7 +42,11 @@ pub(super) struct Copied {
 impl fmt::Display for Copied {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if 0 < self.before {
-            writeln!(f, "{} keys were there from an earlier run", self.before)?;
+            writeln!(
+                f,
+                "{} keys were already copied by an earlier run",
+                self.before
+            )?;
         }
         writeln!(f, "source:      {}", self.source)?;
         write!(f, "destination: {}", self.destination)
@@ -97,8 +101,9 @@ impl<'a> Migration<'a> {
             self.destination.set_mark(&mark).await?;
             untouched?;
             bail!(
-                "the copy differs from the source, and will be begun anew when this is started \
-                 again:\n{copied}"
+                "the copy differs from the source; run the command again to copy from the \
+                 start:\n\
+                 {copied}"
             );
         }
         self.destination.finish().await?;
@@ -137,7 +142,7 @@ impl<'a> Migration<'a> {
         }
         ensure!(
             present == tally,
-            "storage_destination holds other data already ({} keys): use an empty one",
+            "storage_destination already contains other data ({} keys): use an empty one",
             present.entries
         );
         self.destination.settle().await?;
@@ -158,7 +163,7 @@ impl<'a> Migration<'a> {
             let is_same_content = copy.tally == Some(tally) && copy.from == self.from;
             if is_same_place && is_same_content {
                 eprintln!(
-                    "going on with the copy of {}: {} keys are there",
+                    "resuming the copy of {}: {} keys already copied",
                     mark.start, copy.copied
                 );
                 return Ok(mark);
@@ -172,11 +177,14 @@ impl<'a> Migration<'a> {
             // What is there and what would be compared are other keys.
             ensure!(
                 copy.from == self.from,
-                "storage_destination is an unfinished copy that was begun with -start={:?}: start \
-                 it with the same, or use an empty one",
+                "storage_destination is an unfinished copy that was started with -start={:?}: \
+                 pass the same -start, or use an empty destination",
                 copy.from
             );
-            eprintln!("the source has changed since {}: copying anew", mark.start);
+            eprintln!(
+                "the source has changed since {}: restarting the copy",
+                mark.start
+            );
             self.discard(&mark, copy).await?;
         }
         let mark = Mark {

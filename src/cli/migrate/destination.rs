@@ -44,7 +44,7 @@ impl Destination {
             (MigrationStorage::Shared(shared), _) => {
                 Ok(Self::over(storage::open_shared(shared).await?))
             }
-            _ => bail!("it can only be a source"),
+            _ => bail!("this storage type can only be a source"),
         }
     }
 
@@ -186,7 +186,7 @@ async fn open_raft(raft: &StorageConfig, address: &HostPort) -> anyhow::Result<A
     let leads = tokio::time::timeout(ELECTION_WAIT, leads).await;
     ensure!(
         leads.is_ok_and(|leads| leads.is_ok()),
-        "it does not elect itself"
+        "the destination node failed to elect itself leader"
     );
     Ok(node)
 }

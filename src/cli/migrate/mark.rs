@@ -49,7 +49,7 @@ impl Mark {
     /// It is no such entry.
     pub fn parse(stored: &[u8]) -> anyhow::Result<Self> {
         serde_json::from_slice(stored)
-            .map_err(|_| anyhow::anyhow!("{MARK_KEY} in storage holds something else"))
+            .map_err(|_| anyhow::anyhow!("{MARK_KEY} in storage is not a valid migration marker"))
     }
 
     /// As it is stored.
@@ -74,12 +74,13 @@ pub(super) fn check_source(found: Option<&Mark>, own_id: Option<&str>) -> anyhow
     let Some(mark) = found else { return Ok(()) };
     ensure!(
         mark.copy.is_none(),
-        "storage_source is an unfinished copy itself (begun {})",
+        "storage_source is itself an unfinished copy (started {})",
         mark.start
     );
     ensure!(
         !mark.id.is_empty() && own_id == Some(mark.id.as_str()),
-        "storage migration in progress (started: {}); if it was given up, -reset takes its lock away",
+        "storage migration in progress (started: {}); if it was abandoned, release the lock with \
+         -reset",
         mark.start
     );
     Ok(())

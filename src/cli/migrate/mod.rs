@@ -28,39 +28,39 @@ use source::Source;
 /// The command.
 #[derive(Args, Debug)]
 pub(super) struct Migrate {
-    /// A file that names both storages.
+    /// Configuration file that defines the source and destination storage.
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
-    /// Copies only keys that are not before this one.
+    /// Copy only keys that sort at or after this key.
     #[arg(long, value_name = "KEY", default_value = "")]
     start: String,
-    /// Takes the lock of a migration that was given up from the source, so that
-    /// servers start on it. Copies nothing.
+    /// Release the lock of an abandoned migration so that servers can start on the
+    /// source. Copies nothing.
     #[arg(long)]
     reset: bool,
-    /// Writes under way at one time.
+    /// Maximum number of concurrent writes.
     #[arg(long, value_name = "COUNT", default_value_t = 10,
           value_parser = clap::value_parser!(u32).range(1..))]
     max_parallel: u32,
-    /// trace, debug, info, warn or error.
+    /// Log level: trace, debug, info, warn or error.
     #[arg(long, value_name = "LEVEL", default_value = "warn")]
     log_level: String,
 }
 
 /// For `--help`.
 pub(super) const HELP: &str = "\
-Stop every server of both storages first. The file:
+Stop all servers that use the source or destination first. Example configuration:
 
   storage_source \"postgresql\" { connection_url = \"…\" }
   storage_destination \"raft\" { path = \"/var/lib/holdfast\", node_id = \"n1\" }
   cluster_addr = \"https://10.0.0.1:8201\"
 
-Storages: raft, postgresql, file, and as a source snapshot { path = \"FILE\" }, of
-OpenBao, Vault or Holdfast. With raft the destination becomes a cluster of one,
-which others join. It is unsealed with the keys of the source.
+Storage types: raft, postgresql, file and, as a source only, snapshot { path = \"FILE\" } from
+OpenBao, Vault or Holdfast. A raft destination becomes a single-node cluster
+that other nodes can join. Unseal it with the source's keys.
 
-Interrupted, it goes on where it was when it is started again. The source keeps
-everything.";
+To resume an interrupted migration, run the command again. The source keeps
+all its data.";
 
 /// Runs it.
 ///
@@ -69,7 +69,7 @@ everything.";
 /// that differ.
 pub(super) async fn run(command: &Migrate) -> anyhow::Result<()> {
     let Some(level) = log_level(&command.log_level) else {
-        bail!("-log-level: one of {}", LOG_LEVELS.join(", "));
+        bail!("-log-level: expected one of {}", LOG_LEVELS.join(", "));
     };
     logging::start(level, LogFormat::default())?;
     let environment = |name: &str| std::env::var(name).ok();
@@ -95,7 +95,7 @@ pub(super) async fn run(command: &Migrate) -> anyhow::Result<()> {
     let unlocked = source.release().await;
     destination.close().await;
     let Some(copied) = ended? else {
-        bail!("interrupted: start it again to go on from here");
+        bail!("interrupted: run the command again to resume");
     };
     unlocked.context("storage_source")?;
     println!("{copied}\nSuccess! All of the keys have been migrated.");
@@ -107,6 +107,6 @@ async fn stopped(signals: &mut Signals) {
 }
 
 fn check_not_empty(entries: u64) -> anyhow::Result<()> {
-    ensure!(entries > 0, "storage_source holds nothing to copy");
+    ensure!(entries > 0, "storage_source has no keys to copy");
     Ok(())
 }

@@ -80,8 +80,8 @@ impl Walk {
 }
 
 /// Why a copy is worth nothing.
-pub(super) const WRITTEN_TO: &str =
-    "a server wrote to storage_source meanwhile: stop it and start again";
+pub(super) const WRITTEN_TO: &str = "a server wrote to storage_source during the migration: stop the server and run the command \
+     again";
 
 /// See the module.
 pub(super) struct Source {
@@ -152,10 +152,11 @@ impl Source {
         let directory = DataDirectory::lock(path)?;
         ensure!(
             directory.removed_at().is_none(),
-            "this node was removed from its cluster: take the directory of another one"
+            "this node was removed from its cluster: use another node's data directory"
         );
         let state = directory.state()?;
-        let (cluster, view) = state.context("it was never initialised: there is no log")?;
+        let (cluster, view) =
+            state.context("the data directory was never initialized: it has no log")?;
         let scan = move || -> EntryIterator { Box::new(view.scan()) };
         Ok(Self {
             _directory: Some(directory),
@@ -285,6 +286,6 @@ async fn set_mark(
     };
     let taken = storage.step(present, &next, &[change]).await;
     let taken = taken.map_err(|error| anyhow::anyhow!("write {MARK_KEY}: {error:?}"))?;
-    ensure!(taken, "a server writes to this storage: stop it");
+    ensure!(taken, "a server is writing to this storage: stop it");
     Ok(next)
 }

@@ -78,9 +78,9 @@ fn check_size(pair: &Pair) -> anyhow::Result<()> {
     let value_max = SizeLimits::current().entry_bytes;
     anyhow::ensure!(
         key <= KEY_BYTES_MAX && value <= value_max,
-        "entry {:.200}: a key of {key} bytes and a value of {value}, at most {KEY_BYTES_MAX} and \
-         {value_max} are possible; max_entry_size in storage_destination \"raft\" allows values \
-         of up to {VALUE_BYTES_CEILING}",
+        "entry {:.200}: a key of {key} bytes and a value of {value} bytes; the limits are \
+         {KEY_BYTES_MAX} and {value_max}; max_entry_size in storage_destination \"raft\" allows \
+         values of up to {VALUE_BYTES_CEILING}",
         pair.key()
     );
     Ok(())

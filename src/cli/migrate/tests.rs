@@ -291,7 +291,7 @@ async fn destination_with_other_data_and_locked_source_are_refused() {
     assert!(
         refused
             .unwrap_err()
-            .contains("holds other data already (1 keys)")
+            .contains("already contains other data (1 keys)")
     );
     assert_eq!(value(&to, FENCE_KEY).await, fence, "touched");
 

@@ -25,20 +25,20 @@ use report::Report;
 /// The command.
 #[derive(Args, Debug)]
 pub(super) struct Recover {
-    /// Data directories of stopped servers (`path` of the storage stanza), or
-    /// files that `-report` printed: all that are left.
+    /// For every surviving server, its data directory (`path` of the storage stanza) or
+    /// its `-report` output. The servers must be stopped.
     #[arg(value_name = "SURVIVOR", required = true)]
     survivors: Vec<PathBuf>,
-    /// Prints what the log in one data directory says, for a plan that is made
-    /// on another machine.
+    /// Print a report of one data directory's log, to plan the recovery on another
+    /// machine.
     #[arg(long, conflicts_with = "apply")]
     report: bool,
-    /// Writes raft/peers.json into each data directory named. It is followed
-    /// when the server starts and is unsealed.
+    /// Write raft/peers.json into each given data directory. The server applies it
+    /// after it is started and unsealed.
     #[arg(long)]
     apply: bool,
-    /// Goes on although the survivors are a quorum, which elects a leader by
-    /// itself and keeps every answered write.
+    /// Recover even if the survivors form a quorum, which could elect a leader and keep
+    /// every acknowledged write without recovery.
     #[arg(long)]
     force: bool,
 }
@@ -46,15 +46,15 @@ pub(super) struct Recover {
 /// For `--help`.
 pub(super) const HELP: &str = "\
 First try to bring back enough servers for a quorum: that loses nothing. If they
-are gone for good:
-  1. Stop every server that is left, and make sure that the others never start again.
+are permanently lost:
+  1. Stop every surviving server, and make sure that the others never start again.
   2. On each machine:  holdfast operator recover -report DIR > NAME.json
   3. On one of them:   holdfast operator recover *.json
   4. Put the peers.json that it prints into DIR/raft/ of every survivor (or, for
      directories on this machine: holdfast operator recover -apply DIR...).
   5. Start and unseal all of them: the first leader needs the vote of every voter named,
-     so that nothing is lost that one of them has. The file goes when it has been followed.
-  6. Let new servers join, and remove the data of the lost ones.
+     so that no survivor's entries are lost. Each server deletes the file after applying it.
+  6. Join new servers, and remove the data of the lost ones.
 
 After restoring all servers from volume images taken at different times, follow
 steps 1 to 5 with all of them, preferably before the first start. The cluster
@@ -70,7 +70,7 @@ DIR/diverged/. For that it needs the directory that it copies from, not a report
 pub(super) fn run(command: &Recover) -> anyhow::Result<Ending> {
     if command.report {
         let [directory] = command.survivors.as_slice() else {
-            bail!("-report looks into one data directory");
+            bail!("-report takes exactly one data directory");
         };
         let report = Report::of_directory(directory)?;
         println!("{}", serde_json::to_string_pretty(&report)?);
@@ -96,8 +96,8 @@ pub(super) fn run(command: &Recover) -> anyhow::Result<Ending> {
     // With every member present none is dropped, so a restore script may always apply.
     ensure!(
         is_needed || command.force || (command.apply && plan.is_complete()),
-        "the survivors are a quorum of the last membership: start them, nothing needs to be \
-         recovered (-force makes a cluster of them all the same)"
+        "the survivors are a quorum of the last membership: start them; no recovery is needed \
+         (use -force to recover anyway)"
     );
     let peers = serde_json::to_string_pretty(&plan.peers())?;
     println!("\nraft/peers.json, the same for every survivor:\n{peers}");

@@ -32,7 +32,7 @@ impl Plan {
             survivors.sort_by_key(|report| std::cmp::Reverse(report.history.last_write));
         }
         let Some(first) = survivors.first() else {
-            bail!("no survivor");
+            bail!("no surviving server was given");
         };
         for other in &survivors {
             ensure!(
@@ -63,22 +63,23 @@ impl Plan {
                 .find(|known| known.node_id == survivor.node_id);
             let Some(known) = known else {
                 bail!(
-                    "{} is no member by the most complete log, that of {}: leave it out",
+                    "{} is not a member according to the most complete log, that of {}: leave it \
+                     out",
                     survivor.node_id,
                     first.node_id
                 );
             };
             ensure!(
                 known.incarnation == survivor.incarnation,
-                "{} has joined again since with another data directory: leave this one out",
+                "{} has since rejoined with another data directory: leave this one out",
                 survivor.node_id
             );
         }
         let plan = Self { survivors, members };
         ensure!(
             plan.peers().iter().any(|peer| !peer.non_voter),
-            "only non-voters are left: none of them is sure to have every committed entry. Write \
-             raft/peers.json by hand if you accept that"
+            "only non-voters are left: none of them is guaranteed to have every committed entry. \
+             Write raft/peers.json by hand if you accept that"
         );
         Ok(plan)
     }
@@ -213,10 +214,11 @@ impl fmt::Display for Plan {
         if let (Some(best), Some(committed)) = (self.survivors.first(), committed) {
             writeln!(
                 f,
-                "{} has the most complete log: the cluster will go on from index {} of term {}.\n\
-                 Entries up to {committed} are known to be committed and are kept. Those after \
-                 it are kept as far as {} has them;\nwrites that were answered and that only lost \
-                 servers held are gone.",
+                "{} has the most complete log: the cluster will continue from index {} of term \
+                 {}.\n\
+                 Entries up to {committed} are known to be committed and are kept. Later entries \
+                 are kept if {} has them;\n\
+                 acknowledged writes that only the lost servers held are lost.",
                 best.node_id, best.last_index, best.last_term, best.node_id
             )?;
         }
@@ -326,14 +328,14 @@ mod tests {
         assert!(
             plan(vec![a(), stranger])
                 .unwrap_err()
-                .contains("x is no member")
+                .contains("x is not a member")
         );
         let mut former = Report::made_up("b", (4, 90), 70, &FIVE);
         former.incarnation = "another life".to_owned();
         assert!(
             plan(vec![a(), former])
                 .unwrap_err()
-                .contains("joined again")
+                .contains("has since rejoined")
         );
     }
 

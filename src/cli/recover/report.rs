@@ -74,28 +74,31 @@ impl Report {
         let directory = DataDirectory::lock(path)?;
         if let Some(index) = directory.removed_at() {
             bail!(
-                "this node was removed from its cluster at log position {index}: it is no \
-                 survivor"
+                "this node was removed from its cluster at log position {index}: leave it out of \
+                 the recovery"
             );
         }
         let Some((node, incarnation)) = directory.owner() else {
-            bail!("node.json is missing: whose directory is this?");
+            bail!("node.json is missing: cannot identify the node that owns this directory");
         };
         let (disk, wal) = (&**directory.disk(), directory.wal());
         let expected = owner(disk, &wal)
-            .context("read log")?
+            .context("failed to read log")?
             .map(|found| Identity {
                 node,
                 incarnation,
                 ..found
             });
-        let newest = directory.newest_snapshot().context("read snapshots")?;
+        let newest = directory
+            .newest_snapshot()
+            .context("failed to read snapshots")?;
         let mut log = Log::default();
-        let found = survey(disk, &wal, expected, &mut |seen| log.see(seen)).context("read log")?;
+        let found = survey(disk, &wal, expected, &mut |seen| log.see(seen))
+            .context("failed to read log")?;
         match &found.outcome {
             Outcome::Clean | Outcome::TornTail { .. } => {}
             outcome => bail!(
-                "the log is {outcome}: see holdfast wal verify. Leave this one out; or, if the \
+                "the log is {outcome}: see holdfast wal verify. Leave this node out; or, if the \
                  others may lack what it holds, add it to their raft/peers.json by hand: it is \
                  then repaired from the servers named there"
             ),
@@ -109,10 +112,10 @@ impl Report {
             log.cover(&meta);
         }
         let Some(identity) = found.identity else {
-            bail!("the log names no owner");
+            bail!("the log contains no node identity");
         };
         let Some(newest) = log.memberships.last() else {
-            bail!("the log names no members: this node never finished joining");
+            bail!("the log contains no membership: this node never finished joining");
         };
         let mut known_to_it = log.memberships.iter().rev();
         let naming_it = known_to_it.find(|(_, membership)| membership.members.contains_key(&node));
@@ -139,12 +142,12 @@ impl Report {
     pub(super) fn of_file(path: &Path) -> anyhow::Result<Self> {
         let length = std::fs::metadata(path)?.len();
         if FILE_BYTES_MAX < length {
-            bail!("{length} bytes, a report has at most {FILE_BYTES_MAX}");
+            bail!("the file has {length} bytes; the limit for a report is {FILE_BYTES_MAX}");
         }
         let report: Self = serde_json::from_slice(&std::fs::read(path)?)
-            .context("neither a data directory nor a report of one")?;
+            .context("expected a data directory or a file written by -report")?;
         if report.version != VERSION {
-            bail!("version {}, this program knows {VERSION}", report.version);
+            bail!("unsupported version {}: expected {VERSION}", report.version);
         }
         Ok(report)
     }
