@@ -173,7 +173,7 @@ fn spawn(folder: &Path, number: usize, api: u16, cluster: u16) -> anyhow::Result
     std::fs::write(&config, configuration)?;
     let log = home.join("log");
     let output = std::fs::File::create(&log)?;
-    let mut child = Command::new(std::env::current_exe().context("failed to locate the holdfast executable")?)
+    let mut child = Command::new(std::env::current_exe().context("failed to locate holdfast")?)
         .arg("server")
         .arg(format!("-config={}", config.display()))
         .arg(format!("-exit-with-parent={}", folder.display()))
