@@ -215,7 +215,7 @@ async fn receiver_out_of_space_says_so() {
     let error = send(&one, &Memory::new()).await.expect_err("refused");
     assert_eq!(
         error.to_string(),
-        "send snapshot to 0000000000000002: the peer refused: the snapshot was not accepted: no space left on device"
+        "failed to send snapshot to 0000000000000002: the peer refused: the snapshot was not accepted: no space left on device"
     );
     assert_eq!(held.lock().expect("lock").offsets, [0]);
 }
