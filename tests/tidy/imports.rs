@@ -36,6 +36,8 @@ const TABLE: &[(&str, &[&str])] = &[
             "physical",
         ],
     ),
+    ("logical", &["membership", "physical"]),
+    ("builtin", &["logical"]),
     ("seal", &["types", "codec"]),
     ("barrier", &["types", "codec"]),
     // One TLS for every server that is asked.
@@ -48,6 +50,8 @@ const TABLE: &[(&str, &[&str])] = &[
         &[
             "types",
             "barrier",
+            "logical",
+            "builtin",
             // Policies are written as configuration is.
             "hcl",
             "seal",

@@ -40,11 +40,21 @@ fn folder_of_submodules(path: &str) -> String {
 }
 
 fn modules_declared(code: &str) -> Vec<String> {
+    // The folder of the top-level inline module that a line is in.
+    let mut inline = String::new();
     let lines = code.lines().filter_map(|line| {
+        if line == "}" {
+            inline.clear();
+        }
         let (before, name) = line.split_once("mod ")?;
         let is_declaration = before.is_empty() || before.ends_with([' ', '\t']);
+        if let Some(name) = name.strip_suffix(" {")
+            && !line.starts_with(' ')
+        {
+            inline = format!("{name}/");
+        }
         let name = name.trim().strip_suffix(';')?;
-        is_declaration.then(|| name.to_owned())
+        is_declaration.then(|| format!("{inline}{name}"))
     });
     lines.collect()
 }
