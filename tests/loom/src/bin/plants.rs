@@ -188,8 +188,8 @@ const PLANTS: &[Plant] = &[
         name: "what is in the log called undone at the end",
         model: "node_sealed_while_it_writes",
         file: "src/cluster/node/runtime/ports.rs",
-        right: "waiter.reply.finish(Err(PhysicalError::OutcomeUnknown {\n                reason: format!(\"the node stopped before it was committed: {error}\"),\n            }));",
-        wrong: "if PLANTED {\n                waiter.reply.finish(Err(error.clone()));\n            } else {\n                waiter.reply.finish(Err(PhysicalError::OutcomeUnknown {\n                reason: format!(\"the node stopped before it was committed: {error}\"),\n            }));\n            }",
+        right: "waiter.reply.finish(Err(PhysicalError::OutcomeUnknown {\n                reason: format!(\"the node stopped before the write was committed: {error}\"),\n            }));",
+        wrong: "if PLANTED {\n                waiter.reply.finish(Err(error.clone()));\n            } else {\n                waiter.reply.finish(Err(PhysicalError::OutcomeUnknown {\n                reason: format!(\"the node stopped before the write was committed: {error}\"),\n            }));\n            }",
     },
 ];
 
