@@ -34,9 +34,10 @@ stages 0 system-tools
 passing && overlap tools server
 if passing; then
     built=(--assume-old=server --assume-old=tools)
-    # The client tests mostly wait. Nothing beside them may depend on timing.
-    overlap clients lint docs unit-build sim-short loom lint-standalone audit
-    stages 0 unit mutants-short kills-short archive-short
+    stages 0 lint docs unit-build
+    # The client tests mostly wait. Only stages that write little to disk run beside them.
+    overlap clients sim-short loom audit
+    stages 0 lint-standalone unit mutants-short kills-short archive-short
 fi
 
 echo "=== durations (stages overlap)"
