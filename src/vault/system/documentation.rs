@@ -84,8 +84,8 @@ pub(in crate::vault) fn help(
     let all = target.routes(path)?;
     let routes = match &target.matched {
         _ if path == target.prefix => all,
-        Some(matched) => std::slice::from_ref(matched.route),
-        None => return Err(VaultError::UnsupportedPath),
+        Some(matched) if matched.params.is_some() => std::slice::from_ref(matched.route),
+        _ => return Err(VaultError::UnsupportedPath),
     };
     let mut document = Document::default();
     for route in routes {
