@@ -16,9 +16,9 @@ pub mod seal;
 
 pub mod barrier;
 
-pub mod logical;
+use holdfast_logical as logical;
 
-mod builtin;
+use holdfast_builtin as builtin;
 
 pub mod vault;
 

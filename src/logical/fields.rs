@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value};
 
 use super::VaultError;
-use crate::membership::GoDuration;
+use super::GoDuration;
 
 /// The fields of one request.
 #[derive(Clone, Copy)]

@@ -36,7 +36,7 @@ const TABLE: &[(&str, &[&str])] = &[
             "physical",
         ],
     ),
-    ("logical", &["membership", "physical"]),
+    ("logical", &["duration", "physical"]),
     ("builtin", &["logical"]),
     ("seal", &["types", "codec"]),
     ("barrier", &["types", "codec"]),

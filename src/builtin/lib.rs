@@ -7,7 +7,7 @@ mod secrets {
     pub mod kv1;
 }
 
-use crate::logical::Backend;
+use holdfast_logical::{self as logical, Backend};
 
 /// Every backend that can be mounted.
 pub static REGISTRY: &[Backend] = &[auth::userpass::BACKEND, secrets::kv1::BACKEND];

@@ -25,4 +25,11 @@ pub use pattern::{Name, Params, is_generic_name};
 pub use route::{Access, BoxFuture, Handler, Matched, Operation, Reply, Route, find_route};
 pub use schema::{Body, Schema};
 
-pub use crate::membership::GoDuration;
+pub use holdfast_formats::duration::GoDuration;
+
+// `VaultError` carries storage errors.
+use holdfast_cluster::physical;
+
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/internals/backends.md")]
+struct BackendGuide;
