@@ -1,5 +1,6 @@
 //! What the server needs to know of a secrets engine or auth method.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{BoxFuture, Context, Route, Storage, VaultError};
@@ -34,6 +35,10 @@ pub type Renew = fn(Arc<dyn Storage>, String) -> BoxFuture<Result<Option<Grant>,
 pub struct Grant {
     /// The name that logged in, which is also its entity alias.
     pub name: String,
+    /// The metadata of that alias, which policy templates can read.
+    pub alias_metadata: BTreeMap<String, String>,
+    /// The external groups that the client belongs to.
+    pub group_aliases: Vec<String>,
     /// The policies besides `default`.
     pub policies: Vec<String>,
     /// Omits the `default` policy.

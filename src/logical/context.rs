@@ -1,6 +1,8 @@
 //! What a backend's handler can reach.
 
+use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use serde_json::{Map, Value};
 use zeroize::Zeroizing;
@@ -36,12 +38,22 @@ pub struct LeaseLimits {
     pub max_seconds: u64,
 }
 
+/// What the server tells a handler besides the request.
+pub struct Environment {
+    /// The mount's lease durations.
+    pub leases: LeaseLimits,
+    /// When the attempt started.
+    pub now: SystemTime,
+    /// The client's address, if it is known.
+    pub client_address: Option<IpAddr>,
+}
+
 /// One authorized request to a backend. It does not expose the client's token.
 pub struct Context {
     request: Arc<Request>,
     params: Params,
     storage: Arc<dyn Storage>,
-    leases: LeaseLimits,
+    environment: Environment,
 }
 
 impl Context {
@@ -50,13 +62,13 @@ impl Context {
         request: Arc<Request>,
         params: Params,
         storage: Arc<dyn Storage>,
-        leases: LeaseLimits,
+        environment: Environment,
     ) -> Self {
         Self {
             request,
             params,
             storage,
-            leases,
+            environment,
         }
     }
 
@@ -87,6 +99,21 @@ impl Context {
 
     /// The mount's lease durations.
     pub fn leases(&self) -> LeaseLimits {
-        self.leases
+        self.environment.leases
+    }
+
+    /// When the attempt started.
+    pub fn now(&self) -> SystemTime {
+        self.environment.now
+    }
+
+    /// The client's address. A rule that needs it must deny when it is unknown.
+    pub fn client_address(&self) -> Option<IpAddr> {
+        self.environment.client_address
+    }
+
+    /// The value of a query parameter.
+    pub fn query(&self, name: &str) -> Option<&str> {
+        self.request.query.get(name).map(String::as_str)
     }
 }

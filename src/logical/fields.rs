@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
-use super::VaultError;
 use super::GoDuration;
+use super::VaultError;
 
 /// The fields of one request.
 #[derive(Clone, Copy)]

@@ -17,7 +17,7 @@ mod schema;
 pub mod testing;
 
 pub use backend::{Backend, Class, Grant, Renew};
-pub use context::{Context, LeaseLimits, Storage};
+pub use context::{Context, Environment, LeaseLimits, Storage};
 pub use error::{VaultError, bad, malformed};
 pub use fields::Fields;
 pub use message::*;

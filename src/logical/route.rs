@@ -185,6 +185,11 @@ impl<C> Route<C> {
         self.operation(Method::Update, id, summary)
     }
 
+    /// Adds PATCH.
+    pub fn patch(self, id: &'static str, summary: &'static str) -> Self {
+        self.operation(Method::Patch, id, summary)
+    }
+
     /// Adds DELETE.
     pub fn delete(self, id: &'static str, summary: &'static str) -> Self {
         self.operation(Method::Delete, id, summary)

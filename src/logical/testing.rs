@@ -2,18 +2,22 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::SystemTime;
 
 use serde_json::Value;
 use zeroize::Zeroizing;
 
 use super::{
-    Backend, Context, LeaseLimits, Method, Reply, Request, Route, Storage, VaultError, find_route,
+    Backend, Context, Environment, LeaseLimits, Method, Reply, Request, Route, Storage, VaultError,
+    find_route,
 };
 
 type Entries = BTreeMap<String, Vec<u8>>;
 
 /// One mount in memory. It checks no token and no policy.
 pub struct TestMount {
+    /// The time that handlers see.
+    pub now: SystemTime,
     routes: Vec<Route<Context>>,
     entries: Entries,
 }
@@ -22,6 +26,7 @@ impl TestMount {
     /// Mounts `backend` on empty storage.
     pub fn new(backend: &Backend) -> Self {
         Self {
+            now: SystemTime::now(),
             routes: (backend.routes)(),
             entries: Entries::new(),
         }
@@ -55,7 +60,12 @@ impl TestMount {
             default_seconds: 3600,
             max_seconds: 86_400,
         };
-        let context = Context::new(Arc::new(request), params, storage.clone(), leases);
+        let environment = Environment {
+            leases,
+            now: self.now,
+            client_address: Some([127, 0, 0, 1].into()),
+        };
+        let context = Context::new(Arc::new(request), params, storage.clone(), environment);
         let reply = matched.route.handler(method)?(context).await?;
         self.entries = storage.after().clone();
         Ok(reply)

@@ -1,13 +1,17 @@
 //! Runs a backend's handler on its own mount's storage and commits what it wrote.
 
 use std::sync::{Arc, Mutex};
+use std::time::SystemTime;
 
 use zeroize::Zeroizing;
 
 use super::{Call, Route, login};
-use crate::logical::{self, Access, Context, Handler, LeaseLimits, Reply, Storage, bad};
+use crate::logical::{
+    self, Access, Context, Environment, Handler, LeaseLimits, Reply, Storage, bad,
+};
 use crate::physical::PhysicalError;
 use crate::types::Transaction;
+use crate::vault::client::client_address;
 use crate::vault::mounts::StoredMount;
 use crate::vault::storage::{Batch, Committed, Session};
 use crate::vault::tokens::Token;
@@ -99,7 +103,11 @@ async fn run(call: Call, handler: Handler<Context>) -> Result<Reply, VaultError>
         Arc::clone(&call.request),
         call.params.clone(),
         storage.clone(),
-        leases,
+        Environment {
+            leases,
+            now: SystemTime::now(),
+            client_address: client_address(),
+        },
     );
     if let Access::Login(param) = call.target.access(call.request.method) {
         return login::run(&call, call.param(param), &storage, handler(context)).await;

@@ -179,6 +179,7 @@ impl User {
             bound_cidrs: self.token_bound_cidrs.clone().unwrap_or_default(),
             binds_client: self.token_strictly_bind_ip,
             token_type: self.token_type,
+            ..Grant::default()
         }
     }
 
