@@ -108,6 +108,38 @@ pub(in crate::vault) fn locks_of(mount: &MountEntry) -> String {
     format!("{LOCKED}{}/", mount.accessor())
 }
 
+/// OpenBao's folder, and Vault's, which includes the namespace.
+pub(super) fn lock_folders(mount: &MountEntry) -> [String; 2] {
+    [
+        locks_of(mount),
+        format!("{LOCKED}root/{}/", mount.accessor()),
+    ]
+}
+
+/// An entry that cannot be read locks its user until an operator unlocks it.
+async fn has_stored_lock(
+    session: &Session,
+    mount: &MountEntry,
+    name: &str,
+    rules: &Rules,
+) -> Result<bool, VaultError> {
+    let now = SystemTime::now()
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .unwrap_or_default();
+    for folder in lock_folders(mount) {
+        let since = match session.decompressed(&format!("{folder}{name}")).await {
+            Ok(None) => continue,
+            Ok(Some(json)) => serde_json::from_slice(&json).ok().map(Duration::from_secs),
+            Err(VaultError::Internal(_)) => None,
+            Err(error) => return Err(error),
+        };
+        if since.is_none_or(|since| now < since.saturating_add(rules.duration)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 fn key(mount: &StoredMount, name: &str) -> (String, String) {
     (mount.entry.accessor().to_owned(), name.to_owned())
 }
@@ -124,12 +156,7 @@ impl Vault {
         };
         let Logins { failures, .. } = &self.logins;
         let is_locked = failures.are_too_many(&key(mount, name), &rules);
-        let path = format!("{}{name}", locks_of(&mount.entry));
-        let since = session.value(&path).await?;
-        let since = since.and_then(|text| std::str::from_utf8(&text).ok()?.trim().parse().ok());
-        let until = since.map(|since| Duration::from_secs(since).saturating_add(rules.duration));
-        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-        match is_locked || until.is_some_and(|until| now.unwrap_or_default() < until) {
+        match is_locked || has_stored_lock(session, &mount.entry, name, &rules).await? {
             true => Err(VaultError::PermissionDenied),
             false => Ok(()),
         }
@@ -169,10 +196,13 @@ impl Vault {
         name: &str,
     ) -> Result<(), VaultError> {
         lock(&self.logins.failures.0).remove(&key(mount, name));
-        let path = format!("{}{name}", locks_of(&mount.entry));
-        if session.stored(&path).await?.is_some() {
-            let mut batch = session.batch();
-            batch.delete(&path);
+        let mut batch = session.batch();
+        for folder in lock_folders(&mount.entry) {
+            if session.stored(&format!("{folder}{name}")).await?.is_some() {
+                batch.delete(&format!("{folder}{name}"));
+            }
+        }
+        if !batch.is_empty() {
             self.commit(batch).await?;
         }
         Ok(())
