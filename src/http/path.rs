@@ -3,6 +3,8 @@
 //! Cleaning works on the path as sent, as Go's multiplexer does, so that
 //! `a%2F%2Fb` stays one name; decoding comes after.
 
+use percent_encoding::percent_decode_str;
+
 /// What to do with a path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
@@ -84,21 +86,15 @@ pub enum Plus {
 /// A `%` without two hexadecimal digits; a result that is not UTF-8 (lossy
 /// decoding would make two different paths one).
 pub fn percent_decode(text: &str, plus: Plus) -> Result<String, &'static str> {
-    let mut decoded = Vec::with_capacity(text.len());
-    let mut bytes = text.bytes();
-    while let Some(byte) = bytes.next() {
-        decoded.push(match byte {
-            b'%' => {
-                let mut digit = || char::from(bytes.next()?).to_digit(16);
-                let (Some(high), Some(low)) = (digit(), digit()) else {
-                    return Err("invalid URL escape");
-                };
-                u8::try_from(high * 16 + low).expect("two hexadecimal digits make a byte")
-            }
-            b'+' if plus == Plus::IsSpace => b' ',
-            other => other,
-        });
+    // The library passes malformed escapes through.
+    let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    if !text.split('%').skip(1).all(is_escape) {
+        return Err("invalid URL escape");
     }
+    let decoded = match plus {
+        Plus::IsItself => percent_decode_str(text).collect(),
+        Plus::IsSpace => percent_decode_str(&text.replace('+', " ")).collect(),
+    };
     String::from_utf8(decoded).map_err(|_| "path is not valid UTF-8")
 }
 
