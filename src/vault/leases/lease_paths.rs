@@ -1,13 +1,13 @@
 //! `sys/leases/…`: what ends by itself, by its lease. Only tokens have leases here;
-//! those of other secrets, out of another server's archive, are shown and left alone.
+//! those of other secrets, out of another server's archive, can only be shown or discarded.
 
 use serde_json::json;
 
-use crate::logical::{Access, Body, Fields, Name, Schema, bad, data, keys};
+use crate::logical::{Access, Body, Fields, Name, Reply, Schema, bad, data, keys};
 use crate::vault::leases::expiry::name_of;
 use crate::vault::mounts::mount_paths::keys_below;
 use crate::vault::pipeline::{Call, Route};
-use crate::vault::storage::Session;
+use crate::vault::storage::{Committed, Session};
 use crate::vault::tokens::{LEASES, Lifetime};
 use crate::vault::{Request, Response, Vault, VaultError, object, rfc3339};
 
@@ -49,9 +49,9 @@ pub(in crate::vault) fn routes() -> Vec<Route> {
             .name(Name::PATH)
             .write(
                 "leases-force-revoke-lease-with-prefix",
-                "The same as revoke-prefix.",
+                "Like revoke-prefix, and discard the leases that cannot be revoked.",
             )
-            .run(revoke_prefix),
+            .run(revoke_force),
         Route::new("leases/tidy")
             .tolerate_slash()
             .write("leases-tidy", "Delete leftovers of revoked tokens.")
@@ -73,24 +73,41 @@ impl Vault {
         })))
     }
 
-    /// Ends all tokens that paths below this one gave out.
+    /// Revokes all tokens that were issued below `prefix`. Fails if other leases remain.
     pub(in crate::vault) async fn revoke_leases_below(
         &self,
         session: &Session,
         prefix: &str,
     ) -> Result<Response, VaultError> {
+        match self.revoke_tokens_below(session, prefix).await?.len() {
+            0 => Ok(Response::default()),
+            count => bad(format!(
+                "{count} lease(s) belong to an engine that Holdfast does not serve: revoke those \
+                 credentials in their own system, then write to sys/leases/revoke-force/{}",
+                prefix.trim_end_matches('/')
+            )),
+        }
+    }
+
+    /// Returns the storage keys of the leases that do not belong to a token.
+    async fn revoke_tokens_below(
+        &self,
+        session: &Session,
+        prefix: &str,
+    ) -> Result<Vec<String>, VaultError> {
         let prefix = format!("{LEASES}{}/", prefix.trim_end_matches('/'));
-        let mut names = Vec::new();
+        let (mut names, mut irrevocable) = (Vec::new(), Vec::new());
         for key in keys_below(session, prefix).await? {
             let Some(json) = session.value(&key).await? else {
                 continue;
             };
-            if Lifetime::parse(&json)?.is_tokens {
-                names.extend(name_of(&key));
+            match Lifetime::parse(&json)?.is_tokens {
+                true => names.extend(name_of(&key)),
+                false => irrevocable.push(key),
             }
         }
         self.revoke_trees(names, false).await?;
-        Ok(Response::default())
+        Ok(irrevocable)
     }
 }
 
@@ -151,6 +168,23 @@ async fn revoke_prefix(call: Call) -> Result<Response, VaultError> {
         .revoke_leases_below(&call.session, call.param("prefix"))
         .await
 }
+
+async fn revoke_force(call: Call) -> Result<Reply, VaultError> {
+    let (vault, session) = (&call.vault, &call.session);
+    let irrevocable = vault
+        .revoke_tokens_below(session, call.param("prefix"))
+        .await?;
+    for keys in irrevocable.chunks(DISCARDS_PER_COMMIT) {
+        let mut batch = session.batch();
+        keys.iter().for_each(|key| batch.delete(key));
+        if let Committed::Conflict = vault.commit_queued(batch).await? {
+            return Ok(Reply::Retry);
+        }
+    }
+    Ok(().into())
+}
+
+const DISCARDS_PER_COMMIT: usize = 64;
 
 const LEASE_REQUEST: Schema = Schema::new("LeaseRequest", "lease_id  string!");
 const LEASE: Schema = Schema::new(

@@ -161,6 +161,10 @@ impl Vault {
             return Ok(Some(Response::default()));
         };
         if !mount.entry.is_tainted() {
+            if !path.starts_with(AUTH) {
+                // Fails, with the mount intact, if an unserved engine has leases.
+                self.revoke_leases_below(session, path).await?;
+            }
             let mut batch = session.batch();
             table.fence(&mut batch)?;
             let marked = mount.entry.clone().with("tainted", json!(true));

@@ -66,10 +66,8 @@ impl Vault {
         if let Some(taken) = table.conflict(&target) {
             return bad(format!("path already in use at {:?}", taken.api_path()));
         }
-        if source.starts_with(AUTH) {
-            // Also afterwards, and now in case this node stops in between.
-            self.revoke_leases_below(session, &source).await?;
-        }
+        // Also afterwards, and now in case this node stops in between.
+        self.revoke_leases_below(session, &source).await?;
         let stored = session.stored(MOVES).await?;
         let mut moves = moves(session).await?;
         moves.truncate(MOVES_MAX - 1);
