@@ -14,6 +14,9 @@ use crate::vault::storage::Session;
 use crate::vault::tokens::{Token, Visitor};
 use crate::vault::{Method, Request, Vault, VaultError};
 
+const NEEDS_RECOVER: &str = "permission denied: the policy constrains this path's parameters, so \
+                             recovering it needs the recover capability";
+
 /// The result of authorizing one attempt.
 #[derive(Default)]
 pub(super) struct Permit {
@@ -39,7 +42,7 @@ impl Vault {
             Access::WrappingToken if request.method != Method::Update => true,
             Access::WrappingToken => {
                 let (_, is_own) = self.wrapping_token(session, request).await?;
-                !is_own && request.token.is_some()
+                !is_own
             }
             Access::Login(_) | Access::Unauthenticated => false,
         };
@@ -134,7 +137,11 @@ fn check_request(
             parameters: Cow::Borrowed(&parameters),
             wrap_ttl: request.wrap_ttl,
         };
-        check(acl, &ask, target.access(request.method))
+        let page_max = check(acl, &ask, target.access(request.method))?;
+        if request.method == Method::Recover && !acl.allows_recovery(&path) {
+            return Err(VaultError::Forbidden(NEEDS_RECOVER));
+        }
+        Ok(page_max)
     };
     let sent = &path[target.prefix.len()..];
     let Some(matched) = &target.matched else {

@@ -149,6 +149,14 @@ impl Acl {
         }
     }
 
+    /// Whether a client that may write `path` may also recover it from a snapshot.
+    pub(in crate::vault) fn allows_recovery(&self, path: &str) -> bool {
+        self.is_root
+            || self
+                .deciding(path, false)
+                .is_some_and(Permissions::allow_recovery)
+    }
+
     /// What may be done with a path, in order: `["deny"]` where nothing may.
     pub(in crate::vault) fn capabilities(&self, path: &str) -> Vec<&'static str> {
         if self.is_root {

@@ -97,6 +97,13 @@ impl Permissions {
             }
     }
 
+    /// Recovery writes content that parameter constraints cannot see, so a rule that has
+    /// any must grant `recover` explicitly.
+    pub(super) fn allow_recovery(&self) -> bool {
+        self.allowed.is_empty() && self.denied.is_empty()
+            || self.effective().has(Capabilities::RECOVER)
+    }
+
     fn allow_wrapping(&self, ttl: Option<Duration>) -> bool {
         let (min, max) = (self.wrap_ttl_min, self.wrap_ttl_max);
         match ttl {
@@ -197,10 +204,16 @@ fn lower<T: Copy + Default + Ord>(bound: &mut T, other: T) {
     }
 }
 
-/// As in Vault, a denied value is also denied as an element of a list.
+/// As in Vault, a denied value is also denied within a list or a comma-separated string.
 fn denies(values: &[Value], given: &Value) -> bool {
-    let mut elements = given.as_array().into_iter().flatten();
-    means(values, given) || elements.any(|element| means(values, element))
+    means(values, given)
+        || match given {
+            Value::Array(elements) => elements.iter().any(|element| denies(values, element)),
+            Value::String(text) => text
+                .split(',')
+                .any(|part| means(values, &part.trim().into())),
+            _ => false,
+        }
 }
 
 /// In Vault and OpenBao, a number or object in a request never equals one in a policy.

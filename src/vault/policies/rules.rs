@@ -101,6 +101,17 @@ impl Policy {
     fn add_all(&mut self, entry: &Entry, node: &Node) -> Result<(), String> {
         match &node.data {
             Data::Object(paths) => paths.iter().try_for_each(|path| match &path.node.data {
+                // An empty rule still overrides less specific ones.
+                Data::List(rules) if rules.is_empty() => {
+                    let data = Data::Object(Vec::new());
+                    self.add(
+                        &path.key,
+                        &Node {
+                            line: path.line,
+                            data,
+                        },
+                    )
+                }
                 Data::List(rules) => rules.iter().try_for_each(|rule| self.add(&path.key, rule)),
                 Data::Object(_) => self.add(&path.key, &path.node),
                 _ => Err(format!(
@@ -183,6 +194,8 @@ impl Pattern {
 #[derive(Default)]
 struct Draft {
     permissions: Permissions,
+    /// What the last `policy` key grants, unless an earlier one denies.
+    shorthand: Capabilities,
     expires: Option<Timestamp>,
 }
 
@@ -195,7 +208,9 @@ impl Draft {
             "comment" | "subscribe_event_types" => {}
             "policy" => {
                 let granted = older_policy(&text(&entry.node).map_err(of_key)?)?;
-                permissions.capabilities = permissions.capabilities.and(granted);
+                if self.shorthand != Capabilities::DENY {
+                    self.shorthand = granted;
+                }
             }
             "capabilities" => {
                 for name in texts(&entry.node).map_err(of_key)? {
@@ -249,7 +264,8 @@ impl Draft {
     }
 
     fn finished(self) -> Result<Permissions, Refusal> {
-        let permissions = self.permissions;
+        let mut permissions = self.permissions;
+        permissions.capabilities = permissions.capabilities.and(self.shorthand);
         if permissions.capabilities.has(Capabilities::DENY) {
             return Ok(Permissions::denied());
         }

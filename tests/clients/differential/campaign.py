@@ -40,7 +40,7 @@ def expected_refusal(caller: Caller, request: Request, ours: Outcome) -> str | N
         return "stricter: the path is not canonical"
     if (
         ours.status == 403
-        and any(isinstance(value, list | int) for value in request.body.values())
+        and any(isinstance(v, list | int) or "," in str(v) for v in request.body.values())
         and any("denied_parameters" in str(rule) for rule in caller.rules)
     ):
         return "stricter: denied_parameters match numbers and list elements"
