@@ -1,8 +1,6 @@
 //! The secrets engines and auth methods. Each is one folder and one line of [`REGISTRY`].
 
-mod auth {
-    pub mod userpass;
-}
+mod auth;
 mod secrets {
     pub mod kv1;
 }

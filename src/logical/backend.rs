@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::SystemTime;
+
+use serde_json::Value;
 
 use super::{BoxFuture, Context, Route, Storage, VaultError};
 
@@ -22,12 +25,35 @@ pub enum Class {
     /// A secrets engine.
     Secrets,
     /// An auth method.
-    Auth(Renew),
+    Auth(AuthMethod),
 }
 
-/// Returns what a login under this name would be granted now, or `None` if the name no
-/// longer exists. A token is renewed only while its policies are unchanged.
-pub type Renew = fn(Arc<dyn Storage>, String) -> BoxFuture<Result<Option<Grant>, VaultError>>;
+/// What the server calls in an auth method besides its routes.
+pub struct AuthMethod {
+    /// Called before one of its tokens is renewed.
+    pub renew: Renew,
+    /// Starts the removal of expired entries. The active node calls it periodically.
+    pub tidy: Option<fn() -> TidyStep>,
+}
+
+/// Returns the current `ttl`, `max_ttl` and `period` of a token, or refuses its renewal.
+pub type Renew = fn(Arc<dyn Storage>, Issued) -> BoxFuture<Result<Grant, VaultError>>;
+
+/// What a token has kept of its [`Grant`].
+pub struct Issued {
+    /// Its policies, including `default`.
+    pub policies: Vec<String>,
+    /// See [`Grant::metadata`].
+    pub metadata: BTreeMap<String, String>,
+    /// See [`Grant::internal_data`].
+    pub internal_data: Value,
+}
+
+/// One small transaction on a fresh view, which returns the steps that follow it.
+/// Writes that conflict are dropped until the next round.
+pub struct TidyStep(pub Box<dyn FnOnce(Arc<dyn Storage>, SystemTime) -> NextSteps + Send>);
+
+type NextSteps = BoxFuture<Result<Vec<TidyStep>, VaultError>>;
 
 /// The token that an auth method asks the server to issue. Durations are in
 /// nanoseconds, and 0 leaves a value to the mount.
@@ -37,6 +63,14 @@ pub struct Grant {
     pub name: String,
     /// The metadata of that alias, which policy templates can read.
     pub alias_metadata: BTreeMap<String, String>,
+    /// The alias's `custom_metadata`, from Vault's `alias_metadata` field of a role.
+    pub alias_custom_metadata: BTreeMap<String, String>,
+    /// Follows the mount's path in the token's display name.
+    pub display_name: String,
+    /// The token's metadata.
+    pub metadata: BTreeMap<String, String>,
+    /// Stored in the lease for [`Renew`], and never shown to clients.
+    pub internal_data: Value,
     /// The external groups that the client belongs to.
     pub group_aliases: Vec<String>,
     /// The policies besides `default`.

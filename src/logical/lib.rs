@@ -16,13 +16,15 @@ mod route;
 mod schema;
 pub mod testing;
 
-pub use backend::{Backend, Class, Grant, Renew};
+pub use backend::{AuthMethod, Backend, Class, Grant, Issued, Renew, TidyStep};
 pub use context::{Context, Environment, LeaseLimits, Storage};
 pub use error::{VaultError, bad, malformed};
 pub use fields::Fields;
 pub use message::*;
 pub use pattern::{Name, Params, is_generic_name};
-pub use route::{Access, BoxFuture, Handler, Matched, Operation, Reply, Route, find_route};
+pub use route::{
+    Access, BoxFuture, Credential, Handler, Matched, Operation, Reply, Route, Suspended, find_route,
+};
 pub use schema::{Body, Schema};
 
 pub use holdfast_formats::duration::GoDuration;

@@ -4,7 +4,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use super::pattern::capture;
-use super::{Body, Grant, Method, Name, Params, Response, Schema, VaultError};
+use super::{Body, Context, Grant, Method, Name, Params, Response, Schema, VaultError};
 
 /// A future that owns its data.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -25,11 +25,31 @@ pub enum Access {
     OptionalToken,
     /// A wrapping token. If a second token presents it, its policies must allow that.
     WrappingToken,
-    /// Credentials for the name in this path parameter. The server limits concurrent
-    /// logins and applies user lockout.
-    Login(&'static str),
+    /// Credentials that the handler checks.
+    Login(Credential),
     /// Nothing. The response is never wrapped.
     Unauthenticated,
+}
+
+/// What a login presents.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Credential {
+    /// The password of the name in this path parameter. The server applies user lockout,
+    /// and limits concurrent logins because hashing is slow.
+    Password(&'static str),
+    /// The secret of the name in this body field. The server applies user lockout.
+    Secret(&'static str),
+    /// A token signed by another system, which cannot be guessed.
+    Signed,
+}
+
+/// Work outside the server, which yields the handler that continues the request.
+pub struct Suspended(pub BoxFuture<Result<Handler<Context>, VaultError>>);
+
+impl std::fmt::Debug for Suspended {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("Suspended")
+    }
 }
 
 /// A handler's result.
@@ -38,12 +58,19 @@ pub enum Reply {
     /// The response for the client.
     Response(Response),
     /// The credentials are valid; the server issues the token.
-    Login(Grant),
+    Login(Box<Grant>),
     /// The credentials are wrong, which counts towards a lockout.
     InvalidCredentials {
         /// Whether the name exists. The client cannot tell.
         is_known: bool,
+        /// The error for the client.
+        message: &'static str,
     },
+    /// The server discards the writes, releases its view, waits, and then continues on
+    /// a newer view.
+    Suspend(Suspended),
+    /// The server sends this response and starts tidying in the background.
+    Tidy(Response),
     /// Storage changed; the server runs the request again on a newer view.
     Retry,
 }
@@ -51,6 +78,12 @@ pub enum Reply {
 impl From<Response> for Reply {
     fn from(response: Response) -> Self {
         Self::Response(response)
+    }
+}
+
+impl From<Grant> for Reply {
+    fn from(grant: Grant) -> Self {
+        Self::Login(Box::new(grant))
     }
 }
 

@@ -37,6 +37,11 @@ pub(super) fn scope<F: Future>(request: F) -> impl Future<Output = F::Output> {
     TURN.scope(Cell::default(), request)
 }
 
+/// Gives up the request's turn before a long wait.
+pub(super) fn leave_queue() {
+    replace_turn(Turn::None);
+}
+
 fn replace_turn(next: Turn) -> Turn {
     TURN.try_with(|turn| turn.replace(next)).unwrap_or_default()
 }

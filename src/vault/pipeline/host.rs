@@ -37,6 +37,11 @@ impl MountStorage {
         format!("{}{key}", self.prefix)
     }
 
+    /// Moves the pending writes into `batch`.
+    pub(super) fn drain_into(&self, batch: &mut Batch<'_>) {
+        batch.take_from(&mut lock(&self.pending));
+    }
+
     fn record(&self, write: impl FnOnce(&mut Batch<'_>)) {
         let mut batch = Batch::new(&self.session.unsealed.barrier);
         write(&mut batch);
@@ -109,12 +114,17 @@ async fn run(call: Call, handler: Handler<Context>) -> Result<Reply, VaultError>
             client_address: client_address(),
         },
     );
-    if let Access::Login(param) = call.target.access(call.request.method) {
-        return login::run(&call, call.param(param), &storage, handler(context)).await;
+    let handler = call.resumed.clone().unwrap_or(handler);
+    if let Access::Login(credential) = call.target.access(call.request.method) {
+        return login::run(&call, credential, &storage, handler(context)).await;
     }
     match handler(context).await? {
         Reply::Response(response) => call.commit(&storage, response).await,
-        Reply::Retry => Ok(Reply::Retry),
+        reply @ (Reply::Retry | Reply::Suspend(_)) => Ok(reply),
+        Reply::Tidy(response) => {
+            call.vault.logins.tidy_wanted.notify_one();
+            Ok(response.into())
+        }
         Reply::Login(_) | Reply::InvalidCredentials { .. } => Err(VaultError::Internal(
             "only a login route can issue a token".to_owned(),
         )),
@@ -139,7 +149,7 @@ impl Call {
         if let Some(key) = &self.permit.creates {
             batch.expect(key, None);
         }
-        batch.take_from(&mut lock(&storage.pending));
+        storage.drain_into(&mut batch);
         Ok(batch)
     }
 

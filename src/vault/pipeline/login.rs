@@ -1,21 +1,25 @@
 //! What the server does around an auth method's login: admission, lockout and the token.
 
-use tokio::sync::{Semaphore, SemaphorePermit};
+use std::sync::Arc;
+
+use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
 use super::lockout::Failures;
 use super::{Call, MountStorage};
-use crate::logical::{BoxFuture, Reply, bad};
+use crate::logical::{BoxFuture, Credential, Reply, bad};
 use crate::vault::VaultError;
 
 /// Checking a password takes a core for a tenth of a second, and needs no token.
 const RUNNING_MAX: usize = 2;
 const WAITING_MAX: usize = 64;
+const NAME_BYTES_MAX: usize = 4096;
 
 /// The active node's state for logins.
 pub(in crate::vault) struct Logins {
     running: Semaphore,
     waiting: Semaphore,
     pub(super) failures: Failures,
+    pub(super) tidy_wanted: Arc<Notify>,
 }
 
 impl Default for Logins {
@@ -24,12 +28,13 @@ impl Default for Logins {
             running: Semaphore::new(RUNNING_MAX),
             waiting: Semaphore::new(WAITING_MAX),
             failures: Failures::default(),
+            tidy_wanted: Arc::default(),
         }
     }
 }
 
 impl Logins {
-    /// Waits until another login may run.
+    /// Waits until another password login may run.
     pub(super) async fn admit(&self) -> Result<SemaphorePermit<'_>, VaultError> {
         const TOO_MANY: VaultError = VaultError::TooMany("too many concurrent logins: try again");
         let _place = self.waiting.try_acquire().map_err(|_| TOO_MANY)?;
@@ -37,32 +42,48 @@ impl Logins {
     }
 }
 
-/// Runs `handler` unless `name` is locked out, and acts on its verdict.
+/// Runs `handler` unless the client is locked out, and acts on its verdict.
 pub(super) async fn run(
     call: &Call,
-    name: &str,
+    credential: Credential,
     storage: &MountStorage,
     handler: BoxFuture<Result<Reply, VaultError>>,
 ) -> Result<Reply, VaultError> {
     let (vault, session, mount) = (&call.vault, &call.session, call.mount()?);
-    vault.refuse_locked_out(session, mount, name).await?;
+    let name = match credential {
+        Credential::Password(param) => call.param(param).to_owned(),
+        Credential::Secret(field) => match call.fields().text(field)?.trim() {
+            "" => return Err(VaultError::Internal(format!("missing {field}"))),
+            name if NAME_BYTES_MAX < name.len() => return bad(format!("{field} is too long")),
+            name => name.to_owned(),
+        },
+        Credential::Signed => String::new(),
+    };
+    let name = Some(name.as_str()).filter(|name| !name.is_empty());
+    if let Some(name) = name {
+        vault.refuse_locked_out(session, mount, name).await?;
+    }
     match handler.await? {
         Reply::Login(grant) => {
-            vault.forget_failures(session, mount, name).await?;
+            if let Some(name) = name {
+                vault.forget_failures(session, mount, name).await?;
+            }
             let rest = call
                 .target
                 .matched
                 .as_ref()
                 .map_or("", |matched| &matched.canonical);
             let path = mount.entry.api_path() + rest;
-            let issued = vault.token_of_login(session, mount, &path, grant, call.batch(storage)?);
+            let issued = vault.token_of_login(session, mount, &path, *grant, call.batch(storage)?);
             issued.await.map(Reply::from)
         }
-        Reply::InvalidCredentials { is_known } => {
-            vault.note_failure(session, mount, name, is_known).await?;
-            bad("invalid username or password")
+        Reply::InvalidCredentials { is_known, message } => {
+            if let Some(name) = name {
+                vault.note_failure(session, mount, name, is_known).await?;
+            }
+            bad(message)
         }
         Reply::Response(response) => call.commit(storage, response).await,
-        Reply::Retry => Ok(Reply::Retry),
+        other => Ok(other),
     }
 }

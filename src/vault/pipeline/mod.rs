@@ -24,7 +24,7 @@ use super::storage::Session;
 use super::system;
 use super::tokens::{Token, Visitor, is_for_others};
 use super::{Method, Request, Response, Vault, VaultError};
-use crate::logical::{self, Access, Fields, Params, Reply, bad};
+use crate::logical::{self, Access, Context, Credential, Fields, Handler, Params, Reply, bad};
 use crate::physical::PhysicalError;
 use authorization::Permit;
 pub(super) use contention::WriteQueues;
@@ -47,6 +47,8 @@ pub(super) struct Call {
     target: Target,
     params: Params,
     permit: Permit,
+    /// Replaces the route's handler after [`Reply::Suspend`].
+    resumed: Option<Handler<Context>>,
 }
 
 impl Call {
@@ -105,6 +107,7 @@ impl Vault {
 
     async fn serve(&self, request: Arc<Request>) -> Result<Response, VaultError> {
         let (mut visitor, mut login_turn) = (Visitor::default(), None);
+        let mut suspended: Option<(Option<String>, Handler<Context>)> = None;
         for _ in 0..ATTEMPTS_MAX {
             self.write_queues.wait_for_turn().await;
             let (session, target) = self
@@ -112,16 +115,30 @@ impl Vault {
                 .await
                 .map_err(|error| visitor.failure(error))?;
             let access = target.access(request.method);
-            if matches!(access, Access::Login(_)) && login_turn.is_none() {
+            if matches!(access, Access::Login(Credential::Password(_))) && login_turn.is_none() {
                 // The view may be stale after the wait.
                 drop(session);
                 login_turn = Some(self.logins.admit().await?);
                 continue;
             }
-            let reply = self.attempt(session, target, &request, &mut visitor).await;
-            let Reply::Response(mut response) = reply.map_err(|error| visitor.failure(error))?
-            else {
-                continue;
+            let mount = target
+                .mount
+                .as_ref()
+                .map(|mount| mount.entry.uuid().to_owned());
+            // Another mount may have taken the path during the wait.
+            suspended.take_if(|(on, _)| *on != mount);
+            let resumed = suspended.as_ref().map(|(_, handler)| Arc::clone(handler));
+            let reply = self
+                .attempt(session, target, &request, &mut visitor, resumed)
+                .await;
+            let mut response = match reply.map_err(|error| visitor.failure(error))? {
+                Reply::Response(response) => response,
+                Reply::Suspend(work) => {
+                    contention::leave_queue();
+                    suspended = Some((mount, work.0.await?));
+                    continue;
+                }
+                _ => continue,
             };
             if request.method == Method::List {
                 take_page(&request, &mut response, visitor.page_max)?;
@@ -146,6 +163,7 @@ impl Vault {
         target: Target,
         request: &Arc<Request>,
         visitor: &mut Visitor,
+        resumed: Option<Handler<Context>>,
     ) -> Result<Reply, VaultError> {
         let permit = self.authorize(&session, &target, request, visitor).await?;
         if request.method == Method::Help {
@@ -163,6 +181,7 @@ impl Vault {
             target,
             params,
             permit,
+            resumed,
         };
         match is_from_snapshot {
             true => serve_from_snapshot(call, route).await,

@@ -1,8 +1,9 @@
 //! Tokens that people get who have shown who they are.
 
-use std::collections::BTreeMap;
+use serde_json::json;
 
 use super::creation::{Limits, sealed};
+use super::lease::Terms;
 use super::new_token::NewToken;
 use super::policies::{check_assignable, sanitized};
 use super::{GENERATIONS_MAX, TokenEntry, cidrs, find, present_salt};
@@ -13,12 +14,7 @@ use crate::vault::storage::{Batch, Committed, Session};
 use crate::vault::{Response, Vault, VaultError};
 
 /// What the name is called in the token.
-pub(super) const NAME: &str = "username";
-
-/// Whether a token still has the policies that it would be granted now.
-pub(super) fn has_policies_of(grant: &Grant, policies: &[String]) -> bool {
-    sanitized(&grant.policies, true) == sanitized(policies, true)
-}
+const NAME: &str = "username";
 
 impl TokenEntry {
     pub(in crate::vault) fn has_entity(&self) -> bool {
@@ -78,7 +74,7 @@ impl Vault {
         cidrs::check_client(&grant.bound_cidrs)?;
         let bound_cidrs = match grant.binds_client {
             true => vec![cidrs::known_client()?.to_string()],
-            false => grant.bound_cidrs,
+            false => grant.bound_cidrs.clone(),
         };
         let identity = IdentityStore::read(session)
             .await?
@@ -87,12 +83,8 @@ impl Vault {
         let mut entry = TokenEntry {
             policies: Some(policies),
             path: path.to_owned(),
-            display_name: format!(
-                "{}-{}",
-                mount.entry.path().trim_end_matches('/').replace('/', "-"),
-                grant.name
-            ),
-            meta: Some(BTreeMap::from([(NAME.to_owned(), grant.name)])),
+            display_name: display_name(mount, &grant),
+            meta: Some(grant.metadata.clone()),
             bound_cidrs: Some(bound_cidrs).filter(|cidrs| !cidrs.is_empty()),
             entity_id: identity.entity_id().to_owned(),
             num_uses: grant.num_uses,
@@ -115,10 +107,7 @@ impl Vault {
             };
         }
         let mut token = NewToken::of(entry, now);
-        token.terms.renewable = true;
-        token.terms.max_ttl = grant.max_ttl;
-        token.terms.period = grant.period;
-        token.terms.explicit_max_ttl = grant.explicit_max_ttl;
+        record_grant(&mut token.terms, mount, grant);
         let salt = present_salt(session).await?;
         token.put(&mut batch, &salt);
         match self.commit_queued(batch).await? {
@@ -130,4 +119,22 @@ impl Vault {
             })),
         }
     }
+}
+
+fn display_name(mount: &StoredMount, grant: &Grant) -> String {
+    let name = mount.entry.path().replace('/', "-") + &grant.display_name;
+    name.strip_suffix('-').unwrap_or(&name).to_owned()
+}
+
+/// Stores what a renewal needs. OpenBao also refreshes external groups from the aliases.
+fn record_grant(terms: &mut Terms, mount: &StoredMount, grant: Grant) {
+    let (kind, accessor) = (mount.entry.kind(), mount.entry.accessor());
+    let alias = |name| json!({"mount_type": kind, "mount_accessor": accessor, "name": name});
+    terms.renewable = true;
+    terms.max_ttl = grant.max_ttl;
+    terms.period = grant.period;
+    terms.explicit_max_ttl = grant.explicit_max_ttl;
+    terms.internal_data = grant.internal_data;
+    terms.alias = alias(grant.name);
+    terms.group_aliases = grant.group_aliases.into_iter().map(alias).collect();
 }

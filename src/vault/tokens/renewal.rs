@@ -6,9 +6,9 @@ use zeroize::Zeroizing;
 
 use super::creation::Limits;
 use super::lease::{self, LEASES, Moment, Terms};
-use super::{Session, Token, Vault, VaultError, Zeroized, login, roles};
+use super::{Session, Token, Vault, VaultError, Zeroized, roles};
 use crate::logical::fields::nanoseconds;
-use crate::logical::{Class, Grant, Response, Schema, bad};
+use crate::logical::{Class, Grant, Issued, Response, Schema, bad};
 use crate::vault::backup::unsupported;
 use crate::vault::mounts::MountTable;
 use crate::vault::pipeline::{Call, MountStorage, Route};
@@ -116,16 +116,13 @@ impl Vault {
         if !entry.path.starts_with("auth/") || entry.path.starts_with("auth/token/") {
             return Ok(());
         }
-        let name = entry.meta.as_ref().and_then(|meta| meta.get(login::NAME));
-        let name = name.map_or("", String::as_str);
-        let Some(grant) = grant_of(session, &entry.path, name).await? else {
-            return bad("the user no longer exists, not renewing");
+        let issued = Issued {
+            policies: entry.policies().to_vec(),
+            metadata: entry.meta.clone().unwrap_or_default(),
+            internal_data: terms.internal_data.clone(),
         };
-        if !login::has_policies_of(&grant, entry.policies()) {
-            return Err(VaultError::Internal(
-                "policies have changed, not renewing".to_owned(),
-            ));
-        }
+        let grant = grant_of(session, &entry.path, issued).await?;
+        terms.lease = grant.ttl;
         terms.period = grant.period;
         terms.max_ttl = grant.max_ttl;
         Ok(())
@@ -171,18 +168,18 @@ async fn renew(
     }))
 }
 
-/// What the auth method that serves `path` would grant `name` now.
-async fn grant_of(session: &Session, path: &str, name: &str) -> Result<Option<Grant>, VaultError> {
+/// What the auth method that serves `path` would grant the token now.
+async fn grant_of(session: &Session, path: &str, token: Issued) -> Result<Grant, VaultError> {
     let table = MountTable::read(session).await?;
     let Some((mount, _)) = table.route(path) else {
-        return Ok(None);
+        return bad("the auth method no longer exists, not renewing");
     };
-    let Some(Class::Auth(renew)) = mount.entry.backend().map(|backend| &backend.class) else {
+    let Some(Class::Auth(method)) = mount.entry.backend().map(|backend| &backend.class) else {
         return Err(unsupported::refusal(&mount.entry));
     };
-    renew(
+    (method.renew)(
         MountStorage::new(session.clone().into(), mount.entry.data_prefix()),
-        name.to_owned(),
+        token,
     )
     .await
 }

@@ -9,16 +9,21 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 use zeroize::Zeroizing;
 
+use super::stored::Stored;
+use super::token_fields::{normalized, schema};
 use crate::logical::{
-    Access, Backend, Class, Context, Grant, Name, Reply, Response, Route, Schema, Storage,
-    VaultError, bad, data, is_generic_name, keys, malformed,
+    Access, AuthMethod, Backend, Class, Context, Credential, Grant, Issued, Name, Reply, Response,
+    Route, Schema, Storage, VaultError, bad, data, is_generic_name, keys,
 };
 use user::{Changes, User};
 
 pub const BACKEND: Backend = Backend {
     types: &["userpass"],
     versions: &[""],
-    class: Class::Auth(|storage, name| Box::pin(renew(storage, name))),
+    class: Class::Auth(AuthMethod {
+        renew: |storage, token| Box::pin(renew(storage, token)),
+        tidy: None,
+    }),
     routes,
 };
 
@@ -48,7 +53,7 @@ const OWNER: Name = Name {
 fn routes() -> Vec<Route<Context>> {
     vec![
         Route::new("login/{*username}")
-            .access(Access::Login("username"))
+            .access(Access::Login(Credential::Password("username")))
             .name(USERNAME)
             .write("userpass-login", "Log in with a password.")
             .takes(PASSWORD_REQUEST)
@@ -88,20 +93,20 @@ fn routes() -> Vec<Route<Context>> {
 }
 
 async fn read(cx: Context) -> Result<Response, VaultError> {
-    let user = parse(cx.storage().get(&key_of(cx.param("username"))).await?)?;
+    let user = User::get(cx.storage(), &key_of(cx.param("username"))).await?;
     Ok(data(user.ok_or(VaultError::NotFound)?.shown()))
 }
 
 async fn write(cx: Context, changes: Changes) -> Result<(), VaultError> {
     let (key, fields) = (key_of(cx.param("username")), cx.fields());
-    let known = parse(cx.storage().get_for_update(&key).await?)?;
+    let known = User::get_for_update(cx.storage(), &key).await?;
     if known.is_none() && changes != Changes::Everything {
         return Err(VaultError::Internal("username does not exist".to_owned()));
     }
     let is_new = known.is_none();
     let mut user = known.unwrap_or_default();
     if changes != Changes::Password {
-        user.set(fields, changes)?;
+        user.set(cx.body(), changes)?;
     }
     if changes != Changes::Policies {
         let password = Zeroizing::new(fields.text("password")?);
@@ -117,7 +122,7 @@ async fn write(cx: Context, changes: Changes) -> Result<(), VaultError> {
             (true, false) => return bad("password_hash is not a valid bcrypt hash"),
         }
     }
-    cx.storage().put(&key, &user.to_json());
+    user.put(cx.storage(), &key);
     Ok(())
 }
 
@@ -133,7 +138,7 @@ async fn login(cx: Context) -> Result<Reply, VaultError> {
         return bad("missing password");
     }
     // No token is issued if the user is changed or deleted meanwhile.
-    let user = parse(cx.storage().get_for_update(&key_of(name)).await?)?;
+    let user = User::get_for_update(cx.storage(), &key_of(name)).await?;
     let hash = user
         .as_ref()
         .and_then(User::hash)
@@ -147,23 +152,33 @@ async fn login(cx: Context) -> Result<Reply, VaultError> {
         .await
         .map_err(internal)?;
     Ok(match user.filter(|_| is_right && is_known) {
-        Some(user) => Reply::Login(user.grant(name)),
-        None => Reply::InvalidCredentials { is_known },
+        Some(user) => user.grant(name)?.into(),
+        None => Reply::InvalidCredentials {
+            is_known,
+            message: "invalid username or password",
+        },
     })
 }
 
-async fn renew(storage: Arc<dyn Storage>, name: String) -> Result<Option<Grant>, VaultError> {
-    let user = parse(storage.get(&key_of(&name.to_lowercase())).await?)?;
-    Ok(user.map(|user| user.grant(&name)))
+async fn renew(storage: Arc<dyn Storage>, token: Issued) -> Result<Grant, VaultError> {
+    let name = token.metadata.get("username").map_or("", String::as_str);
+    let Some(user) = User::get(&*storage, &key_of(&name.to_lowercase())).await? else {
+        return bad("the user no longer exists, not renewing");
+    };
+    let grant = user.grant(name)?;
+    let own = |policies| {
+        normalized(policies)
+            .into_iter()
+            .filter(|name| name != "default")
+    };
+    if own(&grant.policies).ne(own(&token.policies)) {
+        return Err(internal("policies have changed, not renewing"));
+    }
+    Ok(grant)
 }
 
 fn key_of(name: &str) -> String {
     format!("user/{name}")
-}
-
-fn parse(json: Option<Zeroizing<Vec<u8>>>) -> Result<Option<User>, VaultError> {
-    let user = json.map(|json| serde_json::from_slice(&json).map(User::upgraded));
-    user.transpose().map_err(|_| malformed("auth/…/user/"))
 }
 
 fn canonical_name(name: &str) -> Option<String> {
@@ -193,36 +208,17 @@ fn is_hash(text: &str) -> bool {
     parts.is_ok_and(|parts| parts.get_cost() <= COST_MAX)
 }
 
-const USER: Schema = Schema::new(
-    "User",
-    "policies                 [string]   Deprecated.
-     ttl                      integer    Deprecated.
-     max_ttl                  integer    Deprecated.
-     token_bound_cidrs        [string]!
-     token_explicit_max_ttl   integer!
-     token_max_ttl            integer!
-     token_no_default_policy  boolean!
-     token_num_uses           integer!
-     token_period             integer!
-     token_policies           [string]!
-     token_strictly_bind_ip   boolean!
-     token_ttl                integer!
-     token_type               string!",
+const USER: Schema = schema!(
+    response "User",
+    "policies     [string]  Deprecated.
+     ttl          integer   Deprecated.
+     max_ttl      integer   Deprecated.
+     bound_cidrs  [string]  Deprecated."
 );
-const USER_REQUEST: Schema = Schema::new(
-    "UserRequest",
-    "password                 string    Of at most 72 bytes.
-     password_hash            string    A bcrypt hash, instead of the password.
-     token_policies           [string]
-     token_ttl                duration
-     token_max_ttl            duration
-     token_explicit_max_ttl   duration
-     token_period             duration
-     token_num_uses           integer
-     token_no_default_policy  boolean
-     token_type               string    service, batch or default.
-     token_bound_cidrs        [string]  Client addresses that may use the token.
-     token_strictly_bind_ip   boolean   Bind the token to the requesting address.",
+const USER_REQUEST: Schema = schema!(
+    request "UserRequest",
+    "password       string  Of at most 72 bytes.
+     password_hash  string  A bcrypt hash, instead of the password."
 );
 const USER_POLICIES_REQUEST: Schema =
     Schema::new("UserPoliciesRequest", "token_policies  [string]");

@@ -1,0 +1,250 @@
+//! The `token_*` fields that the users and roles of every auth method share.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+
+use super::stored::is_zero;
+use crate::logical::{Fields, Grant, VaultError, bad, cidrs, object};
+
+/// Stored durations are in nanoseconds.
+pub(super) const SECOND: i64 = 1_000_000_000;
+const SERVICE: u8 = 1;
+const BATCH: u8 = 2;
+
+/// The fields that an auth method also accepts without `token_`, each with the name
+/// under which it stores that copy.
+pub(super) type Deprecated = &'static [(&'static str, &'static str)];
+
+/// Flattened into a stored user or role.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct TokenFields {
+    pub(super) token_bound_cidrs: Vec<String>,
+    token_explicit_max_ttl: i64,
+    token_max_ttl: i64,
+    token_no_default_policy: bool,
+    token_num_uses: i64,
+    token_period: i64,
+    token_policies: Vec<String>,
+    token_type: u8,
+    token_ttl: i64,
+    token_strictly_bind_ip: bool,
+    /// Only Vault has it.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    alias_metadata: BTreeMap<String, String>,
+    /// The deprecated and unknown fields of the whole entry.
+    #[serde(flatten)]
+    pub(super) other: Map<String, Value>,
+}
+
+impl TokenFields {
+    /// Applies the fields that a request has. A current name wins over a deprecated one.
+    pub(super) fn update(
+        &mut self,
+        body: &Map<String, Value>,
+        deprecated: Deprecated,
+    ) -> Result<(), VaultError> {
+        let given = body.iter().filter(|(name, _)| name.starts_with("token_"));
+        let mut given: Map<_, _> = given
+            .map(|(name, value)| (name.clone(), value.clone()))
+            .collect();
+        for (name, _) in deprecated {
+            if let Some(value) = body.get(*name) {
+                given
+                    .entry(format!("token_{name}"))
+                    .or_insert_with(|| value.clone());
+            }
+        }
+        self.set(Fields::of(Some(&given)))?;
+        if given.contains_key("token_policies") && !body.contains_key("token_policies") {
+            self.token_policies = normalized(&self.token_policies);
+        }
+        if body.contains_key("alias_metadata") {
+            self.alias_metadata = Fields::of(Some(body))
+                .pairs("alias_metadata")?
+                .unwrap_or_default();
+        }
+        let updated = json!(self);
+        for (name, stored) in deprecated {
+            let current = format!("token_{name}");
+            if body.contains_key(*name) {
+                self.other
+                    .insert((*stored).to_owned(), updated[&current].clone());
+            } else if body.contains_key(&current) {
+                self.other.remove(*stored);
+            }
+        }
+        self.validate()
+    }
+
+    fn set(&mut self, fields: Fields<'_>) -> Result<(), VaultError> {
+        for (name, duration) in [
+            ("token_ttl", &mut self.token_ttl),
+            ("token_max_ttl", &mut self.token_max_ttl),
+            ("token_explicit_max_ttl", &mut self.token_explicit_max_ttl),
+            ("token_period", &mut self.token_period),
+        ] {
+            if fields.has(name) {
+                *duration = nanoseconds(fields, name)?;
+            }
+        }
+        for (name, flag) in [
+            ("token_no_default_policy", &mut self.token_no_default_policy),
+            ("token_strictly_bind_ip", &mut self.token_strictly_bind_ip),
+        ] {
+            *flag = fields.boolean(name)?.unwrap_or(*flag);
+        }
+        if let Some(policies) = fields.comma_texts("token_policies")? {
+            self.token_policies = policies;
+        }
+        if fields.has("token_num_uses") {
+            self.token_num_uses = fields.integer("token_num_uses")?;
+        }
+        if fields.has("token_type") {
+            self.token_type = match fields.text("token_type")?.as_str() {
+                "" | "default" => 0,
+                "service" => SERVICE,
+                "batch" => BATCH,
+                other => return bad(format!("invalid 'token_type' value {other:?}")),
+            };
+        }
+        let mut bound = None;
+        cidrs::update(fields, &mut bound, &mut None)?;
+        if let Some(bound) = bound {
+            self.token_bound_cidrs = bound;
+        }
+        Ok(())
+    }
+
+    fn validate(&self) -> Result<(), VaultError> {
+        if self.token_num_uses < 0 {
+            return bad("'token_num_uses' cannot be negative");
+        }
+        if 0 < self.token_max_ttl && self.token_max_ttl < self.token_ttl {
+            return bad("'token_ttl' cannot be greater than 'token_max_ttl'");
+        }
+        if self.token_type == BATCH && (self.token_period != 0 || self.token_num_uses != 0) {
+            return bad("'token_type' cannot be 'batch' for periodic or limited-use tokens");
+        }
+        if self.token_strictly_bind_ip && !self.token_bound_cidrs.is_empty() {
+            return bad(
+                "'token_strictly_bind_ip' conflicts with 'token_bound_cidrs'; set only one",
+            );
+        }
+        Ok(())
+    }
+
+    /// The token settings for a login or renewal. Fails if the entry has a field that
+    /// is named like a restriction and that Holdfast does not know.
+    pub(super) fn grant(&self) -> Result<Grant, VaultError> {
+        let unknown = self.other.iter().find(|(name, value)| {
+            (name.starts_with("token_") || name.contains("bound_")) && !is_zero(value)
+        });
+        if let Some((name, _)) = unknown {
+            return bad(format!(
+                "the stored restriction {name:?} is not supported by Holdfast"
+            ));
+        }
+        Ok(Grant {
+            alias_custom_metadata: self.alias_metadata.clone(),
+            policies: self.token_policies.clone(),
+            is_without_default: self.token_no_default_policy,
+            ttl: self.token_ttl,
+            max_ttl: self.token_max_ttl,
+            explicit_max_ttl: self.token_explicit_max_ttl,
+            period: self.token_period,
+            num_uses: self.token_num_uses,
+            bound_cidrs: self.token_bound_cidrs.clone(),
+            binds_client: self.token_strictly_bind_ip,
+            token_type: self.token_type,
+            ..Grant::default()
+        })
+    }
+
+    /// The response to a read. A deprecated name appears only if it was written.
+    pub(super) fn shown(&self, deprecated: Deprecated) -> Map<String, Value> {
+        let mut shown = object(json!({
+            "token_bound_cidrs": self.token_bound_cidrs,
+            "token_explicit_max_ttl": self.token_explicit_max_ttl / SECOND,
+            "token_max_ttl": self.token_max_ttl / SECOND,
+            "token_no_default_policy": self.token_no_default_policy,
+            "token_num_uses": self.token_num_uses,
+            "token_period": self.token_period / SECOND,
+            "token_policies": self.token_policies,
+            "token_strictly_bind_ip": self.token_strictly_bind_ip,
+            "token_ttl": self.token_ttl / SECOND,
+            "token_type": match self.token_type { SERVICE => "service", BATCH => "batch", _ => "default" },
+        }));
+        for (name, stored) in deprecated {
+            if !self.other.get(*stored).is_none_or(is_zero) {
+                shown.insert((*name).to_owned(), shown[&format!("token_{name}")].clone());
+            }
+        }
+        if !self.alias_metadata.is_empty() {
+            shown.insert("alias_metadata".to_owned(), json!(self.alias_metadata));
+        }
+        shown
+    }
+}
+
+/// Policy names as a token carries them: lowercase, sorted and unique.
+pub(super) fn normalized(policies: &[String]) -> Vec<String> {
+    let names = policies.iter().map(|name| name.trim().to_lowercase());
+    let mut names: Vec<_> = names.filter(|name| !name.is_empty()).collect();
+    names.sort();
+    names.dedup();
+    names
+}
+
+/// A duration field, cut to whole seconds.
+pub(super) fn nanoseconds(fields: Fields<'_>, name: &str) -> Result<i64, VaultError> {
+    let seconds = i64::try_from(fields.seconds(name)?).unwrap_or(i64::MAX);
+    Ok(seconds.saturating_mul(SECOND))
+}
+
+/// The schema of a request or response with its own fields and the token fields.
+macro_rules! schema {
+    (request $name:literal, $fields:literal) => {
+        $crate::logical::Schema::new(
+            $name,
+            concat!(
+                $fields,
+                "
+            alias_metadata           {string}  Custom metadata for the entity alias.
+            token_policies           [string]
+            token_ttl                duration
+            token_max_ttl            duration
+            token_explicit_max_ttl   duration
+            token_period             duration
+            token_num_uses           integer
+            token_no_default_policy  boolean
+            token_type               string    service, batch or default.
+            token_bound_cidrs        [string]  Client addresses that may use the token.
+            token_strictly_bind_ip   boolean   Bind the token to the requesting address."
+            ),
+        )
+    };
+    (response $name:literal, $fields:literal) => {
+        $crate::logical::Schema::new(
+            $name,
+            concat!(
+                $fields,
+                "
+            alias_metadata           {string}
+            token_bound_cidrs        [string]!
+            token_explicit_max_ttl   integer!
+            token_max_ttl            integer!
+            token_no_default_policy  boolean!
+            token_num_uses           integer!
+            token_period             integer!
+            token_policies           [string]!
+            token_strictly_bind_ip   boolean!
+            token_ttl                integer!
+            token_type               string!"
+            ),
+        )
+    };
+}
+pub(super) use schema;
