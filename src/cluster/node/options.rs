@@ -92,7 +92,8 @@ impl NodeOptions {
             autopilot: AutopilotConfig::default(),
             autopilot_is_off: false,
             label: Label {
-                program: env!("CARGO_PKG_VERSION").to_owned(),
+                // The feature level is semver build metadata, which autopilot ignores.
+                program: concat!(env!("CARGO_PKG_VERSION"), "+level.1").to_owned(),
                 ..Label::default()
             },
             wal: WalOptions::default(),

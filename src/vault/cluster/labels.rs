@@ -15,7 +15,35 @@ const LABELS: &str = "core/raft/autopilot/members";
 /// Longer than a write takes while there is a quorum.
 const KEPT_WITHIN: Duration = Duration::from_secs(1);
 
+/// Whether a member announces feature level 1 or later: identity, KV version 2, machine
+/// logins, audit and quotas. The operator's `upgrade_version` does not count.
+fn is_upgraded(label: &Label) -> bool {
+    label.program.contains("+level.")
+}
+
 impl Vault {
+    /// Rejects a write that turns on `feature` while a member would not enforce it.
+    /// Only the active node knows the members' versions.
+    pub(crate) fn require_upgraded_cluster(&self, feature: &str) -> Result<(), VaultError> {
+        let (labels, own) = (self.backend.labels(), self.backend.node_id());
+        let mut servers = self.backend.servers().1;
+        servers.retain(|server| match labels.get(&server.node_id) {
+            _ if server.node_id == own => false,
+            Some(label) => !is_upgraded(label),
+            // A joiner that has not connected yet serves nothing.
+            None => server.voter || server.non_voter,
+        });
+        if servers.is_empty() {
+            return Ok(());
+        }
+        let names: Vec<String> = servers.into_iter().map(|server| server.node_id).collect();
+        Err(VaultError::BadRequest(format!(
+            "{feature} is unavailable until every cluster member supports it: upgrade and \
+             unseal, or remove, {}",
+            names.join(", ")
+        )))
+    }
+
     /// Uses what storage holds by now; the active node adds what it has heard.
     pub(in crate::vault) async fn follow_labels(&self, unsealed: &Arc<Unsealed>) {
         let session = Session {
@@ -53,7 +81,9 @@ impl Vault {
             }
         }
         let versions: BTreeSet<&str> = said.values().map(Label::version_text).collect();
-        let is_of_use = 1 < versions.len() || said.values().any(Label::is_chosen);
+        let is_of_use = 1 < versions.len()
+            || said.values().any(Label::is_chosen)
+            || (1 < said.len() && said.values().any(is_upgraded));
         if said.is_empty() || said == recorded || (stored.is_none() && !is_of_use) {
             return Ok(());
         }
