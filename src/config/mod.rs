@@ -28,6 +28,9 @@ pub(crate) use listener::{REQUEST_BYTES_CEILING, cluster_listen};
 pub(crate) use migration::load_migration_with_limits;
 pub use migration::{MigrationConfig, MigrationStorage, load_migration};
 pub use shared::{PostgresqlConfig, SharedStorageConfig};
+#[cfg(feature = "sim")]
+#[doc(hidden)]
+pub use sockaddr::expand_on_example_host;
 pub use storage::{AutopilotInitial, RetryJoin, StorageConfig};
 
 use crate::http::tls::TlsVersion;

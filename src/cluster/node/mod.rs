@@ -42,6 +42,10 @@ mod api;
 #[doc(hidden)]
 pub mod manual;
 
+#[cfg(feature = "sim")]
+#[doc(hidden)]
+pub mod fuzzing;
+
 pub use api::handle::RaftNode;
 pub use data::directory::{DataDirectory, DirectoryError, holds_log};
 pub use data::identity::{IdentityError, node_number};

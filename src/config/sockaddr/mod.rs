@@ -168,26 +168,33 @@ fn unsupported(kind: &str, name: &str) -> String {
     format!("unsupported {kind} \"{name:.60}\"")
 }
 
+/// Expands templates on a host with fixed interfaces, for tests and the fuzzer.
+#[cfg(any(test, feature = "sim"))]
+#[doc(hidden)]
+pub fn expand_on_example_host(text: &str) -> Result<String, String> {
+    let host = [
+        ("lo", "127.0.0.1/8", 0x9),
+        ("docker0", "172.17.0.1/16", 0x3),
+        ("eth0", "fd00::5/64", 0x3),
+        ("eth0", "10.1.2.3/24", 0x3),
+        ("eth1", "11.0.0.9/24", 0x3),
+        ("eth2", "192.168.0.1/16", 0x2),
+    ];
+    let host = host.map(|(name, network, flags)| Interface {
+        name: name.into(),
+        network: network.parse().expect("a valid network"),
+        flags,
+        is_default: name == "eth0",
+    });
+    expand_on(text, &host)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn run(action: &str) -> Result<String, String> {
-        let host = [
-            ("lo", "127.0.0.1/8", 0x9),
-            ("docker0", "172.17.0.1/16", 0x3),
-            ("eth0", "fd00::5/64", 0x3),
-            ("eth0", "10.1.2.3/24", 0x3),
-            ("eth1", "11.0.0.9/24", 0x3),
-            ("eth2", "192.168.0.1/16", 0x2),
-        ];
-        let host = host.map(|(name, network, flags)| Interface {
-            name: name.into(),
-            network: network.parse().unwrap(),
-            flags,
-            is_default: name == "eth0",
-        });
-        expand_on(&format!("{{{{{action}}}}}:1"), &host)
+        expand_on_example_host(&format!("{{{{{action}}}}}:1"))
     }
 
     #[test]
