@@ -131,14 +131,6 @@ def test_templated_deny_applies_to_a_login_and_its_children(client):
         assert [client.send("GET", f"kv/{key}", token)[0] for key in ("ada", "a/b")] == [403, 200]
 
 
-@stricter
-def test_deny_with_an_unknown_entity_name_covers_every_name(client):
-    for token in client.family("bob", rule("kv/about/{{identity.entity.name}}", "deny")):
-        status, reply = client.send("GET", "kv/about/bob", token)
-        assert status == 403 and "template" in reply["errors"][0]
-        assert client.send("GET", "kv/a/b", token)[0] == 200
-
-
 @pytest.mark.parametrize(
     "field, value", [("token_strictly_bind_ip", True), ("token_bound_cidrs", "127.0.0.2/31")]
 )

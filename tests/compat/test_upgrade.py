@@ -8,6 +8,8 @@ import threading
 import requests
 from released import call, check, fill
 from servers import Cluster, program_of
+from test_fail_closed import rule
+from test_identity import BROAD, Admin, deny_own
 from waiting import await_that
 
 
@@ -79,3 +81,42 @@ def test_rolling_upgrade_loses_nothing(tmp_path, monkeypatch, request):
         check(node, root, filled)
         for key in itertools.chain(*written.values()):
             assert call(node, root, "GET", key)["data"] == {"key": key}
+
+
+def test_identity_waits_for_all_members_and_restricts_old_tokens(tmp_path, monkeypatch, request):
+    current, cluster = program_of("holdfast"), Cluster(tmp_path)
+    request.addfinalizer(cluster.remove_data)
+    monkeypatch.setenv("HOLDFAST_PROGRAM", os.environ["HOLDFAST_RELEASED"])
+    cluster.form(1, 1).mount_kv()
+    admin = Admin(cluster)
+    text = deny_own(admin.mount("people"))
+    parents = [admin.log_in("ada", text)[0] for _ in range(2)]
+    early, late = map(admin.child, parents)
+    admin.put("auth/token/revoke-orphan", token=parents[0])
+    batch, _ = admin.log_in("ada", deny_own(admin.mount("old")), "old", token_type="batch")
+    unnamed, _ = admin.log_in("bob", BROAD + rule("kv/users/{{identity.entity.name}}", "deny"))
+
+    monkeypatch.setenv("HOLDFAST_PROGRAM", current)
+    for node in cluster.nodes:
+        if node is cluster.nodes[-1]:
+            refusal = admin.send("PUT", "identity/entity")
+            assert refusal.status_code == 400 and node.name in refusal.text
+            assert admin.may_read(admin.log_in("mixed", BROAD)[0], "a")
+        node.stop()
+        node.start().unseal(cluster.keys)
+        lead(cluster, node)
+    await_that("identity writes", lambda: admin.send("PUT", "identity/entity").ok)
+
+    admin.put("auth/token/revoke-orphan", token=parents[1])
+    admin.ok("DELETE", "sys/auth/old")
+    assert not admin.may_read(batch, "users/ada")
+    admin.mount("old")
+    for token in (early, late, batch, unnamed):
+        assert admin.may_read(token, "a") and not admin.may_read(token, "users/ada")
+        assert admin.may_read(token, "users/eve") == (token in (late, batch))
+    policy = admin.policy(rule("kv/a", "deny") + rule("sys/mounts", "read"))
+    entities = [admin.log_in("ada", mount=mount)[1] for mount in ("people", "old")]
+    admin.put("identity/group", policies=policy, member_entity_ids=entities)
+    for token in (late, batch):
+        assert not admin.may_read(token, "a")
+        assert admin.send("GET", "sys/mounts", token).ok == (token == late)

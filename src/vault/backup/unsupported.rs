@@ -143,13 +143,6 @@ async fn collect(session: &Session, items: &mut Vec<Unsupported>) -> Result<(), 
         add("policy", &name, &reason);
     }
     let identities = IdentityStore::read(session).await?;
-    if !identities.is_empty() {
-        add(
-            "identity API",
-            "identity/",
-            "entities and groups are enforced but cannot be read or changed",
-        );
-    }
     for name in identities.enforcement_names() {
         add(
             "login MFA enforcement",

@@ -1,122 +1,51 @@
-//! Entities and groups restored from Vault or OpenBao, as far as authorization needs them.
-//!
-//! Holdfast enforces them but has no API that changes them. Only a restore does, so
-//! the store is read once per restore.
+//! Entities, aliases and groups: the `identity/` API, and the identity that a token acts as.
 
+mod aliases;
+mod bucket;
+mod edit;
+mod entities;
+mod groups;
+mod input;
+mod login;
+mod reads;
 mod records;
+mod routes;
 mod selectors;
+mod store;
+mod table;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::VaultError;
-use super::mounts::{MountEntry, MountTable};
-use super::storage::Session;
-use records::{Alias, Entity, Group, LocalAliases, MfaEnforcement, read_all, unpack};
+use super::mounts::MountEntry;
+pub(super) use edit::Edit;
+use records::{Alias, Entity, Group, MfaEnforcement};
+pub(super) use routes::{ROUTES, canonicalize};
 pub(super) use selectors::Selected;
+pub(super) use store::{IdentityCache, IdentityStore};
+use table::{Index, folded};
 
-const MFA_ENFORCEMENTS: &str = "sys/login-mfa/enforcement/";
-
-/// The stored entities, groups and login MFA enforcements of the root namespace.
-#[derive(Default)]
-pub(super) struct IdentityStore {
-    /// By id, including the ids of entities that were merged into another.
-    entities: BTreeMap<String, Arc<Entity>>,
-    /// By mount accessor and lowercase alias name.
-    aliases: BTreeMap<(String, String), Arc<Entity>>,
-    groups: BTreeMap<String, Arc<Group>>,
-    /// The ids of the groups that an entity is a direct member of.
-    memberships: BTreeMap<String, Vec<String>>,
-    enforcements: Vec<MfaEnforcement>,
-}
-
-/// The store, with the restore epoch in which it was read.
-#[derive(Default)]
-pub(super) struct IdentityCache(tokio::sync::Mutex<Option<(u64, Arc<IdentityStore>)>>);
-
-/// An entity with its direct and inherited groups. For a login without a stored entity,
-/// only the alias is known and the entity's id is empty.
+/// An entity with its direct and inherited groups.
+#[derive(Clone)]
 pub(super) struct Identity {
-    entity: Arc<Entity>,
+    subject: Subject,
     groups: Vec<Arc<Group>>,
 }
 
+#[derive(Clone)]
+enum Subject {
+    /// For a login without a stored entity, the id is empty and only the alias is set.
+    Entity(Arc<Entity>),
+    /// A token without an entity id whose login cannot be traced. The entities that it
+    /// might belong to restrict it, and grant it nothing.
+    Lost {
+        name: Option<String>,
+        candidates: Vec<Arc<Entity>>,
+    },
+}
+
 impl IdentityStore {
-    pub(super) async fn read(session: &Session) -> Result<Arc<Self>, VaultError> {
-        let epoch = session.reader.restore_epoch();
-        let mut cached = session.unsealed.identities.0.lock().await;
-        if let Some((read_in, store)) = &*cached
-            && *read_in == epoch
-        {
-            return Ok(Arc::clone(store));
-        }
-        let store = Arc::new(Self::load(session).await?);
-        *cached = Some((epoch, Arc::clone(&store)));
-        Ok(store)
-    }
-
-    async fn load(session: &Session) -> Result<Self, VaultError> {
-        let mut store = Self {
-            enforcements: read_all(session, MFA_ENFORCEMENTS).await?,
-            ..Self::default()
-        };
-        let table = MountTable::read(session).await?;
-        let Some(mount) = table.at("identity/") else {
-            return Ok(store);
-        };
-        let buckets = |kind: &str| format!("{}packer/{kind}buckets/", mount.entry.data_prefix());
-        let is_root = |namespace: &str| ["", "root"].contains(&namespace);
-
-        let lists: Vec<LocalAliases> =
-            unpack(session, &buckets("local-aliases/"), ".LocalAliases").await?;
-        let mut local: BTreeMap<String, Vec<Alias>> = BTreeMap::new();
-        for alias in lists.into_iter().flat_map(|list| list.aliases) {
-            local
-                .entry(alias.entity_id.clone())
-                .or_default()
-                .push(alias);
-        }
-        for mut entity in unpack::<Entity>(session, &buckets(""), ".Entity").await? {
-            entity
-                .aliases
-                .extend(local.remove(&entity.id).unwrap_or_default());
-            if is_root(&entity.namespace_id) {
-                store.index(&Arc::new(entity));
-            }
-        }
-        let groups: Vec<Group> = unpack(session, &buckets("group/"), ".Group").await?;
-        for group in groups
-            .into_iter()
-            .filter(|group| is_root(&group.namespace_id))
-        {
-            for member in &group.member_entity_ids {
-                store
-                    .memberships
-                    .entry(member.clone())
-                    .or_default()
-                    .push(group.id.clone());
-            }
-            store.groups.insert(group.id.clone(), Arc::new(group));
-        }
-        Ok(store)
-    }
-
-    fn index(&mut self, entity: &Arc<Entity>) {
-        for id in &entity.merged_entity_ids {
-            self.entities
-                .entry(id.clone())
-                .or_insert_with(|| Arc::clone(entity));
-        }
-        self.entities.insert(entity.id.clone(), Arc::clone(entity));
-        for alias in &entity.aliases {
-            let key = (alias.mount_accessor.clone(), alias.name.to_lowercase());
-            // Of aliases that differ only in case, a login gets the lowercase one.
-            if key.1 == alias.name || !self.aliases.contains_key(&key) {
-                self.aliases.insert(key, Arc::clone(entity));
-            }
-        }
-    }
-
     /// Whether nothing here can restrict or widen a login.
     pub(super) fn is_empty(&self) -> bool {
         self.entities.is_empty() && self.groups.is_empty() && self.enforcements.is_empty()
@@ -134,7 +63,12 @@ impl IdentityStore {
     /// `Forbidden` if the entity is deleted or disabled.
     pub(super) fn of_entity(&self, id: &str) -> Result<Identity, VaultError> {
         let deleted = VaultError::Forbidden("permission denied: the token's entity does not exist");
-        self.with_groups(Arc::clone(self.entities.get(id).ok_or(deleted)?))
+        let entity = self
+            .entities
+            .get(id)
+            .cloned()
+            .or_else(|| self.entities.find(Index::Merged, id).pop());
+        self.with_groups(Subject::Entity(entity.ok_or(deleted)?))
     }
 
     /// The identity of `name`, which has presented only its first factor to `mount`.
@@ -142,25 +76,13 @@ impl IdentityStore {
     /// # Errors
     /// `Forbidden` if its entity is disabled or a login MFA enforcement covers it.
     pub(super) fn of_login(&self, mount: &MountEntry, name: &str) -> Result<Identity, VaultError> {
-        let key = (mount.accessor().to_owned(), name.to_lowercase());
-        let entity = self.aliases.get(&key).cloned().unwrap_or_else(|| {
-            let (mount_accessor, name) = key;
-            Arc::new(Entity {
-                aliases: vec![Alias {
-                    mount_accessor,
-                    name,
-                    ..Alias::default()
-                }],
-                ..Entity::default()
-            })
-        });
-        let identity = self.with_groups(entity)?;
+        let identity = self.of_alias(mount.accessor(), name)?;
         let covers = |rule: &MfaEnforcement| {
             rule.mount_accessors
                 .iter()
                 .any(|accessor| accessor == mount.accessor())
                 || rule.mount_types.iter().any(|kind| kind == mount.kind())
-                || rule.entity_ids.contains(&identity.entity.id)
+                || rule.entity_ids.iter().any(|id| id == identity.entity_id())
                 || identity
                     .groups
                     .iter()
@@ -174,53 +96,107 @@ impl IdentityStore {
         Ok(identity)
     }
 
-    fn with_groups(&self, entity: Arc<Entity>) -> Result<Identity, VaultError> {
-        if entity.disabled {
+    fn of_alias(&self, accessor: &str, name: &str) -> Result<Identity, VaultError> {
+        let unsaved = || {
+            let alias = Alias {
+                mount_accessor: accessor.to_owned(),
+                name: folded(name),
+                ..Alias::default()
+            };
+            Arc::new(Entity {
+                aliases: vec![alias],
+                ..Entity::default()
+            })
+        };
+        let found = self.entities.alias_named(accessor, name);
+        self.with_groups(Subject::Entity(
+            found.map_or_else(unsaved, |(entity, _)| entity),
+        ))
+    }
+
+    /// The identity of a login at an unknown mount, perhaps under an unknown name.
+    pub(super) fn of_lost_login(&self, name: Option<&str>) -> Result<Identity, VaultError> {
+        let name = name.map(folded);
+        let candidates = name
+            .iter()
+            .flat_map(|name| self.entities.find(Index::AliasName, name))
+            .collect();
+        self.with_groups(Subject::Lost { name, candidates })
+    }
+
+    fn with_groups(&self, subject: Subject) -> Result<Identity, VaultError> {
+        let mut identity = Identity {
+            subject,
+            groups: Vec::new(),
+        };
+        let entities = identity.candidates();
+        if entities.iter().any(|entity| entity.disabled) {
             return Err(VaultError::Forbidden(
                 "permission denied: the entity is disabled",
             ));
         }
-        let mut pending: Vec<&String> = self
-            .memberships
-            .get(&entity.id)
-            .into_iter()
-            .flatten()
-            .collect();
-        let (mut seen, mut groups) = (BTreeSet::new(), Vec::new());
-        while let Some(id) = pending.pop() {
-            if seen.insert(id)
-                && let Some(group) = self.groups.get(id)
-            {
-                pending.extend(&group.parent_group_ids);
-                groups.push(Arc::clone(group));
-            }
+        let direct = entities
+            .iter()
+            .flat_map(|entity| self.groups.find(Index::Member, &entity.id));
+        identity.groups = self.with_ancestors(direct.collect());
+        Ok(identity)
+    }
+
+    /// `groups`, followed by all groups that contain them.
+    fn with_ancestors(&self, mut groups: Vec<Arc<Group>>) -> Vec<Arc<Group>> {
+        let mut seen: BTreeSet<String> = groups.iter().map(|group| group.id.clone()).collect();
+        let mut next = 0;
+        while let Some(group) = groups.get(next).cloned() {
+            let parents = group
+                .parent_group_ids
+                .iter()
+                .filter(|id| seen.insert((*id).clone()));
+            groups.extend(parents.filter_map(|id| self.groups.get(id).cloned()));
+            next += 1;
         }
-        Ok(Identity { entity, groups })
+        groups
     }
 }
 
 impl Identity {
     pub(super) fn entity_id(&self) -> &str {
-        &self.entity.id
+        match &self.subject {
+            Subject::Entity(entity) => &entity.id,
+            Subject::Lost { .. } => "",
+        }
+    }
+
+    /// Whether its policies may only deny.
+    pub(super) fn is_lost(&self) -> bool {
+        matches!(self.subject, Subject::Lost { .. })
+    }
+
+    fn candidates(&self) -> &[Arc<Entity>] {
+        match &self.subject {
+            Subject::Entity(entity) => std::slice::from_ref(entity),
+            Subject::Lost { candidates, .. } => candidates,
+        }
     }
 
     /// The policies of the entity and its groups. An identity never confers `root`.
     pub(super) fn policies(&self) -> BTreeSet<String> {
-        let of_groups = self.groups.iter().flat_map(|group| &group.policies);
-        let names = self.entity.policies.iter().chain(of_groups);
-        names
+        let own = self.candidates().iter().flat_map(|entity| &entity.policies);
+        own.chain(self.groups.iter().flat_map(|group| &group.policies))
             .map(|name| name.trim().to_lowercase())
             .filter(|name| name != "root")
             .collect()
     }
 
-    /// Distinguishes this identity from all others within one restore epoch.
+    /// Distinguishes this identity from others, but not from its earlier states.
     pub(super) fn cache_key(&self) -> String {
-        match self.entity.aliases.first() {
-            Some(alias) if self.entity.id.is_empty() => {
-                format!("{}/{}", alias.mount_accessor, alias.name)
-            }
-            _ => self.entity.id.clone(),
+        match &self.subject {
+            Subject::Lost { name, .. } => format!("/{name:?}"),
+            Subject::Entity(entity) => match entity.aliases.first() {
+                Some(alias) if entity.id.is_empty() => {
+                    format!("{}/{}", alias.mount_accessor, alias.name)
+                }
+                _ => entity.id.clone(),
+            },
         }
     }
 }

@@ -1,15 +1,17 @@
-//! The stored form of entities, groups and MFA enforcements: protobuf messages, packed
-//! into up to 256 compressed buckets per kind. Only the fields that authorization
-//! needs are decoded.
+//! OpenBao's protobuf messages for entities, groups and MFA enforcements.
 
 use std::collections::BTreeMap;
+use std::time::SystemTime;
 
 use prost::Message;
 
-use crate::vault::VaultError;
-use crate::vault::storage::{Session, malformed};
+use crate::vault::uuid;
 
-#[derive(Clone, Message)]
+pub(super) const ROOT_NAMESPACE: &str = "root";
+pub(super) const INTERNAL: &str = "internal";
+pub(super) const EXTERNAL: &str = "external";
+
+#[derive(Clone, PartialEq, Message)]
 pub(super) struct Entity {
     #[prost(message, repeated, tag = "1")]
     pub(super) aliases: Vec<Alias>,
@@ -19,39 +21,63 @@ pub(super) struct Entity {
     pub(super) name: String,
     #[prost(btree_map = "string, string", tag = "4")]
     pub(super) metadata: BTreeMap<String, String>,
+    #[prost(message, optional, tag = "5")]
+    pub(super) created: Option<Time>,
+    #[prost(message, optional, tag = "6")]
+    pub(super) updated: Option<Time>,
     #[prost(string, repeated, tag = "7")]
     pub(super) merged_entity_ids: Vec<String>,
     #[prost(string, repeated, tag = "8")]
     pub(super) policies: Vec<String>,
+    #[prost(string, tag = "9")]
+    pub(super) bucket_key: String,
+    #[prost(btree_map = "string, bytes", tag = "10")]
+    pub(super) mfa_secrets: BTreeMap<String, Vec<u8>>,
     #[prost(bool, tag = "11")]
     pub(super) disabled: bool,
     #[prost(string, tag = "12")]
     pub(super) namespace_id: String,
 }
 
-#[derive(Clone, Message)]
+#[derive(Clone, PartialEq, Message)]
 pub(super) struct Alias {
     #[prost(string, tag = "1")]
     pub(super) id: String,
     #[prost(string, tag = "2")]
-    pub(super) entity_id: String,
+    pub(super) canonical_id: String,
+    #[prost(string, tag = "3")]
+    pub(super) mount_type: String,
     #[prost(string, tag = "4")]
     pub(super) mount_accessor: String,
+    #[prost(string, tag = "5")]
+    pub(super) mount_path: String,
     #[prost(btree_map = "string, string", tag = "6")]
     pub(super) metadata: BTreeMap<String, String>,
     #[prost(string, tag = "7")]
     pub(super) name: String,
+    #[prost(message, optional, tag = "8")]
+    pub(super) created: Option<Time>,
+    #[prost(message, optional, tag = "9")]
+    pub(super) updated: Option<Time>,
+    #[prost(string, repeated, tag = "10")]
+    pub(super) merged_from: Vec<String>,
+    #[prost(string, tag = "11")]
+    pub(super) namespace_id: String,
     #[prost(btree_map = "string, string", tag = "12")]
     pub(super) custom_metadata: BTreeMap<String, String>,
+    #[prost(bool, tag = "13")]
+    pub(super) local: bool,
+    #[prost(string, tag = "14")]
+    pub(super) local_bucket_key: String,
 }
 
-#[derive(Clone, Message)]
+#[derive(Clone, PartialEq, Message)]
 pub(super) struct LocalAliases {
     #[prost(message, repeated, tag = "1")]
     pub(super) aliases: Vec<Alias>,
 }
 
-#[derive(Clone, Message)]
+#[derive(Clone, PartialEq, Message)]
 pub(super) struct Group {
     #[prost(string, tag = "1")]
     pub(super) id: String,
@@ -65,11 +91,23 @@ pub(super) struct Group {
     pub(super) member_entity_ids: Vec<String>,
     #[prost(btree_map = "string, string", tag = "6")]
     pub(super) metadata: BTreeMap<String, String>,
+    #[prost(message, optional, tag = "7")]
+    pub(super) created: Option<Time>,
+    #[prost(message, optional, tag = "8")]
+    pub(super) updated: Option<Time>,
+    #[prost(uint64, tag = "9")]
+    pub(super) modify_index: u64,
+    #[prost(string, tag = "10")]
+    pub(super) bucket_key: String,
+    #[prost(message, optional, tag = "11")]
+    pub(super) alias: Option<Alias>,
+    #[prost(string, tag = "12")]
+    pub(super) kind: String,
     #[prost(string, tag = "13")]
     pub(super) namespace_id: String,
 }
 
-#[derive(Clone, Message)]
+#[derive(Clone, PartialEq, Message)]
 pub(super) struct MfaEnforcement {
     #[prost(string, tag = "1")]
     pub(super) name: String,
@@ -83,57 +121,33 @@ pub(super) struct MfaEnforcement {
     pub(super) entity_ids: Vec<String>,
 }
 
-#[derive(Clone, Message)]
-struct Bucket {
-    #[prost(message, repeated, tag = "2")]
-    items: Vec<Item>,
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct Time {
+    #[prost(int64, tag = "1")]
+    pub(super) seconds: i64,
+    #[prost(uint32, tag = "2")]
+    pub(super) nanoseconds: u32,
 }
 
-#[derive(Clone, Message)]
-struct Item {
-    #[prost(message, optional, tag = "2")]
-    message: Option<Any>,
-}
-
-#[derive(Clone, Message)]
-struct Any {
-    #[prost(string, tag = "1")]
-    type_url: String,
-    #[prost(bytes, tag = "2")]
-    value: Vec<u8>,
-}
-
-/// Every entry directly below `prefix`, decoded.
-pub(super) async fn read_all<T: Message + Default>(
-    session: &Session,
-    prefix: &str,
-) -> Result<Vec<T>, VaultError> {
-    let mut messages = Vec::new();
-    for name in session.reader.list(prefix).await? {
-        let path = format!("{prefix}{name}");
-        let bytes = session
-            .decompressed(&path)
-            .await?
-            .ok_or_else(|| malformed(&path))?;
-        messages.push(T::decode(bytes.as_slice()).map_err(|_| malformed(&path))?);
+impl Time {
+    pub(super) fn now() -> Self {
+        let elapsed = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        Self {
+            seconds: elapsed.as_secs().cast_signed(),
+            nanoseconds: elapsed.subsec_nanos(),
+        }
     }
-    Ok(messages)
 }
 
-/// Every item in the buckets below `prefix`. An item of another type is an error,
-/// because it may hold a restriction.
-pub(super) async fn unpack<T: Message + Default>(
-    session: &Session,
-    prefix: &str,
-    type_name: &str,
-) -> Result<Vec<T>, VaultError> {
-    let buckets: Vec<Bucket> = read_all(session, prefix).await?;
-    let items = buckets.into_iter().flat_map(|bucket| bucket.items);
-    items
-        .map(|item| {
-            let message = item.message.filter(|any| any.type_url.ends_with(type_name));
-            let decoded = message.and_then(|any| T::decode(any.value.as_slice()).ok());
-            decoded.ok_or_else(|| malformed(prefix))
-        })
-        .collect()
+impl Alias {
+    pub(super) fn new() -> Self {
+        let now = Some(Time::now());
+        Self {
+            id: uuid(),
+            namespace_id: ROOT_NAMESPACE.to_owned(),
+            created: now,
+            updated: now,
+            ..Self::default()
+        }
+    }
 }

@@ -1,6 +1,7 @@
 //! The values of `{{identity.…}}` in a policy.
 
-use super::Identity;
+use super::records::Entity;
+use super::{Identity, Subject};
 
 /// What a selector stands for.
 pub(in crate::vault) enum Selected<'a> {
@@ -9,47 +10,41 @@ pub(in crate::vault) enum Selected<'a> {
     Absent,
     /// Vault would have a value, and Holdfast does not know it.
     Unknown,
+    /// A generated id or name of an entity that does not exist yet.
+    Unassigned,
+    /// Either this value or none.
+    Possibly(&'a str),
 }
 
 impl Identity {
     pub(in crate::vault) fn select(&self, selector: &str) -> Selected<'_> {
+        let entity = match &self.subject {
+            Subject::Entity(entity) => entity,
+            Subject::Lost { name, .. } => {
+                let alias = selector.strip_prefix("identity.entity.aliases.");
+                return match (name, alias.and_then(|rest| rest.split_once('.'))) {
+                    (Some(name), Some((_, "name")))
+                        if self.candidates().iter().all(|entity| {
+                            entity.aliases.iter().all(|alias| alias.name == *name)
+                        }) =>
+                    {
+                        Selected::Possibly(name)
+                    }
+                    _ => Selected::Unknown,
+                };
+            }
+        };
         let value = match selector.strip_prefix("identity.entity.") {
-            Some(field) => self.entity_field(field),
+            Some(field) => entity.field(field),
             None => selector
                 .strip_prefix("identity.groups.")
                 .and_then(|rest| self.group_field(rest)),
         };
         match value {
             // Vault generates the ids and the name at the first login.
-            Some(value) if value.is_empty() && self.entity.id.is_empty() => Selected::Unknown,
+            Some(value) if value.is_empty() && entity.id.is_empty() => Selected::Unassigned,
             Some(value) => Selected::Value(value),
             None => Selected::Absent,
-        }
-    }
-
-    fn entity_field(&self, field: &str) -> Option<&String> {
-        match field.split_once('.').unwrap_or((field, "")) {
-            ("id", "") => Some(&self.entity.id),
-            ("name", "") => Some(&self.entity.name),
-            ("metadata", key) => self.entity.metadata.get(key),
-            ("aliases", rest) => self.alias_field(rest),
-            _ => None,
-        }
-    }
-
-    fn alias_field(&self, selector: &str) -> Option<&String> {
-        let (accessor, field) = selector.split_once('.')?;
-        let alias = self
-            .entity
-            .aliases
-            .iter()
-            .find(|alias| alias.mount_accessor == accessor)?;
-        match field.split_once('.').unwrap_or((field, "")) {
-            ("id", "") => Some(&alias.id),
-            ("name", "") => Some(&alias.name),
-            ("metadata", key) => alias.metadata.get(key),
-            ("custom_metadata", key) => alias.custom_metadata.get(key),
-            _ => None,
         }
     }
 
@@ -65,6 +60,33 @@ impl Identity {
             ("id", "") => Some(&group.id),
             ("name", "") => Some(&group.name),
             ("metadata", key) => group.metadata.get(key),
+            _ => None,
+        }
+    }
+}
+
+impl Entity {
+    fn field(&self, field: &str) -> Option<&String> {
+        match field.split_once('.').unwrap_or((field, "")) {
+            ("id", "") => Some(&self.id),
+            ("name", "") => Some(&self.name),
+            ("metadata", key) => self.metadata.get(key),
+            ("aliases", rest) => self.alias_field(rest),
+            _ => None,
+        }
+    }
+
+    fn alias_field(&self, selector: &str) -> Option<&String> {
+        let (accessor, field) = selector.split_once('.')?;
+        let alias = self
+            .aliases
+            .iter()
+            .find(|alias| alias.mount_accessor == accessor)?;
+        match field.split_once('.').unwrap_or((field, "")) {
+            ("id", "") => Some(&alias.id),
+            ("name", "") => Some(&alias.name),
+            ("metadata", key) => alias.metadata.get(key),
+            ("custom_metadata", key) => alias.custom_metadata.get(key),
             _ => None,
         }
     }

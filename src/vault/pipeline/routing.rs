@@ -8,7 +8,7 @@ use crate::logical::{Access, Backend, Matched, Params, find_route};
 use crate::vault::backup::unsupported;
 use crate::vault::mounts::{MountEntry, MountTable, StoredMount};
 use crate::vault::storage::Session;
-use crate::vault::{Method, Request, Vault, VaultError, system};
+use crate::vault::{Method, Request, Vault, VaultError, identity, system};
 
 /// The routes of each backend, in the order of [`REGISTRY`].
 static BACKEND_ROUTES: LazyLock<Vec<Vec<Route>>> = LazyLock::new(|| {
@@ -49,11 +49,15 @@ impl Target {
             .map(|(mount, rest)| (Arc::clone(mount), rest))
             .unzip();
         let routes = mount.as_ref().and_then(|mount| routes_of(&mount.entry));
-        Ok(Self {
+        let mut target = Self {
             mount,
             table: Some(table),
             ..Self::within(routes, path, rest.unwrap_or(path))
-        })
+        };
+        if let ("identity/", Some(matched)) = (target.prefix.as_str(), &mut target.matched) {
+            identity::canonicalize(session, matched).await?;
+        }
+        Ok(target)
     }
 
     pub(super) fn system(path: &str) -> Option<Self> {

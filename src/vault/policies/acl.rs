@@ -80,8 +80,8 @@ pub(in crate::vault) struct Acl {
     prefixes: BTreeMap<String, Permissions>,
     /// With `+` for whole segments, and perhaps a `*` at the end.
     segments: BTreeMap<String, Permissions>,
-    /// Globs that deny, whatever the other rules say.
-    unresolved: Vec<String>,
+    /// Upper limits by glob: they grant nothing, and deny what they do not allow.
+    unresolved: BTreeMap<String, Permissions>,
 }
 
 impl Acl {
@@ -102,10 +102,7 @@ impl Acl {
                 Pattern::Prefix(path) => (&mut acl.prefixes, path),
                 Pattern::Segments(path) => (&mut acl.segments, path),
                 Pattern::Template(_) => continue,
-                Pattern::Unresolved(glob) => {
-                    acl.unresolved.push(glob.clone());
-                    continue;
-                }
+                Pattern::Unresolved(glob) => (&mut acl.unresolved, glob),
             };
             match table.get_mut(path) {
                 Some(known) => known.merge(&rule.permissions),
@@ -130,7 +127,7 @@ impl Acl {
                 ..Verdict::default()
             };
         }
-        if self.is_unresolved(ask.path) {
+        if self.limits(ask.path).any(|limit| !limit.allow(ask)) {
             return Verdict {
                 unenforceable: Some(UNRESOLVED),
                 ..Verdict::default()
@@ -140,11 +137,15 @@ impl Acl {
         let Some(permissions) = self.deciding(ask.path, is_list) else {
             return Verdict::default();
         };
-        let capabilities = permissions.effective();
+        let capabilities = self.limited(ask.path, permissions);
+        let pages = self
+            .limits(ask.path)
+            .chain([permissions])
+            .map(|rule| rule.page_max);
         Verdict {
             is_allowed: permissions.allow(ask),
             has_sudo: capabilities.grants() && capabilities.has(Capabilities::SUDO),
-            page_max: permissions.page_max,
+            page_max: pages.filter(|max| 0 < *max).min().unwrap_or(0),
             unenforceable: permissions.withheld(ask.operation),
         }
     }
@@ -155,6 +156,7 @@ impl Acl {
             || self
                 .deciding(path, false)
                 .is_some_and(Permissions::allow_recovery)
+                && self.limits(path).all(Permissions::allow_recovery)
     }
 
     /// What may be done with a path, in order: `["deny"]` where nothing may.
@@ -163,10 +165,8 @@ impl Acl {
             return vec!["root"];
         }
         // As for a list: nobody says which of the two spellings is meant.
-        let permissions = self
-            .deciding(path, true)
-            .filter(|_| !self.is_unresolved(path));
-        let capabilities = permissions.map(Permissions::effective);
+        let permissions = self.deciding(path, true);
+        let capabilities = permissions.map(|permissions| self.limited(path, permissions));
         capabilities.unwrap_or(Capabilities::NONE).names()
     }
 
@@ -209,11 +209,21 @@ impl Acl {
         }))
     }
 
-    fn is_unresolved(&self, path: &str) -> bool {
+    fn limits(&self, path: &str) -> impl Iterator<Item = &Permissions> {
         let path = path.trim_start_matches('/');
+        let covers =
+            move |glob| matches_glob(glob, path) || matches_glob(glob, path.trim_end_matches('/'));
         self.unresolved
             .iter()
-            .any(|glob| matches_glob(glob, path) || matches_glob(glob, path.trim_end_matches('/')))
+            .filter_map(move |(glob, limit)| covers(glob).then_some(limit))
+    }
+
+    /// The capabilities of `permissions` that every limit on `path` has too.
+    fn limited(&self, path: &str, permissions: &Permissions) -> Capabilities {
+        self.limits(path)
+            .fold(permissions.effective(), |left, limit| {
+                left.without(left.without(limit.effective()))
+            })
     }
 
     fn deciding(&self, path: &str, is_list: bool) -> Option<&Permissions> {

@@ -10,11 +10,10 @@ use serde_json::{Map, Value};
 
 use super::capabilities::Capabilities;
 use super::permissions::{Guard, Parameters, Permissions, merge_parameters};
-use super::template::{Rendered, is_balanced, render};
+use super::template::{Rendered, glob_of, is_balanced};
 use crate::hcl::{self, Data, Entry, Node};
 use crate::logical::fields::{integer, nanoseconds};
 use crate::membership::timestamp::Timestamp;
-use crate::vault::identity::Identity;
 
 /// A policy, understood.
 #[derive(Debug, Default)]
@@ -47,26 +46,42 @@ pub(super) enum Pattern {
 }
 
 impl Rule {
-    /// The rule as it applies to `identity`. See [`render`].
-    pub(super) fn resolved(
-        mut self,
-        identity: Option<&Identity>,
-        blocked: &[char],
-    ) -> Option<Self> {
-        if let Pattern::Template(template) = &self.pattern {
-            let restricts =
-                !self.permissions.capabilities.grants() || !self.permissions.guards.is_empty();
-            self.pattern = match render(template, identity, blocked)? {
-                Rendered::Path(path) => Pattern::literal(&path),
-                Rendered::Unresolved(glob) => restricts.then_some(Pattern::Unresolved(glob))?,
-            };
-        }
+    /// A templated rule with its path substituted. A granting rule can also restrict, by
+    /// overriding a broader one, so an unresolved rule is kept as an upper limit.
+    pub(super) fn resolved(mut self, rendered: &Rendered) -> Option<Self> {
+        self.pattern = match rendered {
+            Rendered::Path(path) => Pattern::literal(path),
+            Rendered::Unresolved(glob) if self.needs_identity() => {
+                Pattern::Unresolved(glob.clone())
+            }
+            Rendered::Unassigned(glob) if self.denies() => Pattern::Unresolved(glob.clone()),
+            _ => return None,
+        };
         Some(self)
     }
 
-    /// Whether the caller's identity changes what the rule does to a path that is served.
+    /// The rule for a token that may or may not hold its policy.
+    pub(super) fn denial_only(mut self) -> Option<Self> {
+        self.pattern = match self.pattern {
+            Pattern::Exact(path) | Pattern::Segments(path) => Pattern::Unresolved(glob_of(&path)),
+            Pattern::Prefix(path) => Pattern::Unresolved(path + "*"),
+            other => other,
+        };
+        self.denies().then_some(self)
+    }
+
+    fn denies(&self) -> bool {
+        !self.permissions.capabilities.grants() || !self.permissions.guards.is_empty()
+    }
+
+    /// Whether it is templated, and not one of the `default` policy's grants on one's own entity.
     pub(super) fn needs_identity(&self) -> bool {
-        matches!(&self.pattern, Pattern::Template(path) if !path.starts_with("identity/"))
+        const OWN_ENTITY: [&str; 2] = [
+            "identity/entity/id/{{identity.entity.id}}",
+            "identity/entity/name/{{identity.entity.name}}",
+        ];
+        matches!(&self.pattern, Pattern::Template(path)
+            if self.denies() || !OWN_ENTITY.contains(&path.as_str()))
     }
 }
 

@@ -11,7 +11,8 @@ use std::time::SystemTime;
 use serde::{Deserialize, Serialize};
 
 use super::acl::Acl;
-use super::rules::Policy;
+use super::rules::{Pattern, Policy, Rule};
+use super::template::{Rendered, render};
 use crate::membership::timestamp::Timestamp;
 use crate::types::StoredValue;
 use crate::vault::identity::{Identity, IdentityStore};
@@ -205,8 +206,11 @@ fn decrypted(
 #[derive(Default)]
 pub(in crate::vault) struct AclCache(Mutex<BTreeMap<AclKey, CachedAcl>>);
 
-/// Policy names, and the restore epoch and identity that templates were resolved for.
-type AclKey = (Vec<String>, Option<(u64, String)>);
+/// Policy names, how many of them may grant, and the identity that templates were resolved for.
+type AclKey = (Vec<String>, usize, Option<String>);
+
+/// A template, the characters that its values may not contain, and the result.
+type Substitution = (String, &'static [char], Option<Rendered>);
 
 #[derive(Clone)]
 struct CachedAcl {
@@ -215,9 +219,16 @@ struct CachedAcl {
     until: Option<Timestamp>,
     acl: Arc<Acl>,
     needs_identity: bool,
+    substitutions: Arc<[Substitution]>,
 }
 
 impl CachedAcl {
+    fn fits(&self, identity: Option<&Identity>) -> bool {
+        self.substitutions
+            .iter()
+            .all(|(template, blocked, result)| render(template, identity, blocked) == *result)
+    }
+
     fn is_of(&self, entries: &[Option<StoredValue>], now: Timestamp) -> bool {
         let same = |pair: (&Option<StoredValue>, &Option<StoredValue>)| match pair {
             (Some(one), Some(other)) => one.is_same(other),
@@ -248,44 +259,66 @@ impl Vault {
             }
             return Ok(Arc::new(Acl::root()));
         }
-        let mut policies = token.policies().to_vec();
         if !token.has_entity() && IdentityStore::read(session).await?.is_empty() {
-            let own = cached_acl(session, policies.clone(), None).await?;
+            let own = cached_acl(session, token, None).await?;
             if !own.needs_identity {
                 return Ok(own.acl);
             }
         }
         let identity = token.identity(session).await?;
-        if !token.no_identity_policies {
-            policies.extend(identity.iter().flat_map(Identity::policies));
-        }
-        Ok(cached_acl(session, policies, identity.as_ref()).await?.acl)
+        Ok(cached_acl(session, token, identity.as_ref()).await?.acl)
     }
+}
+
+/// `rule` as it applies to `identity`. Records what the result depends on.
+fn substituted(
+    rule: Rule,
+    identity: Option<&Identity>,
+    policy: &StoredPolicy,
+    record: &mut Vec<Substitution>,
+) -> Option<Rule> {
+    let Pattern::Template(template) = &rule.pattern else {
+        return Some(rule);
+    };
+    let blocked = policy.blocked_in_templates();
+    record.push((
+        template.clone(),
+        blocked,
+        render(template, identity, blocked),
+    ));
+    rule.resolved(record.last()?.2.as_ref()?)
 }
 
 async fn cached_acl(
     session: &Session,
-    policies: Vec<String>,
+    token: &TokenEntry,
     identity: Option<&Identity>,
 ) -> Result<CachedAcl, VaultError> {
+    let mut policies = token.policies().to_vec();
+    if !token.no_identity_policies {
+        policies.extend(identity.into_iter().flat_map(Identity::policies));
+    }
+    let granting = match identity.is_some_and(Identity::is_lost) {
+        true => token.policies().len(),
+        false => policies.len(),
+    };
     let mut entries = Vec::with_capacity(policies.len());
     for name in &policies {
         entries.push(session.stored(&path_of(name)).await?);
     }
     let now = now();
-    let epoch = session.reader.restore_epoch();
-    let key = (
-        policies,
-        identity.map(|identity| (epoch, identity.cache_key())),
-    );
+    let key = (policies, granting, identity.map(Identity::cache_key));
     let cache = &session.unsealed.acls.0;
-    if let Some(cached) = lock(cache).get(&key)
+    let cached = lock(cache).get(&key).cloned();
+    if let Some(cached) = cached
         && cached.is_of(&entries, now)
+        && cached.fits(identity)
     {
-        return Ok(cached.clone());
+        return Ok(cached);
     }
     let (mut rules, mut expirations, mut needs_identity) = (Vec::new(), Vec::new(), false);
-    for name in &key.0 {
+    let mut substitutions = Vec::new();
+    for (position, name) in key.0.iter().enumerate() {
         let (Some(stored), _) = find(session, name).await? else {
             continue;
         };
@@ -298,7 +331,11 @@ async fn cached_acl(
             if rule.expires.is_none_or(|expires| now < expires) {
                 expirations.extend(rule.expires);
                 needs_identity |= rule.needs_identity();
-                rules.extend(rule.resolved(identity, stored.blocked_in_templates()));
+                let rule = substituted(rule, identity, &stored, &mut substitutions);
+                rules.extend(match position < granting {
+                    true => rule,
+                    false => rule.and_then(Rule::denial_only),
+                });
             }
         }
     }
@@ -307,6 +344,7 @@ async fn cached_acl(
         until: expirations.into_iter().min(),
         acl: Arc::new(Acl::of(&rules)),
         needs_identity,
+        substitutions: substitutions.into(),
     };
     let mut cache = lock(cache);
     if CACHED_MAX <= cache.len() {

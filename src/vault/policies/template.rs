@@ -3,10 +3,13 @@
 use crate::vault::identity::{Identity, Selected};
 
 /// A rule path after substitution.
+#[derive(PartialEq)]
 pub(super) enum Rendered {
     Path(String),
     /// Some value is unknown or unsafe. The glob matches every path that the rule could mean.
     Unresolved(String),
+    /// The same, for a rule that refers to an entity that does not exist yet.
+    Unassigned(String),
 }
 
 /// Whether each `{{` is closed by exactly one `}}`.
@@ -16,7 +19,7 @@ pub(super) fn is_balanced(path: &str) -> bool {
 }
 
 /// Substitutes the selectors; `None` if the rule does not apply to `identity`. A value
-/// with one of the `blocked` characters could widen the rule, so it is not substituted.
+/// with one of the `blocked` characters could widen the rule, so it may only restrict.
 pub(super) fn render(
     template: &str,
     identity: Option<&Identity>,
@@ -24,7 +27,7 @@ pub(super) fn render(
 ) -> Option<Rendered> {
     let mut pieces = template.split("{{");
     let mut path = pieces.next()?.to_owned();
-    let mut is_resolved = true;
+    let (mut is_resolved, mut is_assigned) = (true, true);
     for piece in pieces {
         let (selector, literal) = piece.split_once("}}")?;
         let selected = match selector.trim() {
@@ -34,15 +37,37 @@ pub(super) fn render(
         match selected {
             Selected::Absent => return None,
             Selected::Value(value) if !value.contains(blocked) => path.push_str(value),
-            Selected::Value(_) | Selected::Unknown => {
+            Selected::Value(value) | Selected::Possibly(value) => {
+                is_resolved = false;
+                path.push_str(value);
+            }
+            Selected::Unassigned => {
+                is_assigned = false;
+                path.push('*');
+            }
+            Selected::Unknown => {
                 is_resolved = false;
                 path.push('*');
             }
         }
         path.push_str(literal);
     }
-    Some(match is_resolved {
-        true => Rendered::Path(path),
-        false => Rendered::Unresolved(path.trim_start_matches('/').replace('+', "*")),
+    Some(match (is_assigned, is_resolved) {
+        (true, true) => Rendered::Path(path),
+        (true, false) => Rendered::Unresolved(glob_of(&path)),
+        (false, _) => Rendered::Unassigned(glob_of(&path)),
     })
+}
+
+/// A glob that matches at least what a rule for `path` does.
+pub(super) fn glob_of(path: &str) -> String {
+    let segments = path.trim_start_matches('/').split('/');
+    let segments = segments.map(|segment| {
+        if matches!(segment, "+" | "+*") {
+            "*"
+        } else {
+            segment
+        }
+    });
+    segments.collect::<Vec<_>>().join("/")
 }

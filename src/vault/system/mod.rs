@@ -63,6 +63,7 @@ static CUBBYHOLE: LazyLock<Vec<Route>> = LazyLock::new(cubbyhole::routes);
 pub(super) fn routes_of(kind: &str) -> Option<&'static [Route]> {
     match kind {
         "system" => Some(&SYSTEM),
+        "identity" => Some(&crate::vault::identity::ROUTES),
         "token" => Some(&TOKEN),
         "cubbyhole" => Some(&CUBBYHOLE),
         _ => None,

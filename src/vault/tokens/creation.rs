@@ -18,7 +18,7 @@ use crate::logical::{Name, Schema, bad};
 use crate::vault::mounts::{MountEntry, MountTable};
 use crate::vault::pipeline::{Call, Route};
 use crate::vault::policies::policy_exists;
-use crate::vault::storage::{Committed, Session};
+use crate::vault::storage::{Batch, Committed, Session};
 use crate::vault::{Request, Response, Settings, Vault, VaultError};
 
 const CUSTOM_ID: &str = "Supplying a custom ID for the token uses the weaker SHA1 hashing instead \
@@ -75,15 +75,7 @@ impl Vault {
     ) -> Result<Option<Response>, VaultError> {
         let fields = Fields::of(request.body.as_ref());
         let parent = &caller.entry;
-        if parent.is_batch() {
-            return bad("batch tokens cannot create more tokens");
-        }
-        if parent.is_limited() {
-            return bad("restricted use token cannot generate child tokens");
-        }
-        if !has_its_family(session, caller).await? {
-            return Err(VaultError::PermissionDenied);
-        }
+        check_parent(session, caller).await?;
         let is_sudo = self.has_sudo(session, caller, request).await?;
         let now = self.clock.now();
         let mut warnings = Vec::new();
@@ -122,8 +114,15 @@ impl Vault {
             return bad("expiring root tokens cannot create non-expiring root tokens");
         }
         warnings.extend(missing_policies(session, &entry).await?);
+        let batch = self
+            .assign_entity_alias(session, fields, role, &mut entry)
+            .await?;
         if is_batch {
-            return Ok(Some(sealed(session, entry, warnings)));
+            let response = sealed(session, entry, warnings);
+            return match batch.is_empty() {
+                true => Ok(Some(response)),
+                false => self.finish(batch, response).await,
+            };
         }
         let is_renewable = fields.boolean("renewable")?.unwrap_or(true)
             && role.is_none_or(|role| role.renewable)
@@ -132,7 +131,8 @@ impl Vault {
         token.terms.renewable = is_renewable;
         token.terms.period = spans.period;
         token.terms.explicit_max_ttl = spans.explicit_max_ttl;
-        self.put_new_token(session, caller, &token, warnings).await
+        self.put_new_token(session, caller, &token, warnings, batch)
+            .await
     }
 
     async fn put_new_token(
@@ -141,9 +141,9 @@ impl Vault {
         parent: &Token,
         token: &NewToken,
         warnings: Vec<String>,
+        mut batch: Batch<'_>,
     ) -> Result<Option<Response>, VaultError> {
         let salt = present_salt(session).await?;
-        let mut batch = session.batch();
         // Not after its parent was revoked: nobody would revoke it.
         batch.expect(&parent.id_path(), parent.stored.as_deref());
         // Somebody may have chosen the same one.
@@ -168,6 +168,19 @@ async fn create(call: Call) -> Result<Option<Response>, VaultError> {
     call.vault
         .create_token(&call.session, call.token()?, &call.request, role.as_ref())
         .await
+}
+
+async fn check_parent(session: &Session, caller: &Token) -> Result<(), VaultError> {
+    if caller.entry.is_batch() {
+        return bad("batch tokens cannot create more tokens");
+    }
+    if caller.entry.is_limited() {
+        return bad("restricted use token cannot generate child tokens");
+    }
+    if !has_its_family(session, caller).await? {
+        return Err(VaultError::PermissionDenied);
+    }
+    Ok(())
 }
 
 /// A child keeps its parent's entity and, unless a role sets them, its addresses.
@@ -247,12 +260,6 @@ fn described(
     role: Option<&Role>,
     now: SystemTime,
 ) -> Result<TokenEntry, VaultError> {
-    if !fields.text("entity_alias")?.is_empty() {
-        return bad(match role {
-            None => "'entity_alias' is only allowed in combination with token role",
-            Some(_) => "invalid 'entity_alias' value",
-        });
-    }
     let asked = fields.integer("num_uses")?;
     if asked < 0 {
         return bad("number of uses cannot be negative");
@@ -517,7 +524,7 @@ const TOKEN_REQUEST: Schema = Schema::new(
      meta               {string}
      id                 string    A custom token value.
      lease              duration  The older name of ttl.
-     entity_alias       string    Not supported.",
+     entity_alias       string    An alias that the role allows.",
 );
 
 #[cfg(test)]

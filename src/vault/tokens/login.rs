@@ -3,57 +3,15 @@
 use serde_json::json;
 
 use super::creation::{Limits, sealed};
+use super::identity::with_policies;
 use super::lease::Terms;
 use super::new_token::NewToken;
 use super::policies::{check_assignable, sanitized};
-use super::{GENERATIONS_MAX, TokenEntry, cidrs, find, present_salt};
+use super::{TokenEntry, cidrs, present_salt};
 use crate::logical::{Grant, bad};
-use crate::vault::identity::{Identity, IdentityStore};
-use crate::vault::mounts::{MountTable, StoredMount};
-use crate::vault::storage::{Batch, Committed, Session};
+use crate::vault::mounts::StoredMount;
+use crate::vault::storage::{Batch, Session};
 use crate::vault::{Response, Vault, VaultError};
-
-/// What the name is called in the token.
-const NAME: &str = "username";
-
-impl TokenEntry {
-    pub(in crate::vault) fn has_entity(&self) -> bool {
-        !self.entity_id.is_empty()
-    }
-
-    /// The identity that the token acts as: its entity, or else the alias of the login
-    /// that it descends from. Holdfast creates no entity at a login.
-    pub(in crate::vault) async fn identity(
-        &self,
-        session: &Session,
-    ) -> Result<Option<Identity>, VaultError> {
-        let store = IdentityStore::read(session).await?;
-        if self.has_entity() {
-            return store.of_entity(&self.entity_id).map(Some);
-        }
-        let mut ancestor = None;
-        for _ in 0..=GENERATIONS_MAX + 1 {
-            let token = ancestor.as_deref().unwrap_or(self);
-            if token.is_root() {
-                return Ok(None);
-            }
-            if token.parent.as_str().is_empty() {
-                let table = MountTable::read(session).await?;
-                // A token's creator chooses its metadata, so only a login's name counts.
-                let mount = table
-                    .route(&token.path)
-                    .filter(|_| !token.path.starts_with("auth/token/"));
-                let login = mount.zip(token.meta.as_ref().and_then(|meta| meta.get(NAME)));
-                return login
-                    .map(|((mount, _), name)| store.of_login(&mount.entry, name))
-                    .transpose();
-            }
-            let parent = find(session, token.parent.as_str()).await?;
-            ancestor = Some(parent.ok_or(VaultError::PermissionDenied)?.entry);
-        }
-        Err(VaultError::PermissionDenied)
-    }
-}
 
 impl Vault {
     /// Issues the token of a login at `path`, in one transaction with what the auth method
@@ -76,9 +34,9 @@ impl Vault {
             true => vec![cidrs::known_client()?.to_string()],
             false => grant.bound_cidrs.clone(),
         };
-        let identity = IdentityStore::read(session)
-            .await?
-            .of_login(&mount.entry, &grant.name)?;
+        let identity = self
+            .identity_of_grant(session, &mount.entry, &grant, &mut batch)
+            .await?;
         let now = self.clock.now();
         let mut entry = TokenEntry {
             policies: Some(policies),
@@ -100,7 +58,7 @@ impl Vault {
             if entry.is_limited() {
                 return bad("batch tokens cannot have a limited use count");
             }
-            let response = sealed(session, entry, warnings);
+            let response = with_policies(sealed(session, entry, warnings), &identity);
             return match batch.is_empty() {
                 true => Ok(Some(response)),
                 false => self.finish(batch, response).await,
@@ -110,14 +68,12 @@ impl Vault {
         record_grant(&mut token.terms, mount, grant);
         let salt = present_salt(session).await?;
         token.put(&mut batch, &salt);
-        match self.commit_queued(batch).await? {
-            Committed::Conflict => Ok(None),
-            Committed::Applied => Ok(Some(Response {
-                auth: Some(token.shown()),
-                warnings,
-                ..Response::default()
-            })),
-        }
+        let response = Response {
+            auth: Some(token.shown()),
+            warnings,
+            ..Response::default()
+        };
+        self.finish(batch, with_policies(response, &identity)).await
     }
 }
 

@@ -70,6 +70,7 @@ const TOKEN: Schema = Schema::new(
      expire_time        time?!
      explicit_max_ttl   integer!
      id                 string!
+     identity_policies  [string]    Those of its entity and groups.
      issue_time         time?
      last_renewal       time
      last_renewal_time  integer

@@ -20,6 +20,7 @@ mod accessors;
 mod batch_token;
 mod cidrs;
 mod creation;
+mod identity;
 mod lease;
 mod login;
 mod lookup;
@@ -284,6 +285,7 @@ pub(super) fn routes() -> Vec<Route> {
     ]
     .into_iter()
     .flatten()
+    .map(|route| route.around(identity::showing_policies))
     .collect()
 }
 

@@ -271,10 +271,7 @@ impl Vault {
                 count += 1;
                 batch.delete(&format!("{prefix}{name}"));
                 if let Some(token) = find_named(&session, name).await? {
-                    let entry = TokenEntry {
-                        parent: super::Zeroized::default(),
-                        ..TokenEntry::clone(&token.entry)
-                    };
+                    let entry = token.entry.orphaned(&session).await?;
                     batch.expect(&token.id_path(), token.stored.as_deref());
                     batch.put(&token.id_path(), &entry.to_json());
                 }

@@ -45,7 +45,7 @@ pub(super) struct Role {
     pub(super) renewable: bool,
     explicit_max_ttl: i64,
     bound_cidrs: Option<Vec<String>>,
-    allowed_entity_aliases: Option<Vec<String>>,
+    pub(super) allowed_entity_aliases: Option<Vec<String>>,
 }
 
 impl Default for Role {
@@ -189,12 +189,8 @@ impl Role {
     /// What was sent replaces what was there.
     fn change(&mut self, fields: Fields<'_>, system_max: u64) -> Result<Vec<String>, VaultError> {
         let mut warnings = Vec::new();
-        if !fields
-            .comma_texts("allowed_entity_aliases")?
-            .unwrap_or_default()
-            .is_empty()
-        {
-            return bad("allowed_entity_aliases is not supported");
+        if let Some(names) = fields.comma_texts("allowed_entity_aliases")? {
+            self.allowed_entity_aliases = Some(super::policies::lowercase(names));
         }
         crate::logical::cidrs::update(fields, &mut self.token_bound_cidrs, &mut self.bound_cidrs)?;
         if let Some(is_bound) = fields.boolean("token_strictly_bind_ip")? {
@@ -416,6 +412,7 @@ const TOKEN_ROLE_REQUEST: Schema = Schema::new(
     "TokenRoleRequest",
     "allowed_policies          [string]  Allowed even if the creator lacks them.
      allowed_policies_glob     [string]  The same, with * for any text.
+     allowed_entity_aliases    [string]  The values of entity_alias, with * for any text.
      disallowed_policies       [string]
      disallowed_policies_glob  [string]
      orphan                    boolean

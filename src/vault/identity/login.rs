@@ -1,0 +1,116 @@
+//! The entity, alias and external group memberships that a login creates or updates.
+
+use std::collections::BTreeSet;
+
+use super::records::{Alias, EXTERNAL, Entity, Time};
+use super::table::Index;
+use super::{Edit, Identity, IdentityStore, input};
+use crate::logical::{Grant, bad};
+use crate::vault::mounts::MountEntry;
+use crate::vault::storage::{Batch, Session};
+use crate::vault::{Vault, VaultError};
+
+impl Vault {
+    /// The identity of a login. Adds to `batch` only what has changed since the last one.
+    pub(in crate::vault) async fn identity_of_grant(
+        &self,
+        session: &Session,
+        mount: &MountEntry,
+        grant: &Grant,
+        batch: &mut Batch<'_>,
+    ) -> Result<Identity, VaultError> {
+        // Version 0.1.0 serves userpass, and refuses every token that has an entity.
+        if mount.kind() == "userpass"
+            && grant.alias_custom_metadata.is_empty()
+            && self.require_upgraded_cluster("identity").is_err()
+        {
+            return IdentityStore::read(session)
+                .await?
+                .of_login(mount, &grant.name);
+        }
+        let mut edit = Edit::begin(session).await?;
+        let id = edit.ensure_alias(mount, grant)?;
+        edit.set_external_groups(mount.accessor(), &id, &grant.group_aliases);
+        let identity = edit.store.of_login(mount, &grant.name)?;
+        edit.write(batch)?;
+        Ok(identity)
+    }
+}
+
+impl Edit {
+    /// The identity of a token that is created with `entity_alias`.
+    pub(in crate::vault) fn token_alias(
+        &mut self,
+        mount: &MountEntry,
+        name: &str,
+    ) -> Result<Identity, VaultError> {
+        let grant = Grant {
+            name: name.to_owned(),
+            ..Grant::default()
+        };
+        let id = self.ensure_alias(mount, &grant)?;
+        self.store.of_entity(&id)
+    }
+
+    /// Returns the id of the alias's entity.
+    fn ensure_alias(&mut self, mount: &MountEntry, grant: &Grant) -> Result<String, VaultError> {
+        let (name, metadata) = (grant.name.as_str(), &grant.alias_metadata);
+        if name.is_empty() {
+            return bad("missing name in alias");
+        }
+        let (mut entity, mut alias) = match self.store.entities.alias_named(mount.accessor(), name)
+        {
+            Some((entity, alias)) if alias.metadata == *metadata => return Ok(entity.id.clone()),
+            Some((entity, alias)) => (Entity::clone(&entity), alias),
+            None => {
+                input::check_name(name)?;
+                input::check_metadata_size(&grant.alias_custom_metadata)?;
+                let alias = Alias {
+                    name: name.to_owned(),
+                    mount_accessor: mount.accessor().to_owned(),
+                    mount_path: mount.api_path(),
+                    mount_type: mount.kind().to_owned(),
+                    custom_metadata: grant.alias_custom_metadata.clone(),
+                    local: input::is_local(mount),
+                    ..Alias::new()
+                };
+                (self.new_entity(), alias)
+            }
+        };
+        input::check_metadata_size(metadata)?;
+        alias.metadata.clone_from(metadata);
+        alias.updated = Some(Time::now());
+        entity.set_alias(alias);
+        let id = entity.id.clone();
+        self.put_entity(entity);
+        Ok(id)
+    }
+
+    /// Memberships that come from another auth mount stay.
+    fn set_external_groups(&mut self, accessor: &str, entity_id: &str, names: &[String]) {
+        let named = names
+            .iter()
+            .filter_map(|name| self.store.groups.alias_named(accessor, name));
+        let mut joined: BTreeSet<String> = named
+            .filter(|(group, _)| group.kind == EXTERNAL)
+            .map(|(group, _)| group.id.clone())
+            .collect();
+        for group in self.store.groups.find(Index::Member, entity_id) {
+            let is_managed = group.kind == EXTERNAL
+                && group
+                    .alias
+                    .as_ref()
+                    .is_none_or(|alias| alias.mount_accessor == accessor);
+            if !joined.remove(&group.id) && is_managed {
+                self.change_group(&group.id, |group| {
+                    group.member_entity_ids.retain(|id| id != entity_id)
+                });
+            }
+        }
+        for id in joined {
+            self.change_group(&id, |group| {
+                group.member_entity_ids.push(entity_id.to_owned())
+            });
+        }
+    }
+}
