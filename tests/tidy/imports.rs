@@ -37,7 +37,7 @@ const TABLE: &[(&str, &[&str])] = &[
         ],
     ),
     ("logical", &["duration", "physical"]),
-    ("builtin", &["logical"]),
+    ("builtin", &["logical", "auth", "discovery", "timestamp"]),
     ("seal", &["types", "codec"]),
     ("barrier", &["types", "codec"]),
     // One TLS for every server that is asked.
