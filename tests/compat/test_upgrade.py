@@ -93,7 +93,6 @@ def test_identity_waits_for_all_members_and_restricts_old_tokens(tmp_path, monke
     parents = [admin.log_in("ada", text)[0] for _ in range(2)]
     early, late = map(admin.child, parents)
     admin.put("auth/token/revoke-orphan", token=parents[0])
-    batch, _ = admin.log_in("ada", deny_own(admin.mount("old")), "old", token_type="batch")
     unnamed, _ = admin.log_in("bob", BROAD + rule("kv/users/{{identity.entity.name}}", "deny"))
 
     monkeypatch.setenv("HOLDFAST_PROGRAM", current)
@@ -102,6 +101,7 @@ def test_identity_waits_for_all_members_and_restricts_old_tokens(tmp_path, monke
             refusal = admin.send("PUT", "identity/entity")
             assert refusal.status_code == 400 and node.name in refusal.text
             assert admin.may_read(admin.log_in("mixed", BROAD)[0], "a")
+            batch, _ = admin.log_in("ada", deny_own(admin.mount("old")), "old", token_type="batch")
         node.stop()
         node.start().unseal(cluster.keys)
         lead(cluster, node)
