@@ -177,7 +177,8 @@ impl Vault {
         }
         tracing::warn!(
             mount = mount.entry.path(),
-            name,
+            // Other methods lock a credential, such as a role id.
+            name = (mount.entry.kind() == "userpass").then_some(name),
             "user locked out after too many failed logins"
         );
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
