@@ -249,6 +249,13 @@ impl Keyring {
         self.active().1.encryptions
     }
 
+    /// Whether an operator of Vault or OpenBao configured automatic rotation.
+    pub(crate) fn has_rotation_schedule(&self) -> bool {
+        let rotation = &self.rotation;
+        !rotation.disabled
+            && (0 < rotation.interval || (1..OPERATIONS_MAX).contains(&rotation.max_operations))
+    }
+
     pub(super) fn entry_keys(&self) -> impl Iterator<Item = (u32, &[u8])> {
         self.keys
             .iter()

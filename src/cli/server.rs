@@ -184,7 +184,7 @@ impl Server {
         })
     }
 
-    /// Reads certificates and the log level again; what cannot be read leaves
+    /// Reads certificates, audit devices and the log level again; what cannot be read leaves
     /// things as they are.
     fn reload(&self, flags: &ServerFlags, level: &LogLevel) {
         for tls in &self.tls {
@@ -193,7 +193,12 @@ impl Server {
                 Err(error) => tracing::error!(%error, "failed to reload certificates"),
             }
         }
-        match load(flags) {
+        let loaded = load(flags);
+        let audit = loaded
+            .as_ref()
+            .map(|(_, extras)| extras.settings.audit.clone());
+        self.vault.reload_audit(audit.ok());
+        match loaded {
             Ok((config, _)) => level.set(config.log_level),
             Err(error) => tracing::error!(%error, "failed to reload configuration"),
         }

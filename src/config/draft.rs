@@ -454,8 +454,7 @@ impl Environment<'_> {
 const AUTOPILOT_DISABLE: &str = "RAFT_AUTOPILOT_DISABLE";
 
 /// Starting without these would leave the server less protected than configured.
-const REFUSED: [(&str, &str); 5] = [
-    ("audit", "audit devices are not supported"),
+const REFUSED: [(&str, &str); 4] = [
     ("hsm", "auto-unseal is not supported"),
     ("kms", "auto-unseal is not supported"),
     ("entropy", "entropy augmentation is not supported"),
@@ -495,8 +494,6 @@ const IGNORED: &[&str] = &[
     "experiments",
     "detect_deadlocks",
     "imprecise_lease_role_tracking",
-    "allow_audit_log_prefixing",
-    "unsafe_allow_api_audit_creation",
     "unsafe_cross_namespace_identity",
     "allow_unauthenticated_workflows",
     "administrative_namespace_path",

@@ -1,5 +1,7 @@
 //! Settings that the released [`Config`](super::Config) has no field for.
 
+mod audit;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -94,6 +96,7 @@ impl Extras {
         if let Some(count) = top.signed("log_rotate_max_files")? {
             log.archives_max = (count != 0).then(|| usize::try_from(count).unwrap_or(0));
         }
+        audit::add(&mut self.settings.audit, top)?;
         self.add_lockouts(top)
     }
 
@@ -135,6 +138,7 @@ impl Extras {
         )?;
         let disabled = environment.parsed("DISABLE_USER_LOCKOUT", "true or false", boolean_word)?;
         self.settings.disable_user_lockout = disabled.unwrap_or(false);
+        audit::check(&self.settings.audit)?;
         self.settings.max_entry_size = Some(self.size_limits.entry_bytes);
         let max = self.settings.max_lease_ttl.unwrap_or(LEASE_TTL_DEFAULT);
         match self.settings.default_lease_ttl {

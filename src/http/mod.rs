@@ -8,6 +8,7 @@
 mod admission;
 mod body;
 mod complexity;
+mod controls;
 mod entrance;
 mod errors;
 mod fields;

@@ -114,7 +114,7 @@ pub fn logical(response: vault::Response) -> Reply {
     };
     let envelope = Envelope {
         copied,
-        request_id: uuid::Uuid::new_v4().to_string(),
+        request_id: vault::Exchange::request_id(),
         lease_id: "",
         renewable: false,
         lease_duration: response.lease_duration,

@@ -16,13 +16,15 @@ use super::errors::Spelling;
 use super::forward::{ForwardError, Forwarder};
 use super::path::{Target, target};
 use super::reply::{self, NOT_DONE, Reply, add_common_headers};
-use super::request::{Arrival, BufferedCall, Call, flag, namespace};
+use super::request::{Arrival, BufferedCall, Call, flag, namespace, token};
 use super::service::VaultService;
 use super::spool::Spool;
 use super::upload::Uploads;
-use super::{errors, health, init, leader, logical, metrics, raft, seal, snapshot, upload};
+use super::{
+    controls, errors, health, init, leader, logical, metrics, raft, seal, snapshot, upload,
+};
 use crate::physical::PhysicalError;
-use crate::vault::{Endpoint, VaultError, client_address, with_client_address};
+use crate::vault::{Endpoint, Exchange, VaultError, client_address, with_client_address};
 
 /// What status replies say of this server.
 #[derive(Clone, Debug)]
@@ -91,7 +93,7 @@ impl Router {
         match target(request.uri().path()) {
             Target::Api(path) => {
                 let limits = request.extensions().get().copied();
-                self.admit(Call::new(request, path), arrival, limits).await
+                controls::serve(self, Call::new(request, path), arrival, limits).await
             }
             Target::Redirect(path) => {
                 let location = match request.uri().query() {
@@ -113,7 +115,12 @@ impl Router {
     }
 
     /// Buffers the body within the server's memory bounds, then serves the call.
-    async fn admit(&self, mut call: Call, arrival: &Arrival, limits: Option<JsonLimits>) -> Reply {
+    pub(super) async fn admit(
+        &self,
+        mut call: Call,
+        arrival: &Arrival,
+        limits: Option<JsonLimits>,
+    ) -> Reply {
         let is_buffered = match call.method {
             Method::PUT | Method::POST => !is_streamed(&call.path),
             Method::PATCH => true,
@@ -125,7 +132,21 @@ impl Router {
             let bytes;
             (bytes, charge) = match within(arrival.body_time_max, read).await {
                 Ok(Ok(admitted)) => admitted,
-                Ok(Err(refusal)) => return *refusal,
+                Ok(Err(refusal)) => {
+                    if refusal.status() == StatusCode::FORBIDDEN
+                        && let Some(vault) = self.vault.as_vault()
+                    {
+                        let method = match call.method {
+                            Method::PATCH => crate::vault::Method::Patch,
+                            _ => crate::vault::Method::Update,
+                        };
+                        let token = token(&call.headers);
+                        vault
+                            .audit_denial(method, token.as_deref().map(String::as_str))
+                            .await;
+                    }
+                    return *refusal;
+                }
                 Err(error) => return errors::unread(&error),
             };
             if let Some(Err(text)) = limits.map(|limits| limits.check(&bytes)) {
@@ -282,6 +303,7 @@ pub(super) async fn to_its_end<T: Send + 'static>(
     request: impl Future<Output = Result<T, VaultError>> + Send + 'static,
 ) -> Result<T, VaultError> {
     let request = CHARGE.scope(CHARGE.try_with(Clone::clone).ok().flatten(), request);
+    let request = Exchange::scope(Exchange::current(), request);
     match tokio::spawn(with_client_address(client_address(), request)).await {
         Ok(outcome) => outcome,
         Err(_) => Err(VaultError::Internal("request handler stopped".into())),

@@ -41,6 +41,11 @@ pub trait VaultService: Send + Sync + 'static {
     fn check_token(&self, _token: Token) -> BoxFuture<'_, Result<(), VaultError>> {
         Box::pin(async { Ok(()) })
     }
+    /// The vault behind this service, which holds the CORS settings and audit devices.
+    #[doc(hidden)]
+    fn as_vault(&self) -> Option<&Vault> {
+        None
+    }
     /// `sys/seal-status`.
     fn seal_status(&self) -> BoxFuture<'_, SealStatus>;
     /// `sys/health`.
@@ -101,6 +106,10 @@ pub trait VaultService: Send + Sync + 'static {
 
 /// The real one.
 impl VaultService for Arc<Vault> {
+    fn as_vault(&self) -> Option<&Vault> {
+        Some(self)
+    }
+
     fn handle(&self, request: Request) -> BoxFuture<'_, Result<Response, VaultError>> {
         Box::pin(Vault::handle(self, request))
     }

@@ -228,7 +228,7 @@ fn responses<C>(route: &Route<C>, operation: &Operation) -> Vec<(u16, Body)> {
         (405, is_list),
         (408, has_body),
         (413, has_body),
-        (429, matches!(route.access, Access::Login(_))),
+        (429, is_checked || route.handler(operation.method).is_ok()),
         (500, is_checked || !is_read || route.reads_on_active),
         (503, true),
         (507, is_checked && !is_read),

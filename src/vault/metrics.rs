@@ -18,6 +18,7 @@ impl Vault {
     ) -> Result<Vec<Metric>, VaultError> {
         if !is_open && token.is_none() && self.unsealed.load().is_some() {
             // Strangers cost the storage nothing.
+            self.audit_denial(super::Method::Read, None).await;
             return Err(VaultError::PermissionDenied);
         }
         // No confirmed picture: they are wanted most when there is no quorum.

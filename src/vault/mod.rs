@@ -22,6 +22,7 @@ mod backup;
 mod client;
 mod cluster;
 mod compression;
+mod controls;
 mod identity;
 mod leases;
 mod lifecycle;
@@ -67,7 +68,9 @@ pub use backup::snapshots::{AcceptedSnapshot, PreparedSnapshot, SnapshotSource};
 pub(crate) use client::{client_address, with_client_address};
 pub use cluster::join_search::{LeaderApi, LeaderApiError, MemberSeal};
 pub use cluster::join_status::JoinFailure;
+pub(crate) use controls::audit::{AuditDevice, AuditSettings};
 pub use lifecycle::migration::{MIGRATION, refuse_migrating};
+pub(crate) use pipeline::Exchange;
 pub(crate) use settings::{Settings, UserLockout};
 pub(crate) use system::Endpoint;
 pub use system::wrapping::wrap_ttl;
@@ -146,6 +149,7 @@ pub struct Vault {
     use_locks: UseLocks,
     tidy_turn: tokio::sync::Mutex<()>,
     logins: Logins,
+    controls: controls::ControlCache,
     write_queues: WriteQueues,
     settings: ArcSwap<Settings>,
 }
@@ -188,6 +192,7 @@ impl Vault {
             use_locks: UseLocks::default(),
             tidy_turn: tokio::sync::Mutex::default(),
             logins: Logins::default(),
+            controls: controls::ControlCache::default(),
             write_queues: WriteQueues::default(),
             settings: ArcSwap::default(),
         });

@@ -18,6 +18,7 @@ pub(crate) struct Settings {
     pub(crate) disable_user_lockout: bool,
     /// The size limit that storage enforces; used to warn before it is reached.
     pub(crate) max_entry_size: Option<usize>,
+    pub(crate) audit: super::AuditSettings,
 }
 
 /// One `user_lockout` stanza.

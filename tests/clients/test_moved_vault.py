@@ -11,7 +11,7 @@ from moved_vault import FIXTURE, fill
 from servers import Cluster, program_of
 from waiting import await_that
 
-UNSUPPORTED = {"versioned/", "auth/approle/", "trail/", "global", "strict", "guarded"}
+UNSUPPORTED = {"versioned/", "auth/approle/", "strict", "guarded"}
 pytestmark = pytest.mark.beyond_openbao("it serves everything in these snapshots")
 
 

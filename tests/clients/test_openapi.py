@@ -40,6 +40,7 @@ ALONE = r"^/sys/(health|leader|seal|seal-status|unseal|storage/raft/join(/status
 
 # Where, status and text of what may be answered beyond 499, as real servers do.
 MEANT = [
+    (r"^/identity/", 500, "invalid (metadata|entity ID)|member group ID"),
     (r"/storage/raft/(promote|demote|transfer-leader)$", 500, "not found in raft configuration"),
     (r"^/sys/capabilities$", 500, "no token found"),
     (r"/users/\{\w+\}/(password|policies)$", 500, "username does not exist"),
@@ -57,6 +58,9 @@ def document(cluster, tmp_path_factory):
     """A file: a sealed node does not give it out."""
     people = cluster.nodes[0].request("POST", "sys/auth/people", cluster.root_token, json={"type": "userpass"})
     assert people.status_code == 204, people.text
+    # Otherwise a generated quota would reject most later requests.
+    exempt = {"rate_limit_exempt_paths": ["*"]}
+    assert cluster.nodes[0].request("PUT", "sys/quotas/config", cluster.root_token, json=exempt).ok
     answer = cluster.nodes[0].request("GET", "sys/internal/specs/openapi", cluster.root_token)
     assert answer.status_code == 200, answer.text
     path = tmp_path_factory.mktemp("openapi") / "openapi.json"
@@ -90,7 +94,7 @@ def run(document, node, token, *options, examples=EXAMPLES, checks=CHECKS):
 
 def test_answers_are_documented(document, cluster):
     """Through a standby: it passes on what only the active node can do."""
-    others = f"({LEADERSHIP})|({SEAL})|({FAREWELL})"
+    others = f"({LEADERSHIP})|({SEAL})|({FAREWELL})|(^/sys/quotas/config$)"
     run(document, cluster.standbys()[0], cluster.root_token, "--exclude-path-regex", others)
 
 

@@ -243,15 +243,8 @@ impl Vault {
             true => &[SNAPSHOT_LOAD],
             false => &[SNAPSHOT, SNAPSHOT_FORCE],
         };
-        let mut permit = Err(VaultError::NotAllowed);
-        for way in ways {
-            if !matches!(permit, Err(VaultError::NotAllowed)) {
-                break;
-            }
-            let asked = self.authorize_endpoint(&session, token, Operation::Update, way);
-            permit = asked.await;
-        }
-        permit?;
+        self.authorize_any_endpoint(&session, token, Operation::Update, ways)
+            .await?;
         match loads {
             // Not after gigabytes were sent.
             false => self.needs_raft_storage(),

@@ -7,20 +7,19 @@ use std::time::Duration;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
+use crate::vault::controls::audit::stored_devices;
 use crate::vault::identity::IdentityStore;
-use crate::vault::mounts::legacy_tables;
 use crate::vault::mounts::{MountEntry, MountTable};
 use crate::vault::pipeline::routes_of;
 use crate::vault::policies::unenforceable_policies;
-use crate::vault::storage::{AUDIT, LOCAL_AUDIT, Session, malformed};
+use crate::vault::storage::{Session, malformed};
 use crate::vault::{Vault, VaultError, text_field};
 
 const POLL: Duration = Duration::from_millis(500);
 const NAMESPACES: &str = "core/namespaces/";
 
 /// Storage folders in which every name is one item: prefix, kind and effect.
-const FOLDERS: [(&str, &str, &str); 6] = [
-    ("sys/quotas/rate-limit/", "rate-limit quota", "not enforced"),
+const FOLDERS: [(&str, &str, &str); 5] = [
     (
         "sys/quotas/lease-count/",
         "lease-count quota",
@@ -33,7 +32,8 @@ const FOLDERS: [(&str, &str, &str); 6] = [
 ];
 
 /// Folders of `sys/` that are served, are reported under their own kind, or hold statistics.
-const KNOWN: [&str; 6] = [
+const KNOWN: [&str; 7] = [
+    "audited-headers-config/",
     "token/",
     "expire/",
     "policy/",
@@ -67,6 +67,7 @@ pub(in crate::vault) fn is_read_by_report(key: &str) -> bool {
         Some(("sys", rest)) => !["token/", "expire/", "counters/"]
             .iter()
             .any(|bulk| rest.starts_with(bulk)),
+        Some(("logical", rest)) if rest.ends_with("/wrapinfo") => true,
         Some(("logical", rest)) => rest
             .split('/')
             .nth(1)
@@ -117,15 +118,12 @@ async fn collect(session: &Session, items: &mut Vec<Unsupported>) -> Result<(), 
             add(&described(mount), &mount.api_path(), effect);
         }
     }
-    for path in [AUDIT, LOCAL_AUDIT] {
-        for device in legacy_tables::entries(session, path).await? {
-            let kind = format!("{} audit device", text_field(&device, "type"));
-            add(&kind, text_field(&device, "path"), "no request is audited");
-        }
-    }
+    collect_settings(session, &table, &mut add).await?;
     for (prefix, kind, effect) in FOLDERS {
         for name in session.reader.list(prefix).await? {
-            add(kind, &name, effect);
+            if (prefix, name.as_str()) != ("sys/config/", "cors") {
+                add(kind, &name, effect);
+            }
         }
     }
     for name in session.reader.list("sys/").await? {
@@ -149,6 +147,51 @@ async fn collect(session: &Session, items: &mut Vec<Unsupported>) -> Result<(), 
             name,
             "the logins that it covers are refused",
         );
+    }
+    Ok(())
+}
+
+/// Unsupported options of features that are otherwise served.
+async fn collect_settings(
+    session: &Session,
+    table: &MountTable,
+    add: &mut impl FnMut(&str, &str, &str),
+) -> Result<(), VaultError> {
+    for device in stored_devices(session).await? {
+        if let Err(reason) = device.validate(true) {
+            add(
+                "audit device",
+                &device.path,
+                &format!("accepts no record: {reason}"),
+            );
+        }
+    }
+    if session.unsealed.barrier.keyring().has_rotation_schedule() {
+        add(
+            "automatic key rotation",
+            "sys/rotate/config",
+            "the key changes only through sys/rotate",
+        );
+    }
+    // Storage does not record a wrapping token's format, so any pending one may be a JWT.
+    if let Some(mount) = table.at("cubbyhole/")
+        && session.stored("core/wrapping/jwtkey").await?.is_some()
+    {
+        let prefix = mount.entry.data_prefix();
+        for folder in session.reader.list(&prefix).await? {
+            if session
+                .stored(&format!("{prefix}{folder}wrapinfo"))
+                .await?
+                .is_some()
+            {
+                add(
+                    "wrapping token format",
+                    "jwt",
+                    "pending responses that were wrapped as a JWT, if any, cannot be unwrapped",
+                );
+                break;
+            }
+        }
     }
     Ok(())
 }
@@ -203,6 +246,8 @@ pub(in crate::vault) async fn watch(vault: Weak<Vault>) {
         tokio::time::sleep(POLL).await;
         let Some(vault) = vault.upgrade() else { return };
         let Some(held) = vault.unsealed.load().as_ref().map(Arc::downgrade) else {
+            // A sealed node keeps no audit key and no open device.
+            vault.controls.newest.store(None);
             continue;
         };
         let is_new = !held.ptr_eq(&keys) || epoch != vault.backend.local().restore_epoch();

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use serde_json::{Map, Value, json};
 
 use crate::logical::{Access, Name, Schema, bad, data_twice};
+use crate::vault::controls::quotas;
 use crate::vault::mounts::{MountEntry, MountTable, StoredMount, Table, find_backend};
 use crate::vault::pipeline::locks_of;
 use crate::vault::pipeline::{Call, Route};
@@ -182,6 +183,7 @@ impl Vault {
         table.fence(&mut batch)?;
         batch.expect(&mount.storage_path, Some(&mount.stored));
         batch.delete(&mount.storage_path);
+        quotas::follow_mount(session, &mut batch, path, None).await?;
         self.finish(batch, Response::default()).await
     }
 

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::logical::{Access, Fields, Schema, bad, data, data_twice};
+use crate::vault::controls::quotas;
 use crate::vault::mounts::MountTable;
 use crate::vault::mounts::mount_paths::{PROTECTED, is_sound};
 use crate::vault::pipeline::Route;
@@ -81,6 +82,7 @@ impl Vault {
         let moved = mount.entry.clone().with("path", json!(path));
         let mut batch = session.batch();
         table.fence(&mut batch)?;
+        quotas::follow_mount(session, &mut batch, &mount.entry.api_path(), Some(&target)).await?;
         batch.expect(&mount.storage_path, Some(&mount.stored));
         batch.put(&mount.storage_path, &moved.to_json());
         batch.expect(MOVES, stored.as_deref());

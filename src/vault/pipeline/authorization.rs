@@ -72,26 +72,6 @@ impl Vault {
         })
     }
 
-    /// Authorizes a request to an [`Endpoint`](crate::vault::Endpoint), with the access
-    /// that its route declares.
-    pub(in crate::vault) async fn authorize_endpoint(
-        &self,
-        session: &Session,
-        token: Option<&str>,
-        operation: Operation,
-        path: &str,
-    ) -> Result<(), VaultError> {
-        let target = Target::system(path).ok_or(VaultError::UnsupportedPath)?;
-        let token = self.authenticate(session, token).await?;
-        let acl = self.acl(session, &token).await?;
-        check(
-            &acl,
-            &Ask::new(operation, path),
-            target.access(Method::Update),
-        )
-        .map(drop)
-    }
-
     /// Checks that a token is valid without spending a use, so that the HTTP layer
     /// can reject a request before it buffers a large body.
     pub(crate) async fn check_token(&self, token: Option<&str>) -> Result<(), VaultError> {

@@ -1,6 +1,7 @@
 //! The steps that every logical request takes, in order: check the seal, forward to the
-//! active node, match the route and canonicalize its name, authenticate, authorize, run
-//! the handler and commit, then page and wrap the response.
+//! active node, match the route and canonicalize its name, apply the quota, authenticate,
+//! authorize, audit the request, run the handler and commit, then page, wrap and audit the
+//! response.
 //!
 //! An attempt sees one linearizable view. After a conflict the whole attempt is repeated,
 //! authorization included, but a token's use is counted once. A commit with an unknown
@@ -8,10 +9,14 @@
 
 mod authorization;
 mod contention;
+mod endpoint;
+mod exchange;
 mod host;
+pub(super) mod locked_users;
 mod lockout;
 mod login;
 mod routing;
+mod trail;
 
 use std::sync::Arc;
 
@@ -28,10 +33,12 @@ use crate::logical::{self, Access, Context, Credential, Fields, Handler, Params,
 use crate::physical::PhysicalError;
 use authorization::Permit;
 pub(super) use contention::WriteQueues;
+pub(crate) use exchange::Exchange;
 pub(super) use host::{MountStorage, hosted};
 pub(super) use lockout::locks_of;
 pub(super) use login::Logins;
 pub(super) use routing::{Target, routes_of};
+use trail::Trail;
 
 /// A queued writer needs two attempts; this bounds what unrelated changes can cause.
 pub(super) const ATTEMPTS_MAX: usize = 100;
@@ -102,10 +109,21 @@ impl Vault {
         if !is_read || request.wrap_ttl.is_some() || is_about_snapshot(&request) {
             self.refuse_on_standby(&request)?;
         }
-        contention::scope(self.serve(Arc::new(request))).await
+        let (request, mut trail) = (Arc::new(request), Trail::default());
+        let result = contention::scope(self.serve(Arc::clone(&request), &mut trail)).await;
+        if let Err(error @ VaultError::BadRequest(_)) = &result
+            && !trail.is_admitted()
+        {
+            self.audit_refusal(&request, error).await;
+        }
+        trail.log_response(&result).await.and(result)
     }
 
-    async fn serve(&self, request: Arc<Request>) -> Result<Response, VaultError> {
+    async fn serve(
+        &self,
+        request: Arc<Request>,
+        trail: &mut Trail,
+    ) -> Result<Response, VaultError> {
         let (mut visitor, mut login_turn) = (Visitor::default(), None);
         let mut suspended: Option<(Option<String>, Handler<Context>)> = None;
         for _ in 0..ATTEMPTS_MAX {
@@ -114,6 +132,7 @@ impl Vault {
                 .resolve(&request)
                 .await
                 .map_err(|error| visitor.failure(error))?;
+            trail.admit(self, &session, &target, &request).await?;
             let access = target.access(request.method);
             if matches!(access, Access::Login(Credential::Password(_))) && login_turn.is_none() {
                 // The view may be stale after the wait.
@@ -129,7 +148,7 @@ impl Vault {
             suspended.take_if(|(on, _)| *on != mount);
             let resumed = suspended.as_ref().map(|(_, handler)| Arc::clone(handler));
             let reply = self
-                .attempt(session, target, &request, &mut visitor, resumed)
+                .attempt(session, target, &request, &mut visitor, trail, resumed)
                 .await;
             let mut response = match reply.map_err(|error| visitor.failure(error))? {
                 Reply::Response(response) => response,
@@ -163,9 +182,14 @@ impl Vault {
         target: Target,
         request: &Arc<Request>,
         visitor: &mut Visitor,
+        trail: &mut Trail,
         resumed: Option<Handler<Context>>,
     ) -> Result<Reply, VaultError> {
-        let permit = self.authorize(&session, &target, request, visitor).await?;
+        let permit = self.authorize(&session, &target, request, visitor).await;
+        trail
+            .log_request(&session, &target, request, visitor, permit.as_ref().err())
+            .await?;
+        let permit = permit?;
         if request.method == Method::Help {
             return system::help(self, &target, &request.path).map(Reply::from);
         }

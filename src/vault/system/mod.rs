@@ -17,7 +17,7 @@ use crate::vault::cluster::{autopilot_paths, join_leader, member_paths, raft_pat
 use crate::vault::leases::lease_paths;
 use crate::vault::lifecycle::{new_shares, root_generation, rotation_paths};
 use crate::vault::mounts::{mount_paths, remount};
-use crate::vault::pipeline::{Call, Route};
+use crate::vault::pipeline::{Call, Route, locked_users};
 use crate::vault::{policies, tokens};
 pub(super) use documentation::help;
 pub(crate) use endpoints::Endpoint;
@@ -46,6 +46,8 @@ static SYSTEM: LazyLock<Vec<Route>> = LazyLock::new(|| {
         lease_paths::routes(),
         wrapping::routes(),
         tools::routes(),
+        crate::vault::controls::routes(),
+        locked_users::routes(),
         rotation_paths::routes(),
         new_shares::routes(),
         root_generation::routes(),

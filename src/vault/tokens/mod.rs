@@ -342,21 +342,6 @@ pub(super) fn put_root_token(batch: &mut Batch<'_>, salt: &str) -> Zeroizing<Str
 }
 
 impl Vault {
-    /// Whose token it is, for what is no logical path. One of limited uses is not
-    /// taken: they are counted where requests are routed. What it may do,
-    /// `pipeline` finds out.
-    pub(super) async fn authenticate(
-        &self,
-        session: &Session,
-        token: Option<&str>,
-    ) -> Result<Arc<TokenEntry>, VaultError> {
-        let found = self.presented(session, token).await?;
-        match found.entry.is_limited() {
-            true => Err(VaultError::PermissionDenied),
-            false => Ok(found.entry),
-        }
-    }
-
     /// The token that the current client presents, if that client may use it now.
     pub(super) async fn presented(
         &self,

@@ -37,7 +37,7 @@ pub(in crate::vault) struct Visitor {
     /// How much of a list may be told; 0: all.
     pub(in crate::vault) page_max: u64,
     // Or the next try would count it again.
-    is_counted: bool,
+    pub(in crate::vault) is_counted: bool,
 }
 
 impl Visitor {

@@ -73,6 +73,19 @@ AREAS = {
         ("type", "description"),
         ("token", "userpass", "people"),
     ),
+    "quotas": Area(
+        below("sys/quotas/rate-limit", ". admin new"),
+        [{"rate": 2_000_000, "path": "kv/unused"}, {"rate": 1, "path": "absent"}, {}],
+        "sys/quotas/rate-limit/",
+        {"admin": {"rate": 1_000_000, "path": "kv/other"}},
+        ("rate", "path", "interval"),
+    ),
+    "controls": Area(
+        below("sys", "audit audit/a audit-hash/a config/cors quotas/config")
+        + below("sys/config/auditing/request-headers", ". a")
+        + below("sys/locked-users", ". a/unlock/b"),
+        [{"input": "x", "allowed_origins": "*"}],
+    ),
     "tokens": Area(
         below("auth/token", "create create-orphan create/admin lookup-self lookup renew-self")
         + below("auth/token", "revoke revoke-orphan revoke-accessor lookup-accessor"),

@@ -1,0 +1,108 @@
+//! The HTTP side of CORS, rate-limit quotas and auditing.
+
+use std::sync::Arc;
+
+use hyper::header::{self, HeaderMap, HeaderValue};
+use hyper::{Method, StatusCode};
+
+use super::body::empty;
+use super::complexity::JsonLimits;
+use super::errors::{self, Spelling};
+use super::reply::{self, Reply};
+use super::request::{Arrival, Call};
+use super::router::{Router, wrong_method};
+use super::urlencoded;
+use crate::vault::Exchange;
+
+const METHODS: &str = "DELETE,GET,OPTIONS,PATCH,POST,PUT,LIST,SCAN";
+
+pub(super) async fn serve(
+    router: &Router,
+    call: Call,
+    arrival: &Arrival,
+    limits: Option<JsonLimits>,
+) -> Reply {
+    let mut cors_headers = HeaderMap::new();
+    if let Some(origin) = call
+        .headers
+        .get(header::ORIGIN)
+        .filter(|origin| !origin.is_empty())
+    {
+        match Box::pin(cors(router, &call.method, &call.headers, origin)).await {
+            Ok(headers) => cors_headers = headers,
+            Err(reply) => return *reply,
+        }
+    }
+    let query = urlencoded::query(call.uri.query().unwrap_or_default());
+    let exchange = Exchange::new(call.path.clone(), query, call.headers.clone());
+    let mut reply = Exchange::scope(
+        Some(Arc::clone(&exchange)),
+        router.admit(call, arrival, limits),
+    )
+    .await;
+    if let Err(error) = exchange.finish(reply.status()).await {
+        reply = errors::reply(&error, Spelling::Logical);
+    }
+    if let Some(text) = exchange.quota_error.get() {
+        reply = reply::errors(StatusCode::TOO_MANY_REQUESTS, std::slice::from_ref(text));
+    }
+    for &(name, value) in exchange.quota_headers.get().into_iter().flatten() {
+        reply.headers_mut().entry(name).or_insert(value.into());
+    }
+    reply.headers_mut().extend(cors_headers);
+    reply
+}
+
+/// The headers for the response, or the whole response to a preflight or a foreign origin.
+async fn cors(
+    router: &Router,
+    method: &Method,
+    sent: &HeaderMap,
+    origin: &HeaderValue,
+) -> Result<HeaderMap, Box<Reply>> {
+    let mut headers = HeaderMap::new();
+    let Some(vault) = router.vault.as_vault() else {
+        return Ok(headers);
+    };
+    let cors = vault
+        .cors()
+        .await
+        .map_err(|error| Box::new(errors::reply(&error, Spelling::Bare)))?;
+    let Some(cors) = cors else { return Ok(headers) };
+    if !cors
+        .allowed_origins
+        .iter()
+        .any(|allowed| allowed == "*" || allowed == origin)
+    {
+        return Err(Box::new(reply::errors(
+            StatusCode::FORBIDDEN,
+            &["origin not allowed".to_owned()],
+        )));
+    }
+    headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
+    headers.insert(header::VARY, HeaderValue::from_static("Origin"));
+    if cors.allow_credentials {
+        headers.insert(
+            header::ACCESS_CONTROL_ALLOW_CREDENTIALS,
+            HeaderValue::from_static("true"),
+        );
+    }
+    if method != Method::OPTIONS {
+        return Ok(headers);
+    }
+    let asked = sent.get(header::ACCESS_CONTROL_REQUEST_METHOD);
+    if !asked.is_some_and(|asked| METHODS.split(',').any(|method| asked == method)) {
+        return Err(Box::new(wrong_method()));
+    }
+    headers.insert(
+        header::ACCESS_CONTROL_ALLOW_METHODS,
+        HeaderValue::from_static(METHODS),
+    );
+    headers.insert(header::ACCESS_CONTROL_MAX_AGE, 300.into());
+    if let Ok(allowed) = cors.allowed_headers.join(",").parse() {
+        headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, allowed);
+    }
+    let mut preflight = Reply::new(empty());
+    *preflight.headers_mut() = headers;
+    Err(Box::new(preflight))
+}

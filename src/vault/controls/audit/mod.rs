@@ -1,0 +1,193 @@
+//! Audit devices: those in storage, and those in this node's configuration.
+
+mod options;
+mod paths;
+mod record;
+mod sink;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use aws_lc_rs::hmac;
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use zeroize::Zeroizing;
+
+use super::read;
+use crate::vault::mounts::legacy_tables;
+use crate::vault::storage::{AUDIT, LOCAL_AUDIT, Session, malformed};
+use crate::vault::{Settings, Vault, VaultError, tokens};
+use options::Format;
+pub(super) use paths::{header_routes, routes};
+pub(in crate::vault) use record::Record;
+use sink::Sink;
+
+const HEADERS: &str = "sys/audited-headers-config/audited-headers";
+
+/// What the configuration file says about auditing.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct AuditSettings {
+    pub(crate) devices: Vec<AuditDevice>,
+    pub(crate) allow_api_creation: bool,
+    pub(crate) allow_prefix: bool,
+}
+
+/// A device's definition. It serializes as `sys/audit` lists it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct AuditDevice {
+    /// Ends in `/`.
+    pub(crate) path: String,
+    #[serde(rename = "type")]
+    pub(crate) kind: String,
+    pub(crate) description: String,
+    pub(crate) options: Option<BTreeMap<String, String>>,
+    pub(crate) local: bool,
+    /// Empty unless the device is stored.
+    #[serde(skip_serializing)]
+    pub(crate) uuid: String,
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(in crate::vault) struct AuditedHeader {
+    pub(in crate::vault) hmac: bool,
+}
+
+struct Device {
+    definition: AuditDevice,
+    key: hmac::Key,
+    /// A stored device that Holdfast does not support accepts no record.
+    output: Result<Arc<(Format, Sink)>, String>,
+}
+
+/// Sends each record to every device.
+pub(in crate::vault) struct Broker {
+    devices: BTreeMap<String, Arc<Device>>,
+    /// By lowercase name.
+    pub(in crate::vault) headers: BTreeMap<String, AuditedHeader>,
+}
+
+impl AuditDevice {
+    fn salt_path(&self) -> String {
+        format!("audit/{}/salt", self.uuid)
+    }
+
+    /// Without a stored salt, every node derives the same key, so a configured device
+    /// works from the first request and needs no write.
+    async fn key(&self, session: &Session) -> Result<hmac::Key, VaultError> {
+        let key = |bytes: &[u8]| hmac::Key::new(hmac::HMAC_SHA256, bytes);
+        if !self.uuid.is_empty()
+            && let Some(salt) = session.value(&self.salt_path()).await?
+        {
+            return Ok(key(&salt));
+        }
+        let secret = session
+            .value(tokens::SALT)
+            .await?
+            .ok_or_else(|| malformed(tokens::SALT))?;
+        let secret = Zeroizing::new([b"audit:", secret.as_slice()].concat());
+        Ok(key(hmac::sign(&key(&secret), self.path.as_bytes()).as_ref()))
+    }
+
+    fn open(&self) -> Result<Arc<(Format, Sink)>, String> {
+        Ok(Arc::new((
+            self.format()?,
+            Sink::start(&self.path, self.destination()?),
+        )))
+    }
+}
+
+pub(in crate::vault) async fn stored_devices(
+    session: &Session,
+) -> Result<Vec<AuditDevice>, VaultError> {
+    let mut devices = Vec::new();
+    for table in [AUDIT, LOCAL_AUDIT] {
+        for entry in legacy_tables::entries(session, table).await? {
+            devices.push(serde_json::from_value(entry.into()).map_err(|_| malformed(table))?);
+        }
+    }
+    Ok(devices)
+}
+
+impl Device {
+    async fn log(self: Arc<Self>, record: Arc<Record>) -> Result<(), String> {
+        let (output, renderer) = (self.output.clone()?, self.output.clone()?);
+        // Hashing a large body must not hold up the tasks that carry Raft's messages.
+        let line = tokio::task::spawn_blocking(move || record.render(&renderer.0, &self.key));
+        output
+            .1
+            .write(line.await.map_err(|error| error.to_string())?)
+            .await
+    }
+}
+
+impl Broker {
+    /// Unchanged devices stay open as they are in `held`.
+    pub(super) async fn load(
+        session: &Session,
+        settings: &AuditSettings,
+        held: Option<&Self>,
+    ) -> Result<Self, VaultError> {
+        let mut definitions = stored_devices(session).await?;
+        for declared in &settings.devices {
+            match definitions
+                .iter_mut()
+                .find(|stored| stored.path == declared.path)
+            {
+                Some(stored) => {
+                    *stored = AuditDevice {
+                        uuid: stored.uuid.clone(),
+                        ..declared.clone()
+                    }
+                }
+                None => definitions.push(declared.clone()),
+            }
+        }
+        let mut devices = BTreeMap::new();
+        for definition in definitions {
+            let output = match held.and_then(|held| held.devices.get(&definition.path)) {
+                Some(open) if open.definition == definition => open.output.clone(),
+                _ => definition.open(),
+            };
+            let key = definition.key(session).await?;
+            devices.insert(
+                definition.path.clone(),
+                Arc::new(Device {
+                    definition,
+                    key,
+                    output,
+                }),
+            );
+        }
+        let headers: Option<BTreeMap<String, _>> = read(session, HEADERS).await?.flatten();
+        let headers = headers
+            .into_iter()
+            .flatten()
+            .map(|(name, header)| (name.to_lowercase(), header))
+            .collect();
+        Ok(Self { devices, headers })
+    }
+
+    pub(in crate::vault) fn is_enabled(&self) -> bool {
+        !self.devices.is_empty()
+    }
+
+    /// Whether at least one device accepted the record.
+    pub(in crate::vault) async fn log(&self, record: Record) -> bool {
+        let (record, mut writes) = (Arc::new(record), Vec::new());
+        for device in self.devices.values() {
+            writes.push(Arc::clone(device).log(Arc::clone(&record)));
+        }
+        join_all(writes).await.iter().any(Result::is_ok)
+    }
+}
+
+impl Vault {
+    /// Reopens every device, with new settings if the configuration could be read.
+    pub(crate) fn reload_audit(&self, audit: Option<AuditSettings>) {
+        let mut settings = Settings::clone(&self.settings());
+        settings.audit = audit.unwrap_or(settings.audit);
+        self.settings.store(Arc::new(settings));
+        tracing::info!("audit devices reloaded");
+    }
+}

@@ -1,0 +1,114 @@
+//! `sys/config/cors`: the origins from which browsers may call the API.
+
+use hyper::header::HeaderName;
+use serde::Deserialize;
+use serde_json::json;
+
+use super::{change, put};
+use crate::logical::{Access, Schema, bad, data, object};
+use crate::vault::pipeline::{Call, Route};
+use crate::vault::{Response, Vault, VaultError};
+
+pub(super) const CONFIG: &str = "sys/config/cors";
+const STANDARD_HEADERS: [&str; 10] = [
+    "Content-Type",
+    "Authorization",
+    "X-Vault-Token",
+    "X-Vault-MFA",
+    "X-Vault-No-Request-Forwarding",
+    "X-Vault-Wrap-Format",
+    "X-Vault-Wrap-TTL",
+    "X-Requested-With",
+    "X-Vault-AWS-IAM-Server-ID",
+    "X-Vault-Policy-Override",
+];
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Cors {
+    enabled: Option<u32>,
+    pub(crate) allowed_origins: Vec<String>,
+    pub(crate) allowed_headers: Vec<String>,
+    pub(crate) allow_credentials: bool,
+}
+
+impl Vault {
+    /// The settings, if CORS is enabled and this node is unsealed. Needs no quorum.
+    pub(crate) async fn cors(&self) -> Result<Option<Cors>, VaultError> {
+        let session = match self.session_over(self.backend.local()).await {
+            Err(VaultError::Sealed) => return Ok(None),
+            session => session?,
+        };
+        let cors = &self.controls(&session).await?.cors;
+        Ok((cors.enabled == Some(1)).then(|| cors.clone()))
+    }
+}
+
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::new("config/cors")
+            .access(Access::Sudo)
+            .read("cors-read-configuration", "Read the CORS settings.")
+            .returns(SETTINGS)
+            .run(show)
+            .write("cors-configure", "Enable CORS.")
+            .takes(REQUEST)
+            .run(enable)
+            .delete("cors-delete-configuration", "Disable CORS.")
+            .run(disable),
+    ]
+}
+
+async fn show(call: Call) -> Result<Response, VaultError> {
+    let cors = &call.vault.controls(&call.session).await?.cors;
+    Ok(data(object(match cors.enabled {
+        Some(1) => json!({
+            "enabled": true,
+            "allowed_origins": cors.allowed_origins,
+            "allowed_headers": cors.allowed_headers,
+            "allow_credentials": cors.allow_credentials,
+        }),
+        _ => json!({"enabled": false}),
+    })))
+}
+
+async fn enable(call: Call) -> Result<Option<Response>, VaultError> {
+    let fields = call.fields();
+    let origins = fields.comma_texts("allowed_origins")?.unwrap_or_default();
+    if origins.is_empty() || 1 < origins.len() && origins.iter().any(|origin| origin == "*") {
+        return bad("allowed_origins must be a list of origins, or \"*\" alone");
+    }
+    let mut headers = STANDARD_HEADERS.map(str::to_owned).to_vec();
+    headers.extend(fields.comma_texts("allowed_headers")?.unwrap_or_default());
+    if let Some(name) = headers
+        .iter()
+        .find(|name| name.parse::<HeaderName>().is_err())
+    {
+        return bad(format!("invalid header name {name:?}"));
+    }
+    let stored = json!({
+        "enabled": 1,
+        "allowed_origins": origins,
+        "allowed_headers": headers,
+        "allow_credentials": fields.boolean("allow_credentials")? == Some(true),
+    });
+    change(&call, |batch| put(batch, CONFIG, &stored)).await
+}
+
+async fn disable(call: Call) -> Result<Option<Response>, VaultError> {
+    change(&call, |batch| batch.delete(CONFIG)).await
+}
+
+const REQUEST: Schema = Schema::new(
+    "CorsRequest",
+    "allowed_origins    [string]!  Origins, or * alone.
+     allowed_headers    [string]   Allowed in addition to the standard headers.
+     allow_credentials  boolean",
+);
+const SETTINGS: Schema = Schema::new(
+    "Cors",
+    "enabled            boolean!
+     allowed_origins    [string]
+     allowed_headers    [string]
+     allow_credentials  boolean",
+);

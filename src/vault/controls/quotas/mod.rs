@@ -1,0 +1,221 @@
+//! Rate-limit quotas. Each node counts the requests that it serves, by client address.
+
+mod limiter;
+mod paths;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+
+use aws_lc_rs::digest;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+
+use super::{fence, put, read};
+use crate::logical::Fields;
+use crate::vault::mounts::MountEntry;
+use crate::vault::pipeline::Target;
+use crate::vault::storage::{Batch, Session};
+use crate::vault::{Request, VaultError, client_address, lock, text_field};
+use limiter::{Limiter, Verdict};
+pub(super) use paths::routes;
+
+const CONFIG: &str = "sys/quotas/config";
+const RULES: &str = "sys/quotas/rate-limit/";
+const EXEMPT_BY_DEFAULT: [&str; 7] = [
+    "sys/generate-recovery-token/attempt",
+    "sys/generate-recovery-token/update",
+    "sys/generate-root/attempt",
+    "sys/generate-root/update",
+    "sys/health",
+    "sys/seal-status",
+    "sys/unseal",
+];
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(in crate::vault) struct Config {
+    pub(in crate::vault) enable_rate_limit_audit_logging: bool,
+    pub(in crate::vault) enable_rate_limit_response_headers: bool,
+    rate_limit_exempt_paths: Option<Vec<String>>,
+    /// Vault only. Without namespaces it means the same as the other list.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    absolute_rate_limit_exempt_paths: Option<Vec<String>>,
+}
+
+/// A stored quota. Intervals are in nanoseconds.
+#[derive(Default, PartialEq, Deserialize)]
+#[serde(default)]
+struct Rule {
+    id: String,
+    name: String,
+    namespace_path: String,
+    mount_path: String,
+    path_suffix: String,
+    role: String,
+    rate: f64,
+    interval: u64,
+    block_interval: u64,
+    inheritable: bool,
+}
+
+struct Quota {
+    rule: Rule,
+    limiter: Mutex<Limiter>,
+}
+
+pub(in crate::vault) struct Quotas {
+    pub(in crate::vault) config: Config,
+    /// The global quota has the empty mount path.
+    by_mount: BTreeMap<String, Vec<Arc<Quota>>>,
+}
+
+impl Rule {
+    /// How closely it matches a request to its mount; the highest rank applies.
+    fn rank(&self, suffix: &str, role: &str) -> Option<usize> {
+        match self.path_suffix.strip_suffix('*') {
+            _ if !self.role.is_empty() => (self.role.to_lowercase() == role).then_some(usize::MAX),
+            Some(prefix) => suffix.starts_with(prefix).then_some(1 + prefix.len()),
+            None if self.path_suffix.is_empty() => Some(0),
+            None => (self.path_suffix == suffix).then_some(usize::MAX - 1),
+        }
+    }
+}
+
+impl Config {
+    fn exempts(&self, path: &str) -> bool {
+        let covers = |pattern: &str| match pattern.ends_with(['*', '/']) {
+            true => path.starts_with(pattern.trim_end_matches('*')),
+            false => path.trim_end_matches('/') == pattern,
+        };
+        let lists = [
+            &self.rate_limit_exempt_paths,
+            &self.absolute_rate_limit_exempt_paths,
+        ];
+        let patterns = || lists.into_iter().flatten().flatten();
+        patterns().any(|pattern| covers(pattern))
+            && !patterns().any(|pattern| pattern.strip_prefix('!').is_some_and(covers))
+    }
+}
+
+impl Quotas {
+    /// Unchanged quotas keep the counts that they have in `held`.
+    pub(super) async fn load(session: &Session, held: Option<&Self>) -> Result<Self, VaultError> {
+        let mut by_mount = BTreeMap::<_, Vec<_>>::new();
+        for name in session.reader.list(RULES).await? {
+            let rule = read::<Rule>(session, &format!("{RULES}{name}")).await?;
+            let Some(rule) = rule.filter(|rule| matches!(&*rule.namespace_path, "" | "root"))
+            else {
+                continue;
+            };
+            let known = held.and_then(|held| {
+                held.of(&rule.mount_path)
+                    .iter()
+                    .find(|quota| quota.rule == rule)
+            });
+            let quotas = by_mount.entry(rule.mount_path.clone()).or_default();
+            quotas.push(known.cloned().unwrap_or_else(|| {
+                Arc::new(Quota {
+                    rule,
+                    limiter: Mutex::default(),
+                })
+            }));
+        }
+        let config = read(session, CONFIG).await?.unwrap_or_else(|| Config {
+            rate_limit_exempt_paths: Some(EXEMPT_BY_DEFAULT.map(str::to_owned).to_vec()),
+            ..Config::default()
+        });
+        Ok(Self { config, by_mount })
+    }
+
+    fn of(&self, mount: &str) -> &[Arc<Quota>] {
+        self.by_mount.get(mount).map_or(&[], Vec::as_slice)
+    }
+
+    /// Counts a request against the quota that matches it most closely, if any does.
+    pub(in crate::vault) async fn charge(
+        &self,
+        session: &Session,
+        target: &Target,
+        request: &Request,
+    ) -> Result<Option<Verdict>, VaultError> {
+        if self.by_mount.is_empty() || self.config.exempts(&request.path) {
+            return Ok(None);
+        }
+        let quotas = self.of(&format!("{}/", target.prefix.trim_end_matches('/')));
+        let sent = request.path.get(target.prefix.len()..).unwrap_or_default();
+        let canonical = target
+            .matched
+            .as_ref()
+            .map_or(sent, |matched| &matched.canonical);
+        let [sent, canonical] = [sent, canonical].map(|suffix| suffix.trim_end_matches('/'));
+        let has_roles =
+            canonical == "login" && quotas.iter().any(|quota| !quota.rule.role.is_empty());
+        let role = match &target.mount {
+            Some(mount) if has_roles => login_role(session, &mount.entry, request)
+                .await?
+                .to_lowercase(),
+            _ => String::new(),
+        };
+        let rank = |rule: &Rule| rule.rank(canonical, &role).max(rule.rank(sent, &role));
+        let ranked = quotas
+            .iter()
+            .filter_map(|quota| Some((rank(&quota.rule)?, quota)));
+        let closest = ranked.max_by_key(|(rank, _)| *rank).map(|(_, quota)| quota);
+        let quota = closest.or(self.of("").first());
+        Ok(quota
+            .map(|quota| lock(&quota.limiter).take(&quota.rule, client_address(), Instant::now())))
+    }
+}
+
+/// The role that a login asks for, before its credentials are checked.
+async fn login_role(
+    session: &Session,
+    mount: &MountEntry,
+    request: &Request,
+) -> Result<String, VaultError> {
+    let field = |name| {
+        Fields::of(request.body.as_ref())
+            .text(name)
+            .unwrap_or_default()
+    };
+    let prefix = mount.data_prefix();
+    let (key, name) = match (mount.kind(), field("role")) {
+        ("approle", _) => {
+            let mut salted = session
+                .value(&format!("{prefix}salt"))
+                .await?
+                .unwrap_or_default();
+            salted.extend_from_slice(field("role_id").trim().as_bytes());
+            let id = hex::encode(digest::digest(&digest::SHA256, &salted));
+            (format!("{prefix}role_id/{id}"), "name")
+        }
+        (_, role) if role.is_empty() => (format!("{prefix}config"), "default_role"),
+        (_, role) => return Ok(role),
+    };
+    Ok(text_field(&read(session, &key).await?.unwrap_or_default(), name).to_owned())
+}
+
+/// Moves the quotas of the mount at `from` along with it, or deletes them with it.
+pub(in crate::vault) async fn follow_mount(
+    session: &Session,
+    batch: &mut Batch<'_>,
+    from: &str,
+    to: Option<&str>,
+) -> Result<(), VaultError> {
+    let quotas = Quotas::load(session, None).await?;
+    for quota in quotas.of(from) {
+        let path = format!("{RULES}{}", quota.rule.name);
+        match to.zip(read::<Map<String, Value>>(session, &path).await?) {
+            Some((to, mut stored)) => {
+                stored.insert("mount_path".to_owned(), json!(to));
+                put(batch, &path, &stored.into());
+            }
+            None => batch.delete(&path),
+        }
+    }
+    match quotas.of(from) {
+        [] => Ok(()),
+        _ => fence(session, batch).await,
+    }
+}

@@ -1,0 +1,171 @@
+//! Takes a request whose handler is in `http` through the pipeline's quota,
+//! authentication, use counting, ACL and audit steps.
+
+use serde_json::Value;
+use zeroize::Zeroizing;
+
+use super::trail::Trail;
+use super::{Exchange, Target};
+use crate::physical::RaftRole;
+use crate::vault::policies::Operation;
+use crate::vault::storage::Session;
+use crate::vault::tokens::Visitor;
+use crate::vault::{Method, Request, Response, Vault, VaultError, lock};
+
+/// These act on the node that receives them, so they cannot be forwarded.
+const NODE_LOCAL: [&str; 3] = ["sys/seal", "sys/metrics", "sys/storage/raft/bootstrap"];
+const UNCOUNTABLE: &str =
+    "permission denied: only the active node accepts a limited-use token for this path";
+
+/// A restore is authorized before and after its upload, but counted and audited once.
+#[derive(Default)]
+pub(super) struct Progress {
+    visitor: Visitor,
+    trail: Trail,
+    allowed_path: Option<String>,
+}
+
+impl Exchange {
+    /// The query holds an endpoint's parameters, also for a write.
+    fn request(&self, method: Method, path: &str, token: Option<&str>) -> Request {
+        let parameters = self
+            .query
+            .iter()
+            .map(|(name, text)| (name.clone(), Value::from(text.as_str())));
+        Request {
+            method,
+            path: path.to_owned(),
+            query: self.query.clone(),
+            body: (method == Method::Update).then(|| parameters.collect()),
+            token: token.map(|token| Zeroizing::new(token.to_owned())),
+            forwarded: false,
+            is_private: false,
+            may_generate_root: false,
+            wrap_ttl: None,
+        }
+    }
+
+    /// Audits an endpoint's response. If that fails, the response must not be sent.
+    pub(crate) async fn finish(&self, status: hyper::StatusCode) -> Result<(), VaultError> {
+        let Some(progress) = lock(&self.endpoint).take() else {
+            return Ok(());
+        };
+        let result = match status.is_success() {
+            true => Ok(Response::default()),
+            false => Err(VaultError::Internal(status.to_string())),
+        };
+        progress.trail.log_response(&result).await
+    }
+}
+
+impl Vault {
+    /// Admits a request to an [`Endpoint`](crate::vault::Endpoint).
+    pub(in crate::vault) async fn authorize_endpoint(
+        &self,
+        session: &Session,
+        token: Option<&str>,
+        operation: Operation,
+        path: &str,
+    ) -> Result<(), VaultError> {
+        self.authorize_any_endpoint(session, token, operation, &[path])
+            .await
+    }
+
+    /// A request to one of `paths` needs access to that path; an upload needs any of them.
+    pub(in crate::vault) async fn authorize_any_endpoint(
+        &self,
+        session: &Session,
+        token: Option<&str>,
+        operation: Operation,
+        paths: &[&str],
+    ) -> Result<(), VaultError> {
+        let exchange = Exchange::current().unwrap_or_default();
+        let sent = match exchange.path.as_str() {
+            "" => paths[0],
+            path => path,
+        };
+        let paths = match paths.contains(&exchange.path.as_str()) {
+            true => std::slice::from_ref(&sent),
+            false => paths,
+        };
+        let method = match operation {
+            Operation::Read => Method::Read,
+            _ => Method::Update,
+        };
+        let target_of = |path| Target::system(path).ok_or(VaultError::UnsupportedPath);
+        let mut progress = lock(&exchange.endpoint).take().unwrap_or_default();
+        let admitted = async {
+            let Progress {
+                visitor,
+                trail,
+                allowed_path,
+            } = &mut *progress;
+            if visitor.is_counted && allowed_path.as_deref().is_some_and(|path| paths == [path]) {
+                // This request may have spent the last use, which revokes the token.
+                return Ok(());
+            }
+            let (request, target) = (exchange.request(method, sent, token), target_of(sent)?);
+            trail.admit(self, session, &target, &request).await?;
+            let mut verdict = Err(VaultError::NotAllowed);
+            for &path in paths {
+                if matches!(verdict, Err(VaultError::NotAllowed)) {
+                    let asked = exchange.request(method, path, token);
+                    verdict = self
+                        .authorize(session, &target_of(path)?, &asked, visitor)
+                        .await
+                        .map(|_| path);
+                }
+            }
+            if matches!(verdict, Err(VaultError::Standby)) && NODE_LOCAL.contains(&sent) {
+                verdict = Err(VaultError::Forbidden(UNCOUNTABLE));
+            }
+            trail
+                .log_request(session, &target, &request, visitor, verdict.as_ref().err())
+                .await?;
+            *allowed_path = Some(verdict?.to_owned());
+            Ok(())
+        };
+        let admitted = Box::pin(admitted).await;
+        *lock(&exchange.endpoint) = Some(progress);
+        admitted
+    }
+
+    /// Audits the current request, which was denied before it reached the pipeline.
+    pub(crate) async fn audit_denial(&self, method: Method, token: Option<&str>) {
+        if let Some(exchange) = Exchange::current() {
+            let request = exchange.request(method, &exchange.path, token);
+            self.audit_refusal(&request, &VaultError::PermissionDenied)
+                .await;
+        }
+    }
+
+    /// The request has failed already, so a failure to audit it changes nothing.
+    pub(super) async fn audit_refusal(&self, request: &Request, error: &VaultError) {
+        // An anonymous client must not cause database queries unless auditing is on.
+        let is_off = self
+            .controls
+            .newest
+            .load()
+            .as_ref()
+            .is_none_or(|held| !held.audit.is_enabled());
+        if is_off
+            && self.backend.raft_role() != RaftRole::Storage
+            && self.settings().audit.devices.is_empty()
+        {
+            return;
+        }
+        let logged = async {
+            let session = self.session_over(self.backend.local()).await?;
+            let target = Target::find(&session, &request.path).await?;
+            let mut trail = Trail::default();
+            trail.admit(self, &session, &target, request).await?;
+            trail
+                .log_request(&session, &target, request, &Visitor::default(), Some(error))
+                .await?;
+            trail.log_response(&Ok(Response::default())).await
+        };
+        if let Err(error) = Box::pin(logged).await {
+            tracing::debug!(%error, "did not audit a refused request");
+        }
+    }
+}

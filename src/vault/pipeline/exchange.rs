@@ -1,0 +1,59 @@
+//! What the pipeline needs of an HTTP request beyond [`Request`](crate::vault::Request),
+//! which is a released type. It is task-local, like the client's address.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, OnceLock};
+
+use hyper::HeaderMap;
+
+use super::endpoint::Progress;
+use crate::vault::uuid;
+
+tokio::task_local! {
+    static EXCHANGE: Option<Arc<Exchange>>;
+}
+
+/// One HTTP request, through all attempts on this node.
+#[derive(Default)]
+pub(crate) struct Exchange {
+    pub(crate) path: String,
+    pub(crate) headers: HeaderMap,
+    pub(super) query: BTreeMap<String, String>,
+    /// Set once a quota has counted the request: the headers for its response.
+    pub(crate) quota_headers: OnceLock<Vec<(&'static str, u64)>>,
+    pub(crate) quota_error: OnceLock<String>,
+    pub(super) endpoint: Mutex<Option<Box<Progress>>>,
+    id: OnceLock<String>,
+}
+
+impl Exchange {
+    pub(crate) fn new(
+        path: String,
+        query: BTreeMap<String, String>,
+        headers: HeaderMap,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            path,
+            headers,
+            query,
+            ..Self::default()
+        })
+    }
+
+    pub(crate) fn scope<F: Future>(
+        exchange: Option<Arc<Self>>,
+        work: F,
+    ) -> impl Future<Output = F::Output> {
+        EXCHANGE.scope(exchange, work)
+    }
+
+    /// `None` when the vault is called as a library.
+    pub(crate) fn current() -> Option<Arc<Self>> {
+        EXCHANGE.try_with(Clone::clone).ok().flatten()
+    }
+
+    /// The id that the response and its audit records share.
+    pub(crate) fn request_id() -> String {
+        Self::current().map_or_else(uuid, |exchange| exchange.id.get_or_init(uuid).clone())
+    }
+}

@@ -1,0 +1,258 @@
+//! The quota and audit steps. Each runs once, however often a request is attempted.
+
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use serde_json::{Value, json};
+
+use super::host::storage_prefix;
+use super::{Exchange, Target};
+use crate::vault::controls::Controls;
+use crate::vault::controls::audit::{Broker, Record};
+use crate::vault::mounts::{MountEntry, MountTable};
+use crate::vault::storage::Session;
+use crate::vault::tokens::{Token, Visitor, is_for_others};
+use crate::vault::{Method, Request, Response, Shape, Vault, VaultError, client_address, rfc3339};
+
+const EXCEEDED: &str = "rate limit quota exceeded";
+const NOT_EXECUTED: &str = "no audit device accepted the request, so it was not executed";
+const WITHHELD: &str = "no audit device accepted the response; the request may have been executed";
+const MOUNT_FIELDS: [&str; 4] = ["mount_point", "mount_type", "mount_accessor", "mount_class"];
+
+#[derive(Default)]
+pub(super) struct Trail {
+    controls: Option<Arc<Controls>>,
+    /// The request's record, once a device has accepted it.
+    logged: Option<Box<Record>>,
+}
+
+impl Trail {
+    pub(super) fn is_admitted(&self) -> bool {
+        self.controls.is_some()
+    }
+
+    /// Finds the audit devices and applies the rate-limit quota.
+    pub(super) async fn admit(
+        &mut self,
+        vault: &Vault,
+        session: &Session,
+        target: &Target,
+        request: &Request,
+    ) -> Result<(), VaultError> {
+        if self.is_admitted() {
+            return Ok(());
+        }
+        let quotas = &self.controls.insert(vault.controls(session).await?).quotas;
+        let exchange = Exchange::current().unwrap_or_default();
+        if exchange.quota_headers.get().is_some() {
+            return Ok(());
+        }
+        let Some(verdict) = quotas.charge(session, target, request).await? else {
+            return Ok(());
+        };
+        let headers = quotas
+            .config
+            .enable_rate_limit_response_headers
+            .then(|| verdict.headers());
+        exchange
+            .quota_headers
+            .get_or_init(|| headers.unwrap_or_default());
+        if verdict.is_allowed {
+            return Ok(());
+        }
+        exchange
+            .quota_error
+            .get_or_init(|| format!("request path {:?}: {EXCEEDED}", request.path));
+        let error = VaultError::TooMany(EXCEEDED);
+        if quotas.config.enable_rate_limit_audit_logging {
+            self.log_request(session, target, request, &Visitor::default(), Some(&error))
+                .await?;
+        }
+        Err(error)
+    }
+
+    /// Records the request with the verdict of authorization, before its handler runs.
+    pub(super) async fn log_request(
+        &mut self,
+        session: &Session,
+        target: &Target,
+        request: &Request,
+        visitor: &Visitor,
+        denial: Option<&VaultError>,
+    ) -> Result<(), VaultError> {
+        let Some(broker) = self.controls.as_ref().map(|controls| &controls.audit) else {
+            return Ok(());
+        };
+        if !broker.is_enabled() || self.logged.is_some() || denial.is_some_and(is_for_others) {
+            return Ok(());
+        }
+        let mut record =
+            Box::pin(describe(session, target, request, visitor.token.as_ref())).await?;
+        add_headers(&mut record, broker);
+        record.entry["error"] = json!(denial.map(ToString::to_string));
+        record.entry["auth"]["policy_results"] = json!({"allowed": denial.is_none()});
+        if !Box::pin(broker.log(record.clone())).await {
+            return Err(VaultError::Internal(NOT_EXECUTED.to_owned()));
+        }
+        self.logged = Some(Box::new(record));
+        Ok(())
+    }
+
+    /// Records the result, on the devices that were enabled when the request arrived.
+    pub(super) async fn log_response(
+        self,
+        result: &Result<Response, VaultError>,
+    ) -> Result<(), VaultError> {
+        let Some((controls, mut record)) = self.controls.zip(self.logged) else {
+            return Ok(());
+        };
+        let entry = &mut record.entry;
+        entry["type"] = json!("response");
+        match result {
+            Ok(response) => entry["response"] = describe_response(response),
+            Err(VaultError::NotFound) => {}
+            Err(error) if entry["error"].is_null() => entry["error"] = json!(error.to_string()),
+            Err(_) => {}
+        }
+        for name in MOUNT_FIELDS {
+            entry["response"][name] = entry["request"][name].clone();
+        }
+        if entry["auth"]["client_token"].is_null() && entry["response"]["auth"].is_object() {
+            entry["auth"] = entry["response"]["auth"].clone();
+        }
+        match Box::pin(controls.audit.log(*record)).await {
+            true => Ok(()),
+            false => Err(VaultError::Internal(WITHHELD.to_owned())),
+        }
+    }
+}
+
+async fn describe(
+    session: &Session,
+    target: &Target,
+    request: &Request,
+    token: Option<&Token>,
+) -> Result<Record, VaultError> {
+    let mut operation = format!("{:?}", request.method).to_lowercase();
+    if request.method == Method::Update
+        && let Some((mount, key)) = target.mount.as_ref().zip(target.storage_key())
+        && let Ok(prefix) = storage_prefix(mount, token)
+        && matches!(session.stored(&(prefix + &key)).await, Ok(None))
+    {
+        operation = "create".to_owned();
+    }
+    if request.method == Method::List
+        && request.query.get("scan").is_some_and(|scan| scan == "true")
+    {
+        operation = "scan".to_owned();
+    }
+    let mount = match &target.mount {
+        // `sys/` works even if the mount table is unreadable.
+        None => MountTable::read(session)
+            .await
+            .ok()
+            .and_then(|table| table.at(&target.prefix).cloned()),
+        mount => mount.clone(),
+    };
+    let mount = mount.as_ref().map(|mount| &mount.entry);
+    let plain = |name| {
+        mount
+            .and_then(|mount| serde_json::from_value(mount.setting(name)?.clone()).ok())
+            .unwrap_or_default()
+    };
+    let presented = request.token.as_ref().map(|token| token.as_str());
+    let described = json!({
+        "id": Exchange::request_id(),
+        "operation": operation,
+        "path": request.path,
+        "namespace": {"id": "root"},
+        "data": request.body.as_ref().map_or_else(|| json!(request.query), |body| json!(body)),
+        "client_token": presented,
+        "client_token_accessor": token.map(|token| &token.entry.accessor),
+        "remote_address": client_address(),
+        "wrap_ttl": request.wrap_ttl.map(|ttl| ttl.as_secs()),
+        "mount_point": mount.map(MountEntry::api_path),
+        "mount_type": mount.map(MountEntry::kind),
+        "mount_accessor": mount.map(MountEntry::accessor),
+        "mount_class": mount.map(|mount| if mount.table.is_auth() { "auth" } else { "secret" }),
+    });
+    let mut entry = json!({"type": "request", "auth": describe_token(token, presented)});
+    entry["request"] = described;
+    Ok(Record {
+        entry,
+        plain_request_keys: plain("audit_non_hmac_request_keys"),
+        plain_response_keys: plain("audit_non_hmac_response_keys"),
+        plain_headers: Vec::new(),
+    })
+}
+
+fn add_headers(record: &mut Record, broker: &Broker) {
+    let exchange = Exchange::current().unwrap_or_default();
+    for (name, header) in &broker.headers {
+        let values = exchange.headers.get_all(name.as_str()).iter();
+        let values: Vec<_> = values
+            .map(|value| String::from_utf8_lossy(value.as_bytes()))
+            .collect();
+        if !values.is_empty() {
+            record.entry["request"]["headers"][name] = json!(values);
+        }
+        if !header.hmac && !matches!(name.as_str(), "x-vault-token" | "authorization") {
+            record.plain_headers.push(name.clone());
+        }
+    }
+}
+
+fn describe_token(token: Option<&Token>, presented: Option<&str>) -> Value {
+    let Some(token) = token else {
+        return json!({"token_type": "default"});
+    };
+    let stored = json!(token.entry);
+    let issued = stored["creation_time"]
+        .as_u64()
+        .and_then(|seconds| UNIX_EPOCH.checked_add(Duration::from_secs(seconds)));
+    json!({
+        "client_token": presented,
+        "accessor": stored["accessor"],
+        "display_name": stored["display_name"],
+        "policies": stored["policies"],
+        "token_policies": stored["policies"],
+        "metadata": stored["meta"],
+        "entity_id": stored["entity_id"],
+        "remaining_uses": stored["num_uses"],
+        "token_type": if token.entry.is_batch() { "batch" } else { "service" },
+        "token_ttl": stored["ttl"].as_u64().map(|ttl| Duration::from_nanos(ttl).as_secs()),
+        "token_issue_time": issued.map(rfc3339),
+    })
+}
+
+fn describe_response(response: &Response) -> Value {
+    const AUTH_FIELDS: [&str; 9] = [
+        "client_token",
+        "accessor",
+        "policies",
+        "token_policies",
+        "identity_policies",
+        "metadata",
+        "entity_id",
+        "token_type",
+        "num_uses",
+    ];
+    let bare = response
+        .data
+        .as_ref()
+        .filter(|_| response.shape == Shape::Bare);
+    if let Some(info) = bare
+        .and_then(|body| body.get("wrap_info"))
+        .filter(|info| info.is_object())
+    {
+        return json!({"wrap_info": info});
+    }
+    let mut described = json!({"data": response.data, "warnings": response.warnings});
+    if let Some(auth) = &response.auth {
+        for name in AUTH_FIELDS {
+            described["auth"][name] = auth[name].clone();
+        }
+        described["auth"]["token_ttl"] = auth["lease_duration"].clone();
+    }
+    described
+}
