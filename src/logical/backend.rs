@@ -53,6 +53,16 @@ pub struct Issued {
 /// Writes that conflict are dropped until the next round.
 pub struct TidyStep(pub Box<dyn FnOnce(Arc<dyn Storage>, SystemTime) -> NextSteps + Send>);
 
+impl TidyStep {
+    /// Boxes `step`, which gets the mount's storage and the current time.
+    pub fn new<F>(step: impl FnOnce(Arc<dyn Storage>, SystemTime) -> F + Send + 'static) -> Self
+    where
+        F: Future<Output = Result<Vec<Self>, VaultError>> + Send + 'static,
+    {
+        Self(Box::new(|storage, now| Box::pin(step(storage, now))))
+    }
+}
+
 type NextSteps = BoxFuture<Result<Vec<TidyStep>, VaultError>>;
 
 /// The token that an auth method asks the server to issue. Durations are in

@@ -9,6 +9,7 @@ pub mod cidrs;
 mod context;
 mod error;
 pub mod fields;
+pub mod glob;
 mod message;
 pub mod openapi;
 mod pattern;

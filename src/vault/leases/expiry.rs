@@ -12,6 +12,7 @@ use std::time::{Duration, SystemTime};
 
 use crate::types::{Operation, Transaction};
 use crate::vault::mounts::mount_paths::keys_below;
+use crate::vault::pipeline::Logins;
 use crate::vault::storage::{Committed, Session};
 use crate::vault::tokens::{LEASES, Lifetime, is_due};
 use crate::vault::{Vault, VaultError, lock};
@@ -107,6 +108,7 @@ impl Expiry {
 }
 
 pub(in crate::vault) async fn watch(vault: Weak<Vault>) {
+    tokio::spawn(Logins::keep_tidy(vault.clone()));
     loop {
         tokio::time::sleep(INTERVAL).await;
         let Some(vault) = vault.upgrade() else { return };

@@ -251,7 +251,7 @@ impl MountEntry {
         config: &mut Map<String, Value>,
         given: &Map<String, Value>,
     ) -> Result<(), VaultError> {
-        if !self.table.is_auth() || self.backend().is_none() {
+        if !["userpass", "approle"].contains(&self.kind()) {
             return bad(format!(
                 "tuning of user lockout configuration for auth type {:?} not allowed",
                 self.kind()

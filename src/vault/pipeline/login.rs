@@ -1,5 +1,7 @@
 //! What the server does around an auth method's login: admission, lockout and the token.
 
+mod tidy;
+
 use std::sync::Arc;
 
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::roles::Role;
 use super::{TokenEntry, VaultError, bad};
 use crate::logical::Fields;
+pub(in crate::vault) use crate::logical::glob::matches;
 
 /// What only the server gives.
 const NOT_ASSIGNABLE: [&str; 2] = ["response-wrapping", "control-group"];
@@ -118,24 +119,6 @@ fn by_role(
 fn quoted(names: &[String]) -> String {
     let names: Vec<String> = names.iter().map(|name| format!("{name:?}")).collect();
     format!("[{}]", names.join(" "))
-}
-
-/// Whether a text is what a glob says, in which `*` stands for anything.
-pub(in crate::vault) fn matches(glob: &str, text: &str) -> bool {
-    let Some((first, rest)) = glob.split_once('*') else {
-        return glob == text;
-    };
-    let Some(mut text) = text.strip_prefix(first) else {
-        return false;
-    };
-    let (middle, last) = rest.rsplit_once('*').unwrap_or(("", rest));
-    for part in middle.split('*').filter(|part| !part.is_empty()) {
-        let Some(at) = text.find(part) else {
-            return false;
-        };
-        text = &text[at + part.len()..];
-    }
-    text.ends_with(last)
 }
 
 #[cfg(test)]
