@@ -105,6 +105,22 @@ AREAS = {
             )
         ],
     ),
+    **{
+        kind: Area(
+            below(f"identity/{kind}", ". name name/admin name/Boss name/new name/a/b id id/x")
+            + below("identity", f"lookup/{kind} {kind}-alias {kind}-alias/id {kind}-alias/id/x"),
+            [
+                {"name": "admin", "policies": "X,y"},
+                {"name": "new", "metadata": {"v": "x"}},
+                {"name": "Boss", "policies": ["root"]},
+            ],
+            f"identity/{kind}/name/",
+            {"admin": {"policies": "admin"}, "Boss": {"policies": "boss"}},
+            ("policies", "metadata"),
+            ("b", "ab"),
+        )
+        for kind in ("entity", "group")
+    },
     "system": Area(
         below("sys", "capabilities-self key-status ha-status tools/hash tools/random remount")
         + below("sys/leases", "lookup lookup/auth renew revoke revoke-prefix/x revoke-force/x")

@@ -22,13 +22,18 @@ def classify(caller: Caller, request: Request, ours: Outcome, theirs: Outcome) -
     if ours.allowed and ours.effect == theirs.effect:
         return "both allow"
     if ours.allowed:
-        if re.search(r"/users/\w*[A-Z]\w*/|//", path):
+        if re.search(r"/users/\w*[A-Z]\w*/|//", path) or is_respelled(path):
             return "both allow; the name is normalized differently"
         page, whole = (set(each.effect["data"].get("keys", [])) for each in (ours, theirs))
         if page < whole and re.search("limit|after", f"{request.query} {caller.rules}"):
             return "both allow; only Holdfast pages this list"
         return "different effect"
     return expected_refusal(caller, request, ours) or "only OpenBao allows"
+
+
+def is_respelled(path: str) -> bool:
+    """Whether the path names an entity or group in other than its canonical case."""
+    return bool(re.match(r"identity/\w+/name/(?!Boss$).*[A-Z]", path))
 
 
 def expected_refusal(caller: Caller, request: Request, ours: Outcome) -> str | None:
@@ -38,6 +43,8 @@ def expected_refusal(caller: Caller, request: Request, ours: Outcome) -> str | N
     path = unquote(request.path)
     if request.area not in ("kv", "cubbyhole") and re.search(r"//|/$|/users/.*[A-Z].*/", path):
         return "stricter: the path is not canonical"
+    if ours.status == 403 and is_respelled(path):
+        return "stricter: the stored spelling of the name is denied"
     if (
         ours.status == 403
         and any(isinstance(v, list | int) or "," in str(v) for v in request.body.values())

@@ -13,7 +13,15 @@ QUERIES = ["list=true", "list=false", "scan=true", "help=1", "v=x", "V=y", "w="]
 QUERIES += ["limit=1", "limit=3", "limit=0", "limit=-1", "limit=max", "after=a"]
 VALUES = ["[]", '["x"]', '["x*"]', '["*y", true]', '["*"]', "[1]", '["1"]']
 # ACCESSOR stands for each server's own accessor of the auth method.
-ALIAS = "{{identity.entity.aliases.ACCESSOR.name}}"
+TEMPLATES = [
+    "{{identity.entity.aliases.ACCESSOR.name}}",
+    "{{identity.entity.aliases.ACCESSOR.custom_metadata.k}}",
+    "{{identity.entity.name}}",
+    "{{ identity.entity.metadata.k }}",
+    "{{identity.entity.metadata.missing}}",
+    "{{identity.groups.names.ab.name}}",
+    "{{identity.groups.names.b.metadata.k}}",
+]
 
 
 @dataclass(frozen=True)
@@ -31,7 +39,7 @@ class Rule:
 @dataclass(frozen=True)
 class Caller:
     rules: tuple[Rule, ...]
-    kind: str  # service, batch or login
+    kind: str  # service, batch, login, or member: a login whose identity has the policies
     has_default: bool
 
     def simpler(self) -> Iterator["Caller"]:
@@ -75,7 +83,7 @@ def generate(seed: int, count: int) -> tuple[Caller, list[Request]]:
     rules = [rule(random, random.choice(patterns)) for _ in range(len(patterns) + 2)]
     if random.random() < 0.5:
         rules.append(Rule(0, "*", tuple(CAPABILITIES), ()))
-    kind = random.choice(["service", "service", "login", "login", "batch"])
+    kind = random.choice(["service", "service", "login", "member", "batch"])
     caller = Caller(tuple(rules), kind, random.random() < 0.4)
     return caller, [request(random, area) for _ in range(count)]
 
@@ -84,8 +92,8 @@ def pattern(random: Random, area: str) -> str:
     parts = random.choice(AREAS[area].paths).split("/")
     if random.random() < 0.25:
         parts = parts[: random.randint(1, len(parts))]
-    spellings = ([part, "+", part.upper(), ALIAS] for part in parts)
-    path = "/".join(random.choices(options, [40, 7, 1, 2])[0] for options in spellings)
+    spellings = ([part, "+", part.upper(), random.choice(TEMPLATES)] for part in parts)
+    path = "/".join(random.choices(options, [40, 7, 1, 4])[0] for options in spellings)
     path = random.choice([""] * 9 + ["/"]) + path + random.choice(["", "", "", "/", "*", "/*"])
     return path.replace("+*", "+/*")
 

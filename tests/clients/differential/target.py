@@ -36,10 +36,23 @@ class Target:
         for path in ("userpass", "people"):
             self.admin("PUT", f"sys/auth/{path}", {"type": "userpass"})
         self.accessor = self.admin("GET", "sys/auth/people")["data"]["accessor"]
+        self.create_identity()
         for area in AREAS.values():
             for name, body in area.baseline.items():
                 self.admin("PUT", area.root + name, body)
         self.baseline = {area.root: self.state(area) for area in AREAS.values() if area.root}
+
+    def create_identity(self) -> None:
+        """User a is entity b, a member of group b, which is a member of group ab."""
+
+        def create(path: str, **body: object) -> str:
+            return self.admin("PUT", f"identity/{path}", body)["data"]["id"]
+
+        entity = create("entity/name/b", metadata={"k": "admin"})
+        alias = {"mount_accessor": self.accessor, "custom_metadata": {"k": "prod"}}
+        create("entity-alias", name="a", canonical_id=entity, **alias)
+        group = create("group/name/b", member_entity_ids=entity, metadata={"k": "new"})
+        create("group/name/ab", member_group_ids=group)
 
     def send(self, method: str, path: str, body: dict | None, headers: dict) -> tuple[int, dict]:
         data = json.dumps(body).encode() if method in ("PUT", "POST", "PATCH") else None
@@ -59,7 +72,13 @@ class Target:
             self.admin("PUT", "auth/token/revoke", {"token": self.token})
         self.caller = caller
         fields = {"policies": POLICIES, "no_default_policy": not caller.has_default}
-        if caller.kind == "login":
+        if caller.kind in ("login", "member"):
+            holders = ("entity/name/b", "group/name/b", "group/name/ab")
+            for holder, policy in zip(holders, POLICIES, strict=True):
+                held = policy if caller.kind == "member" else "none"
+                self.admin("PUT", f"identity/{holder}", {"policies": held})
+            if caller.kind == "member":
+                fields["policies"] = ["none"]
             user = {f"token_{name}": value for name, value in fields.items()}
             self.admin("PUT", "auth/people/users/a", {**user, "password_hash": HASH})
             reply = self.admin("PUT", "auth/people/login/a", {"password": PASSWORD})
@@ -119,7 +138,8 @@ class Target:
     def names(self, folder: str) -> list[str]:
         names = []
         for key in self.admin("LIST", folder).get("data", {}).get("keys", []):
-            names += [key + name for name in self.names(folder + key)] if key[-1] == "/" else [key]
+            is_folder = key[-1] == "/" and not folder.startswith("identity/")
+            names += [key + name for name in self.names(folder + key)] if is_folder else [key]
         return names
 
     def undo(self, area: Area) -> dict:
@@ -128,6 +148,7 @@ class Target:
         changed = {n: after.get(n) for n in before | after if before.get(n) != after.get(n)}
         for name in changed:
             self.admin("DELETE", area.root + name)
+        for name in changed:
             if name in area.baseline:
                 self.admin("PUT", area.root + name, area.baseline[name])
         return changed
