@@ -7,7 +7,7 @@ use zeroize::Zeroizing;
 
 use super::lifecycle::seal_state::Unsealed;
 use super::{Vault, VaultError};
-use crate::barrier::{Barrier, BarrierError, KEYRING_PATH};
+use crate::barrier::{Barrier, BarrierError};
 pub(super) use crate::logical::malformed;
 use crate::physical::{PhysicalError, RaftRole, Reader, VALUE_BYTES_MAX};
 use crate::types::{Operation, Outcome, Precondition, StoredValue, Transaction};
@@ -62,7 +62,8 @@ impl Session {
     /// a restore may take away the one that was active.
     pub(super) fn batch(&self) -> Batch<'_> {
         let mut batch = Batch::new(&self.unsealed.barrier);
-        batch.expect(KEYRING_PATH, Some(&self.unsealed.keyring_stored));
+        let (path, stored) = &self.unsealed.fence;
+        batch.expect(path, Some(stored));
         batch
     }
 }

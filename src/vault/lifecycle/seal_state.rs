@@ -99,6 +99,8 @@ pub(in crate::vault) struct Unsealed {
     pub(in crate::vault) identities: IdentityCache,
     /// As the keyring was read, for preconditions.
     pub(in crate::vault) keyring_stored: StoredValue,
+    /// An entry that changes whenever the keyring does. See [`keyring_fence`].
+    pub(in crate::vault) fence: (&'static str, StoredValue),
     /// Since when this keyring is open here.
     pub(in crate::vault) since: Instant,
     /// The way to its keys from older ones is gone.
@@ -110,6 +112,21 @@ pub(in crate::vault) struct Unsealed {
 pub(in crate::vault) struct ClusterInfo {
     pub(in crate::vault) name: String,
     pub(in crate::vault) id: String,
+}
+
+/// The precondition of every write. The keyring grows with each rotation, so writes expect
+/// the small root key entry instead, which is rewritten with it. Vault writes the two
+/// separately, so the entry serves only if the active key encrypts it.
+async fn keyring_fence(
+    reader: &dyn Reader,
+    barrier: &Barrier,
+    keyring: &StoredValue,
+) -> Result<(&'static str, StoredValue), VaultError> {
+    let active_term = barrier.keyring().active_term().to_be_bytes();
+    Ok(match reader.value(ROOT_KEY_PATH).await? {
+        Some(stored) if stored.starts_with(&active_term) => (ROOT_KEY_PATH, stored),
+        _ => (KEYRING_PATH, keyring.clone()),
+    })
 }
 
 impl Unsealed {
@@ -135,6 +152,7 @@ impl Unsealed {
             None => unseal_key,
         };
         Ok(Self {
+            fence: keyring_fence(reader, &barrier, &keyring_stored).await?,
             unseal_key,
             barrier,
             cluster,
@@ -156,7 +174,9 @@ impl Unsealed {
     // Values are shared, not copied: almost always the pointers are equal.
     async fn fits(&self, reader: &dyn Reader) -> Result<bool, VaultError> {
         let keyring = reader.value(KEYRING_PATH).await?;
-        Ok(same(keyring.as_ref(), Some(&self.keyring_stored)))
+        let fence = reader.value(self.fence.0).await?;
+        Ok(same(keyring.as_ref(), Some(&self.keyring_stored))
+            && same(fence.as_ref(), Some(&self.fence.1)))
     }
 
     // The root key after it was replaced: stored under the active key of the
