@@ -108,6 +108,10 @@ pub trait Disk: Send + Sync + 'static {
     fn sync_dir(&self, path: &Path) -> DiskResult<()>;
     /// Bytes that can still be written below a folder.
     fn free_bytes(&self, path: &Path) -> DiskResult<u64>;
+    /// The size of the volume that holds a folder, if it is known.
+    fn volume_bytes(&self, _path: &Path) -> Option<u64> {
+        None
+    }
     /// Appends to a file whose blocks are on the disk or allocated, in this way
     /// or the next best that the file system and the file allow. The file keeps
     /// its length.

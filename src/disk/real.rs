@@ -112,6 +112,11 @@ impl Disk for RealDisk {
         }
     }
 
+    fn volume_bytes(&self, path: &Path) -> Option<u64> {
+        let found = statvfs(path).ok()?;
+        Some(found.f_blocks.saturating_mul(found.f_frsize)).filter(|bytes| 0 < *bytes)
+    }
+
     fn segment_io(&self, path: &Path, mode: AppendMode) -> DiskResult<Box<dyn SegmentIo>> {
         match RealSegment::open(path, mode) {
             Ok(segment) => Ok(Box::new(segment)),

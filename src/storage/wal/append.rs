@@ -110,6 +110,8 @@ impl Wal {
     fn rotate(&mut self, need: Need) -> Result<(), Stop> {
         self.writer.settle()?;
         let least = 2 * BLOCK + need.bytes + seal_bytes(need.batches + 1);
+        let wanted = self.shared.published().wanted_segment_bytes;
+        self.spare.grow(wanted.into())?;
         let spare = self.spare.take(least.next_multiple_of(BLOCK))?;
         let old = &self.tail.header;
         let sequence = old.sequence + 1;

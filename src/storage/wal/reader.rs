@@ -11,7 +11,7 @@ use crate::types::{Entry, LogIndex, Term};
 
 use super::batch::{BatchId, ClosedBatch, Records};
 use super::error::{Damage, LostRange, WalError};
-use super::format::{BATCH_HEADER, BatchHeader};
+use super::format::{BATCH_HEADER, BLOCK, BatchHeader};
 use super::index::{Extent, Index};
 use super::segment::{BatchBytes, SegmentFile};
 
@@ -31,11 +31,17 @@ pub(super) struct Shared {
 pub(super) struct Published {
     pub index: Index,
     pub segments: BTreeMap<u64, Arc<SegmentFile>>,
+    /// See [`WalReader::grow_segments`].
+    pub wanted_segment_bytes: u32,
 }
 
 impl Shared {
     pub fn new(index: Index, segments: BTreeMap<u64, Arc<SegmentFile>>) -> Arc<Self> {
-        let published = Mutex::new(Published { index, segments });
+        let published = Mutex::new(Published {
+            index,
+            segments,
+            wanted_segment_bytes: 0,
+        });
         Arc::new(Self { published })
     }
 
@@ -130,6 +136,13 @@ impl WalReader {
             is_beyond
         })?;
         published.index.last_up_to(*beyond)
+    }
+
+    /// Asks the writer to make later segments at least `bytes` long, a multiple of 4096.
+    #[doc(hidden)]
+    pub fn grow_segments(&self, bytes: u32) {
+        assert!(u64::from(bytes).is_multiple_of(BLOCK) && bytes <= u32::MAX / 2);
+        self.shared.published().wanted_segment_bytes = bytes;
     }
 
     /// Which of these positions hold entries of these terms, all looked up at

@@ -115,6 +115,16 @@ impl Spare {
         self.reusable.find()
     }
 
+    /// Prepares files of `bytes` from now on, if that is longer and the disk has space.
+    pub fn grow(&mut self, bytes: u64) -> DiskResult<()> {
+        if bytes <= self.bytes || self.disk.free_bytes(&self.dir)? / RESERVE_ROOM < bytes {
+            return Ok(());
+        }
+        *self = Self::new(Arc::clone(&self.disk), &self.dir, bytes);
+        // Deletes the purged segments of the old length.
+        self.find_reusable()
+    }
+
     /// Keeps a purged segment for later; whether it did. The folder must be
     /// synced before anything else is done here.
     pub fn reuse(&mut self, segment: Option<Arc<SegmentFile>>) -> DiskResult<bool> {
@@ -269,7 +279,11 @@ impl Spare {
             return;
         }
         let reserve = self.dir.join(RESERVE_NAME);
-        let is_there = self.disk.exists(&reserve).unwrap_or(true);
+        let is_short = || {
+            let length = self.disk.open(&reserve).and_then(|file| file.length());
+            length.is_ok_and(|length| length < self.bytes)
+        };
+        let is_there = self.disk.exists(&reserve).unwrap_or(true) && !is_short();
         let free = self.disk.free_bytes(&self.dir).unwrap_or(0);
         if is_there || free / RESERVE_ROOM < self.bytes {
             return;

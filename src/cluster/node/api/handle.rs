@@ -17,6 +17,7 @@ use crate::disk::{Disk, MemoryDisk, RealDisk};
 use crate::membership::Labels;
 use crate::membership::autopilot::AutopilotConfig;
 use crate::membership::{KeyringDigest, PeerKeys};
+use crate::node::data::sizing;
 use crate::peer::{Hello, OwnDurableEnd, PeerState, PeerStream, PeerTls, Transport};
 use crate::physical::{Leadership, PhysicalError};
 use crate::snapshot::SnapshotDirectory;
@@ -188,7 +189,7 @@ fn read_directory(
     store: &mut Store,
     board: &OpeningBoard,
 ) -> Result<(Option<Recovery>, Facts), NodeError> {
-    let wal = &options.wal;
+    let wal = &sizing::initial(options.wal);
     let error = match recover(disk, wal_path, identity, wal, snapshots, store, board) {
         Ok(recovery) => {
             let facts = recovery.as_ref().map_or_else(Facts::default, Facts::of);
@@ -203,7 +204,7 @@ fn read_directory(
         error = chain(&error),
         "the data directory is corrupt; it will be repaired from peers after unsealing"
     );
-    let patient = examine(disk, wal_path, identity, &options.wal, snapshots, store)?;
+    let patient = examine(disk, wal_path, identity, wal, snapshots, store)?;
     if store.applied_index() == LogIndex(0) {
         let reason = "nothing is left to unseal from".into();
         return Err(NodeError::Unrepairable(reason));
@@ -370,6 +371,7 @@ impl Inner {
         if let Some(cluster) = facts.cluster {
             snapshots.set_cluster(cluster);
         }
+        let longest = sizing::for_volume(options.wal.segment_bytes, disk.volume_bytes(&directory));
         let witness_file = WitnessFile::open(Arc::clone(&disk), &directory);
         let (leadership, forward) = followers(former, &identity);
         // Told once: whoever tells them does not know of the new life.
@@ -396,10 +398,7 @@ impl Inner {
             witness_file: Arc::new(witness_file),
             snapshots,
             clock: Clock::start(),
-            space: Arc::new(Space::new(
-                options.wal.segment_bytes,
-                options.memory_bytes_max,
-            )),
+            space: Arc::new(Space::new(longest, options.memory_bytes_max)),
             scrub: Arc::default(),
             tally,
             repair: Arc::default(),

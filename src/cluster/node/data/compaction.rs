@@ -49,6 +49,17 @@ impl Compaction {
         self.log.bounds().0
     }
 
+    /// Lets later segments grow to `bytes`.
+    pub fn grow_segments(&self, bytes: u64) {
+        self.log
+            .grow_segments(u32::try_from(bytes).expect("the WAL checked its options"));
+    }
+
+    /// Whether the log has more segments than those that fill `bytes`.
+    pub fn log_exceeds(&self, bytes: u64) -> bool {
+        self.log.last_beyond(bytes).is_some()
+    }
+
     /// Keeps the trailing entries within their bytes.
     pub fn bound_log(&self) {
         if let Some(through) = self.log.last_beyond(self.trailing_bytes) {

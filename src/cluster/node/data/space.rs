@@ -88,6 +88,11 @@ impl Space {
         is_low
     }
 
+    /// The length of the longest WAL segment.
+    pub fn segment_bytes(&self) -> u64 {
+        self.segment_bytes
+    }
+
     /// Bytes free on the disk, when last measured.
     pub fn free_bytes(&self) -> u64 {
         self.free_bytes.load(Ordering::Relaxed)

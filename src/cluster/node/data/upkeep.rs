@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc::UnboundedSender;
 
+use super::sizing;
 use crate::disk::Disk;
 use crate::snapshot::{SnapshotScrub, SnapshotScrubbed};
 use crate::sync::queue::{Nothing, Receiver};
@@ -176,7 +177,12 @@ impl Upkeep {
             self.compaction.advance(state.applied_index());
         }
         let needed = state.bytes().saturating_sub(snapshots.allotted_bytes());
-        if !self.space.look(&*self.disk, &self.directory, needed) {
+        let is_low = self.space.look(&*self.disk, &self.directory, needed);
+        let bytes = state.bytes() + state.staged_bytes();
+        self.compaction
+            .grow_segments(sizing::for_state(self.space.segment_bytes(), bytes));
+        // On a small volume, compact before the log alone makes the node refuse writes.
+        if !is_low && !self.compaction.log_exceeds(self.space.free_bytes() / 4) {
             return self.compaction.bound_log();
         }
         if let Err(error) = snapshots.give_up_used() {

@@ -15,6 +15,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::{Instant, sleep};
 
+use crate::node::data::sizing;
 use crate::physical::PhysicalError;
 use crate::types::LogIndex;
 use crate::wal::{Damage, Position, rehearse};
@@ -155,7 +156,7 @@ impl Inner {
 
     async fn rehearse_once(&self) -> Result<(), String> {
         let (disk, path) = (Arc::clone(&self.disk), self.wal_path.clone());
-        let options = self.options.wal;
+        let options = sizing::initial(self.options.wal);
         let newest = self.snapshots.directory().newest();
         let snapshot =
             newest.map_or_else(Position::default, |info| (info.meta.index, info.meta.term));

@@ -11,6 +11,7 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::watch;
 
 use crate::membership::PeerKeys;
+use crate::node::data::sizing;
 use crate::node::peering::network::{Alone, Connected, Departures, Greetings, PeerHandler};
 use crate::peer::{DurableEnd, Hello, PeerTls, Transport, TransportOptions};
 use crate::physical::{JoinGrant, PhysicalError};
@@ -313,7 +314,7 @@ impl Inner {
             board: Arc::clone(&self.repair),
             disk: Arc::clone(&self.disk),
             directory: self.wal_path.clone(),
-            options: self.options.wal,
+            options: sizing::initial(self.options.wal),
         };
         let token = Arc::new(());
         let (over, is_over) = watch::channel(false);
@@ -602,7 +603,7 @@ impl Inner {
         let (disk, path, options) = (
             Arc::clone(&self.disk),
             self.wal_path.clone(),
-            self.options.wal,
+            sizing::initial(self.options.wal),
         );
         let founded = founder.is_some();
         let created = tokio::task::spawn_blocking(move || {
@@ -633,7 +634,7 @@ impl Inner {
             Arc::clone(&self.disk),
             self.wal_path.clone(),
             self.identity.clone(),
-            self.options.wal,
+            sizing::initial(self.options.wal),
             Arc::clone(&self.snapshots),
         );
         let recovered = tokio::task::spawn_blocking(move || {
