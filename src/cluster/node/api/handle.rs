@@ -18,6 +18,7 @@ use crate::membership::Labels;
 use crate::membership::autopilot::AutopilotConfig;
 use crate::membership::{KeyringDigest, PeerKeys};
 use crate::node::data::sizing;
+use crate::node::peering::runtime::on_current_runtime;
 use crate::peer::{Hello, OwnDurableEnd, PeerState, PeerStream, PeerTls, Transport};
 use crate::physical::{Leadership, PhysicalError};
 use crate::snapshot::SnapshotDirectory;
@@ -262,7 +263,7 @@ impl RaftNode {
     pub fn set_forward_handler(&self, handler: ForwardHandler) {
         let inner = self.inner();
         let mut slot = inner.forward.lock().unwrap_or_else(PoisonError::into_inner);
-        *slot = Some(handler);
+        *slot = Some(on_current_runtime(handler));
     }
 
     /// A new connection to the leader, for forwarding requests.

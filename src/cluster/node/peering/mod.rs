@@ -4,3 +4,4 @@ pub(super) mod belonging;
 pub(super) mod network;
 pub(super) mod peers;
 pub(super) mod refusals;
+pub(super) mod runtime;

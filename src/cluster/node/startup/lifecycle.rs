@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use crate::membership::PeerKeys;
 use crate::node::data::sizing;
 use crate::node::peering::network::{Alone, Connected, Departures, Greetings, PeerHandler};
+use crate::node::peering::runtime::peer_runtime;
 use crate::peer::{DurableEnd, Hello, PeerTls, Transport, TransportOptions};
 use crate::physical::{JoinGrant, PhysicalError};
 use crate::snapshot::SnapshotScrub;
@@ -239,6 +240,7 @@ impl Inner {
         events: &EventSender,
     ) -> Result<(Network, Connected), PhysicalError> {
         let greetings = Greetings::new(&own);
+        let runtime = peer_runtime().map_err(|error| refused(&error))?;
         let handler = PeerHandler {
             events: events.clone(),
             snapshots: Arc::clone(&self.snapshots),
@@ -254,7 +256,7 @@ impl Inner {
             ),
         };
         let transport = Transport::start(
-            &tokio::runtime::Handle::current(),
+            runtime,
             self.transport_options(),
             own,
             Arc::clone(&tls),
@@ -266,7 +268,7 @@ impl Inner {
             events: events.clone(),
             snapshots: Arc::clone(&self.snapshots),
             greetings,
-            runtime: tokio::runtime::Handle::current(),
+            runtime: runtime.clone(),
             departures: Departures::default(),
         };
         let keeper = tokio::spawn(Arc::clone(&self.witness_file).keep());
