@@ -34,7 +34,7 @@ pub(crate) struct Recovery {
     pub cluster: ClusterId,
     pub recovered: Recovered,
     /// The log ended in an unfinished write, which was cut.
-    #[cfg(feature = "sim")]
+    #[cfg(any(test, feature = "sim"))]
     pub was_torn: bool,
     /// What an operator says in place of the log.
     pub forced: Option<Forced>,
@@ -104,7 +104,7 @@ pub(crate) fn recover(
     hard_state.commit_index = hard_state.commit_index.max(store.applied_index());
     Ok(Some(Recovery {
         wal,
-        #[cfg(feature = "sim")]
+        #[cfg(any(test, feature = "sim"))]
         was_torn: matches!(verdict, Verdict::TornTail { .. }),
         forced: None,
         cluster: owner.cluster,
