@@ -162,6 +162,24 @@ pub trait Reader: Send + Sync {
     /// Only of a remote store.
     fn list<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<String>, PhysicalError>>;
 
+    /// The names of [`Self::list`] that do not sort before `from`: the first `limit`,
+    /// or all of them if the store cannot read a range.
+    ///
+    /// # Errors
+    /// Only of a remote store.
+    fn list_from<'a>(
+        &'a self,
+        prefix: &'a str,
+        from: &'a str,
+        _limit: usize,
+    ) -> BoxFuture<'a, Result<Vec<String>, PhysicalError>> {
+        Box::pin(async move {
+            let mut names = self.list(prefix).await?;
+            names.retain(|name| from <= name.as_str());
+            Ok(names)
+        })
+    }
+
     /// Counts restores: another value means that everything cached above must
     /// be read anew, keyring included.
     fn restore_epoch(&self) -> u64;

@@ -65,9 +65,15 @@ impl<M: StateMap> Entries<M> {
     /// appears once and ends in `/`. Costs O(names × log entries): everything
     /// below a sub-folder is skipped by one search.
     pub fn list(&self, prefix: &str) -> Vec<String> {
+        self.list_from(prefix, "", usize::MAX)
+    }
+
+    /// The first `limit` names of [`Self::list`] that do not sort before `from`.
+    pub(super) fn list_from(&self, prefix: &str, from: &str, limit: usize) -> Vec<String> {
         let mut names = Vec::new();
-        let mut range = self.map.range_from(Bound::Included(prefix));
-        while let Some(pair) = range.next() {
+        let first = format!("{prefix}{from}");
+        let mut range = self.map.range_from(Bound::Included(first.as_str()));
+        while let Some(pair) = range.next().filter(|_| names.len() < limit) {
             let key = pair.key();
             let Some(rest) = key.strip_prefix(prefix) else {
                 break;
@@ -76,7 +82,9 @@ impl<M: StateMap> Entries<M> {
                 None if rest.is_empty() => {}
                 None => names.push(rest.to_owned()),
                 Some(slash) => {
-                    names.push(rest[..=slash].to_owned());
+                    if from <= &rest[..=slash] {
+                        names.push(rest[..=slash].to_owned());
+                    }
                     let folder = &key[..prefix.len() + slash];
                     let after = format!("{folder}{AFTER_SLASH}");
                     range = self.map.range_from(Bound::Included(after.as_str()));

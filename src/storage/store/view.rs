@@ -34,6 +34,12 @@ impl View {
         self.entries.list(prefix)
     }
 
+    /// The first `limit` names of [`Self::list`] that do not sort before `from`.
+    #[must_use]
+    pub fn list_from(&self, prefix: &str, from: &str, limit: usize) -> Vec<String> {
+        self.entries.list_from(prefix, from, limit)
+    }
+
     /// All entries in key order; the walk owns its picture.
     #[must_use]
     pub fn scan(&self) -> Scan {

@@ -21,6 +21,17 @@ impl Reader for View {
         Box::pin(std::future::ready(Ok(View::list(self, prefix))))
     }
 
+    fn list_from<'a>(
+        &'a self,
+        prefix: &'a str,
+        from: &'a str,
+        limit: usize,
+    ) -> BoxFuture<'a, Result<Vec<String>, PhysicalError>> {
+        Box::pin(std::future::ready(Ok(View::list_from(
+            self, prefix, from, limit,
+        ))))
+    }
+
     fn restore_epoch(&self) -> u64 {
         View::restore_epoch(self)
     }
