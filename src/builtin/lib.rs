@@ -8,4 +8,10 @@ mod secrets {
 use holdfast_logical::{self as logical, Backend};
 
 /// Every backend that can be mounted.
-pub static REGISTRY: &[Backend] = &[auth::userpass::BACKEND, secrets::kv1::BACKEND];
+pub static REGISTRY: &[Backend] = &[
+    auth::approle::BACKEND,
+    auth::jwt::BACKEND,
+    auth::kubernetes::BACKEND,
+    auth::userpass::BACKEND,
+    secrets::kv1::BACKEND,
+];

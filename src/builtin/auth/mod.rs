@@ -1,5 +1,12 @@
 //! The auth methods, and the code that they share.
 
+pub mod approle;
+pub mod jwt;
+pub mod kubernetes;
+pub mod userpass;
+
+mod remote;
+mod roles;
+mod signed_token;
 mod stored;
 mod token_fields;
-pub mod userpass;

@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 use zeroize::Zeroizing;
 
 use super::token_fields::Deprecated;
-use crate::logical::{Storage, VaultError, malformed};
+use crate::logical::{Storage, VaultError, bad, malformed};
 
 /// A stored entry. Its type keeps the fields that it does not know in a flattened map.
 pub(super) trait Stored: Serialize + DeserializeOwned {
@@ -51,6 +51,21 @@ fn decode<T: Stored>(json: &[u8]) -> Result<T, VaultError> {
         }
     }
     serde_json::from_value(fields.into()).map_err(|_| malformed(T::KIND))
+}
+
+/// Fails if one of an entry's unknown fields is set and is named like a restriction.
+pub(super) fn refuse_unknown_restrictions(unknown: &Map<String, Value>) -> Result<(), VaultError> {
+    // `decode` has turned `bound_cidrs` into `token_bound_cidrs`.
+    let restricts = |name: &str| {
+        name != "bound_cidrs" && (name.starts_with("token_") || name.contains("bound_"))
+    };
+    match unknown
+        .iter()
+        .find(|(name, value)| restricts(name) && !is_zero(value))
+    {
+        Some((name, _)) => bad(format!("Holdfast cannot enforce the stored field {name:?}")),
+        None => Ok(()),
+    }
 }
 
 /// Whether `value` is what Go stores for a field that was never set.

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::stored::is_zero;
-use crate::logical::{Fields, Grant, VaultError, bad, cidrs, object};
+use super::stored::{is_zero, refuse_unknown_restrictions};
+use crate::logical::{Fields, Grant, LeaseLimits, Response, VaultError, bad, cidrs, object};
 
 /// Stored durations are in nanoseconds.
 pub(super) const SECOND: i64 = 1_000_000_000;
@@ -136,17 +136,26 @@ impl TokenFields {
         Ok(())
     }
 
-    /// The token settings for a login or renewal. Fails if the entry has a field that
-    /// is named like a restriction and that Holdfast does not know.
-    pub(super) fn grant(&self) -> Result<Grant, VaultError> {
-        let unknown = self.other.iter().find(|(name, value)| {
-            (name.starts_with("token_") || name.contains("bound_")) && !is_zero(value)
-        });
-        if let Some((name, _)) = unknown {
-            return bad(format!(
-                "the stored restriction {name:?} is not supported by Holdfast"
-            ));
+    pub(super) fn check_period(&self, limits: LeaseLimits) -> Result<(), VaultError> {
+        if limits.max_seconds < (self.token_period / SECOND).unsigned_abs() {
+            return bad("the period is greater than the mount's maximum lease TTL");
         }
+        Ok(())
+    }
+
+    /// The response to a write.
+    pub(super) fn written(&self, limits: LeaseLimits) -> Response {
+        let mut response = Response::default();
+        if limits.max_seconds < (self.token_max_ttl / SECOND).unsigned_abs() {
+            let warning = "token_max_ttl exceeds the mount's maximum TTL, which still applies";
+            response.warnings.push(warning.to_owned());
+        }
+        response
+    }
+
+    /// The token settings for a login or renewal.
+    pub(super) fn grant(&self) -> Result<Grant, VaultError> {
+        refuse_unknown_restrictions(&self.other)?;
         Ok(Grant {
             alias_custom_metadata: self.alias_metadata.clone(),
             policies: self.token_policies.clone(),

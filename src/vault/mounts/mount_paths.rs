@@ -126,6 +126,9 @@ impl Vault {
         if !path.starts_with(AUTH) && PROTECTED.iter().any(|taken| path.starts_with(taken)) {
             return bad(format!("cannot mount \"{path}\""));
         }
+        if path.starts_with(AUTH) && entry.kind() != "userpass" {
+            self.require_upgraded_cluster(&format!("the {} auth method", entry.kind()))?;
+        }
         let max = entry.max_lease_seconds(&self.settings());
         if self.settings().max_lease_ttl.is_some()
             && max < entry.setting_seconds("default_lease_ttl")

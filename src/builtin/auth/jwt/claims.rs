@@ -1,0 +1,98 @@
+//! Matches the claims of a verified token against a role.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use super::role::Role;
+use crate::auth::signed_token::{SignedToken, values};
+use crate::logical::{Grant, VaultError, bad, glob};
+
+pub(super) fn grant(role: &Role, name: &str, token: &SignedToken) -> Result<Grant, VaultError> {
+    let claims = &token.claims;
+    if role.audiences().is_empty() && !token.audiences.is_empty() {
+        return bad("audience claim found in JWT but no audiences bound to the role");
+    }
+    check_bound(role, claims)?;
+    let user = match role.user_claim_json_pointer {
+        true => select(claims, &role.user_claim),
+        false => &claims[&role.user_claim],
+    };
+    let Some(user) = user.as_str().filter(|user| !user.is_empty()) else {
+        return bad(format!(
+            "claim {:?} not found in token, or not a string",
+            role.user_claim
+        ));
+    };
+    let mut metadata = mapped(role, claims)?;
+    metadata.insert("role".to_owned(), name.to_owned());
+    Ok(Grant {
+        name: user.to_owned(),
+        display_name: user.to_owned(),
+        alias_metadata: metadata.clone(),
+        metadata,
+        group_aliases: groups(&role.groups_claim, claims)?,
+        internal_data: json!({"role": name, "role_type": "native"}),
+        ..role.token.grant()?
+    })
+}
+
+/// A name that starts with `/` is a JSON pointer. A missing claim is null.
+fn select<'a>(claims: &'a Value, name: &str) -> &'a Value {
+    match name.starts_with('/') {
+        true => claims.pointer(name).unwrap_or(&Value::Null),
+        false => &claims[name],
+    }
+}
+
+fn check_bound(role: &Role, claims: &Value) -> Result<(), VaultError> {
+    let matches =
+        |bound: &Value, given: &Value| match (role.bound_claims_type.as_str(), bound, given) {
+            ("glob", Value::String(bound), Value::String(given)) => glob::matches(bound, given),
+            ("" | "string", Value::String(_) | Value::Bool(_) | Value::Number(_), _) => {
+                bound == given
+            }
+            _ => false,
+        };
+    for (name, bound) in role.bound_claims.iter().flatten() {
+        let is_accepted = |given| values(bound).iter().any(|bound| matches(bound, given));
+        let problem = match select(claims, name) {
+            Value::Null => "is missing",
+            given if values(given).iter().any(is_accepted) => continue,
+            _ => "does not match any associated bound claim values",
+        };
+        return bad(format!("error validating claims: claim {name:?} {problem}"));
+    }
+    Ok(())
+}
+
+fn mapped(role: &Role, claims: &Value) -> Result<BTreeMap<String, String>, VaultError> {
+    let mut metadata = BTreeMap::new();
+    for (name, key) in role.claim_mappings.iter().flatten() {
+        let text = match select(claims, name) {
+            Value::Null => continue,
+            Value::String(text) => text.clone(),
+            scalar @ (Value::Bool(_) | Value::Number(_)) => scalar.to_string(),
+            _ => return bad(format!("error converting claim {name:?} to string")),
+        };
+        metadata.insert(key.clone(), text);
+    }
+    Ok(metadata)
+}
+
+fn groups(name: &str, claims: &Value) -> Result<Vec<String>, VaultError> {
+    if name.is_empty() {
+        return Ok(Vec::new());
+    }
+    let claim = select(claims, name);
+    if claim.is_null() || !values(claim).iter().all(Value::is_string) {
+        return bad(format!(
+            "groups claim {name:?} is missing or not a list of strings"
+        ));
+    }
+    let groups = values(claim).iter().filter_map(Value::as_str);
+    Ok(groups
+        .filter(|group| !group.is_empty())
+        .map(str::to_owned)
+        .collect())
+}

@@ -1,0 +1,140 @@
+//! The `jwt` auth method: a client logs in with a token signed by an identity provider.
+//! Entries are OpenBao's, at `config` and `role/NAME`.
+
+mod claims;
+mod config;
+mod key_sets;
+mod role;
+
+use std::sync::Arc;
+
+use zeroize::Zeroizing;
+
+use super::signed_token::{PublicKey, SignedToken};
+use super::stored::Stored;
+use super::{remote, roles};
+use crate::logical::{
+    Access, AuthMethod, Backend, Class, Context, Credential, Grant, Issued, Method, Reply, Route,
+    Schema, Storage, VaultError, bad,
+};
+use config::Config;
+use key_sets::Source;
+use role::Role;
+
+pub const BACKEND: Backend = Backend {
+    types: &["jwt"],
+    versions: &[""],
+    class: Class::Auth(AuthMethod {
+        renew: |storage, token| Box::pin(renew(storage, token)),
+        tidy: None,
+    }),
+    routes,
+};
+
+const NO_CEL: &str = "Holdfast does not support CEL roles";
+const BAD_SIGNATURE: &str = "no known key verifies the token's signature";
+
+fn routes() -> Vec<Route<Context>> {
+    let unsupported = |pattern, reason| {
+        Route::new(pattern)
+            .access(Access::Unauthenticated)
+            .write("", reason)
+            .run(move |_| async move { bad::<()>(reason) })
+            .also(Method::Read)
+            .also(Method::List)
+            .also(Method::Delete)
+    };
+    vec![
+        Route::new("login")
+            .access(Access::Login(Credential::Signed))
+            .write("jwt-login", "Log in with a JWT.")
+            .takes(LOGIN_REQUEST)
+            .returns(Schema::NO_DATA)
+            .run(|cx| login(cx, None)),
+        config::route(),
+        Route::new("role")
+            .list("jwt-list-roles", "List the roles.")
+            .run(roles::list),
+        role::route(),
+        unsupported(
+            "oidc/{*path}",
+            "Holdfast does not support browser OIDC logins",
+        ),
+        unsupported("cel/{*path}", NO_CEL),
+    ]
+}
+
+/// `signer` is the key set that verified the token while the request was suspended.
+fn login(cx: Context, signer: Option<Source>) -> remote::Resumable {
+    Box::pin(async move {
+        let Some(config) = Config::get_for_update(cx.storage(), config::KEY).await? else {
+            return bad("could not load configuration");
+        };
+        config.check_supported()?;
+        let (name, role) = role_of(&cx, &config).await?;
+        let text = Zeroizing::new(cx.fields().text("jwt")?);
+        if text.is_empty() {
+            return bad("missing token");
+        }
+        let token = SignedToken::parse(&text).map_err(invalid)?;
+        if !config.allows(token.algorithm) {
+            return Err(invalid(
+                "the signing algorithm is not in jwt_supported_algs",
+            ));
+        }
+        let sources = config.sources();
+        let is_verified = token
+            .is_signed_by(&PublicKey::from_pems(&config.jwt_validation_pubkeys)?)
+            || sources
+                .iter()
+                .any(|source| signer.as_ref() == Some(source) || source.has_cached_key_of(&token));
+        if is_verified {
+            token
+                .check(&role.expected(&config.bound_issuer), cx.now())
+                .map_err(invalid)?;
+            return claims::grant(&role, &name, &token).map(Reply::from);
+        }
+        let search = async move {
+            key_sets::find_signer(sources, &token)
+                .await
+                .map_err(invalid)
+        };
+        Ok(remote::suspend(search, login))
+    })
+}
+
+async fn role_of(cx: &Context, config: &Config) -> Result<(String, Role), VaultError> {
+    let given = cx.fields().text("role")?.to_lowercase();
+    let name = if given.is_empty() {
+        config.default_role.clone()
+    } else {
+        given
+    };
+    match roles::for_login::<Role>(cx, &name).await? {
+        None if name.is_empty() => bad("missing role"),
+        None => bad(format!("role {name:?} could not be found")),
+        Some(role) if role.role_type() != "jwt" => bad(format!(
+            "role with {} role_type is not allowed",
+            role.role_type()
+        )),
+        Some(role) => Ok((name, role)),
+    }
+}
+
+async fn renew(storage: Arc<dyn Storage>, token: Issued) -> Result<Grant, VaultError> {
+    if token.internal_data["role_type"] == "cel" {
+        return bad(NO_CEL);
+    }
+    let role: Role = roles::for_renewal(&*storage, &token, "role").await?;
+    role.token.grant()
+}
+
+fn invalid(reason: impl std::fmt::Display) -> VaultError {
+    VaultError::BadRequest(format!("error validating token: {reason}"))
+}
+
+const LOGIN_REQUEST: Schema = Schema::new(
+    "JwtLoginRequest",
+    "jwt   string!
+     role  string   The configuration's default_role if absent.",
+);

@@ -1,0 +1,133 @@
+//! The `kubernetes` auth method: a pod logs in with its service account token, which the
+//! cluster's TokenReview API confirms. Entries are OpenBao's, at `config` and `role/NAME`.
+
+mod account;
+mod config;
+mod review;
+mod role;
+
+use std::sync::Arc;
+
+use serde_json::json;
+use zeroize::Zeroizing;
+
+use super::remote::{Resumable, suspend};
+use super::roles::{self, required};
+use super::signed_token::{Expected, PublicKey, SignedToken};
+use super::stored::{Stored, refuse_unknown_restrictions};
+use crate::logical::{
+    Access, AuthMethod, Backend, Class, Context, Credential, Grant, Issued, Route, Schema, Storage,
+    VaultError, bad,
+};
+use account::Account;
+use config::Config;
+use review::{Labels, Review};
+use role::Role;
+
+pub const BACKEND: Backend = Backend {
+    types: &["kubernetes"],
+    versions: &[""],
+    class: Class::Auth(AuthMethod {
+        renew: |storage, token| Box::pin(renew(storage, token)),
+        tidy: None,
+    }),
+    routes,
+};
+
+fn routes() -> Vec<Route<Context>> {
+    vec![
+        Route::new("login")
+            .access(Access::Login(Credential::Signed))
+            .write("kubernetes-login", "Log in with a service account token.")
+            .takes(LOGIN_REQUEST)
+            .returns(Schema::NO_DATA)
+            .run(|cx| login(cx, None)),
+        config::route(),
+        Route::new("role")
+            .list("kubernetes-list-auth-roles", "List the roles.")
+            .run(roles::list),
+        role::route(),
+    ]
+}
+
+/// `passed` is the review that succeeded while the request was suspended, with its metadata.
+fn login(cx: Context, passed: Option<(Review, Labels)>) -> Resumable {
+    Box::pin(async move {
+        let name = required(cx.fields(), "role")?;
+        let text = Zeroizing::new(required(cx.fields(), "jwt")?);
+        let Some(role) = roles::for_login::<Role>(&cx, &name).await? else {
+            return bad(format!("invalid role name {name:?}"));
+        };
+        let review = prepare(&cx, &role, &text).await?;
+        let Some((_, mut alias_metadata)) = passed.filter(|(passed, _)| *passed == review) else {
+            return Ok(suspend(
+                async { review.run().await.map(|metadata| (review, metadata)) },
+                login,
+            ));
+        };
+        let account = review.account;
+        alias_metadata.extend(account.metadata());
+        let mut metadata = alias_metadata.clone();
+        metadata.insert("role".to_owned(), name.clone());
+        let grant = Grant {
+            name: role.alias_of(&account)?,
+            display_name: format!("{}-{}", account.namespace, account.name),
+            alias_metadata,
+            metadata,
+            internal_data: json!({"role": name}),
+            ..role.token.grant()?
+        };
+        Ok(grant.into())
+    })
+}
+
+/// Makes every check that needs no request, and returns what is left to ask the cluster.
+async fn prepare(cx: &Context, role: &Role, text: &str) -> Result<Review, VaultError> {
+    let Some(config) = Config::get_for_update(cx.storage(), config::KEY).await? else {
+        return Err(VaultError::Internal(
+            "could not load backend configuration".to_owned(),
+        ));
+    };
+    refuse_unknown_restrictions(&config.other)?;
+    let token = SignedToken::parse(text).map_err(VaultError::Forbidden)?;
+    let keys = PublicKey::from_pems(&config.pem_keys)?;
+    if !keys.is_empty() && !token.is_signed_by(&keys) {
+        return Err(VaultError::PermissionDenied);
+    }
+    let audiences = match role.audience.as_str() {
+        "" => token.audiences.clone(),
+        audience => vec![audience.to_owned()],
+    };
+    let expected = Expected {
+        issuer: if config.disable_iss_validation {
+            ""
+        } else {
+            &config.issuer
+        },
+        audiences: &audiences,
+        allows_timeless: true,
+        ..Expected::default()
+    };
+    token
+        .check(&expected, cx.now())
+        .map_err(VaultError::Forbidden)?;
+    let account = Account::of(&token.claims)?;
+    Ok(Review {
+        namespace_labels: role.admit(&account)?,
+        token: token.text,
+        config,
+        audiences,
+        account,
+    })
+}
+
+async fn renew(storage: Arc<dyn Storage>, token: Issued) -> Result<Grant, VaultError> {
+    let role: Role = roles::for_renewal(&*storage, &token, "role").await?;
+    role.token.grant()
+}
+
+const LOGIN_REQUEST: Schema = Schema::new(
+    "KubernetesLoginRequest",
+    "role  string!
+     jwt   string!",
+);

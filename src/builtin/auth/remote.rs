@@ -1,0 +1,112 @@
+//! Requests to identity providers. They run while the client's request is suspended, so
+//! a slow provider holds no view, lock or login slot.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
+
+use holdfast_cloud::discovery::{JoinStanza, JoinTarget, Origin, chain, exchange};
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, LOCATION};
+use serde_json::Value;
+use tokio::sync::Semaphore;
+
+use crate::logical::{BoxFuture, Context, Handler, Reply, Suspended, VaultError};
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
+const CONNECTIONS_PER_ORIGIN: usize = 32;
+const REDIRECTS_MAX: usize = 3;
+
+/// The future of a handler that resumes itself, and so cannot be an `async fn`.
+pub(super) type Resumable = BoxFuture<Result<Reply, VaultError>>;
+
+/// Runs `work` and then `resume`, which must check that the result applies to its view.
+pub(super) fn suspend<T: Clone + Send + Sync + 'static>(
+    work: impl Future<Output = Result<T, VaultError>> + Send + 'static,
+    resume: fn(Context, Option<T>) -> Resumable,
+) -> Reply {
+    Reply::Suspend(Suspended(Box::pin(async move {
+        let result = work.await?;
+        let handler: Handler<Context> = Arc::new(move |cx| resume(cx, Some(result.clone())));
+        Ok(handler)
+    })))
+}
+
+/// Bounds all the requests of one login together, including their time in queues.
+pub(super) async fn bounded<T>(work: impl Future<Output = Result<T, String>>) -> Result<T, String> {
+    let result = tokio::time::timeout(TIMEOUT, work).await;
+    result.map_err(|_| format!("no response within {TIMEOUT:?}"))?
+}
+
+/// A JSON client. Its errors quote neither the request nor the response.
+pub(super) struct Client<'a> {
+    /// The trusted certificates; the system's if empty.
+    pub(super) ca_pem: &'a str,
+    /// A client with a token follows no redirect.
+    pub(super) bearer: Option<&'a str>,
+}
+
+impl Client<'_> {
+    /// Sends a GET, or a POST if there is a body.
+    pub(super) async fn json(&self, url: &str, body: Option<&Value>) -> Result<Value, String> {
+        let mut url = url::Url::parse(url).map_err(|error| format!("invalid URL: {error}"))?;
+        for _ in 0..=REDIRECTS_MAX {
+            let response = self.send(url.as_str(), body).await?;
+            let status = response.status();
+            if status.is_success() {
+                return serde_json::from_slice(response.body())
+                    .map_err(|_| "the response is not JSON".to_owned());
+            }
+            url = response
+                .headers()
+                .get(LOCATION)
+                .filter(|_| status.is_redirection() && self.bearer.is_none())
+                .and_then(|location| url.join(location.to_str().ok()?).ok())
+                .filter(|next| [url.scheme(), "https"].contains(&next.scheme()))
+                .ok_or_else(|| format!("the server responded with {status}"))?;
+        }
+        Err("too many redirects".to_owned())
+    }
+
+    async fn send(
+        &self,
+        url: &str,
+        body: Option<&Value>,
+    ) -> Result<http::Response<Vec<u8>>, String> {
+        let target = JoinTarget::new(&JoinStanza {
+            leader_api_addr: url.to_owned(),
+            leader_ca_cert: self.ca_pem.to_owned(),
+            ..JoinStanza::default()
+        });
+        let target = target.map_err(|_| "not an http or https URL")?;
+        let mut request = match body {
+            Some(_) => http::Request::post(url).header(CONTENT_TYPE, "application/json"),
+            None => http::Request::get(url),
+        };
+        if let Some(token) = self.bearer {
+            request = request.header(AUTHORIZATION, format!("Bearer {}", token.trim()));
+        }
+        let request = request
+            .header(ACCEPT, "application/json, */*")
+            .body(body.map(Value::to_string).unwrap_or_default().into())
+            .map_err(|_| "the bearer token is not a valid header value")?;
+        let _permit = connections(target.origin()).acquire_owned().await;
+        let response = exchange(&target, request, RESPONSE_BYTES_MAX).await;
+        response.map_err(|error| chain(&error).replace("leader_ca_cert", "the CA bundle"))
+    }
+}
+
+/// Each origin has its own limit, so one that hangs does not delay the others.
+fn connections(origin: &Origin) -> Arc<Semaphore> {
+    static LIMITS: Mutex<BTreeMap<Origin, Weak<Semaphore>>> = Mutex::new(BTreeMap::new());
+    let mut limits = LIMITS.lock().unwrap_or_else(PoisonError::into_inner);
+    limits
+        .get(origin)
+        .and_then(Weak::upgrade)
+        .unwrap_or_else(|| {
+            let limit = Arc::new(Semaphore::new(CONNECTIONS_PER_ORIGIN));
+            limits.retain(|_, limit| 0 < limit.strong_count());
+            limits.insert(origin.clone(), Arc::downgrade(&limit));
+            limit
+        })
+}
