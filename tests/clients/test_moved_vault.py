@@ -11,7 +11,7 @@ from moved_vault import FIXTURE, fill
 from servers import Cluster, program_of
 from waiting import await_that
 
-UNSUPPORTED = {"versioned/", "auth/approle/", "strict", "guarded"}
+UNSUPPORTED = {"versioned/", "strict", "guarded"}
 pytestmark = pytest.mark.beyond_openbao("it serves everything in these snapshots")
 
 
@@ -68,8 +68,6 @@ def test_unserved_mounts_name_their_type(moved):
     node = moved.nodes[1]
     answer = node.request("GET", "versioned/data/item", moved.root_token)
     assert answer.status_code == 400 and "kv version 2" in answer.text
-    answer = node.request("PUT", "auth/approle/login", json={"role_id": "job"})
-    assert answer.status_code == 400 and "approle auth method" in answer.text
     body = {"options": {"version": "1"}}
     assert not node.request("PUT", "sys/mounts/versioned/tune", moved.root_token, json=body).ok
 
