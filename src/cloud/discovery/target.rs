@@ -168,15 +168,16 @@ impl Origin {
         let host = authority.host().to_ascii_lowercase();
         let bare = host.strip_prefix('[').and_then(|h| h.strip_suffix(']'));
         let host = bare.unwrap_or(&host).to_owned();
-        let port = authority.port_u16();
-        if host.is_empty() || (port.is_none() && authority.as_str().ends_with(':')) {
+        if host.is_empty() || host.contains(['[', ']']) {
             return None;
         }
-        Some(Self {
-            secure,
-            host,
-            port: port.unwrap_or(if secure { 443 } else { 80 }),
-        })
+        // `Authority::port` treats an invalid port as an absent one.
+        let port = match authority.as_str().strip_prefix(authority.host())? {
+            "" if secure => 443,
+            "" => 80,
+            rest => rest.strip_prefix(':')?.parse().ok()?,
+        };
+        Some(Self { secure, host, port })
     }
 
     /// `host:port`, as a URL and a resolver take it.
@@ -270,6 +271,10 @@ mod tests {
             "https://",
             "https://u:p@vault",
             "https://vault:",
+            "https://vault:82000",
+            "https://vault:82OO",
+            "https://[::1]8200",
+            "https://a[b:1]",
         ] {
             assert_eq!(Origin::parse(address), None, "{address}");
         }
