@@ -35,7 +35,8 @@ pub fn target(encoded: &str) -> Target {
         return Target::Malformed("relative paths not supported");
     }
     if cleaned != encoded {
-        return Target::Redirect(cleaned);
+        // A browser would read `/\host` as another site.
+        return Target::Redirect(cleaned.replace('\\', "%5C"));
     }
     match encoded {
         "/" | "/ui" => Target::Redirect("/ui/".into()),
@@ -126,6 +127,7 @@ mod tests {
             ("/v1//", redirect("/v1/")),
             ("//", redirect("/")),
             ("//evil.example/x", redirect("/evil.example/x")),
+            ("//\\evil.example", redirect("/%5Cevil.example")),
             ("/v1/kv1/..", redirect("/v1")),
             ("/v1/kv1/raw%00x", Target::Unprintable),
             ("/v1/kv1/a%0ab", Target::Unprintable),
