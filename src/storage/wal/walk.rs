@@ -702,8 +702,10 @@ impl Remains {
 }
 
 fn is_zero(bytes: &[u8]) -> bool {
-    let (words, rest) = bytes.as_chunks::<16>();
-    words.iter().all(|word| u128::from_ne_bytes(*word) == 0) && rest.iter().all(|&byte| byte == 0)
+    static ZEROS: [u8; BLOCK as usize] = [0; BLOCK as usize];
+    bytes
+        .chunks(ZEROS.len())
+        .all(|part| ZEROS.starts_with(part))
 }
 
 #[cfg(test)]
