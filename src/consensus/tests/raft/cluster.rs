@@ -12,8 +12,8 @@ use holdfast_consensus::types::{
     SnapshotMeta,
 };
 
-use crate::disk::{LogImage, Snapshot, Store};
-use crate::watch::Watch;
+use super::disk::{LogImage, Snapshot, Store};
+use super::watch::Watch;
 
 /// A message between nodes.
 #[derive(Clone, Debug)]

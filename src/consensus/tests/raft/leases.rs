@@ -16,7 +16,7 @@ use holdfast_consensus::raft::{Config, Effect, Input, ReadMode, Role};
 use holdfast_consensus::types::{Millis, NodeId};
 
 use crate::cluster::{Cluster, Packet};
-use crate::random::Dice;
+use crate::dice::Dice;
 
 const SEEDS_DEFAULT: u64 = 60;
 const DURATION: Millis = Millis(3000);

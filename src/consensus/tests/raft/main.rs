@@ -2,10 +2,13 @@
 //! and random walks, both watched by the same observers.
 
 mod cluster;
+mod dice;
 mod disk;
+mod forged;
 mod leases;
 mod nonsense;
 mod random;
 mod script;
 mod transcripts;
+mod walk;
 mod watch;
