@@ -1,24 +1,22 @@
-# One row for each log of libFuzzer: what its last line and its statistics say.
+# One row for each log of `make fuzz`.
 function row() {
-    if (target != "") printf form, target, runs, rate, edges, features
+    if (target != "") printf form, target, loaded, runs, cpu, cpu ? int(runs / cpu) : "-", edges, result
 }
 BEGIN {
-    form = "%-14s %12s %11s %8s %9s\n"
-    printf form, "target", "executions", "per second", "edges", "features"
+    form = "%-14s %13s %12s %12s %15s %7s  %s\n"
+    printf form, "target", "inputs loaded", "executions", "CPU seconds", "per CPU second", "edges", "result"
 }
 FNR == 1 {
     row()
     target = FILENAME
     sub(/.*\//, "", target)
     sub(/\.log$/, "", target)
-    edges = features = runs = rate = "-"
+    loaded = runs = cpu = edges = 0
+    result = "FAILED"
 }
-/cov: [0-9]+ ft: [0-9]+/ {
-    for (i = 1; i < NF; i++) {
-        if ($i == "cov:") edges = $(i + 1)
-        if ($i == "ft:") features = $(i + 1)
-    }
-}
-/stat::number_of_executed_units/ { runs = $2 }
-/stat::average_exec_per_sec/ { rate = $2 }
+/^INFO: seed corpus: files:/ { loaded = $5 }
+$3 == "cov:" { edges = $4 }
+/^Done [0-9]+ runs/ { result = "ok" }
+/^stat::number_of_executed_units/ { runs = $2 }
+/^(user|sys) / { cpu += $2 }
 END { row() }

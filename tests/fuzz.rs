@@ -25,7 +25,7 @@ use holdfast::wal::{Identity, Wal, WalOptions};
 
 type Target = (&'static str, fn(&[u8]));
 
-const TARGETS: [Target; 11] = [
+const TARGETS: [Target; 18] = [
     ("frame", targets::frame),
     ("message", targets::message),
     ("entry", targets::entry),
@@ -37,6 +37,13 @@ const TARGETS: [Target; 11] = [
     ("operations", targets::operations),
     ("configuration", targets::configuration),
     ("shares", targets::shares),
+    ("request", targets::request),
+    ("json", targets::json),
+    ("policy", targets::policy),
+    ("join", targets::join),
+    ("peers", targets::peers),
+    ("address", targets::address),
+    ("raft", targets::raft),
 ];
 
 fn corpus(target: &str) -> PathBuf {
@@ -78,8 +85,10 @@ fn corpora_are_decoded_or_refused() {
 #[test]
 fn cut_and_changed_inputs_are_decoded_or_refused() {
     for (target, run) in TARGETS {
+        // These start a server or a cluster for each input.
+        let is_slow = ["request", "policy", "join", "raft"].contains(&target);
         for (_, bytes) in inputs(target) {
-            let step = bytes.len().div_ceil(200).max(1);
+            let step = bytes.len().div_ceil(if is_slow { 4 } else { 200 }).max(1);
             for position in (0..bytes.len()).step_by(step) {
                 run(&bytes[..position]);
                 let mut changed = bytes.clone();

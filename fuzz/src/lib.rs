@@ -5,11 +5,19 @@
 //! `fuzz_targets/` hands them to libFuzzer; `tests/fuzz.rs` replays the corpora
 //! through the same functions in a plain `cargo test`.
 
+mod address;
+mod join;
+mod json;
+mod peers;
+mod policy;
+mod raft;
+mod request;
+mod server;
 mod storage;
 
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
 
 use holdfast::codec;
 use holdfast::disk::{AppendMode, BLOCK_BYTES, Disk, MemoryDisk};
@@ -22,6 +30,13 @@ use holdfast::types::{
 };
 use holdfast::wal::{Identity, Wal, WalOptions};
 
+pub use address::address;
+pub use join::join;
+pub use json::json;
+pub use peers::peers;
+pub use policy::policy;
+pub use raft::raft;
+pub use request::request;
 pub use storage::{batch, operations, snapshot};
 
 /// A frame between nodes: header, then payload.
@@ -124,8 +139,11 @@ pub fn wal(bytes: &[u8]) {
     let Some((offset, rest)) = bytes.split_first_chunk::<4>() else {
         return;
     };
-    let disk = MemoryDisk::new();
-    let written = small_log(&disk);
+    static LOG: LazyLock<(Vec<Entry>, MemoryDisk)> = LazyLock::new(|| {
+        let disk = MemoryDisk::new();
+        (small_log(&disk), disk)
+    });
+    let (written, disk) = (&LOG.0, LOG.1.duplicate());
     let folder = Path::new(WAL_FOLDER);
     let names = disk.list(folder).expect("a memory disk lists");
     let segment = names.iter().find(|name| name.ends_with(".wal"));
@@ -140,7 +158,7 @@ pub fn wal(bytes: &[u8]) {
     if let Ok((_, opened)) = Wal::open(Arc::new(disk), folder, Some(IDENTITY), wal_options()) {
         // A prefix of what was written: nothing invented, nothing reordered.
         assert!(opened.entries.len() <= written.len());
-        for (found, expected) in opened.entries.iter().zip(&written) {
+        for (found, expected) in opened.entries.iter().zip(written) {
             assert_eq!(found, expected);
         }
     }

@@ -1,0 +1,14 @@
+#!/bin/sh
+# A RUSTC_WRAPPER that adds libFuzzer's coverage instrumentation to Holdfast's own
+# crates. Instrumenting checksums and ciphers too would slow every execution down
+# without guiding the search.
+case ${CARGO_PKG_NAME:-} in
+holdfast*)
+    exec "$@" --cfg fuzzing -Cdebug-assertions -Coverflow-checks -Cpasses=sancov-module \
+        -Cllvm-args=-sanitizer-coverage-level=4 \
+        -Cllvm-args=-sanitizer-coverage-inline-8bit-counters \
+        -Cllvm-args=-sanitizer-coverage-pc-table \
+        -Cllvm-args=-sanitizer-coverage-trace-compares
+    ;;
+esac
+exec "$@"
