@@ -21,7 +21,6 @@ CARGO_MUTANTS := $(TOOLS)/bin/cargo-mutants
 CARGO_MUTANTS_VERSION := 27.1.0
 AZURITE := $(TOOLS)/azurite/node_modules/.bin/azurite-blob
 AZURITE_VERSION := 3.29.0
-CARGO_FUZZ = RUSTC_BOOTSTRAP=1 PATH=$(CURDIR)/$(TOOLS)/bin:$$PATH cargo fuzz
 HOLDFAST := target/release/holdfast
 JEPSEN := target/release/jepsen
 NODE_VAULT := $(TOOLS)/node-vault/node_modules/node-vault/package.json
@@ -32,6 +31,7 @@ VAULTRS := target/vaultrs/debug/vaultrs-calls
 export PATH := $(CURDIR)/$(VENV)/bin:$(PATH)
 
 FUZZ_SECONDS ?= 600
+FUZZ_CORPUS ?= target/fuzz-corpus
 FUZZ_TARGETS := $(basename $(notdir $(wildcard fuzz/fuzz_targets/*.rs)))
 
 # Dependencies are compiled once, in the release profile. Tests, lints and docs use
@@ -54,7 +54,7 @@ export PROPTEST_RNG_SEED ?= 1
 MODEL_SECONDS ?= 300
 
 .PHONY: test check lint lint-standalone docs audit server jepsen unit-build unit tools system-tools
-.PHONY: clients openapi kills-short kills lag bench storage fuzz calibrate clean compat differential histories
+.PHONY: clients openapi kills-short kills lag bench storage fuzz fuzz-build calibrate clean compat differential histories
 .PHONY: enumerations archive archive-short postgresql sim sim-short model mutants mutants-short cargo-mutants loom faults unsafe
 
 test:
@@ -190,7 +190,7 @@ faults: server jepsen
 
 ## Real clients against real processes and a real database, CLIENTS files at a
 ## time: most of the time is waiting.
-clients: server tools
+clients: server tools unit-build
 	$(PYTEST) --numprocesses $(CLIENTS) --dist loadfile --no-loadscope-reorder --durations 20 tests/clients
 
 tools: system-tools $(VENV)/installed $(NODE_VAULT) $(AZURITE) $(VAULTRS)
@@ -258,25 +258,27 @@ storage: server jepsen
 	cargo build --release --locked --manifest-path jepsen/peers/Cargo.toml --target-dir target/peers
 	$(JEPSEN) storage --directory target --output target/storage.md $(STORAGE)
 
-## Every fuzz target for FUZZ_SECONDS, JOBS at a time, then a table of
-## executions and edges. New inputs go to target/fuzz-corpus, what was found to
-## fuzz/artifacts, logs beside the inputs. A stable compiler takes the
-## sanitizer's flags with RUSTC_BOOTSTRAP; needs g++.
-fuzz: $(TOOLS)/bin/cargo-fuzz
-	$(CARGO_FUZZ) build
-	$(MAKE) --no-print-directory --jobs $(JOBS) $(addprefix fuzz-,$(FUZZ_TARGETS))
-	@awk -f fuzz/table.awk $(patsubst %,target/fuzz-corpus/%.log,$(FUZZ_TARGETS))
+## Each of FUZZ_TARGETS for FUZZ_SECONDS, JOBS at a time, then a table. Resumes from
+## the inputs in FUZZ_CORPUS and saves findings in fuzz/artifacts. Needs g++.
+fuzz: fuzz-build
+	@trap 'awk -f fuzz/table.awk $(FUZZ_TARGETS:%=$(FUZZ_CORPUS)/%.log)' EXIT; \
+	$(MAKE) --no-print-directory --keep-going --jobs $(JOBS) --assume-old=fuzz-build \
+	    $(FUZZ_TARGETS:%=fuzz-%)
 
-fuzz-%:
-	mkdir -p target/fuzz-corpus/$*
-	$(CARGO_FUZZ) run $* target/fuzz-corpus/$* fuzz/corpus/$* -- \
-	    -max_total_time=$(FUZZ_SECONDS) -timeout=60 -rss_limit_mb=2048 -print_final_stats=1 \
-	    > target/fuzz-corpus/$*.log 2>&1 || { tail -n 60 target/fuzz-corpus/$*.log; exit 1; }
+fuzz-build:
+	RUSTC_WRAPPER=$(CURDIR)/fuzz/instrument.sh CARGO_PROFILE_RELEASE_DEBUG=line-tables-only \
+	    cargo build --release --manifest-path fuzz/Cargo.toml --target-dir fuzz/target
 
-$(TOOLS)/bin/cargo-fuzz:
-	CARGO_PROFILE_DEV_DEBUG=0 cargo install cargo-fuzz@0.13.2 \
-	    --locked --debug --root $(TOOLS) --target-dir target/tools/build
-	rm -rf target/tools/build
+# With this target's many features, the entropic schedule costs a third of the executions.
+fuzz-operations: FUZZ_FLAGS = -entropic=0
+
+fuzz-%: fuzz-build
+	@mkdir -p $(FUZZ_CORPUS)/$* fuzz/artifacts
+	@echo "fuzzing $* for $(FUZZ_SECONDS) s; log: $(FUZZ_CORPUS)/$*.log"
+	@{ time -p fuzz/target/release/$* $(FUZZ_CORPUS)/$* fuzz/corpus/$* $(FUZZ_FLAGS) \
+	    $(addprefix -dict=,$(wildcard fuzz/dictionaries/$*.dict)) -artifact_prefix=fuzz/artifacts/$*- \
+	    -max_total_time=$(FUZZ_SECONDS) -timeout=60 -rss_limit_mb=2048 -print_funcs=0 -print_final_stats=1; \
+	} > $(FUZZ_CORPUS)/$*.log 2>&1 || { tail -n 60 $(FUZZ_CORPUS)/$*.log; exit 1; }
 
 ## Licences, sources and bans of all dependencies, those of other platforms too
 ## (a build fetches only its own); ADVISORIES=1 also asks the RustSec database,
