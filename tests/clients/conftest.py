@@ -5,6 +5,7 @@ import contextlib
 
 import pytest
 
+from browsers import chromium
 from described import assert_described
 from servers import KIND, Bao, Cluster, Tls
 
@@ -61,6 +62,13 @@ def cluster(tmp_path_factory):
         cluster.form()
         cluster.mount_kv()
         yield cluster
+
+
+@pytest.fixture(scope="module")
+def browser(tmp_path_factory):
+    """Headless Chromium, shared by a file's tests."""
+    with chromium(tmp_path_factory.mktemp("chromium")) as browser:
+        yield browser
 
 
 @pytest.fixture

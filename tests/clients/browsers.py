@@ -1,0 +1,94 @@
+"""Headless Chromium, driven over WebDriver. Tests get one from the `browser` fixture."""
+
+import base64
+import contextlib
+import os
+import re
+import signal
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import requests
+
+ARGUMENTS = [
+    "--headless",
+    "--no-sandbox",  # The sandbox refuses to run as root.
+    "--disable-gpu",
+    "--disable-dev-shm-usage",
+    "--disable-background-networking",
+    "--disable-component-update",
+    "--no-proxy-server",
+    "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
+    "--remote-debugging-pipe",
+    "--window-size=1240,900",
+]
+
+
+def command(url: str, **parameters: Any) -> Any:
+    response = requests.post(url, json=parameters, timeout=120)
+    assert response.ok, response.text
+    return response.json()["value"]
+
+
+class Browser:
+    """One tab. Selectors are CSS."""
+
+    def __init__(self, session: str) -> None:
+        self.session = session
+
+    def open(self, url: str) -> None:
+        command(f"{self.session}/url", url=url)
+
+    def evaluate(self, expression: str, *arguments: Any) -> Any:
+        script = f"return ({expression})"
+        return command(f"{self.session}/execute/sync", script=script, args=arguments)
+
+    def each(self, selector: str, expression: str) -> list[Any]:
+        """A JavaScript expression's value for every matching element `e`."""
+        elements = "[...document.querySelectorAll(arguments[0])]"
+        return self.evaluate(f"{elements}.map(e => {expression})", selector)
+
+    def texts(self, selector: str) -> list[str]:
+        return self.each(selector, "e.textContent")
+
+    def boxes(self, selector: str) -> list[dict[str, float]]:
+        return self.each(selector, "e.getBoundingClientRect().toJSON()")
+
+    def click(self, selector: str) -> None:
+        found = command(f"{self.session}/element", using="css selector", value=selector)
+        (element,) = found.values()
+        command(f"{self.session}/element/{element}/click")
+
+    def errors(self) -> list[str]:
+        """Console errors since the last call, including blocked and failed requests."""
+        entries = command(f"{self.session}/se/log", type="browser")
+        return [entry["message"] for entry in entries if entry["level"] == "SEVERE"]
+
+    def screenshot(self, path: Path) -> None:
+        """Saves the whole page as a PNG."""
+        image = command(
+            f"{self.session}/goog/cdp/execute",
+            cmd="Page.captureScreenshot",
+            params={"captureBeyondViewport": True},
+        )
+        path.write_bytes(base64.b64decode(image["data"]))
+
+
+@contextlib.contextmanager
+def chromium(profile: Path) -> Iterator[Browser]:
+    with subprocess.Popen(
+        ["chromedriver", "--port=0"], stdout=subprocess.PIPE, text=True, start_new_session=True
+    ) as driver:
+        try:
+            ports = (re.search(r"successfully on port (\d+)", line) for line in driver.stdout)
+            port = next(filter(None, ports), None)
+            assert port, "chromedriver did not start"
+            url = f"http://127.0.0.1:{port[1]}/session"
+            options = {"goog:chromeOptions": {"args": [*ARGUMENTS, f"--user-data-dir={profile}"]}}
+            session = command(url, capabilities={"alwaysMatch": options})["sessionId"]
+            yield Browser(f"{url}/{session}")
+            requests.delete(f"{url}/{session}", timeout=120)
+        finally:
+            os.killpg(driver.pid, signal.SIGKILL)
