@@ -74,7 +74,7 @@ fn login(cx: Context, passed: Option<(Review, Labels)>) -> Resumable {
             display_name: format!("{}-{}", account.namespace, account.name),
             alias_metadata,
             metadata,
-            internal_data: json!({"role": name}),
+            internal_data: json!({"role": name, "jwt": *text}),
             ..role.token.grant()?
         };
         Ok(grant.into())
@@ -121,6 +121,7 @@ async fn prepare(cx: &Context, role: &Role, text: &str) -> Result<Review, VaultE
     })
 }
 
+/// Only for tokens from Vault. The server repeats the login of a lease that holds a `jwt`.
 async fn renew(storage: Arc<dyn Storage>, token: Issued) -> Result<Grant, VaultError> {
     let role: Role = roles::for_renewal(&*storage, &token, "role").await?;
     role.token.grant()
