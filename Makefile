@@ -5,7 +5,7 @@
 #   make server   the release binary: target/release/holdfast
 #
 # Longer runs: sim, model, mutants, cargo-mutants, loom, kills, faults, archive, bench,
-# fuzz, openapi, differential, compat, histories, unsafe. Each is described below.
+# fuzz, openapi, differential, kubernetes, compat, histories, unsafe. Each is described below.
 
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
@@ -210,6 +210,14 @@ openapi: server $(VENV)/installed
 differential: server $(VENV)/installed
 	DIFFERENTIAL_SEEDS=$(or $(DIFFERENTIAL_SEEDS),0..1000) \
 	    $(PYTEST) --capture=no tests/clients/test_differential.py
+
+## Kubernetes and JWT logins against a real kube-apiserver. Needs micromamba.
+.PHONY: kubernetes
+kubernetes: server $(VENV)/installed $(TOOLS)/kubernetes/bin/kube-apiserver
+	KUBERNETES_BIN=$(CURDIR)/$(TOOLS)/kubernetes/bin $(PYTEST) tests/clients/real_kubernetes.py
+
+$(TOOLS)/kubernetes/bin/kube-apiserver:
+	micromamba create -y -p $(CURDIR)/$(TOOLS)/kubernetes -c conda-forge kubernetes-server=1.34 etcd
 
 ## Builds the released commit, compiles its jepsen and fuzz against this library,
 ## and upgrades a running cluster node by node under load.
