@@ -8,6 +8,14 @@ HASH = "$2a$05$abcdefghijklmnopqrstuuMceFj4VbmHOj8C7PetMxzZkwre/z.Ri"
 POLICY = 'path "x" { capabilities = ["read"] }'
 SECRETS = [{"v": value} for value in ("x", "xy", "y", "1", 1, True, None, ["x"])]
 SECRETS += [{"V": "x"}, {"w": "x"}, {"v": "x", "w": "y"}, {}]
+# The fields that a role of each auth method needs.
+MACHINE_ROLES = {
+    "approle": {},
+    "jwt": {"role_type": "jwt", "user_claim": "sub", "bound_subject": "a"},
+    "kubernetes": {"bound_service_account_names": "a", "bound_service_account_namespaces": "a"},
+}
+BELOW_APPROLE = """role-id policies token-ttl secret-id secret-id/lookup secret-id/destroy
+    secret-id-accessor/lookup custom-secret-id"""
 
 
 @dataclass
@@ -57,6 +65,17 @@ AREAS = {
         {"admin": {"allowed_policies": "admin"}},
         ("orphan", "allowed_policies"),
     ),
+    **{
+        kind: Area(
+            below(f"auth/{kind}", "role role/admin role/new config login tidy/secret-id")
+            + below(f"auth/{kind}/role/admin", BELOW_APPROLE if kind == "approle" else "."),
+            [role | {"token_policies": "x"}, role | {"token_ttl": "9", "secret_id": "x"}, {}],
+            f"auth/{kind}/role/",
+            {"admin": role | {"token_policies": "admin"}},
+            ("token_policies", "token_ttl"),
+        )
+        for kind, role in MACHINE_ROLES.items()
+    },
     "mounts": Area(
         below("sys/mounts", ". prod prod/tune new"),
         [{"type": "kv"}, {"description": "x"}],
@@ -71,7 +90,7 @@ AREAS = {
         "sys/auth/",
         {"prod": {"type": "userpass"}},
         ("type", "description"),
-        ("token", "userpass", "people"),
+        ("token", "userpass", "people", *MACHINE_ROLES),
     ),
     "quotas": Area(
         below("sys/quotas/rate-limit", ". admin new"),

@@ -16,6 +16,8 @@ def classify(caller: Caller, request: Request, ours: Outcome, theirs: Outcome) -
     if ours.allowed and not theirs.allowed:
         if theirs.status == 404 and re.search(r"/users/[^/]*\+", path):
             return "both authorize; OpenBao has no user names with +"
+        if request.query == "help=1" and theirs.errors == ["missing role_id"]:
+            return "both authorize; OpenBao fails to give help for the AppRole login"
         return "only Holdfast allows"
     if not theirs.allowed:
         return "both refuse"
@@ -43,7 +45,7 @@ def expected_refusal(caller: Caller, request: Request, ours: Outcome) -> str | N
     path = unquote(request.path)
     if request.area not in ("kv", "cubbyhole") and re.search(r"//|/$|/users/.*[A-Z].*/", path):
         return "stricter: the path is not canonical"
-    if ours.status == 403 and is_respelled(path):
+    if ours.status == 403 and (is_respelled(path) or re.search("/role/[^/]*[A-Z]", path)):
         return "stricter: the stored spelling of the name is denied"
     if (
         ours.status == 403

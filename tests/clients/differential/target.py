@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from http.client import HTTPConnection
 from urllib.parse import quote, unquote
 
-from .areas import AREAS, HASH, PASSWORD, Area
+from .areas import AREAS, HASH, MACHINE_ROLES, PASSWORD, Area
 from .cases import Caller, Request
 
 POLICIES = ["p0", "p1", "p2"]
@@ -35,6 +35,8 @@ class Target:
         self.admin("PUT", "sys/mounts/kv", {"type": "kv"})
         for path in ("userpass", "people"):
             self.admin("PUT", f"sys/auth/{path}", {"type": "userpass"})
+        for kind in MACHINE_ROLES:
+            self.admin("PUT", f"sys/auth/{kind}", {"type": kind})
         self.accessor = self.admin("GET", "sys/auth/people")["data"]["accessor"]
         self.create_identity()
         for area in AREAS.values():
@@ -115,6 +117,11 @@ class Target:
                 effect["changed"] = self.undo(AREAS["kv"])
             elif AREAS[request.area].root:
                 effect["changed"] = self.undo(AREAS[request.area])
+                if request.area == "approle":
+                    # Secret IDs are not part of the compared state, and go with their role.
+                    role = "auth/approle/role/admin"
+                    self.admin("DELETE", role)
+                    self.admin("PUT", role, AREAS["approle"].baseline["admin"])
                 if request.area == "auth methods":
                     effect["mounts"] = self.undo(AREAS["mounts"])
         return Outcome(status, reply.get("errors", ["no body"] if status > 299 else []), effect)
