@@ -14,6 +14,7 @@ use tokio_rustls::{LazyConfigAcceptor, TlsConnector, TlsStream, server};
 use super::frame::FrameError;
 use super::hello::{self, Goodbye, GreetingError, Hello, Printable};
 use super::inquiry;
+use super::link;
 use super::shared::Shared;
 use super::tls::{LoadedKeyring, Service, VOUCHING};
 use super::witness::Picture;
@@ -318,6 +319,8 @@ pub(super) enum Caller {
     Peer(PeerStream, Service),
     /// Somebody who asks for the keyring, which is the one given here.
     Inquirer(server::TlsStream<TcpStream>, Arc<LoadedKeyring>),
+    /// A DR secondary with a pinned certificate.
+    Secondary(PeerStream, Arc<dyn link::Acceptor>),
 }
 
 /// Serves the TLS side of an accepted connection.
@@ -328,10 +331,19 @@ pub(super) async fn accept_tls(shared: &Shared, tcp: TcpStream) -> io::Result<Ca
         .loaded()
         .ok_or_else(|| io::Error::other("no raft TLS keyring is loaded"))?;
     let begun = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), tcp).await?;
-    let asks = begun
-        .client_hello()
-        .alpn()
-        .is_some_and(|mut names| names.any(|name| name == inquiry::ALPN));
+    let offers = |wanted: &[u8]| {
+        begun
+            .client_hello()
+            .alpn()
+            .is_some_and(|mut names| names.any(|name| name == wanted))
+    };
+    let (asks, replicates) = (offers(inquiry::ALPN), offers(link::ALPN));
+    if replicates {
+        let refusal = || io::Error::other("this cluster is not a DR primary");
+        let acceptor = shared.handler.link_acceptor().ok_or_else(refusal)?;
+        let trust = acceptor.trust().await.ok_or_else(refusal)?;
+        return Ok(Caller::Secondary(trust.accept(begun).await?, acceptor));
+    }
     if asks {
         let stream = begun
             .into_stream(Arc::clone(&loaded.inquiry.server))

@@ -19,6 +19,7 @@ use super::handshakes::Handshake;
 use super::hello::{Goodbye, GreetingError, Hello, Printable, decode_goodbye, send, send_goodbye};
 use super::inquiry;
 use super::lines::Line;
+use super::link::Acceptor;
 use super::outgoing::chain;
 use super::pong::Pong;
 use super::shared::Shared;
@@ -73,9 +74,14 @@ async fn admit(shared: Arc<Shared>, tcp: TcpStream, handshake: Handshake) {
         let (mut stream, service) = match caller {
             Ok(Caller::Peer(stream, service)) => (stream, service),
             Ok(Caller::Inquirer(stream, keyring)) => {
-                let cluster = shared.own_hello().cluster;
-                let answered = inquiry::answer(&keyring, cluster, stream).await;
-                return answered.map(|()| None).map_err(|error| error.to_string());
+                let answered = inquiry::answer(&keyring, shared.own_hello().cluster, stream).await;
+                answered.map_err(|error| error.to_string())?;
+                tracing::info!(%from, "sent the raft TLS keyring to a member that requested it");
+                return Ok(None);
+            }
+            Ok(Caller::Secondary(stream, acceptor)) => {
+                serve_secondary(&shared, stream, acceptor);
+                return Ok(None);
             }
             Err(error) => return Err(format!("TLS handshake: {error}")),
         };
@@ -96,10 +102,7 @@ async fn admit(shared: Arc<Shared>, tcp: TcpStream, handshake: Handshake) {
     };
     let (mut stream, service, hello) = match outcome {
         Ok(Ok(Some(admitted))) => admitted,
-        Ok(Ok(None)) => {
-            tracing::info!(%from, "sent the raft TLS keyring to a member that requested it");
-            return;
-        }
+        Ok(Ok(None)) => return,
         failed => {
             let reason = failed.map_or_else(
                 |_| "handshake timed out".to_owned(),
@@ -130,6 +133,14 @@ async fn admit(shared: Arc<Shared>, tcp: TcpStream, handshake: Handshake) {
             }
         }
     }
+}
+
+fn serve_secondary(shared: &Shared, stream: PeerStream, acceptor: Arc<dyn Acceptor>) {
+    let (stop, certificate) = (shared.stop.clone(), certificate_of(&stream));
+    shared.tasks.spawn(async move {
+        stop.run_until_cancelled(acceptor.serve(stream, certificate))
+            .await
+    });
 }
 
 /// Why an inbound raft connection ended.

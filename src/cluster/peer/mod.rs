@@ -24,6 +24,8 @@ pub mod hello;
 mod incoming;
 mod inquiry;
 mod lines;
+#[doc(hidden)]
+pub mod link;
 mod locate;
 mod outgoing;
 mod pong;

@@ -286,9 +286,9 @@ fn certified(key: &KeyringKey) -> Result<CertifiedKey, TlsError> {
 
 /// Accepts exactly the keyring's certificates, from either side.
 #[derive(Debug)]
-struct PinnedCertificates {
-    certificates: Vec<Vec<u8>>,
-    provider: Arc<CryptoProvider>,
+pub(super) struct PinnedCertificates {
+    pub(super) certificates: Vec<Vec<u8>>,
+    pub(super) provider: Arc<CryptoProvider>,
 }
 
 impl PinnedCertificates {

@@ -65,6 +65,12 @@ pub trait Handler: Send + Sync + 'static {
         Err(SinkError("snapshots are not taken here".to_owned()))
     }
 
+    /// What serves DR secondaries.
+    #[doc(hidden)]
+    fn link_acceptor(&self) -> Option<Arc<dyn super::link::Acceptor>> {
+        None
+    }
+
     /// Serves a peer that forwards requests; the connection lasts as long as
     /// the future, which is dropped when the transport stops.
     fn forward(&self, _hello: Hello, _stream: PeerStream) -> BoxFuture<'static, ()> {

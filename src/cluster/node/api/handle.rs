@@ -263,7 +263,15 @@ impl RaftNode {
     pub fn set_forward_handler(&self, handler: ForwardHandler) {
         let inner = self.inner();
         let mut slot = inner.forward.lock().unwrap_or_else(PoisonError::into_inner);
-        *slot = Some(on_current_runtime(handler));
+        slot.forward = Some(on_current_runtime(handler));
+    }
+
+    /// Sets what serves DR secondaries on the cluster port.
+    #[doc(hidden)]
+    pub fn set_link_acceptor(&self, acceptor: Arc<dyn crate::peer::link::Acceptor>) {
+        let inner = self.inner();
+        let mut slot = inner.forward.lock().unwrap_or_else(PoisonError::into_inner);
+        slot.link = Some(acceptor);
     }
 
     /// A new connection to the leader, for forwarding requests.

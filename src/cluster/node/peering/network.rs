@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::BoxFuture;
 
 use crate::membership::Label;
+use crate::peer::link::Acceptor;
 use crate::peer::{
     Goodbye, Handler, Hello, MembershipProof, PeerStream, Refuser, Service, SinkError,
     SnapshotOffer, SnapshotSink, Transport,
@@ -26,7 +27,14 @@ use crate::node::snapshotting::stream::{Incoming, Outgoing};
 pub type ForwardHandler = Arc<dyn Fn(Hello, PeerStream) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// Where the forward handler is put, before or after the node starts.
-pub(crate) type ForwardSlot = Arc<Mutex<Option<ForwardHandler>>>;
+pub(crate) type ForwardSlot = Arc<Mutex<Services>>;
+
+/// What the layers above serve on the cluster port.
+#[derive(Default)]
+pub(crate) struct Services {
+    pub forward: Option<ForwardHandler>,
+    pub link: Option<Arc<dyn Acceptor>>,
+}
 
 /// What nodes said of themselves, this one included.
 #[derive(Clone)]
@@ -378,11 +386,17 @@ impl Handler for PeerHandler {
         self.incoming.begin(&self.snapshots, offer)
     }
 
+    fn link_acceptor(&self) -> Option<Arc<dyn Acceptor>> {
+        let services = self.forward.lock().unwrap_or_else(PoisonError::into_inner);
+        services.link.clone()
+    }
+
     fn forward(&self, hello: Hello, stream: PeerStream) -> BoxFuture<'static, ()> {
         let handler = self
             .forward
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
+            .forward
             .clone();
         match handler {
             Some(handler) => handler(hello, stream),
