@@ -6,6 +6,8 @@
 //! ciphertext.
 
 pub mod bounds;
+#[doc(hidden)]
+pub mod feed;
 pub mod in_memory;
 pub mod measure;
 
@@ -186,6 +188,18 @@ pub trait Reader: Send + Sync {
 
     /// The applied index of this picture.
     fn applied_index(&self) -> u64;
+
+    /// The wrapping sum of every entry's XXH3-128; `None` unless raft holds the entries.
+    #[doc(hidden)]
+    fn digest(&self) -> Option<u128> {
+        None
+    }
+
+    /// All entries in key order; `None` unless raft holds them.
+    #[doc(hidden)]
+    fn entries(&self) -> Option<EntryIterator> {
+        None
+    }
 }
 
 /// Reads and writes.
@@ -571,6 +585,13 @@ pub trait Backend: Physical {
     /// # Errors
     /// `NotLeader`, `NotRunning`.
     fn cluster_health(&self) -> Result<ClusterHealth, PhysicalError>;
+
+    /// The commands that took effect after index `base`, up to and including `last`;
+    /// `None` if this node no longer has them all, or a restore lies in between.
+    #[doc(hidden)]
+    fn applied_between(&self, _base: u64, _last: u64) -> Option<Vec<feed::AppliedCommand>> {
+        None
+    }
 
     /// A picture for an archive, confirmed as a read is.
     ///

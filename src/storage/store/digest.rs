@@ -36,6 +36,15 @@ impl Sum {
     }
 }
 
+impl super::View {
+    /// The sum over the entries, without the position and the membership.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn entries_digest(&self) -> u128 {
+        self.entries.sum().0
+    }
+}
+
 /// Of everything replicated: the entries, a restore in progress, the position
 /// and the membership.
 pub(super) fn state(entries: &Entries, shadow: Option<&Shadow>, applied: &Applied) -> u128 {

@@ -243,6 +243,13 @@ impl Store {
         self.applied.membership_index
     }
 
+    /// Whether there is an entry at `key`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn contains(&self, key: &str) -> bool {
+        self.entries.pair(key).is_some()
+    }
+
     /// Committed restores so far.
     #[must_use]
     pub fn restore_epoch(&self) -> u64 {

@@ -10,6 +10,7 @@ use crate::membership::{
     AutopilotConfig, ClusterHealth, Forecast, KeyringDigest, Labels, PeerKeys,
 };
 use crate::physical::bounds::check_bounds;
+use crate::physical::feed::AppliedCommand;
 use crate::physical::measure::Metric;
 use crate::physical::{
     ArchiveSource, ArrivingSnapshot, Backend, BoxFuture, JoinGrant, JoinRequest, Lag, Leadership,
@@ -439,6 +440,10 @@ impl Backend for RaftNode {
 
     fn cluster_health(&self) -> Result<ClusterHealth, PhysicalError> {
         self.inner().cluster_health()
+    }
+
+    fn applied_between(&self, base: u64, last: u64) -> Option<Vec<AppliedCommand>> {
+        self.inner().board.feed.between(base, last)
     }
 
     fn archive_source(&self) -> BoxFuture<'_, Result<ArchiveSource, PhysicalError>> {

@@ -5,10 +5,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::physical::feed::DR_STATE_PATH;
 use crate::raft::Recovered;
 use crate::store::{Store, View};
 use crate::sync::queue::{Receiver, Sender};
-use crate::types::{Entry, LogIndex, Outcome, SnapshotMeta};
+use crate::types::{Entry, EntryPayload, LogIndex, Outcome, SnapshotMeta};
 
 use super::board::Board;
 use super::event::{DueWaiters, Event, EventSender, ProposalReply, ReadReply};
@@ -172,13 +173,26 @@ impl ApplyThread {
 
     fn apply(&mut self, entries: &[Entry], waiters: DueWaiters) {
         let mut waiters = waiters.into_iter().peekable();
+        let feeds = self.store.contains(DR_STATE_PATH);
+        if !feeds {
+            self.board.feed.clear();
+        }
         for entry in entries {
             // After a restart the core may hand over what the store already
             // holds.
             if entry.index <= self.store.applied_index() {
                 continue;
             }
+            let restore_epoch = self.store.restore_epoch();
             let outcome = self.store.apply(entry).unwrap_or(Outcome::Applied);
+            // A restore leaves a gap in the feed, which no secondary can stream across.
+            if feeds && restore_epoch == self.store.restore_epoch() {
+                let command = match (&entry.payload, &outcome) {
+                    (EntryPayload::Command(command), Outcome::Applied) => Some(command),
+                    _ => None,
+                };
+                self.board.feed.record(entry.index.0, command);
+            }
             if self.state.is_shared_after(entry, self.thresholds) {
                 self.state.due = Some(self.store.view());
             }

@@ -3,7 +3,8 @@
 
 use std::sync::Arc;
 
-use crate::physical::{BoxFuture, PhysicalError, Reader};
+use crate::physical::feed::Feed;
+use crate::physical::{BoxFuture, EntryIterator, PhysicalError, Reader};
 use crate::store::View;
 use crate::sync::ArcSwap;
 use crate::sync::atomic::{AtomicU64, Ordering};
@@ -39,6 +40,14 @@ impl Reader for View {
     fn applied_index(&self) -> u64 {
         View::applied_index(self).0
     }
+
+    fn digest(&self) -> Option<u128> {
+        Some(self.entries_digest())
+    }
+
+    fn entries(&self) -> Option<EntryIterator> {
+        Some(Box::new(self.scan()))
+    }
 }
 
 /// Where the newest picture is found.
@@ -47,6 +56,8 @@ pub(crate) struct Board {
     /// Its applied index; written after the picture, so whoever reads this
     /// finds a picture at least as new.
     applied: AtomicU64,
+    /// Filled before the view that includes its commands is published.
+    pub feed: Feed,
 }
 
 impl Board {
@@ -56,6 +67,7 @@ impl Board {
         Self {
             newest: ArcSwap::from_pointee(view),
             applied,
+            feed: Feed::default(),
         }
     }
 
