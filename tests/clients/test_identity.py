@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import requests
 from differential.areas import HASH, PASSWORD
+from logins import Key
 from test_fail_closed import rule, stricter
 from waiting import await_that
 
@@ -152,6 +153,31 @@ def test_token_role_assigns_one_entity_per_alias(admin, kind):
     assert admin.may_read(token, "a")
     admin.put("identity/entity/batch-delete", entity_ids=ids[2:])
     assert set(ids) & set(admin.ok("LIST", "identity/entity/id")["keys"]) == {ids[0]}
+
+
+def test_logins_update_external_groups_and_alias_metadata(admin):
+    key = Key()
+    admin.put("sys/auth/jwt", type="jwt")
+    accessor = admin.ok("GET", "sys/auth/jwt")["accessor"]
+    admin.put("auth/jwt/config", jwt_validation_pubkeys=key.pem)
+    claims = {"user_claim": "sub", "groups_claim": "groups", "claim_mappings": {"team": "team"}}
+    admin.put("auth/jwt/role/r", role_type="jwt", bound_subject="job", **claims)
+    path = "kv/{{identity.entity.aliases." + accessor + ".metadata.team}}"
+    group = admin.put("identity/group-alias", name="ops", mount_accessor=accessor)["canonical_id"]
+    admin.put("identity/group", member_group_ids=group, policies=admin.policy(rule(path, "read")))
+
+    def log_in(team, *groups):
+        return admin.put("auth/jwt/login", role="r", jwt=key.token(team=team, groups=groups))
+
+    first = log_in("red", "OPS", "unknown")
+    token, entity = first["client_token"], first["entity_id"]
+    other = {"mount_accessor": admin.accessor, "canonical_id": entity}
+    admin.put("identity/entity-alias", name="job", **other)
+    assert admin.log_in("job")[1] == entity and admin.may_read(token, "red")
+    log_in("blue", "ops")
+    assert admin.may_read(token, "blue") and not admin.may_read(token, "red")
+    log_in("blue")
+    assert not admin.may_read(token, "blue")
 
 
 @stricter
