@@ -26,7 +26,7 @@ ARGUMENTS = [
 ]
 
 
-def command(url: str, **parameters: Any) -> Any:
+def command(url: str, /, **parameters: Any) -> Any:
     response = requests.post(url, json=parameters, timeout=120)
     assert response.ok, response.text
     return response.json()["value"]
