@@ -122,6 +122,26 @@ def test_sighup_reopens_the_file(audited):
     assert node.read("kv/later", None) == 403 and len(records(node.trail, "kv/later")) == 2
 
 
+@pytest.mark.beyond_openbao("its stanzas apply to the whole cluster")
+def test_stanzas_in_json_shapes_apply_their_options(audited, tmp_path):
+    node, root, file = audited.await_active(), audited.root_token, tmp_path / "log"
+    options = {"file_path": str(file), "mode": "0750", "prefix": "@", "elide_list_responses": True}
+    shapes = [
+        {"file": {"Nested": {"options": options}}},
+        {"type": "file", "path": "flat", "options": {"file_path": "discard"}},
+    ]
+    configure(node, f"allow_audit_log_prefixing = true\naudit = {json.dumps(json.dumps(shapes))}\n")
+    node.process.send_signal(signal.SIGHUP)
+    await_that("both", lambda: {"Nested/", "flat/"} < set(node.read("sys/audit", root)))
+    keys = node.read("sys/policies/acl?list=true", root)["keys"]
+    line = file.read_text().splitlines()[-1]
+    assert line[0] == "@" and json.loads(line[1:])["response"]["data"]["keys"] == len(keys)
+    assert file.stat().st_mode & 0o777 == 0o640
+    node.config.write_text(node.config.read_text().split("allow_audit_log_prefixing")[0])
+    node.process.send_signal(signal.SIGHUP)
+    await_that("their removal", lambda: list(node.read("sys/audit", root)) == ["main/"])
+
+
 def test_bad_devices_are_refused(audited, tmp_path):
     node, root = audited.await_active(), audited.root_token
     for name, kind, options in [
