@@ -6,6 +6,7 @@ use zeroize::Zeroizing;
 
 use super::trail::Trail;
 use super::{Exchange, Target};
+use crate::logical::Access;
 use crate::physical::RaftRole;
 use crate::vault::policies::Operation;
 use crate::vault::storage::Session;
@@ -58,6 +59,16 @@ impl Exchange {
     }
 }
 
+/// The target at `path`, which always needs a token: the bootstrap route is
+/// unauthenticated, but its handler asks for authorization when it is forced.
+fn target_of(path: &str) -> Result<Target, VaultError> {
+    let mut target = Target::system(path).ok_or(VaultError::UnsupportedPath)?;
+    target
+        .matched
+        .take_if(|matched| !matches!(matched.route.access, Access::Token | Access::Sudo));
+    Ok(target)
+}
+
 impl Vault {
     /// Admits a request to an [`Endpoint`](crate::vault::Endpoint).
     pub(in crate::vault) async fn authorize_endpoint(
@@ -92,7 +103,6 @@ impl Vault {
             Operation::Read => Method::Read,
             _ => Method::Update,
         };
-        let target_of = |path| Target::system(path).ok_or(VaultError::UnsupportedPath);
         let mut progress = lock(&exchange.endpoint).take().unwrap_or_default();
         let admitted = async {
             let Progress {
