@@ -131,7 +131,7 @@ async fn path_is_described_in_the_shape_of_real_servers() {
     assert_eq!(
         statuses,
         [
-            "200", "204", "400", "403", "408", "413", "500", "503", "507"
+            "200", "204", "400", "403", "408", "413", "429", "500", "503", "507"
         ]
     );
     let health = &document["paths"]["/sys/health"];
@@ -235,8 +235,13 @@ async fn paths_that_need_sudo_are_openbaos() {
         sudo,
         [
             "/auth/token/accessors",
+            "/sys/audit",
+            "/sys/audit/{path}",
             "/sys/auth/{path}",
             "/sys/auth/{path}/tune",
+            "/sys/config/auditing/request-headers",
+            "/sys/config/auditing/request-headers/{header}",
+            "/sys/config/cors",
             "/sys/leases/lookup/{prefix}",
             "/sys/leases/revoke-force/{prefix}",
             "/sys/leases/revoke-prefix/{prefix}",
