@@ -5,3 +5,6 @@ use holdfast_formats::duration;
 pub mod discovery;
 
 pub mod depot;
+
+#[doc(hidden)]
+pub mod kms;

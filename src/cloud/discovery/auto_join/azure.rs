@@ -30,7 +30,7 @@ enum Wanted {
 }
 
 /// An application that signs in to Entra ID.
-struct Client {
+pub(crate) struct Client {
     tenant: String,
     id: String,
     proof: Proof,
@@ -76,24 +76,13 @@ pub(super) fn open(
         });
     }
     let or = |value: Option<String>, name: &str| value.or_else(|| environment.get(name));
-    let secret = or(secret, "ARM_CLIENT_SECRET").map(|secret| Proof::Secret(secret.into()));
-    let token_file = environment.get("AZURE_FEDERATED_TOKEN_FILE");
-    let client = match (
-        or(or(tenant, "ARM_TENANT_ID"), "AZURE_TENANT_ID"),
-        or(or(id, "ARM_CLIENT_ID"), "AZURE_CLIENT_ID"),
-        secret.or(token_file.map(Proof::TokenFile)),
-    ) {
-        (Some(tenant), Some(id), Some(proof)) => Some(Client {
-            tenant,
-            id,
-            proof,
-            authority: environment.first(
-                &["AZURE_AUTHORITY_HOST"],
-                "https://login.microsoftonline.com/",
-            ),
-        }),
-        _ => None,
-    };
+    let client = Client::new(
+        or(tenant, "ARM_TENANT_ID"),
+        or(id, "ARM_CLIENT_ID"),
+        or(secret, "ARM_CLIENT_SECRET"),
+        "https://login.microsoftonline.com/",
+        environment,
+    );
     let wanted = match (tag, scale_set) {
         ([Some(name), Some(value)], [None, None]) => Wanted::Tagged { name, value },
         ([None, None], [Some(group), Some(name)]) => Wanted::ScaleSet { group, name },
@@ -106,13 +95,13 @@ pub(super) fn open(
         }
     };
     let subscription = or(subscription, "ARM_SUBSCRIPTION_ID");
-    let identity = ["AZURE_POD_IDENTITY_AUTHORITY_HOST"];
+
     Ok(Box::new(Azure {
         subscription: required("azure", "subscription_id", subscription)?,
         wanted,
         client,
         manager: environment.first(&["AZURE_RESOURCE_MANAGER_URL"], MANAGER),
-        identity: environment.first(&identity, "http://169.254.169.254"),
+        identity: metadata_url(environment),
     }))
 }
 
@@ -170,20 +159,53 @@ impl Azure {
     async fn token(&self) -> Result<HeaderValue, FindError> {
         let answer = match &self.client {
             Some(client) => client.token(&self.manager).await?,
-            None => {
-                let service = Service::at("the Azure metadata service", &self.identity)?;
-                let query = form(&[("api-version", "2018-02-01"), ("resource", &self.manager)]);
-                let path = format!("/metadata/identity/oauth2/token?{query}");
-                let request = Request::get(path).header("metadata", "true");
-                service.json(request, Bytes::new()).await?
-            }
+            None => managed_identity(&self.identity, &self.manager, None).await?,
         };
         bearer(&answer)
     }
 }
 
+pub(crate) fn metadata_url(environment: &Environment) -> String {
+    environment.first(
+        &["AZURE_POD_IDENTITY_AUTHORITY_HOST"],
+        "http://169.254.169.254",
+    )
+}
+
+/// Requests a token for the machine's identity; `client_id` selects a user-assigned one.
+pub(crate) async fn managed_identity(
+    url: &str,
+    resource: &str,
+    client_id: Option<&str>,
+) -> Result<Value, FindError> {
+    let service = Service::at("the Azure metadata service", url)?;
+    let mut query = vec![("api-version", "2018-02-01"), ("resource", resource)];
+    query.extend(client_id.map(|id| ("client_id", id)));
+    let path = format!("/metadata/identity/oauth2/token?{}", form(&query));
+    let request = Request::get(path).header("metadata", "true");
+    service.json(request, Bytes::new()).await
+}
+
 impl Client {
-    async fn token(&self, manager: &str) -> Result<Value, FindError> {
+    /// Returns `None` unless the arguments and the environment name a complete credential.
+    pub(crate) fn new(
+        tenant: Option<String>,
+        id: Option<String>,
+        secret: Option<String>,
+        authority: &str,
+        environment: &Environment,
+    ) -> Option<Self> {
+        let secret = secret.map(|secret| Proof::Secret(secret.into()));
+        let token_file = environment.get("AZURE_FEDERATED_TOKEN_FILE");
+        Some(Self {
+            tenant: tenant.or_else(|| environment.get("AZURE_TENANT_ID"))?,
+            id: id.or_else(|| environment.get("AZURE_CLIENT_ID"))?,
+            proof: secret.or(token_file.map(Proof::TokenFile))?,
+            authority: environment.first(&["AZURE_AUTHORITY_HOST"], authority),
+        })
+    }
+
+    pub(crate) async fn token(&self, manager: &str) -> Result<Value, FindError> {
         let scope = format!("{}/.default", manager.trim_end_matches('/'));
         let mut fields = vec![
             ("grant_type", "client_credentials"),

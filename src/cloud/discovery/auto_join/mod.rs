@@ -8,15 +8,15 @@
 //! credentials of this machine go only where its own configuration or the
 //! provider's own names say, whoever asks (see [`AskedBy`]).
 
-mod aws;
-mod azure;
+pub(crate) mod aws;
+pub(crate) mod azure;
 mod dns;
 mod environment;
 mod error;
-mod gce;
+pub(crate) mod gce;
 mod k8s;
 mod mdns;
-mod service;
+pub(crate) mod service;
 mod syntax;
 
 use std::fmt;

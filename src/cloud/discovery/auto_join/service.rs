@@ -18,7 +18,7 @@ use super::FindError;
 const BODY_BYTES_MAX: usize = 8 << 20;
 
 /// One API.
-pub(super) struct Service {
+pub(crate) struct Service {
     what: &'static str,
     target: JoinTarget,
     /// Before each path; without a slash at its end.
@@ -61,6 +61,11 @@ impl Service {
     pub fn trusting(mut self, ca_pem: String) -> Self {
         self.target.ca_pem = Some(ca_pem);
         self
+    }
+
+    /// Uses the TLS settings of `target`.
+    pub fn with_target(self, target: JoinTarget) -> Self {
+        Self { target, ..self }
     }
 
     /// The URL of the API's root path.
@@ -155,15 +160,21 @@ impl Service {
 /// Longer than any token.
 const LINE_BYTES_MAX: usize = 16 << 10;
 
-/// The short word for what went wrong: of Kubernetes, Google, Azure, OAuth.
+/// The short word for what went wrong: of Kubernetes, Google, Azure, OAuth, AWS.
 fn code_of(answer: &Value) -> Option<&str> {
     let error = &answer["error"];
-    let words = [&answer["reason"], &error["status"], &error["code"], error];
+    let words = [
+        &answer["reason"],
+        &error["status"],
+        &error["code"],
+        error,
+        &answer["__type"],
+    ];
     words.into_iter().find_map(Value::as_str)
 }
 
 /// The `access_token` of an answer as OAuth 2 has it.
-pub(super) fn bearer(answer: &Value) -> Result<HeaderValue, FindError> {
+pub(crate) fn bearer(answer: &Value) -> Result<HeaderValue, FindError> {
     let token = answer["access_token"].as_str();
     let bearer = token.map(|token| Zeroizing::new(format!("Bearer {token}")));
     let bearer = bearer.and_then(|bearer| HeaderValue::from_str(&bearer).ok());
@@ -173,7 +184,7 @@ pub(super) fn bearer(answer: &Value) -> Result<HeaderValue, FindError> {
 }
 
 /// Pairs as a query or a form has them.
-pub(super) fn form(pairs: &[(&str, &str)]) -> String {
+pub(crate) fn form(pairs: &[(&str, &str)]) -> String {
     let pairs = pairs
         .iter()
         .map(|(key, value)| format!("{}={}", encoded(key), encoded(value)));
@@ -182,7 +193,7 @@ pub(super) fn form(pairs: &[(&str, &str)]) -> String {
 
 /// A text as part of a path or a query: everything but letters, digits and
 /// `-._~` by its bytes.
-pub(super) fn encoded(text: &str) -> String {
+pub(crate) fn encoded(text: &str) -> String {
     const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
         .remove(b'-')
         .remove(b'.')

@@ -17,19 +17,24 @@ use super::{AskedBy, AutoJoinError, Environment, FindError, Host, Provider, requ
 use crate::discovery::{Transport, aws};
 
 struct Aws {
-    region: Option<String>,
+    account: Account,
     tag_key: String,
     tag_value: String,
     addresses: AddressKind,
     endpoint: Option<String>,
-    given: Option<AccessKeys>,
-    environment: Environment,
 }
 
-struct AccessKeys {
-    access_key_id: String,
-    secret_access_key: Zeroizing<String>,
-    session_token: Option<Zeroizing<String>>,
+/// The configured region and keys; the environment supplies what is absent.
+pub(crate) struct Account {
+    pub region: Option<String>,
+    pub given: Option<AccessKeys>,
+    pub environment: Environment,
+}
+
+pub(crate) struct AccessKeys {
+    pub access_key_id: String,
+    pub secret_access_key: Zeroizing<String>,
+    pub session_token: Option<Zeroizing<String>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,18 +105,20 @@ pub(super) fn open(
     let configured = ["AWS_ENDPOINT_URL_EC2", "AWS_ENDPOINT_URL"];
     let configured = || configured.iter().find_map(|name| environment.get(name));
     Ok(Box::new(Aws {
-        region,
+        account: Account {
+            region,
+            given,
+            environment: environment.clone(),
+        },
         tag_key: required("aws", "tag_key", tag_key)?,
         tag_value: required("aws", "tag_value", tag_value)?,
         addresses,
         endpoint: endpoint.or_else(configured),
-        given,
-        environment: environment.clone(),
     }))
 }
 
 /// It becomes part of a host's name.
-fn is_region(text: &str) -> bool {
+pub(crate) fn is_region(text: &str) -> bool {
     let fine = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     (1..=32).contains(&text.len()) && text.chars().all(fine)
 }
@@ -128,8 +135,8 @@ impl Provider for Aws {
     }
 }
 
-impl Aws {
-    async fn region(&self) -> Result<String, FindError> {
+impl Account {
+    pub async fn region(&self) -> Result<String, FindError> {
         let environment = &self.environment;
         let configured = (self.region.clone())
             .or_else(|| environment.get("AWS_REGION"))
@@ -153,7 +160,7 @@ impl Aws {
             .ok_or_else(|| metadata.unexpected())
     }
 
-    async fn keys(&self, region: &str) -> Result<Arc<AwsCredential>, FindError> {
+    pub async fn keys(&self, region: &str) -> Result<Arc<AwsCredential>, FindError> {
         // The join loop retries.
         let mut builder = AmazonS3Builder::new().with_retry(RetryConfig {
             max_retries: 0,
@@ -179,10 +186,12 @@ impl Aws {
             FindError::Unprepared(format!("failed to get AWS credentials: {reason}"))
         })
     }
+}
 
+impl Aws {
     async fn instances(&self) -> Result<Vec<Host>, FindError> {
-        let region = self.region().await?;
-        let keys = self.keys(&region).await?;
+        let region = self.account.region().await?;
+        let keys = self.account.keys(&region).await?;
         let api = match &self.endpoint {
             Some(endpoint) => Service::at(NAME, endpoint)?,
             None => Service::at(NAME, &aws::endpoint("ec2", &region))?,

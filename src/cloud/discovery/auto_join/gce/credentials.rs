@@ -23,19 +23,19 @@ use super::super::{Environment, FindError};
 use crate::discovery::target::read_bounded;
 
 /// Who asks.
-pub(super) enum Credentials {
+pub(crate) enum Credentials {
     /// A service account, with its key in this file.
     File(PathBuf),
     OfTheInstance,
 }
 
 /// The metadata service of an instance.
-pub(super) struct Metadata {
+pub(crate) struct Metadata {
     url: String,
 }
 
 /// Reading is all that is asked for.
-const SCOPE: &str = "https://www.googleapis.com/auth/compute.readonly";
+pub(super) const SCOPE: &str = "https://www.googleapis.com/auth/compute.readonly";
 
 impl Credentials {
     pub fn new(file: Option<String>, environment: &Environment) -> Self {
@@ -44,9 +44,9 @@ impl Credentials {
     }
 
     /// A token as the `Authorization` header has it.
-    pub async fn token(&self, metadata: &Metadata) -> Result<HeaderValue, FindError> {
+    pub async fn token(&self, metadata: &Metadata, scope: &str) -> Result<HeaderValue, FindError> {
         let answer = match self {
-            Self::File(path) => of_file(path).await?,
+            Self::File(path) => of_file(path, scope).await?,
             Self::OfTheInstance => {
                 let service = metadata.service()?;
                 let path = "/computeMetadata/v1/instance/service-accounts/default/token";
@@ -88,7 +88,7 @@ struct Account {
 }
 
 /// A token for a signed statement of who asks (RFC 7523).
-async fn of_file(path: &Path) -> Result<Value, FindError> {
+async fn of_file(path: &Path, scope: &str) -> Result<Value, FindError> {
     let unusable = |reason: &str| FindError::Unprepared(format!("{}: {reason}", path.display()));
     let text = read_bounded(path).map(Zeroizing::new);
     let text = text.map_err(|error| unusable(&error.to_string()))?;
@@ -97,7 +97,7 @@ async fn of_file(path: &Path) -> Result<Value, FindError> {
         serde_json::from_str(&text).map_err(|_| unusable("not a JSON service account key"))?;
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     let now = now.unwrap_or_default().as_secs();
-    let assertion = account.assertion(now);
+    let assertion = account.assertion(now, scope);
     let assertion = assertion.ok_or_else(|| unusable("invalid private_key"))?;
     let (service, path) = Service::of("the Google Cloud token endpoint", &account.token_uri)?;
     let grant = "urn:ietf:params:oauth:grant-type:jwt-bearer";
@@ -108,10 +108,10 @@ async fn of_file(path: &Path) -> Result<Value, FindError> {
 
 impl Account {
     /// Signed by its key: it asks for a token now.
-    fn assertion(&self, now: u64) -> Option<String> {
+    fn assertion(&self, now: u64, scope: &str) -> Option<String> {
         let header = json!({"alg": "RS256", "typ": "JWT"});
         let claims = json!({
-            "iss": self.client_email, "scope": SCOPE, "aud": self.token_uri,
+            "iss": self.client_email, "scope": scope, "aud": self.token_uri,
             "iat": now, "exp": now + 600,
         });
         let part = |part: &Value| URL_SAFE_NO_PAD.encode(part.to_string());

@@ -1,6 +1,6 @@
 //! `provider=gce`: instances of a Google Cloud project with a network tag.
 
-mod credentials;
+pub(crate) mod credentials;
 
 use std::collections::BTreeSet;
 
@@ -64,7 +64,10 @@ impl Provider for Gce {
 
 impl Gce {
     async fn instances(&self) -> Result<Vec<Host>, FindError> {
-        let token = self.credentials.token(&self.metadata).await?;
+        let token = self
+            .credentials
+            .token(&self.metadata, credentials::SCOPE)
+            .await?;
         let project = match &self.project {
             Some(project) => project.clone(),
             None => self.metadata.project().await?,

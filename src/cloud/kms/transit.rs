@@ -1,0 +1,114 @@
+//! The transit secrets engine of another Vault-compatible server.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use http::{HeaderMap, HeaderValue, Request};
+use serde_json::{Value, json};
+use zeroize::Zeroizing;
+
+use super::{Encrypted, Error, KeyService, Parameters, UNEXPECTED, decode, send, text};
+use crate::discovery::auto_join::service::{Service, encoded};
+use crate::discovery::{FindError, JoinStanza, JoinTarget, TargetError};
+
+struct Transit {
+    server: JoinStanza,
+    headers: HeaderMap,
+    mount: String,
+    key: String,
+    key_id_prefix: String,
+    renews: bool,
+}
+
+/// Validates the parameters without contacting the server.
+pub fn open(parameters: &Parameters) -> Result<Box<dyn KeyService>, Error> {
+    let optional = |name| parameters.optional(name).unwrap_or_default();
+    let mut headers = HeaderMap::new();
+    for (name, header) in [
+        ("token", "x-vault-token"),
+        ("namespace", "x-vault-namespace"),
+    ] {
+        if let Some(value) = parameters.optional(name) {
+            let mut value = HeaderValue::try_from(value).map_err(|_| format!("invalid {name}"))?;
+            value.set_sensitive(true);
+            headers.insert(header, value);
+        }
+    }
+    let mount = parameters.required("mount_path")?;
+    let mount: Vec<_> = mount.trim_matches('/').split('/').map(encoded).collect();
+    let transit = Transit {
+        server: JoinStanza {
+            leader_api_addr: parameters.required("address")?,
+            leader_tls_servername: optional("tls_server_name"),
+            leader_ca_cert_file: optional("tls_ca_cert"),
+            leader_client_cert_file: optional("tls_client_cert"),
+            leader_client_key_file: optional("tls_client_key"),
+            ..JoinStanza::default()
+        },
+        renews: headers.contains_key("x-vault-token") && optional("disable_renewal") != "true",
+        headers,
+        mount: mount.join("/"),
+        key: encoded(&parameters.required("key_name")?),
+        key_id_prefix: optional("key_id_prefix"),
+    };
+    transit.api()?;
+    Ok(Box::new(transit))
+}
+
+impl Transit {
+    /// Reads the certificate files each time, so that renewed ones take effect.
+    fn api(&self) -> Result<Service, FindError> {
+        let api = Service::at("the transit server", &self.server.leader_api_addr)?;
+        let target = JoinTarget::new(&self.server).map_err(|error| match error {
+            TargetError::File { path, source, .. } => format!("read {}: {source}", path.display()),
+            _ => "tls_client_cert and tls_client_key must be set together".to_owned(),
+        });
+        Ok(api.with_target(target.map_err(FindError::Unprepared)?))
+    }
+
+    async fn put(&self, path: &str, body: Value) -> Result<Value, FindError> {
+        let mut request = Request::put(format!("/v1/{path}")).header("x-vault-request", "true");
+        for (name, value) in &self.headers {
+            request = request.header(name, value);
+        }
+        send(&self.api()?, request, body).await
+    }
+}
+
+#[async_trait]
+impl KeyService for Transit {
+    async fn encrypt(&self, plaintext: &[u8]) -> Result<Encrypted, Error> {
+        let path = format!("{}/encrypt/{}", self.mount, self.key);
+        let body = json!({"plaintext": STANDARD.encode(plaintext)});
+        let response = self.put(&path, body).await?;
+        let ciphertext = text(&response["data"]["ciphertext"])?;
+        let version = ciphertext.split(':').nth(1).ok_or(UNEXPECTED)?;
+        Ok(Encrypted {
+            ciphertext: ciphertext.into(),
+            key_id: format!("{}{version}", self.key_id_prefix),
+        })
+    }
+
+    async fn decrypt(&self, encrypted: &Encrypted) -> Result<Zeroizing<Vec<u8>>, Error> {
+        let path = format!("{}/decrypt/{}", self.mount, self.key);
+        let body = json!({"ciphertext": String::from_utf8_lossy(&encrypted.ciphertext)});
+        let response = self.put(&path, body).await?;
+        decode(&STANDARD, &response["data"]["plaintext"]).map(Zeroizing::new)
+    }
+
+    async fn renew(&self) -> Result<Option<Duration>, Error> {
+        if !self.renews {
+            return Ok(None);
+        }
+        let seconds = match self.put("auth/token/renew-self", json!({})).await {
+            // The token is not renewable.
+            Err(FindError::Refused { status: 400, .. }) => None,
+            response => response?["auth"]["lease_duration"].as_u64(),
+        };
+        Ok(seconds
+            .filter(|&seconds| seconds != 0)
+            .map(Duration::from_secs))
+    }
+}
