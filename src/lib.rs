@@ -10,6 +10,7 @@ pub use holdfast_storage::{snapshot, store, sync, wal};
 
 pub use holdfast_cluster::{membership, node, peer, physical, shared};
 
+use holdfast_cloud::kms;
 pub use holdfast_cloud::{depot, discovery};
 
 pub mod seal;

@@ -73,7 +73,7 @@ impl EntryKey {
     }
 
     /// Appends `nonce ‖ ciphertext ‖ tag`.
-    pub(super) fn seal_into(&self, target: &mut Vec<u8>, aad: &[u8], plaintext: &[u8]) {
+    pub(crate) fn seal_into(&self, target: &mut Vec<u8>, aad: &[u8], plaintext: &[u8]) {
         let nonce = *random_bytes::<NONCE_LEN>();
         target.extend_from_slice(&nonce);
         let start = target.len();
@@ -90,7 +90,7 @@ impl EntryKey {
     }
 
     /// Opens `nonce ‖ ciphertext ‖ tag`.
-    pub(super) fn open_slice(
+    pub(crate) fn open_slice(
         &self,
         aad: &[u8],
         sealed: &[u8],

@@ -10,6 +10,7 @@ use std::fmt;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use prost::Message;
+use subtle::ConstantTimeEq as _;
 use zeroize::Zeroizing;
 
 use super::envelope::EntryKey;
@@ -72,9 +73,7 @@ impl UnsealKey {
     /// The stored form of the root key: a JSON list of one, sealed.
     #[must_use]
     pub fn seal_root_key(&self, root_key: &RootKey) -> Vec<u8> {
-        let text = Zeroizing::new(BASE64.encode(root_key.as_bytes()));
-        let json = Zeroizing::new(format!("[\"{}\"]", *text));
-        self.seal(json.as_bytes())
+        self.seal(encode_root_key(root_key).as_bytes())
     }
 
     /// Opens what [`Self::seal_root_key`] made.
@@ -82,26 +81,41 @@ impl UnsealKey {
     /// # Errors
     /// As [`Self::open`]; `Malformed` when it is not exactly one key.
     pub fn open_root_key(&self, stored: &[u8]) -> Result<RootKey, BarrierError> {
-        let malformed = |reason| BarrierError::Malformed {
-            what: "stored keys",
-            reason,
-        };
-        let json = self.open(stored)?;
-        let keys: Vec<&str> =
-            serde_json::from_slice(&json).map_err(|_| malformed("not a list of keys"))?;
-        let [text] = keys[..] else {
-            return Err(malformed("not exactly one key"));
-        };
-        let bytes = BASE64
-            .decode(text)
-            .map(Zeroizing::new)
-            .map_err(|_| malformed("not base64"))?;
-        RootKey::from_slice(&bytes)
+        decode_root_key(&self.open(stored)?)
+    }
+
+    /// Compares in constant time.
+    pub(crate) fn matches(&self, other: &[u8]) -> bool {
+        self.as_bytes().ct_eq(other).into()
     }
 
     fn entry_key(&self) -> EntryKey {
         EntryKey::new(self.as_bytes()).expect("an unseal key is 32 bytes long")
     }
+}
+
+/// The plaintext that every seal encrypts: a JSON list of one key.
+pub(crate) fn encode_root_key(root_key: &RootKey) -> Zeroizing<String> {
+    let text = Zeroizing::new(BASE64.encode(root_key.as_bytes()));
+    Zeroizing::new(format!("[\"{}\"]", *text))
+}
+
+pub(crate) fn decode_root_key(json: &[u8]) -> Result<RootKey, BarrierError> {
+    let malformed = |reason| BarrierError::Malformed {
+        what: "stored keys",
+        reason,
+    };
+
+    let keys: Vec<&str> =
+        serde_json::from_slice(json).map_err(|_| malformed("not a list of keys"))?;
+    let [text] = keys[..] else {
+        return Err(malformed("not exactly one key"));
+    };
+    let bytes = BASE64
+        .decode(text)
+        .map(Zeroizing::new)
+        .map_err(|_| malformed("not base64"))?;
+    RootKey::from_slice(&bytes)
 }
 
 impl fmt::Debug for UnsealKey {

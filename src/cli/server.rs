@@ -163,6 +163,7 @@ impl Server {
         let scratch = Arc::new(scratch(&config, &opened));
         let vault = open_vault(&config, Arc::clone(&opened.backend), Arc::clone(&scratch));
         vault.configure(extras.settings);
+        vault.start_auto_unseal(extras.seals);
         // Before anybody can ask for a new cluster.
         let targets: anyhow::Result<Vec<_>> =
             config.storage.retry_join.iter().map(join_target).collect();

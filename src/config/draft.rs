@@ -76,12 +76,6 @@ impl Draft {
         let format = top.parsed("log_format", LOG_FORMAT_EXPECTED, log_format)?;
         replace(&mut self.log_format, format);
         self.read_clustering(&mut top)?;
-        for block in top.labelled_blocks("seal")? {
-            if block.label != "shamir" {
-                let expected = "\"shamir\": auto-unseal is not supported";
-                return Err(top.error(block.line, &format!("seal {}", block.label), expected));
-            }
-        }
         for key in top.ignored(IGNORED) {
             self.warnings.push(format!("{key} has no effect"));
         }
@@ -455,8 +449,8 @@ const AUTOPILOT_DISABLE: &str = "RAFT_AUTOPILOT_DISABLE";
 
 /// Starting without these would leave the server less protected than configured.
 const REFUSED: [(&str, &str); 4] = [
-    ("hsm", "auto-unseal is not supported"),
-    ("kms", "auto-unseal is not supported"),
+    ("hsm", "use a seal stanza"),
+    ("kms", "use a seal stanza"),
     ("entropy", "entropy augmentation is not supported"),
     ("initialize", "self-initialization is not supported"),
 ];

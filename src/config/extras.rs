@@ -6,12 +6,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::draft::{Environment, replace};
+use super::seal::{self, SealStanza};
 use super::section::Section;
 use super::{ConfigError, ListenerConfig, duration};
 use crate::http::tls::TlsOptions;
 use crate::http::{ListenerOptions, SocketFile, boolean_word};
 use crate::physical::bounds::SizeLimits;
-use crate::vault::{Settings, UserLockout};
+use crate::vault::{Seals, Settings, UserLockout};
 
 /// The rest of a server's configuration.
 #[derive(Debug, Default)]
@@ -22,6 +23,8 @@ pub(crate) struct Extras {
     pub(crate) size_limits: SizeLimits,
     pub(crate) log_file: LogFileConfig,
     pub(crate) disable_core_dumps: bool,
+    pub(crate) seals: Seals,
+    seal_stanzas: Vec<SealStanza>,
     request_time_max: Option<Duration>,
 }
 
@@ -86,6 +89,7 @@ impl Extras {
         if let Some(disabled) = top.boolean("disable_core_dumps")? {
             self.disable_core_dumps = disabled;
         }
+        self.seal_stanzas.extend(seal::read(top)?);
         let log = &mut self.log_file;
         if let Some(path) = top.nonempty("log_file")? {
             log.path = path.into();
@@ -130,12 +134,7 @@ impl Extras {
 
     /// Applies the environment and checks settings against each other.
     pub(super) fn resolve(&mut self, environment: &Environment<'_>) -> Result<(), ConfigError> {
-        let shamir = |name: &str| (name == "shamir").then_some(());
-        environment.parsed(
-            "SEAL_TYPE",
-            "\"shamir\": auto-unseal is not supported",
-            shamir,
-        )?;
+        self.seals = seal::resolve(std::mem::take(&mut self.seal_stanzas), environment)?;
         let disabled = environment.parsed("DISABLE_USER_LOCKOUT", "true or false", boolean_word)?;
         self.settings.disable_user_lockout = disabled.unwrap_or(false);
         audit::check(&self.settings.audit)?;

@@ -12,6 +12,7 @@ mod files;
 mod listener;
 mod listener_options;
 mod migration;
+mod seal;
 mod section;
 mod shared;
 mod sockaddr;

@@ -194,8 +194,8 @@ fn load_errors_name_file_line_key_and_expectation() {
             "a.hcl:1: \"listener\" in listener \"tcp\": expected tls_cert_file and tls_key_file, or tls_disable = true",
         ),
         (
-            "seal \"awskms\" {}",
-            "a.hcl:1: \"seal awskms\": expected \"shamir\": auto-unseal is not supported",
+            "seal \"pkcs11\" {}",
+            "a.hcl:1: \"seal pkcs11\": expected shamir, static, transit, awskms, gcpckms or azurekeyvault",
         ),
         (
             "default_lease_ttl = \"10x\"",

@@ -35,22 +35,36 @@ async fn init(router: &Router, call: &BufferedCall) -> Reply {
         Ok(map) => Fields::new("InitRequest", map),
         Err(refusal) => return *refusal,
     };
-    let request = match parse(&fields) {
+    let is_auto = router.vault.auto_seal_status().await.recovery_seal;
+    let request = match parse(&fields, is_auto) {
         Ok(request) => request,
         Err(error) => return errors::malformed(&error),
     };
     let vault = Arc::clone(&router.vault);
     match to_its_end(async move { vault.init(request).await }).await {
-        Ok(response) => bare(StatusCode::OK, &InitBody::from(&response)),
+        Ok(response) => bare(StatusCode::OK, &InitBody::new(&response, is_auto)),
         Err(error) => errors::reply(&error, Spelling::Bare),
     }
 }
 
-fn parse(fields: &Fields) -> Result<InitRequest, JsonError> {
-    // A negative count is as bad as none.
-    let count = |name| Ok(u64::try_from(fields.integer(name)?).unwrap_or(0));
+fn parse(fields: &Fields, is_auto: bool) -> Result<InitRequest, JsonError> {
+    // A negative count becomes one that is out of range; zero recovery shares are valid.
+    let invalid = if is_auto { u64::MAX } else { 0 };
+    let count = |name| Ok(u64::try_from(fields.integer(name)?).unwrap_or(invalid));
+    let (shares, threshold, others): (_, _, &[&str]) = match is_auto {
+        true => (
+            "recovery_shares",
+            "recovery_threshold",
+            &["secret_shares", "secret_threshold"],
+        ),
+        false => (
+            "secret_shares",
+            "secret_threshold",
+            &["stored_shares", "recovery_shares", "recovery_threshold"],
+        ),
+    };
     let mut unsupported = Vec::new();
-    for name in ["stored_shares", "recovery_shares", "recovery_threshold"] {
+    for &name in others {
         if fields.integer(name)? != 0 {
             unsupported.push(name.to_owned());
         }
@@ -64,8 +78,8 @@ fn parse(fields: &Fields) -> Result<InitRequest, JsonError> {
         unsupported.push("root_token_pgp_key".to_owned());
     }
     Ok(InitRequest {
-        secret_shares: count("secret_shares")?,
-        secret_threshold: count("secret_threshold")?,
+        secret_shares: count(shares)?,
+        secret_threshold: count(threshold)?,
         unsupported,
     })
 }
@@ -74,18 +88,25 @@ fn parse(fields: &Fields) -> Result<InitRequest, JsonError> {
 struct InitBody {
     keys: Vec<String>,
     keys_base64: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    recovery_keys: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    recovery_keys_base64: Vec<String>,
     root_token: String,
 }
 
-impl From<&InitResponse> for InitBody {
-    fn from(response: &InitResponse) -> Self {
-        let texts = |encode: &dyn Fn(&[u8]) -> String| {
-            let shares = response.shares.iter();
-            shares.map(|share| encode(share)).collect()
-        };
+impl InitBody {
+    fn new(response: &InitResponse, is_auto: bool) -> Self {
+        let (unseal, recovery) =
+            response
+                .shares
+                .split_at(if is_auto { 0 } else { response.shares.len() });
+        let base64 = |share| STANDARD.encode(share);
         Self {
-            keys: texts(&|share| hex::encode(share)),
-            keys_base64: texts(&|share| STANDARD.encode(share)),
+            keys: unseal.iter().map(hex::encode).collect(),
+            keys_base64: unseal.iter().map(base64).collect(),
+            recovery_keys: recovery.iter().map(hex::encode).collect(),
+            recovery_keys_base64: recovery.iter().map(base64).collect(),
             root_token: response.root_token.to_string(),
         }
     }

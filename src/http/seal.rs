@@ -17,7 +17,7 @@ pub(super) async fn status(router: &Router, call: Call) -> Reply {
     if call.method != Method::GET {
         return wrong_method();
     }
-    status_reply(router.vault.seal_status().await, &router.identity)
+    status_reply(router.vault.seal_status().await, router).await
 }
 
 pub(super) async fn unseal(router: &Router, call: Call, arrival: &Arrival) -> Reply {
@@ -49,7 +49,7 @@ pub(super) async fn unseal(router: &Router, call: Call, arrival: &Arrival) -> Re
     }
     let vault = Arc::clone(&router.vault);
     match to_its_end(async move { vault.unseal(request).await }).await {
-        Ok(status) => status_reply(status, &router.identity),
+        Ok(status) => status_reply(status, router).await,
         Err(error) => errors::reply(&error, Spelling::Bare),
     }
 }
@@ -94,8 +94,16 @@ pub(super) async fn step_down(router: &Router, call: Call, arrival: &Arrival) ->
         .await
 }
 
-fn status_reply(status: SealStatus, identity: &Identity) -> Reply {
-    bare(StatusCode::OK, &body(status, identity))
+async fn status_reply(status: SealStatus, router: &Router) -> Reply {
+    let auto = router.vault.auto_seal_status().await;
+    let body = SealBody {
+        recovery_seal: auto.recovery_seal,
+        recovery_seal_type: auto.recovery_seal.then_some("shamir"),
+        migration: auto.migration,
+        warnings: Vec::from_iter(auto.warning),
+        ..body(status, &router.identity)
+    };
+    bare(StatusCode::OK, &body)
 }
 
 /// As `sys/seal-status` and `sys/unseal` answer.
@@ -109,6 +117,8 @@ pub(super) fn body(status: SealStatus, identity: &Identity) -> SealBody {
         progress: status.progress,
         nonce: status.nonce,
         recovery_seal: false,
+        recovery_seal_type: None,
+        warnings: Vec::new(),
         version: identity.version.clone(),
         build_date: identity.build_date.clone(),
         commit_date: identity.build_date.clone(),
@@ -132,6 +142,10 @@ pub(super) struct SealBody {
     progress: u8,
     nonce: String,
     recovery_seal: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    recovery_seal_type: Option<&'static str>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
     version: String,
     build_date: String,
     commit_date: String,

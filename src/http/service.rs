@@ -11,8 +11,8 @@ use zeroize::Zeroizing;
 use crate::physical::BoxFuture;
 use crate::physical::measure::Metric;
 use crate::vault::{
-    Health, InitRequest, InitResponse, JoinBody, LeaderStatus, Request, Response, SealStatus,
-    UnsealRequest, Vault, VaultError, client_address, with_client_address,
+    AutoSealStatus, Health, InitRequest, InitResponse, JoinBody, LeaderStatus, Request, Response,
+    SealStatus, UnsealRequest, Vault, VaultError, client_address, with_client_address,
 };
 
 /// A client's token.
@@ -48,6 +48,10 @@ pub trait VaultService: Send + Sync + 'static {
     }
     /// `sys/seal-status`.
     fn seal_status(&self) -> BoxFuture<'_, SealStatus>;
+    /// The auto-unseal fields of `sys/seal-status`. The default describes a Shamir seal.
+    fn auto_seal_status(&self) -> BoxFuture<'_, AutoSealStatus> {
+        Box::pin(async { AutoSealStatus::default() })
+    }
     /// `sys/health`.
     fn health(&self) -> BoxFuture<'_, Health>;
     /// `sys/leader`.
@@ -120,6 +124,10 @@ impl VaultService for Arc<Vault> {
 
     fn seal_status(&self) -> BoxFuture<'_, SealStatus> {
         Box::pin(Vault::seal_status(self))
+    }
+
+    fn auto_seal_status(&self) -> BoxFuture<'_, AutoSealStatus> {
+        Box::pin(Vault::auto_seal_status(self))
     }
 
     fn health(&self) -> BoxFuture<'_, Health> {

@@ -11,7 +11,7 @@ use crate::physical::Lag;
 /// `GET sys/seal-status` and the reply of `sys/unseal`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SealStatus {
-    /// Seal type, `shamir`.
+    /// The configured seal type.
     pub kind: String,
     /// A cluster exists (or the join challenge is held).
     pub initialized: bool,
@@ -100,7 +100,7 @@ pub struct UnsealRequest {
     pub key: Option<Zeroizing<String>>,
     /// Forget the shares given so far.
     pub reset: bool,
-    /// Seal migration; refused.
+    /// Authorize a pending seal migration.
     pub migrate: bool,
 }
 

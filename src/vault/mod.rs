@@ -18,6 +18,7 @@
 //! held. What it must never do: trust the clock for order, or log a secret.
 
 mod api;
+mod auto_seal;
 mod backup;
 mod client;
 mod cluster;
@@ -63,6 +64,8 @@ use tokens::UseLocks;
 
 pub use crate::logical::{Method, Request, Response, Shape, VaultError};
 pub use api::*;
+pub use auto_seal::AutoSealStatus;
+pub(crate) use auto_seal::{Seals, Wrapper};
 pub use backup::scratch::{Scratch, ScratchError};
 pub use backup::snapshots::{AcceptedSnapshot, PreparedSnapshot, SnapshotSource};
 pub(crate) use client::{client_address, with_client_address};
@@ -124,6 +127,9 @@ pub struct Vault {
     // Held by the one `init` under way, before it takes the lock above.
     init_turn: tokio::sync::Mutex<()>,
     seal_state: Mutex<SealState>,
+    auto_seal: Mutex<auto_seal::AutoSealState>,
+    // Taken before `lifecycle`.
+    auto_seal_turn: tokio::sync::Mutex<()>,
     unsealed: ArcSwapOption<Unsealed>,
     active_state: Mutex<ActiveState>,
     challenge_key: ChallengeKey,
@@ -174,6 +180,8 @@ impl Vault {
             lifecycle: tokio::sync::Mutex::default(),
             init_turn: tokio::sync::Mutex::default(),
             seal_state: Mutex::default(),
+            auto_seal: Mutex::default(),
+            auto_seal_turn: tokio::sync::Mutex::default(),
             unsealed: ArcSwapOption::empty(),
             active_state: Mutex::new(active_state),
             challenge_key: ChallengeKey::new(*barrier::random_bytes()),

@@ -42,6 +42,7 @@ const TABLE: &[(&str, &[&str])] = &[
     ("barrier", &["types", "codec"]),
     // One TLS for every server that is asked.
     ("depot", &["discovery"]),
+    ("kms", &["discovery"]),
     // The policy's settings and pictures are part of what storage is asked.
     ("physical", &["types", "node", "membership"]),
     ("shared", &["types", "physical", "membership"]),
@@ -63,6 +64,7 @@ const TABLE: &[(&str, &[&str])] = &[
             "discovery",
             // Nor is how a folder or a cloud keeps a snapshot.
             "depot",
+            "kms",
         ],
     ),
     // `physical` is how the vault's errors and futures name the node below.

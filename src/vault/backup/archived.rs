@@ -10,12 +10,13 @@ use std::io::{self, Seek};
 use std::sync::Arc;
 
 use crate::barrier::{
-    KEYRING_PATH, ROOT_KEY_PATH, STORED_ROOT_KEY_PATH, UNSEAL_KEY_PATH, UPGRADES, UnsealKey,
+    KEYRING_PATH, ROOT_KEY_PATH, STORED_ROOT_KEY_PATH, UNSEAL_KEY_PATH, UPGRADES,
 };
 use crate::physical::{BoxFuture, KEY_BYTES_MAX, PhysicalError, Reader, RestoreEntries};
 use crate::snapshot::archive::{ArchiveError, ArchiveReader};
 use crate::types::{Pair, StoredValue};
 use crate::vault::VaultError;
+use crate::vault::auto_seal::{ArchiveSeal, RECOVERY_CONFIG, RECOVERY_KEY, RECOVERY_KEY_COPY};
 use crate::vault::backup::restore_status::Progress;
 use crate::vault::backup::unsupported::is_read_by_report;
 use crate::vault::storage::{CLUSTER_INFO, PEER_KEYRING, SEAL_CONFIG, SUCCESSION};
@@ -29,7 +30,10 @@ const REQUIRED: [&str; 4] = [
 ];
 
 /// What a node reads to open a state, beside the keys after older ones.
-const OPENING: [&str; 6] = [
+const OPENING: [&str; 9] = [
+    RECOVERY_CONFIG,
+    RECOVERY_KEY,
+    RECOVERY_KEY_COPY,
     KEYRING_PATH,
     STORED_ROOT_KEY_PATH,
     ROOT_KEY_PATH,
@@ -67,7 +71,7 @@ impl Archived {
     /// is no archive.
     pub(in crate::vault) fn verify(
         file: File,
-        sealed_with: Option<&UnsealKey>,
+        sealed_with: Option<&ArchiveSeal>,
         progress: &Arc<Progress>,
     ) -> Result<Self, VaultError> {
         let mut input = &file;
@@ -167,7 +171,7 @@ pub(in crate::vault) enum PeerKeyringAfter {
 }
 
 /// The few entries of an archive that open the others.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(in crate::vault) struct OpeningEntries(BTreeMap<String, StoredValue>);
 
 impl OpeningEntries {

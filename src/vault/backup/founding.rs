@@ -107,7 +107,7 @@ impl Vault {
         spooled: File,
         progress: &Arc<Progress>,
     ) -> Result<Archived, VaultError> {
-        let archived = verified_archive(spooled, None, progress).await?;
+        let archived = verified_archive(spooled, None, &self.seals(), progress).await?;
         self.backend.check_room_to_found(archived.bytes)?;
         Ok(archived)
     }

@@ -8,14 +8,14 @@ use std::time::SystemTime;
 
 use serde_json::{Map, Value, json};
 
-use crate::barrier::UnsealKey;
 use crate::logical::data;
 use crate::physical::{ArchiveSource, EntryIterator, RestoreEntries};
 use crate::snapshot::archive::{ArchiveMeta, ArchiveServer, ArchiveWriter};
+use crate::vault::auto_seal::{ArchiveSeal, Seals};
 use crate::vault::backup::archived::{Archived, PeerKeyringAfter};
 use crate::vault::backup::restore_status::{Progress, RestoreTurn, Restoring};
 use crate::vault::backup::unsupported;
-use crate::vault::lifecycle::seal_state::{OpenError, SHAMIR, SealConfig, Unsealed};
+use crate::vault::lifecycle::seal_state::{OpenError, SealConfig, Unsealed};
 use crate::vault::policies::Operation;
 use crate::vault::storage::{PEER_KEYRING, SUCCESSION, Session};
 use crate::vault::{Response, Vault, VaultError, lock, object};
@@ -27,13 +27,13 @@ pub(in crate::vault) const SNAPSHOT_LOAD: &str = "sys/storage/raft/snapshot-load
 /// An archive waiting to be written. Holds a picture of the state, cheaply.
 pub struct SnapshotSource {
     source: ArchiveSource,
-    unseal_key: UnsealKey,
+    seal: ArchiveSeal,
 }
 
 impl SnapshotSource {
     /// Of this picture, sealed with this key.
-    pub(in crate::vault) fn new(source: ArchiveSource, unseal_key: UnsealKey) -> Self {
-        Self { source, unseal_key }
+    pub(in crate::vault) fn new(source: ArchiveSource, seal: ArchiveSeal) -> Self {
+        Self { source, seal }
     }
 
     #[cfg(test)]
@@ -46,7 +46,7 @@ impl SnapshotSource {
                 membership_index: 1,
                 entries: std::sync::Arc::new(|| Box::new(std::iter::empty())),
             },
-            unseal_key: UnsealKey::generate(),
+            seal: ArchiveSeal::Shamir(crate::barrier::UnsealKey::generate()),
         }
     }
 
@@ -67,7 +67,7 @@ impl SnapshotSource {
             servers: self.source.servers.iter().map(server).collect(),
             configuration_index: self.source.membership_index,
         };
-        let seal = |sums: &[u8]| Ok::<_, io::Error>(self.unseal_key.seal(sums));
+        let seal = |sums: &[u8]| self.seal.seal(sums);
         let source = Arc::clone(&self.source.entries);
         let entries: EntriesOf = Box::new(move || source());
         let archive = ArchiveWriter::prepare(&meta, entries, seal).map_err(io::Error::other)?;
@@ -120,7 +120,7 @@ impl Vault {
         let source = self.backend.archive_source().await?;
         Ok(SnapshotSource {
             source,
-            unseal_key: session.unsealed.unseal_key.clone(),
+            seal: self.archive_seal(&session).await?,
         })
     }
 
@@ -311,10 +311,16 @@ impl Vault {
         force: bool,
         progress: &Arc<Progress>,
     ) -> Result<(Archived, Option<Unsealed>), VaultError> {
-        let sealed_with = (!force).then(|| held.unseal_key.clone());
-        let archived = verified_archive(spooled, sealed_with, progress).await?;
+        let sealed_with = match force {
+            true => None,
+            false => Some(self.archive_seal(&self.session().await?).await?),
+        };
+        let archived = verified_archive(spooled, sealed_with, &self.seals(), progress).await?;
+        if SealConfig::parse(archived.opening.seal_config()).is_some_and(|it| it.is_auto()) {
+            self.require_upgraded_cluster("auto-unseal")?;
+        }
         self.backend.check_room_to_restore(archived.bytes)?;
-        match self.reopen(held, &archived.opening).await {
+        match self.reopen_or_unwrap(held, &archived.opening).await {
             Ok(opened) => Ok((archived, Some(opened))),
             Err(OpenError::WrongRootKey) => Ok((archived, None)),
             // It would neither open nor seal the node.
@@ -376,7 +382,7 @@ async fn examined(
         }
         None => None,
     };
-    let config: Option<SealConfig> = serde_json::from_slice(archived.opening.seal_config()).ok();
+    let config = SealConfig::read(&archived.opening).await?;
     let config = config.as_ref();
     let cluster = opened.as_ref().map(|opened| &opened.cluster);
     let meta = archived.archive.meta();
@@ -402,26 +408,29 @@ async fn examined(
 /// Everything that can be told before the state is opened.
 pub(in crate::vault) async fn verified_archive(
     spooled: File,
-    sealed_with: Option<UnsealKey>,
+    sealed_with: Option<ArchiveSeal>,
+    seals: &Seals,
     progress: &Arc<Progress>,
 ) -> Result<Archived, VaultError> {
     let progress = Arc::clone(progress);
     let verify = move || Archived::verify(spooled, sealed_with.as_ref(), &progress);
     let archived = blocking(verify).await?;
-    check_seal(archived.opening.seal_config())?;
+    check_seal(archived.opening.seal_config(), seals)?;
     Ok(archived)
 }
 
-/// Who keeps the root key elsewhere could never unseal it here.
-fn check_seal(config: &[u8]) -> Result<(), VaultError> {
+/// Refuses an archive whose type of seal this node is not configured with.
+fn check_seal(config: &[u8], seals: &Seals) -> Result<(), VaultError> {
     let refuse = |why: &str| {
         let text = format!("refused to restore: Holdfast could not unseal the snapshot: {why}");
         Err(VaultError::BadRequest(text))
     };
     match SealConfig::parse(config) {
-        // Old clusters leave it out.
-        Some(config) if config.kind == SHAMIR || config.kind.is_empty() => Ok(()),
-        Some(config) => refuse(&format!("its seal type is {:?}, not shamir", config.kind)),
+        Some(config) if !config.is_auto() || seals.has(&config.kind) => Ok(()),
+        Some(config) => refuse(&format!(
+            "its seal type is {:?}, and this node has no such seal stanza",
+            config.kind
+        )),
         None => refuse("its seal configuration is invalid"),
     }
 }
@@ -444,14 +453,19 @@ mod seal_tests {
             config.to_string()
         };
         for sound in [config("shamir", 2), config("", 3)] {
-            assert!(check_seal(sound.as_bytes()).is_ok(), "{sound}");
+            assert!(
+                check_seal(sound.as_bytes(), &Seals::default()).is_ok(),
+                "{sound}"
+            );
         }
         for (unsound, says) in [
             (config("awskms", 1), "its seal type is \"awskms\""),
             (config("shamir", 4), "configuration is invalid"),
             ("{}".to_owned(), "configuration is invalid"),
         ] {
-            let refused = check_seal(unsound.as_bytes()).unwrap_err().to_string();
+            let refused = check_seal(unsound.as_bytes(), &Seals::default())
+                .unwrap_err()
+                .to_string();
             assert!(refused.contains(says), "{refused}");
         }
     }

@@ -7,6 +7,8 @@
 //! 3. The answer admits this node and brings peers and the peer keyring; raft
 //!    starts, storage arrives, and it opens with the key already at hand.
 //!
+//! With an auto seal the key service decrypts the challenge, and step 2 is skipped.
+//!
 //! The challenge is only asked for again when its answer was refused (the
 //! leader changed): never while shares are missing.
 //!
@@ -31,8 +33,9 @@ use crate::membership::challenge::{ANSWER_BYTES, Answer, Claim};
 use crate::membership::{MemberKey, PeerKeys};
 use crate::physical::{JoinGrant, PeerInfo, RaftRole};
 use crate::types::LogIndex;
+use crate::vault::auto_seal::RECOVERY_KEY;
 use crate::vault::cluster::join_leader;
-use crate::vault::cluster::join_search::told;
+use crate::vault::cluster::join_search::{Challenge, told};
 use crate::vault::cluster::join_status::{JoinFailure, shown};
 use crate::vault::lifecycle::active::SERVING_WITHIN;
 use crate::vault::lifecycle::seal_state::SealConfig;
@@ -70,6 +73,10 @@ pub(in crate::vault) struct HeldJoin {
     targets: Arc<[JoinTarget]>,
     from: JoinTarget,
     challenge: Vec<u8>,
+    /// Under an auto seal, the recovery key as the leader stores it.
+    wrapped_key: Option<Vec<u8>>,
+    /// No operator supplies shares.
+    is_automatic: bool,
     pub(in crate::vault) non_voter: bool,
     retry: bool,
     /// Tells this one from those held before and after.
@@ -192,14 +199,36 @@ impl Vault {
         retry: bool,
     ) -> Result<(), VaultError> {
         let challenge = self.first_challenge(&targets).await?;
+        match self
+            .keep_challenge(challenge, targets, non_voter, retry)
+            .await?
+        {
+            Some(key) => self.finish_join(key).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the key if the caller must finish the join without an operator.
+    async fn keep_challenge(
+        &self,
+        challenge: Challenge,
+        targets: Arc<[JoinTarget]>,
+        non_voter: bool,
+        retry: bool,
+    ) -> Result<Option<UnsealKey>, VaultError> {
         let _guard = self.lifecycle.lock().await;
         if self.has_joined() {
-            return Ok(());
+            return Ok(None);
         }
         lock(&self.restore_trace).refuse_if_under_way()?;
+        // Requests to join are unauthenticated: a node that holds data, such as a removed
+        // member, still needs key shares.
+        let is_empty = self.backend.local().value(KEYRING_PATH).await?.is_none();
+        let (wrapped_key, key) = challenge.recovery.map(|it| (it.wrapped, it.key)).unzip();
+        let key = key.filter(|_| is_empty && !self.is_removed());
         let mut state = lock(&self.seal_state);
         if state.joining {
-            return Ok(());
+            return Ok(None);
         }
         if let Some(held) = &state.join
             && held.from != challenge.from
@@ -222,11 +251,14 @@ impl Vault {
             targets,
             from: challenge.from,
             challenge: challenge.sealed,
+            wrapped_key,
+            is_automatic: key.is_some(),
             non_voter,
             retry,
             identity: Arc::default(),
         });
-        Ok(())
+        state.joining = key.is_some();
+        Ok(key)
     }
 
     /// The shares are complete: from here on joining needs nobody. Waits for
@@ -300,7 +332,12 @@ impl Vault {
             return Ok(());
         }
         let _guard = self.lifecycle.lock().await;
-        self.open_joined(unseal_key.clone()).await?;
+        let opened = self.open_joined(unseal_key.clone()).await;
+        if opened.is_err() && held.is_automatic {
+            // Auto-unseal starts Raft again when the key service is back.
+            self.backend.stop().await;
+        }
+        opened?;
         lock(&self.seal_state).join = None;
         tracing::info!("joined the raft cluster");
         Ok(())
@@ -309,9 +346,13 @@ impl Vault {
     // Anybody can make up a leader and its shares: what this node holds is set
     // aside only for who could read it.
     async fn check_own_shares(&self, unseal_key: &UnsealKey) -> Result<(), VaultError> {
-        let stored = self.backend.local().value(STORED_ROOT_KEY_PATH).await?;
-        let opens = stored.map(|stored| unseal_key.open_root_key(&stored));
-        if opens.is_none_or(|opened| opened.is_ok()) {
+        let local = self.backend.local();
+        let stored = local.value(STORED_ROOT_KEY_PATH).await?;
+        let opens = match self.seals().unwrap_recovery_key(local.as_ref()).await? {
+            Some(key) => key.matches(unseal_key.as_bytes()),
+            None => stored.is_none_or(|stored| unseal_key.open_root_key(&stored).is_ok()),
+        };
+        if opens {
             return Ok(());
         }
         bad(
@@ -336,7 +377,8 @@ impl Vault {
                 Err(reason) => reason,
             };
             refused += 1;
-            if !held.retry && ANSWERS_MAX <= refused {
+            // An automatic join starts over, in case the recovery key has changed.
+            if (!held.retry || held.is_automatic) && ANSWERS_MAX <= refused {
                 return Err(VaultError::Internal(format!("{NO_ANSWER}: {reason}")));
             }
             tracing::warn!(leader = shown(&held.from.leader_api_addr), %reason, "{NO_ANSWER}");
@@ -405,7 +447,10 @@ impl Vault {
                 is_there = is_there && local.value(path).await.is_ok_and(|v| v.is_some());
             }
             let root_key = local.value(STORED_ROOT_KEY_PATH).await.ok().flatten();
-            let opens = |stored: &_| has_all || unseal_key.open_root_key(stored).is_ok();
+            let wrapped = local.value(RECOVERY_KEY).await.ok().flatten();
+            let is_current = wrapped.is_some() && wrapped.as_deref() == held.wrapped_key.as_deref();
+            let opens =
+                |stored: &_| has_all || is_current || unseal_key.open_root_key(stored).is_ok();
             if is_there && root_key.as_deref().is_some_and(opens) {
                 return true;
             }
@@ -428,7 +473,7 @@ impl Vault {
         if state.join.as_ref().is_none_or(|join| join.is(held)) {
             state.joining = false;
             // Nobody brings shares for it: the next try asks whoever leads then.
-            if self.backend.raft_role() == RaftRole::Election {
+            if self.backend.raft_role() == RaftRole::Election || held.is_automatic {
                 state.join = None;
             }
         }
@@ -444,6 +489,7 @@ impl Vault {
         let mut state = lock(&self.seal_state);
         if state.joining && self.backend.cluster_id().is_none() {
             (state.joining, state.progress) = (false, None);
+            state.join.take_if(|join| join.is_automatic);
             // What is under way must not take a later join for its own.
             if let Some(join) = &mut state.join {
                 join.identity = Arc::default();
@@ -475,6 +521,10 @@ fn open_challenge(unseal_key: &UnsealKey, sealed: &[u8]) -> Result<Answer, Unans
     let opened = unseal_key.open(sealed).map_err(Unanswered::Unreadable)?;
     let answer = <[u8; ANSWER_BYTES]>::try_from(opened.as_slice());
     answer.map(Answer::from).map_err(|_| Unanswered::Impostor)
+}
+
+pub(super) fn is_answerable(key: &UnsealKey, challenge: &[u8]) -> bool {
+    open_challenge(key, challenge).is_ok()
 }
 
 fn given_up<T>() -> Result<T, VaultError> {

@@ -11,6 +11,7 @@ use crate::logical::{Access, Body, Schema, bad, data};
 use crate::membership::Keyring;
 use crate::membership::challenge::{Claim, SERVER_ID_BYTES_MAX};
 use crate::physical::{JoinRequest, ServerInfo};
+use crate::vault::auto_seal::RECOVERY_KEY;
 use crate::vault::lifecycle::seal_state::SealConfig;
 use crate::vault::pipeline::{Call, Route};
 use crate::vault::storage::PEER_KEYRING;
@@ -62,10 +63,17 @@ impl Vault {
         let config = config.ok_or_else(|| {
             VaultError::Internal("no usable seal configuration in storage".to_owned())
         })?;
-        Ok(data(object(json!({
+        let mut response = object(json!({
             "challenge": BASE64.encode(challenge),
             "seal_config": config_json(&config),
-        }))))
+        }));
+        // The joiner calls the key service; an unauthenticated request never makes this node call it.
+        if config.is_auto()
+            && let Some(blob) = session.stored(RECOVERY_KEY).await?
+        {
+            response.insert("wrapped_key".to_owned(), BASE64.encode(&*blob).into());
+        }
+        Ok(data(response))
     }
 
     async fn raft_answer(
@@ -244,7 +252,8 @@ const ANSWER_REQUEST: Schema = Schema::new(
 const CHALLENGE: Schema = Schema::new(
     "Challenge",
     "challenge    string!  A secret encrypted with the unseal key, in base64.
-     seal_config  object!",
+     seal_config  object!
+     wrapped_key  string   With an auto seal: that key, encrypted by the seal, in base64.",
 );
 const ADMISSION: Schema = Schema::new(
     "Admission",

@@ -9,11 +9,13 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Map, Value, json};
 use tokio::task::JoinSet;
 
+use crate::barrier::UnsealKey;
 use crate::discovery::{Host, Origin};
 use crate::physical::BoxFuture;
-use crate::vault::cluster::join::CHALLENGE_PATH;
+use crate::vault::auto_seal::Seals;
+use crate::vault::cluster::join::{CHALLENGE_PATH, is_answerable};
 use crate::vault::cluster::join_status::{JoinFailure, Search, printable, shown};
-use crate::vault::lifecycle::seal_state::{SHAMIR, SealConfig};
+use crate::vault::lifecycle::seal_state::SealConfig;
 use crate::vault::{AutoJoinTarget, JoinTarget, Vault, VaultError, lock, text_field};
 
 const NO_CHALLENGE: &str = "failed to join raft cluster: failed to get raft challenge";
@@ -97,6 +99,15 @@ pub(in crate::vault) struct Challenge {
     pub(in crate::vault) from: JoinTarget,
     pub(in crate::vault) sealed: Vec<u8>,
     pub(in crate::vault) seal_config: SealConfig,
+    pub(in crate::vault) recovery: Option<RecoveryKey>,
+}
+
+/// The key of a challenge under an auto seal.
+#[derive(Clone)]
+pub(in crate::vault) struct RecoveryKey {
+    /// As the leader stores it.
+    pub(in crate::vault) wrapped: Vec<u8>,
+    pub(in crate::vault) key: UnsealKey,
 }
 
 impl Vault {
@@ -167,10 +178,10 @@ impl Vault {
         if target.auto_join.is_some() {
             asked.spawn(async move { Step::Found(found(api, target).await.map_err(told)) });
         } else {
-            let node_id = self.backend.node_id();
+            let (node_id, seals) = (self.backend.node_id(), self.seals());
             asked.spawn(async move {
                 let address = shown(&target.leader_api_addr);
-                let challenge = challenge(api, target, node_id).await;
+                let challenge = challenge(api, target, node_id, seals).await;
                 Step::Asked(address, challenge.map(Box::new).map_err(told))
             });
         }
@@ -209,6 +220,7 @@ async fn challenge(
     api: Arc<dyn LeaderApi>,
     target: JoinTarget,
     server_id: String,
+    seals: Seals,
 ) -> Result<Challenge, (JoinFailure, String)> {
     let failed = |kind: JoinFailure, reason: &str| (kind, reason.to_owned());
     if target.leader_api_addr.is_empty() {
@@ -225,10 +237,11 @@ async fn challenge(
         let reason = "unexpected reply to the challenge";
         return Err(failed(JoinFailure::Protocol, reason));
     };
-    if seal_config.kind != SHAMIR {
+    if seal_config.kind != seals.kind() {
         let reason = format!(
-            "mismatching seal types between raft leader ({}) and follower ({SHAMIR})",
-            seal_config.kind
+            "mismatching seal types between raft leader ({}) and follower ({})",
+            seal_config.kind,
+            seals.kind()
         );
         return Err((JoinFailure::WrongSeal, reason));
     }
@@ -238,7 +251,21 @@ async fn challenge(
             "unusable seal configuration",
         ));
     }
+    let mut recovery = None;
+    if let Some(seal) = &seals.current {
+        let wrapped = BASE64
+            .decode(text_field(&reply, "wrapped_key"))
+            .unwrap_or_default();
+        let key = seal.open(&wrapped).await;
+        let key = key.map_err(|error| (JoinFailure::WrongSeal, error.to_string()))?;
+        let key = UnsealKey::from_slice(&key)
+            .ok()
+            .filter(|key| is_answerable(key, &sealed));
+        let key = key.ok_or_else(|| failed(JoinFailure::Protocol, "invalid challenge"))?;
+        recovery = Some(RecoveryKey { wrapped, key });
+    }
     Ok(Challenge {
+        recovery,
         from: target,
         sealed,
         seal_config,

@@ -254,6 +254,7 @@ impl Vault {
     /// Hands over leadership, seals, takes no part any longer.
     pub async fn shutdown(&self) {
         let _guard = self.lifecycle.lock().await;
+        lock(&self.auto_seal).is_sealed_on_request = true;
         if self.is_active() {
             let handed_over = tokio::time::timeout(HAND_OVER_WITHIN, self.backend.step_down());
             if let Ok(Err(error)) = handed_over.await {

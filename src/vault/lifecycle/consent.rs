@@ -13,9 +13,13 @@ use crate::logical::{Fields, bad};
 use crate::seal::{Progress, Provided, SecretBytes};
 use crate::vault::lifecycle::new_shares::Rotation;
 use crate::vault::lifecycle::root_generation::RootGeneration;
+use crate::vault::lifecycle::rotation_paths::stored_seal_config;
 use crate::vault::lifecycle::unseal::{check_length, decode_share};
 use crate::vault::storage::Session;
 use crate::vault::{Request, Vault, VaultError, lock, uuid};
+
+pub(in crate::vault) const WRONG_RECOVERY_KEY: &str =
+    "recovery key does not match submitted values";
 
 /// Everything that is under way.
 #[derive(Default)]
@@ -185,7 +189,10 @@ pub(in crate::vault) async fn must_open_seal(
     let stored = session.stored(STORED_ROOT_KEY_PATH).await?;
     let stored = stored.as_deref().unwrap_or_default();
     let opened = UnsealKey::from_slice(combined).and_then(|key| key.open_root_key(stored));
+    let is_auto = stored_seal_config(session).await?.is_auto();
     let error = match opened {
+        _ if is_auto && session.unsealed.unseal_key.matches(combined) => return Ok(()),
+        _ if is_auto => WRONG_RECOVERY_KEY.to_owned(),
         Ok(root_key) if root_key == *session.unsealed.barrier.keyring().root_key() => return Ok(()),
         Ok(_) => "the root key does not match the one in use".to_owned(),
         Err(error) => error.to_string(),

@@ -13,6 +13,7 @@ use crate::barrier::{
 use crate::logical::bad;
 use crate::physical::{PhysicalError, RaftRole};
 use crate::seal;
+use crate::vault::auto_seal::put_seal_under;
 use crate::vault::cluster::autopilot_paths::{AUTOPILOT, encode};
 use crate::vault::lifecycle::seal_state::SealConfig;
 use crate::vault::mounts::{MountEntry, Table};
@@ -24,14 +25,26 @@ use crate::vault::tokens;
 use crate::vault::{InitRequest, InitResponse, Vault, VaultError, lock, rfc3339, uuid};
 
 impl Vault {
-    /// `PUT sys/init`: keys and root token, once; sealed when it returns.
+    /// `PUT sys/init`: keys and root token, once. A Shamir node is sealed when it returns.
+    /// With an auto seal the shares are recovery keys, and the node unseals itself.
     ///
     /// # Errors
     /// `AlreadyInitialized`; `TooMany` while another such request is under way;
     /// `BadRequest` with a real server's texts, when a `retry_join` stanza leads to a
     /// living cluster, and while an archive becomes the state of a new one.
     pub async fn init(&self, request: InitRequest) -> Result<InitResponse, VaultError> {
-        let config = seal_config(&request)?;
+        if self.seals().current.is_none() {
+            return self.create_cluster(seal_config(&request)?).await;
+        }
+        let response = self.create_cluster(recovery_config(&request)?).await?;
+        // The keys are returned even if unsealing fails; it is retried.
+        if self.maintain_seal().await {
+            self.wait_until_serving().await;
+        }
+        Ok(response)
+    }
+
+    async fn create_cluster(&self, config: SealConfig) -> Result<InitResponse, VaultError> {
         self.may_init().await?;
         let _turn = self.init_turn.try_lock().map_err(|_| {
             VaultError::TooMany("another request to initialize this node is in progress")
@@ -47,7 +60,8 @@ impl Vault {
 
         let mut batch = Batch::new(&barrier);
         batch.expect(KEYRING_PATH, None);
-        put_seal(&mut batch, barrier.keyring(), &unseal_key, &config);
+        let (seal, keyring) = (self.seals().current, barrier.keyring());
+        put_seal_under(seal.as_ref(), &mut batch, keyring, &unseal_key, &config).await?;
         self.put_cluster(&mut batch)?;
         put_tables(&mut batch);
         put_built_in(&mut batch);
@@ -100,6 +114,18 @@ impl Vault {
     }
 }
 
+/// Zero shares defer the creation of recovery keys.
+fn recovery_config(request: &InitRequest) -> Result<SealConfig, VaultError> {
+    if !request.unsupported.is_empty() {
+        let names = request.unsupported.join(",");
+        return bad(format!("parameters {names} not applicable to an auto seal"));
+    }
+    match (request.secret_shares, request.secret_threshold) {
+        (0, 0) => Ok(SealConfig::shamir(0, 0)),
+        _ => seal_config(request),
+    }
+}
+
 pub(in crate::vault) fn seal_config(request: &InitRequest) -> Result<SealConfig, VaultError> {
     let (pgp, recovery): (Vec<&str>, Vec<&str>) = request
         .unsupported
@@ -143,6 +169,9 @@ pub(in crate::vault) fn split(
     unseal_key: &UnsealKey,
     config: &SealConfig,
 ) -> Result<Vec<Zeroizing<Vec<u8>>>, VaultError> {
+    if config.secret_shares == 0 {
+        return Ok(Vec::new());
+    }
     // A single share is the key itself, as everywhere in this format.
     if config.secret_shares == 1 {
         return Ok(vec![Zeroizing::new(unseal_key.as_bytes().to_vec())]);

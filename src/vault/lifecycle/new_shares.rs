@@ -10,14 +10,14 @@ use serde_json::{Value, json};
 use subtle::ConstantTimeEq;
 use zeroize::Zeroizing;
 
-use crate::barrier::{RootKey, UnsealKey};
+use crate::barrier::UnsealKey;
 use crate::logical::{Body, Fields, Handler, Reply, Schema, bad, data, for_older_clients};
 use crate::physical::PhysicalError;
 use crate::vault::lifecycle::consent::{
     Consent, Consents, GivenShare, Purpose, must_open_seal, once_more, refuse_while_done,
 };
 use crate::vault::lifecycle::init::{seal_config, split};
-use crate::vault::lifecycle::rotation_paths::{KEYRING_CHANGED, rotated, stored_seal_config};
+use crate::vault::lifecycle::rotation_paths::{KEYRING_CHANGED, read_seal_config, rotated};
 use crate::vault::lifecycle::seal_state::SealConfig;
 use crate::vault::pipeline::{Call, Route};
 use crate::vault::storage::{Batch, Committed, SUCCESSION, Session};
@@ -35,6 +35,9 @@ const NOT_IN_PROGRESS: &str = "no rotation in progress: if enough new keys were 
 /// A wrapped reply lies behind the barrier, which only the shares in it would open.
 const NOT_WRAPPED: &str = "new unseal keys are wrapped only with require_verification: if the \
                            wrapped reply were lost or expired, nothing would unseal the cluster";
+
+const NO_UNSEAL_KEYS: &str = "an auto seal has no unseal keys: replace the recovery keys with \
+     -target=recovery, or the root key at sys/rotate/root";
 
 /// New shares, once enough of the old ones agree.
 pub(in crate::vault) struct Rotation {
@@ -103,10 +106,16 @@ pub(in crate::vault) fn routes() -> Vec<Route> {
     let openbao = rotation_routes!("rotate/root", "rotate-root", Body::Data(ROTATION));
     let vault = rotation_routes!("rekey", "rekey", Body::Json(ROTATION))
         .map(|route| route.around(as_rekey));
+    let recovery = rotation_routes!("rotate/recovery", "rotate-recovery", Body::Data(ROTATION));
+    let vault_recovery =
+        rotation_routes!("rekey-recovery-key", "rekey-recovery", Body::Json(ROTATION))
+            .map(|route| route.around(as_rekey));
     // Only the active node holds the submitted shares.
     openbao
         .into_iter()
         .chain(vault)
+        .chain(recovery)
+        .chain(vault_recovery)
         .map(Route::on_active)
         .collect()
 }
@@ -184,7 +193,19 @@ impl Vault {
                 .collect(),
         })?;
         let requires_verification = fields.boolean("require_verification")? == Some(true);
-        let required = stored_seal_config(session).await?.secret_threshold;
+        let stored = read_seal_config(session).await?;
+        match (stored.is_auto(), request.path.contains("recovery")) {
+            (true, false) => return bad(NO_UNSEAL_KEYS),
+            (false, true) => return bad("recovery keys are not supported by the shamir seal"),
+            _ => {}
+        }
+        let required = stored.secret_threshold;
+        if required == 0 {
+            if requires_verification {
+                return bad("require_verification is not supported for the first recovery keys");
+            }
+            return self.replace_shares(session, "", &config).await;
+        }
         {
             let mut consents = self.consents_to_begin()?;
             if consents.rotation.is_some() {
@@ -259,7 +280,7 @@ impl Vault {
     ) -> Result<Response, VaultError> {
         let unseal_key = UnsealKey::generate();
         let shares = split(&unseal_key, config)?;
-        let batch = self.with_shares(session, &unseal_key, config)?;
+        let batch = self.with_shares(session, &unseal_key, config).await?;
         let warnings = match self.commit(batch).await {
             Ok(Committed::Applied) => {
                 self.make_known().await;
@@ -279,14 +300,15 @@ impl Vault {
 
     /// Puts new shares in force. What was left for members that miss a restore
     /// counts on the old ones, and a restore under way leaves such word.
-    fn with_shares<'a>(
+    async fn with_shares<'a>(
         &self,
         session: &'a Session,
         unseal_key: &UnsealKey,
         config: &SealConfig,
     ) -> Result<Batch<'a>, VaultError> {
+        let seal = self.seal_in_use(session).await?;
+        let mut batch = rotated(&session.unsealed, seal.as_ref(), unseal_key, config).await?;
         lock(&self.restore_trace).refuse_if_under_way()?;
-        let mut batch = rotated(&session.unsealed, RootKey::generate(), unseal_key, config);
         batch.delete(SUCCESSION);
         Ok(batch)
     }
@@ -364,7 +386,7 @@ impl Vault {
         let Some((nonce, unseal_key, config)) = verified else {
             return self.verification_status();
         };
-        let batch = match self.with_shares(session, &unseal_key, &config) {
+        let batch = match self.with_shares(session, &unseal_key, &config).await {
             Ok(batch) => batch,
             Err(error) => {
                 self.end_of_doing(&nonce);

@@ -12,10 +12,10 @@ use crate::barrier::{
 };
 use crate::logical::Access;
 use crate::physical::Reader;
-use crate::vault::lifecycle::init::put_seal;
+use crate::vault::auto_seal::{Wrapper, put_seal_under};
 use crate::vault::lifecycle::seal_state::{SealConfig, Unsealed};
 use crate::vault::pipeline::Route;
-use crate::vault::storage::{Batch, SEAL_CONFIG, Session, decryption_failed};
+use crate::vault::storage::{Batch, Session, decryption_failed};
 use crate::vault::{Response, Vault, VaultError, rfc3339};
 
 /// How long a node may be behind a rotation and still follow.
@@ -66,9 +66,15 @@ impl Vault {
     // The shares stay: what they open holds another root key now.
     async fn rotate_root_key(&self, session: &Session) -> Result<Option<Response>, VaultError> {
         let held = &session.unsealed;
-        let config = stored_seal_config(session).await?;
-        let batch = rotated(held, RootKey::generate(), &held.unseal_key, &config);
-        self.finish(batch, Response::default()).await
+        let config = read_seal_config(session).await?;
+        let seal = self.seal_in_use(session).await?;
+        let batch = rotated(held, seal.as_ref(), &held.unseal_key, &config).await?;
+        let response = self.finish(batch, Response::default()).await?;
+        if seal.is_some() {
+            // The operator may retire the old wrapping key next.
+            self.make_known().await;
+        }
+        Ok(response)
     }
 
     /// Ends the time in which a node may follow a rotation that it missed: who
@@ -96,23 +102,27 @@ impl Vault {
 pub(in crate::vault) async fn stored_seal_config(
     session: &Session,
 ) -> Result<SealConfig, VaultError> {
-    let stored = session.stored(SEAL_CONFIG).await?;
-    let config = stored.and_then(|json| SealConfig::parse(&json));
+    read_seal_config(session).await?.require_shares()
+}
+
+/// As [`stored_seal_config`], but accepts zero recovery shares.
+pub(super) async fn read_seal_config(session: &Session) -> Result<SealConfig, VaultError> {
+    let config = SealConfig::read(session.reader.as_ref()).await?;
     config.ok_or_else(|| VaultError::Internal("no usable seal configuration in storage".to_owned()))
 }
 
 /// Everything that opens the barrier, under new keys.
-pub(in crate::vault) fn rotated<'a>(
+pub(in crate::vault) async fn rotated<'a>(
     held: &'a Unsealed,
-    root_key: RootKey,
+    seal: Option<&Wrapper>,
     unseal_key: &UnsealKey,
     config: &SealConfig,
-) -> Batch<'a> {
-    let keyring: Keyring = held.barrier.keyring().with_root_key(root_key);
+) -> Result<Batch<'a>, VaultError> {
+    let keyring: Keyring = held.barrier.keyring().with_root_key(RootKey::generate());
     let mut batch = Batch::new(&held.barrier);
     batch.expect(KEYRING_PATH, Some(&held.keyring_stored));
     // Vault's copy of the root key that is being replaced.
     batch.delete("core/master");
-    put_seal(&mut batch, &keyring, unseal_key, config);
-    batch
+    put_seal_under(seal, &mut batch, &keyring, unseal_key, config).await?;
+    Ok(batch)
 }

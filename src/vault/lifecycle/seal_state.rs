@@ -13,9 +13,11 @@ use crate::barrier::{
     Barrier, BarrierError, KEYRING_PATH, Keyring, ROOT_KEY_PATH, RootKey, UNSEAL_KEY_PATH,
     UnsealKey, upgrade_path,
 };
+use crate::logical::bad;
 use crate::physical::{PhysicalError, RaftRole, Reader};
 use crate::seal::Progress;
 use crate::types::StoredValue;
+use crate::vault::auto_seal::{RECOVERY_CONFIG, Seals};
 use crate::vault::cluster::join::HeldJoin;
 use crate::vault::identity::IdentityCache;
 use crate::vault::lifecycle::consent::Consents;
@@ -26,7 +28,7 @@ use crate::vault::storage::{CLUSTER_INFO, SEAL_CONFIG, decryption_failed, malfor
 use crate::vault::tokens::TokenCache;
 use crate::vault::{SealStatus, Vault, VaultError, lock};
 
-/// The only seal there is.
+/// The default seal type.
 pub(in crate::vault) const SHAMIR: &str = "shamir";
 
 /// What `core/seal-config` says, and what a leader tells a joiner.
@@ -63,7 +65,34 @@ impl SealConfig {
 
     /// Checks what a stranger sent or an archive held.
     pub(in crate::vault) fn is_sound(&self) -> bool {
-        0 < self.secret_threshold && self.secret_threshold <= self.secret_shares
+        (self.is_auto() || 0 < self.secret_threshold) && self.secret_threshold <= self.secret_shares
+    }
+
+    /// Old Shamir clusters leave the type out.
+    pub(in crate::vault) fn is_auto(&self) -> bool {
+        !self.kind.is_empty() && self.kind != SHAMIR
+    }
+
+    /// The stored configuration. For an auto seal the counts are those of the recovery
+    /// shares, and may be zero.
+    pub(in crate::vault) async fn read(reader: &dyn Reader) -> Result<Option<Self>, VaultError> {
+        let stored = reader.value(SEAL_CONFIG).await?;
+        let mut config = stored.and_then(|json| Self::parse(&json));
+        if let Some(config) = config.as_mut().filter(|config| config.is_auto()) {
+            let stored = reader.value(RECOVERY_CONFIG).await?;
+            let recovery = stored.and_then(|json| Self::parse(&json));
+            (config.secret_shares, config.secret_threshold) =
+                recovery.map_or((0, 0), |it| (it.secret_shares, it.secret_threshold));
+        }
+        Ok(config)
+    }
+
+    /// Fails if the cluster was initialized with zero recovery shares.
+    pub(in crate::vault) fn require_shares(self) -> Result<Self, VaultError> {
+        match self.secret_threshold {
+            0 => bad("the cluster has no recovery keys: create them at sys/rotate/recovery/init"),
+            _ => Ok(self),
+        }
     }
 }
 
@@ -90,6 +119,7 @@ impl SealState {
 /// The keys of an unsealed vault, as one stored keyring has them. Another
 /// keyring makes another `Unsealed`.
 pub(in crate::vault) struct Unsealed {
+    /// Under an auto seal, the recovery key.
     pub(in crate::vault) unseal_key: UnsealKey,
     pub(in crate::vault) barrier: Barrier,
     pub(in crate::vault) cluster: ClusterInfo,
@@ -135,6 +165,7 @@ impl Unsealed {
         reader: &dyn Reader,
         root_key: &RootKey,
         unseal_key: UnsealKey,
+        seals: &Seals,
     ) -> Result<Self, OpenError> {
         let missing = |path: &str| VaultError::Internal(format!("{path} is missing"));
         let keyring_stored = reader.value(KEYRING_PATH).await.map_err(VaultError::from)?;
@@ -150,6 +181,14 @@ impl Unsealed {
         let unseal_key = match plaintext(reader, &barrier, UNSEAL_KEY_PATH).await? {
             Some(key) => UnsealKey::from_slice(&key).map_err(decryption_failed)?,
             None => unseal_key,
+        };
+        let config = SealConfig::read(reader).await?;
+        let unseal_key = match config.filter(SealConfig::is_auto) {
+            None => unseal_key,
+            Some(_) => seals
+                .recovery_key(reader, &barrier)
+                .await?
+                .ok_or_else(|| missing(SEAL_CONFIG))?,
         };
         Ok(Self {
             fence: keyring_fence(reader, &barrier, &keyring_stored).await?,
@@ -242,22 +281,20 @@ impl Vault {
         {
             return Some(config);
         }
-        let stored = self.backend.local().value(SEAL_CONFIG).await.ok().flatten();
-        match stored {
-            Some(json) => SealConfig::parse(&json),
-            None => joined_by(),
-        }
+        let stored = SealConfig::read(self.backend.local().as_ref()).await;
+        stored.ok().flatten().or_else(joined_by)
     }
 
     /// `GET sys/seal-status`; never waits for anything under way.
     pub async fn seal_status(&self) -> SealStatus {
         let initialized = self.initialized().await;
         let config = self.seal_config().await;
+        let kind = self.seals().kind().to_owned();
         let unsealed = self.unsealed.load_full();
         let state = lock(&self.seal_state);
         let progress = state.progress.as_ref();
         SealStatus {
-            kind: SHAMIR.to_owned(),
+            kind,
             initialized,
             sealed: unsealed.is_none(),
             threshold: config.as_ref().map_or(0, |config| config.secret_threshold),
@@ -311,7 +348,7 @@ impl Vault {
         if held.fits(newest.as_ref()).await? {
             return Err(replaced_meanwhile());
         }
-        match self.reopen(&held, newest.as_ref()).await {
+        match self.reopen_or_unwrap(&held, newest.as_ref()).await {
             Ok(opened) => {
                 tracing::info!("the keyring in storage changed: opened the new one");
                 let peer_keys = self.keys_for_peers(newest.as_ref(), &opened).await?;
@@ -352,19 +389,38 @@ impl Vault {
     ) -> Result<Unsealed, OpenError> {
         let unseal_key = held.unseal_key.clone();
         let root_key = held.barrier.keyring().root_key();
-        match Unsealed::open(reader, root_key, unseal_key.clone()).await {
+        match Unsealed::open(reader, root_key, unseal_key.clone(), &self.seals()).await {
             Err(OpenError::WrongRootKey) => {}
             result => return result,
         }
         match held.newer_root_key(reader).await? {
-            Some(root_key) => Unsealed::open(reader, &root_key, unseal_key).await,
+            Some(root_key) => Unsealed::open(reader, &root_key, unseal_key, &self.seals()).await,
             None => Err(OpenError::WrongRootKey),
         }
+    }
+
+    /// As [`Self::reopen`], but also opens unrelated storage under this node's auto seal.
+    pub(in crate::vault) async fn reopen_or_unwrap(
+        &self,
+        held: &Unsealed,
+        reader: &dyn Reader,
+    ) -> Result<Unsealed, OpenError> {
+        match self.reopen(held, reader).await {
+            Err(OpenError::WrongRootKey) => {}
+            result => return result,
+        }
+        let seals = self.seals();
+        // On failure the node seals; auto-unseal then retries and reports the reason.
+        let Ok(Some(unwrapped)) = seals.unwrap_root_key(reader).await else {
+            return Err(OpenError::WrongRootKey);
+        };
+        Unsealed::open(reader, &unwrapped.root_key, held.unseal_key.clone(), &seals).await
     }
 
     /// Forgets the keys and all shares.
     pub(in crate::vault) fn close_barrier(&self) {
         self.unsealed.store(None);
+        lock(&self.auto_seal).may_migrate = false;
         self.loaded_snapshot.clear();
         *lock(&self.consents) = Consents::default();
         *lock(&self.seal_state) = SealState::default();

@@ -86,7 +86,7 @@ impl Vault {
         archive: &OpeningEntries,
     ) -> Option<Vec<u8>> {
         let root_key = archive.sealed_root_key();
-        let config = SealConfig::parse(archive.seal_config())?;
+        let config = SealConfig::parse(archive.seal_config()).filter(|config| !config.is_auto())?;
         let successor = Successor {
             cluster_id: self.backend.cluster_id()?,
             restore_epoch: session.reader.restore_epoch(),

@@ -10,6 +10,7 @@ use crate::logical::bad;
 use crate::membership::PeerKeys;
 use crate::physical::RaftRole;
 use crate::seal::{Progress, Provided};
+use crate::vault::lifecycle::consent::WRONG_RECOVERY_KEY;
 use crate::vault::lifecycle::seal_state::{OpenError, Unsealed};
 use crate::vault::{SealStatus, UnsealRequest, Vault, VaultError, lock, uuid};
 
@@ -34,23 +35,28 @@ impl Vault {
             return bad("'key' must be specified in request body as JSON, or 'reset' set to true");
         }
         let share = decode_share(&key)?;
-        if request.migrate {
-            return bad("can't perform a seal migration, no migration seal found");
-        }
+        self.check_migrate_option(request.migrate).await?;
         if !self.initialized().await {
             return Err(VaultError::NotInitialized);
         }
         if self.unsealed.load().is_none() {
             check_length(&share)?;
         }
-        if self.take_share(share).await? {
+        if self.take_share(share, request.migrate).await? {
             self.wait_until_serving().await;
+            if request.migrate {
+                self.maintain_seal().await;
+            }
         }
         Ok(self.seal_status().await)
     }
 
     // Whether this share was the one that opened the vault.
-    async fn take_share(&self, share: Zeroizing<Vec<u8>>) -> Result<bool, VaultError> {
+    async fn take_share(
+        &self,
+        share: Zeroizing<Vec<u8>>,
+        migrate: bool,
+    ) -> Result<bool, VaultError> {
         let guard = self.lifecycle.lock().await;
         if self.unsealed.load().is_some() || lock(&self.seal_state).joining {
             return Ok(false);
@@ -76,6 +82,12 @@ impl Vault {
             drop(guard);
             self.finish_join(unseal_key).await?;
         } else {
+            let local = self.backend.local();
+            let recovery_key = self.seals().unwrap_recovery_key(local.as_ref()).await?;
+            if recovery_key.is_some_and(|key| !key.matches(&combined)) {
+                return bad(format!("invalid key: {WRONG_RECOVERY_KEY}"));
+            }
+            lock(&self.auto_seal).may_migrate = migrate;
             self.open(unseal_key).await?;
         }
         Ok(true)
@@ -89,7 +101,7 @@ impl Vault {
         let config = config.ok_or_else(|| {
             VaultError::Internal("no usable seal configuration in storage".to_owned())
         })?;
-        let threshold = usize::from(config.secret_threshold);
+        let threshold = usize::from(config.require_shares()?.secret_threshold);
         let mut state = lock(&self.seal_state);
         let progress = match &mut state.progress {
             Some(progress) if progress.threshold() == threshold => progress,
@@ -106,7 +118,7 @@ impl Vault {
 
     /// Opens what this node holds and takes part in the cluster. The caller
     /// holds the lifecycle lock.
-    async fn open(&self, unseal_key: UnsealKey) -> Result<(), VaultError> {
+    pub(in crate::vault) async fn open(&self, unseal_key: UnsealKey) -> Result<(), VaultError> {
         self.refuse_migrating().await?;
         let (unsealed, peer_keys) = self.open_local(unseal_key).await?;
         self.stop_if_due().await;
@@ -132,6 +144,7 @@ impl Vault {
 
     pub(in crate::vault) fn opened(&self, unsealed: Unsealed) {
         self.unsealed.store(Some(Arc::new(unsealed)));
+        lock(&self.auto_seal).is_sealed_on_request = false;
         tracing::info!("vault is unsealed");
     }
 
@@ -144,13 +157,18 @@ impl Vault {
         let stored = stored.ok_or_else(|| {
             VaultError::Internal("unable to retrieve stored keys: no stored keys found".to_owned())
         })?;
-        let root_key = match unseal_key.open_root_key(&stored) {
+        let seals = self.seals();
+        let root_key = match seals.unwrap_root_key(local.as_ref()).await? {
+            Some(unwrapped) => Ok(unwrapped.root_key),
+            None => unseal_key.open_root_key(&stored),
+        };
+        let root_key = match root_key {
             Err(BarrierError::Authentication) => return wrong_shares(),
             root_key => root_key.map_err(|error| {
                 VaultError::Internal(format!("unable to retrieve stored keys: {error}"))
             })?,
         };
-        match Unsealed::open(local.as_ref(), &root_key, unseal_key).await {
+        match Unsealed::open(local.as_ref(), &root_key, unseal_key, &seals).await {
             Ok(unsealed) => {
                 let peer_keys = self.keys_for_peers(local.as_ref(), &unsealed).await?;
                 Ok((unsealed, peer_keys))

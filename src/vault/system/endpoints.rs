@@ -243,8 +243,8 @@ const INIT_REQUEST: Schema = Schema::new(
     "secret_shares       integer   How many key shares to make, 1 to 255.
      secret_threshold    integer   Shares needed to unseal.
      stored_shares       integer   Not for a Shamir seal.
-     recovery_shares     integer   Not for a Shamir seal.
-     recovery_threshold  integer   Not for a Shamir seal.
+     recovery_shares     integer   With an auto seal: how many recovery keys to make.
+     recovery_threshold  integer   Recovery keys needed to authorize an operation.
      pgp_keys            [string]  Not supported.
      recovery_pgp_keys   [string]  Not supported.
      root_token_pgp_key  string    Not supported.",
@@ -253,7 +253,7 @@ const UNSEAL_REQUEST: Schema = Schema::new(
     "UnsealRequest",
     "key      string   A key share, in hexadecimal or base64.
      reset    boolean  Discard the shares submitted so far.
-     migrate  boolean  Not supported.",
+     migrate  boolean  Authorize a pending seal migration.",
 );
 const JOIN_REQUEST: Schema = Schema::new(
     "JoinRequest",
@@ -273,7 +273,9 @@ const INIT_RESPONSE: Schema = Schema::new(
     "InitResponse",
     "keys         [string]!  Key shares in hexadecimal.
      keys_base64  [string]!  The same in base64.
-     root_token   string!",
+     root_token   string!
+     recovery_keys         [string]  With an auto seal, in hexadecimal.
+     recovery_keys_base64  [string]  The same in base64.",
 );
 const HEALTH: Schema = Schema::new(
     "Health",
@@ -308,6 +310,8 @@ const SEAL_STATUS: Schema = Schema::new(
      progress              integer!  Shares submitted.
      nonce                 string!
      recovery_seal         boolean!
+     recovery_seal_type    string
+     warnings              [string]  Why auto-unseal or a seal migration fails.
      version               string!   The compatible OpenBao version.
      build_date            string!
      commit_date           string!

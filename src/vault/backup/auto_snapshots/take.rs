@@ -16,9 +16,9 @@ use tokio_util::sync::CancellationToken;
 use super::config::Config;
 use super::record::{Record, Snapshot, milliseconds};
 use super::{CONFIGS, RECORDS, read_config, read_record};
-use crate::barrier::UnsealKey;
 use crate::depot::{Depot, DepotError, Parcel, Place};
 use crate::snapshot::archive::ArchiveReader;
+use crate::vault::auto_seal::ArchiveSeal;
 use crate::vault::storage::Committed;
 use crate::vault::{PreparedSnapshot, SnapshotSource, Vault, VaultError};
 
@@ -89,9 +89,9 @@ impl Vault {
         let Some((config, _)) = read_config(&session, name).await? else {
             return Ok(());
         };
-        let unseal_key = session.unsealed.unseal_key.clone();
+        let seal = self.archive_seal(&session).await;
         drop(session);
-        let source = SnapshotSource::new(self.backend.archive_source().await?, unseal_key.clone());
+        let source = self.backend.archive_source().await?;
         let started = SystemTime::now();
         let since = started
             .duration_since(SystemTime::UNIX_EPOCH)
@@ -125,7 +125,13 @@ impl Vault {
         for left in record.unfinished(&next.node_id) {
             depot.sweep(&left.name).await;
         }
-        let stored = store(&depot, source, &file, unseal_key, stop).await;
+        let stored = match seal {
+            Ok(seal) => {
+                let source = SnapshotSource::new(source, seal.clone());
+                store(&depot, source, &file, seal, stop).await
+            }
+            Err(error) => Err(DepotError::Settings(error.to_string())),
+        };
         if matches!(stored, Err(DepotError::Interrupted)) {
             return Err(VaultError::Standby);
         }
@@ -207,7 +213,7 @@ async fn store(
     depot: &Depot,
     source: SnapshotSource,
     file: &str,
-    unseal_key: UnsealKey,
+    seal: ArchiveSeal,
     stop: &CancellationToken,
 ) -> Result<(), DepotError> {
     let prepared = tokio::task::spawn_blocking(move || source.prepare()).await;
@@ -221,7 +227,7 @@ async fn store(
         name: file.to_owned(),
         bytes,
         write: Box::new(move |output| prepared.write_to(output)),
-        verify: Box::new(move |input| verify(input, bytes, sha256, &unseal_key)),
+        verify: Box::new(move |input| verify(input, bytes, sha256, &seal)),
     };
     depot.store(parcel, stop).await
 }
@@ -232,14 +238,14 @@ fn verify(
     input: &mut dyn Read,
     bytes: u64,
     sha256: [u8; 32],
-    unseal_key: &UnsealKey,
+    seal: &ArchiveSeal,
 ) -> Result<(), String> {
     let mut input = Digested {
         input,
         bytes: 0,
         sha256: Context::new(&SHA256),
     };
-    let open = |sealed: &[u8]| unseal_key.open(sealed).map(|sums| sums.to_vec());
+    let open = |sealed: &[u8]| seal.open(sealed).map(|sums| sums.to_vec());
     let archive = ArchiveReader::verify(&mut input, open);
     archive.map_err(|error| error.to_string())?;
     let rest = io::copy(&mut input, &mut io::sink());

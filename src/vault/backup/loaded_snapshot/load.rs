@@ -13,7 +13,7 @@ use crate::depot::Depot;
 use crate::logical::{bad, data};
 use crate::snapshot::archive::ArchiveError;
 use crate::vault::backup::archived::{Archived, PeerKeyringAfter};
-use crate::vault::backup::snapshots::{SNAPSHOT_LOAD, verified_archive};
+use crate::vault::backup::snapshots::{SNAPSHOT_LOAD, blocking, verified_archive};
 use crate::vault::lifecycle::seal_state::{OpenError, Unsealed};
 use crate::vault::storage::Session;
 use crate::vault::{Response, Scratch, Vault, VaultError};
@@ -25,7 +25,7 @@ const SECRETS: &str = "logical/";
 /// An archive of this cluster, and the keys that it was encrypted under.
 struct OwnArchive {
     archived: Archived,
-    unsealed: Unsealed,
+    unsealed: Arc<Unsealed>,
 }
 
 impl Vault {
@@ -118,7 +118,7 @@ impl Vault {
     /// to them if it is this cluster's, whether it is older than the last rotation
     /// or newer than a restore.
     async fn own_archive(&self, spooled: File) -> Result<OwnArchive, VaultError> {
-        let archived = verified_archive(spooled, None, &Arc::default()).await?;
+        let archived = verified_archive(spooled, None, &self.seals(), &Arc::default()).await?;
         // Only now: a node that was sealed meanwhile has forgotten its keys.
         let held = self.session().await?.unsealed;
         let unsealed = match self.reopen(&held, &archived.opening).await {
@@ -127,12 +127,19 @@ impl Vault {
             Err(OpenError::WrongRootKey) => return bad(FOREIGN),
             Err(OpenError::Other(error)) => return bad(format!("{FOREIGN}: {error}")),
         };
-        let unseal = |sealed: &[u8]| unsealed.unseal_key.open(sealed).map(|sums| sums.to_vec());
-        match archived.archive.check_seal(unseal) {
+        let unsealed = Arc::new(unsealed);
+        let session = Session {
+            reader: Arc::new(archived.opening.clone()),
+            unsealed: Arc::clone(&unsealed),
+        };
+        let seal = self.archive_seal(&session).await?;
+        let unseal = move |sealed: &[u8]| seal.open(sealed).map(|sums| sums.to_vec());
+        blocking(move || match archived.archive.check_seal(unseal) {
             Ok(()) => Ok(OwnArchive { archived, unsealed }),
             Err(ArchiveError::SealedSums { .. }) => bad(FOREIGN),
             Err(error) => bad(error.to_string()),
-        }
+        })
+        .await
     }
 
     /// Goes on by itself for as long as `loaded` is wanted.
@@ -143,7 +150,7 @@ impl Vault {
             let entries = extracted(own.archived, &scratch, &stop);
             let session = entries.map(|entries| Session {
                 reader: Arc::new(LoadedReader::new(entries)),
-                unsealed: Arc::new(own.unsealed),
+                unsealed: own.unsealed,
             });
             if let Some(loaded) = loaded.upgrade() {
                 loaded.end(session);

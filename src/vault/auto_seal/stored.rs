@@ -1,0 +1,180 @@
+//! The storage entries of an auto seal. All but [`RECOVERY_KEY_COPY`] are OpenBao's.
+
+use aws_lc_rs::digest::{SHA256, digest};
+use aws_lc_rs::hmac;
+use zeroize::Zeroizing;
+
+use super::{Seals, Wrapper};
+use crate::barrier::unseal_key::{decode_root_key, encode_root_key};
+use crate::barrier::{
+    Barrier, KEYRING_PATH, Keyring, ROOT_KEY_PATH, RootKey, STORED_ROOT_KEY_PATH, UNSEAL_KEY_PATH,
+    UnsealKey,
+};
+use crate::physical::Reader;
+use crate::vault::lifecycle::init::put_seal;
+use crate::vault::lifecycle::seal_state::SealConfig;
+use crate::vault::storage::{Batch, SEAL_CONFIG, Session, decryption_failed};
+use crate::vault::{Vault, VaultError};
+
+/// The number of recovery shares and their threshold: plain JSON.
+pub(in crate::vault) const RECOVERY_CONFIG: &str = "core/recovery-config";
+/// The recovery key, encrypted by the seal.
+pub(in crate::vault) const RECOVERY_KEY: &str = "core/recovery-key";
+/// Inside the barrier: the SHA-256 of [`RECOVERY_KEY`], then the key. Standbys read it
+/// without the key service. The digest invalidates it if OpenBao replaces the key.
+pub(in crate::vault) const RECOVERY_KEY_COPY: &str = "core/recovery-key-copy";
+
+/// A stored root key, and the configured seal that decrypted it.
+pub(in crate::vault) struct Unwrapped {
+    pub(in crate::vault) root_key: RootKey,
+    pub(super) seal: Wrapper,
+    pub(super) is_disabled: bool,
+}
+
+impl Seals {
+    /// Decrypts the root key in `reader`; `None` if that storage has no auto seal.
+    pub(in crate::vault) async fn unwrap_root_key(
+        &self,
+        reader: &dyn Reader,
+    ) -> Result<Option<Unwrapped>, VaultError> {
+        let Some(config) = SealConfig::read(reader).await?.filter(SealConfig::is_auto) else {
+            return Ok(None);
+        };
+        let blob = reader.value(STORED_ROOT_KEY_PATH).await?;
+        let mut reasons = Vec::new();
+        for (seal, is_disabled) in [(&self.current, false), (&self.disabled, true)] {
+            let Some(seal) = seal.clone().filter(|seal| seal.kind == config.kind) else {
+                continue;
+            };
+            match seal.open(blob.as_deref().unwrap_or_default()).await {
+                Ok(json) => {
+                    let root_key = decode_root_key(&json).map_err(decryption_failed)?;
+                    return Ok(Some(Unwrapped {
+                        root_key,
+                        seal,
+                        is_disabled,
+                    }));
+                }
+                Err(error) => reasons.push(error.to_string()),
+            }
+        }
+        if reasons.is_empty() {
+            reasons.push(format!(
+                "storage uses a {:?} seal that this node is not configured with: add its seal \
+                 stanza, with disabled = \"true\" to migrate away from it",
+                config.kind
+            ));
+        }
+        Err(VaultError::Internal(reasons.join("; ")))
+    }
+
+    /// Decrypts the recovery key in `reader`; `None` if that storage has no auto seal.
+    pub(in crate::vault) async fn unwrap_recovery_key(
+        &self,
+        reader: &dyn Reader,
+    ) -> Result<Option<UnsealKey>, VaultError> {
+        match self.unwrap_root_key(reader).await? {
+            Some(unwrapped) => unwrapped.recovery_key(reader).await.map(Some),
+            None => Ok(None),
+        }
+    }
+
+    /// As [`Self::unwrap_recovery_key`], but prefers the copy inside the barrier.
+    pub(in crate::vault) async fn recovery_key(
+        &self,
+        reader: &dyn Reader,
+        barrier: &Barrier,
+    ) -> Result<Option<UnsealKey>, VaultError> {
+        match copied_recovery_key(reader, barrier).await? {
+            Some(key) => Ok(Some(key)),
+            None => self.unwrap_recovery_key(reader).await,
+        }
+    }
+}
+
+impl Unwrapped {
+    pub(super) async fn recovery_key(&self, reader: &dyn Reader) -> Result<UnsealKey, VaultError> {
+        let key = match reader.value(RECOVERY_KEY).await? {
+            Some(blob) => UnsealKey::from_slice(&self.seal.open(&blob).await?),
+            // OpenBao stores none with zero recovery shares. Every node derives the same one.
+            None => {
+                let key = hmac::Key::new(hmac::HMAC_SHA256, self.root_key.as_bytes());
+                UnsealKey::from_slice(hmac::sign(&key, RECOVERY_KEY.as_bytes()).as_ref())
+            }
+        };
+        key.map_err(decryption_failed)
+    }
+}
+
+pub(super) async fn copied_recovery_key(
+    reader: &dyn Reader,
+    barrier: &Barrier,
+) -> Result<Option<UnsealKey>, VaultError> {
+    let blob = reader.value(RECOVERY_KEY).await?;
+    let copy = reader.value(RECOVERY_KEY_COPY).await?;
+    Ok(blob.zip(copy).and_then(|(blob, copy)| {
+        let copy = barrier.decrypt(RECOVERY_KEY_COPY, &copy).ok()?;
+        UnsealKey::from_slice(copy.strip_prefix(digest(&SHA256, &blob).as_ref())?).ok()
+    }))
+}
+
+/// Writes every entry that opens `keyring` under `seal` (`None`: Shamir), and deletes those
+/// of the other kind of seal. Only the share counts of `shares` are used.
+pub(in crate::vault) async fn put_seal_under(
+    seal: Option<&Wrapper>,
+    batch: &mut Batch<'_>,
+    keyring: &Keyring,
+    key: &UnsealKey,
+    shares: &SealConfig,
+) -> Result<(), VaultError> {
+    let shares = SealConfig::shamir(shares.secret_shares, shares.secret_threshold);
+    let Some(seal) = seal else {
+        put_seal(batch, keyring, key, &shares);
+        for path in [RECOVERY_CONFIG, RECOVERY_KEY, RECOVERY_KEY_COPY] {
+            batch.delete(path);
+        }
+        return Ok(());
+    };
+    let mut config = SealConfig::shamir(1, 1);
+    seal.kind.clone_into(&mut config.kind);
+    for (path, config) in [(SEAL_CONFIG, config), (RECOVERY_CONFIG, shares)] {
+        batch.put_plain(
+            path,
+            serde_json::to_vec(&config).expect("plain fields always encode"),
+        );
+    }
+    batch.put_plain(KEYRING_PATH, keyring.seal());
+    batch.put(ROOT_KEY_PATH, &keyring.root_key_entry());
+    batch.delete(UNSEAL_KEY_PATH);
+    put_wrapped_keys(seal, batch, keyring.root_key(), key).await
+}
+
+pub(super) async fn put_wrapped_keys(
+    seal: &Wrapper,
+    batch: &mut Batch<'_>,
+    root_key: &RootKey,
+    recovery_key: &UnsealKey,
+) -> Result<(), VaultError> {
+    let blob = seal.seal(encode_root_key(root_key).as_bytes()).await?;
+    batch.put_plain(STORED_ROOT_KEY_PATH, blob);
+    let blob = seal.seal(recovery_key.as_bytes()).await?;
+    let copy = [digest(&SHA256, &blob).as_ref(), recovery_key.as_bytes()].concat();
+    batch.put(RECOVERY_KEY_COPY, &Zeroizing::new(copy));
+    batch.put_plain(RECOVERY_KEY, blob);
+    Ok(())
+}
+
+impl Vault {
+    /// The auto seal that protects storage, which is the old one until a migration
+    /// commits; `None` for Shamir.
+    pub(in crate::vault) async fn seal_in_use(
+        &self,
+        session: &Session,
+    ) -> Result<Option<Wrapper>, VaultError> {
+        let unwrapped = self
+            .seals()
+            .unwrap_root_key(session.reader.as_ref())
+            .await?;
+        Ok(unwrapped.map(|unwrapped| unwrapped.seal))
+    }
+}
