@@ -3,6 +3,7 @@
 mod auth;
 mod secrets {
     pub mod kv1;
+    pub mod kv2;
 }
 
 use holdfast_logical::{self as logical, Backend};
@@ -14,4 +15,5 @@ pub static REGISTRY: &[Backend] = &[
     auth::kubernetes::BACKEND,
     auth::userpass::BACKEND,
     secrets::kv1::BACKEND,
+    secrets::kv2::BACKEND,
 ];

@@ -1,6 +1,7 @@
 //! Everything that is routed to an engine: verb to operation, body to object,
 //! reply to envelope.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,6 +42,11 @@ pub(super) async fn serve(router: &Router, call: Call, arrival: &Arrival) -> Rep
             let response = to_its_end(async move { vault.handle(request).await }).await?;
             Ok(match method {
                 Method::Help => reply::help(response),
+                Method::List if is_long_list(&response) => {
+                    tokio::task::spawn_blocking(|| reply::logical(response))
+                        .await
+                        .map_err(|_| vault::VaultError::Sealed)?
+                }
                 _ => reply::logical(response),
             })
         }
@@ -62,7 +68,7 @@ const RECOVERY_HEADERS: [(&str, &str); 2] = [
 struct Operation {
     method: Method,
     path: String,
-    query: std::collections::BTreeMap<String, String>,
+    query: BTreeMap<String, String>,
     wrap_ttl: Option<Duration>,
 }
 
@@ -84,26 +90,7 @@ impl Operation {
                 query.remove("help");
                 Method::Help
             }
-            // Answering a scan as a read would check the wrong capability.
-            "GET"
-                if query.get("scan").is_some_and(|scan| {
-                    !scan.is_empty() && urlencoded::boolean(scan) != Some(false)
-                }) =>
-            {
-                return Err(Box::new(wrong_method()));
-            }
-            "GET" => match query.get("list").filter(|list| !list.is_empty()) {
-                None => Method::Read,
-                Some(list) => match urlencoded::boolean(list) {
-                    Some(true) => {
-                        query.remove("list");
-                        Method::List
-                    }
-                    Some(false) => Method::Read,
-                    None => return Err(refusal(StatusCode::BAD_REQUEST, None)),
-                },
-            },
-            "LIST" => Method::List,
+            verb @ ("GET" | "LIST" | "SCAN") => read_method(verb, &mut query)?,
             "RECOVER" => Method::Recover,
             "PUT" | "POST" if recovers => Method::Recover,
             "PUT" | "POST" => Method::Update,
@@ -156,6 +143,31 @@ impl Operation {
             wrap_ttl: self.wrap_ttl,
         }
     }
+}
+
+/// A scan becomes a list with `scan=true`; no other list has that parameter.
+fn read_method(verb: &str, query: &mut BTreeMap<String, String>) -> Result<Method, Box<Reply>> {
+    let flag = |name: &str| match query.get(name).filter(|text| !text.is_empty()) {
+        Some(text) => urlencoded::boolean(text),
+        None => Some(false),
+    };
+    match (verb, flag("list"), flag("scan")) {
+        ("LIST", ..) | ("GET", Some(true), Some(false)) => query.remove("scan"),
+        ("SCAN", ..) | ("GET", Some(false), Some(true)) => {
+            query.insert("scan".into(), "true".into())
+        }
+        (_, Some(false), Some(false)) => return Ok(Method::Read),
+        _ => return Err(refusal(StatusCode::BAD_REQUEST, None)),
+    };
+    query.remove("list");
+    Ok(Method::List)
+}
+
+/// Whether encoding the response would hold up other requests on this thread.
+fn is_long_list(response: &vault::Response) -> bool {
+    let keys = response.data.as_ref().and_then(|data| data.get("keys"));
+    keys.and_then(Value::as_array)
+        .is_some_and(|keys| 1000 < keys.len())
 }
 
 pub(super) fn asks_for_help(call: &Call) -> bool {

@@ -102,6 +102,11 @@ pub fn logical(response: vault::Response) -> Reply {
     if status == StatusCode::NO_CONTENT {
         return no_content();
     }
+    if nothing && response.shape == Shape::Bare && status == StatusCode::NOT_FOUND {
+        let mut reply = no_content();
+        *reply.status_mut() = status;
+        return reply;
+    }
     if nothing && status.as_u16() >= 400 {
         return errors(status, &[]);
     }

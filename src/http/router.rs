@@ -358,7 +358,7 @@ fn other_doer(error: &VaultError) -> Option<Doer> {
 }
 
 fn is_read(method: &Method) -> bool {
-    matches!(*method, Method::GET | Method::HEAD) || method.as_str() == "LIST"
+    matches!(*method, Method::GET | Method::HEAD) || matches!(method.as_str(), "LIST" | "SCAN")
 }
 
 /// There is only the root namespace. `None`: the path does not care.

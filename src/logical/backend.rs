@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use serde_json::Value;
 
-use super::{BoxFuture, Context, Route, Storage, VaultError};
+use super::{BoxFuture, Context, Route, Storage, Upgrade, VaultError};
 
 /// One type of mount.
 pub struct Backend {
@@ -22,8 +22,8 @@ pub struct Backend {
 
 /// Whether a backend is mounted under `sys/mounts` or `sys/auth`.
 pub enum Class {
-    /// A secrets engine.
-    Secrets,
+    /// A secrets engine, with an upgrade if its storage must be prepared or converted.
+    Secrets(Option<Upgrade>),
     /// An auth method.
     Auth(AuthMethod),
 }

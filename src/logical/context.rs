@@ -7,7 +7,7 @@ use std::time::SystemTime;
 use serde_json::{Map, Value};
 use zeroize::Zeroizing;
 
-use super::{Fields, Params, Request, VaultError};
+use super::{Fields, Page, Params, Request, VaultError, is_scan};
 
 /// One mount's entries, under keys relative to the mount.
 ///
@@ -23,6 +23,12 @@ pub trait Storage: Send + Sync {
     async fn get_for_update(&self, key: &str) -> Result<Option<Zeroizing<Vec<u8>>>, VaultError>;
     /// The sorted names directly below `prefix`; those of folders end in `/`.
     async fn list(&self, prefix: &str) -> Result<Vec<String>, VaultError>;
+    /// One page of `list`, at the cost of that page.
+    async fn list_page(&self, prefix: &str, page: &Page) -> Result<Vec<String>, VaultError> {
+        Ok(page.take(self.list(prefix).await?))
+    }
+    /// The mount's `backend_aware_uuid`, which some storage formats use as a folder.
+    fn backend_uuid(&self) -> &str;
     /// Creates or replaces an entry.
     fn put(&self, key: &str, value: &[u8]);
     /// Deletes an entry if it exists.
@@ -46,6 +52,8 @@ pub struct Environment {
     pub now: SystemTime,
     /// The client's address, if it is known.
     pub client_address: Option<IpAddr>,
+    /// The part of a list that the client asked for and may see.
+    pub page: Page,
 }
 
 /// One authorized request to a backend. It does not expose the client's token.
@@ -110,6 +118,21 @@ impl Context {
     /// The client's address. A rule that needs it must deny when it is unknown.
     pub fn client_address(&self) -> Option<IpAddr> {
         self.environment.client_address
+    }
+
+    /// The requested page of a LIST or SCAN. `folder` lists one folder, given its path
+    /// relative to the requested one.
+    pub async fn list<F>(
+        &self,
+        folder: impl Fn(String, Page) -> F,
+    ) -> Result<Vec<String>, VaultError>
+    where
+        F: Future<Output = Result<Vec<String>, VaultError>>,
+    {
+        match is_scan(&self.request) {
+            true => self.environment.page.scan(folder).await,
+            false => folder(String::new(), self.environment.page.clone()).await,
+        }
     }
 
     /// The value of a query parameter.

@@ -10,23 +10,27 @@ mod context;
 mod error;
 pub mod fields;
 pub mod glob;
+mod listing;
 mod message;
 pub mod openapi;
 mod pattern;
 mod route;
 mod schema;
 pub mod testing;
+mod upgrade;
 
 pub use backend::{AuthMethod, Backend, Class, Grant, Issued, Renew, TidyStep};
 pub use context::{Context, Environment, LeaseLimits, Storage};
 pub use error::{VaultError, bad, malformed};
 pub use fields::Fields;
+pub use listing::{Page, is_scan};
 pub use message::*;
 pub use pattern::{Name, Params, is_generic_name};
 pub use route::{
     Access, BoxFuture, Credential, Handler, Matched, Operation, Reply, Route, Suspended, find_route,
 };
 pub use schema::{Body, Schema};
+pub use upgrade::{Upgrade, UpgradeHook};
 
 pub use holdfast_formats::duration::GoDuration;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 use zeroize::Zeroizing;
 
 use super::VaultError;
@@ -114,7 +114,7 @@ pub fn for_older_clients(mut response: Response, absent: Value) -> Response {
 pub fn keys(names: Vec<String>) -> Result<Response, VaultError> {
     match names.is_empty() {
         true => Err(VaultError::NotFound),
-        false => Ok(data(object(json!({"keys": names})))),
+        false => Ok(data(Map::from_iter([("keys".to_owned(), names.into())]))),
     }
 }
 

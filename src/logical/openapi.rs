@@ -73,7 +73,10 @@ impl Document {
         let flags = [
             ("x-vault-unauthenticated", !needs_token),
             ("x-vault-sudo", route.access == Access::Sudo),
-            ("x-vault-createSupported", route.storage_key.is_some()),
+            (
+                "x-vault-createSupported",
+                route.storage_key.is_some() || route.locate.is_some(),
+            ),
         ];
         item.extend(
             flags
@@ -125,7 +128,12 @@ impl Document {
             Method::Read if route.handler(Method::List).is_ok() => "list  boolean  List keys.",
             _ => "",
         };
+        let scan = match route.is_scannable && operation.method == Method::Read {
+            true => "scan  boolean  List keys recursively.",
+            false => "",
+        };
         let query = Field::parse(list)
+            .chain(Field::parse(scan))
             .chain(Field::parse(operation.query))
             .map(|field| {
                 let mut parameter = parameter(field.name, "query", schema(field.kind));
@@ -138,12 +146,19 @@ impl Document {
             described["parameters"] = json!(query);
         }
         if let Some((media, schema)) = self.content(operation.takes) {
+            let media = match operation.method {
+                Method::Patch => "application/merge-patch+json",
+                _ => media,
+            };
             described["requestBody"] =
                 json!({"required": true, "content": {media: {"schema": schema}}});
         }
         for (status, body) in responses(route, operation) {
             let response = &mut described["responses"][status.to_string()];
             response["description"] = json!(meaning(status));
+            if let (Body::Empty, Some(response)) = (body, response.as_object_mut()) {
+                response.remove("content");
+            }
             if let Some((media, schema)) = self.content(body) {
                 response["content"][media]["schema"] = schema;
             }
@@ -228,6 +243,7 @@ fn responses<C>(route: &Route<C>, operation: &Operation) -> Vec<(u16, Body)> {
         (405, is_list),
         (408, has_body),
         (413, has_body),
+        (415, operation.method == Method::Patch),
         (429, is_checked || route.handler(operation.method).is_ok()),
         (500, is_checked || !is_read || route.reads_on_active),
         (503, true),
@@ -256,6 +272,7 @@ fn meaning(status: u16) -> &'static str {
         408 => "The body did not arrive in time. Nothing was changed.",
         409 => "The request conflicts with the current state.",
         413 => "The body is too large. Nothing was changed.",
+        415 => "The Content-Type is wrong. Nothing was changed.",
         429 => "Too many requests; from sys/health, the node is a standby.",
         501 => "The node is not initialized.",
         503 => "The node is sealed, starting or without a quorum. Nothing was changed; retry.",

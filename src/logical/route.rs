@@ -4,13 +4,19 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use super::pattern::capture;
-use super::{Body, Context, Grant, Method, Name, Params, Response, Schema, VaultError};
+use super::{Body, Context, Grant, Method, Name, Params, Response, Schema, Storage, VaultError};
 
 /// A future that owns its data.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// Serves one operation, given a context of type `C`.
 pub type Handler<C> = Arc<dyn Fn(C) -> BoxFuture<Result<Reply, VaultError>> + Send + Sync>;
+
+/// Computes the key of an entry from other entries.
+pub type Locate = fn(Arc<dyn Storage>, Params) -> BoxFuture<Result<String, VaultError>>;
+
+/// Copies a secret. The second context reads a loaded snapshot and has the source's name.
+pub type Recover = fn(Context, Context) -> BoxFuture<Result<Response, VaultError>>;
 
 /// What a client must present.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,6 +132,12 @@ pub struct Route<C> {
     pub storage_key: Option<fn(&Params) -> String>,
     /// See [`Route::recoverable`].
     pub is_recoverable: bool,
+    /// See [`Route::located_by`].
+    pub locate: Option<Locate>,
+    /// See [`Route::recovered_by`].
+    pub recover: Option<Recover>,
+    /// See [`Route::scannable`].
+    pub is_scannable: bool,
     /// In the order of declaration.
     pub operations: Vec<Operation>,
     handlers: Vec<(Method, Handler<C>)>,
@@ -161,6 +173,9 @@ impl<C> Route<C> {
             reads_on_active: false,
             storage_key: None,
             is_recoverable: false,
+            locate: None,
+            recover: None,
+            is_scannable: false,
             operations: Vec::new(),
             handlers: Vec::new(),
             name: Name::VERBATIM,
@@ -194,6 +209,24 @@ impl<C> Route<C> {
     /// Lets clients read from a loaded snapshot, and copy the `stored_at` entry out of it.
     pub fn recoverable(mut self) -> Self {
         self.is_recoverable = true;
+        self
+    }
+
+    /// Like [`Route::stored_at`], for a key that depends on storage.
+    pub fn located_by(mut self, locate: Locate) -> Self {
+        self.locate = Some(locate);
+        self
+    }
+
+    /// Like [`Route::recoverable`], for a secret that is more than one entry.
+    pub fn recovered_by(mut self, recover: Recover) -> Self {
+        self.recover = Some(recover);
+        self.recoverable()
+    }
+
+    /// The list handler also serves SCAN, through [`Context::list`].
+    pub fn scannable(mut self) -> Self {
+        self.is_scannable = true;
         self
     }
 
@@ -313,6 +346,9 @@ impl<C> Route<C> {
             reads_on_active: self.reads_on_active,
             storage_key: self.storage_key,
             is_recoverable: self.is_recoverable,
+            locate: self.locate,
+            recover: self.recover,
+            is_scannable: self.is_scannable,
             operations: self.operations,
             name: self.name,
             tolerates_slash: self.tolerates_slash,

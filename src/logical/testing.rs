@@ -8,8 +8,8 @@ use serde_json::Value;
 use zeroize::Zeroizing;
 
 use super::{
-    Backend, Context, Environment, LeaseLimits, Method, Reply, Request, Route, Storage, VaultError,
-    find_route,
+    Backend, Context, Environment, LeaseLimits, Method, Page, Reply, Request, Route, Storage,
+    VaultError, find_route,
 };
 
 type Entries = BTreeMap<String, Vec<u8>>;
@@ -63,6 +63,7 @@ impl TestMount {
         let environment = Environment {
             leases,
             now: self.now,
+            page: Page::ALL,
             client_address: Some([127, 0, 0, 1].into()),
         };
         let context = Context::new(Arc::new(request), params, storage.clone(), environment);
@@ -101,6 +102,10 @@ impl Storage for Transaction {
         let mut names: Vec<String> = names.map(str::to_owned).collect();
         names.dedup();
         Ok(names)
+    }
+
+    fn backend_uuid(&self) -> &str {
+        "test"
     }
 
     fn put(&self, key: &str, value: &[u8]) {

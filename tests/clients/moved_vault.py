@@ -48,6 +48,8 @@ def fill(cluster: Cluster) -> tuple[bytes, dict]:
         return put("identity/group", name=name, **fields)["data"]["id"]
 
     put("sys/mounts/versioned", type="kv-v2")
+    if cluster.kind == "openbao":
+        put("sys/mounts/transit", type="transit")
     put("sys/mounts/flat", type="kv")
     for name in ("open", "closed", "about/templated"):
         put(f"flat/{name}", value=name)

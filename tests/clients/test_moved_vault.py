@@ -11,7 +11,7 @@ from moved_vault import FIXTURE, fill
 from servers import Cluster, program_of
 from waiting import await_that
 
-UNSUPPORTED = {"versioned/", "strict", "guarded"}
+UNSUPPORTED = {"strict", "guarded"}
 pytestmark = pytest.mark.beyond_openbao("it serves everything in these snapshots")
 
 
@@ -30,6 +30,7 @@ def moved(request, tmp_path_factory):
         assert active.request("POST", path, cluster.root_token, data=archive).ok
         await_that("all to seal", lambda: all(node.health() == 503 for node in cluster.nodes))
         cluster.tokens, cluster.archive = secrets["tokens"], archive
+        cluster.unserved = "agent-registry" if request.param == "vault" else "transit"
         cluster.root_token = cluster.tokens["root"]
         for node in cluster.nodes:
             node.unseal(secrets["keys"])
@@ -65,9 +66,14 @@ def test_restricted_logins_and_tokens_are_refused(moved):
 
 
 def test_unserved_mounts_name_their_type(moved):
+    answer = moved.nodes[1].request("GET", f"{moved.unserved}/keys/a", moved.root_token)
+    assert answer.status_code == 400 and "secrets engine" in answer.text
+
+
+def test_versioned_mount_is_served_and_cannot_be_downgraded(moved):
     node = moved.nodes[1]
-    answer = node.request("GET", "versioned/data/item", moved.root_token)
-    assert answer.status_code == 400 and "kv version 2" in answer.text
+    assert node.request("PUT", "versioned/data/a", moved.root_token, json={"data": {"a": 1}}).ok
+    assert node.read("versioned/data/a", moved.root_token)["data"] == {"a": 1}
     body = {"options": {"version": "1"}}
     assert not node.request("PUT", "sys/mounts/versioned/tune", moved.root_token, json=body).ok
 
@@ -75,7 +81,7 @@ def test_unserved_mounts_name_their_type(moved):
 def test_status_dry_run_cli_and_log_list_what_is_not_served(moved):
     node = moved.standbys()[0]
     listed = node.read("sys/storage/raft/restore/status", moved.root_token)["unsupported"]
-    assert {item["name"] for item in listed} - {"agent-registry/"} == UNSUPPORTED
+    assert {item["name"] for item in listed} == UNSUPPORTED | {f"{moved.unserved}/"}
     path = "sys/storage/raft/snapshot?dry_run=true"
     dry_run = node.request("POST", path, moved.root_token, data=moved.archive)
     assert dry_run.json()["data"]["unsupported"] == listed

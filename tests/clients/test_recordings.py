@@ -31,7 +31,6 @@ from waiting import await_that
 RECORDINGS = pathlib.Path(__file__).parent / "testdata" / "recordings.jsonl"
 
 ABSENT = "a subject that Holdfast has not got"
-KV_2 = "only version 1 of the key/value engine is here"
 MOVED = "a mount is moved when that is answered, not some time after"
 MINIMAL = "tells of a policy what Vault tells: some clients take nothing more"
 AT_ONCE = "the last share is answered when the node serves, not before"
@@ -66,7 +65,6 @@ DIFFERENCES = {
     r"\S+ GET sys/polic(y|ies/acl)/\w": MINIMAL,
     r"\S+ PUT sys/policies/acl/bad .*no HCL": PARSER,
     r"\S+ POST sys/remount": MOVED,
-    r"\S+ \S+ sys/(internal/ui/)?mounts(/(secret|kvdef/tune|kv-v2|desc|m2|m3)\S*)?( |$)": KV_2,
     r"\S+ PUT sys/init$": PGP,
     r"\S+ \S+ sys/rekey/init": "answers as Vault does; OpenBao has switched it off",
     r"node4 \S+ \S+ (unseal with|status after unseal|read the foreign|peers after)": WITH_ITS_SEAL,

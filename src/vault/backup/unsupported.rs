@@ -234,13 +234,13 @@ pub(in crate::vault) fn is_public(mount: &MountEntry, path: &str) -> bool {
 fn described(mount: &MountEntry) -> String {
     match mount.kind() {
         kind if mount.table.is_auth() => format!("{kind} auth method"),
-        "kv" | "generic" => "kv version 2 (kv-v2) secrets engine".to_owned(),
         kind => format!("{kind} secrets engine"),
     }
 }
 
 /// After each unseal and restore, logs the report and converts Vault's mount tables.
 pub(in crate::vault) async fn watch(vault: Weak<Vault>) {
+    tokio::spawn(crate::vault::mounts::upgrade::watch(vault.clone()));
     let (mut keys, mut epoch, mut is_legacy) = (Weak::new(), 0, false);
     loop {
         tokio::time::sleep(POLL).await;

@@ -13,6 +13,7 @@ pub(super) mod legacy_tables;
 pub(super) mod mount_paths;
 pub(super) mod mount_settings;
 pub(super) mod remount;
+pub(super) mod upgrade;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -134,6 +135,11 @@ impl MountEntry {
 
     pub(super) fn uuid(&self) -> &str {
         text_field(&self.fields, "uuid")
+    }
+
+    /// Mounts from before Vault 0.10 have none until they are upgraded.
+    pub(super) fn backend_uuid(&self) -> &str {
+        text_field(&self.fields, "backend_aware_uuid")
     }
 
     pub(super) fn description(&self) -> &str {

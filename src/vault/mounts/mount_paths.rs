@@ -100,14 +100,22 @@ impl Vault {
         };
         let nothing = Map::new();
         let body = request.body.as_ref().unwrap_or(&nothing);
-        let tuned = mount.entry.clone().tuned(body)?;
+        let mut tuned = mount.entry.clone().tuned(body)?;
+        let is_upgrade =
+            tuned.options()["version"] == "2" && mount.entry.options()["version"] != "2";
+        if is_upgrade {
+            tuned = self.check_upgrade(session, tuned).await?;
+        }
         let mut batch = session.batch();
         table.fence(&mut batch)?;
         if mount.entry.path() != SYSTEM {
             batch.expect(&mount.storage_path, Some(&mount.stored));
         }
         batch.put(&mount.storage_path, &tuned.to_json());
-        self.finish(batch, Response::default()).await
+        match self.finish(batch, Response::default()).await? {
+            Some(_) if is_upgrade => Ok(Some(self.start_upgrade(path).await)),
+            response => Ok(response),
+        }
     }
 
     async fn enable(
@@ -143,6 +151,11 @@ impl Vault {
         let mut batch = session.batch();
         table.fence(&mut batch)?;
         batch.put(&entry.storage_path(), &entry.to_json());
+        if let Some(upgrade) = entry.upgrade() {
+            self.require_upgraded_cluster("KV version 2")?;
+            self.run_upgrade_hook(upgrade.step, session, &entry, &mut batch)
+                .await?;
+        }
         self.finish(batch, Response::default()).await
     }
 
@@ -316,11 +329,6 @@ fn new_entry(path: &str, body: &Map<String, Value>) -> Result<MountEntry, VaultE
             None if find_backend(false, base, "").is_none() => {
                 return bad(format!("plugin not found in the catalog: {kind}"));
             }
-            None if version == "2" => {
-                return bad(format!(
-                    "{base} version 2 is not supported yet: use version 1"
-                ));
-            }
             None => {
                 return bad(format!(
                     "nil backend of type \"{kind}\" returned from factory"
@@ -334,11 +342,10 @@ fn new_entry(path: &str, body: &Map<String, Value>) -> Result<MountEntry, VaultE
     } else {
         Table::Secret
     };
-    let options = match (implied, options) {
-        (Some(version), _) => json!({"version": version}),
-        (_, Value::Object(options)) => Value::Object(options),
-        _ => Value::Null,
-    };
+    let mut options = json!(options.as_object());
+    if let Some(version) = implied.or(version.as_deref()) {
+        options["version"] = json!(version);
+    }
     let entry = MountEntry::new(table, path, base, text_field(body, "description"));
     let seal_wrap = body.get("seal_wrap").and_then(Value::as_bool);
     entry
@@ -408,7 +415,7 @@ const MOUNT_REQUEST: Schema = Schema::new(
     "type         string!   The type of secrets engine.
      description  string
      config       object    force_no_cache and the fields of the tune request.
-     options      {string}  version: 1.
+     options      {string}  version: 1 or 2.
      local        boolean
      seal_wrap    boolean",
 );

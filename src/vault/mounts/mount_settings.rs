@@ -322,7 +322,7 @@ fn texts(given: &Value) -> Option<Vec<String>> {
     Some(texts.into_iter().filter(|text| !text.is_empty()).collect())
 }
 
-/// An empty value removes an option. The version of the engine stays.
+/// An empty value removes an option. The engine's version can only rise.
 fn tuned_options(present: Value, given: Option<&Value>) -> Result<Value, VaultError> {
     let Some(given) = given
         .and_then(Value::as_object)
@@ -341,10 +341,7 @@ fn tuned_options(present: Value, given: Option<&Value>) -> Result<Value, VaultEr
             ("version", "1") if present["version"] == "2" => {
                 return bad("cannot downgrade mount from version 2");
             }
-            ("version", "1") => {}
-            ("version", "2") => {
-                return bad("kv version 2 is not supported yet: use version 1");
-            }
+            ("version", "1" | "2") => {}
             ("version", _) => return bad(format!("invalid version provided: {text}")),
             _ => {}
         }

@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 
 use super::Target;
 use super::host::storage_prefix;
-use crate::logical::{Access, bad};
+use crate::logical::{Access, bad, is_scan};
 use crate::vault::cluster::member_paths::refuse_dr_operation_token;
 use crate::vault::policies::{Acl, Ask, Operation};
 use crate::vault::storage::Session;
@@ -58,7 +58,7 @@ impl Vault {
         let mut creates = None;
         if !acl.is_root() && !matches!(access, Access::AnyToken | Access::OptionalToken) {
             if matches!(request.method, Method::Update | Method::Recover)
-                && let Some((mount, key)) = target.mount.as_ref().zip(target.storage_key())
+                && let Some((mount, key)) = target.mount.as_ref().zip(target.locate(session).await?)
             {
                 let key = storage_prefix(mount, Some(&token))? + &key;
                 creates = session.stored(&key).await?.is_none().then_some(key);
@@ -101,6 +101,7 @@ fn check_request(
     let check_as = |rest: &str, creates: bool| {
         let operation = match request.method {
             Method::Read | Method::Help => Operation::Read,
+            Method::List if is_scan(request) => Operation::Scan,
             Method::List => Operation::List,
             Method::Delete => Operation::Delete,
             Method::Patch => Operation::Patch,
@@ -108,7 +109,7 @@ fn check_request(
             Method::Update | Method::Recover => Operation::Update,
         };
         let mut path = format!("{}{rest}", target.prefix);
-        if operation == Operation::List && !path.ends_with('/') {
+        if request.method == Method::List && !path.ends_with('/') {
             path.push('/');
         }
         let ask = Ask {

@@ -5,14 +5,14 @@ use std::time::SystemTime;
 
 use zeroize::Zeroizing;
 
-use super::{Call, Route, login};
+use super::{Call, Route, listing, login};
 use crate::logical::{
-    self, Access, Context, Environment, Handler, LeaseLimits, Reply, Storage, bad,
+    self, Access, Context, Environment, Handler, LeaseLimits, Page, Params, Reply, Storage, bad,
 };
 use crate::physical::PhysicalError;
 use crate::types::Transaction;
 use crate::vault::client::client_address;
-use crate::vault::mounts::StoredMount;
+use crate::vault::mounts::{MountEntry, StoredMount};
 use crate::vault::storage::{Batch, Committed, Session};
 use crate::vault::tokens::Token;
 use crate::vault::{Response, VaultError, lock};
@@ -21,14 +21,25 @@ use crate::vault::{Response, VaultError, lock};
 pub(in crate::vault) struct MountStorage {
     session: Arc<Session>,
     prefix: String,
+    backend_uuid: String,
     pending: Mutex<Transaction>,
 }
 
 impl MountStorage {
     pub(in crate::vault) fn new(session: Arc<Session>, prefix: String) -> Arc<Self> {
+        Self::build(session, prefix, "")
+    }
+
+    /// The storage of a mount whose entries all tokens share.
+    pub(in crate::vault) fn of(session: Arc<Session>, mount: &MountEntry) -> Arc<Self> {
+        Self::build(session, mount.data_prefix(), mount.backend_uuid())
+    }
+
+    fn build(session: Arc<Session>, prefix: String, backend_uuid: &str) -> Arc<Self> {
         Arc::new(Self {
             session,
             prefix,
+            backend_uuid: backend_uuid.to_owned(),
             pending: Mutex::default(),
         })
     }
@@ -38,7 +49,7 @@ impl MountStorage {
     }
 
     /// Moves the pending writes into `batch`.
-    pub(super) fn drain_into(&self, batch: &mut Batch<'_>) {
+    pub(in crate::vault) fn drain_into(&self, batch: &mut Batch<'_>) {
         batch.take_from(&mut lock(&self.pending));
     }
 
@@ -65,7 +76,15 @@ impl Storage for MountStorage {
     }
 
     async fn list(&self, prefix: &str) -> Result<Vec<String>, VaultError> {
-        Ok(self.session.reader.list(&self.path(prefix)).await?)
+        self.list_page(prefix, &Page::ALL).await
+    }
+
+    async fn list_page(&self, prefix: &str, page: &Page) -> Result<Vec<String>, VaultError> {
+        listing::list_page(&*self.session.reader, &self.path(prefix), page).await
+    }
+
+    fn backend_uuid(&self) -> &str {
+        &self.backend_uuid
     }
 
     fn put(&self, key: &str, value: &[u8]) {
@@ -99,21 +118,7 @@ pub(in crate::vault) fn hosted(route: logical::Route<Context>) -> Route {
 
 async fn run(call: Call, handler: Handler<Context>) -> Result<Reply, VaultError> {
     let storage = call.storage()?;
-    let (mount, settings) = (&call.mount()?.entry, call.vault.settings());
-    let leases = LeaseLimits {
-        default_seconds: mount.default_lease_seconds(&settings),
-        max_seconds: mount.max_lease_seconds(&settings),
-    };
-    let context = Context::new(
-        Arc::clone(&call.request),
-        call.params.clone(),
-        storage.clone(),
-        Environment {
-            leases,
-            now: SystemTime::now(),
-            client_address: client_address(),
-        },
-    );
+    let context = call.context(storage.clone(), call.params.clone())?;
     let handler = call.resumed.clone().unwrap_or(handler);
     if let Access::Login(credential) = call.target.access(call.request.method) {
         return login::run(&call, credential, &storage, handler(context)).await;
@@ -135,7 +140,32 @@ impl Call {
     /// The storage of the target's mount.
     pub(in crate::vault) fn storage(&self) -> Result<Arc<MountStorage>, VaultError> {
         let prefix = storage_prefix(self.mount()?, self.token().ok())?;
-        Ok(MountStorage::new(Arc::clone(&self.session), prefix))
+        let uuid = self.mount()?.entry.backend_uuid();
+        Ok(MountStorage::build(Arc::clone(&self.session), prefix, uuid))
+    }
+
+    /// What a backend's handler sees of this call.
+    pub(in crate::vault) fn context(
+        &self,
+        storage: Arc<MountStorage>,
+        params: Params,
+    ) -> Result<Context, VaultError> {
+        let (mount, settings) = (&self.mount()?.entry, self.vault.settings());
+        let environment = Environment {
+            leases: LeaseLimits {
+                default_seconds: mount.default_lease_seconds(&settings),
+                max_seconds: mount.max_lease_seconds(&settings),
+            },
+            now: SystemTime::now(),
+            client_address: client_address(),
+            page: self.page.clone(),
+        };
+        Ok(Context::new(
+            Arc::clone(&self.request),
+            params,
+            storage,
+            environment,
+        ))
     }
 
     /// The pending writes. They apply only while the keyring and the mount are unchanged,

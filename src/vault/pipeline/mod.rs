@@ -12,6 +12,7 @@ mod contention;
 mod endpoint;
 mod exchange;
 mod host;
+mod listing;
 pub(super) mod locked_users;
 mod lockout;
 mod login;
@@ -20,8 +21,6 @@ mod trail;
 
 use std::sync::Arc;
 
-use serde_json::Value;
-
 use super::backup::loaded_snapshot::{is_about_snapshot, serve_from_snapshot};
 use super::mounts::StoredMount;
 use super::policies::Acl;
@@ -29,7 +28,9 @@ use super::storage::Session;
 use super::system;
 use super::tokens::{Token, Visitor, is_for_others};
 use super::{Method, Request, Response, Vault, VaultError};
-use crate::logical::{self, Access, Context, Credential, Fields, Handler, Params, Reply, bad};
+use crate::logical::{
+    self, Access, Context, Credential, Fields, Handler, Page, Params, Reply, bad, is_scan,
+};
 use crate::physical::PhysicalError;
 use authorization::Permit;
 pub(super) use contention::WriteQueues;
@@ -53,6 +54,7 @@ pub(super) struct Call {
     pub(super) request: Arc<Request>,
     target: Target,
     params: Params,
+    page: Page,
     permit: Permit,
     /// Replaces the route's handler after [`Reply::Suspend`].
     resumed: Option<Handler<Context>>,
@@ -160,7 +162,7 @@ impl Vault {
                 _ => continue,
             };
             if request.method == Method::List {
-                take_page(&request, &mut response, visitor.page_max)?;
+                listing::take_page(&mut response, &Page::of(&request, visitor.page_max)?);
             }
             return match request
                 .wrap_ttl
@@ -195,10 +197,17 @@ impl Vault {
         }
         let is_from_snapshot = is_about_snapshot(request);
         if is_from_snapshot && !target.is_recoverable() {
-            return bad("a loaded snapshot serves only KV version 1 secrets");
+            return bad("a loaded snapshot serves only KV secrets");
         }
         let (route, params) = target.route(&request.path)?;
+        if is_scan(request) && !route.is_scannable {
+            return Err(VaultError::UnsupportedOperation);
+        }
         let call = Call {
+            page: match request.method {
+                Method::List => Page::of(request, visitor.page_max)?,
+                _ => Page::ALL,
+            },
             vault: self.this.upgrade().ok_or(VaultError::Sealed)?,
             session: Arc::new(session),
             request: Arc::clone(request),
@@ -232,31 +241,4 @@ fn reply_lost(request: &Request, error: VaultError) -> VaultError {
         )),
         false => error,
     }
-}
-
-/// `after` and `limit` of a list, as OpenBao has them; `page_max` is what policies
-/// allow at most, if it is not 0.
-fn take_page(request: &Request, response: &mut Response, page_max: u64) -> Result<(), VaultError> {
-    let asked = match request.query.get("limit").map(String::as_str) {
-        None | Some("" | "max") => 0,
-        Some(text) => match text.parse::<i64>() {
-            Ok(limit) => u64::try_from(limit).unwrap_or(0),
-            Err(_) => return bad(format!("invalid limit {text:?}: expected an integer")),
-        },
-    };
-    let limits = [asked, page_max].into_iter().filter(|limit| 0 < *limit);
-    let limit = limits.min().and_then(|limit| usize::try_from(limit).ok());
-    let after = request.query.get("after").filter(|after| !after.is_empty());
-    // Policies are listed under two names.
-    for name in ["keys", "policies"] {
-        let names = response.data.as_mut().and_then(|data| data.get_mut(name));
-        let Some(Value::Array(names)) = names else {
-            continue;
-        };
-        if let Some(after) = after {
-            names.retain(|key| key.as_str().is_none_or(|key| after.as_str() < key));
-        }
-        names.truncate(limit.unwrap_or(usize::MAX));
-    }
-    Ok(())
 }

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, LazyLock};
 
-use super::{Call, Route, hosted};
+use super::{Call, MountStorage, Route, hosted};
 use crate::builtin::REGISTRY;
 use crate::logical::{Access, Backend, Matched, Params, find_route};
 use crate::vault::backup::unsupported;
@@ -96,6 +96,17 @@ impl Target {
         Some(matched.route.storage_key?(matched.params.as_ref()?))
     }
 
+    /// The same, also where the key depends on storage.
+    pub(super) async fn locate(&self, session: &Session) -> Result<Option<String>, VaultError> {
+        if let Some((mount, matched)) = self.mount.as_ref().zip(self.matched.as_ref())
+            && let Some((locate, params)) = matched.route.locate.zip(matched.params.as_ref())
+        {
+            let storage = MountStorage::of(Arc::new(session.clone()), &mount.entry);
+            return locate(storage, params.clone()).await.map(Some);
+        }
+        Ok(self.storage_key())
+    }
+
     /// All routes of the mount, or the reason why `path` has none.
     pub(in crate::vault) fn routes(&self, path: &str) -> Result<&'static [Route], VaultError> {
         self.routes.ok_or_else(|| match (&self.mount, &self.table) {
@@ -105,7 +116,10 @@ impl Target {
         })
     }
 
-    pub(super) fn route(&self, path: &str) -> Result<(&'static Route, Params), VaultError> {
+    pub(in crate::vault) fn route(
+        &self,
+        path: &str,
+    ) -> Result<(&'static Route, Params), VaultError> {
         self.routes(path)?;
         let found = self
             .matched

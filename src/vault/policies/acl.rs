@@ -32,6 +32,7 @@ pub(in crate::vault) enum Operation {
     Update,
     Delete,
     List,
+    Scan,
     Patch,
 }
 
@@ -133,7 +134,7 @@ impl Acl {
                 ..Verdict::default()
             };
         }
-        let is_list = ask.operation == Operation::List;
+        let is_list = matches!(ask.operation, Operation::List | Operation::Scan);
         let Some(permissions) = self.deciding(ask.path, is_list) else {
             return Verdict::default();
         };

@@ -92,7 +92,7 @@ impl Permissions {
             && self.allow_wrapping(ask.wrap_ttl)
             && match ask.operation {
                 Operation::Delete => true,
-                Operation::List => self.allow_page(&ask.parameters),
+                Operation::List | Operation::Scan => self.allow_page(&ask.parameters),
                 _ => self.allow_parameters(&ask.parameters),
             }
     }
@@ -193,6 +193,7 @@ fn needed_for(operation: Operation) -> Capabilities {
         Operation::Update => Capabilities::UPDATE,
         Operation::Delete => Capabilities::DELETE,
         Operation::List => Capabilities::LIST,
+        Operation::Scan => Capabilities::SCAN,
         Operation::Patch => Capabilities::PATCH,
     }
 }

@@ -133,8 +133,8 @@ async fn what_cannot_be_recovered_is_refused_by_reason() {
         ("kv/app/", "", "not a folder"),
         ("kv/new", "other/x", "only be recovered within its mount"),
         ("kv/new", "nowhere/x", "only be recovered within its mount"),
-        ("sys/mounts/kv", "", "only KV version 1 secrets"),
-        ("cubbyhole/x", "", "only KV version 1 secrets"),
+        ("sys/mounts/kv", "", "only KV secrets"),
+        ("cubbyhole/x", "", "only KV secrets"),
     ] {
         let query = [recover[0], ("recover_source_path", source)];
         let refused = refusal(node.with_query(Method::Recover, path, &query).await);

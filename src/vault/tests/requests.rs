@@ -314,16 +314,6 @@ async fn mounts_that_cannot_be_are_refused_as_recorded() {
             "nil backend of type \"kv\" returned from factory",
         ),
         (
-            "v2",
-            json!({"type": "kv", "options": {"version": "2"}}),
-            "kv version 2 is not supported yet: use version 1",
-        ),
-        (
-            "v2",
-            json!({"type": "kv-v2"}),
-            "kv version 2 is not supported yet: use version 1",
-        ),
-        (
             "a/../b",
             json!({"type": "kv"}),
             "invalid mount path \"a/../b/\"",

@@ -1,19 +1,19 @@
 //! KV version 1: one JSON object a path, stored as OpenBao's passthrough
 //! engine stores it.
 
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 use zeroize::Zeroizing;
 
 use crate::logical::fields::seconds_of;
 use crate::logical::{
-    Backend, Class, Context, GoDuration, LeaseLimits, Response, Route, Schema, VaultError, bad,
-    keys, malformed,
+    Backend, Class, Context, GoDuration, LeaseLimits, Page, Response, Route, Schema, VaultError,
+    bad, data, keys, malformed, object,
 };
 
 pub const BACKEND: Backend = Backend {
     types: &["kv", "generic"],
     versions: &["", "1"],
-    class: Class::Secrets,
+    class: Class::Secrets(None),
     routes,
 };
 
@@ -26,12 +26,13 @@ fn routes() -> Vec<Route<Context>> {
         Route::new("{*path}")
             .stored_at(|params| params.get("path").to_owned())
             .recoverable()
+            .scannable()
             .read("kv-read-path", "Read a secret.")
             .query("read_snapshot_id  string  Read from this loaded snapshot.")
             .returns(Schema::OBJECT)
             .run(read)
             .list("", "List the keys in a folder.")
-            .run(async |cx| keys(cx.storage().list(cx.param("path")).await?))
+            .run(list)
             .write("kv-write-path", "Create or replace a secret.")
             .query(RECOVERY)
             .takes(Schema::OBJECT)
@@ -56,6 +57,22 @@ async fn read(cx: Context) -> Result<Response, VaultError> {
         warnings,
         ..Response::default()
     })
+}
+
+async fn list(cx: Context) -> Result<Response, VaultError> {
+    let (storage, root) = (cx.storage(), cx.param("path"));
+    let folder =
+        |folder, page| async move { storage.list_page(&format!("{root}{folder}"), &page).await };
+    let names = cx.list(folder).await?;
+    // Only an empty folder is not found; a page beyond the last name is empty.
+    let first = Page {
+        limit: 1,
+        ..Page::ALL
+    };
+    match names.is_empty() && !storage.list_page(root, &first).await?.is_empty() {
+        true => Ok(data(object(json!({"keys": []})))),
+        false => keys(names),
+    }
 }
 
 async fn write(cx: Context) -> Result<(), VaultError> {

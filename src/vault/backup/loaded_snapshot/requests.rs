@@ -3,8 +3,10 @@
 //! its data tells whether it is the one that the snapshot knows; another at the
 //! same path has nothing there.
 
+use std::sync::Arc;
+
 use crate::logical::{Reply, Storage, bad};
-use crate::vault::pipeline::{Call, Route, Target};
+use crate::vault::pipeline::{Call, MountStorage, Route, Target};
 use crate::vault::storage::Session;
 use crate::vault::{Method, Request, Response, VaultError};
 
@@ -48,19 +50,34 @@ pub(in crate::vault) async fn serve_from_snapshot(
             call.session = snapshot;
             route.handler(method)?(call).await
         }
-        Method::Recover => recover(&call, &snapshot).await,
+        Method::Recover => recover(&call, route, snapshot).await,
         _ => bad("a loaded snapshot is read only"),
     }
 }
 
-async fn recover(call: &Call, snapshot: &Session) -> Result<Reply, VaultError> {
-    let source = parameter(&call.request, SOURCE).unwrap_or(&call.request.path);
-    let source = Target::find(&call.session, source.trim_start_matches('/')).await?;
+async fn recover(call: &Call, route: &Route, snapshot: Arc<Session>) -> Result<Reply, VaultError> {
+    let path = parameter(&call.request, SOURCE).unwrap_or(&call.request.path);
+    let path = path.trim_start_matches('/');
+    let source = Target::find(&call.session, path).await?;
     let ends = [&source, call.target()];
     let [from, to] = ends.map(|end| Some(end.mount.as_ref()?.entry.data_prefix()));
     let Some(prefix) = from.filter(|from| Some(from) == to.as_ref()) else {
         return bad("a secret can only be recovered within its mount");
     };
+    if let Some((recover, mount)) = route.recover.zip(source.mount.as_ref()) {
+        // The ACL checked the source as it was sent, so no other spelling may name a secret.
+        let matched = source.matched.as_ref().filter(|matched| {
+            matched.route.pattern == route.pattern
+                && matched.canonical == path[source.prefix.len()..]
+        });
+        let Some(params) = matched.and_then(|matched| matched.params.clone()) else {
+            return bad("the source must be a secret's data path, without empty segments");
+        };
+        let storage = call.storage()?;
+        let from = call.context(MountStorage::of(snapshot, &mount.entry), params)?;
+        let to = call.context(storage.clone(), call.target().route(&call.request.path)?.1)?;
+        return call.commit(&storage, recover(to, from).await?).await;
+    }
     let keys = ends.map(|end| {
         end.storage_key()
             .filter(|key| !key.is_empty() && !key.ends_with('/'))

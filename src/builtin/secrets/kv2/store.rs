@@ -1,0 +1,286 @@
+//! The entries of one mount. All are in a folder named after its backend UUID:
+//!
+//! | Key | Value |
+//! |---|---|
+//! | `upgrading` | [`UpgradeInfo`] |
+//! | `config` | [`Config`] |
+//! | `policy/metadata` | the [`NameKey`] |
+//! | `salt` | random text |
+//! | `metadata/<encrypted path>` | [`Metadata`] |
+//! | `versions/<SHA-256 of salt, path and number>` | [`Version`] |
+
+use aws_lc_rs::digest::{SHA256, digest};
+use prost::Message;
+use serde_json::{Map, Value};
+use zeroize::Zeroizing;
+
+use super::names::{self, NameKey};
+use super::records::{Config, Metadata, Time, UpgradeInfo, Version, VersionMetadata};
+use crate::logical::{Context, Page, Storage, VaultError, bad, malformed};
+
+pub(super) const UPGRADING: &str = "upgrading";
+pub(super) const CONFIG: &str = "config";
+const POLICY: &str = "policy/metadata";
+const SALT: &str = "salt";
+const MAX_VERSIONS_DEFAULT: u32 = 10;
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Mode {
+    Read,
+    /// The transaction conflicts if a record that was read changes.
+    Write,
+}
+
+pub(super) struct Store<'a> {
+    storage: &'a dyn Storage,
+    mode: Mode,
+    name_key: NameKey,
+    salt: Zeroizing<Vec<u8>>,
+}
+
+/// A secret's metadata and where it is stored.
+pub(super) struct Secret {
+    pub exists: bool,
+    pub metadata: Metadata,
+    path: String,
+    storage_key: String,
+}
+
+pub(super) fn own_key(storage: &dyn Storage, name: &str) -> String {
+    format!("{}/{name}", storage.backend_uuid())
+}
+
+pub(super) async fn load<M: Message + Default>(
+    storage: &dyn Storage,
+    key: &str,
+    mode: Mode,
+) -> Result<Option<M>, VaultError> {
+    let bytes = match mode {
+        Mode::Read => storage.get(key).await?,
+        Mode::Write => storage.get_for_update(key).await?,
+    };
+    bytes
+        .map(|bytes| M::decode(bytes.as_slice()).map_err(|_| malformed(key)))
+        .transpose()
+}
+
+pub(super) async fn upgrade_info(
+    storage: &dyn Storage,
+    mode: Mode,
+) -> Result<UpgradeInfo, VaultError> {
+    Ok(load(storage, &own_key(storage, UPGRADING), mode)
+        .await?
+        .unwrap_or_default())
+}
+
+/// An entry that never changes. OpenBao creates it with the first write, and so does this.
+async fn constant(
+    storage: &dyn Storage,
+    name: &str,
+    mode: Mode,
+    generate: impl FnOnce() -> Zeroizing<Vec<u8>>,
+) -> Result<Zeroizing<Vec<u8>>, VaultError> {
+    let key = own_key(storage, name);
+    if let Some(value) = storage.get(&key).await? {
+        return Ok(value);
+    }
+    let value = generate();
+    if mode == Mode::Write {
+        storage.get_for_update(&key).await?;
+        storage.put(&key, &value);
+    }
+    Ok(value)
+}
+
+impl<'a> Store<'a> {
+    /// The store for a request. It is unavailable during an upgrade.
+    pub async fn of(cx: &'a Context, mode: Mode) -> Result<Self, VaultError> {
+        if upgrade_info(cx.storage(), Mode::Read).await?.done {
+            return Self::open(cx.storage(), mode).await;
+        }
+        bad(
+            match cx
+                .query("read_snapshot_id")
+                .or(cx.query("recover_snapshot_id"))
+            {
+                Some(_) if mode == Mode::Read => {
+                    "the snapshot does not hold this mount as KV version 2"
+                }
+                _ => {
+                    "Upgrading from non-versioned to versioned data. This backend will be unavailable \
+                  for a brief period and will resume service shortly."
+                }
+            },
+        )
+    }
+
+    pub async fn open(storage: &'a dyn Storage, mode: Mode) -> Result<Self, VaultError> {
+        let policy = constant(storage, POLICY, mode, || {
+            NameKey::generate(storage.backend_uuid())
+        })
+        .await?;
+        let new_salt = || uuid::Uuid::new_v4().to_string().into_bytes().into();
+        Ok(Self {
+            storage,
+            mode,
+            name_key: NameKey::parse(&policy).ok_or_else(|| malformed(POLICY))?,
+            salt: constant(storage, SALT, mode, new_salt).await?,
+        })
+    }
+
+    pub async fn config(&self) -> Result<Config, VaultError> {
+        Ok(
+            load(self.storage, &own_key(self.storage, CONFIG), self.mode)
+                .await?
+                .unwrap_or_default(),
+        )
+    }
+
+    /// The storage key of the metadata at `path`, and the same key in plaintext.
+    pub fn locate(&self, path: &str) -> Result<(String, String), VaultError> {
+        names::check(path)?;
+        let mut key = own_key(self.storage, "metadata");
+        let mut context = key.clone();
+        for segment in names::segments(path) {
+            key.extend(["/", &self.name_key.folder(&context).encrypt(segment)]);
+            context.extend(["/", segment]);
+        }
+        Ok((key, context))
+    }
+
+    /// The secret at `path`, with empty metadata if there is none.
+    pub async fn secret(&self, path: &str) -> Result<Secret, VaultError> {
+        let (storage_key, _) = self.locate(path)?;
+        let stored = load(self.storage, &storage_key, self.mode).await?;
+        Ok(Secret {
+            exists: stored.is_some(),
+            metadata: stored.unwrap_or_else(|| Metadata {
+                key: path.to_owned(),
+                ..Metadata::default()
+            }),
+            path: path.to_owned(),
+            storage_key,
+        })
+    }
+
+    pub fn save(&self, secret: &Secret) {
+        self.storage
+            .put(&secret.storage_key, &secret.metadata.encode_to_vec());
+    }
+
+    pub fn remove(&self, secret: &Secret) {
+        for number in secret.metadata.versions.keys() {
+            self.erase_version(secret, *number);
+        }
+        self.storage.delete(&secret.storage_key);
+    }
+
+    pub async fn read_version(
+        &self,
+        secret: &Secret,
+        number: u64,
+    ) -> Result<Map<String, Value>, VaultError> {
+        for key in self.version_keys(secret, number) {
+            if let Some(version) = load::<Version>(self.storage, &key, Mode::Read).await? {
+                let data: Option<_> =
+                    serde_json::from_slice(&version.data).map_err(|_| malformed(&key))?;
+                return Ok(data.unwrap_or_default());
+            }
+        }
+        Err(VaultError::Internal(
+            "could not find version data".to_owned(),
+        ))
+    }
+
+    /// Stores `data` as the next version, erases those beyond `max_versions`, and saves.
+    pub fn add_version(&self, secret: &mut Secret, config: &Config, data: Vec<u8>, now: Time) {
+        let metadata = &mut secret.metadata;
+        let (created_time, deletion_time) = (Some(now), metadata.deletion_time(config, now));
+        let number = metadata.current_version.saturating_add(1);
+        metadata.current_version = number;
+        metadata.versions.insert(
+            number,
+            VersionMetadata {
+                created_time,
+                deletion_time,
+                ..VersionMetadata::default()
+            },
+        );
+        metadata.created_time.get_or_insert(now);
+        metadata.updated_time = Some(now);
+        let kept = match metadata.max_versions.max(config.max_versions) {
+            0 => MAX_VERSIONS_DEFAULT,
+            count => count,
+        };
+        metadata.oldest_version = metadata
+            .oldest_version
+            .max(number.saturating_sub(u64::from(kept - 1)));
+        let newer = metadata.versions.split_off(&metadata.oldest_version);
+        for old in std::mem::replace(&mut metadata.versions, newer).into_keys() {
+            self.erase_version(secret, old);
+        }
+        let version = Version {
+            data,
+            created_time,
+            deletion_time,
+        };
+        self.storage.put(
+            &self.version_key(&secret.path, number),
+            &Zeroizing::new(version.encode_to_vec()),
+        );
+        self.save(secret);
+    }
+
+    pub fn erase_version(&self, secret: &Secret, number: u64) {
+        for key in self.version_keys(secret, number) {
+            self.storage.delete(&key);
+        }
+    }
+
+    /// OpenBao hashes the path as the writer spelled it, which may not be canonical.
+    fn version_keys(&self, secret: &Secret, number: u64) -> Vec<String> {
+        let mut paths = vec![&secret.path, &secret.metadata.key];
+        paths.dedup();
+        paths
+            .into_iter()
+            .map(|path| self.version_key(path, number))
+            .collect()
+    }
+
+    fn version_key(&self, path: &str, number: u64) -> String {
+        let salted = [&self.salt, format!("{path}|{number}").as_bytes()].concat();
+        let hash = hex::encode(digest(&SHA256, &salted));
+        own_key(
+            self.storage,
+            &format!("versions/{}/{}", &hash[..3], &hash[3..]),
+        )
+    }
+
+    /// A page of the names in `folder`. Encryption does not preserve their order, so any
+    /// page takes all names of that folder.
+    pub async fn list(&self, folder: String, page: Page) -> Result<Vec<String>, VaultError> {
+        const INLINE_BYTES_MAX: usize = 16 << 10;
+        static LARGE_FOLDERS: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(1);
+
+        let (key, context) = self.locate(&folder)?;
+        let encrypted = self.storage.list(&format!("{key}/")).await?;
+        let is_small = encrypted.iter().map(String::len).sum::<usize>() <= INLINE_BYTES_MAX;
+        let cipher = self.name_key.folder(&context);
+        let decrypt = move || {
+            let names = encrypted.into_iter().map(|name| cipher.decrypt(&name));
+            let mut names: Vec<String> = names.collect::<Option<_>>()?;
+            names.sort_unstable();
+            Some(page.take(names))
+        };
+        let names = match is_small {
+            true => decrypt(),
+            false => {
+                let _turn = LARGE_FOLDERS.acquire().await;
+                tokio::task::spawn_blocking(decrypt)
+                    .await
+                    .map_err(|_| VaultError::Sealed)?
+            }
+        };
+        names.ok_or_else(|| malformed(&key))
+    }
+}

@@ -1,0 +1,260 @@
+//! Reads, writes and deletes the versions of a secret.
+
+use serde_json::{Map, Value, json};
+
+use super::input;
+use super::records::{Config, Time};
+use super::store::{Mode, Secret, Store, upgrade_info};
+use crate::logical::{Context, Response, VaultError, bad, data, malformed, object};
+
+type Data = Map<String, Value>;
+
+pub(super) async fn read(cx: Context) -> Result<Response, VaultError> {
+    let (metadata, data) = find(&cx).await?;
+    Ok(respond(metadata, "data", data))
+}
+
+pub(super) async fn subkeys(cx: Context) -> Result<Response, VaultError> {
+    let depth = match input::query_integer(&cx, "depth")? {
+        0 => i64::MAX,
+        depth => depth,
+    };
+    let (metadata, data) = find(&cx).await?;
+    Ok(respond(
+        metadata,
+        "subkeys",
+        data.map(|data| without_values(data, depth)),
+    ))
+}
+
+/// The requested version's metadata, and its data unless it is deleted or destroyed.
+async fn find(cx: &Context) -> Result<(Value, Option<Data>), VaultError> {
+    let asked = input::query_integer(cx, "version")?;
+    let store = Store::of(cx, Mode::Read).await?;
+    let secret = store.secret(cx.param("path")).await?;
+    let number = match asked {
+        ..=0 => secret.metadata.current_version,
+        number => number.cast_unsigned(),
+    };
+    version(&store, &secret, number, cx.now().into()).await
+}
+
+async fn version(
+    store: &Store<'_>,
+    secret: &Secret,
+    number: u64,
+    now: Time,
+) -> Result<(Value, Option<Data>), VaultError> {
+    let metadata = secret
+        .metadata
+        .version_json(number)
+        .ok_or(VaultError::NotFound)?;
+    match secret.metadata.versions[&number].is_readable(now) {
+        true => Ok((metadata, Some(store.read_version(secret, number).await?))),
+        false => Ok((metadata, None)),
+    }
+}
+
+fn respond(metadata: Value, name: &str, content: Option<Data>) -> Response {
+    let status = content.is_none().then_some(404);
+    let fields = [
+        ("metadata".to_owned(), metadata),
+        (name.to_owned(), content.into()),
+    ];
+    Response {
+        status,
+        ..data(Map::from_iter(fields))
+    }
+}
+
+fn without_values(mut data: Data, depth: i64) -> Data {
+    for value in data.values_mut() {
+        if let Value::Object(inner) = value.take()
+            && 1 < depth
+            && !inner.is_empty()
+        {
+            *value = without_values(inner, depth - 1).into();
+        }
+    }
+    data
+}
+
+/// One new version of a secret.
+struct Write<'a> {
+    store: Store<'a>,
+    config: Config,
+    secret: Secret,
+    now: Time,
+}
+
+impl<'a> Write<'a> {
+    async fn begin(cx: &'a Context) -> Result<Self, VaultError> {
+        let store = Store::of(cx, Mode::Write).await?;
+        Ok(Self {
+            config: store.config().await?,
+            secret: store.secret(input::written_path(cx)?).await?,
+            store,
+            now: cx.now().into(),
+        })
+    }
+
+    fn check_cas(&self, cas: Option<Value>) -> Result<(), VaultError> {
+        let metadata = &self.secret.metadata;
+        match cas.map(|cas| input::integer("cas", &cas)) {
+            Some(Err(_)) => bad("error parsing check-and-set parameter"),
+            Some(Ok(cas)) if u64::try_from(cas) != Ok(metadata.current_version) => {
+                bad("check-and-set parameter did not match the current version")
+            }
+            None if self.config.cas_required || metadata.cas_required => {
+                bad("check-and-set parameter required for this call")
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn finish(mut self, content: &Data) -> Response {
+        let json = serde_json::to_vec(content).expect("JSON values always encode");
+        self.store
+            .add_version(&mut self.secret, &self.config, json, self.now);
+        let metadata = &self.secret.metadata;
+        data(
+            metadata
+                .version_json(metadata.current_version)
+                .map(object)
+                .unwrap_or_default(),
+        )
+    }
+}
+
+fn data_and_cas(cx: &Context) -> Result<(Data, Option<Value>), VaultError> {
+    let cas = input::map(cx, "options")?.and_then(|mut options| options.remove("cas"));
+    match input::map(cx, "data")? {
+        Some(data) => Ok((data, cas)),
+        None => bad("no data provided"),
+    }
+}
+
+pub(super) async fn write(cx: Context) -> Result<Response, VaultError> {
+    let write = Write::begin(&cx).await?;
+    let (content, cas) = data_and_cas(&cx)?;
+    write.check_cas(cas)?;
+    Ok(write.finish(&content))
+}
+
+pub(super) async fn patch(cx: Context) -> Result<Response, VaultError> {
+    let write = Write::begin(&cx).await?;
+    let (changes, cas) = data_and_cas(&cx)?;
+    if !write.secret.exists {
+        return Ok(super::nothing_to_patch());
+    }
+    write.check_cas(cas)?;
+    let current = write.secret.metadata.current_version;
+    Ok(
+        match version(&write.store, &write.secret, current, write.now).await? {
+            (_, Some(content)) => write.finish(&merge_patch(content, changes)),
+            (metadata, None) => Response {
+                status: Some(404),
+                ..data(object(metadata))
+            },
+        },
+    )
+}
+
+/// RFC 7396.
+fn merge_patch(mut target: Data, changes: Data) -> Data {
+    for (name, change) in changes {
+        let value = match (target.remove(&name), change) {
+            (_, Value::Null) => continue,
+            (Some(Value::Object(old)), Value::Object(change)) => merge_patch(old, change).into(),
+            (_, Value::Object(change)) => merge_patch(Map::new(), change).into(),
+            (_, value) => value,
+        };
+        target.insert(name, value);
+    }
+    target
+}
+
+/// Writes the snapshot's current version as a new one, so that no history is lost.
+pub(super) async fn recover(cx: Context, snapshot: Context) -> Result<Response, VaultError> {
+    let write = Write::begin(&cx).await?;
+    write.check_cas(cx.query("cas").map(|cas| json!(cas)))?;
+    match recoverable(snapshot).await {
+        Ok(Some(content)) => Ok(write.finish(&content)),
+        Ok(None) => bad("the secret's current version is deleted or destroyed in the snapshot"),
+        Err(VaultError::NotFound) => bad("the snapshot holds no such secret in this mount"),
+        Err(error) => Err(error),
+    }
+}
+
+async fn recoverable(snapshot: Context) -> Result<Option<Data>, VaultError> {
+    let (storage, path) = (snapshot.storage(), snapshot.param("path"));
+    // The snapshot may be older than the upgrade from version 1.
+    if !upgrade_info(storage, Mode::Read).await?.done
+        && !path.starts_with(storage.backend_uuid())
+        && let Some(json) = storage.get(path).await?
+    {
+        return serde_json::from_slice(&json).map_err(|_| malformed(path));
+    }
+    let store = Store::open(storage, Mode::Read).await?;
+    let secret = store.secret(path).await?;
+    Ok(version(
+        &store,
+        &secret,
+        secret.metadata.current_version,
+        snapshot.now().into(),
+    )
+    .await?
+    .1)
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Change {
+    DeleteCurrent,
+    Delete,
+    Undelete,
+    Destroy,
+}
+
+/// Versions that do not exist or are destroyed are skipped.
+pub(super) async fn change(cx: Context, change: Change) -> Result<(), VaultError> {
+    let (store, now) = (Store::of(&cx, Mode::Write).await?, Time::from(cx.now()));
+    let mut secret = store.secret(cx.param("path")).await?;
+    let numbers = match change {
+        Change::DeleteCurrent => vec![secret.metadata.current_version],
+        _ => input::written_path(&cx).and_then(|_| input::versions(&cx))?,
+    };
+    match change {
+        _ if !numbers.is_empty() => {}
+        Change::Destroy => return bad("no version number provided"),
+        _ => return bad("No version number provided"),
+    }
+    let expiry = secret.metadata.deletion_time(&store.config().await?, now);
+    let mut is_changed = false;
+    for number in numbers {
+        let Some(version) = secret.metadata.versions.get_mut(&number) else {
+            continue;
+        };
+        match change {
+            _ if version.destroyed => continue,
+            Change::Destroy => {
+                version.destroyed = true;
+                store.erase_version(&secret, number);
+            }
+            Change::Undelete => {
+                version.deletion_time = expiry;
+                (version.explicit_deletion_time, version.deleted_by) = (None, None);
+            }
+            Change::Delete | Change::DeleteCurrent => {
+                if version.is_readable(now) {
+                    version.deletion_time = Some(now);
+                }
+                version.explicit_deletion_time = version.deletion_time;
+            }
+        }
+        is_changed = true;
+    }
+    if is_changed {
+        store.save(&secret);
+    }
+    Ok(())
+}
