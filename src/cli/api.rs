@@ -89,12 +89,12 @@ impl Api {
             })
     }
 
-    /// A key-value engine at `secret/`, as development servers have it.
-    pub async fn mount_secret(&self, token: &str) -> anyhow::Result<()> {
+    /// Mounts a secrets engine once the server is active.
+    pub async fn mount(&self, path: &str, kind: &str, token: &str) -> anyhow::Result<()> {
         let time_max = Duration::from_secs(20);
         self.await_that("sys/health", "", time_max, |status, _| status == 200)
             .await?;
-        self.put("sys/mounts/secret", token, &json!({"type": "kv"}))
+        self.put(&format!("sys/mounts/{path}"), token, &json!({"type": kind}))
             .await
             .map(drop)
     }

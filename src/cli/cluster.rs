@@ -117,7 +117,9 @@ async fn start(folder: &Path, nodes: &mut Vec<Node>) -> anyhow::Result<Credentia
     };
     let key = json!({"key": credentials.unseal_key});
     first.put("sys/unseal", "", &key).await?;
-    first.mount_secret(&credentials.root_token).await?;
+    for (path, kind) in [("secret", "kv"), ("versioned", "kv-v2")] {
+        first.mount(path, kind, &credentials.root_token).await?;
+    }
     for node in &nodes[1..] {
         let api = Api::new(&node.address)?;
         let body = json!({"leader_api_addr": nodes[0].address});
@@ -268,12 +270,14 @@ fn print_welcome(nodes: &[Node], credentials: &Credentials) {
     let body = json!({"message": "hello"});
     println!(
         "\nUnseal Key: {unseal_key}\nRoot Token: {root_token}\n\n\
+         secret/ is KV version 1, and versioned/ is KV version 2.\n\
          Write through one node, read through another:\n\n  \
          curl -H 'X-Vault-Token: {root_token}' -X PUT -d '{body}' {last}/v1/secret/first\n  \
          curl -H 'X-Vault-Token: {root_token}' {first}/v1/secret/first\n\n\
          or with the bao command:\n\n  \
          export BAO_ADDR='{first}' BAO_TOKEN='{root_token}'\n  \
          bao kv put secret/second message=hello\n  \
+         bao kv put versioned/third message=hello\n  \
          bao operator raft list-peers\n"
     );
 }

@@ -16,9 +16,6 @@ use crate::config::{
 use crate::vault::{InitRequest, UnsealRequest};
 
 pub(super) async fn run(flags: &ServerFlags) -> anyhow::Result<()> {
-    if flags.dev_root_token_id.is_some() {
-        bail!("-dev-root-token-id: root tokens are always random; use the one that is printed");
-    }
     if !flags.config.is_empty() {
         bail!("-dev and -config are mutually exclusive");
     }
@@ -27,37 +24,46 @@ pub(super) async fn run(flags: &ServerFlags) -> anyhow::Result<()> {
     let level =
         log_level(level).context("-log-level: expected trace, debug, info, warn or error")?;
     let _ = logging::start(level, LogFormat::Standard)?;
-    let config = config(&flags.dev_listen_address, level)?;
+    let listen = flags
+        .dev_listen_address
+        .clone()
+        .or_else(|| variable("DEV_LISTEN_ADDRESS"));
+    let config = config(listen.as_deref().unwrap_or("127.0.0.1:8200"), level)?;
     let address = config.api_addr.clone();
-    warn_about_variables();
     let mut extras = Extras::default();
     extras
         .listeners
         .extend(config.listeners.iter().cloned().map(Into::into));
     let server = Server::start(config, extras).await?;
-    let (unseal_key, root_token) = initialise(&server).await?;
-    Api::new(&address)?.mount_secret(&root_token).await?;
-    print_welcome(&address, &unseal_key, &root_token);
+    let (unseal_key, mut root_token) = initialise(&server).await?;
+    // Command lines that worked before version 2 existed keep version 1.
+    let is_versioned = flags.dev_kv_v2 || flags.dev_root_token_id.is_some() && !flags.dev_kv_v1;
+    let api = Api::new(&address)?;
+    let kind = if is_versioned { "kv-v2" } else { "kv" };
+    api.mount("secret", kind, &root_token).await?;
+    let chosen = flags
+        .dev_root_token_id
+        .clone()
+        .or_else(|| variable("DEV_ROOT_TOKEN_ID"));
+    if let Some(id) = chosen.filter(|id| !id.is_empty()) {
+        let body = json!({"id": id, "policies": ["root"], "no_parent": true});
+        let created = api.put("auth/token/create", &root_token, &body).await;
+        created.context("-dev-root-token-id")?;
+        api.put("auth/token/revoke-self", &root_token, &json!({}))
+            .await?;
+        root_token = Zeroizing::new(id);
+    }
+    print_welcome(&address, &unseal_key, &root_token, is_versioned);
     while signals.next().await == Wish::Reload {}
     server.stop().await;
     Ok(())
 }
 
-fn warn_about_variables() {
-    for prefix in ["HOLDFAST", "BAO", "VAULT"] {
-        for (suffix, advice) in [
-            (
-                "DEV_ROOT_TOKEN_ID",
-                "use the random root token that is printed",
-            ),
-            ("DEV_LISTEN_ADDRESS", "use -dev-listen-address"),
-        ] {
-            let name = format!("{prefix}_{suffix}");
-            if std::env::var_os(&name).is_some_and(|value| !value.is_empty()) {
-                eprintln!("WARNING: {name} is not supported and is ignored: {advice}");
-            }
-        }
-    }
+fn variable(suffix: &str) -> Option<String> {
+    ["HOLDFAST", "BAO", "VAULT"]
+        .iter()
+        .filter_map(|prefix| std::env::var(format!("{prefix}_{suffix}")).ok())
+        .find(|value| !value.is_empty())
 }
 
 fn config(listen: &str, log_level: &'static str) -> anyhow::Result<Config> {
@@ -118,16 +124,19 @@ async fn initialise(server: &Server) -> anyhow::Result<(Zeroizing<String>, Zeroi
     Ok((key, initialised.root_token))
 }
 
-fn print_welcome(address: &str, unseal_key: &str, root_token: &str) {
-    let body = json!({"message": "hello"});
+fn print_welcome(address: &str, unseal_key: &str, root_token: &str, is_versioned: bool) {
+    let (version, path, body) = match is_versioned {
+        true => (2, "data/first", json!({"data": {"message": "hello"}})),
+        false => (1, "first", json!({"message": "hello"})),
+    };
     println!(
         "\nWARNING! dev mode is enabled! Everything is in memory, unsealed, and lost when this\n\
          server exits. Never run a dev mode server in production!\n\n\
          Set the address for the bao command:\n\n    \
          export BAO_ADDR='{address}'\n\n\
          Unseal Key: {unseal_key}\nRoot Token: {root_token}\n\n\
-         Try:\n\n    \
-         curl -H 'X-Vault-Token: {root_token}' -X PUT -d '{body}' {address}/v1/secret/first\n    \
-         curl -H 'X-Vault-Token: {root_token}' {address}/v1/secret/first\n"
+         secret/ is KV version {version}. Try:\n\n    \
+         curl -H 'X-Vault-Token: {root_token}' -X PUT -d '{body}' {address}/v1/secret/{path}\n    \
+         curl -H 'X-Vault-Token: {root_token}' {address}/v1/secret/{path}\n"
     );
 }

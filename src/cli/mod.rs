@@ -44,7 +44,9 @@ pub async fn run(arguments: impl Iterator<Item = OsString>) -> anyhow::Result<Ex
         descriptors::raise_limit();
     }
     match command {
-        Command::Server(flags) if flags.dev => dev::run(&flags).await?,
+        Command::Server(flags) if flags.dev || flags.dev_kv_v1 || flags.dev_kv_v2 => {
+            dev::run(&flags).await?
+        }
         Command::Server(flags) => server::run(&flags).await?,
         Command::Dev => cluster::run().await?,
         Command::Version => println!("{}", version()),
@@ -154,12 +156,19 @@ struct ServerFlags {
     /// Start an initialized, unsealed in-memory server. Do not use it for real secrets.
     #[arg(long)]
     dev: bool,
-    /// Listen address of the development server.
-    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:8200")]
-    dev_listen_address: String,
-    /// Not supported: root tokens are always random.
-    #[arg(long, value_name = "TOKEN", hide = true)]
+    /// Listen address of the development server [default: BAO_DEV_LISTEN_ADDRESS, or 127.0.0.1:8200].
+    #[arg(long, value_name = "ADDRESS")]
+    dev_listen_address: Option<String>,
+    /// Root token of the development server [default: BAO_DEV_ROOT_TOKEN_ID, or random].
+    /// The flag also selects KV version 2.
+    #[arg(long, value_name = "TOKEN")]
     dev_root_token_id: Option<String>,
+    /// Start a development server with KV version 1 at secret/.
+    #[arg(long, conflicts_with = "dev_kv_v2")]
+    dev_kv_v1: bool,
+    /// Start a development server with KV version 2 at secret/.
+    #[arg(long)]
+    dev_kv_v2: bool,
     /// Accepted for compatibility; the token is never stored in a file.
     #[arg(long, hide = true)]
     dev_no_store_token: bool,
@@ -224,7 +233,7 @@ mod tests {
             "-log-level=debug",
         ]);
         assert!(flags.dev);
-        assert_eq!(flags.dev_listen_address, "127.0.0.1:9");
+        assert_eq!(flags.dev_listen_address.unwrap(), "127.0.0.1:9");
         assert_eq!(flags.log_level.as_deref(), Some("debug"));
     }
 
