@@ -29,7 +29,10 @@ impl Vault {
             return bad("auth methods cannot create root tokens");
         }
         check_assignable(&policies)?;
-        cidrs::check_client(&grant.bound_cidrs)?;
+        // AppRole has its own CIDRs for the login, so one host can log in for another.
+        if mount.entry.kind() != "approle" || grant.binds_client {
+            cidrs::check_client(&grant.bound_cidrs)?;
+        }
         let bound_cidrs = match grant.binds_client {
             true => vec![cidrs::known_client()?.to_string()],
             false => grant.bound_cidrs.clone(),
