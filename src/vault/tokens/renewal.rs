@@ -8,11 +8,10 @@ use super::creation::Limits;
 use super::lease::{self, LEASES, Moment, Terms};
 use super::{Session, Token, Vault, VaultError, Zeroized, roles};
 use crate::logical::fields::nanoseconds;
-use crate::logical::{Class, Grant, Issued, Response, Schema, bad};
+use crate::logical::{Class, Issued, Reply, Response, Schema, bad};
 use crate::vault::backup::unsupported;
 use crate::vault::mounts::MountTable;
 use crate::vault::pipeline::{Call, MountStorage, Route};
-use crate::vault::storage::Committed;
 
 pub(in crate::vault) fn routes() -> Vec<Route> {
     vec![
@@ -37,10 +36,12 @@ pub(in crate::vault) fn routes() -> Vec<Route> {
 impl Vault {
     async fn renew(
         &self,
-        session: &Session,
+        call: &Call,
         token: &Token,
         increment: i64,
-    ) -> Result<Option<(Terms, Vec<String>)>, VaultError> {
+        shows_token: bool,
+    ) -> Result<Reply, VaultError> {
+        let session = &call.session;
         if token.entry.is_batch() {
             return bad("batch tokens cannot be renewed");
         }
@@ -55,7 +56,15 @@ impl Vault {
             return bad("lease is not renewable");
         };
         self.ask_role(session, token, terms).await?;
-        self.ask_user(session, token, terms).await?;
+        let path = &token.entry.path;
+        if path.starts_with("auth/") && !path.starts_with("auth/token/") {
+            let grant = match ask_method(call, token, terms).await? {
+                Reply::Login(grant) => grant,
+                suspended @ Reply::Suspend(_) => return Ok(suspended),
+                _ => return Err(VaultError::PermissionDenied),
+            };
+            (terms.lease, terms.period, terms.max_ttl) = (grant.ttl, grant.period, grant.max_ttl);
+        }
         let now = self.clock.now();
         let issued = lease.issue_time.0.unwrap_or(SystemTime::UNIX_EPOCH);
         let mut warnings = Vec::new();
@@ -70,7 +79,7 @@ impl Vault {
         let spans = (asked, terms.period, terms.explicit_max_ttl);
         terms.lease = limits.ttl(spans, super::unix_seconds(issued), now, &mut warnings)?;
         let ttl = std::time::Duration::from_nanos(terms.lease.unsigned_abs());
-        let terms = terms.clone();
+        let mut terms = terms.clone();
         lease.expire_time = Moment(now.checked_add(ttl));
         lease.last_renewal_time = Moment(Some(now));
         let mut batch = session.batch();
@@ -78,10 +87,15 @@ impl Vault {
         batch.expect(&token.id_path(), token.stored.as_deref());
         batch.expect(&format!("{LEASES}{}", token.lease_id()), Some(&stored));
         lease.put(&mut batch);
-        Ok(match self.commit_queued(batch).await? {
-            Committed::Applied => Some((terms, warnings)),
-            Committed::Conflict => None,
-        })
+        if !shows_token {
+            terms.client_token = Zeroized::default();
+        }
+        let response = Response {
+            auth: Some(terms.shown("service")),
+            warnings,
+            ..Response::default()
+        };
+        self.finish(batch, response).await.map(Reply::from)
     }
 
     // What a role says counts as of now.
@@ -104,32 +118,9 @@ impl Vault {
         terms.explicit_max_ttl = role.token_explicit_max_ttl;
         Ok(())
     }
-
-    // Nor does who is gone, or may do something else now, keep what there was.
-    async fn ask_user(
-        &self,
-        session: &Session,
-        token: &Token,
-        terms: &mut Terms,
-    ) -> Result<(), VaultError> {
-        let entry = &token.entry;
-        if !entry.path.starts_with("auth/") || entry.path.starts_with("auth/token/") {
-            return Ok(());
-        }
-        let issued = Issued {
-            policies: entry.policies().to_vec(),
-            metadata: entry.meta.clone().unwrap_or_default(),
-            internal_data: terms.internal_data.clone(),
-        };
-        let grant = grant_of(session, &entry.path, issued).await?;
-        terms.lease = grant.ttl;
-        terms.period = grant.period;
-        terms.max_ttl = grant.max_ttl;
-        Ok(())
-    }
 }
 
-async fn renew_named(call: Call) -> Result<Option<Response>, VaultError> {
+async fn renew_named(call: Call) -> Result<Reply, VaultError> {
     let asked = Zeroizing::new(call.fields().text("token")?);
     if asked.is_empty() {
         return bad("missing token ID");
@@ -140,7 +131,7 @@ async fn renew_named(call: Call) -> Result<Option<Response>, VaultError> {
     }
 }
 
-async fn renew_by_accessor(call: Call) -> Result<Option<Response>, VaultError> {
+async fn renew_by_accessor(call: Call) -> Result<Reply, VaultError> {
     let token = call
         .vault
         .live_token_of_accessor(&call.session, call.fields())
@@ -148,40 +139,34 @@ async fn renew_by_accessor(call: Call) -> Result<Option<Response>, VaultError> {
     renew(&call, &token, false).await
 }
 
-async fn renew(
-    call: &Call,
-    token: &Token,
-    shows_token: bool,
-) -> Result<Option<Response>, VaultError> {
+async fn renew(call: &Call, token: &Token, shows_token: bool) -> Result<Reply, VaultError> {
     let increment =
         nanoseconds(&call.fields().text("increment")?).map_err(VaultError::BadRequest)?;
-    let renewed = call.vault.renew(&call.session, token, increment).await?;
-    Ok(renewed.map(|(mut terms, warnings)| {
-        if !shows_token {
-            terms.client_token = Zeroized::default();
-        }
-        Response {
-            auth: Some(terms.shown("service")),
-            warnings,
-            ..Response::default()
-        }
-    }))
+    call.vault.renew(call, token, increment, shows_token).await
 }
 
-/// What the auth method that serves `path` would grant the token now.
-async fn grant_of(session: &Session, path: &str, token: Issued) -> Result<Grant, VaultError> {
-    let table = MountTable::read(session).await?;
-    let Some((mount, _)) = table.route(path) else {
+/// What the auth method that issued the token would grant it now.
+async fn ask_method(call: &Call, token: &Token, terms: &Terms) -> Result<Reply, VaultError> {
+    let table = MountTable::read(&call.session).await?;
+    let Some((mount, _)) = table.route(&token.entry.path) else {
         return bad("the auth method no longer exists, not renewing");
     };
     let Some(Class::Auth(method)) = mount.entry.backend().map(|backend| &backend.class) else {
         return Err(unsupported::refusal(&mount.entry));
     };
-    (method.renew)(
-        MountStorage::new(session.clone().into(), mount.entry.data_prefix()),
-        token,
-    )
-    .await
+    let storage = MountStorage::new(call.session.clone(), mount.entry.data_prefix());
+    // A Kubernetes lease holds the body of its login, which must still succeed.
+    if terms.internal_data["jwt"].is_string() {
+        return call
+            .repeat_login(&mount.entry, storage, &terms.internal_data)
+            .await;
+    }
+    let issued = Issued {
+        policies: token.entry.policies().to_vec(),
+        metadata: token.entry.meta.clone().unwrap_or_default(),
+        internal_data: terms.internal_data.clone(),
+    };
+    (method.renew)(storage, issued).await.map(Reply::from)
 }
 
 const OWN_RENEWAL: Schema = Schema::new(
