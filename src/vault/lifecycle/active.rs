@@ -306,8 +306,10 @@ impl Vault {
         let mut leadership = self.backend.leadership();
         // Or it has to seal again: storage is another cluster's by now.
         let is_sealed = || self.unsealed.load().is_none();
-        let serving =
-            leadership.wait_for(|seen| seen.is_leader || seen.leader.is_some() || is_sealed());
+        // A node that has won the election is not active until it commits an entry.
+        let own = self.backend.node_id();
+        let follows = |seen: &Leadership| seen.leader.as_ref().is_some_and(|it| it.node_id != own);
+        let serving = leadership.wait_for(|seen| seen.is_leader || follows(seen) || is_sealed());
         // Late is not wrong: the caller reports what there is.
         let _ = tokio::time::timeout(SERVING_WITHIN, serving).await;
     }
