@@ -214,7 +214,7 @@ differential: server $(VENV)/installed
 ## Kubernetes and JWT logins against a real kube-apiserver. Needs micromamba.
 .PHONY: kubernetes
 kubernetes: server $(VENV)/installed $(TOOLS)/kubernetes/bin/kube-apiserver
-	KUBERNETES_BIN=$(CURDIR)/$(TOOLS)/kubernetes/bin $(PYTEST) tests/clients/real_kubernetes.py
+	KUBERNETES_BIN=$(CURDIR)/$(TOOLS)/kubernetes/bin $(PYTEST) tests/clients/test_real_kubernetes.py
 
 $(TOOLS)/kubernetes/bin/kube-apiserver:
 	micromamba create -y -p $(CURDIR)/$(TOOLS)/kubernetes -c conda-forge kubernetes-server=1.34 etcd

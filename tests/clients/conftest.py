@@ -9,6 +9,9 @@ from browsers import chromium
 from described import assert_described
 from servers import KIND, Bao, Cluster, Tls
 
+# Runs only when named, by `make kubernetes`.
+collect_ignore = ["test_real_kubernetes.py"]
+
 # Files with few tests that each run long.
 LONG = ("conformance", "differential", "interrupted_restores", "keyring", "openapi", "recordings")
 
