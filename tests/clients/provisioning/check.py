@@ -1,0 +1,70 @@
+"""OpenTofu and Ansible against a standby. `make provisioning` installs them and runs this
+file, whose name keeps it out of `make test`."""
+
+import os
+import pathlib
+import shutil
+import subprocess
+
+import pytest
+from servers import REPOSITORY, Cluster, Tls
+from sessions import Session
+
+HERE = pathlib.Path(__file__).parent
+TOOLS = pathlib.Path(os.environ.get("PROVISIONING_TOOLS", REPOSITORY / "target" / "tools"))
+
+
+@pytest.fixture
+def root(cluster: Cluster) -> Session:
+    return Session(cluster.standbys()[0], cluster.root_token)
+
+
+def run(root: Session, directory: pathlib.Path, *command: object) -> str:
+    environment = {
+        "PATH": os.environ["PATH"],
+        "HOME": str(directory),
+        "LC_ALL": "C.UTF-8",
+        "VAULT_ADDR": root.node.address,
+        "VAULT_TOKEN": root.token,
+    }
+    done = subprocess.run(
+        command,
+        cwd=directory,
+        env=environment,
+        input="",
+        capture_output=True,
+        text=True,
+        timeout=600,
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+def test_opentofu_applies_plans_nothing_and_destroys(root: Session, tmp_path: pathlib.Path) -> None:
+    def tofu(verb: str, *arguments: str) -> str:
+        return run(root, tmp_path, TOOLS / "tofu/bin/tofu", verb, "-no-color", *arguments)
+
+    def inventory() -> list[dict]:
+        return [root.get(path) for path in ("sys/mounts", "sys/auth", "sys/policy")]
+
+    before = inventory()
+    shutil.copy(HERE / "main.tf", tmp_path)
+    run(
+        root, tmp_path, "openssl", "pkey", "-in", Tls(tmp_path).key, "-pubout", "-out", "public.pem"
+    )
+    tofu("init", f"-plugin-dir={TOOLS / 'tofu/plugins'}")
+    for revision in ("1", "2"):
+        tofu("apply", "-auto-approve", f"-var=revision={revision}")
+        tofu("plan", "-detailed-exitcode", f"-var=revision={revision}")
+        application = Session(root.node, tofu("output", "-raw", "token"))
+        assert application.get("apps/data/db")["data"] == {"password": revision}
+    tofu("destroy", "-auto-approve", "-var=revision=2")
+    assert inventory() == before
+    assert root.status("LIST", "identity/group/id") == 404
+
+
+def test_ansible_runs_its_modules_and_lookups(root: Session, tmp_path: pathlib.Path) -> None:
+    root.mount_versioned("secret")
+    run(root, tmp_path, TOOLS / "ansible/bin/ansible-playbook", HERE / "playbook.yml")
+    versions = root.get("secret/metadata/app/db")["versions"]
+    assert [bool(version["deletion_time"]) for version in versions.values()] == [True, False]
