@@ -24,12 +24,12 @@ const GRACE: Duration = Duration::from_secs(20);
 /// Only a folder with this file in it is ever removed.
 const MARKER: &str = "holdfast-development-cluster";
 
-pub(super) async fn run() -> anyhow::Result<()> {
+pub(super) async fn run(with_secondary: bool) -> anyhow::Result<()> {
     let mut signals = Signals::listen(false)?;
     let folder = create_folder()?;
     let mut nodes = Vec::new();
     let outcome = tokio::select! {
-        outcome = start(&folder, &mut nodes) => outcome,
+        outcome = start_all(&folder, &mut nodes, with_secondary) => outcome,
         wish = signals.next() => {
             stop(nodes, &folder).await;
             anyhow::bail!("interrupted while starting ({wish:?})");
@@ -65,6 +65,7 @@ struct Node {
 struct Credentials {
     root_token: String,
     unseal_key: String,
+    operation_token: Option<String>,
 }
 
 fn create_folder() -> anyhow::Result<PathBuf> {
@@ -95,12 +96,62 @@ pub(super) fn remove_folder(folder: &Path) {
     tracing::warn!(folder = %folder.display(), "failed to remove the development cluster's directory");
 }
 
+async fn start_all(
+    folder: &Path,
+    nodes: &mut Vec<Node>,
+    with_secondary: bool,
+) -> anyhow::Result<Credentials> {
+    let mut credentials = start(folder, nodes).await?;
+    if !with_secondary {
+        return Ok(credentials);
+    }
+    let replaced = start(folder, nodes).await?;
+    let (primary, secondary) = (
+        Api::new(&nodes[0].address)?,
+        Api::new(&nodes[NODES].address)?,
+    );
+    let put = async |path, body| primary.put(path, &credentials.root_token, &body).await;
+    let policy = r#"path "sys/replication/dr/secondary/*" { capabilities = ["update"] }
+path "sys/storage/raft/*" { capabilities = ["read", "update"] }"#;
+    put("sys/policy/dr-operator", json!({"policy": policy})).await?;
+    let batch = json!({"type": "batch", "policies": ["dr-operator"]});
+    let created = put("auth/token/create-orphan", batch).await?;
+    put("sys/replication/dr/primary/enable", json!({})).await?;
+    let activation = put(
+        "sys/replication/dr/primary/secondary-token",
+        json!({"id": "dev"}),
+    )
+    .await?;
+    let body = json!({"token": activation["wrap_info"]["token"]});
+    secondary
+        .put(
+            "sys/replication/dr/secondary/enable",
+            &replaced.root_token,
+            &body,
+        )
+        .await?;
+    let is_streaming = |_, reply: &Value| reply["data"]["state"] == "stream-wals";
+    secondary
+        .await_that(
+            "sys/replication/dr/status",
+            "",
+            READY_TIME_MAX,
+            is_streaming,
+        )
+        .await
+        .context("the secondary did not begin to replicate")?;
+    credentials.operation_token = created["auth"]["client_token"].as_str().map(str::to_owned);
+    Ok(credentials)
+}
+
+/// Adds one cluster to `nodes`.
 async fn start(folder: &Path, nodes: &mut Vec<Node>) -> anyhow::Result<Credentials> {
     let ports = free_ports(NODES * 2)?;
-    for (number, pair) in (1..=NODES).zip(ports.chunks(2)) {
+    for (number, pair) in (nodes.len() + 1..).zip(ports.chunks(2)) {
         nodes.push(spawn(folder, number, pair[0], pair[1])?);
     }
-    for node in nodes.iter() {
+    let nodes = &nodes[nodes.len() - NODES..];
+    for node in nodes {
         let api = Api::new(&node.address)?;
         let is_ready = |status: u16, reply: &Value| status == 501 && reply["opening"].is_null();
         api.await_that("sys/health", "", READY_TIME_MAX, is_ready)
@@ -112,6 +163,7 @@ async fn start(folder: &Path, nodes: &mut Vec<Node>) -> anyhow::Result<Credentia
     let initialised = first.put("sys/init", "", &body).await?;
     let text = |value: &serde_json::Value| value.as_str().map(str::to_owned);
     let credentials = Credentials {
+        operation_token: None,
         root_token: text(&initialised["root_token"]).context("init returned no root token")?,
         unseal_key: text(&initialised["keys_base64"][0]).context("init returned no unseal key")?,
     };
@@ -256,6 +308,7 @@ fn print_welcome(nodes: &[Node], credentials: &Credentials) {
     let Credentials {
         root_token,
         unseal_key,
+        operation_token,
     } = credentials;
     println!("\nThree-node development cluster. All data is deleted on exit (Ctrl-C).\n");
     for node in nodes {
@@ -265,6 +318,9 @@ fn print_welcome(nodes: &[Node], credentials: &Credentials) {
             node.address,
             node.log.display()
         );
+    }
+    if let Some(token) = operation_token {
+        println!("\nnode4 to node6 are its DR secondary.\nDR Operation Token: {token}");
     }
     let (first, last) = (&nodes[0].address, &nodes[NODES - 1].address);
     let body = json!({"message": "hello"});

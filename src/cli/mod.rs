@@ -38,7 +38,7 @@ use clap::{Args, Parser, Subcommand};
 /// What made it fail, with its causes.
 pub async fn run(arguments: impl Iterator<Item = OsString>) -> anyhow::Result<ExitCode> {
     let command = Arguments::parse_from(normalised(arguments)).command;
-    if matches!(command, Command::Server(_) | Command::Dev) {
+    if matches!(command, Command::Server(_) | Command::Dev { .. }) {
         // Nothing was begun yet that would end with it.
         use_large_pages();
         descriptors::raise_limit();
@@ -48,7 +48,7 @@ pub async fn run(arguments: impl Iterator<Item = OsString>) -> anyhow::Result<Ex
             dev::run(&flags).await?
         }
         Command::Server(flags) => server::run(&flags).await?,
-        Command::Dev => cluster::run().await?,
+        Command::Dev { dr } => cluster::run(dr).await?,
         Command::Version => println!("{}", version()),
         Command::Wal { command } => return Ok(wal::run(&command)?.into()),
         Command::Operator {
@@ -93,7 +93,11 @@ enum Command {
     /// Start a server.
     Server(ServerFlags),
     /// Start a three-node development cluster on loopback. Its data is deleted on exit.
-    Dev,
+    Dev {
+        /// Also start a three-node disaster recovery secondary.
+        #[arg(long)]
+        dr: bool,
+    },
     /// Print the version.
     Version,
     /// Inspect, verify or repair the write-ahead log (WAL) of a stopped server.
@@ -245,7 +249,7 @@ mod tests {
                 "{spelling}"
             );
         }
-        assert!(matches!(parse(&["dev"]), Ok(Command::Dev)));
+        assert!(matches!(parse(&["dev"]), Ok(Command::Dev { dr: false })));
         assert!(parse(&["server", "-cofnig=x"]).is_err());
         assert!(parse(&["sever"]).is_err());
         assert!(parse(&[]).is_err());

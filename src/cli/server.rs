@@ -347,6 +347,7 @@ fn open_router(config: &Config, opened: &Opened, vault: &Arc<Vault>, spool: Spoo
     let Some(node) = &opened.node else {
         return router;
     };
+    node.set_link_acceptor(vault.dr_acceptor());
     let serving = Arc::downgrade(&router);
     node.set_forward_handler(Arc::new(move |_, stream| {
         let router = serving.upgrade();

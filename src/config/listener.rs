@@ -229,7 +229,6 @@ const IGNORED: &[&str] = &[
     "cors_allowed_headers",
     "cors_allow_credentials",
     "disable_unauthed_rekey_endpoints",
-    "disable_replication_status_endpoints",
     "disable_request_limiter",
     "consistency_max_index_wait",
     "consistency_fallback_behavior",

@@ -162,7 +162,7 @@ impl Before {
                 standby: true,
                 ..Health::default()
             };
-            return match health::answer(call, health, &self.identity.version) {
+            return match health::answer(call, health, "unknown", &self.identity.version) {
                 Ok((status, answer)) => self.bare(status, answer),
                 Err(refusal) => *refusal,
             };

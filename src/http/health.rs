@@ -13,7 +13,8 @@ use crate::vault::Health;
 
 pub(super) async fn serve(router: &Router, call: Call) -> Reply {
     let health = router.vault.health().await;
-    match answer(&call, health, &router.identity.version) {
+    let dr_mode = router.vault.dr_mode().await;
+    match answer(&call, health, dr_mode, &router.identity.version) {
         Ok((status, body)) => bare(status, &body),
         Err(refusal) => *refusal,
     }
@@ -26,15 +27,19 @@ pub(super) async fn serve(router: &Router, call: Call) -> Reply {
 pub(super) fn answer(
     call: &Call,
     health: Health,
+    dr_mode: &'static str,
     version: &str,
 ) -> Result<(StatusCode, HealthBody), Box<Reply>> {
     if !matches!(call.method, Method::GET | Method::HEAD) {
         return Err(Box::new(wrong_method()));
     }
-    let Some(codes) = Codes::parse(call.uri.query().unwrap_or_default()) else {
+    let Some(mut codes) = Codes::parse(call.uri.query().unwrap_or_default()) else {
         return Err(Box::new(errors(StatusCode::BAD_REQUEST, &[])));
     };
-    Ok((codes.status(&health), body(health, version)))
+    if matches!(dr_mode, "secondary" | "bootstrapping") {
+        (codes.active, codes.standby) = (codes.dr_secondary, codes.dr_secondary);
+    }
+    Ok((codes.status(&health), body(health, dr_mode, version)))
 }
 
 /// The status for each state, as the query asks for it.
@@ -42,6 +47,7 @@ pub(super) fn answer(
 struct Codes {
     active: StatusCode,
     standby: StatusCode,
+    dr_secondary: StatusCode,
     /// Only if asked for: a probe that ends what is unhealthy would seal a
     /// whole cluster that waits for its quorum.
     cut_off: Option<StatusCode>,
@@ -62,10 +68,8 @@ impl Codes {
                 StatusCode::from_u16(code).ok()
             }
         };
-        // Codes of roles there are not here; a bad value is refused all the same.
-        for absent in ["drsecondarycode", "performancestandbycode"] {
-            code(absent, 200)?;
-        }
+        // There are no performance standbys, but a bad value is still refused.
+        code("performancestandbycode", 200)?;
         let flag = |name: &str| match query.get(name).map(String::as_str) {
             None => Some(false),
             Some("") => Some(true),
@@ -75,6 +79,7 @@ impl Codes {
         Some(Self {
             active: code("activecode", 200)?,
             standby: code("standbycode", 429)?,
+            dr_secondary: code("drsecondarycode", 472)?,
             cut_off: match query.contains_key("haunhealthycode") {
                 true => Some(code("haunhealthycode", 474)?),
                 false => None,
@@ -103,7 +108,7 @@ impl Codes {
     }
 }
 
-fn body(health: Health, version: &str) -> HealthBody {
+fn body(health: Health, dr_mode: &'static str, version: &str) -> HealthBody {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let mode = |unsealed| if health.sealed { "unknown" } else { unsealed };
     HealthBody {
@@ -112,7 +117,7 @@ fn body(health: Health, version: &str) -> HealthBody {
         standby: health.standby,
         performance_standby: false,
         replication_performance_mode: mode("primary"),
-        replication_dr_mode: mode("disabled"),
+        replication_dr_mode: mode(dr_mode),
         server_time_utc: now.unwrap_or_default().as_secs(),
         version: version.to_owned(),
         enterprise: false,
@@ -169,7 +174,7 @@ mod tests {
                 lag,
                 ..Health::default()
             };
-            let body = serde_json::to_value(body(health, "")).expect("plain fields");
+            let body = serde_json::to_value(body(health, "disabled", "")).expect("plain fields");
             (
                 body.get("standby_lag_entries").cloned(),
                 body.get("standby_lag_ms").cloned(),

@@ -27,6 +27,7 @@ pub(crate) struct ListenerOptions {
     /// By `default`, a status class such as `4xx`, or a status code.
     pub(crate) response_headers: BTreeMap<String, HeaderMap>,
     pub(crate) require_request_header: bool,
+    pub(crate) hides_replication_status: bool,
     /// Replaces `/v1/sys/metrics` on a listener that serves only metrics.
     pub(crate) metrics_path: Option<String>,
     /// Fields to blank in unauthenticated status responses.
@@ -104,7 +105,11 @@ impl ListenerOptions {
             Target::Api(path) => test(&path),
             _ => false,
         };
-        let redacts = !self.redacted.is_empty() && path_is(is_status);
+        if self.hides_replication_status && path_is(is_replication_status) {
+            return Err((StatusCode::NOT_FOUND, "unsupported path".into()));
+        }
+        let redacts =
+            !self.redacted.is_empty() && (path_is(is_status) || path_is(is_replication_status));
         let time_max = self.request_time_max.filter(|_| !path_is(is_streamed));
         let routed = with_client_address(client, entrance.route(request, arrival));
         let reply = match time_max {
@@ -127,6 +132,11 @@ impl ListenerOptions {
         let Ok(mut fields) = serde_json::from_slice::<Map<String, Value>>(&bytes) else {
             return Reply::from_parts(head, full(bytes));
         };
+        self.blank(&mut fields);
+        Reply::from_parts(head, full(format!("{}\n", Value::Object(fields))))
+    }
+
+    fn blank(&self, fields: &mut Map<String, Value>) {
         for name in &self.redacted {
             match fields.get_mut(*name) {
                 Some(Value::String(text)) => text.clear(),
@@ -134,8 +144,15 @@ impl ListenerOptions {
                 _ => {}
             }
         }
-        Reply::from_parts(head, full(format!("{}\n", Value::Object(fields))))
+        fields
+            .values_mut()
+            .filter_map(Value::as_object_mut)
+            .for_each(|nested| self.blank(nested));
     }
+}
+
+fn is_replication_status(path: &str) -> bool {
+    matches!(path, "sys/replication/status" | "sys/replication/dr/status")
 }
 
 fn is_status(path: &str) -> bool {

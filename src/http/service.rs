@@ -54,6 +54,10 @@ pub trait VaultService: Send + Sync + 'static {
     }
     /// `sys/health`.
     fn health(&self) -> BoxFuture<'_, Health>;
+    /// `replication_dr_mode` of `sys/health`.
+    fn dr_mode(&self) -> BoxFuture<'_, &'static str> {
+        Box::pin(async { "disabled" })
+    }
     /// `sys/leader`.
     fn leader(&self) -> BoxFuture<'_, Result<LeaderStatus, VaultError>>;
     /// `GET sys/init`.
@@ -132,6 +136,10 @@ impl VaultService for Arc<Vault> {
 
     fn health(&self) -> BoxFuture<'_, Health> {
         Box::pin(Vault::health(self))
+    }
+
+    fn dr_mode(&self) -> BoxFuture<'_, &'static str> {
+        Box::pin(Vault::dr_mode(self))
     }
 
     fn leader(&self) -> BoxFuture<'_, Result<LeaderStatus, VaultError>> {

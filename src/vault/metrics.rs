@@ -40,6 +40,7 @@ impl Vault {
         let has_schedules = self.is_active() && self.needs_raft_storage().is_ok();
         if let Some(session) = session.filter(|_| has_schedules) {
             metrics.extend(self.auto_snapshot_metrics(&session).await);
+            metrics.extend(self.dr_metrics(&session).await);
         }
         Ok(metrics)
     }

@@ -31,6 +31,7 @@ mod metrics;
 mod mounts;
 mod pipeline;
 mod policies;
+mod replication;
 mod settings;
 mod storage;
 mod system;
@@ -157,6 +158,7 @@ pub struct Vault {
     logins: Logins,
     controls: controls::ControlCache,
     write_queues: WriteQueues,
+    replication: replication::Replication,
     settings: ArcSwap<Settings>,
 }
 
@@ -202,6 +204,7 @@ impl Vault {
             logins: Logins::default(),
             controls: controls::ControlCache::default(),
             write_queues: WriteQueues::default(),
+            replication: replication::Replication::default(),
             settings: ArcSwap::default(),
         });
         tokio::spawn(lifecycle::active::watch(
@@ -211,6 +214,7 @@ impl Vault {
         tokio::spawn(cluster::peer_keyring::watch(Arc::downgrade(&vault)));
         tokio::spawn(backup::auto_snapshots::watch(Arc::downgrade(&vault)));
         tokio::spawn(backup::unsupported::watch(Arc::downgrade(&vault)));
+        tokio::spawn(replication::watch(Arc::downgrade(&vault)));
         tokio::spawn(leases::expiry::watch(Arc::downgrade(&vault)));
         vault
     }

@@ -210,8 +210,9 @@ impl Vault {
     /// Returns the key whose precondition failed, or `None` if the batch was applied.
     pub(super) async fn commit_or_conflict(
         &self,
-        batch: Batch<'_>,
+        mut batch: Batch<'_>,
     ) -> Result<Option<String>, PhysicalError> {
+        let _turn = self.fence_for_dr(&mut batch.transaction).await?;
         let bytes_max = self.entry_bytes_max();
         for (path, bytes) in batch.large_values(bytes_max) {
             tracing::warn!(

@@ -64,6 +64,7 @@ DIFFERENCES = {
     r"\S+ GET sys/mounts\?help=1": ABSENT,
     r"\S+ GET sys/polic(y|ies/acl)/\w": MINIMAL,
     r"\S+ PUT sys/policies/acl/bad .*no HCL": PARSER,
+    r"\S+ GET sys/replication/status": "OpenBao has no replication",
     r"\S+ POST sys/remount": MOVED,
     r"\S+ PUT sys/init$": PGP,
     r"\S+ \S+ sys/rekey/init": "answers as Vault does; OpenBao has switched it off",

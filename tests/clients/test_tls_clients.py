@@ -81,21 +81,6 @@ def test_joins_by_discovery(cluster, tls):
     cluster.await_voters(4)
 
 
-@pytest.mark.beyond_openbao("takes no notice of the field")
-def test_token_of_disaster_recovery_is_refused_with_its_meaning(fresh_cluster, tls):
-    """Vault's client sends it for `-dr-token`; `bao` has no such flag."""
-    cluster = fresh_cluster(size=2, tls=tls)
-    [standby] = cluster.standbys()
-    field = "dr_operation_token=of-another-cluster"
-    for token in (None, cluster.root_token):
-        for path in ("remove-peer", "autopilot/configuration"):
-            arguments = ("write", f"sys/storage/raft/{path}", f"server_id={standby.name}", field)
-            refused = Bao(standby, token).run(*arguments, code=2)
-            assert "this cluster is not one: authenticate with a token instead" in refused
-            assert "of-another-cluster" not in refused
-    assert standby.name in cluster.servers()
-
-
 @pytest.mark.beyond_openbao("reads the files once, when it starts")
 def test_files_of_a_stanza_are_read_whenever_somebody_is_asked(fresh_cluster, tls, tmp_path):
     cluster = fresh_cluster(size=1, formed=False, tls=tls)

@@ -60,6 +60,9 @@ const TABLE: &[(&str, &[&str])] = &[
             "membership",
             // The format in which a snapshot leaves and enters (D-009).
             "snapshot::archive",
+            // DR replication sends decoded log commands over its own TLS link.
+            "codec",
+            "peer::link",
             // Joining is the vault's decision; where peers may be is not.
             "discovery",
             // Nor is how a folder or a cloud keeps a snapshot.

@@ -17,6 +17,7 @@ use crate::vault::backup::restore_status::{Progress, RestoreTurn, Restoring};
 use crate::vault::backup::unsupported;
 use crate::vault::lifecycle::seal_state::{OpenError, SealConfig, Unsealed};
 use crate::vault::policies::Operation;
+use crate::vault::replication::without_dr_state;
 use crate::vault::storage::{PEER_KEYRING, SUCCESSION, Session};
 use crate::vault::{Response, Vault, VaultError, lock, object};
 
@@ -175,7 +176,7 @@ impl Vault {
         tracing::info!("restoring a snapshot");
         turn.replace();
         let restored = match turn.founds {
-            true => self.found(entries).await,
+            true => self.found(without_dr_state(entries)).await,
             false => self
                 .backend
                 .restore(entries)
@@ -278,6 +279,7 @@ impl Vault {
     ) -> Result<RestoreEntries, VaultError> {
         let held = self.session().await?.unsealed;
         let (archived, opened) = self.verified(spooled, &held, force, progress).await?;
+        let dr_state = self.dr_state_after_restore(opened.as_ref()).await?;
         // Verifying may have taken minutes, and others may have led meanwhile.
         let session = self.session().await?;
         let peer_keyring = session.value(PEER_KEYRING).await?.unwrap_or_default();
@@ -299,7 +301,11 @@ impl Vault {
             }
         };
         let progress = Arc::clone(progress);
-        blocking(move || archived.into_entries(peer_keyring, succession, &progress)).await
+        let entries =
+            blocking(move || archived.into_entries(peer_keyring, succession, &progress)).await?;
+        Ok(Box::new(
+            without_dr_state(entries).chain(dr_state.into_iter().map(Ok)),
+        ))
     }
 
     /// The archive, and the keys that this node will hold after restoring it.
@@ -352,6 +358,7 @@ impl Vault {
         let (archived, opened) = self
             .verified(spooled, &held, force, &Arc::default())
             .await?;
+        self.dr_state_after_restore(opened.as_ref()).await?;
         examined(archived, opened.map(Arc::new)).await
     }
 

@@ -251,7 +251,7 @@ pub(in crate::vault) async fn watch(vault: Weak<Vault>) {
             continue;
         };
         let is_new = !held.ptr_eq(&keys) || epoch != vault.backend.local().restore_epoch();
-        if !(is_new || is_legacy && vault.is_active()) {
+        if !(is_new || is_legacy && vault.serves_clients()) {
             continue;
         }
         let inspected = async {
@@ -263,7 +263,7 @@ pub(in crate::vault) async fn watch(vault: Weak<Vault>) {
                 (keys, epoch) = (held, session.reader.restore_epoch());
             }
             is_legacy = MountTable::read(&session).await?.is_legacy;
-            match is_legacy && vault.is_active() {
+            match is_legacy && vault.serves_clients() {
                 true => vault.convert_legacy_tables(&session).await,
                 false => Ok(()),
             }

@@ -156,6 +156,7 @@ async fn read_config(Call { vault, session, .. }: Call) -> Result<Response, Vaul
 const AUTOPILOT_UPDATE: Schema = Schema::new(
     "AutopilotUpdate",
     "cleanup_dead_servers                boolean
+     dr_operation_token                  string
      dead_server_last_contact_threshold  duration
      last_contact_threshold              duration
      max_trailing_logs                   integer

@@ -192,24 +192,6 @@ fn refused<T>(wish: MemberWish, objection: &str) -> Result<T, VaultError> {
     }
 }
 
-/// Vault documents the field for disaster recovery secondaries: there is no
-/// token on those. Here there are none, and the field must not pass for one.
-pub(in crate::vault) fn refuse_dr_operation_token(request: &Request) -> Result<(), VaultError> {
-    let body = request
-        .body
-        .as_ref()
-        .filter(|_| request.path.starts_with("sys/storage/raft/"));
-    let given = body.and_then(|body| body.get("dr_operation_token"));
-    match given {
-        None | Some(Value::Null) => Ok(()),
-        Some(Value::String(text)) if text.is_empty() => Ok(()),
-        Some(_) => bad(
-            "dr_operation_token is for disaster recovery secondaries, and this cluster is not \
-             one: authenticate with a token instead",
-        ),
-    }
-}
-
 fn nothing_to_do() -> Response {
     data(object(
         json!({"dry_run": true, "allowed": true, "changes": false}),
@@ -241,7 +223,7 @@ const MEMBER_REQUEST: Schema = Schema::new(
     "server_id           string!  Name of the server.
      dry_run             boolean  Only report the effect on the quorum.
      force               boolean  Proceed even if the cluster loses its quorum.
-     dr_operation_token  string   Not supported.",
+     dr_operation_token  string   Authorizes the request on a DR secondary; ignored elsewhere.",
 );
 const TRANSFER_REQUEST: Schema = Schema::new(
     "TransferRequest",

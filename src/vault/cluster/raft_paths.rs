@@ -2,9 +2,10 @@
 
 use serde_json::{Value, json};
 
-use crate::logical::{Schema, data};
+use crate::logical::{Body, Schema, data};
 use crate::vault::backup::unsupported;
 use crate::vault::pipeline::{Call, Route};
+use crate::vault::replication::OPERATION_REQUEST;
 use crate::vault::{Response, Vault, VaultError, lock, object};
 
 pub(in crate::vault) fn routes() -> Vec<Route> {
@@ -12,7 +13,15 @@ pub(in crate::vault) fn routes() -> Vec<Route> {
         Route::new("storage/raft/configuration")
             .read("raft-read-configuration", "Read the committed membership.")
             .returns(RAFT_CONFIGURATION)
-            .run(async |call| call.vault.configuration().await),
+            .run(async |call| call.vault.configuration().await)
+            .write("raft-read-dr-configuration", "Read it on a DR secondary.")
+            .takes(OPERATION_REQUEST)
+            .returns(RAFT_CONFIGURATION)
+            .responds(405, Body::ERRORS)
+            .run(async |call| match call.fields().has("dr_operation_token") {
+                true => call.vault.configuration().await,
+                false => Err(VaultError::UnsupportedOperation),
+            }),
         Route::new("storage/raft/restore/status")
             .on_active()
             .read(

@@ -112,7 +112,7 @@ pub(in crate::vault) async fn watch(vault: Weak<Vault>) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         let Some(vault) = vault.upgrade() else { return };
-        if !vault.is_active() {
+        if !vault.serves_clients() {
             vault.expiry.begin_anew();
         } else if let Err(error) = vault.end_what_is_due().await {
             // Sealed, or another node is active: it will find the same.

@@ -17,6 +17,7 @@ use crate::vault::lifecycle::consent::{
 use crate::vault::lifecycle::new_shares::SHARE_REQUEST;
 use crate::vault::lifecycle::rotation_paths::{KEYRING_CHANGED, stored_seal_config};
 use crate::vault::pipeline::{Call, Route};
+use crate::vault::replication::require_secondary;
 use crate::vault::storage::{Committed, Session};
 use crate::vault::tokens::{self, ROOT_TOKEN_BYTES};
 use crate::vault::{Request, Response, Vault, VaultError, lock, object, random_text};
@@ -28,21 +29,23 @@ pub(in crate::vault) struct RootGeneration {
     /// Enough shares were given. No others count meanwhile: a second token under
     /// the same password would give both away.
     is_being_made: bool,
+    /// It was begun on a DR secondary, without a token, and must never yield a root token.
+    is_for_dr: bool,
 }
 
 /// The same operations under OpenBao's paths and under Vault's.
 macro_rules! generation_routes {
     ($name:literal, $body:expr) => {
+        generation_routes!($name, $name, $body)
+    };
+    ($path:literal, $name:literal, $body:expr) => {
         [
-            Route::new(concat!($name, "/attempt"))
+            Route::new(concat!($path, "/attempt"))
                 .read(concat!($name, "-read-progress"), "Read the progress.")
                 .responds(200, $body)
                 .responds(405, Body::ERRORS)
                 .run(async |call| call.vault.root_generation_status(&call.session, "").await)
-                .write(
-                    concat!($name, "-initialize"),
-                    "Start generating a root token.",
-                )
+                .write(concat!($name, "-initialize"), "Start generating the token.")
                 .takes(ROOT_GENERATION_REQUEST)
                 .responds(200, $body)
                 .responds(405, Body::ERRORS)
@@ -54,7 +57,7 @@ macro_rules! generation_routes {
                 .delete(concat!($name, "-cancel"), "Cancel the attempt.")
                 .responds(405, Body::ERRORS)
                 .run(async |call| call.vault.cancel_root_generation()),
-            Route::new(concat!($name, "/update"))
+            Route::new(concat!($path, "/update"))
                 .write(concat!($name, "-update"), "Submit a key share.")
                 .takes(SHARE_REQUEST)
                 .responds(200, $body)
@@ -73,19 +76,35 @@ pub(in crate::vault) fn routes() -> Vec<Route> {
     let openbao = generation_routes!("generate-root-token", Body::Data(ROOT_GENERATION));
     let vault = generation_routes!("generate-root", Body::Json(ROOT_GENERATION))
         .map(|route| route.access(Access::Unauthenticated).around(without_token));
+    let dr = generation_routes!(
+        "replication/dr/secondary/generate-operation-token",
+        "dr-operation-token",
+        Body::Json(ROOT_GENERATION)
+    )
+    .map(|route| {
+        route
+            .access(Access::Unauthenticated)
+            .around(require_secondary)
+            .around(in_vault_format)
+    });
     // Only the active node holds the submitted shares.
     openbao
         .into_iter()
         .chain(vault)
+        .chain(dr)
         .map(Route::on_active)
         .collect()
 }
 
 /// Serves Vault's paths if the listener enables them, with the fields that its clients read.
-async fn without_token(mut call: Call, handler: Handler<Call>) -> Result<Reply, VaultError> {
+async fn without_token(call: Call, handler: Handler<Call>) -> Result<Reply, VaultError> {
     if !call.request.may_generate_root {
         return Err(VaultError::SwitchedOff);
     }
+    in_vault_format(call, handler).await
+}
+
+async fn in_vault_format(mut call: Call, handler: Handler<Call>) -> Result<Reply, VaultError> {
     call.session = call.vault.session().await?.into();
     let response = match handler(call).await? {
         Reply::Response(response) => response,
@@ -168,6 +187,7 @@ impl Vault {
                 consent: Consent::new(Purpose::RootToken, required),
                 one_time_password,
                 is_being_made: false,
+                is_for_dr: session.unsealed.dr_role.is_secondary(),
             });
         }
         tracing::info!("root token generation started");
@@ -183,6 +203,10 @@ impl Vault {
     ) -> Result<Response, VaultError> {
         let (combined, count, required, one_time_password) = {
             let mut consents = lock(&self.consents);
+            let is_for_dr = session.unsealed.dr_role.is_secondary();
+            consents
+                .root_generation
+                .take_if(|begun| begun.is_for_dr != is_for_dr);
             let Some(generation) = consents.root_generation.as_mut() else {
                 return bad("no root generation in progress");
             };
@@ -238,6 +262,9 @@ impl Vault {
         let refusal = "root generation aborted: unable to authenticate: unable to retrieve stored \
                        keys: invalid key: failed to decrypt keys from storage";
         must_open_seal(session, combined, refusal).await?;
+        if session.unsealed.dr_role.is_secondary() {
+            return self.new_operation_token(session).await;
+        }
         let salt = tokens::salt(session).await?;
         let salt =
             salt.ok_or_else(|| VaultError::Internal("the token salt is missing".to_owned()))?;

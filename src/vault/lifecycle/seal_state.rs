@@ -24,6 +24,7 @@ use crate::vault::lifecycle::consent::Consents;
 use crate::vault::lifecycle::successor::Successor;
 use crate::vault::mounts::MountCache;
 use crate::vault::policies::AclCache;
+use crate::vault::replication::{Role, handed_over_root_key};
 use crate::vault::storage::{CLUSTER_INFO, SEAL_CONFIG, decryption_failed, malformed};
 use crate::vault::tokens::TokenCache;
 use crate::vault::{SealStatus, Vault, VaultError, lock};
@@ -127,6 +128,8 @@ pub(in crate::vault) struct Unsealed {
     pub(in crate::vault) tokens: TokenCache,
     pub(in crate::vault) acls: AclCache,
     pub(in crate::vault) identities: IdentityCache,
+    /// Every change of role rewrites the stored keyring, so it is constant here.
+    pub(in crate::vault) dr_role: Role,
     /// As the keyring was read, for preconditions.
     pub(in crate::vault) keyring_stored: StoredValue,
     /// An entry that changes whenever the keyring does. See [`keyring_fence`].
@@ -191,6 +194,7 @@ impl Unsealed {
                 .ok_or_else(|| missing(SEAL_CONFIG))?,
         };
         Ok(Self {
+            dr_role: Role::read(reader, &barrier).await?,
             fence: keyring_fence(reader, &barrier, &keyring_stored).await?,
             unseal_key,
             barrier,
@@ -222,6 +226,11 @@ impl Unsealed {
     // keyring. If that is newer than this node's, the keys in between are
     // stored under each other. `None`: there is no way to it.
     async fn newer_root_key(&self, reader: &dyn Reader) -> Result<Option<RootKey>, VaultError> {
+        if let Some(root_key) =
+            handed_over_root_key(self.barrier.keyring().root_key(), reader).await?
+        {
+            return Ok(Some(root_key));
+        }
         let Some(stored) = reader.value(ROOT_KEY_PATH).await? else {
             return Ok(None);
         };
@@ -357,7 +366,7 @@ impl Vault {
                 {
                     let mut consents = lock(&self.consents);
                     self.unsealed.store(Some(Arc::clone(&opened)));
-                    if !opened.has_shares_of(&held) {
+                    if opened.dr_role != held.dr_role || !opened.has_shares_of(&held) {
                         // What waits for shares waits for those of another key.
                         *consents = Consents::default();
                     }

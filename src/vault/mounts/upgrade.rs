@@ -142,7 +142,7 @@ pub(in crate::vault) async fn watch(vault: Weak<Vault>) {
     loop {
         tokio::time::sleep(POLL).await;
         let Some(vault) = vault.upgrade() else { return };
-        if vault.is_active()
+        if vault.serves_clients()
             && let Err(error) = vault.upgrade_mounts(&mut complete).await
         {
             tracing::debug!(%error, "failed to look for mounts to upgrade; will retry");

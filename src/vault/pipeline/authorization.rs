@@ -8,8 +8,8 @@ use serde_json::{Map, Value};
 use super::Target;
 use super::host::storage_prefix;
 use crate::logical::{Access, bad, is_scan};
-use crate::vault::cluster::member_paths::refuse_dr_operation_token;
 use crate::vault::policies::{Acl, Ask, Operation};
+use crate::vault::replication::{self, Admission};
 use crate::vault::storage::Session;
 use crate::vault::tokens::{Token, Visitor};
 use crate::vault::{Method, Request, Vault, VaultError};
@@ -34,6 +34,14 @@ impl Vault {
         request: &Request,
         visitor: &mut Visitor,
     ) -> Result<Permit, VaultError> {
+        let with_batch_token = match session.unsealed.dr_role.is_secondary() {
+            false => None,
+            true => match Box::pin(replication::admit(session, request)).await? {
+                Admission::Granted => return Ok(Permit::default()),
+                Admission::As(request) => Some(request),
+            },
+        };
+        let request = with_batch_token.as_deref().unwrap_or(request);
         let access = target.access(request.method);
         let needs_token = match access {
             Access::Token | Access::Sudo | Access::AnyToken => true,
@@ -49,7 +57,6 @@ impl Vault {
         if !needs_token {
             return Ok(Permit::default());
         }
-        refuse_dr_operation_token(request)?;
         let token = self.identify(session, request, visitor).await?;
         let acl = self.acl(session, &token.entry).await?;
         if !acl.is_root() && request.path.split('/').any(|segment| segment == ".") {

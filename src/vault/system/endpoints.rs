@@ -65,6 +65,7 @@ fn status() -> Vec<(Endpoint, Route)> {
                 .query(HEALTH_QUERY)
                 .responds(200, Json(HEALTH))
                 .responds(429, Json(HEALTH))
+                .responds(472, Json(HEALTH))
                 .responds(501, Json(HEALTH))
                 .responds(503, Json(HEALTH))
                 .responds(530, Json(HEALTH)),

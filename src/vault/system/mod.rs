@@ -18,7 +18,7 @@ use crate::vault::leases::lease_paths;
 use crate::vault::lifecycle::{new_shares, root_generation, rotation_paths};
 use crate::vault::mounts::{mount_paths, remount};
 use crate::vault::pipeline::{Call, Route, locked_users};
-use crate::vault::{policies, tokens};
+use crate::vault::{policies, replication, tokens};
 pub(super) use documentation::help;
 pub(crate) use endpoints::Endpoint;
 
@@ -51,6 +51,7 @@ static SYSTEM: LazyLock<Vec<Route>> = LazyLock::new(|| {
         rotation_paths::routes(),
         new_shares::routes(),
         root_generation::routes(),
+        replication::routes(),
     ];
     let raft = raft
         .into_iter()

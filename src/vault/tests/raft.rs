@@ -313,31 +313,12 @@ async fn leadership_goes_to_voters_only() {
 }
 
 #[tokio::test]
-async fn disaster_recovery_token_is_refused_with_its_meaning() {
+async fn dr_operation_token_is_ignored_off_a_secondary() {
     let node = three().await;
-    for path in [
-        "remove-peer",
-        "promote",
-        "demote",
-        "transfer-leader",
-        "configuration",
-        "autopilot/configuration",
-        "autopilot/state",
-    ] {
-        let body = json!({"server_id": "node2", "dr_operation_token": "t"});
-        let path = format!("sys/storage/raft/{path}");
-        // Vault's documentation sends it instead of a token.
-        for token in [None, Some(node.root_token.as_str())] {
-            let body = Some(object(body.clone()));
-            let request = request(Method::Update, &path, token, body);
-            let refused = text(node.vault.handle(request).await.unwrap_err());
-            assert!(
-                refused.contains("this cluster is not one"),
-                "{path}: {refused}"
-            );
-        }
-    }
-    // Clients that send every field leave it empty.
-    let body = json!({"server_id": "node3", "dr_operation_token": ""});
+    let body = json!({"server_id": "node3", "dr_operation_token": node.root_token.as_str()});
+    let path = "sys/storage/raft/remove-peer";
+    let anonymous = request(Method::Update, path, None, Some(object(body.clone())));
+    let refused = text(node.vault.handle(anonymous).await.unwrap_err());
+    assert_eq!(refused, "permission denied");
     assert_eq!(ask(&node, "remove-peer", body).await, Ok(None));
 }

@@ -44,7 +44,7 @@ pub(in crate::vault) async fn watch(vault: Weak<Vault>) {
 impl Vault {
     /// The schedule that waits longest.
     async fn snapshot_due(&self) -> Result<Option<String>, VaultError> {
-        if self.unsealed.load().is_none() || !self.is_active() {
+        if !self.serves_clients() {
             return Ok(None);
         }
         let session = self.session_over(self.backend.local()).await?;

@@ -18,7 +18,7 @@ impl Logins {
             .map(|vault| Arc::clone(&vault.logins.tidy_wanted))
         {
             let _ = tokio::time::timeout(INTERVAL, wanted.notified()).await;
-            if let Some(vault) = vault.upgrade().filter(|vault| vault.is_active())
+            if let Some(vault) = vault.upgrade().filter(|vault| vault.serves_clients())
                 && let Err(error) = tidy_all(&vault).await
             {
                 tracing::debug!(%error, "failed to read the auth methods to tidy; will retry");
@@ -42,7 +42,7 @@ async fn tidy_all(vault: &Vault) -> Result<(), VaultError> {
 
 async fn tidy(vault: &Vault, mount: &StoredMount, first: TidyStep) -> Result<(), VaultError> {
     let (mut steps, mut planned_in) = (vec![first], None);
-    while let Some(TidyStep(step)) = steps.pop().filter(|_| vault.is_active()) {
+    while let Some(TidyStep(step)) = steps.pop().filter(|_| vault.serves_clients()) {
         let session = Arc::new(vault.session().await?);
         // A restore invalidates what earlier steps have seen.
         let epoch = session.reader.restore_epoch();

@@ -1,0 +1,136 @@
+//! What a secondary serves, and its operation tokens.
+
+use zeroize::Zeroizing;
+
+use super::state::{Blob, Edit, State, changed};
+use crate::logical::{Fields, Handler, Reply, bad};
+use crate::vault::pipeline::Call;
+use crate::vault::storage::Session;
+use crate::vault::tokens::ROOT_TOKEN_BYTES;
+use crate::vault::{Method, Request, Vault, VaultError, random_text};
+
+pub(super) const DISABLED: &str = "path disabled in replication DR secondary mode";
+pub(super) const NOT_SECONDARY: &str = "this cluster is not a DR secondary";
+const FIELD: &str = "dr_operation_token";
+/// Generating one more revokes the oldest.
+const TOKENS_MAX: usize = 64;
+
+/// How the pipeline authorizes a request on a secondary.
+pub(in crate::vault) enum Admission {
+    /// The path is public, or the token was made from key shares.
+    Granted,
+    /// As this request, which presents a batch token in the usual way.
+    As(Box<Request>),
+}
+
+/// An allowlist, so that a new route is disabled on secondaries until it is added here.
+pub(in crate::vault) async fn admit(
+    session: &Session,
+    request: &Request,
+) -> Result<Admission, VaultError> {
+    let is_plain = request.wrap_ttl.is_none() && request.method != Method::Help;
+    match request
+        .path
+        .strip_prefix("sys/")
+        .filter(|_| is_plain)
+        .unwrap_or_default()
+    {
+        "replication/status"
+        | "replication/dr/status"
+        | "replication/dr/secondary/generate-operation-token/attempt"
+        | "replication/dr/secondary/generate-operation-token/update"
+        | "storage/raft/bootstrap/challenge"
+        | "storage/raft/bootstrap/answer" => return Ok(Admission::Granted),
+        "storage/raft/configuration" if request.method == Method::Update => {}
+        "replication/dr/secondary/promote"
+        | "replication/dr/secondary/update-primary"
+        | "replication/dr/secondary/generate-public-key"
+        | "replication/dr/secondary/disable"
+        | "replication/dr/secondary/reindex"
+        | "replication/dr/secondary/merkle-check"
+        | "replication/dr/secondary/operation-token/delete"
+        | "storage/raft/remove-peer"
+        | "storage/raft/promote"
+        | "storage/raft/demote"
+        | "storage/raft/autopilot/state"
+        | "storage/raft/autopilot/configuration"
+        | "metrics"
+        | "seal"
+        | "step-down" => {}
+        _ => return bad(DISABLED),
+    }
+    let token = operation_token(request)?;
+    if State::read(session)
+        .await?
+        .operation_tokens
+        .contains(&Blob::sha256(token.as_bytes()))
+    {
+        return Ok(Admission::Granted);
+    }
+    if !token.starts_with("b.") && !token.starts_with("hvb.") {
+        return Err(VaultError::Forbidden(
+            "permission denied: missing or invalid DR operation token",
+        ));
+    }
+    let mut body = request.body.clone();
+    if let Some(body) = &mut body {
+        body.remove(FIELD);
+    }
+    Ok(Admission::As(Box::new(Request {
+        path: request.path.clone(),
+        query: request.query.clone(),
+        body,
+        token: Some(token),
+        ..*request
+    })))
+}
+
+/// From the body, or else from the token header.
+fn operation_token(request: &Request) -> Result<Zeroizing<String>, VaultError> {
+    let token = Zeroizing::new(Fields::of(request.body.as_ref()).text(FIELD)?);
+    match token.is_empty() {
+        true => Ok(request.token.clone().unwrap_or_default()),
+        false => Ok(token),
+    }
+}
+
+/// Wraps a route that exists only on a secondary.
+pub(in crate::vault) async fn require_secondary(
+    call: Call,
+    handler: Handler<Call>,
+) -> Result<Reply, VaultError> {
+    match call.session.unsealed.dr_role.is_secondary() {
+        true => handler(call).await,
+        false => bad(NOT_SECONDARY),
+    }
+}
+
+pub(super) async fn delete_operation_token(call: Call) -> Result<(), VaultError> {
+    let hash = Blob::sha256(operation_token(&call.request)?.as_bytes());
+    let mut edit = Edit::begin(&call.vault).await?;
+    if !edit.state.operation_tokens.contains(&hash) {
+        return bad("batch tokens cannot be revoked");
+    }
+    edit.state.operation_tokens.retain(|known| *known != hash);
+    edit.save().await
+}
+
+impl Vault {
+    /// The caller has verified a threshold of key shares against `session`.
+    pub(in crate::vault) async fn new_operation_token(
+        &self,
+        session: &Session,
+    ) -> Result<Zeroizing<String>, VaultError> {
+        let mut edit = Edit::begin(self).await?;
+        if edit.session.unsealed.keyring_stored != session.unsealed.keyring_stored {
+            return Err(changed());
+        }
+        let token = Zeroizing::new(format!("s.{}", random_text::<{ ROOT_TOKEN_BYTES - 2 }>()));
+        let tokens = &mut edit.state.operation_tokens;
+        tokens.insert(0, Blob::sha256(token.as_bytes()));
+        tokens.truncate(TOKENS_MAX);
+        edit.save().await?;
+        tracing::info!("generated a DR operation token");
+        Ok(token)
+    }
+}

@@ -1,0 +1,274 @@
+//! The secondary's side: its active node polls the primary, verifies each round against the
+//! primary's digest, and commits it through its own Raft log.
+
+use std::convert::Infallible;
+use std::sync::Weak;
+use std::time::{Duration, Instant, SystemTime};
+
+use super::activation::{ADDRESSES_MAX, RESPONSE_TIMEOUT, check_descent};
+use super::failed;
+use super::keys::Keys;
+use super::scope::{Forecast, point_of};
+use super::state::{
+    Edit, Identity, POSITION, Point, Position, Role, State, Upstream, applied, changed, to_json,
+    unix_ms,
+};
+use super::status::Contact;
+use super::wire::{Ask, BATCH_BYTES, Poll, Round, Welcome, Wire, bytes_of, within};
+use crate::physical::PhysicalError;
+use crate::physical::feed::{DR_STATE_PATH, FEED_BYTES_MAX};
+use crate::types::{Operation, Transaction};
+use crate::vault::storage::{Batch, Session};
+use crate::vault::{Vault, VaultError, lock};
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// A copy is expensive for the primary, so repeated failures back off up to this.
+const COPY_BACKOFF_MAX: Duration = Duration::from_secs(60);
+
+/// Follows the primary whenever this node is a secondary's active node.
+pub(in crate::vault) async fn watch(vault: Weak<Vault>) {
+    let mut backoff = RETRY_INTERVAL;
+    loop {
+        tokio::time::sleep(backoff).await;
+        let Some(vault) = vault.upgrade() else { return };
+        let result = match vault.dr_role().is_secondary() && vault.is_active() {
+            true => Box::pin(follow(&vault)).await,
+            false => Ok(()),
+        };
+        let mut activity = lock(&vault.replication.activity);
+        backoff = match std::mem::take(&mut activity.is_copying) {
+            true => (backoff * 2).min(COPY_BACKOFF_MAX),
+            false => RETRY_INTERVAL,
+        };
+        let error = result
+            .err()
+            .filter(|_| vault.dr_role().is_secondary())
+            .map(|error| error.to_string());
+        if let (Some(error), None) = (&error, &activity.error) {
+            tracing::warn!(error, "DR replication was interrupted; will retry");
+        }
+        activity.error = error;
+    }
+}
+
+async fn follow(vault: &Vault) -> Result<(), VaultError> {
+    let session = vault.session().await?;
+    let Some(upstream) = State::read(&session).await?.upstream else {
+        return Ok(());
+    };
+    let identity = Identity::read(&session).await?;
+    drop(session);
+    let (wire, welcome) = vault.connect_to_primary(&upstream, &identity).await?;
+    lock(&vault.replication.activity).started = Some(SystemTime::now());
+    let Err(error) = Follower {
+        vault,
+        wire,
+        welcome,
+        upstream,
+    }
+    .run()
+    .await;
+    Err(error)
+}
+
+pub(super) struct Follower<'a> {
+    pub(super) vault: &'a Vault,
+    pub(super) wire: Wire,
+    welcome: Welcome,
+    upstream: Upstream,
+}
+
+/// Whole transactions of the primary that are committed here as one, and where they lead.
+type Step = (Vec<Operation>, Position);
+
+impl Follower<'_> {
+    async fn run(&mut self) -> Result<Infallible, VaultError> {
+        let activity = &self.vault.replication.activity;
+        loop {
+            let (session, state) = self.current().await?;
+            let stored = Position::read(&session).await?;
+            let mut position = stored.clone();
+            position.point.digest = point_of(&session).await?.digest;
+            let wants_copy = state.role == Role::Bootstrapping || lock(activity).wants_copy;
+            let base = position.point;
+            let poll = Poll {
+                epoch: state.epochs.last().copied(),
+                position,
+                wants_copy,
+                time_ms: unix_ms(SystemTime::now()),
+            };
+            self.wire.send(&Ask::Poll(poll)).await?;
+            let round: Round = within(RESPONSE_TIMEOUT, self.wire.receive()).await?;
+            let received = Instant::now();
+            lock(activity).error = None;
+            if round.is_copy {
+                drop(session);
+                self.install_copy(&round).await?;
+            } else {
+                let steps = self.verified_steps(&session, base, &round).await?;
+                if round.position != stored
+                    || base != stored.point
+                    || self.adopted(&state, &round) != state
+                {
+                    self.commit_steps(stored, steps, &round).await?;
+                }
+            }
+            lock(activity).primary = Some(Contact::new(
+                &self.welcome.node,
+                round.position.point.index,
+                round.time_ms,
+                received,
+            ));
+        }
+    }
+
+    /// The local view, if this node should still follow this primary.
+    pub(super) async fn current(&self) -> Result<(Session, State), VaultError> {
+        let session = self.vault.session_over(self.vault.backend.local()).await?;
+        let state = State::read(&session).await?;
+        self.check(&state)?;
+        Ok((session, state))
+    }
+
+    pub(super) fn check(&self, state: &State) -> Result<(), VaultError> {
+        let is_same = |now: &Upstream| {
+            now.certificate == self.upstream.certificate
+                && now.secondary_id == self.upstream.secondary_id
+        };
+        if !(self.vault.is_active()
+            && state.role.is_secondary()
+            && state.upstream.as_ref().is_some_and(is_same))
+        {
+            return Err(changed());
+        }
+        check_descent(state, &self.welcome)
+    }
+
+    /// The state of a secondary that holds data from this round.
+    pub(super) fn adopted(&self, state: &State, round: &Round) -> State {
+        let mut state = state.clone();
+        state.epochs.clone_from(&self.welcome.epochs);
+        if let Some(upstream) = &mut state.upstream {
+            upstream.addresses = round
+                .addresses
+                .iter()
+                .take(ADDRESSES_MAX)
+                .cloned()
+                .collect();
+        }
+        state
+    }
+
+    /// Receives a round, and checks that it leads from `session` to the primary's state.
+    async fn verified_steps(
+        &mut self,
+        session: &Session,
+        mut point: Point,
+        round: &Round,
+    ) -> Result<Vec<Step>, VaultError> {
+        let mut forecast = Forecast::from(point.digest);
+        let (mut steps, mut pending) = (Vec::new(), Vec::new());
+        let (mut pending_bytes, mut round_bytes) = (0, 0);
+        while let Some((index, operations)) = self.wire.receive_change().await? {
+            let bytes: usize = operations.iter().map(bytes_of).sum();
+            if !pending.is_empty() && BATCH_BYTES < pending_bytes + bytes {
+                steps.push((std::mem::take(&mut pending), round.partly(point)));
+                pending_bytes = 0;
+            }
+            pending_bytes += bytes;
+            round_bytes += bytes;
+            if 2 * FEED_BYTES_MAX < round_bytes {
+                return Err(self.fall_back("the primary's changes are too large to buffer"));
+            }
+            for operation in &operations {
+                forecast.apply(session, operation).await?;
+            }
+            pending.extend(operations);
+            point = Point {
+                index,
+                digest: forecast.digest,
+            };
+        }
+        self.verify(forecast.digest, round)?;
+        steps.push((pending, round.position.clone()));
+        Ok(steps)
+    }
+
+    pub(super) fn verify(&self, digest: u128, round: &Round) -> Result<(), VaultError> {
+        if digest == round.position.point.digest {
+            return Ok(());
+        }
+        lock(&self.vault.replication.activity).mismatches += 1;
+        Err(self.fall_back("the received changes do not produce the primary's state digest"))
+    }
+
+    fn fall_back(&self, reason: &str) -> VaultError {
+        lock(&self.vault.replication.activity).wants_copy = true;
+        failed(format!("{reason}: requesting a full copy"))
+    }
+
+    async fn commit_steps(
+        &self,
+        mut from: Position,
+        steps: Vec<Step>,
+        round: &Round,
+    ) -> Result<(), VaultError> {
+        let mut keys = round.keys.as_ref();
+        for (operations, to) in steps {
+            let edit = Edit::begin(self.vault).await?;
+            self.check(&edit.state)?;
+            if edit.position != from {
+                return Err(changed());
+            }
+            let mut transaction = self
+                .bookkeeping(&edit, keys.take(), &self.adopted(&edit.state, round), &to)
+                .await?;
+            transaction.operations.extend(operations);
+            match self.vault.backend.commit(transaction).await {
+                // A restore is not bound by this cluster's size limits.
+                Err(PhysicalError::ValueTooLarge { .. }) => {
+                    return Err(self.fall_back(
+                        "a change exceeds this cluster's max_entry_size or max_transaction_size",
+                    ));
+                }
+                outcome => applied(outcome?)?,
+            }
+            from = to;
+        }
+        if round.keys.is_some() {
+            self.vault.make_known().await;
+        }
+        Ok(())
+    }
+
+    /// The cluster-local writes that accompany replicated data. With `keys`, they cover
+    /// every local entry.
+    pub(super) async fn bookkeeping(
+        &self,
+        edit: &Edit<'_>,
+        keys: Option<&Keys>,
+        state: &State,
+        position: &Position,
+    ) -> Result<Transaction, VaultError> {
+        let session = &edit.session;
+        let barrier = keys.map(Keys::barrier).transpose()?;
+        let mut batch = match keys.zip(barrier.as_ref()) {
+            Some((keys, barrier)) => keys.install(self.vault, session, barrier).await?,
+            None => Batch::new(&session.unsealed.barrier),
+        };
+        for path in [session.unsealed.fence.0, POSITION] {
+            batch.expect(path, session.stored(path).await?.as_deref());
+        }
+        if *state != edit.state {
+            batch.expect(
+                DR_STATE_PATH,
+                session.stored(DR_STATE_PATH).await?.as_deref(),
+            );
+            batch.put(DR_STATE_PATH, &to_json(state));
+        }
+        batch.put(POSITION, &to_json(position));
+        let mut transaction = Transaction::default();
+        batch.move_into(&mut transaction);
+        Ok(transaction)
+    }
+}

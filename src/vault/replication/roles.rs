@@ -1,0 +1,323 @@
+//! The operator's changes: enable, demote, promote, disable, and registering secondaries.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+use zeroize::Zeroizing;
+
+use super::access::NOT_SECONDARY;
+use super::activation::{ADDRESSES_MAX, Activation, cluster_address};
+use super::scope::point_of;
+use super::source::CERTIFICATE_BYTES_MAX;
+use super::state::{
+    Blob, Edit, Identity, Position, Registration, Role, Source, State, Upstream, changed, unix_ms,
+};
+use crate::barrier::random_bytes;
+use crate::logical::{Shape, bad, data, object};
+use crate::vault::pipeline::Call;
+use crate::vault::{Response, VaultError, lock, rfc3339, uuid};
+
+const SECONDARIES_MAX: usize = 32;
+const ID_BYTES_MAX: usize = 128;
+const TOKEN_TTL_SECONDS: u64 = 30 * 60;
+/// How long a promotion waits for the demoted primary's last entries.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+const CATCH_UP_INTERVAL: Duration = Duration::from_millis(20);
+const CATCHING_UP: &str =
+    "replication is still catching up, try again later or provide the \"force\" argument";
+const NOT_PRIMARY: &str = "this cluster is not a DR primary";
+
+/// Begins an edit in the role under which the call was authorized.
+async fn edit_for(call: &Call) -> Result<Edit<'_>, VaultError> {
+    let edit = Edit::begin(&call.vault).await?;
+    match edit.state.role == call.session.unsealed.dr_role {
+        true => Ok(edit),
+        false => Err(changed()),
+    }
+}
+
+async fn edit_to_enable(call: &Call) -> Result<Edit<'_>, VaultError> {
+    call.vault.require_upgraded_cluster("DR replication")?;
+    let edit = edit_for(call).await?;
+    match edit.state.role {
+        Role::Disabled => Ok(edit),
+        role => bad(format!(
+            "DR replication is already enabled in {} mode",
+            role.name()
+        )),
+    }
+}
+
+fn source_of(state: &mut State) -> Result<&mut Source, VaultError> {
+    match (state.role, &mut state.source) {
+        (Role::Primary, Some(source)) => Ok(source),
+        _ => bad(NOT_PRIMARY),
+    }
+}
+
+fn warning(text: &str) -> Response {
+    Response {
+        warnings: vec![text.to_owned()],
+        ..Response::default()
+    }
+}
+
+fn bare(body: Value) -> Response {
+    Response {
+        shape: Shape::Bare,
+        ..data(object(body))
+    }
+}
+
+async fn become_primary(call: &Call, mut edit: Edit<'_>) -> Result<(), VaultError> {
+    let address = match call.fields().text("primary_cluster_addr")?.as_str() {
+        "" => String::new(),
+        text => cluster_address("primary_cluster_addr", text)?,
+    };
+    edit.identity().await?;
+    let origin = point_of(&edit.session).await?;
+    edit.state.role = Role::Primary;
+    edit.state.epochs.push(u64::from_le_bytes(*random_bytes()));
+    edit.state.source = Some(Source {
+        address,
+        origin,
+        secondaries: BTreeMap::new(),
+    });
+    edit.state.upstream = None;
+    edit.state.operation_tokens.clear();
+    edit.position = Position::default();
+    lock(&call.vault.replication.activity).secondaries.clear();
+    edit.save_and_fence().await
+}
+
+pub(super) async fn enable_primary(call: Call) -> Result<Response, VaultError> {
+    let mut edit = edit_to_enable(&call).await?;
+    edit.state.cluster_id = uuid();
+    become_primary(&call, edit).await?;
+    Ok(warning("This cluster is now a DR primary."))
+}
+
+pub(super) async fn demote(call: Call) -> Result<Response, VaultError> {
+    call.vault.require_upgraded_cluster("DR demotion")?;
+    let mut edit = edit_for(&call).await?;
+    // Without secondaries, no other cluster can take over this one's data.
+    edit.position.is_final = source_of(&mut edit.state)?.secondaries.is_empty();
+    edit.state.role = Role::Secondary;
+    edit.save_and_fence().await?;
+    Ok(warning(
+        "This cluster is now a DR secondary and serves no clients. Keep it running until another cluster is promoted.",
+    ))
+}
+
+pub(super) async fn disable_primary(call: Call) -> Result<Response, VaultError> {
+    match call.session.unsealed.dr_role {
+        Role::Primary => disable(call).await,
+        _ => bad(NOT_PRIMARY),
+    }
+}
+
+pub(super) async fn disable(call: Call) -> Result<Response, VaultError> {
+    let mut edit = edit_for(&call).await?;
+    edit.state = State::default();
+    edit.save_and_fence().await?;
+    Ok(warning(
+        "DR replication is disabled. This cluster serves clients from the data that it holds.",
+    ))
+}
+
+pub(super) async fn secondary_token(call: Call) -> Result<Response, VaultError> {
+    let (fields, now) = (call.fields(), call.vault.clock.now());
+    let id = fields.text("id")?;
+    if id.is_empty() || ID_BYTES_MAX < id.len() || id.contains(char::is_control) {
+        return bad(format!(
+            "id must have 1 to {ID_BYTES_MAX} bytes and no control characters"
+        ));
+    }
+    let ttl = Some(fields.seconds("ttl")?)
+        .filter(|ttl| 0 < *ttl)
+        .unwrap_or(TOKEN_TTL_SECONDS);
+    let (certificate, identity) = match fields.text("secondary_public_key")?.trim() {
+        "" => {
+            Identity::generate().map(|identity| (identity.certificate.clone(), Some(identity)))?
+        }
+        text => (public_key(text)?, None),
+    };
+    let mut edit = edit_for(&call).await?;
+    let source = source_of(&mut edit.state)?;
+    source
+        .secondaries
+        .retain(|_, known| known.expires_ms.is_none_or(|end| unix_ms(now) < end));
+    if source.secondaries.contains_key(&id) {
+        return bad(format!(
+            "secondary {id:?} already exists: revoke it or choose another id"
+        ));
+    }
+    if SECONDARIES_MAX <= source.secondaries.len() {
+        return bad(format!(
+            "a primary has at most {SECONDARIES_MAX} secondaries: revoke one first"
+        ));
+    }
+    let expires_ms = Some(unix_ms(now).saturating_add(ttl.saturating_mul(1000)));
+    source.secondaries.insert(
+        id.clone(),
+        Registration {
+            certificate,
+            expires_ms,
+        },
+    );
+    let upstream = Upstream {
+        secondary_id: id,
+        addresses: call.vault.source_addresses(source),
+        seeds: Vec::new(),
+        certificate: edit.identity().await?.certificate,
+    };
+    edit.save().await?;
+    let activation = Activation {
+        addr: call.vault.options.api_address.clone(),
+        upstream,
+        identity,
+    };
+    let token = activation.encode();
+    if activation.identity.is_none() {
+        return Ok(data(object(json!({"token": token}))));
+    }
+    Ok(bare(json!({
+        "request_id": uuid(), "lease_id": "", "renewable": false, "lease_duration": 0,
+        "data": null, "warnings": null, "auth": null,
+        "wrap_info": {
+            "token": token, "accessor": "", "ttl": ttl,
+            "creation_time": rfc3339(now), "creation_path": call.request.path,
+        },
+    })))
+}
+
+fn public_key(text: &str) -> Result<Blob, VaultError> {
+    let is_certificate = |der: &Blob| {
+        der.0.len() <= CERTIFICATE_BYTES_MAX
+            && rustls::server::ParsedCertificate::try_from(&der.0.as_slice().into()).is_ok()
+    };
+    Blob::parse(text).filter(is_certificate).map_or_else(
+        || bad("invalid secondary_public_key: expected the result of generate-public-key"),
+        Ok,
+    )
+}
+
+pub(super) async fn revoke_secondary(call: Call) -> Result<(), VaultError> {
+    let id = call.fields().text("id")?;
+    let mut edit = edit_for(&call).await?;
+    if source_of(&mut edit.state)?
+        .secondaries
+        .remove(&id)
+        .is_none()
+    {
+        return bad("id does not name a known secondary");
+    }
+    edit.save().await?;
+    lock(&call.vault.replication.activity)
+        .secondaries
+        .remove(&id);
+    Ok(())
+}
+
+pub(super) async fn generate_public_key(call: Call) -> Result<Response, VaultError> {
+    let identity = edit_for(&call).await?.identity().await?;
+    Ok(data(object(
+        json!({"secondary_public_key": identity.certificate}),
+    )))
+}
+
+pub(super) async fn enable_secondary(call: Call) -> Result<Response, VaultError> {
+    let activation = Activation::decode(&Zeroizing::new(call.fields().text("token")?))?;
+    let mut edit = edit_to_enable(&call).await?;
+    activation.redeem(&call.vault, &mut edit).await?;
+    edit.state.role = Role::Bootstrapping;
+    edit.save_and_fence().await?;
+    Ok(warning(
+        "This cluster is now a DR secondary. The primary's data and key shares replace its own once the first copy is complete.",
+    ))
+}
+
+pub(super) async fn update_primary(call: Call) -> Result<Response, VaultError> {
+    const ADDRESSES: &str = "update_primary_addrs";
+    let token = Zeroizing::new(call.fields().text("token")?);
+    let addresses = call.fields().comma_texts(ADDRESSES)?.unwrap_or_default();
+    let mut edit = edit_for(&call).await?;
+    match (token.is_empty(), addresses.len(), &mut edit.state.upstream) {
+        (false, 0, _) => {
+            Activation::decode(&token)?
+                .redeem(&call.vault, &mut edit)
+                .await?
+        }
+        (true, 0, upstream) if call.fields().has("token") => *upstream = None,
+        (true, 1..=ADDRESSES_MAX, Some(upstream)) => {
+            upstream.seeds = addresses
+                .iter()
+                .map(|text| cluster_address(ADDRESSES, text))
+                .collect::<Result<_, _>>()?;
+        }
+        (true, 1.., None) => {
+            return bad("this secondary has no primary: provide an activation token");
+        }
+        _ => {
+            return bad(format!(
+                "provide either token or up to {ADDRESSES_MAX} {ADDRESSES}"
+            ));
+        }
+    }
+    edit.save_and_fence().await?;
+    Ok(warning("The primary of this DR secondary was updated."))
+}
+
+pub(super) async fn promote(call: Call) -> Result<Response, VaultError> {
+    let force = call.fields().boolean("force")?.unwrap_or(false);
+    let begun = Instant::now();
+    let edit = loop {
+        let edit = edit_for(&call).await?;
+        match edit.state.role {
+            Role::Secondary if force || edit.position.is_final => break edit,
+            Role::Secondary => drop(edit),
+            Role::Bootstrapping => {
+                return bad(
+                    "this secondary has no complete copy of the primary yet, so it cannot be promoted",
+                );
+            }
+            _ => return bad(NOT_SECONDARY),
+        }
+        if CATCH_UP_TIMEOUT < begun.elapsed() {
+            let why = "this secondary has not received a primary's demotion, so promoting it may lose writes";
+            // As an error, a 503 would be retried by the router and lose its text.
+            return Ok(Response {
+                status: Some(503),
+                ..bare(json!({"errors": [CATCHING_UP, why]}))
+            });
+        }
+        tokio::time::sleep(CATCH_UP_INTERVAL).await;
+    };
+    let index = match edit.state.source {
+        Some(_) => edit.session.reader.applied_index(),
+        None => edit.position.point.index,
+    };
+    let (lossless, epoch) = (edit.position.is_final, edit.state.epochs.len() + 1);
+    become_primary(&call, edit).await?;
+    tracing::warn!(last_remote_wal = index, lossless, "promoted to DR primary");
+    let text = match lossless {
+        true => "This cluster is now the DR primary.".to_owned(),
+        false => format!(
+            "This cluster is now the DR primary. It has none of the old primary's writes after index {index}; keep clients away from that cluster."
+        ),
+    };
+    Ok(Response {
+        data: Some(object(
+            json!({"last_remote_wal": index, "lossless": lossless, "epoch": epoch}),
+        )),
+        ..warning(&text)
+    })
+}
+
+pub(super) async fn reindex(call: Call) -> Result<Response, VaultError> {
+    lock(&call.vault.replication.activity).wants_copy = true;
+    Ok(warning(
+        "This secondary will fetch a full copy of its primary.",
+    ))
+}

@@ -1,0 +1,300 @@
+//! The primary's side of a connection. It keeps nothing for a secondary between two polls.
+
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant, SystemTime};
+
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::failed;
+use super::keys::Keys;
+use super::scope::{is_local, key_of, point_of, replicated_entries};
+use super::state::{
+    Blob, Edit, Identity, Point, Position, Registration, Role, Source, State, unix_ms,
+};
+use super::status::Contact;
+use super::wire::{Ask, BATCH_BYTES, Greeting, Hello, Node, Poll, Round, Welcome, Wire, bytes_of};
+use crate::codec;
+use crate::peer::link::{Acceptor, PeerStream, Trust};
+use crate::physical::BoxFuture;
+use crate::physical::feed::AppliedCommand;
+use crate::types::{Command, Operation};
+use crate::vault::storage::Session;
+use crate::vault::{Vault, VaultError, lock};
+
+/// Writes are collected for this long, so that many share the cost of one round.
+const ROUND_INTERVAL: Duration = Duration::from_millis(15);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
+const CONNECTIONS_MAX: usize = 256;
+pub(super) const CERTIFICATE_BYTES_MAX: usize = 1 << 10;
+const UNKNOWN: &str = "the secondary was revoked, or its activation token has expired or was used";
+
+struct Listener {
+    vault: Weak<Vault>,
+    connections: Semaphore,
+    /// The API's runtime, so that a copy does not delay Raft messages.
+    runtime: Handle,
+}
+
+impl Acceptor for Listener {
+    fn trust(&self) -> BoxFuture<'_, Option<Trust>> {
+        Box::pin(async {
+            let vault = self.vault.upgrade()?;
+            vault.needs_raft_storage().ok()?;
+            let session = vault.session_over(vault.backend.local()).await.ok()?;
+            let secondaries = State::read(&session).await.ok()?.source?.secondaries;
+            let identity = Identity::read(&session).await.ok()?;
+            Some(identity.trusting(secondaries.values().map(|known| &known.certificate)))
+        })
+    }
+
+    fn serve(&self, stream: PeerStream, certificate: Vec<u8>) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let (Some(vault), Ok(_slot)) = (self.vault.upgrade(), self.connections.try_acquire())
+            else {
+                return;
+            };
+            let task = self.runtime.spawn(async move {
+                let mut wire = Wire::new(stream);
+                let Ok(hello) = wire.receive().await else {
+                    return;
+                };
+                let mut connection = Connection {
+                    vault: &vault,
+                    wire,
+                    hello,
+                    certificate: Blob::of(&certificate),
+                };
+                if let Err(error) = connection.serve().await {
+                    tracing::debug!(%error, "connection from a DR secondary ended");
+                }
+            });
+            let _ = AbortOnDropHandle::new(task).await;
+        })
+    }
+}
+
+impl Vault {
+    /// What serves DR secondaries on the cluster port.
+    pub(crate) fn dr_acceptor(&self) -> Arc<dyn Acceptor> {
+        Arc::new(Listener {
+            vault: self.this.clone(),
+            connections: Semaphore::new(CONNECTIONS_MAX),
+            runtime: Handle::current(),
+        })
+    }
+
+    pub(super) fn own_node(&self) -> Node {
+        Node {
+            api_address: self.options.api_address.clone(),
+            cluster_address: self.options.cluster_address.clone(),
+        }
+    }
+
+    /// Where secondaries are told to connect.
+    pub(super) fn source_addresses(&self, source: &Source) -> Vec<String> {
+        match source.address.is_empty() {
+            true => self
+                .backend
+                .servers()
+                .1
+                .into_iter()
+                .map(|server| server.address)
+                .collect(),
+            false => vec![source.address.clone()],
+        }
+    }
+}
+
+struct Connection<'a> {
+    vault: &'a Vault,
+    wire: Wire,
+    hello: Hello,
+    certificate: Blob,
+}
+
+impl Connection<'_> {
+    async fn serve(&mut self) -> Result<(), VaultError> {
+        let greeting = self
+            .greeting()
+            .await
+            .unwrap_or_else(|error| Greeting::Refused(error.to_string()));
+        self.wire.send(&greeting).await?;
+        let Greeting::Welcome(welcome) = greeting else {
+            return Ok(());
+        };
+        let mut last_round = Instant::now();
+        loop {
+            let poll = match self.wire.receive().await? {
+                Ask::Enroll(certificate) => return self.enroll(certificate).await,
+                Ask::Poll(poll) => poll,
+            };
+            let index = poll.position.point.index;
+            let contact = Contact::new(&self.hello.node, index, poll.time_ms, last_round);
+            lock(&self.vault.replication.activity)
+                .secondaries
+                .insert(self.hello.secondary_id.clone(), contact);
+            tokio::time::sleep_until((last_round + ROUND_INTERVAL).into()).await;
+            while self.vault.backend.local().applied_index() == index
+                && last_round.elapsed() < HEARTBEAT_INTERVAL
+            {
+                tokio::time::sleep(ROUND_INTERVAL).await;
+            }
+            last_round = Instant::now();
+            self.round(&poll, &welcome).await?;
+        }
+    }
+
+    async fn greeting(&self) -> Result<Greeting, VaultError> {
+        if !self.vault.is_active() {
+            let leader = self.vault.backend.leadership().borrow().leader.clone();
+            return Ok(Greeting::Redirect(
+                leader.ok_or(VaultError::NoActiveNode)?.cluster_address,
+            ));
+        }
+        let mut state = State::read(&self.vault.session().await?).await?;
+        self.registration(&mut state)?;
+        Ok(Greeting::Welcome(Welcome {
+            cluster_id: state.cluster_id,
+            epochs: state.epochs,
+            node: self.vault.own_node(),
+        }))
+    }
+
+    fn registration<'s>(&self, state: &'s mut State) -> Result<&'s mut Registration, VaultError> {
+        let now = unix_ms(self.vault.clock.now());
+        let known = state
+            .source
+            .as_mut()
+            .and_then(|source| source.secondaries.get_mut(&self.hello.secondary_id));
+        known
+            .filter(|known| {
+                known.certificate == self.certificate
+                    && known.expires_ms.is_none_or(|end| now < end)
+            })
+            .ok_or_else(|| failed(UNKNOWN))
+    }
+
+    async fn enroll(&mut self, certificate: Blob) -> Result<(), VaultError> {
+        if CERTIFICATE_BYTES_MAX < certificate.0.len() {
+            return Err(failed("the secondary's certificate is too large"));
+        }
+        let mut edit = Edit::begin(self.vault).await?;
+        *self.registration(&mut edit.state)? = Registration {
+            certificate,
+            expires_ms: None,
+        };
+        edit.save().await?;
+        tracing::info!(id = self.hello.secondary_id, "activated a DR secondary");
+        self.wire.send(&()).await
+    }
+
+    /// A linearizable view, if the secondary may still read it here.
+    async fn authorized(&self) -> Result<(Session, State), VaultError> {
+        if !self.vault.is_active() {
+            return Err(VaultError::Standby);
+        }
+        let session = self.vault.session().await?;
+        let mut state = State::read(&session).await?;
+        match self.registration(&mut state)?.expires_ms {
+            None => Ok((session, state)),
+            Some(_) => Err(failed("the secondary has not enrolled")),
+        }
+    }
+
+    async fn round(&mut self, poll: &Poll, welcome: &Welcome) -> Result<(), VaultError> {
+        let (session, state) = self.authorized().await?;
+        let source = state
+            .source
+            .as_ref()
+            .filter(|_| state.epochs == welcome.epochs)
+            .ok_or_else(|| failed(UNKNOWN))?;
+        let position = Position {
+            point: point_of(&session).await?,
+            keys_id: Keys::id(&session).await?,
+            is_final: state.role != Role::Primary,
+        };
+        let is_same_log = poll.epoch.as_ref() == state.epochs.last();
+        let commands = self.missing(poll, is_same_log, source.origin, position.point);
+        let keys = match commands.is_none() || position.keys_id != poll.position.keys_id {
+            true => Some(Keys::export(&session).await?),
+            false => None,
+        };
+        let round = Round {
+            position,
+            is_copy: commands.is_none(),
+            keys,
+            addresses: self.vault.source_addresses(source),
+            time_ms: unix_ms(SystemTime::now()),
+        };
+        self.wire.send(&round).await?;
+        match commands {
+            Some(commands) => self.send_commands(commands).await?,
+            None => self.send_copy(&session).await?,
+        }
+        self.wire.end_round().await
+    }
+
+    /// The commands that the secondary lacks; `None` if it needs a copy.
+    fn missing(
+        &self,
+        poll: &Poll,
+        is_same_log: bool,
+        origin: Point,
+        now: Point,
+    ) -> Option<Vec<AppliedCommand>> {
+        let held = poll.position.point;
+        let after = |base: Point| self.vault.backend.applied_between(base.index, now.index);
+        match held.digest {
+            _ if poll.wants_copy => None,
+            digest if digest == now.digest => Some(Vec::new()),
+            _ if is_same_log => after(held),
+            digest if digest == origin.digest => after(origin),
+            _ => None,
+        }
+    }
+
+    async fn send_commands(&mut self, commands: Vec<AppliedCommand>) -> Result<(), VaultError> {
+        for (index, command) in commands {
+            // The feed never spans a committed restore, so its other steps changed nothing.
+            let Command::Transaction(transaction) =
+                codec::decode_command(&command).map_err(failed)?
+            else {
+                continue;
+            };
+            let mut operations = transaction.operations;
+            operations.retain(|operation| !is_local(key_of(operation)));
+            if !operations.is_empty() {
+                self.wire.send_change(&(index, operations)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn send_copy(&mut self, session: &Session) -> Result<(), VaultError> {
+        let index = session.reader.applied_index();
+        tracing::info!(
+            id = self.hello.secondary_id,
+            index,
+            "sending a full copy to a DR secondary"
+        );
+        let mut entries = replicated_entries(session)?.peekable();
+        while entries.peek().is_some() {
+            let (mut operations, mut bytes) = (Vec::new(), 0);
+            while bytes < BATCH_BYTES
+                && let Some(pair) = entries.next()
+            {
+                let put = Operation::Put {
+                    key: pair.key().to_owned(),
+                    value: pair.value().to_vec(),
+                };
+                bytes += bytes_of(&put);
+                operations.push(put);
+            }
+            self.authorized().await?;
+            self.wire.send_change(&(index, operations)).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,340 @@
+//! What a cluster stores about its part in replication: JSON in the barrier, never replicated.
+
+use std::collections::BTreeMap;
+use std::time::SystemTime;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use zeroize::Zeroizing;
+
+use super::failed;
+use crate::barrier::{Barrier, KEYRING_PATH, ROOT_KEY_PATH};
+use crate::peer::link::Trust;
+use crate::physical::feed::DR_STATE_PATH;
+use crate::physical::{PhysicalError, Reader};
+use crate::types::{Outcome, Transaction};
+use crate::vault::storage::{Batch, Session, decryption_failed, malformed};
+use crate::vault::{Vault, VaultError, lock};
+
+pub(super) const POSITION: &str = "core/dr/position";
+pub(super) const IDENTITY: &str = "core/dr/identity";
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::vault) enum Role {
+    #[default]
+    Disabled,
+    Primary,
+    /// A secondary that still holds its own data, because the first copy is incomplete.
+    Bootstrapping,
+    Secondary,
+}
+
+impl Role {
+    pub(in crate::vault) async fn read(
+        reader: &dyn Reader,
+        barrier: &Barrier,
+    ) -> Result<Self, VaultError> {
+        let state: Option<State> = read_with(reader, barrier, DR_STATE_PATH).await?;
+        Ok(state.map_or(Self::Disabled, |state| state.role))
+    }
+
+    pub(in crate::vault) fn is_secondary(self) -> bool {
+        matches!(self, Self::Bootstrapping | Self::Secondary)
+    }
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Disabled => "disabled",
+            Self::Primary => "primary",
+            Self::Bootstrapping => "bootstrapping",
+            Self::Secondary => "secondary",
+        }
+    }
+}
+
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct State {
+    pub(super) role: Role,
+    /// Shared by a primary and its secondaries.
+    pub(super) cluster_id: String,
+    /// A random id for each primary in the history of the data, oldest first.
+    pub(super) epochs: Vec<u64>,
+    /// Present on a primary, and after its demotion until it follows another.
+    pub(super) source: Option<Source>,
+    pub(super) upstream: Option<Upstream>,
+    /// SHA-256 of each operation token made from key shares.
+    pub(super) operation_tokens: Vec<Blob>,
+}
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct Source {
+    /// `primary_cluster_addr`; empty to advertise the members' addresses.
+    pub(super) address: String,
+    /// The data with which this epoch began.
+    pub(super) origin: Point,
+    pub(super) secondaries: BTreeMap<String, Registration>,
+}
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct Registration {
+    pub(super) certificate: Blob,
+    /// When the activation token expires, in Unix milliseconds; `None` once it is used.
+    pub(super) expires_ms: Option<u64>,
+}
+
+/// How a secondary reaches its primary.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct Upstream {
+    pub(super) secondary_id: String,
+    /// What the primary last advertised.
+    pub(super) addresses: Vec<String>,
+    /// `update_primary_addrs`, tried in addition.
+    pub(super) seeds: Vec<String>,
+    pub(super) certificate: Blob,
+}
+
+/// An index in the primary's log, and the digest of the replicated entries there.
+#[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Point {
+    pub(super) index: u64,
+    pub(super) digest: u128,
+}
+
+/// How far a secondary is. It is written in the same transaction as the data.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Position {
+    pub(super) point: Point,
+    /// Identifies the primary's keys that are installed here.
+    pub(super) keys_id: Blob,
+    /// The primary had been demoted at `point`, so nothing follows it.
+    pub(super) is_final: bool,
+}
+
+/// A cluster's certificate and key for replication, in either role.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Identity {
+    pub(super) certificate: Blob,
+    private_key: Blob,
+}
+
+impl Identity {
+    pub(super) fn generate() -> Result<Self, VaultError> {
+        let trust = Trust::generate().map_err(failed)?;
+        Ok(Self {
+            certificate: Blob::of(&trust.certificate),
+            private_key: Blob(trust.private_key),
+        })
+    }
+
+    pub(super) async fn read(session: &Session) -> Result<Self, VaultError> {
+        read(session, IDENTITY)
+            .await?
+            .ok_or_else(|| malformed(IDENTITY))
+    }
+
+    pub(super) fn trusting<'a>(&self, pinned: impl IntoIterator<Item = &'a Blob>) -> Trust {
+        Trust {
+            certificate: self.certificate.0.to_vec(),
+            private_key: self.private_key.0.clone(),
+            pinned: pinned
+                .into_iter()
+                .map(|certificate| certificate.0.to_vec())
+                .collect(),
+        }
+    }
+}
+
+/// Bytes that are base64 in JSON and zeroed on drop.
+#[derive(Clone, Default, PartialEq)]
+pub(super) struct Blob(pub(super) Zeroizing<Vec<u8>>);
+
+impl Blob {
+    pub(super) fn of(bytes: &[u8]) -> Self {
+        Self(Zeroizing::new(bytes.to_vec()))
+    }
+
+    pub(super) fn sha256(bytes: &[u8]) -> Self {
+        Self::of(aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, bytes).as_ref())
+    }
+
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        BASE64.decode(text).ok().map(Zeroizing::new).map(Self)
+    }
+}
+
+impl Serialize for Blob {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&Zeroizing::new(BASE64.encode(&self.0)))
+    }
+}
+
+impl<'de> Deserialize<'de> for Blob {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let text = Zeroizing::new(String::deserialize(deserializer)?);
+        Self::parse(&text).ok_or_else(|| serde::de::Error::custom("expected base64"))
+    }
+}
+
+impl State {
+    pub(super) async fn read(session: &Session) -> Result<Self, VaultError> {
+        Ok(read(session, DR_STATE_PATH).await?.unwrap_or_default())
+    }
+}
+
+impl Position {
+    pub(super) async fn read(session: &Session) -> Result<Self, VaultError> {
+        Ok(read(session, POSITION).await?.unwrap_or_default())
+    }
+}
+
+async fn read<T: DeserializeOwned>(session: &Session, path: &str) -> Result<Option<T>, VaultError> {
+    read_with(session.reader.as_ref(), &session.unsealed.barrier, path).await
+}
+
+async fn read_with<T: DeserializeOwned>(
+    reader: &dyn Reader,
+    barrier: &Barrier,
+    path: &str,
+) -> Result<Option<T>, VaultError> {
+    let Some(stored) = reader.value(path).await? else {
+        return Ok(None);
+    };
+    let json = barrier.decrypt(path, &stored).map_err(decryption_failed)?;
+    serde_json::from_slice(&json).map_err(|_| malformed(path))
+}
+
+pub(super) fn to_json(value: &impl Serialize) -> Zeroizing<Vec<u8>> {
+    // Growing the buffer would leave copies of keys behind.
+    let mut json = Zeroizing::new(Vec::with_capacity(4 << 10));
+    serde_json::to_writer(&mut *json, value).expect("plain fields always encode");
+    json
+}
+
+pub(super) fn unix_ms(time: SystemTime) -> u64 {
+    let elapsed = time
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .unwrap_or_default();
+    u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Exclusive access to the DR state on the active node.
+pub(super) struct Edit<'a> {
+    vault: &'a Vault,
+    pub(super) session: Session,
+    pub(super) state: State,
+    pub(super) position: Position,
+    _turn: tokio::sync::MutexGuard<'a, ()>,
+}
+
+impl<'a> Edit<'a> {
+    pub(super) async fn begin(vault: &'a Vault) -> Result<Self, VaultError> {
+        let turn = vault.replication.turn.lock().await;
+        // A restore carries over the state that it read when it began.
+        lock(&vault.restore_trace).refuse_if_under_way()?;
+        let session = vault.session().await?;
+        Ok(Self {
+            vault,
+            state: State::read(&session).await?,
+            position: Position::read(&session).await?,
+            session,
+            _turn: turn,
+        })
+    }
+
+    /// Waits for earlier proposals with unknown outcomes, and reads the state again.
+    pub(super) async fn settle(&mut self) -> Result<(), VaultError> {
+        self.vault.backend.commit(Transaction::default()).await?;
+        self.session = self.vault.session().await?;
+        self.state = State::read(&self.session).await?;
+        self.position = Position::read(&self.session).await?;
+        Ok(())
+    }
+
+    /// This cluster's identity, which is generated on first use.
+    pub(super) async fn identity(&self) -> Result<Identity, VaultError> {
+        if let Some(identity) = read(&self.session, IDENTITY).await? {
+            return Ok(identity);
+        }
+        let (identity, mut batch) = (Identity::generate()?, self.session.batch());
+        batch.expect(IDENTITY, None);
+        batch.put(IDENTITY, &to_json(&identity));
+        self.commit(batch).await?;
+        Ok(identity)
+    }
+
+    /// Stores a change that keeps the role and the primary.
+    pub(super) async fn save(self) -> Result<(), VaultError> {
+        self.commit(self.batch().await?).await
+    }
+
+    /// Stores the change, and fails every write and copy that was prepared before it.
+    pub(super) async fn save_and_fence(self) -> Result<(), VaultError> {
+        let (vault, held) = (self.vault, &self.session.unsealed);
+        if held.dr_role.is_secondary() {
+            vault.abort_staged_copy().await?;
+        }
+        let mut batch = self.batch().await?;
+        for (path, stored) in new_fence(&held.barrier) {
+            batch.put_plain(&path, stored);
+        }
+        self.commit(batch).await?;
+        tracing::info!(
+            mode = self.state.role.name(),
+            epoch = self.state.epochs.len(),
+            "DR replication changed"
+        );
+        lock(&vault.replication.activity).reset_upstream();
+        vault.expiry.begin_anew();
+        // The change is committed. If opening it fails here, the next request does it.
+        let _ = vault.session_over(vault.backend.local()).await;
+        Ok(())
+    }
+
+    async fn batch(&self) -> Result<Batch<'_>, VaultError> {
+        let mut batch = self.session.batch();
+        for path in [DR_STATE_PATH, POSITION] {
+            batch.expect(path, self.session.stored(path).await?.as_deref());
+        }
+        if self.state.role == Role::Disabled {
+            [DR_STATE_PATH, POSITION, IDENTITY]
+                .into_iter()
+                .for_each(|path| batch.delete(path));
+        } else {
+            batch.put(DR_STATE_PATH, &to_json(&self.state));
+            batch.put(POSITION, &to_json(&self.position));
+        }
+        Ok(batch)
+    }
+
+    async fn commit(&self, batch: Batch<'_>) -> Result<(), VaultError> {
+        let mut transaction = Transaction::default();
+        batch.move_into(&mut transaction);
+        // These few bytes are exempt from quotas: a full cluster must be able to fail over.
+        applied(self.vault.backend.commit_removal(transaction).await?)
+    }
+}
+
+/// The entries that writes have as their precondition, encrypted again with new nonces.
+pub(super) fn new_fence(barrier: &Barrier) -> [(String, Vec<u8>); 2] {
+    let root_key = barrier.encrypt(ROOT_KEY_PATH, &barrier.keyring().root_key_entry());
+    [
+        (KEYRING_PATH.to_owned(), barrier.keyring().seal()),
+        (ROOT_KEY_PATH.to_owned(), root_key),
+    ]
+}
+
+pub(super) fn applied(outcome: Outcome) -> Result<(), VaultError> {
+    match outcome {
+        Outcome::Applied => Ok(()),
+        _ => Err(changed()),
+    }
+}
+
+pub(super) fn changed() -> VaultError {
+    PhysicalError::Unavailable {
+        reason: "the replication state changed during the operation".to_owned(),
+    }
+    .into()
+}
