@@ -95,6 +95,8 @@ def run(document, node, token, *options, examples=EXAMPLES, checks=CHECKS):
 def test_answers_are_documented(document, cluster):
     """Through a standby: it passes on what only the active node can do."""
     others = f"({LEADERSHIP})|({SEAL})|({FAREWELL})|(^/sys/quotas/config$)"
+    # A demoted cluster would refuse every later request.
+    others += "|(^/sys/replication/dr/primary/demote$)"
     run(document, cluster.standbys()[0], cluster.root_token, "--exclude-path-regex", others)
 
 
