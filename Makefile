@@ -219,6 +219,19 @@ kubernetes: server $(VENV)/installed $(TOOLS)/kubernetes/bin/kube-apiserver
 $(TOOLS)/kubernetes/bin/kube-apiserver:
 	micromamba create -y -p $(CURDIR)/$(TOOLS)/kubernetes -c conda-forge kubernetes-server=1.34 etcd
 
+## OpenTofu with the Vault provider, and Ansible; needs micromamba.
+.PHONY: provisioning
+provisioning: server $(VENV)/installed $(TOOLS)/tofu/bin/tofu $(TOOLS)/ansible/bin/ansible-playbook
+	$(PYTEST) tests/clients/provisioning/check.py
+
+$(TOOLS)/tofu/bin/tofu:
+	micromamba create --quiet --yes --prefix $(CURDIR)/$(TOOLS)/tofu --override-channels \
+	    --channel conda-forge opentofu=1.11.5 terraform-provider-vault=5.9.0
+
+$(TOOLS)/ansible/bin/ansible-playbook:
+	$(PYTHON) -m venv $(TOOLS)/ansible
+	$(TOOLS)/ansible/bin/pip install --quiet --no-compile ansible==12.3.0 hvac==2.4.0
+
 ## Builds the released commit, compiles its jepsen and fuzz against this library,
 ## and upgrades a running cluster node by node under load.
 compat: server $(VENV)/installed
