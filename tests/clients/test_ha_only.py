@@ -6,6 +6,7 @@ import contextlib
 import re
 import signal
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import requests
@@ -100,6 +101,32 @@ def test_status_names_the_storage_and_the_elected(shared):
         assert len(nodes) == 3
     peers = Bao(active, token).json("operator", "raft", "list-peers", "-format=json")
     assert {peer["node_id"] for peer in peers["data"]["config"]["servers"]} == {"node1", "node2", "node3"}
+
+
+@pytest.mark.parametrize("path", ["lookup-self", "revoke", "revoke-orphan"])
+def test_requests_that_read_twice_do_not_exhaust_the_connection_pool(shared, path):
+    """Each held one connection and waited for a second, until all of them timed out."""
+    active, root = shared.await_active(), shared.root_token
+
+    def create(parent, **body):
+        answer = active.request("POST", "auth/token/create", parent, json=body)
+        return answer.json()["auth"]["client_token"]
+
+    def prepare(_):
+        if path == "lookup-self":
+            return create(root, num_uses=2), {}
+        parent = create(root)
+        create(parent)
+        return root, {"token": parent}
+
+    def send(prepared):
+        together.wait()
+        return active.request("POST", f"auth/token/{path}", prepared[0], json=prepared[1])
+
+    together = threading.Barrier(48)
+    with ThreadPoolExecutor(together.parties) as pool:
+        prepared = list(pool.map(prepare, range(together.parties)))
+        assert [answer.text for answer in pool.map(send, prepared) if not answer.ok] == []
 
 
 def test_refusals_are_the_documented_ones(shared, tmp_path):

@@ -10,6 +10,8 @@ pub mod bounds;
 pub mod feed;
 pub mod in_memory;
 pub mod measure;
+#[doc(hidden)]
+pub mod reserve;
 
 use std::collections::BTreeMap;
 use std::future::Future;

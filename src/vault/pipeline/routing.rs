@@ -5,6 +5,7 @@ use std::sync::{Arc, LazyLock};
 use super::{Call, MountStorage, Route, hosted};
 use crate::builtin::REGISTRY;
 use crate::logical::{Access, Backend, Matched, Params, find_route};
+use crate::physical::reserve::first_view;
 use crate::vault::backup::unsupported;
 use crate::vault::mounts::{MountEntry, MountTable, StoredMount};
 use crate::vault::storage::Session;
@@ -141,11 +142,11 @@ impl Vault {
             // An unauthenticated handler applies its rate limit before it asks for a quorum.
             let session = match target.access(request.method) {
                 Access::Unauthenticated => self.session_over(self.backend.local()).await?,
-                _ => self.session().await?,
+                _ => first_view(self.session()).await?,
             };
             return Ok((session, target));
         }
-        let session = self.session().await?;
+        let session = first_view(self.session()).await?;
         let target = Target::find(&session, &request.path).await?;
         check_node(&target)?;
         if let Some(mount) = &target.mount

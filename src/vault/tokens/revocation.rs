@@ -100,6 +100,7 @@ impl Vault {
                 let made = session.reader.list(&prefix).await?.into_iter();
                 children.extend(made.filter(|child| seen.insert(child.clone())));
             }
+            drop(session);
             ended.append(&mut level);
             level = self.mark_all(&children, false).await?;
         }
@@ -250,6 +251,7 @@ impl Vault {
         let prefix = format!("{PARENT_PREFIX}{name}/");
         let session = self.session().await?;
         let children = session.reader.list(&prefix).await?;
+        drop(session);
         let mut rest = children.as_slice();
         while !rest.is_empty() {
             let some = &rest[..rest.len().min(TOGETHER)];

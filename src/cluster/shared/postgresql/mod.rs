@@ -26,11 +26,13 @@ use deadpool_postgres::{
     TimeoutType, Timeouts,
 };
 use futures_util::future::join3;
+use tokio::sync::Semaphore;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Row, SimpleQueryMessage};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::{Change, SharedStorage, StepError, Succession};
+use crate::physical::reserve::is_first_view;
 use crate::physical::{BoxFuture, PhysicalError, Reader};
 use crate::types::{Pair, StoredValue};
 pub use address::Address;
@@ -49,6 +51,9 @@ const PREDECESSOR_WAIT: Duration = Duration::from_secs(1);
 /// for a statement at a time. Only a succession may need a second one, and there
 /// is one succession at a time.
 const SINGLES: usize = 4;
+/// Connections for pictures that new requests may not take: one each for token expiry and
+/// tidying, which hold theirs while they open another, and two that always come free.
+const RESERVE: usize = 4;
 
 /// What `storage "postgresql"` says.
 #[derive(Clone, Debug)]
@@ -71,6 +76,8 @@ pub struct PostgresqlOptions {
 pub struct Postgresql {
     /// For pictures, which keep a connection as long as a request takes.
     pictures: Pool,
+    /// The connections in `pictures` beyond the reserve.
+    first_views: Arc<Semaphore>,
     /// For single statements and successions.
     singles: Pool,
     sql: Arc<Statements>,
@@ -88,8 +95,10 @@ impl Postgresql {
         };
         let tls = MakeRustlsConnect::new(tls::configure(&options.address.tls).map_err(refused)?);
         let pool = |size| pool(&options.address, &tls, size).map_err(refused);
+        let pictures = options.max_parallel.max(RESERVE + 1);
         let storage = Arc::new(Self {
-            pictures: pool(options.max_parallel)?,
+            pictures: pool(pictures)?,
+            first_views: Arc::new(Semaphore::new(pictures - RESERVE)),
             singles: pool(SINGLES)?,
             sql: Arc::new(Statements::new(
                 &options.table,
@@ -251,9 +260,15 @@ impl Postgresql {
 impl SharedStorage for Postgresql {
     fn picture(&self) -> BoxFuture<'_, Result<Arc<dyn Reader>, PhysicalError>> {
         Box::pin(async {
+            let mut permit = None;
+            if is_first_view() {
+                let free = Arc::clone(&self.first_views).acquire_owned();
+                let free = tokio::time::timeout(CONNECTION_WAIT, free).await;
+                permit = free.map_err(|_| PhysicalError::Busy)?.ok();
+            }
             let session = connection(&self.pictures).await?;
             let (sql, seen) = (Arc::clone(&self.sql), Arc::clone(&self.seen));
-            Ok(Arc::new(Picture::begin(session, sql, seen).await?) as Arc<dyn Reader>)
+            Ok(Arc::new(Picture::begin(session, permit, sql, seen).await?) as Arc<dyn Reader>)
         })
     }
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use deadpool_postgres::Object;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, OwnedSemaphorePermit};
 use tokio_postgres::types::Type;
 use tokio_postgres::{Row, SimpleQueryMessage};
 
@@ -17,6 +17,7 @@ use crate::types::{Pair, StoredValue};
 pub(super) struct Picture {
     /// `None` once it failed.
     session: Mutex<Option<Object>>,
+    _permit: Option<OwnedSemaphorePermit>,
     /// Empty where nobody holds the storage: then others may write unseen.
     fence: Vec<u8>,
     sql: Arc<Statements>,
@@ -26,6 +27,7 @@ pub(super) struct Picture {
 impl Picture {
     pub(super) async fn begin(
         session: Object,
+        permit: Option<OwnedSemaphorePermit>,
         sql: Arc<Statements>,
         seen: Arc<Seen>,
     ) -> Result<Self, PhysicalError> {
@@ -33,6 +35,7 @@ impl Picture {
         // ends with the picture.
         let mut picture = Self {
             session: Mutex::new(Some(session)),
+            _permit: permit,
             fence: Vec::new(),
             sql,
             seen,
