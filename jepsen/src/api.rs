@@ -170,7 +170,7 @@ pub async fn read(client: &mut Client, path: &str) -> anyhow::Result<Option<Stri
             Ok(Some(value.to_owned()))
         }
         404 => Ok(None),
-        _ => bail!("read {path}: {}", describe(&reply)),
+        _ => bail!("read {path}: {reply}"),
     }
 }
 
@@ -180,8 +180,8 @@ pub async fn read(client: &mut Client, path: &str) -> anyhow::Result<Option<Stri
 fn write_outcome(reply: Result<Reply, Failure>) -> Outcome {
     match reply {
         Ok(reply) if (200..300).contains(&reply.status) => Outcome::Ok,
-        Ok(reply) if (300..500).contains(&reply.status) => Outcome::Fail(describe(&reply)),
-        Ok(reply) => Outcome::Info(describe(&reply)),
+        Ok(reply) if (300..500).contains(&reply.status) => Outcome::Fail(reply.to_string()),
+        Ok(reply) => Outcome::Info(reply.to_string()),
         Err(Failure::NotSent(reason)) => Outcome::Fail(reason),
         Err(Failure::Unknown(reason)) => Outcome::Info(reason),
     }
@@ -196,18 +196,12 @@ async fn call(
     let body = body.map(|body| Bytes::from(body.to_string()));
     let reply = client.send(method, path, body).await?;
     if !(200..300).contains(&reply.status) {
-        bail!("{path} at {}: {}", client.address(), describe(&reply));
+        bail!("{path} at {}: {reply}", client.address());
     }
     if reply.body.is_empty() {
         return Ok(Value::Null);
     }
     serde_json::from_slice(&reply.body).with_context(|| format!("{path}: not JSON"))
-}
-
-fn describe(reply: &Reply) -> String {
-    let body = String::from_utf8_lossy(&reply.body);
-    let body: String = body.trim().chars().take(200).collect();
-    format!("status {} {body}", reply.status)
 }
 
 #[cfg(test)]

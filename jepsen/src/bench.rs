@@ -22,7 +22,6 @@ use crate::cluster::{Cluster, ClusterArguments, MOUNT};
 use crate::ledger::Outcome;
 use crate::load::padded;
 use crate::process::{ServerKind, Tuning};
-use crate::scenario::kill_leader::kill_and_measure;
 use crate::statistics::Durations;
 
 /// Arguments of `jepsen bench`.
@@ -291,14 +290,35 @@ fn memory(report: &mut String, contestants: &[Contestant]) {
 
 async fn recovery(cluster: &mut Cluster, kills: u32) -> anyhow::Result<String> {
     let mut recoveries = Vec::new();
-    for round in 1..=kills {
+    for _ in 0..kills {
         cluster.await_caught_up().await?;
         let leader = cluster.leader().await?;
-        let (recovery, _) = kill_and_measure(cluster, leader, round).await?;
-        recoveries.push(recovery);
+        recoveries.push(kill_and_measure(cluster, leader).await?);
         cluster.restart(leader).await?;
     }
     Ok(Durations::new(recoveries).summary())
+}
+
+/// Time from the kill to the first write that any survivor acknowledges.
+async fn kill_and_measure(cluster: &mut Cluster, victim: usize) -> anyhow::Result<Duration> {
+    let mut survivors = cluster.addresses();
+    survivors.remove(victim);
+    let killed = Instant::now();
+    cluster.node_mut(victim).kill();
+    let path = &format!("/v1/{MOUNT}/probe");
+    let probes = survivors.into_iter().map(|address| {
+        let mut client = Client::new(address, Some(cluster.token()), Duration::from_secs(1));
+        Box::pin(async move {
+            while api::write(&mut client, path, "probe").await != Outcome::Ok {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        })
+    });
+    let first = futures_util::future::select_all(probes);
+    tokio::time::timeout(Duration::from_secs(90), first)
+        .await
+        .context("no write succeeded after the kill")?;
+    Ok(killed.elapsed())
 }
 
 #[cfg(test)]

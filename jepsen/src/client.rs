@@ -32,6 +32,35 @@ pub struct Reply {
     pub body: Bytes,
 }
 
+impl Reply {
+    /// Whether the status is 2xx.
+    pub fn is_success(&self) -> bool {
+        (200..300).contains(&self.status)
+    }
+
+    /// The body as JSON; null if it is something else.
+    pub fn json(&self) -> serde_json::Value {
+        serde_json::from_slice(&self.body).unwrap_or_default()
+    }
+
+    /// Whether the body contains `text`.
+    pub fn says(&self, text: &str) -> bool {
+        String::from_utf8_lossy(&self.body).contains(text)
+    }
+
+    /// Whether the server reports that nothing is stored at a valid path.
+    pub fn is_absent(&self) -> bool {
+        self.status == 404 && self.json()["errors"][0].is_null()
+    }
+}
+
+impl std::fmt::Display for Reply {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let body = String::from_utf8_lossy(&self.body);
+        write!(formatter, "status {} {:.200}", self.status, body.trim())
+    }
+}
+
 /// No answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failure {
@@ -68,6 +97,17 @@ impl Client {
         path: &str,
         body: Option<Bytes>,
     ) -> Result<Reply, Failure> {
+        let request = self.request(method, path, body);
+        self.exchange(request, self.timeout).await
+    }
+
+    /// As [`Client::send`], with the caller's headers and time limit.
+    pub async fn exchange(
+        &mut self,
+        request: Request<Full<Bytes>>,
+        limit: Duration,
+    ) -> Result<Reply, Failure> {
+        self.timeout = limit;
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => self.connect().await?,
@@ -76,7 +116,6 @@ impl Client {
         if connection.ready().await.is_err() {
             connection = self.connect().await?;
         }
-        let request = self.request(method, path, body);
         let exchange = async {
             let response = connection
                 .try_send_request(request)

@@ -31,6 +31,15 @@ pub struct ClusterArguments {
     pub keep: bool,
 }
 
+impl ClusterArguments {
+    /// The server executable.
+    pub fn program(&self) -> anyhow::Result<PathBuf> {
+        self.program
+            .clone()
+            .map_or_else(|| self.server.default_program(), Ok)
+    }
+}
+
 /// A formed cluster. Dropping it kills its processes and removes its files.
 pub struct Cluster {
     // Declared before the directory: processes end before their files go.
@@ -64,10 +73,7 @@ impl Cluster {
         tuning: Tuning,
         placements: Vec<Placement>,
     ) -> anyhow::Result<Cluster> {
-        let program = match &arguments.program {
-            Some(program) => program.clone(),
-            None => arguments.server.default_program()?,
-        };
+        let program = arguments.program()?;
         let tuning = Tuning {
             performance_multiplier: arguments.performance_multiplier,
             ..tuning
@@ -163,16 +169,6 @@ impl Cluster {
         .await
     }
 
-    /// Kills all nodes at once: every signal is sent before any corpse is
-    /// collected.
-    pub fn kill_all(&mut self) {
-        std::thread::scope(|scope| {
-            for node in &mut self.nodes {
-                scope.spawn(|| node.kill());
-            }
-        });
-    }
-
     /// Starts a node that is down and unseals it.
     ///
     /// # Errors
@@ -180,24 +176,6 @@ impl Cluster {
     pub async fn restart(&mut self, position: usize) -> anyhow::Result<()> {
         let shares = self.credentials.shares.clone();
         bring_up(&mut self.nodes[position], &shares).await
-    }
-
-    /// Starts and unseals all nodes, at the same time: a last share may be
-    /// answered only when a quorum is there.
-    ///
-    /// # Errors
-    /// One does not get there within the limit.
-    pub async fn restart_all(&mut self) -> anyhow::Result<()> {
-        let shares = self.credentials.shares.clone();
-        let [first, second, third] = &mut self.nodes[..] else {
-            bail!("a cluster has {NODE_COUNT} nodes");
-        };
-        tokio::try_join!(
-            bring_up(first, &shares),
-            bring_up(second, &shares),
-            bring_up(third, &shares),
-        )?;
-        Ok(())
     }
 
     /// Waits until every node has applied what the leader has committed now.
@@ -219,14 +197,6 @@ impl Cluster {
             .await?;
         }
         Ok(())
-    }
-
-    /// Fails if a process ended by itself.
-    ///
-    /// # Errors
-    /// One did.
-    pub fn check_alive(&mut self) -> anyhow::Result<()> {
-        self.nodes.iter_mut().try_for_each(Process::check_alive)
     }
 
     /// OpenBao's standbys learn of a new mount a little later.

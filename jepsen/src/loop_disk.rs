@@ -2,6 +2,7 @@
 //! device. Needs root.
 
 use std::fs::{self, File};
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -157,8 +158,10 @@ impl Drop for Frozen {
 }
 
 /// What it prints.
-fn run(program: &str, arguments: &[&std::ffi::OsStr]) -> anyhow::Result<String> {
+pub fn run(program: &str, arguments: &[&std::ffi::OsStr]) -> anyhow::Result<String> {
+    // Ctrl-C must not interrupt a mount or a thaw halfway.
     let output = Command::new(program)
+        .process_group(0)
         .args(arguments)
         .output()
         .with_context(|| format!("run {program}"))?;

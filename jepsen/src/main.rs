@@ -1,9 +1,8 @@
-//! `jepsen`: drives real server processes as a black box, on loopback only,
-//! breaks them, and checks that nothing acknowledged was lost; and judges
-//! recorded histories; and simulates whole clusters from seeds.
+//! `jepsen` injects faults into clusters of real server processes and checks what their
+//! clients saw (see [`run`]). It also drives the simulator, the mutants and the benchmarks.
 //!
-//! Exit codes: 0 the property held; 1 it was violated; 2 undecided (`check`);
-//! 3 too little of what was to be seen was seen (`sim`, `model`);
+//! Exit codes: 0 the property held; 1 it was violated; 2 undecided (`run`, `check`);
+//! 3 too little of what was to be seen was seen (`run`, `sim`, `model`);
 //! 4 a seed was undecided (`sim`);
 //! 255 the harness itself could not do its work, which is not a verdict.
 
@@ -19,6 +18,7 @@ mod model;
 mod mutants;
 mod network;
 mod process;
+mod run;
 mod scenario;
 mod sim;
 mod statistics;
@@ -41,6 +41,13 @@ enum Verdict {
 #[derive(Parser)]
 #[command(about = "Fault injection, load and checking with real processes")]
 enum Command {
+    /// Run workloads against a real cluster under faults, and check the history.
+    Run(Box<run::Options>),
+    /// Check a stored run again and rewrite its results and report.
+    Analyze {
+        /// The run's directory.
+        directory: std::path::PathBuf,
+    },
     /// Check recorded histories for linearizability.
     Check(check::CheckArguments),
     /// Run deterministic cluster simulations, one per seed.
@@ -52,6 +59,8 @@ enum Command {
     /// Model-check a small cluster running the production raft core.
     Model(model::ModelArguments),
     #[command(flatten)]
+    Preset(run::Preset),
+    #[command(flatten)]
     Experiment(Experiment),
 }
 
@@ -59,33 +68,12 @@ enum Command {
 enum Experiment {
     /// Write from many clients, then read everything back through every node.
     Load(load::LoadArguments),
-    /// Repeatedly kill the leader under load. Measure failover time and check that no
-    /// acknowledged write is lost.
-    KillLeader(scenario::kill_leader::KillLeaderArguments),
-    /// Kill all nodes at once under load, then restart and unseal them. Check that no
-    /// acknowledged write is lost.
-    KillAll(scenario::kill_all::KillAllArguments),
-    /// Repeatedly freeze or fill the leader's file system and measure failover time.
-    /// Requires root.
-    StallDisk(scenario::stall_disk::StallDiskArguments),
-    /// Measure recovery of five nodes from a bridge partition and from a leader that
-    /// can send but not receive. Requires root.
-    Bridge(scenario::bridge::BridgeArguments),
     /// Check that wiped, removed, copied and restored data directories are rejected
     /// with a reason and a remedy.
     Identities(scenario::identities::IdentitiesArguments),
     /// Join nodes during a partition, while they are isolated, and while the leader is
     /// killed. Requires root.
     Joins(scenario::joins::JoinsArguments),
-    /// Flip bits in each file type of a stopped follower. Check that it repairs itself
-    /// or refuses to run, and never serves corrupt data.
-    BitFlips(scenario::bit_flips::BitFlipsArguments),
-    /// Repeatedly simulate power loss on all nodes at once. Check that no acknowledged
-    /// write is lost. Requires root.
-    PowerCut(scenario::power_cut::PowerCutArguments),
-    /// Check that a follower that missed several compactions catches up from a snapshot
-    /// and serves requests.
-    Lag(scenario::lag::LagArguments),
     /// Measure the memory overhead of restoring and saving a large snapshot archive.
     Archive(scenario::archive::ArchiveArguments),
     /// Compare Holdfast with OpenBao: throughput, latency, recovery time and memory.
@@ -99,15 +87,8 @@ impl Experiment {
     async fn run(self) -> anyhow::Result<Verdict> {
         match self {
             Experiment::Load(arguments) => load::run(arguments).await,
-            Experiment::KillLeader(arguments) => scenario::kill_leader::run(arguments).await,
-            Experiment::KillAll(arguments) => scenario::kill_all::run(arguments).await,
-            Experiment::StallDisk(arguments) => scenario::stall_disk::run(arguments).await,
-            Experiment::Bridge(arguments) => scenario::bridge::run(arguments).await,
             Experiment::Identities(arguments) => scenario::identities::run(arguments).await,
             Experiment::Joins(arguments) => scenario::joins::run(arguments).await,
-            Experiment::BitFlips(arguments) => scenario::bit_flips::run(arguments).await,
-            Experiment::PowerCut(arguments) => scenario::power_cut::run(arguments).await,
-            Experiment::Lag(arguments) => scenario::lag::run(arguments).await,
             Experiment::Archive(arguments) => scenario::archive::run(arguments).await,
             Experiment::Bench(arguments) => bench::run(arguments).await,
             Experiment::Storage(arguments) => storage::run(&arguments),
@@ -117,7 +98,10 @@ impl Experiment {
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let experiment = match Command::parse() {
+    let experiment = match parse() {
+        Command::Run(options) => return run::exit_code(run::run(*options).await),
+        Command::Analyze { directory } => return run::exit_code(run::analyze(&directory)),
+        Command::Preset(preset) => return run::exit_code(preset.run().await),
         Command::Check(arguments) => return check::run(&arguments),
         Command::Sim(arguments) => return sim::run(&arguments),
         Command::Mutants(arguments) => return mutants::run(&arguments),
@@ -139,6 +123,18 @@ async fn main() -> ExitCode {
             ExitCode::from(255)
         }
     }
+}
+
+/// Clap exits with 2 on a usage error, which `run` and `analyze` reserve for a verdict.
+fn parse() -> Command {
+    Command::try_parse().unwrap_or_else(|error| {
+        let subcommand = std::env::args_os().nth(1).unwrap_or_default();
+        if error.use_stderr() && (subcommand == "run" || subcommand == "analyze") {
+            let _ = error.print();
+            std::process::exit(255);
+        }
+        error.exit()
+    })
 }
 
 async fn interrupted() {

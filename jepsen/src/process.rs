@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
@@ -52,6 +52,7 @@ pub struct Process {
     data: PathBuf,
     namespace: Option<String>,
     address: SocketAddr,
+    environment: Vec<(&'static str, PathBuf)>,
     child: Option<Child>,
 }
 
@@ -117,6 +118,7 @@ impl Process {
             data,
             namespace,
             address,
+            environment: Vec::new(),
             child: None,
         })
     }
@@ -129,6 +131,42 @@ impl Process {
     /// The program it runs.
     pub fn program(&self) -> &Path {
         &self.program
+    }
+
+    /// Runs another program from the next start on.
+    pub fn set_program(&mut self, program: &Path) {
+        program.clone_into(&mut self.program);
+    }
+
+    /// Sets an environment variable from the next start on.
+    pub fn set_variable(&mut self, name: &'static str, value: PathBuf) {
+        self.environment.push((name, value));
+    }
+
+    /// Replaces the configuration file.
+    pub fn set_configuration(&self, text: &str) -> anyhow::Result<()> {
+        let path = self.directory.join("config.hcl");
+        fs::write(&path, text).with_context(|| format!("write {}", path.display()))
+    }
+
+    /// The process id, from the start until the exit is collected.
+    pub fn pid(&self) -> Option<u32> {
+        self.child.as_ref().map(Child::id)
+    }
+
+    /// Sends a signal if the process is running.
+    pub fn signal(&self, signal: Signal) {
+        if let Some(child) = &self.child {
+            // A child that has not been collected can always be signalled.
+            let _ = kill_process(Pid::from_child(child), signal);
+        }
+    }
+
+    /// Collects the process if it has exited.
+    pub fn collect_exit(&mut self) -> Option<ExitStatus> {
+        let status = self.child.as_mut()?.try_wait().ok()??;
+        self.child = None;
+        Some(status)
     }
 
     /// Where its API listens.
@@ -172,6 +210,7 @@ impl Process {
                 "-config={}",
                 self.directory.join("config.hcl").display()
             ))
+            .envs(self.environment.iter().cloned())
             .stdin(Stdio::null())
             .stdout(log)
             .stderr(errors)
@@ -345,7 +384,8 @@ disable_mlock = true
 const PORT_FIRST: u16 = 12_000;
 const PORT_COUNT: u16 = 18_000;
 
-fn free_address() -> anyhow::Result<SocketAddr> {
+/// A loopback address that nothing listens on.
+pub fn free_address() -> anyhow::Result<SocketAddr> {
     static TAKEN: AtomicU16 = AtomicU16::new(0);
     // Different runs start at different places; two that collide anyway are
     // told apart by binding.

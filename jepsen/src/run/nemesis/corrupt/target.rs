@@ -5,8 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-
-use super::bit_flips::files;
+use fastrand::Rng;
 
 /// Which part of a data directory is hit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,16 +28,6 @@ pub enum Target {
 }
 
 impl Target {
-    pub const ALL: [Target; 7] = [
-        Target::ClosedSegment,
-        Target::Tail,
-        Target::LastBatch,
-        Target::HardState,
-        Target::SegmentHeaders,
-        Target::Snapshot,
-        Target::EverySnapshot,
-    ];
-
     /// Whether no such damage may end the node: a whole batch header lies
     /// behind it, and a snapshot or the log from its beginning is left to unseal
     /// from.
@@ -53,14 +42,14 @@ impl Target {
     ///
     /// # Errors
     /// The file system; or there is nothing of the kind to be hit.
-    pub fn flip(self, data: &Path, dice: &mut Dice) -> anyhow::Result<Vec<String>> {
+    pub fn flip(self, data: &Path, rng: &mut Rng) -> anyhow::Result<Vec<String>> {
         if let Target::Snapshot | Target::EverySnapshot = self {
             let mut snapshots = files(&data.join("snapshots"), ".snap")?;
             ensure!(!snapshots.is_empty(), "no snapshot to hit");
             if self == Target::Snapshot {
                 snapshots.drain(..snapshots.len() - 1);
             }
-            let hit = |path: &PathBuf| flip_within(path, 0, fs::metadata(path)?.len(), dice);
+            let hit = |path: &PathBuf| flip_within(path, 0, fs::metadata(path)?.len(), rng);
             return snapshots.iter().map(hit).collect();
         }
         let mut segments = Vec::new();
@@ -76,31 +65,31 @@ impl Target {
             Target::ClosedSegment => {
                 let others = &segments[..segments.len() - 1];
                 ensure!(!others.is_empty(), "no closed segment to hit");
-                let (path, blocks) = &others[dice.below(others.len() as u64) as usize];
+                let (path, blocks) = &others[rng.usize(..others.len())];
                 let end = blocks[blocks.len() - 1];
-                let count = 1 + dice.below(3);
-                let hit = |_| flip_within(path, BLOCK, end, dice);
+                let count = 1 + rng.u64(..3);
+                let hit = |_| flip_within(path, BLOCK, end, rng);
                 (0..count).map(hit).collect()
             }
             Target::Tail => {
                 let end = blocks[blocks.len().saturating_sub(2)].max(2 * BLOCK);
-                let count = 1 + dice.below(3);
-                let hit = |_| flip_within(newest, BLOCK, end, dice);
+                let count = 1 + rng.u64(..3);
+                let hit = |_| flip_within(newest, BLOCK, end, rng);
                 (0..count).map(hit).collect()
             }
-            Target::LastBatch => Ok(vec![flip_within(newest, last, last + BLOCK, dice)?]),
+            Target::LastBatch => Ok(vec![flip_within(newest, last, last + BLOCK, rng)?]),
             Target::HardState => {
                 let middle = blocks[blocks.len().saturating_sub(3)];
                 Ok(vec![
-                    flip_within(newest, 72, 96, dice)?,
-                    flip_within(newest, middle + 96, middle + 120, dice)?,
+                    flip_within(newest, 72, 96, rng)?,
+                    flip_within(newest, middle + 96, middle + 120, rng)?,
                 ])
             }
             Target::SegmentHeaders => {
                 let copy = fs::metadata(newest)?.len() - BLOCK;
                 Ok(vec![
-                    flip_within(newest, 0, 248, dice)?,
-                    flip_within(newest, copy, copy + 248, dice)?,
+                    flip_within(newest, 0, 248, rng)?,
+                    flip_within(newest, copy, copy + 248, rng)?,
                 ])
             }
             Target::Snapshot | Target::EverySnapshot => unreachable!("handled above"),
@@ -119,9 +108,9 @@ fn batches(path: &Path) -> anyhow::Result<Vec<u64>> {
 }
 
 /// Flips one bit at or after `first` and before `end`.
-fn flip_within(path: &Path, first: u64, end: u64, dice: &mut Dice) -> anyhow::Result<String> {
-    let offset = first + dice.below(end - first);
-    let bit = dice.below(8);
+fn flip_within(path: &Path, first: u64, end: u64, rng: &mut Rng) -> anyhow::Result<String> {
+    let offset = rng.u64(first..end.max(first + 1));
+    let bit = rng.u64(..8);
     let file = File::options().read(true).write(true).open(path);
     let file = file.with_context(|| format!("open {}", path.display()))?;
     let mut byte = [0];
@@ -133,22 +122,18 @@ fn flip_within(path: &Path, first: u64, end: u64, dice: &mut Dice) -> anyhow::Re
     Ok(format!("{name} at {offset}.{bit}"))
 }
 
-/// Numbers drawn from a seed (SplitMix64).
-pub struct Dice(u64);
-
-impl Dice {
-    pub fn new(seed: u64) -> Self {
-        Self(seed)
+/// Files with this suffix in a folder, by name.
+fn files(folder: &Path, suffix: &str) -> anyhow::Result<Vec<PathBuf>> {
+    let listed = fs::read_dir(folder).with_context(|| format!("list {}", folder.display()))?;
+    let mut files = Vec::new();
+    for entry in listed {
+        let path = entry?.path();
+        if path.to_string_lossy().ends_with(suffix) {
+            files.push(path);
+        }
     }
-
-    /// A number below this one.
-    pub fn below(&mut self, end: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ (mixed >> 31)) % end.max(1)
-    }
+    files.sort();
+    Ok(files)
 }
 
 #[cfg(test)]
@@ -160,7 +145,7 @@ mod tests {
         let file = tempfile();
         for seed in 0..50 {
             fs::write(&file, [0; 64]).unwrap();
-            flip_within(&file, 16, 24, &mut Dice::new(seed)).unwrap();
+            flip_within(&file, 16, 24, &mut Rng::with_seed(seed)).unwrap();
             let bytes = fs::read(&file).unwrap();
             let ones: u32 = bytes[16..24].iter().map(|byte| byte.count_ones()).sum();
             assert_eq!(ones, 1);

@@ -1,0 +1,61 @@
+//! Steps a node's wall clock by up to an hour, once or back and forth.
+
+use std::time::Duration;
+
+use anyhow::Context;
+use async_trait::async_trait;
+use tokio::time::sleep;
+
+use super::{Nemesis, Skipped, Turn};
+use crate::loop_disk::run;
+use crate::run::Options;
+use crate::run::request::Request;
+use crate::run::testbed::{Equipment, Testbed};
+
+pub struct Clock;
+
+#[async_trait]
+impl Nemesis for Clock {
+    fn modes(&self, _options: &Options) -> anyhow::Result<Vec<&'static str>> {
+        run("cc", &["--version".as_ref()]).context("it needs a C compiler")?;
+        Ok(vec!["jump", "strobe"])
+    }
+
+    fn equip(&self, equipment: &mut Equipment) {
+        equipment.clocks = true;
+    }
+
+    async fn inject(&self, turn: &mut Turn<'_>) -> anyhow::Result<()> {
+        let role = if turn.rng.bool() { "leader" } else { "any" };
+        let (bed, node) = (turn.bed, turn.aim(role).await?[0]);
+        let clock = bed.nodes[node].clock.as_ref().context("no clock")?;
+        let offset = turn.rng.i64(60..3600) * if turn.rng.bool() { 1 } else { -1 };
+        let strobe = async {
+            for step in 0..40 {
+                clock.set_offset(offset * (step % 3 - 1))?;
+                sleep(Duration::from_millis(50)).await;
+            }
+            Ok(())
+        };
+        clock.set_offset(offset)?;
+        let outcome = match skew(bed, node).await {
+            // A statically linked server ignores the library.
+            None | Some(..30) => Err(Skipped.into()),
+            _ if turn.mode == "strobe" => turn.during(&[node], strobe).await,
+            _ => turn.hold(&[node]).await,
+        };
+        clock.set_offset(0)?;
+        outcome
+    }
+}
+
+/// Seconds between the node's clock and ours.
+async fn skew(bed: &Testbed, node: usize) -> Option<u64> {
+    let health = bed
+        .send(node, Request::get("sys/health"))
+        .await
+        .ok()?
+        .json();
+    let now = std::time::UNIX_EPOCH.elapsed().ok()?.as_secs();
+    Some(health["server_time_utc"].as_u64()?.abs_diff(now))
+}

@@ -1,0 +1,121 @@
+//! A private PostgreSQL server for HA-only mode. Nodes reach it through the proxy.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::Mutex;
+
+use anyhow::{Context, ensure};
+use rustix::process::{Pid, Signal, geteuid, kill_process};
+
+use super::{Network, eventually};
+use crate::cluster::Directory;
+use crate::process::free_address;
+use crate::run::recorder::lock;
+
+/// PostgreSQL refuses to run as root.
+const NOBODY: u32 = 65534;
+
+/// One database server, stopped when dropped.
+pub struct Database {
+    /// Its number in the [`Network`].
+    pub endpoint: usize,
+    /// Held by the one task that may stop it.
+    pub owner: tokio::sync::Mutex<()>,
+    port: u16,
+    proxy: SocketAddr,
+    child: Mutex<Option<Child>>,
+    directory: Directory,
+}
+
+impl Database {
+    pub(super) fn create(network: &Network, endpoint: usize) -> anyhow::Result<Self> {
+        let (directory, address) = (Directory::create(false)?, free_address()?);
+        if geteuid().is_root() {
+            std::os::unix::fs::chown(directory.path(), Some(NOBODY), Some(NOBODY))?;
+        }
+        let output = command("initdb", directory.path())
+            .args(["-D", "data", "-U", "jepsen", "-A", "trust", "-E", "UTF8"])
+            .args(["--no-locale", "--no-sync"])
+            .output()
+            .context("--storage postgresql needs PostgreSQL's initdb on PATH")?;
+        ensure!(
+            output.status.success(),
+            "initdb: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        Ok(Self {
+            endpoint,
+            owner: tokio::sync::Mutex::default(),
+            port: address.port(),
+            proxy: network.expose(endpoint, address)?,
+            child: Mutex::default(),
+            directory,
+        })
+    }
+
+    /// The nodes' `storage` stanza.
+    pub(super) fn stanza(&self) -> String {
+        format!(
+            r#"storage "postgresql" {{
+  connection_url = "postgres://jepsen@{}/postgres?sslmode=disable"
+  max_connect_retries = 0
+  max_parallel = 8
+}}"#,
+            self.proxy
+        )
+    }
+
+    /// Starts the server and waits until it has recovered.
+    pub async fn start(&self) -> anyhow::Result<()> {
+        let (directory, port) = (self.directory.path(), self.port.to_string());
+        let child = command("postgres", directory)
+            .args(["-D", "data", "-h", "127.0.0.1", "-p", &port, "-k", "", "-N", "400"])
+            // A commit is then durable only if the node asks for it, as it must.
+            .args(["-c", "synchronous_commit=off"])
+            .stderr(Stdio::null())
+            .spawn()
+            .context("start postgres")?;
+        *lock(&self.child) = Some(child);
+        let ready = eventually("PostgreSQL to start", || async {
+            let status = fs::read_to_string(directory.join("data/postmaster.pid"))?;
+            ensure!(status.trim_end().ends_with("ready"), "it is not ready");
+            Ok(())
+        });
+        // As plain text the error counts against the harness, not against the cluster.
+        ready.await.map_err(|error| anyhow::anyhow!("{error}"))
+    }
+
+    /// Stops the server: cleanly with SIGINT, or as in a crash with SIGQUIT. Blocks.
+    pub fn stop(&self, signal: Signal) {
+        if let Some(mut child) = lock(&self.child).take() {
+            // Both fail only if it has exited already.
+            let _ = kill_process(Pid::from_child(&child), signal);
+            let _ = child.wait();
+        }
+    }
+}
+
+impl Drop for Database {
+    fn drop(&mut self) {
+        self.stop(Signal::QUIT);
+    }
+}
+
+/// Debian installs the server programs outside `PATH`.
+fn command(program: &str, directory: &Path) -> Command {
+    let versions = fs::read_dir("/usr/lib/postgresql")
+        .into_iter()
+        .flatten()
+        .flatten();
+    let candidates = versions.map(|version| version.path().join("bin").join(program));
+    let found = candidates.filter(|path| path.exists()).max();
+    let mut command = Command::new(found.unwrap_or(PathBuf::from(program)));
+    command.current_dir(directory).stdin(Stdio::null());
+    if geteuid().is_root() {
+        command.uid(NOBODY).gid(NOBODY);
+    }
+    command
+}

@@ -1,0 +1,244 @@
+//! A TCP proxy between the nodes that cuts, delays and resets links without root.
+//!
+//! Each node advertises a proxy port as its cluster address. All peers dial that one port
+//! from loopback and speak TLS, so the proxy asks `/proc` which process owns a connection.
+//!
+//! A cut link holds its bytes and delivers them when it heals, as TCP retransmission does.
+//! Stale messages therefore arrive late, even after their sender has died.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{ReadHalf, WriteHalf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{broadcast, watch};
+use tokio::task::JoinSet;
+
+use crate::run::recorder::lock;
+
+/// A direction between two endpoints: `(from, to)`.
+pub type Link = (usize, usize);
+
+/// The proxies of one testbed.
+#[derive(Default)]
+pub struct Network {
+    shared: Arc<Shared>,
+    /// Dropping an endpoint's task closes its port and connections.
+    listeners: Mutex<BTreeMap<usize, JoinSet<io::Result<()>>>>,
+}
+
+/// Impairs links until it is dropped. Impairments may overlap.
+pub struct Impairment<'a> {
+    network: &'a Network,
+    rule: Arc<Rule>,
+}
+
+struct Shared {
+    rules: watch::Sender<Vec<Arc<Rule>>>,
+    resets: broadcast::Sender<usize>,
+    pids: Mutex<BTreeMap<usize, u32>>,
+}
+
+struct Rule {
+    links: Vec<Link>,
+    /// `None` cuts the links.
+    delay: Option<Duration>,
+}
+
+impl Network {
+    /// Opens a port that leads to `upstream`, and closes the endpoint's previous one.
+    pub fn expose(&self, endpoint: usize, upstream: SocketAddr) -> io::Result<SocketAddr> {
+        let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+        listener.set_nonblocking(true)?;
+        let (address, listener) = (listener.local_addr()?, TcpListener::from_std(listener)?);
+        let mut task = JoinSet::new();
+        task.spawn(Arc::clone(&self.shared).accept(listener, endpoint, upstream));
+        lock(&self.listeners).insert(endpoint, task);
+        Ok(address)
+    }
+
+    /// Attributes a process's connections to an endpoint.
+    pub fn register(&self, endpoint: usize, pid: Option<u32>) {
+        lock(&self.shared.pids).extend(pid.map(|pid| (endpoint, pid)));
+    }
+
+    /// Holds all bytes on these links.
+    pub fn cut(&self, links: Vec<Link>) -> Impairment<'_> {
+        self.impair(Rule { links, delay: None })
+    }
+
+    /// Delays bytes on these links by one to two times `delay`.
+    pub fn delay(&self, links: Vec<Link>, delay: Duration) -> Impairment<'_> {
+        self.impair(Rule {
+            links,
+            delay: Some(delay),
+        })
+    }
+
+    /// Closes all connections from and to an endpoint, and discards held bytes.
+    pub fn reset(&self, endpoint: usize) {
+        // Sending fails only if there is no connection.
+        let _ = self.shared.resets.send(endpoint);
+    }
+
+    fn impair(&self, rule: Rule) -> Impairment<'_> {
+        let rule = Arc::new(rule);
+        self.shared
+            .rules
+            .send_modify(|rules| rules.push(Arc::clone(&rule)));
+        Impairment {
+            network: self,
+            rule,
+        }
+    }
+}
+
+impl Drop for Impairment<'_> {
+    fn drop(&mut self) {
+        let rules = &self.network.shared.rules;
+        rules.send_modify(|rules| rules.retain(|rule| !Arc::ptr_eq(rule, &self.rule)));
+    }
+}
+
+impl Default for Shared {
+    fn default() -> Self {
+        Self {
+            rules: watch::Sender::default(),
+            resets: broadcast::Sender::new(64),
+            pids: Mutex::default(),
+        }
+    }
+}
+
+impl Shared {
+    async fn accept(
+        self: Arc<Self>,
+        listener: TcpListener,
+        to: usize,
+        upstream: SocketAddr,
+    ) -> io::Result<()> {
+        let mut connections = JoinSet::new();
+        loop {
+            let (stream, _) = listener.accept().await?;
+            connections.spawn(Arc::clone(&self).relay(stream, to, upstream));
+            while connections.try_join_next().is_some() {}
+        }
+    }
+
+    async fn relay(
+        self: Arc<Self>,
+        mut near: TcpStream,
+        to: usize,
+        upstream: SocketAddr,
+    ) -> io::Result<()> {
+        let mut far = TcpStream::connect(upstream).await?;
+        near.set_nodelay(true)?;
+        far.set_nodelay(true)?;
+        let ports = (near.peer_addr()?.port(), near.local_addr()?.port());
+        let pids = lock(&self.pids).clone();
+        // `/proc` may skip a socket while others come and go.
+        let find = move || (0..3).find_map(|_| owner(ports, &pids));
+        let from = tokio::task::spawn_blocking(find)
+            .await?
+            .ok_or(io::ErrorKind::NotFound)?;
+
+        let mut resets = self.resets.subscribe();
+        let reset = async { while resets.recv().await.is_ok_and(|it| it != from && it != to) {} };
+        let ((near_in, near_out), (far_in, far_out)) = (near.split(), far.split());
+        let outbound = self.pump(near_in, far_out, (from, to));
+        let inbound = self.pump(far_in, near_out, (to, from));
+        tokio::select! {
+            biased;
+            () = reset => Ok(()),
+            ended = futures_util::future::try_join(outbound, inbound) => ended.map(drop),
+        }
+    }
+
+    async fn pump(
+        &self,
+        mut input: ReadHalf<'_>,
+        mut output: WriteHalf<'_>,
+        link: Link,
+    ) -> io::Result<()> {
+        let mut rules = self.rules.subscribe();
+        let mut buffer = vec![0; 64 << 10];
+        loop {
+            // The end of a stream travels over the link too.
+            let count = input.read(&mut buffer).await.unwrap_or(0);
+            let delay = latency(&rules.borrow(), link).unwrap_or_default();
+            if !delay.is_zero() {
+                tokio::time::sleep(delay).await;
+            }
+            let is_open = rules
+                .wait_for(|rules| latency(rules, link).is_some())
+                .await
+                .is_ok();
+            if count == 0 || !is_open {
+                return output.shutdown().await;
+            }
+            output.write_all(&buffer[..count]).await?;
+        }
+    }
+}
+
+/// The total delay on a link; `None` if it is cut.
+fn latency(rules: &[Arc<Rule>], link: Link) -> Option<Duration> {
+    rules
+        .iter()
+        .filter(|rule| rule.links.contains(&link))
+        .map(|rule| rule.delay)
+        .sum()
+}
+
+/// The endpoint whose process holds the loopback socket with these local and remote ports.
+fn owner((local, remote): (u16, u16), pids: &BTreeMap<usize, u32>) -> Option<usize> {
+    const INODE_COLUMN: usize = 9;
+    let loopback = u32::from_ne_bytes(Ipv4Addr::LOCALHOST.octets());
+    let established = format!(":{local:04X} {loopback:08X}:{remote:04X} 01");
+    let table = BufReader::new(File::open("/proc/net/tcp").ok()?);
+    let row = table
+        .lines()
+        .map_while(Result::ok)
+        .find(|row| row.contains(&established))?;
+    let socket = format!("socket:[{}]", row.split_whitespace().nth(INODE_COLUMN)?);
+    pids.iter().find_map(|(&endpoint, pid)| {
+        let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).ok()?.flatten();
+        let mut targets = descriptors.filter_map(|entry| fs::read_link(entry.path()).ok());
+        targets
+            .any(|target| target.as_os_str() == &*socket)
+            .then_some(endpoint)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn cut_holds_one_direction_until_every_impairment_ends() {
+        let upstream = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let network = Network::default();
+        network.register(0, Some(std::process::id()));
+        let address = network.expose(1, upstream.local_addr().unwrap()).unwrap();
+        let mut client = TcpStream::connect(address).await.unwrap();
+        let (mut server, _) = upstream.accept().await.unwrap();
+
+        let cut = network.cut(vec![(0, 1)]);
+        drop(network.cut(vec![(0, 1)]));
+        client.write_u8(1).await.unwrap();
+        server.write_u8(2).await.unwrap();
+        assert_eq!(client.read_u8().await.unwrap(), 2);
+        let early = tokio::time::timeout(Duration::from_millis(100), server.read_u8());
+        assert!(early.await.is_err());
+        drop(cut);
+        assert_eq!(server.read_u8().await.unwrap(), 1);
+
+        network.reset(0);
+        assert!(server.read_u8().await.is_err());
+    }
+}

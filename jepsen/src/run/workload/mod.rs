@@ -1,0 +1,263 @@
+//! Workloads generate client operations. To add one, implement [`Workload`] in a new file
+//! and list it in [`catalogue`].
+
+mod cas;
+mod membership;
+mod register;
+mod set;
+mod snapshot;
+mod tokens;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use async_trait::async_trait;
+use fastrand::Rng;
+use futures_util::future::try_join_all;
+
+use super::request::Invocation;
+use super::testbed::{Equipment, Server, Testbed, eventually};
+use super::{Options, Tasks};
+
+/// Keeps clients from spinning on a node that refuses connections.
+const BACKOFF: Duration = Duration::from_millis(100);
+
+/// A kind of client traffic. All clients of a workload share one instance.
+#[async_trait]
+trait Workload: Send + Sync {
+    /// Asks for what it needs in the testbed.
+    fn equip(&self, _equipment: &mut Equipment) {}
+
+    /// Creates mounts and policies, before any fault.
+    async fn set_up(&self, _bed: &Testbed) -> anyhow::Result<()> {
+        Ok(())
+    }
+
+    /// Issues a few operations. A failed operation is history, not an error.
+    async fn step(&self, client: &mut Client) -> anyhow::Result<()>;
+
+    /// How many objects to read through every node after healing.
+    fn objects(&self) -> u64 {
+        0
+    }
+
+    /// Reads one of them; `None` if the read failed.
+    async fn final_read(&self, _client: &Client, _object: u64) -> Option<()> {
+        Some(())
+    }
+}
+
+type Named = (&'static str, Arc<dyn Workload>);
+
+fn catalogue(options: &Options) -> Vec<Named> {
+    // A restore rolls back the data of every other workload.
+    let keeps_no_data = |name: &String| name == "snapshot" || name == "membership";
+    let restores = !options.workload.is_empty() && options.workload.iter().all(keeps_no_data);
+    vec![
+        ("register", Arc::new(register::Register::default())),
+        ("set", Arc::new(set::Set::default())),
+        ("cas", Arc::new(cas::Cas::new(cas::Api::Policy))),
+        ("cas-kv2", Arc::new(cas::Cas::new(cas::Api::Kv2))),
+        ("tokens", Arc::new(tokens::Tokens::new(tokens::TOKENS))),
+        (
+            "secret-ids",
+            Arc::new(tokens::Tokens::new(tokens::SECRET_IDS)),
+        ),
+        ("snapshot", Arc::new(snapshot::Snapshot::new(restores))),
+        ("membership", Arc::new(membership::Membership)),
+    ]
+}
+
+/// Why a workload cannot run in this configuration.
+fn obstacle(name: &str, options: &Options, server: &Server) -> Option<&'static str> {
+    match name {
+        "snapshot" if options.is_ha_only() => Some("HA-only mode has no snapshots"),
+        "membership" if !server.is_holdfast() => Some("it needs a Holdfast server"),
+        "cas-kv2" | "secret-ids" if options.old_server.is_some() => {
+            Some("the old server lacks the backend")
+        }
+        _ => None,
+    }
+}
+
+/// The workloads of a run.
+pub struct Workloads {
+    selected: Vec<Named>,
+    is_stopped: Arc<AtomicBool>,
+}
+
+impl Workloads {
+    /// Resolves `--workload`.
+    pub fn select(options: &Options, server: &Server) -> anyhow::Result<Self> {
+        let mut selected = catalogue(options);
+        let known: Vec<_> = selected.iter().map(|(name, _)| *name).collect();
+        for name in &options.workload {
+            let expected = known.join(", ");
+            ensure!(
+                known.contains(&&**name),
+                "unknown workload {name:?}: expected {expected}"
+            );
+            if let Some(obstacle) = obstacle(name, options, server) {
+                anyhow::bail!("cannot run workload {name}: {obstacle}");
+            }
+        }
+        selected.retain(|(name, _)| match options.workload.is_empty() {
+            true => obstacle(name, options, server).is_none(),
+            false => options.workload.iter().any(|wanted| wanted == name),
+        });
+        Ok(Self {
+            selected,
+            is_stopped: Arc::default(),
+        })
+    }
+
+    pub fn names(&self) -> Vec<String> {
+        self.selected
+            .iter()
+            .map(|(name, _)| (*name).to_owned())
+            .collect()
+    }
+
+    pub fn equip(&self, equipment: &mut Equipment) {
+        self.selected
+            .iter()
+            .for_each(|(_, workload)| workload.equip(equipment));
+    }
+
+    pub async fn set_up(&self, bed: &Testbed) -> anyhow::Result<()> {
+        for (name, workload) in &self.selected {
+            workload
+                .set_up(bed)
+                .await
+                .with_context(|| format!("set up workload {name}"))?;
+        }
+        bed.converge().await
+    }
+
+    /// Spawns the clients.
+    pub fn start(&self, bed: &Arc<Testbed>, rng: &mut Rng, tasks: &mut Tasks) {
+        for (name, workload) in &self.selected {
+            for home in bed.all() {
+                for slot in 0..bed.options.concurrency {
+                    let client = Client::new(bed, name, home, slot, rng.fork());
+                    tasks.spawn(client.run(Arc::clone(workload), Arc::clone(&self.is_stopped)));
+                }
+            }
+        }
+    }
+
+    /// Tells the clients to stop after their current step.
+    pub fn stop(&self) {
+        self.is_stopped.store(true, SeqCst);
+    }
+
+    /// Reads the final state through every node.
+    pub async fn finish(&self, bed: &Arc<Testbed>) -> anyhow::Result<()> {
+        let read_all = async |(name, workload): &Named, home| {
+            let client = Client::new(bed, name, home, PATIENT_SLOT, Rng::with_seed(0));
+            let what = format!("a final {name} read through {}", bed.nodes[home].name);
+            for object in 0..workload.objects() {
+                let read = || async {
+                    workload
+                        .final_read(&client, object)
+                        .await
+                        .context("it failed")
+                };
+                eventually(&what, read).await?;
+            }
+            anyhow::Ok(())
+        };
+        let pairs = self
+            .selected
+            .iter()
+            .flat_map(|it| bed.all().map(move |home| (it, home)));
+        try_join_all(pairs.map(|(named, home)| read_all(named, home)))
+            .await
+            .map(drop)
+    }
+}
+
+/// Each node's client in this slot only reads. Writers block on a deposed leader just when
+/// its stale reads would show.
+const READER_SLOT: usize = 0;
+/// The client in this slot waits for the server's own verdict on a request.
+const PATIENT_SLOT: usize = 1;
+
+/// One client. It stays with its home node through every fault, so that each node always
+/// has traffic.
+struct Client {
+    bed: Arc<Testbed>,
+    workload: &'static str,
+    home: usize,
+    slot: usize,
+    rng: Rng,
+}
+
+impl Client {
+    fn new(bed: &Arc<Testbed>, workload: &'static str, home: usize, slot: usize, rng: Rng) -> Self {
+        Self {
+            bed: Arc::clone(bed),
+            workload,
+            home,
+            slot,
+            rng,
+        }
+    }
+
+    async fn run(
+        mut self,
+        workload: Arc<dyn Workload>,
+        is_stopped: Arc<AtomicBool>,
+    ) -> anyhow::Result<()> {
+        while !is_stopped.load(SeqCst) {
+            workload.step(&mut self).await?;
+            let home = &self.bed.nodes[self.home];
+            if !home.is_responsive() || !home.is_serving() {
+                tokio::time::sleep(BACKOFF).await;
+            }
+            self.bed.recorder.pace().await;
+        }
+        Ok(())
+    }
+
+    fn is_reader(&self) -> bool {
+        self.slot == READER_SLOT
+    }
+
+    /// A random node that is serving requests, rightly or not.
+    fn any_node(&mut self) -> usize {
+        let responsive = self
+            .bed
+            .all()
+            .filter(|&node| self.bed.nodes[node].is_responsive());
+        self.rng
+            .choice(Vec::from_iter(responsive))
+            .unwrap_or(self.home)
+    }
+
+    /// Opens an operation through a node.
+    fn begin(&self, node: usize, f: &str, key: &str) -> Invocation<'_> {
+        Invocation::begin(&self.bed, node, self.workload, f, key).patient(self.slot == PATIENT_SLOT)
+    }
+
+    /// The key of an object of this workload.
+    fn key(&self, object: u64) -> String {
+        format!("{}-{object}", self.workload)
+    }
+}
+
+/// Hands out unique numbers, starting at 1.
+#[derive(Default)]
+struct Counter(AtomicU64);
+
+impl Counter {
+    fn next(&self) -> u64 {
+        self.0.fetch_add(1, SeqCst) + 1
+    }
+
+    fn last(&self) -> u64 {
+        self.0.load(SeqCst)
+    }
+}
