@@ -4,7 +4,7 @@
 #   make test     what every change must pass; installs or names the tools it needs
 #   make server   the release binary: target/release/holdfast
 #
-# Longer runs: sim, model, mutants, cargo-mutants, loom, kills, faults, archive, bench,
+# Longer runs: jepsen, sim, model, mutants, cargo-mutants, loom, kills, faults, archive, bench,
 # fuzz, openapi, differential, kubernetes, compat, histories, unsafe. Each is described below.
 
 SHELL := /bin/bash
@@ -52,8 +52,11 @@ OPENAPI_EXAMPLES ?= 200
 OPENAPI_SEED ?= 1
 export PROPTEST_RNG_SEED ?= 1
 MODEL_SECONDS ?= 300
+JEPSEN_SECONDS ?= 120
+SEED ?= 1
 
-.PHONY: test check lint lint-standalone docs audit server jepsen unit-build unit tools system-tools
+.PHONY: test check lint lint-standalone docs audit server harness unit-build unit tools system-tools
+.PHONY: jepsen jepsen-short server-mutants
 .PHONY: clients openapi kills-short kills lag bench storage fuzz fuzz-build calibrate clean compat differential histories
 .PHONY: enumerations archive archive-short postgresql sim sim-short model mutants mutants-short cargo-mutants loom faults unsafe
 
@@ -100,7 +103,7 @@ server:
 	cargo build --release --locked --package holdfast
 
 ## The optimized harness, for long campaigns and measurements.
-jepsen:
+harness:
 	cargo build --release --locked --package jepsen
 
 ## The Rust tests, and the harness for the short slices.
@@ -125,7 +128,7 @@ loom:
 
 ## Whole clusters in simulation, one a seed: SEEDS=0..20000 JOBS=2. A failing
 ## seed is shrunk to a story; `jepsen sim --seed S --trace` tells any.
-sim: jepsen
+sim: harness
 	$(JEPSEN) sim --seeds $(SEEDS) --jobs $(JOBS)
 
 ## A slice of it; only the full campaign must have seen everything.
@@ -136,7 +139,7 @@ sim-short: unit-build
 ## at most MODEL_SECONDS; exits with 3 when one did not get to its end. Then
 ## figure 8, a volatile vote and the single-server bug of 2015 are planted: it
 ## must find them.
-model: jepsen
+model: harness
 	$(JEPSEN) model --seconds $(MODEL_SECONDS)
 	$(JEPSEN) mutants --layer model --only E1,E2,M1
 
@@ -149,6 +152,7 @@ mutants: unit-build
 ## Two of them; ROUND=N selects another pair.
 mutants-short: unit-build
 	$(CHECKED_JEPSEN) mutants --check
+	for patch in jepsen/server-mutants/*.patch; do git apply --check $$patch; done
 	$(CHECKED_JEPSEN) mutants --rotating 2 --round $(or $(ROUND),0)
 
 ## Every small change to the core that cargo-mutants can think of, on the core
@@ -178,7 +182,7 @@ unsafe:
 ## Real processes that are copied, wiped, removed, frozen, cut off, that join, and whose
 ## disks are full, rot or lose what no sync covered: needs root, loop devices and network
 ## namespaces.
-faults: server jepsen
+faults: server harness
 	$(JEPSEN) identities
 	$(JEPSEN) joins
 	$(JEPSEN) bridge
@@ -246,36 +250,46 @@ histories: $(CHECKED_CONFIG)
 calibrate: $(VENV)/installed
 	HOLDFAST_SERVER=openbao $(PYTEST) tests/clients
 
-## A short slice of each experiment with killed processes.
-kills-short: server unit-build
-	$(CHECKED_JEPSEN) kill-leader --rounds 2 --program $(HOLDFAST)
-	$(CHECKED_JEPSEN) kill-all --rounds 1 --program $(HOLDFAST)
-	$(CHECKED_JEPSEN) lag --program $(HOLDFAST)
+## Real clusters under all faults that this machine supports, for JEPSEN_SECONDS in
+## each configuration. OLD_SERVER=BINARY adds a mixed-version cluster.
+jepsen: server harness
+	jepsen/matrix.sh $(JEPSEN) target/jepsen $(SEED) --time-limit $(JEPSEN_SECONDS) --rounds 1
+
+## A minute of it, without root. A slow machine takes longer instead of skipping a fault.
+jepsen-short: server unit-build
+	$(CHECKED_JEPSEN) run --server $(HOLDFAST) --seed $(SEED) --nemesis rootless,kill:all \
+	    --time-limit 45 --rounds 1 --rate 500 --snapshot-threshold 200
+
+kills-short: jepsen-short
+
+## Bugs above the Raft core, which `jepsen run` must catch. MUTANTS selects some by name.
+server-mutants: harness $(CHECKED_CONFIG)
+	jepsen/server-mutants/run.sh $(JEPSEN) $(MUTANTS)
 
 ## 5 GB restored and saved: time, and memory beyond the state. Needs the state
 ## in memory, and four times as much on disk. ARCHIVE passes options.
-archive: server jepsen
+archive: server harness
 	$(JEPSEN) archive $(ARCHIVE)
 
 archive-short: server unit-build
 	$(CHECKED_JEPSEN) archive --megabytes 300 --program $(HOLDFAST)
 
 ## The full experiments.
-kills: server jepsen
+kills: server harness
 	$(JEPSEN) kill-leader --rounds 10
 	$(JEPSEN) kill-all --rounds 10
 	$(JEPSEN) lag
 
-lag: server jepsen
+lag: server harness
 	$(JEPSEN) lag
 
 ## Holdfast beside OpenBao on this machine; BENCH passes options.
-bench: server jepsen $(VENV)/installed
+bench: server harness $(VENV)/installed
 	$(JEPSEN) bench --output target/bench.md $(BENCH)
 
 ## The log beside the device, raft-engine and okaywal, and what a million
 ## entries cost; STORAGE passes options. Its report goes to target/storage.md.
-storage: server jepsen
+storage: server harness
 	cargo build --release --locked --manifest-path jepsen/peers/Cargo.toml --target-dir target/peers
 	$(JEPSEN) storage --directory target --output target/storage.md $(STORAGE)
 

@@ -37,7 +37,7 @@ if passing; then
     stages 0 lint docs unit-build
     # The client tests mostly wait. Only stages that write little to disk run beside them.
     overlap clients sim-short loom audit
-    stages 0 lint-standalone unit mutants-short kills-short archive-short
+    stages 0 lint-standalone unit mutants-short jepsen-short archive-short
 fi
 
 echo "=== durations (stages overlap)"

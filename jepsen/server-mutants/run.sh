@@ -1,0 +1,34 @@
+#!/usr/bin/env bash
+# Builds a server with each patch and expects `jepsen run` to report a violation:
+# run.sh JEPSEN [NAME...]. `make server-mutants` calls it from the repository's root.
+set -euo pipefail
+jepsen=$1 patches=$PWD/jepsen/server-mutants work=target/server-mutants
+config=$PWD/target/checked.toml missed=0
+shift
+(($#)) || set -- $(basename --suffix .patch "$patches"/*.patch)
+
+# The copy keeps its own build directory, so no other build can pick up a mutant.
+mkdir -p $work/tree
+rm -rf $work/tree/{docs,src,jepsen}
+cp -r Cargo.toml Cargo.lock docs src jepsen $work/tree
+
+for name; do
+    patch=$patches/$name.patch
+    git apply --directory $work/tree "$patch"
+    (cd $work/tree && cargo build --quiet --locked --release --config "$config" \
+        --target-dir target --bin holdfast)
+    git apply --directory $work/tree --reverse "$patch"
+
+    read -ra arguments < <(sed -n 's/^# run: //p' "$patch")
+    rm -rf "${work:?}/$name"
+    begin=$SECONDS code=0
+    "$jepsen" run --server $work/tree/target/release/holdfast --store "$work/$name" \
+        --time-limit 30 --rate 500 "${arguments[@]}" > "$work/$name.log" 2>&1 || code=$?
+    if ((code == 1)); then
+        echo "$name: caught in $((SECONDS - begin)) s: $(grep -m 1 ^Invalid "$work/$name.log")"
+    else
+        echo "$name: NOT CAUGHT (exit code $code); see $work/$name.log"
+        missed=1
+    fi
+done
+exit $missed
