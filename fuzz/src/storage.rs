@@ -139,11 +139,17 @@ pub fn operations(bytes: &[u8]) {
     let (steps, _) = rest.as_chunks::<2>();
     for [operation, argument] in steps.iter().take(STEPS_MAX) {
         log.perform(*operation, *argument);
+        // A few inputs let the log grow, to reach the recovery of many segments.
+        if first < 0xf8 {
+            log.compact_if_long();
+        }
     }
     log.reopen();
 }
 
 const STEPS_MAX: usize = 60;
+/// Segments, and spare or reusable files, above which the log is compacted.
+const FILES_MAX: usize = 10;
 const FOLDER: &str = "/log";
 
 /// What a log should hold.
@@ -198,6 +204,21 @@ impl Checked {
             }
             6 => self.reopen(),
             _ => self.power_cut(operation, argument),
+        }
+    }
+
+    /// Every restart reads the whole log, so without compaction an input's cost
+    /// would be quadratic in its length.
+    fn compact_if_long(&mut self) {
+        let files = self
+            .disk
+            .list(Path::new(FOLDER))
+            .expect("a memory disk lists");
+        if FILES_MAX < files.len() {
+            let (append, commit, purge) = (0, 3, 5);
+            for operation in [append, commit, purge] {
+                self.perform(operation, 0);
+            }
         }
     }
 
