@@ -105,8 +105,12 @@ impl Lane {
                     bar.class,
                     text(&bar.tooltip, 100)
                 );
+                let free = self.cells[x - LEFT + width..]
+                    .iter()
+                    .take_while(|cell| cell.is_none());
+                let fits = bar.label.len() * (CHARACTER_WIDTH - 1) + 4 <= width + free.count();
                 // The legend already names states that have a class of their own.
-                if bar.label != bar.class && bar.label.len() * (CHARACTER_WIDTH - 1) + 4 <= width {
+                if fits && bar.label != bar.class {
                     canvas.label("inside", x + 3, baseline, &bar.label);
                 }
             }
@@ -118,8 +122,7 @@ impl Lane {
 
 /// Draws one lane for each nemesis, including those that never fired.
 pub fn faults(canvas: &mut Canvas, recording: &Recording) -> Bands {
-    let fired = recording.faults.iter().map(|fault| &fault.nemesis);
-    let names: BTreeSet<_> = recording.manifest.nemeses.iter().chain(fired).collect();
+    let names = super::nemeses(recording);
     if !names.is_empty() {
         canvas.heading("Faults", &[]);
     }
@@ -215,7 +218,9 @@ fn leader_and_term(canvas: &mut Canvas, samples: &[Sample]) {
         }
     }
     leaders.draw(canvas, "leaders", "leader");
-    terms.draw(canvas, "terms", "term");
+    if highest.is_some() {
+        terms.draw(canvas, "terms", "term");
+    }
 }
 
 /// The newest configuration that any node reports; without indexes, the leader's.

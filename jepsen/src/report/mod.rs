@@ -10,9 +10,10 @@ mod markup;
 mod tables;
 mod witness;
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
-use crate::store::{Finding, Micros, Outcome, Recording, Results, Verdict};
+use crate::store::{Micros, Op, Outcome, Recording, Results, Verdict};
 use canvas::Canvas;
 use markup::{count, details, seconds, text};
 
@@ -39,9 +40,9 @@ pub fn render(recording: &Recording, results: &Results) -> String {
     page += &header(recording, results, end);
     let mut marks = Vec::new();
     for (name, finding) in &results.checkers {
-        if let Some(time) = violation_time(finding) {
+        if let Some(time) = violation_time(&finding.witness) {
             let window = time.saturating_sub(CONTEXT)..time.saturating_add(CONTEXT).min(end);
-            let body = witness::draw(&finding.witness)
+            let body = witness::draw(&finding.witness, time)
                 + &details(
                     "The cluster at that time",
                     &timeline(recording, window, &[time]),
@@ -57,7 +58,10 @@ pub fn render(recording: &Recording, results: &Results) -> String {
     if !recording.incidents.is_empty() {
         page += &section("incidents", "Incidents", &tables::incidents(recording));
     }
-    let mut charts = timeline(recording, 0..end, &marks);
+    // Sampling begins once the cluster has formed, which can take longer than the test.
+    let formed = recording.samples.first().map_or(0, |sample| sample.time);
+    let first = marks.iter().copied().fold(formed, Micros::min);
+    let mut charts = timeline(recording, first..end, &marks);
     if LONG_RUN < end {
         let length = end.div_ceil(SLICES);
         for start in (0..SLICES).map(|slice| slice * length) {
@@ -141,12 +145,23 @@ fn timeline(recording: &Recording, window: Range<Micros>, violations: &[Micros])
 }
 
 /// A sub-history becomes impossible when its last definite operation returns.
-fn violation_time(finding: &Finding) -> Option<Micros> {
-    let times = finding.witness.iter().map(|op| match op.outcome {
+fn violation_time(witness: &[Op]) -> Option<Micros> {
+    let times = witness.iter().map(|op| match op.outcome {
         Outcome::Info => op.start,
         Outcome::Ok | Outcome::Fail => op.end,
     });
     times.max()
+}
+
+/// The nemeses that were requested, as `NAME` or `NAME:MODE`, or that fired.
+fn nemeses(recording: &Recording) -> BTreeSet<&str> {
+    let requested = recording
+        .manifest
+        .nemeses
+        .iter()
+        .filter_map(|name| name.split(':').next());
+    let fired = recording.faults.iter().map(|fault| fault.nemesis.as_str());
+    requested.chain(fired).collect()
 }
 
 fn end_of(recording: &Recording) -> Micros {

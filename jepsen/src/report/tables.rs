@@ -85,11 +85,11 @@ pub fn operations(recording: &Recording) -> String {
 }
 
 pub fn faults(recording: &Recording) -> String {
-    let planned = recording.manifest.nemeses.iter();
+    let planned = super::nemeses(recording).into_iter();
     let mut nemeses: BTreeMap<_, BTreeMap<_, usize>> =
         planned.map(|name| (name, BTreeMap::new())).collect();
     for fault in &recording.faults {
-        let modes = nemeses.entry(&fault.nemesis).or_default();
+        let modes = nemeses.entry(fault.nemesis.as_str()).or_default();
         *modes.entry(&fault.mode).or_default() += 1;
     }
     let rows = nemeses.into_iter().map(|(name, modes)| {
@@ -97,7 +97,11 @@ pub fn faults(recording: &Recording) -> String {
             .iter()
             .map(|(mode, times)| format!("{mode} ({times})"))
             .collect();
-        [name.clone(), count(modes.values().sum()), listed.join(", ")]
+        [
+            name.to_owned(),
+            count(modes.values().sum()),
+            listed.join(", "),
+        ]
     });
     table(["Nemesis", "#Injected", "Modes"], rows, ROWS_MAX)
 }

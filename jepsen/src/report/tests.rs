@@ -1,7 +1,7 @@
 //! Size and extreme inputs. `tests/clients/test_report.py` checks what a browser shows.
 
 use super::*;
-use crate::store::{Fault, Op, Role, Sample};
+use crate::store::{Fault, Finding, Role, Sample};
 
 fn invalid(witness: &[Op]) -> Results {
     let (verdict, witness) = (Verdict::Invalid, witness.to_vec());

@@ -6,7 +6,7 @@
 use super::OUTCOMES;
 use super::canvas::{RIGHT, WIDTH};
 use super::markup::{count, seconds, table, text};
-use crate::store::{Op, Outcome};
+use crate::store::{Micros, Op, Outcome};
 
 const ROWS_MAX: usize = 40;
 const ROW_HEIGHT: usize = 32;
@@ -14,10 +14,10 @@ const LEFT: usize = 140;
 const MONOSPACE_WIDTH: usize = 8;
 const LABEL_MAX: usize = 60;
 
-pub fn draw(witness: &[Op]) -> String {
+pub fn draw(witness: &[Op], violation: Micros) -> String {
     let mut html =
         "<p class=note>Each bar spans a request and its response, in order but not to scale. \
-        An indeterminate operation may take effect at any later time."
+        The last response is red. An indeterminate operation may take effect at any later time."
             .to_owned();
     let mut shown: Vec<&Op> = witness.iter().collect();
     if ROWS_MAX < shown.len() {
@@ -54,12 +54,12 @@ pub fn draw(witness: &[Op]) -> String {
     ];
     format!(
         "{html}</p>{}{}",
-        diagram(&shown),
+        diagram(&shown, violation),
         table(headings, rows, ROWS_MAX)
     )
 }
 
-fn diagram(ops: &[&Op]) -> String {
+fn diagram(ops: &[&Op], violation: Micros) -> String {
     // At equal times a call sorts before a return, so the two operations overlap.
     let call = |op: &Op| (op.start, false);
     let response = |op: &Op| match op.outcome {
@@ -85,6 +85,11 @@ fn diagram(ops: &[&Op]) -> String {
         let label = match op.outcome {
             Outcome::Ok => format!("{} {}", op.f, op.value),
             _ => format!("{} {} ({class})", op.f, op.value),
+        };
+        let class = if response(op).0 == violation {
+            "violation"
+        } else {
+            class
         };
         let needed = label.chars().take(LABEL_MAX).count() * MONOSPACE_WIDTH + 12;
         let (anchor, at) = if right - left < needed && right + needed <= WIDTH {
