@@ -49,7 +49,7 @@ async fn document(call: Call) -> Result<Response, VaultError> {
             if !call.acl().reaches(&prefix) {
                 continue;
             }
-            let count = counts.entry(backend.types).or_insert(0);
+            let count = counts.entry((backend.types, backend.versions)).or_insert(0);
             *count += 1;
             if 1 < *count {
                 id_suffix = format!("-{count}");

@@ -30,15 +30,15 @@ fn routes() -> Vec<Route<Context>> {
     routes.push(
         Route::new("{*path}")
             .scannable()
-            .read("", "")
+            .read("", INVALID)
             .run(|cx| invalid_path(cx, "get"))
-            .list("", "")
+            .list("", INVALID)
             .run(|cx| invalid_path(cx, "list"))
-            .write("", "")
+            .write("", INVALID)
             .run(|cx| invalid_path(cx, "put"))
-            .patch("", "")
+            .patch("", INVALID)
             .run(|cx| invalid_path(cx, "patch"))
-            .delete("", "")
+            .delete("", INVALID)
             .run(|cx| invalid_path(cx, "delete")),
     );
     routes
@@ -176,6 +176,7 @@ async fn invalid_path(cx: Context, command: &str) -> Result<Response, VaultError
     })
 }
 
+const INVALID: &str = "Not found: the path must start with data/ or metadata/.";
 /// Errors, or an envelope with the metadata of a deleted version.
 const MISSING: Body = Body::Json(Schema::OBJECT);
 const READ_QUERY: &str = "
