@@ -29,6 +29,8 @@ class Area:
     fields: tuple[str, ...] = ()
     # Objects that belong to the server or the test.
     ignored: tuple[str, ...] = ()
+    # Where the baseline is written, if not at `root`.
+    written_at: str = ""
 
 
 def below(prefixes: str, names: str) -> list[str]:
@@ -41,6 +43,19 @@ AREAS = {
         SECRETS,
         "kv/",
         {name: {"v": name} for name in ("a", "ab", "a/b", "a/b/c")},
+    ),
+    "kv2": Area(
+        below("kv2/data kv2/metadata", ". a b ab a/a a/b")
+        + below("kv2/delete kv2/undelete kv2/destroy kv2/subkeys kv2/detailed-metadata", "a a/b"),
+        [
+            {"data": {"v": "x"}, "versions": [1], "max_versions": 2},
+            {"data": {"v": None}, "options": {"cas": 1}, "versions": "1", "v": "x"},
+            {"data": {}, "options": {"cas": 0}, "custom_metadata": {"v": "x"}},
+        ],
+        "kv2/metadata/",
+        {name: {"data": {"v": name}} for name in ("a", "ab", "a/b")},
+        ("current_version", "versions", "max_versions", "custom_metadata"),
+        written_at="kv2/data/",
     ),
     "cubbyhole": Area(below("cubbyhole", ". a b a/b"), SECRETS),
     "policies": Area(

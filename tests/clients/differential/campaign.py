@@ -18,6 +18,8 @@ def classify(caller: Caller, request: Request, ours: Outcome, theirs: Outcome) -
             return "both authorize; OpenBao has no user names with +"
         if request.query == "help=1" and theirs.errors == ["missing role_id"]:
             return "both authorize; OpenBao fails to give help for the AppRole login"
+        if "could not find version data" in str(theirs.errors):
+            return "both authorize; OpenBao finds a version only by its writer's spelling"
         return "only Holdfast allows"
     if not theirs.allowed:
         return "both refuse"
@@ -40,8 +42,10 @@ def is_respelled(path: str) -> bool:
 
 def expected_refusal(caller: Caller, request: Request, ours: Outcome) -> str | None:
     """Why Holdfast refuses a request that OpenBao serves; see docs/auth/policies.md."""
-    if request.method == "SCAN" or request.query in ("scan=true", "help=1"):
-        return "not implemented: scan and help"
+    if request.query == "help=1":
+        return "not implemented: help"
+    if request.area == "kv2" and request.wrap_ttl and ours.status == 404:
+        return "both authorize; OpenBao wraps a 404 in a 200"
     path = unquote(request.path)
     if request.area not in ("kv", "cubbyhole") and re.search(r"//|/$|/users/.*[A-Z].*/", path):
         return "stricter: the path is not canonical"
@@ -53,7 +57,7 @@ def expected_refusal(caller: Caller, request: Request, ours: Outcome) -> str | N
         and any("denied_parameters" in str(rule) for rule in caller.rules)
     ):
         return "stricter: denied_parameters match numbers and list elements"
-    if ours.status in (400, 404, 405) and request.area not in ("kv", "cubbyhole"):
+    if ours.status in (400, 404, 405) and request.area not in ("kv", "kv2", "cubbyhole"):
         return "both authorize; Holdfast rejects the input"
     return None
 

@@ -1,9 +1,12 @@
 """One server under test. Every request starts from the same state."""
 
 import json
+import re
 from dataclasses import dataclass
 from http.client import HTTPConnection
 from urllib.parse import quote, unquote
+
+from waiting import await_that
 
 from .areas import AREAS, HASH, MACHINE_ROLES, PASSWORD, Area
 from .cases import Caller, Request
@@ -33,6 +36,8 @@ class Target:
         self.token = ""
         self.caller: Caller | None = None
         self.admin("PUT", "sys/mounts/kv", {"type": "kv"})
+        self.admin("PUT", "sys/mounts/kv2", {"type": "kv-v2"})
+        await_that("the mount to start", lambda: self.admin("GET", "kv2/config"))
         for path in ("userpass", "people"):
             self.admin("PUT", f"sys/auth/{path}", {"type": "userpass"})
         for kind in MACHINE_ROLES:
@@ -41,7 +46,7 @@ class Target:
         self.create_identity()
         for area in AREAS.values():
             for name, body in area.baseline.items():
-                self.admin("PUT", area.root + name, body)
+                self.admin("PUT", (area.written_at or area.root) + name, body)
         self.baseline = {area.root: self.state(area) for area in AREAS.values() if area.root}
 
     def create_identity(self) -> None:
@@ -60,7 +65,7 @@ class Target:
         data = json.dumps(body).encode() if method in ("PUT", "POST", "PATCH") else None
         self.connection.request(method, f"/v1/{path}", data, headers)
         response = self.connection.getresponse()
-        text = response.read()
+        text = re.sub(rb'_time":"[^"]+', b'_time":"set', response.read())
         return response.status, json.loads(text) if text.startswith(b"{") else {}
 
     def admin(self, method: str, path: str, body: dict | None = None) -> dict:
@@ -157,7 +162,7 @@ class Target:
             self.admin("DELETE", area.root + name)
         for name in changed:
             if name in area.baseline:
-                self.admin("PUT", area.root + name, area.baseline[name])
+                self.admin("PUT", (area.written_at or area.root) + name, area.baseline[name])
         return changed
 
 
@@ -165,10 +170,13 @@ def disclosed(request: Request, reply: dict) -> dict:
     """The parts of a reply that do not vary between servers."""
     auth, data = reply.get("auth") or {}, reply.get("data") or {}
     effect = {key: auth[key] for key in ("policies", "orphan", "token_type") if key in auth}
-    if request.area in ("kv", "cubbyhole") or request.path == "sys/capabilities-self":
+    if request.method == "SCAN" or request.query == "scan=true":
+        # Only Holdfast sorts a scan.
+        data.get("keys", []).sort()
+    if request.area in ("kv", "kv2", "cubbyhole") or request.path == "sys/capabilities-self":
         effect["data"] = data
     else:
         effect["data"] = {key: data[key] for key in AREAS[request.area].fields if key in data}
     # OpenBao also wraps an empty list, and the servers attach different warnings to writes.
-    is_comparable = request.method == "GET" and request.query != "list=true"
+    is_comparable = request.method == "GET" and request.query not in ("list=true", "scan=true")
     return {**effect, "wrapped": is_comparable and bool(reply.get("wrap_info"))}
