@@ -3,13 +3,12 @@
 import json
 import pathlib
 import re
-import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from random import Random
 
 import pytest
 import requests
-from servers import Bao, die_with_parent, free_port, program_of
+from servers import Bao, free_port, program_of, start_process
 from sessions import Session, restore
 from test_loaded_snapshots import load, saved, unload
 from waiting import await_that
@@ -296,16 +295,15 @@ def test_new_leader_finishes_an_upgrade(cluster, root):
         ("-dev -dev-root-token-id=root -dev-kv-v1", 1, "root"),
     ],
 )
-def test_development_server_takes_vaults_flags_and_variables(flags, version, token):
+def test_development_server_takes_vaults_flags_and_variables(flags, version, token, tmp_path):
     # It also binds the next port, which another test may use on 127.0.0.1.
     address = f"127.0.0.22:{free_port()}"
     environment = {"VAULT_DEV_LISTEN_ADDRESS": address, "BAO_DEV_ROOT_TOKEN_ID": "variable"}
     command = [program_of("holdfast"), "server", *flags.split()]
-    with subprocess.Popen(
-        command, env=environment, stdout=subprocess.PIPE, text=True, preexec_fn=die_with_parent
-    ) as server:
+    log = tmp_path / "server.log"
+    with log.open("wb") as output, start_process(command, output, environment) as server:
         try:
-            assert f"version {version}" in next(line for line in server.stdout if "is KV" in line)
+            await_that("the banner", lambda: f"is KV version {version}" in log.read_text())
             url, headers = f"http://{address}/v1/secret/data/a", {"X-Vault-Token": token}
             assert (
                 requests.put(url, json={"data": {}}, headers=headers).status_code

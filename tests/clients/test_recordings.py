@@ -31,6 +31,7 @@ from waiting import await_that
 RECORDINGS = pathlib.Path(__file__).parent / "testdata" / "recordings.jsonl"
 
 ABSENT = "a subject that Holdfast has not got"
+WORDING = "a warning or error is worded differently"
 MOVED = "a mount is moved when that is answered, not some time after"
 MINIMAL = "tells of a policy what Vault tells: some clients take nothing more"
 AT_ONCE = "the last share is answered when the node serves, not before"
@@ -51,7 +52,7 @@ PARSER = "names the place in the words of another parser"
 
 # For these reasons only values differ: the status and the names of all fields
 # are as recorded.
-OF_VALUES = {AT_ONCE_TOO, OWN_ADDRESS, PGP, FAILURE, ITS_SHARES, MODE, PARSER}
+OF_VALUES = {AT_ONCE_TOO, OWN_ADDRESS, PGP, FAILURE, ITS_SHARES, MODE, PARSER, WORDING}
 
 # In a request: the answer to the last challenge.
 OPENED = "<opened challenge>"
@@ -66,6 +67,7 @@ DIFFERENCES = {
     r"\S+ PUT sys/policies/acl/bad .*no HCL": PARSER,
     r"\S+ GET sys/replication/status": "OpenBao has no replication",
     r"\S+ POST sys/remount": MOVED,
+    r"\S+ POST sys/(mounts/kvdef/tune .*version=2|internal/ui/mounts$)": WORDING,
     r"\S+ PUT sys/init$": PGP,
     r"\S+ \S+ sys/rekey/init": "answers as Vault does; OpenBao has switched it off",
     r"node4 \S+ \S+ (unseal with|status after unseal|read the foreign|peers after)": WITH_ITS_SEAL,

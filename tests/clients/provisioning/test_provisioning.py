@@ -1,5 +1,4 @@
-"""OpenTofu and Ansible against a standby. `make provisioning` installs them and runs this
-file, whose name keeps it out of `make test`."""
+"""OpenTofu and Ansible against a standby. `make provisioning` installs them and runs this."""
 
 import os
 import pathlib
@@ -35,6 +34,7 @@ def run(root: Session, directory: pathlib.Path, *command: object) -> str:
         capture_output=True,
         text=True,
         timeout=600,
+        check=False,
     )
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
