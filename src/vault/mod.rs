@@ -214,6 +214,7 @@ impl Vault {
         tokio::spawn(cluster::peer_keyring::watch(Arc::downgrade(&vault)));
         tokio::spawn(backup::auto_snapshots::watch(Arc::downgrade(&vault)));
         tokio::spawn(backup::unsupported::watch(Arc::downgrade(&vault)));
+        tokio::spawn(mounts::upgrade::watch(Arc::downgrade(&vault)));
         tokio::spawn(replication::watch(Arc::downgrade(&vault)));
         tokio::spawn(leases::expiry::watch(Arc::downgrade(&vault)));
         vault

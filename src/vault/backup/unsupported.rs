@@ -240,7 +240,6 @@ fn described(mount: &MountEntry) -> String {
 
 /// After each unseal and restore, logs the report and converts Vault's mount tables.
 pub(in crate::vault) async fn watch(vault: Weak<Vault>) {
-    tokio::spawn(crate::vault::mounts::upgrade::watch(vault.clone()));
     let (mut keys, mut epoch, mut is_legacy) = (Weak::new(), 0, false);
     loop {
         tokio::time::sleep(POLL).await;
