@@ -15,7 +15,7 @@ pub fn update(
     deprecated: &mut Option<Vec<String>>,
 ) -> Result<(), VaultError> {
     for (name, is_deprecated) in [("bound_cidrs", true), ("token_bound_cidrs", false)] {
-        let Some(given) = fields.comma_texts(name)? else {
+        let Some(given) = fields.items(name)? else {
             continue;
         };
         if CIDRS_MAX < given.len() {

@@ -30,6 +30,11 @@ impl<'a> Fields<'a> {
         self.raw(name).is_some()
     }
 
+    /// Whether a duration was sent. As in Vault, null leaves a duration unchanged.
+    pub fn has_duration(self, name: &str) -> bool {
+        self.raw(name).is_some_and(|value| !value.is_null())
+    }
+
     /// Text; empty when absent.
     ///
     /// # Errors
@@ -103,15 +108,25 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// The same, also as one text with commas; `None` when absent.
-    pub fn comma_texts(self, name: &str) -> Result<Option<Vec<String>>, VaultError> {
+    /// A list; `None` when absent. Commas separate the items of a text, but not those of an
+    /// array. Blank items stay, so that a restriction does not become an empty list.
+    pub fn items(self, name: &str) -> Result<Option<Vec<String>>, VaultError> {
         if !self.has(name) {
             return Ok(None);
         }
         let texts = self.texts(name)?;
-        let parts = texts.iter().flat_map(|text| text.split(','));
-        let parts = parts.map(str::trim).filter(|part| !part.is_empty());
-        Ok(Some(parts.map(str::to_owned).collect()))
+        let is_text = self.raw(name).is_some_and(Value::is_string);
+        let parts = texts
+            .iter()
+            .flat_map(|text| text.split(move |letter| is_text && letter == ','));
+        Ok(Some(parts.map(|part| part.trim().to_owned()).collect()))
+    }
+
+    /// The [`items`](Self::items) that are not blank.
+    pub fn comma_texts(self, name: &str) -> Result<Option<Vec<String>>, VaultError> {
+        Ok(self
+            .items(name)?
+            .map(|items| items.into_iter().filter(|item| !item.is_empty()).collect()))
     }
 
     /// Names with a text each: an object, or `name=text`. `None` when absent.

@@ -66,17 +66,7 @@ pub(super) fn list_field(
     body: &Map<String, Value>,
     name: &str,
 ) -> Result<Option<Vec<String>>, VaultError> {
-    let fields = Fields::of(Some(body));
-    if !body.get(name).is_some_and(Value::is_array) {
-        return fields.comma_texts(name);
-    }
-    Ok(Some(
-        fields
-            .texts(name)?
-            .iter()
-            .map(|item| item.trim().to_owned())
-            .collect(),
-    ))
+    Fields::of(Some(body)).items(name)
 }
 
 /// A field that holds a JSON object.

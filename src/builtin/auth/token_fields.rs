@@ -46,6 +46,10 @@ impl TokenFields {
         body: &Map<String, Value>,
         deprecated: Deprecated,
     ) -> Result<(), VaultError> {
+        // A null duration is absent, so it must not hide a value under its other name.
+        let mut body = body.clone();
+        body.retain(|name, value| !(value.is_null() && is_duration(name)));
+        let body = &body;
         let given = body.iter().filter(|(name, _)| name.starts_with("token_"));
         let mut given: Map<_, _> = given
             .map(|(name, value)| (name.clone(), value.clone()))
@@ -205,6 +209,11 @@ pub(super) fn normalized(policies: &[String]) -> Vec<String> {
     names.sort();
     names.dedup();
     names
+}
+
+/// Whether a field of a user or role holds a duration.
+pub(super) fn is_duration(name: &str) -> bool {
+    name.ends_with("ttl") || name.ends_with("period")
 }
 
 /// A duration field, cut to whole seconds.

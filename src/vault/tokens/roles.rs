@@ -217,7 +217,7 @@ impl Role {
             if let Some(asked) = fields.comma_texts(name)? {
                 *policies = Some(match name.starts_with("dis") {
                     // Beside `root`, the others are refused, too.
-                    true => lowercase(asked),
+                    true => lowercase(asked.iter().flat_map(|item| item.split(','))),
                     false => sanitized(asked, false),
                 });
             }
@@ -295,7 +295,7 @@ fn change_span(
             .unwrap_or(0)
             .saturating_mul(1_000_000_000))
     };
-    match (fields.has(&name), fields.has(older)) {
+    match (fields.has_duration(&name), fields.has_duration(older)) {
         (true, both) => {
             *span = nanoseconds(&name)?;
             *older_span = 0;

@@ -6,7 +6,7 @@ use crate::logical::{Context, Fields, VaultError, bad};
 const BLOCKS_MAX: usize = 1024;
 
 pub(super) fn parse(fields: Fields<'_>, name: &str) -> Result<Option<Vec<String>>, VaultError> {
-    let Some(blocks) = fields.comma_texts(name)? else {
+    let Some(blocks) = fields.items(name)? else {
         return Ok(None);
     };
     if BLOCKS_MAX < blocks.len() {

@@ -122,7 +122,7 @@ impl Role {
         if self.secret_id_num_uses < 0 {
             return bad("secret_id_num_uses cannot be negative");
         }
-        if fields.has("secret_id_ttl") {
+        if fields.has_duration("secret_id_ttl") {
             self.secret_id_ttl = nanoseconds(fields, "secret_id_ttl")?;
         }
         if !self.bind_secret_id

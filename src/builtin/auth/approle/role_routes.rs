@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 use super::role::Role;
 use super::secret_id::Folders;
 use crate::auth::roles;
-use crate::auth::token_fields::schema;
+use crate::auth::token_fields::{is_duration, schema};
 use crate::logical::{Context, Response, Route, Schema, VaultError, bad, data};
 
 /// The field of one setting, followed by its deprecated name.
@@ -134,6 +134,7 @@ async fn write_setting(cx: Context, setting: Setting) -> Result<(), VaultError> 
             .fields()
             .comma_texts(field)?
             .is_some_and(|blocks| blocks.is_empty()),
+        _ if is_duration(field) => body.values().all(Value::is_null),
         _ => body.is_empty(),
     };
     if is_missing {
@@ -149,6 +150,7 @@ async fn reset_setting(cx: Context, field: &'static str) -> Result<(), VaultErro
         // As in OpenBao, the deprecated path cannot lift `secret_id_bound_cidrs`.
         "bound_cidr_list" => return Ok(()),
         "bind_secret_id" => Value::Bool(true),
+        _ if is_duration(field) => 0.into(),
         _ => Value::Null,
     };
     if let Some(role) = named(&cx).await? {

@@ -109,7 +109,10 @@ async fn create(cx: &Context, id: Zeroizing<String>) -> Result<Response, VaultEr
         fields.integer("num_uses")?,
         role.secret_id_num_uses,
     )?;
-    let ttl = within("ttl", nanoseconds(fields, "ttl")?, role.secret_id_ttl)?;
+    let ttl = match fields.has_duration("ttl") {
+        true => within("ttl", nanoseconds(fields, "ttl")?, role.secret_id_ttl)?,
+        false => role.secret_id_ttl,
+    };
     let seconds = u64::try_from(ttl / SECOND)
         .unwrap_or(u64::MAX)
         .min(cx.leases().max_seconds);

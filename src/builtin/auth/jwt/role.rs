@@ -88,7 +88,7 @@ impl Role {
             ("not_before_leeway", &mut self.not_before_leeway),
             ("clock_skew_leeway", &mut self.clock_skew_leeway),
         ] {
-            if fields.has(name) {
+            if fields.has_duration(name) {
                 let signed = logical::fields::nanoseconds(&fields.text(name)?);
                 *leeway =
                     signed.or_else(|reason| bad(format!("{name}: {reason}")))? / SECOND * SECOND;
@@ -125,7 +125,7 @@ impl Role {
         if fields.has("claim_mappings") {
             self.claim_mappings = fields.pairs("claim_mappings")?;
         }
-        if fields.has("max_age") {
+        if fields.has_duration("max_age") {
             self.max_age = nanoseconds(fields, "max_age")?;
         }
         match fields.boolean(TEMPLATES)? {
