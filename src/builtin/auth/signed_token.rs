@@ -119,6 +119,10 @@ impl SignedToken {
         if !header["crit"].is_null() {
             return Err("unsupported critical (crit) header");
         }
+        let is_text = |name: &str| claims[name].is_null() || claims[name].is_string();
+        if !["iss", "sub", "jti"].into_iter().all(is_text) {
+            return Err("the iss, sub and jti claims must be strings");
+        }
         let algorithm = ALGORITHMS.into_iter().find(|name| header["alg"] == *name);
         let audiences = values(&claims["aud"])
             .iter()
@@ -188,9 +192,12 @@ impl SignedToken {
     fn check_times(&self, expected: &Expected<'_>, now: SystemTime) -> Result<(), &'static str> {
         let time = |name: &str| match &self.claims[name] {
             Value::Null => Ok(None),
-            value => match value.as_f64() {
+            value => match value
+                .as_f64()
+                .filter(|seconds| seconds.abs() < i64::MAX as f64)
+            {
                 Some(seconds) => Ok(Some(seconds.trunc()).filter(|seconds| *seconds != 0.0)),
-                None => Err("the iat, nbf and exp claims must be numbers"),
+                None => Err("the iat, nbf and exp claims must be Unix times"),
             },
         };
         let leeway = |nanoseconds: i64, default: f64| match nanoseconds {

@@ -72,7 +72,6 @@ fn mapped(role: &Role, claims: &Value) -> Result<BTreeMap<String, String>, Vault
         let text = match select(claims, name) {
             Value::Null => continue,
             Value::String(text) => text.clone(),
-            scalar @ (Value::Bool(_) | Value::Number(_)) => scalar.to_string(),
             _ => return bad(format!("error converting claim {name:?} to string")),
         };
         metadata.insert(key.clone(), text);
