@@ -84,7 +84,7 @@ impl MountEntry {
             "accessor": accessor,
             "config": {},
             "options": null,
-            "local": table == Table::LocalSecret,
+            "local": matches!(table, Table::LocalSecret | Table::LocalAuth),
             "seal_wrap": false,
             "namespace_id": "root",
         });

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
 
-use crate::logical::{Access, Name, Schema, bad, data_twice};
+use crate::logical::{Access, Fields, Name, Schema, bad, data_twice};
 use crate::vault::controls::quotas;
 use crate::vault::mounts::{MountEntry, MountTable, StoredMount, Table, find_backend};
 use crate::vault::pipeline::locks_of;
@@ -136,6 +136,10 @@ impl Vault {
         }
         if path.starts_with(AUTH) && entry.kind() != "userpass" {
             self.require_upgraded_cluster(&format!("the {} auth method", entry.kind()))?;
+        }
+        // Version 0.1.0 does not read this table.
+        if entry.table == Table::LocalAuth {
+            self.require_upgraded_cluster("a local auth method")?;
         }
         let max = entry.max_lease_seconds(&self.settings());
         if self.settings().max_lease_ttl.is_some()
@@ -336,7 +340,7 @@ fn new_entry(path: &str, body: &Map<String, Value>) -> Result<MountEntry, VaultE
             }
         }
     }
-    let local = body.get("local").and_then(Value::as_bool).unwrap_or(false);
+    let local = flag(body, "local")?;
     let table = if local {
         Table::LocalSecret
     } else {
@@ -347,10 +351,9 @@ fn new_entry(path: &str, body: &Map<String, Value>) -> Result<MountEntry, VaultE
         options["version"] = json!(version);
     }
     let entry = MountEntry::new(table, path, base, text_field(body, "description"));
-    let seal_wrap = body.get("seal_wrap").and_then(Value::as_bool);
     entry
         .with("options", options)
-        .with("seal_wrap", json!(seal_wrap.unwrap_or(false)))
+        .with("seal_wrap", json!(flag(body, "seal_wrap")?))
         .configured(body.get("config"))
 }
 
@@ -373,14 +376,22 @@ fn new_auth(path: &str, body: &Map<String, Value>) -> Result<MountEntry, VaultEr
             "auth method {kind:?} does not allow setting a version"
         ));
     }
-    let entry = MountEntry::new(Table::Auth, path, kind, text_field(body, "description"));
-    entry
+    let table = match flag(body, "local")? {
+        true => Table::LocalAuth,
+        false => Table::Auth,
+    };
+    MountEntry::new(table, path, kind, text_field(body, "description"))
+        .with("seal_wrap", json!(flag(body, "seal_wrap")?))
         .with(
             "options",
             json!(options.as_object().cloned().unwrap_or_default()),
         )
         .with("config", json!({"token_type": 3}))
         .configured(body.get("config"))
+}
+
+fn flag(body: &Map<String, Value>, name: &str) -> Result<bool, VaultError> {
+    Ok(Fields::of(Some(body)).boolean(name)? == Some(true))
 }
 
 fn version_text(version: &Value) -> Option<String> {
@@ -423,7 +434,9 @@ const AUTH_REQUEST: Schema = Schema::new(
     "AuthRequest",
     "type         string!  The type of auth method.
      description  string
-     config       object   The fields of the tune request.",
+     config       object   The fields of the tune request.
+     local        boolean
+     seal_wrap    boolean",
 );
 const TUNING_REQUEST: Schema = Schema::new(
     "TuningRequest",
