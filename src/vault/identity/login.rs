@@ -37,7 +37,33 @@ impl Vault {
     }
 }
 
+impl IdentityStore {
+    /// Keeps the `names` that are group aliases of a mount. A lease stores only these, so
+    /// that a renewal cannot join a group whose alias is newer than the login.
+    pub(in crate::vault) fn retain_group_aliases(&self, accessor: &str, names: &mut Vec<String>) {
+        names.retain(|name| self.groups.alias_named(accessor, name).is_some());
+    }
+}
+
 impl Edit {
+    /// Applies the group aliases of a lease again, and drops those that no longer exist.
+    pub(in crate::vault) fn renew_groups(
+        &mut self,
+        entity_id: &str,
+        accessor: &str,
+        names: &mut Vec<String>,
+    ) {
+        self.store.retain_group_aliases(accessor, names);
+        if let Some(entity) = self.store.entity(entity_id) {
+            self.set_external_groups(accessor, &entity.id, names);
+        }
+    }
+
+    /// The entity with its groups after the changes so far, if it may act.
+    pub(in crate::vault) fn identity(&self, entity_id: &str) -> Option<Identity> {
+        self.store.of_entity(entity_id).ok()
+    }
+
     /// The identity of a token that is created with `entity_alias`.
     pub(in crate::vault) fn token_alias(
         &mut self,

@@ -63,12 +63,15 @@ impl IdentityStore {
     /// `Forbidden` if the entity is deleted or disabled.
     pub(super) fn of_entity(&self, id: &str) -> Result<Identity, VaultError> {
         let deleted = VaultError::Forbidden("permission denied: the token's entity does not exist");
-        let entity = self
-            .entities
+        self.with_groups(Subject::Entity(self.entity(id).ok_or(deleted)?))
+    }
+
+    /// The entity with this id, or the one that it was merged into.
+    fn entity(&self, id: &str) -> Option<Arc<Entity>> {
+        self.entities
             .get(id)
             .cloned()
-            .or_else(|| self.entities.find(Index::Merged, id).pop());
-        self.with_groups(Subject::Entity(entity.ok_or(deleted)?))
+            .or_else(|| self.entities.find(Index::Merged, id).pop())
     }
 
     /// The identity of `name`, which has presented only its first factor to `mount`.

@@ -189,11 +189,41 @@ impl Vault {
     }
 }
 
+/// Updates the external groups of a token that is renewed. Returns its resulting identity.
+pub(super) async fn renew_groups(
+    session: &Session,
+    token: &TokenEntry,
+    terms: &mut lease::Terms,
+    batch: &mut Batch<'_>,
+) -> Result<Option<Identity>, VaultError> {
+    if !token.has_entity() {
+        return Ok(None);
+    }
+    let mut edit = Edit::begin(session).await?;
+    if let Some(accessor) = terms.alias["mount_accessor"].as_str() {
+        let aliases = terms.group_aliases.as_array().into_iter().flatten();
+        let mut names = aliases
+            .filter_map(|alias| alias["name"].as_str().map(str::to_owned))
+            .collect();
+        edit.renew_groups(&token.entity_id, accessor, &mut names);
+        if let Value::Array(aliases) = &mut terms.group_aliases {
+            aliases.retain(|alias| names.iter().any(|name| alias["name"] == *name));
+        }
+    }
+    let identity = edit.identity(&token.entity_id);
+    edit.write(batch)?;
+    Ok(identity)
+}
+
 /// Adds the identity's policies to every response of `auth/token/` that describes a token.
 pub(super) async fn showing_policies(
     call: Call,
     handler: Handler<Call>,
 ) -> Result<Reply, VaultError> {
+    // A renewal can change the groups, so it adds the policies itself.
+    if call.request.path.starts_with("auth/token/renew") {
+        return handler(call).await;
+    }
     // Read first, so that nothing fails after the handler has committed.
     let store = IdentityStore::read(&call.session).await;
     let response = match handler(call).await? {

@@ -9,6 +9,7 @@ use super::new_token::NewToken;
 use super::policies::{check_assignable, sanitized};
 use super::{TokenEntry, cidrs, present_salt};
 use crate::logical::{Grant, bad};
+use crate::vault::identity::IdentityStore;
 use crate::vault::mounts::StoredMount;
 use crate::vault::storage::{Batch, Session};
 use crate::vault::{Response, Vault, VaultError};
@@ -21,7 +22,7 @@ impl Vault {
         session: &Session,
         mount: &StoredMount,
         path: &str,
-        grant: Grant,
+        mut grant: Grant,
         mut batch: Batch<'_>,
     ) -> Result<Option<Response>, VaultError> {
         let policies = sanitized(&grant.policies, !grant.is_without_default);
@@ -68,6 +69,9 @@ impl Vault {
             };
         }
         let mut token = NewToken::of(entry, now);
+        IdentityStore::read(session)
+            .await?
+            .retain_group_aliases(mount.entry.accessor(), &mut grant.group_aliases);
         record_grant(&mut token.terms, mount, grant);
         let salt = present_salt(session).await?;
         token.put(&mut batch, &salt);
@@ -85,7 +89,7 @@ fn display_name(mount: &StoredMount, grant: &Grant) -> String {
     name.strip_suffix('-').unwrap_or(&name).to_owned()
 }
 
-/// Stores what a renewal needs. OpenBao also refreshes external groups from the aliases.
+/// Stores what a renewal needs, including the aliases that refresh external groups.
 fn record_grant(terms: &mut Terms, mount: &StoredMount, grant: Grant) {
     let (kind, accessor) = (mount.entry.kind(), mount.entry.accessor());
     let alias = |name| json!({"mount_type": kind, "mount_accessor": accessor, "name": name});

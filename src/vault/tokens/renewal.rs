@@ -5,6 +5,7 @@ use std::time::SystemTime;
 use zeroize::Zeroizing;
 
 use super::creation::Limits;
+use super::identity::{renew_groups, with_policies};
 use super::lease::{self, LEASES, Moment, Terms};
 use super::{Session, Token, Vault, VaultError, Zeroized, roles};
 use crate::logical::fields::nanoseconds;
@@ -79,10 +80,11 @@ impl Vault {
         let spans = (asked, terms.period, terms.explicit_max_ttl);
         terms.lease = limits.ttl(spans, super::unix_seconds(issued), now, &mut warnings)?;
         let ttl = std::time::Duration::from_nanos(terms.lease.unsigned_abs());
+        let mut batch = session.batch();
+        let identity = renew_groups(session, &token.entry, terms, &mut batch).await?;
         let mut terms = terms.clone();
         lease.expire_time = Moment(now.checked_add(ttl));
         lease.last_renewal_time = Moment(Some(now));
-        let mut batch = session.batch();
         // Neither a token that was revoked nor one that was renewed meanwhile.
         batch.expect(&token.id_path(), token.stored.as_deref());
         batch.expect(&format!("{LEASES}{}", token.lease_id()), Some(&stored));
@@ -95,6 +97,7 @@ impl Vault {
             warnings,
             ..Response::default()
         };
+        let response = identity.iter().fold(response, with_policies);
         self.finish(batch, response).await.map(Reply::from)
     }
 
