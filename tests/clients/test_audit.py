@@ -77,6 +77,22 @@ def test_records_hash_secrets_except_for_tuned_keys(audited):
     assert node.trail.stat().st_mode & 0o777 == 0o600
 
 
+def test_records_show_identity_policies_and_kv2_creates(audited):
+    node = audited.await_active()
+    put(audited, "sys/mounts/versioned", type="kv-v2")
+    await_that("the mount", lambda: node.request("GET", "versioned/config", audited.root_token).ok)
+    put(audited, "auth/token/roles/job", allowed_entity_aliases="job")
+    auth = put(audited, "auth/token/create/job", entity_alias="job", policies=["default"])["auth"]
+    put(audited, f"identity/entity/id/{auth['entity_id']}", policies="team")
+    for _ in range(2):
+        put(audited, "versioned/data/a", data={"k": "v"})
+    assert node.read("versioned/data/a", auth["client_token"]) == 403
+    asked = records(node.trail, "versioned/data/a")[::2]
+    operations = [entry["request"]["operation"] for entry in asked]
+    policies = [asked[2]["auth"].get(name) for name in ("identity_policies", "policies")]
+    assert (operations, policies) == (["create", "update", "read"], [["team"], ["default", "team"]])
+
+
 def test_no_token_reaches_the_log(audited):
     node, root = audited.await_active(), audited.root_token
     wrapped = node.request("PUT", "auth/token/create", root, headers={"X-Vault-Wrap-TTL": "60"})

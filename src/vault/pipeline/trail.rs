@@ -135,7 +135,7 @@ async fn describe(
 ) -> Result<Record, VaultError> {
     let mut operation = format!("{:?}", request.method).to_lowercase();
     if request.method == Method::Update
-        && let Some((mount, key)) = target.mount.as_ref().zip(target.storage_key())
+        && let (Some(mount), Ok(Some(key))) = (&target.mount, target.locate(session).await)
         && let Ok(prefix) = storage_prefix(mount, token)
         && matches!(session.stored(&(prefix + &key)).await, Ok(None))
     {
@@ -178,12 +178,28 @@ async fn describe(
     });
     let mut entry = json!({"type": "request", "auth": describe_token(token, presented)});
     entry["request"] = described;
+    if let Some(token) = token {
+        add_identity_policies(session, token, &mut entry["auth"]).await;
+    }
     Ok(Record {
         entry,
         plain_request_keys: plain("audit_non_hmac_request_keys"),
         plain_response_keys: plain("audit_non_hmac_response_keys"),
         plain_headers: Vec::new(),
     })
+}
+
+/// An identity that may not act has no policies; the record's error says why.
+async fn add_identity_policies(session: &Session, token: &Token, auth: &mut Value) {
+    if !token.entry.no_identity_policies
+        && let Ok(Some(identity)) = token.entry.identity(session).await
+        && !identity.is_lost()
+    {
+        let mut policies = identity.policies();
+        auth["identity_policies"] = json!(policies);
+        policies.extend(token.entry.policies().iter().cloned());
+        auth["policies"] = json!(policies);
+    }
 }
 
 fn add_headers(record: &mut Record, broker: &Broker) {
