@@ -215,6 +215,22 @@ differential: server $(VENV)/installed
 	DIFFERENTIAL_SEEDS=$(or $(DIFFERENTIAL_SEEDS),0..1000) \
 	    $(PYTEST) --capture=no tests/clients/test_differential.py
 
+.PHONY: dr dr-runbook dr-bench
+## Two replicating clusters under kills, partitions and promotions. DR passes options.
+dr: server jepsen
+	$(JEPSEN) run --workload dr --nodes 3 $(DR)
+
+## The commands of docs/operating/disaster-recovery.md, with Vault's CLI. Needs micromamba.
+dr-runbook: server $(VENV)/installed $(TOOLS)/vault/bin/vault
+	PATH=$(CURDIR)/$(TOOLS)/vault/bin:$$PATH $(PYTEST) tests/clients/test_dr_runbook.py
+
+$(TOOLS)/vault/bin/vault:
+	micromamba create -y -p $(CURDIR)/$(TOOLS)/vault -c conda-forge vault=2.0.1 jq
+
+## Replication lag, the primary's CPU per write and promotion time, in about a minute.
+dr-bench: server jepsen
+	$(JEPSEN) dr-bench
+
 ## Kubernetes and JWT logins against a real kube-apiserver. Needs micromamba.
 .PHONY: kubernetes
 kubernetes: server $(VENV)/installed $(TOOLS)/kubernetes/bin/kube-apiserver

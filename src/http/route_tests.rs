@@ -246,6 +246,7 @@ async fn paths_that_need_sudo_are_openbaos() {
             "/sys/leases/revoke-force/{prefix}",
             "/sys/leases/revoke-prefix/{prefix}",
             "/sys/remount",
+            "/sys/replication/dr/primary/secondary-token",
             "/sys/rotate",
             "/sys/rotate/keyring",
             "/sys/rotate/root",

@@ -9,8 +9,8 @@ from browsers import chromium
 from described import assert_described
 from servers import KIND, Bao, Cluster, Tls
 
-# Runs only when named, by `make kubernetes`.
-collect_ignore = ["test_real_kubernetes.py"]
+# These run only when named, by their own make targets.
+collect_ignore = ["test_dr_runbook.py", "test_real_kubernetes.py"]
 
 # Files with few tests that each run long.
 LONG = ("conformance", "differential", "interrupted_restores", "keyring", "openapi", "recordings")
