@@ -16,14 +16,20 @@ MARKUP = "<i>'\"&lt;</title></svg><img src=x><script>document.title=1</script>"
 
 
 def op(f, value, start, end, **others):
-    fields = dict(process=0, node="n1", workload="register", key="k", outcome="ok")
-    times = dict(start=round(start * SECOND), end=round(end * SECOND))
-    return fields | dict(f=f, value=value) | times | others
+    fields = {"process": 0, "node": "n1", "workload": "register", "key": "k", "outcome": "ok"}
+    times = {"start": round(start * SECOND), "end": round(end * SECOND)}
+    return fields | {"f": f, "value": value} | times | others
 
 
 def sample(time, node, role, term=None, voters=None):
-    membership = voters and dict(index=time + 1, voters=voters, non_voters=[])
-    return dict(time=time * SECOND, node=node, role=role, term=term, membership=membership)
+    membership = voters and {"index": time + 1, "voters": voters, "non_voters": []}
+    return {
+        "time": time * SECOND,
+        "node": node,
+        "role": role,
+        "term": term,
+        "membership": membership,
+    }
 
 
 @pytest.fixture
@@ -31,27 +37,29 @@ def run():
     """Ten seconds of 10 ms writes. They stop while n1 is killed, from 4 s to 6 s."""
     nodes = ["n1", "n2", "n3"]
     ticks = [*range(400), *range(600, 1000)]
-    return dict(
-        manifest=dict(
-            arguments=["jepsen", "run"],
-            seed=7,
-            server="Holdfast",
-            workloads=["register"],
-            nemeses=["kill:leader"],
-            nodes=nodes,
-            non_voters=[],
-            healed=9 * SECOND,
-        ),
-        history=[op("write", n, n / 100, (n + 1) / 100, key=f"k{n}") for n in ticks],
-        faults=[dict(nemesis="kill", mode="leader", nodes=["n1"], start=4000000, end=6000000)],
-        samples=[
+    return {
+        "manifest": {
+            "arguments": ["jepsen", "run"],
+            "seed": 7,
+            "server": "Holdfast",
+            "workloads": ["register"],
+            "nemeses": ["kill:leader"],
+            "nodes": nodes,
+            "non_voters": [],
+            "healed": 9 * SECOND,
+        },
+        "history": [op("write", n, n / 100, (n + 1) / 100, key=f"k{n}") for n in ticks],
+        "faults": [
+            {"nemesis": "kill", "mode": "leader", "nodes": ["n1"], "start": 4000000, "end": 6000000}
+        ],
+        "samples": [
             sample(0, "n1", "leader", 2, nodes),
             sample(0, "n2", "standby", 2, nodes),
             sample(4, "n1", "down"),
             sample(6, "n2", "leader", 3, nodes),
         ],
-        incidents=[],
-    )
+        "incidents": [],
+    }
 
 
 @pytest.fixture
@@ -118,14 +126,16 @@ def test_recorded_markup_stays_text(browser, run, show):
     run["manifest"]["server"] = MARKUP
     for name in ("arguments", "workloads", "nemeses", "nodes"):
         run["manifest"][name] = [*run["manifest"][name], MARKUP]
-    named = dict(node=MARKUP, workload=MARKUP, key=MARKUP)
+    named = {"node": MARKUP, "workload": MARKUP, "key": MARKUP}
     run["history"] += [
         op("read", MARKUP, 1, 2, **named),
         op(MARKUP, MARKUP, 1, 2, outcome="fail", error=MARKUP, **named),
     ]
-    run["faults"] += [dict(nemesis=MARKUP, mode=MARKUP, nodes=[MARKUP], start=0, end=9 * SECOND)]
+    run["faults"] += [
+        {"nemesis": MARKUP, "mode": MARKUP, "nodes": [MARKUP], "start": 0, "end": 9 * SECOND}
+    ]
     run["samples"] += [sample(1, MARKUP, "leader", 9)]
-    run["incidents"] += [dict(time=1, node=MARKUP, message=MARKUP)]
+    run["incidents"] += [{"time": 1, "node": MARKUP, "message": MARKUP}]
     assert show() == "invalid"
     for selector in ("dd", ".witness td", ".incidents td", ".operations td", ".faults td"):
         assert MARKUP in browser.texts(selector), selector
