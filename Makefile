@@ -242,7 +242,7 @@ $(TOOLS)/kubernetes/bin/kube-apiserver:
 ## OpenTofu with the Vault provider, and Ansible; needs micromamba.
 .PHONY: provisioning
 provisioning: server $(VENV)/installed $(TOOLS)/tofu/bin/tofu $(TOOLS)/ansible/bin/ansible-playbook
-	$(PYTEST) tests/clients/provisioning/check.py
+	$(PYTEST) tests/clients/provisioning/test_provisioning.py
 
 $(TOOLS)/tofu/bin/tofu:
 	micromamba create --quiet --yes --prefix $(CURDIR)/$(TOOLS)/tofu --override-channels \
