@@ -184,6 +184,12 @@ pub trait Reader: Send + Sync {
         })
     }
 
+    /// A value that changes with any entry below `prefix`, if one is available in constant time.
+    #[doc(hidden)]
+    fn folder_digest(&self, _prefix: &str) -> Option<u128> {
+        None
+    }
+
     /// Counts restores: another value means that everything cached above must
     /// be read anew, keyring included.
     fn restore_epoch(&self) -> u64;

@@ -16,6 +16,7 @@ pub struct Entries<M = PersistentMap> {
     map: M,
     bytes: u64,
     sum: Sum,
+    pub(super) policy_digest: u128,
 }
 
 impl<M: StateMap> Entries<M> {
@@ -34,6 +35,7 @@ impl<M: StateMap> Entries<M> {
     pub fn put_summed(&mut self, pair: Pair, sum: Sum) {
         self.bytes += pair.content().len() as u64;
         self.sum.add(sum);
+        self.toggle_policy(&pair);
         if let Some(former) = self.map.set(pair) {
             self.subtract(&former);
         }
@@ -108,6 +110,13 @@ impl<M: StateMap> Entries<M> {
         assert!(former_bytes <= self.bytes);
         self.bytes -= former_bytes;
         self.sum.subtract(Sum::of(former));
+        self.toggle_policy(former);
+    }
+
+    fn toggle_policy(&mut self, pair: &Pair) {
+        if pair.content().starts_with(POLICIES.as_bytes()) {
+            self.policy_digest ^= xxhash_rust::xxh3::xxh3_128(pair.as_bytes());
+        }
     }
 }
 
@@ -142,6 +151,9 @@ impl Iterator for Scan {
         self.page.pop_front()
     }
 }
+
+/// The one folder that has its own digest.
+pub(super) const POLICIES: &str = "sys/policy/";
 
 /// The character after `/`: no key below a folder reaches it.
 const AFTER_SLASH: char = '0';

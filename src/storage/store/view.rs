@@ -40,6 +40,13 @@ impl View {
         self.entries.list_from(prefix, from, limit)
     }
 
+    /// A digest of the entries below `prefix`, if the store maintains one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn folder_digest(&self, prefix: &str) -> Option<u128> {
+        (prefix == super::entries::POLICIES).then_some(self.entries.policy_digest)
+    }
+
     /// All entries in key order; the walk owns its picture.
     #[must_use]
     pub fn scan(&self) -> Scan {

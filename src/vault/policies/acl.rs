@@ -81,6 +81,8 @@ pub(in crate::vault) struct Acl {
     prefixes: BTreeMap<String, Permissions>,
     /// With `+` for whole segments, and perhaps a `*` at the end.
     segments: BTreeMap<String, Permissions>,
+    /// The longest pattern, which bounds the cost of matching a long path.
+    pattern_bytes_max: usize,
     /// Upper limits by glob: they grant nothing, and deny what they do not allow.
     unresolved: BTreeMap<String, Permissions>,
 }
@@ -105,6 +107,7 @@ impl Acl {
                 Pattern::Template(_) => continue,
                 Pattern::Unresolved(glob) => (&mut acl.unresolved, glob),
             };
+            acl.pattern_bytes_max = acl.pattern_bytes_max.max(path.len());
             match table.get_mut(path) {
                 Some(known) => known.merge(&rule.permissions),
                 None => {
@@ -238,12 +241,44 @@ impl Acl {
             .or_else(|| self.fitting(folder?))
     }
 
+    /// The `+` patterns that may match. It walks the sorted table as a trie, so patterns
+    /// for other paths cost nothing.
+    fn segment_candidates(&self, parts: &[&str]) -> Vec<(&String, &Permissions)> {
+        let is_started = |start: &String| {
+            let next = self.segments.range::<String, _>(start..).next();
+            next.is_some_and(|(pattern, _)| pattern.starts_with(start))
+        };
+        let (mut found, mut folders) = (Vec::new(), vec![String::new()]);
+        for part in parts {
+            let spellings = if *part == "+" {
+                &["+"][..]
+            } else {
+                &["+", part]
+            };
+            for folder in std::mem::take(&mut folders) {
+                for spelling in spellings {
+                    let (mut start, mut rest) = (folder.clone(), spelling.chars());
+                    while is_started(&start) {
+                        found.extend(self.segments.get_key_value(&format!("{start}*")));
+                        let Some(next) = rest.next() else {
+                            found.extend(self.segments.get_key_value(&start));
+                            folders.push(start + "/");
+                            break;
+                        };
+                        start.push(next);
+                    }
+                }
+            }
+        }
+        found
+    }
+
     /// The most specific pattern that fits.
     fn fitting(&self, path: &str) -> Option<&Permissions> {
-        let prefix = longest_prefix(&self.prefixes, path);
+        let prefix = longest_prefix(&self.prefixes, path, self.pattern_bytes_max);
         let prefix = prefix.map(|(prefix, permissions)| (Rank::of_prefix(prefix), permissions));
         let parts: Vec<&str> = path.split('/').collect();
-        let segments = self.segments.iter();
+        let segments = self.segment_candidates(&parts).into_iter();
         let segments = segments.filter(|(pattern, _)| segments_fit(pattern, &parts));
         segments
             .map(|(pattern, permissions)| (Rank::of_segments(pattern), permissions))
@@ -256,8 +291,8 @@ impl Acl {
 fn longest_prefix<'t>(
     table: &'t BTreeMap<String, Permissions>,
     path: &str,
+    longest: usize,
 ) -> Option<(&'t str, &'t Permissions)> {
-    let longest = table.keys().map(String::len).max()?;
     let ends = (0..=path.len().min(longest)).rev();
     let mut beginnings = ends.filter_map(|end| path.get(..end));
     let found = beginnings.find_map(|beginning| table.get_key_value(beginning));

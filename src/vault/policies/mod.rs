@@ -5,6 +5,7 @@
 
 mod acl;
 mod capabilities;
+mod memo;
 mod own_rights;
 mod permissions;
 mod requests;
@@ -16,3 +17,5 @@ pub(super) use acl::{Acl, Ask, Operation};
 pub(super) use own_rights::routes as capability_routes;
 pub(super) use requests::routes;
 pub(super) use store::{AclCache, policy_exists, put_built_in, unenforceable_policies};
+
+pub(super) use memo::AclMemo;

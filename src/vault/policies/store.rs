@@ -11,6 +11,7 @@ use std::time::SystemTime;
 use serde::{Deserialize, Serialize};
 
 use super::acl::Acl;
+use super::memo::Inputs;
 use super::rules::{Pattern, Policy, Rule};
 use super::template::{Rendered, render};
 use crate::membership::timestamp::Timestamp;
@@ -259,14 +260,28 @@ impl Vault {
             }
             return Ok(Arc::new(Acl::root()));
         }
-        if !token.has_entity() && IdentityStore::read(session).await?.is_empty() {
+        let identities = IdentityStore::read(session).await?;
+        let inputs = Inputs {
+            policies: session.reader.folder_digest(POLICIES),
+            identities: Arc::downgrade(&identities),
+        };
+        if let Some(acl) = token.acl.get(&inputs, now()) {
+            return Ok(acl);
+        }
+        if !token.has_entity() && identities.is_empty() {
             let own = cached_acl(session, token, None).await?;
             if !own.needs_identity {
+                token.acl.set(inputs, own.until, &own.acl);
                 return Ok(own.acl);
             }
         }
         let identity = token.identity(session).await?;
-        Ok(cached_acl(session, token, identity.as_ref()).await?.acl)
+        let merged = cached_acl(session, token, identity.as_ref()).await?;
+        // The identity of a login without an entity also depends on the mount table.
+        if token.has_entity() || identity.is_none() {
+            token.acl.set(inputs, merged.until, &merged.acl);
+        }
+        Ok(merged.acl)
     }
 }
 

@@ -43,7 +43,7 @@ use serde_json::{Map, Value, json};
 use subtle::ConstantTimeEq;
 use zeroize::Zeroizing;
 
-use super::policies::{Ask, Operation};
+use super::policies::{AclMemo, Ask, Operation};
 use super::storage::{Batch, Session, malformed};
 use super::{Request, Vault, VaultError, lock, object, rfc3339};
 use crate::logical::bad;
@@ -123,6 +123,8 @@ pub(super) struct TokenEntry {
     namespace_id: String,
     #[serde(default)]
     cubbyhole_id: String,
+    #[serde(skip)]
+    pub(super) acl: AclMemo,
 }
 
 /// Text that is wiped when dropped.

@@ -33,6 +33,10 @@ impl Reader for View {
         ))))
     }
 
+    fn folder_digest(&self, prefix: &str) -> Option<u128> {
+        View::folder_digest(self, prefix)
+    }
+
     fn restore_epoch(&self) -> u64 {
         View::restore_epoch(self)
     }
