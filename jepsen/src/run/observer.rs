@@ -26,7 +26,7 @@ pub async fn observe(bed: Arc<Testbed>, node: usize) -> anyhow::Result<()> {
             }
             // Reading the configuration needs a quorum, so it would block without a leader.
             if sample.leader.is_some() {
-                sample.membership = bed.read_membership(node).await;
+                sample.membership = bed.poll_membership(node, false).await;
             }
             last = sample.clone();
             bed.recorder.recording().samples.push(sample);

@@ -171,7 +171,13 @@ impl Testbed {
 
     /// Reads the committed configuration through a node.
     pub async fn read_membership(&self, node: usize) -> Option<Membership> {
-        let op = Invocation::begin(self, node, "membership", "configuration", "");
+        self.poll_membership(node, true).await
+    }
+
+    /// As [`Testbed::read_membership`], but gives up quickly unless `is_patient`.
+    pub async fn poll_membership(&self, node: usize, is_patient: bool) -> Option<Membership> {
+        let op =
+            Invocation::begin(self, node, "membership", "configuration", "").patient(is_patient);
         let request = Request::get("sys/storage/raft/configuration");
         let value = op
             .read(request, |data| json!(parse_membership(&data["config"])))

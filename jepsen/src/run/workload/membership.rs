@@ -24,7 +24,7 @@ impl Workload for Membership {
 
     async fn step(&self, client: &mut Client) -> anyhow::Result<()> {
         if client.is_reader() {
-            client.bed.read_membership(client.home).await;
+            client.bed.poll_membership(client.home, false).await;
             sleep(Duration::from_millis(20)).await;
             return Ok(());
         }

@@ -156,7 +156,7 @@ impl Workloads {
     /// Reads the final state through every node.
     pub async fn finish(&self, bed: &Arc<Testbed>) -> anyhow::Result<()> {
         let read_all = async |(name, workload): &Named, home| {
-            let client = Client::new(bed, name, home, PATIENT_SLOT, Rng::with_seed(0));
+            let client = Client::new(bed, name, home, READER_SLOT, Rng::with_seed(0));
             let what = format!("a final {name} read through {}", bed.nodes[home].name);
             for object in 0..workload.objects() {
                 let read = || async {
@@ -182,8 +182,6 @@ impl Workloads {
 /// Each node's client in this slot only reads. Writers block on a deposed leader just when
 /// its stale reads would show.
 const READER_SLOT: usize = 0;
-/// The client in this slot waits for the server's own verdict on a request.
-const PATIENT_SLOT: usize = 1;
 
 /// One client. It stays with its home node through every fault, so that each node always
 /// has traffic.
@@ -192,6 +190,8 @@ struct Client {
     workload: &'static str,
     home: usize,
     slot: usize,
+    /// Whether this step waits for the server's own verdict on its requests.
+    is_patient: bool,
     rng: Rng,
 }
 
@@ -202,6 +202,7 @@ impl Client {
             workload,
             home,
             slot,
+            is_patient: true,
             rng,
         }
     }
@@ -212,10 +213,18 @@ impl Client {
         is_stopped: Arc<AtomicBool>,
     ) -> anyhow::Result<()> {
         while !is_stopped.load(SeqCst) {
+            // Abandoned writes test cancellation, but too many would overload a slow server.
+            self.is_patient = !self.is_reader() && self.rng.u8(..3) != 0;
             workload.step(&mut self).await?;
             let home = &self.bed.nodes[self.home];
             if !home.is_responsive() || !home.is_serving() {
-                tokio::time::sleep(BACKOFF).await;
+                // Readers return sooner, to catch a node that serves before it has caught up.
+                let factor = if self.is_reader() {
+                    1
+                } else {
+                    self.rng.u32(1..8)
+                };
+                tokio::time::sleep(factor * BACKOFF).await;
             }
             self.bed.recorder.pace().await;
         }
@@ -239,7 +248,7 @@ impl Client {
 
     /// Opens an operation through a node.
     fn begin(&self, node: usize, f: &str, key: &str) -> Invocation<'_> {
-        Invocation::begin(&self.bed, node, self.workload, f, key).patient(self.slot == PATIENT_SLOT)
+        Invocation::begin(&self.bed, node, self.workload, f, key).patient(self.is_patient)
     }
 
     /// The key of an object of this workload.

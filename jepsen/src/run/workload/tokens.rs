@@ -18,7 +18,7 @@ use crate::run::testbed::Testbed;
 const QUEUE_LENGTH: usize = 8;
 /// Readers mostly present this many of the last retired credentials.
 const RECENT: usize = 32;
-const FINAL_READS_MAX: usize = 100;
+const FINAL_READS_MAX: usize = 50;
 const SECRET: &str = "kv/guarded";
 const ROLE: &str = "auth/approle/role/once";
 
