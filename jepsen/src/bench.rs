@@ -21,7 +21,7 @@ use crate::client::Client;
 use crate::cluster::{Cluster, ClusterArguments, MOUNT};
 use crate::ledger::Outcome;
 use crate::load::padded;
-use crate::process::{ServerKind, Tuning};
+use crate::process::ServerKind;
 use crate::statistics::Durations;
 
 /// Arguments of `jepsen bench`.
@@ -104,7 +104,7 @@ async fn compare(arguments: &BenchArguments) -> anyhow::Result<String> {
             performance_multiplier: None,
             keep: false,
         };
-        let cluster = Cluster::form(&cluster_arguments, Tuning::default())
+        let cluster = Cluster::form(&cluster_arguments)
             .await
             .with_context(|| format!("form a cluster of {}", kind.name()))?;
         fill(&cluster, arguments.value_bytes).await?;

@@ -11,7 +11,7 @@ use clap::Args;
 
 use crate::api::{self, Credentials};
 use crate::ledger::Outcome;
-use crate::process::{Placement, Process, ServerKind, Tuning};
+use crate::process::{Placement, Process, ServerKind};
 
 /// Which servers an experiment runs.
 #[derive(Args, Clone, Debug)]
@@ -59,9 +59,9 @@ impl Cluster {
     ///
     /// # Errors
     /// Anything that keeps that from happening within 90 seconds a step.
-    pub async fn form(arguments: &ClusterArguments, tuning: Tuning) -> anyhow::Result<Cluster> {
+    pub async fn form(arguments: &ClusterArguments) -> anyhow::Result<Cluster> {
         let placements = vec![Placement::default(); NODE_COUNT];
-        Cluster::form_at(arguments, tuning, placements).await
+        Cluster::form_at(arguments, placements).await
     }
 
     /// As [`Cluster::form`], of as many nodes as there are places.
@@ -70,20 +70,16 @@ impl Cluster {
     /// As [`Cluster::form`].
     pub async fn form_at(
         arguments: &ClusterArguments,
-        tuning: Tuning,
         placements: Vec<Placement>,
     ) -> anyhow::Result<Cluster> {
         let program = arguments.program()?;
-        let tuning = Tuning {
-            performance_multiplier: arguments.performance_multiplier,
-            ..tuning
-        };
+        let multiplier = arguments.performance_multiplier;
         let directory = Directory::create(arguments.keep)?;
         let mut nodes = (1..)
             .zip(placements)
             .map(|(number, placement)| {
                 let name = format!("n{number}");
-                Process::prepare(&name, &program, &directory.path, &tuning, placement)
+                Process::prepare(&name, &program, &directory.path, multiplier, placement)
             })
             .collect::<anyhow::Result<Vec<_>>>()?;
         let mut credentials = None;

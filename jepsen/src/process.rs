@@ -20,19 +20,6 @@ pub enum ServerKind {
     Openbao,
 }
 
-/// How a node is configured beyond its ports and directory.
-#[derive(Clone, Debug, Default)]
-pub struct Tuning {
-    /// `performance_multiplier`; the server's default when `None`.
-    pub performance_multiplier: Option<u32>,
-    /// `snapshot_threshold`; the server's default when `None`.
-    pub snapshot_threshold: Option<u32>,
-    /// `trailing_logs`; the server's default when `None`.
-    pub trailing_logs: Option<u32>,
-    /// `wal_io`, how Holdfast appends; its default when `None`.
-    pub wal_io: Option<String>,
-}
-
 /// Where a node runs; by default on loopback, beside the others.
 #[derive(Clone, Debug, Default)]
 pub struct Placement {
@@ -92,7 +79,7 @@ impl Process {
         name: &str,
         program: &Path,
         parent: &Path,
-        tuning: &Tuning,
+        multiplier: Option<u32>,
         placement: Placement,
     ) -> anyhow::Result<Process> {
         let directory = parent.join(name);
@@ -108,7 +95,7 @@ impl Process {
             ),
             None => (None, free_address()?, free_address()?),
         };
-        let configuration = configuration(name, &data, address, cluster_address, tuning);
+        let configuration = configuration(name, &data, address, cluster_address, multiplier);
         let path = directory.join("config.hcl");
         fs::write(&path, configuration).with_context(|| format!("write {}", path.display()))?;
         Ok(Process {
@@ -344,23 +331,11 @@ fn configuration(
     data: &Path,
     address: SocketAddr,
     cluster_address: SocketAddr,
-    tuning: &Tuning,
+    multiplier: Option<u32>,
 ) -> String {
-    let settings = [
-        ("performance_multiplier", tuning.performance_multiplier),
-        ("snapshot_threshold", tuning.snapshot_threshold),
-        ("trailing_logs", tuning.trailing_logs),
-    ];
-    let settings: String = settings
-        .into_iter()
-        .filter_map(|(key, value)| value.map(|value| format!("  {key} = {value}\n")))
-        .chain(
-            tuning
-                .wal_io
-                .iter()
-                .map(|way| format!("  wal_io = \"{way}\"\n")),
-        )
-        .collect();
+    let settings = multiplier.map_or(String::new(), |it| {
+        format!("  performance_multiplier = {it}\n")
+    });
     format!(
         r#"storage "raft" {{
   path = "{data}"
@@ -410,17 +385,5 @@ mod tests {
         let first = free_address().unwrap();
         let second = free_address().unwrap();
         assert_ne!(first, second);
-    }
-
-    #[test]
-    fn configuration_names_only_the_settings_given() {
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
-        let tuning = Tuning {
-            snapshot_threshold: Some(2048),
-            ..Tuning::default()
-        };
-        let text = configuration("n1", Path::new("/d"), address, address, &tuning);
-        assert!(text.contains("snapshot_threshold = 2048"));
-        assert!(!text.contains("trailing_logs"));
     }
 }

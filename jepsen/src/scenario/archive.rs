@@ -14,7 +14,7 @@ use holdfast::types::Pair;
 
 use crate::Verdict;
 use crate::cluster::{Cluster, ClusterArguments};
-use crate::process::{Placement, Tuning};
+use crate::process::Placement;
 
 /// Arguments of `jepsen archive`.
 #[derive(Args)]
@@ -45,7 +45,7 @@ const PREFIX: &str = "jepsen/archive/";
 /// The cluster could not be formed; a command failed.
 pub async fn run(arguments: ArchiveArguments) -> anyhow::Result<Verdict> {
     let placements = vec![Placement::default(); arguments.nodes];
-    let mut cluster = Cluster::form_at(&arguments.cluster, Tuning::default(), placements).await?;
+    let mut cluster = Cluster::form_at(&arguments.cluster, placements).await?;
     let folder = cluster.directory().to_owned();
     let (small, large) = (folder.join("small.snap"), folder.join("large.snap"));
     measured(&cluster, "save", &[], &small).await?;

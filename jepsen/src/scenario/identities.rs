@@ -13,7 +13,7 @@ use clap::Args;
 
 use crate::cluster::{Cluster, ClusterArguments, MOUNT, await_health, await_some, start_listening};
 use crate::ledger::Outcome;
-use crate::process::{Placement, Process, Tuning};
+use crate::process::{Placement, Process};
 use crate::{Verdict, api};
 
 /// Arguments of `jepsen identities`.
@@ -34,7 +34,7 @@ const EXIT_IDENTITY_REFUSED: i32 = 4;
 /// # Errors
 /// The cluster could not be formed or did not come back.
 pub async fn run(arguments: IdentitiesArguments) -> anyhow::Result<Verdict> {
-    let mut cluster = Cluster::form(&arguments.cluster, Tuning::default()).await?;
+    let mut cluster = Cluster::form(&arguments.cluster).await?;
     let mut findings = Findings::default();
     // Never the one that leads: leadership is not what is examined.
     let leader = cluster.leader().await?;
@@ -377,7 +377,7 @@ fn copy_of(cluster: &Cluster, original: usize, folder: &str) -> anyhow::Result<P
         node.name(),
         node.program(),
         &parent,
-        &Tuning::default(),
+        None,
         Placement::default(),
     )?;
     let data = copy.data_directory();

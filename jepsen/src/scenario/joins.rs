@@ -11,7 +11,7 @@ use clap::Args;
 
 use crate::cluster::{Cluster, ClusterArguments, await_health, await_some, start_listening};
 use crate::network::Network;
-use crate::process::{Process, Tuning};
+use crate::process::Process;
 use crate::{Verdict, api};
 
 /// Arguments of `jepsen joins`.
@@ -49,14 +49,14 @@ pub async fn run(arguments: JoinsArguments) -> anyhow::Result<Verdict> {
     // Before the cluster: processes end before their namespaces go.
     let network = Network::create(MEMBERS + JOINERS)?;
     let placements = (0..MEMBERS).map(|node| network.placement(node)).collect();
-    let mut cluster = Cluster::form_at(&arguments.cluster, Tuning::default(), placements).await?;
+    let mut cluster = Cluster::form_at(&arguments.cluster, placements).await?;
     let mut joiners = Vec::new();
     for number in 0..JOINERS {
         let mut joiner = Process::prepare(
             &format!("j{}", number + 1),
             cluster.node(0).program(),
             cluster.directory(),
-            &Tuning::default(),
+            None,
             network.placement(MEMBERS + number),
         )?;
         start_listening(&mut joiner).await?;

@@ -15,7 +15,7 @@ use rustix::process::Signal;
 use super::clock::Clock;
 use super::{Disk, Stuck, eventually};
 use crate::client::{Client, Failure, Reply};
-use crate::process::{Placement, Process, Tuning, free_address};
+use crate::process::{Placement, Process, free_address};
 use crate::run::recorder::lock;
 use crate::run::request::Request;
 
@@ -55,7 +55,7 @@ impl Node {
             data,
             network: None,
         };
-        let process = Process::prepare(&name, program, parent, &Tuning::default(), placement)?;
+        let process = Process::prepare(&name, program, parent, None, placement)?;
         Ok(Self {
             name,
             address: process.address(),
