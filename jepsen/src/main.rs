@@ -11,6 +11,7 @@ mod bench;
 mod check;
 mod client;
 mod cluster;
+mod dr_bench;
 mod ledger;
 mod load;
 mod loop_disk;
@@ -78,6 +79,8 @@ enum Experiment {
     Archive(scenario::archive::ArchiveArguments),
     /// Compare Holdfast with OpenBao: throughput, latency, recovery time and memory.
     Bench(bench::BenchArguments),
+    /// Measure DR replication: lag, CPU cost on the primary, and promotion time.
+    DrBench(dr_bench::Arguments),
     /// Compare the WAL with the raw device, raft-engine and okaywal, and measure the
     /// cost of a large state.
     Storage(storage::StorageArguments),
@@ -91,6 +94,7 @@ impl Experiment {
             Experiment::Joins(arguments) => scenario::joins::run(arguments).await,
             Experiment::Archive(arguments) => scenario::archive::run(arguments).await,
             Experiment::Bench(arguments) => bench::run(arguments).await,
+            Experiment::DrBench(arguments) => dr_bench::run(arguments).await,
             Experiment::Storage(arguments) => storage::run(&arguments),
         }
     }
