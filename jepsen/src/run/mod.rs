@@ -11,6 +11,7 @@
 //! Checkers see only the store, so `jepsen analyze` reaches the same verdict later.
 
 mod checker;
+mod dr;
 mod nemesis;
 mod observer;
 mod options;
@@ -79,6 +80,14 @@ async fn execute(options: Options) -> anyhow::Result<(Verdict, Recording)> {
     );
 
     let server = Server::identify(options.server.as_deref())?;
+    if options.workload.iter().any(|name| name == "dr") {
+        let (store, recorder) = (
+            create_store(&options)?,
+            Arc::new(Recorder::new(options.rate)),
+        );
+        let outcome = dr::run(options, server, &recorder, &store, interrupted).await?;
+        return conclude(&recorder, store, outcome);
+    }
     let workloads = Workloads::select(&options, &server)?;
     let schedule = Arc::new(Schedule::select(&options, &server)?);
     let store = create_store(&options)?;
@@ -103,6 +112,15 @@ async fn execute(options: Options) -> anyhow::Result<(Verdict, Recording)> {
         outcome = run.drive() => Some(outcome),
     };
     run.tear_down(&store).await?;
+    conclude(&recorder, store, outcome)
+}
+
+/// Stores and judges a run. `outcome` is `None` if it was interrupted.
+fn conclude(
+    recorder: &Recorder,
+    store: PathBuf,
+    outcome: Option<anyhow::Result<()>>,
+) -> anyhow::Result<(Verdict, Recording)> {
     let mut recording = std::mem::take(&mut *recorder.recording());
     recording.sort();
     recording

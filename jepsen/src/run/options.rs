@@ -10,7 +10,7 @@ use clap::{Parser, ValueEnum};
 #[derive(Clone, Debug, Parser)]
 pub struct Options {
     /// Workloads: register, set, cas, cas-kv2, tokens, secret-ids, snapshot, membership.
-    /// Default: all of them.
+    /// Default: all of them. Or `dr` alone, which runs two clusters under kills and partitions.
     #[arg(long, value_delimiter = ',')]
     pub workload: Vec<String>,
     /// Faults, as NAME or NAME:MODE: kill, pause, partition, delay, member, seal, rotate,

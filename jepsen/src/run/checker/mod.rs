@@ -6,6 +6,7 @@
 
 mod coverage;
 mod credentials;
+mod dr;
 mod health;
 mod linearizable;
 mod membership;
@@ -24,7 +25,8 @@ trait Checker {
     fn check(&self, recording: &Recording) -> Result<Option<String>, Finding>;
 }
 
-const CHECKERS: [(&str, &dyn Checker); 7] = [
+const CHECKERS: [(&str, &dyn Checker); 8] = [
+    ("dr", &dr::Dr),
     ("linearizable", &linearizable::Linearizable),
     ("set", &set::Set),
     ("credentials", &credentials::Credentials),

@@ -144,6 +144,11 @@ impl Testbed {
         Ok(Arc::new(bed))
     }
 
+    /// The root token and key shares from initialization.
+    pub fn credentials(&self) -> anyhow::Result<&Credentials> {
+        self.credentials.get().context("not initialized")
+    }
+
     /// All nodes, including the spare.
     pub fn all(&self) -> Range<usize> {
         0..self.nodes.len()
