@@ -14,7 +14,7 @@ def test_failover_and_failback(fresh_cluster, tmp_path):
     east, west = fresh_cluster(1), fresh_cluster(3)
     east.mount_kv()
     sections = {
-        section.split("\n")[0]: "".join(re.findall(r"```sh\n(.*?)```", section, re.S))
+        section.split("\n")[0]: "".join(re.findall(r"```sh\n(.*?)```", section, re.DOTALL))
         for section in RUNBOOK.read_text().split("\n## ")
     }
     environment = {
