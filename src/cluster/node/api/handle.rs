@@ -18,7 +18,7 @@ use crate::membership::Labels;
 use crate::membership::autopilot::AutopilotConfig;
 use crate::membership::{KeyringDigest, PeerKeys};
 use crate::node::data::sizing;
-use crate::node::peering::runtime::on_current_runtime;
+use crate::node::peering::runtime::{PeerRuntime, on_current_runtime};
 use crate::peer::{Hello, OwnDurableEnd, PeerState, PeerStream, PeerTls, Transport};
 use crate::physical::{Leadership, PhysicalError};
 use crate::snapshot::SnapshotDirectory;
@@ -89,6 +89,7 @@ pub(crate) struct Inner {
     /// Of the directory; its next life has it too.
     lock: Arc<dyn Send + Sync>,
     pub(crate) labels: Mutex<Labels>,
+    pub(crate) peer_runtime: PeerRuntime,
 }
 
 /// What is known of the directory.
@@ -409,6 +410,7 @@ impl Inner {
             clock: Clock::start(),
             space: Arc::new(Space::new(longest, options.memory_bytes_max)),
             scrub: Arc::default(),
+            peer_runtime: PeerRuntime::default(),
             tally,
             repair: Arc::default(),
             facts: Mutex::new(facts),

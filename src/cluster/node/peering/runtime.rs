@@ -2,7 +2,7 @@
 //! wait behind their requests, and a busy leader would lose its followers.
 
 use std::io;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::available_parallelism;
 
 use futures_util::FutureExt;
@@ -11,12 +11,15 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::network::ForwardHandler;
 
-/// Shared by all nodes of the process, and started on first use.
-pub(crate) fn peer_runtime() -> io::Result<&'static Handle> {
-    static RUNTIME: OnceLock<Runtime> = OnceLock::new();
-    loop {
-        if let Some(runtime) = RUNTIME.get() {
-            return Ok(runtime.handle());
+/// One node's runtime, started on first use.
+#[derive(Default)]
+pub(crate) struct PeerRuntime(Mutex<Option<Runtime>>);
+
+impl PeerRuntime {
+    pub fn handle(&self) -> io::Result<Handle> {
+        let mut slot = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(runtime) = &*slot {
+            return Ok(runtime.handle().clone());
         }
         let cores = available_parallelism().map_or(1, usize::from);
         let runtime = Builder::new_multi_thread()
@@ -24,8 +27,15 @@ pub(crate) fn peer_runtime() -> io::Result<&'static Handle> {
             .thread_name("peer")
             .enable_all()
             .build()?;
-        if let Err(duplicate) = RUNTIME.set(runtime) {
-            duplicate.shutdown_background();
+        Ok(slot.insert(runtime).handle().clone())
+    }
+}
+
+impl Drop for PeerRuntime {
+    fn drop(&mut self) {
+        // A plain drop blocks, and a node may be dropped by an asynchronous task.
+        if let Some(runtime) = self.0.get_mut().ok().and_then(Option::take) {
+            runtime.shutdown_background();
         }
     }
 }

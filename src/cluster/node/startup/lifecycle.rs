@@ -13,7 +13,6 @@ use tokio::sync::watch;
 use crate::membership::PeerKeys;
 use crate::node::data::sizing;
 use crate::node::peering::network::{Alone, Connected, Departures, Greetings, PeerHandler};
-use crate::node::peering::runtime::peer_runtime;
 use crate::peer::{DurableEnd, Hello, PeerTls, Transport, TransportOptions};
 use crate::physical::{JoinGrant, PhysicalError};
 use crate::snapshot::SnapshotScrub;
@@ -240,7 +239,10 @@ impl Inner {
         events: &EventSender,
     ) -> Result<(Network, Connected), PhysicalError> {
         let greetings = Greetings::new(&own);
-        let runtime = peer_runtime().map_err(|error| refused(&error))?;
+        let runtime = self
+            .peer_runtime
+            .handle()
+            .map_err(|error| refused(&error))?;
         let handler = PeerHandler {
             events: events.clone(),
             snapshots: Arc::clone(&self.snapshots),
@@ -256,7 +258,7 @@ impl Inner {
             ),
         };
         let transport = Transport::start(
-            runtime,
+            &runtime,
             self.transport_options(),
             own,
             Arc::clone(&tls),
@@ -268,7 +270,7 @@ impl Inner {
             events: events.clone(),
             snapshots: Arc::clone(&self.snapshots),
             greetings,
-            runtime: runtime.clone(),
+            runtime,
             departures: Departures::default(),
         };
         let keeper = tokio::spawn(Arc::clone(&self.witness_file).keep());
