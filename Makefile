@@ -5,7 +5,7 @@
 #   make server   the release binary: target/release/holdfast
 #
 # Longer runs: jepsen, sim, model, mutants, cargo-mutants, loom, kills, faults, archive, bench,
-# fuzz, openapi, differential, kubernetes, compat, histories, unsafe. Each is described below.
+# scale, fuzz, openapi, differential, kubernetes, compat, histories, unsafe. Each is described below.
 
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
@@ -21,6 +21,7 @@ CARGO_MUTANTS := $(TOOLS)/bin/cargo-mutants
 CARGO_MUTANTS_VERSION := 27.1.0
 AZURITE := $(TOOLS)/azurite/node_modules/.bin/azurite-blob
 AZURITE_VERSION := 3.29.0
+ETCD := $(or $(shell command -v etcd),$(TOOLS)/etcd/bin/etcd)
 HOLDFAST := target/release/holdfast
 JEPSEN := target/release/jepsen
 NODE_VAULT := $(TOOLS)/node-vault/node_modules/node-vault/package.json
@@ -299,9 +300,21 @@ kills: server harness
 lag: server harness
 	$(JEPSEN) lag
 
-## Holdfast beside OpenBao on this machine; BENCH passes options.
-bench: server harness $(VENV)/installed
-	$(JEPSEN) bench --output target/bench.md $(BENCH)
+## Holdfast beside OpenBao, etcd and a bare hyper server; BENCH passes options.
+## Needs wrk, and etcd or micromamba.
+bench: server $(VENV)/installed $(ETCD)
+	cargo build --release --locked --package jepsen --example ceiling
+	PATH=$(abspath $(dir $(ETCD))):$$PATH PYTHONPATH=tests/clients \
+	    $(VENV)/bin/python tests/bench/compare.py $(BENCH) | tee target/bench.md
+
+$(TOOLS)/etcd/bin/etcd:
+	micromamba create --quiet --yes --prefix $(CURDIR)/$(TOOLS)/etcd --override-channels \
+	    --channel conda-forge etcd=3.4
+
+## The cost of a request as the vault grows; SCALE selects scenarios. Needs wrk.
+.PHONY: scale
+scale: server $(VENV)/installed
+	PYTHONPATH=tests/clients $(VENV)/bin/python tests/bench/scale.py $(SCALE) | tee target/scale.md
 
 ## The log beside the device, raft-engine and okaywal, and what a million
 ## entries cost; STORAGE passes options. Its report goes to target/storage.md.
