@@ -34,10 +34,13 @@ stages 0 system-tools
 passing && overlap tools server
 if passing; then
     built=(--assume-old=server --assume-old=tools)
-    stages 0 lint docs unit-build
+    stages 0 unit-build
+    built+=(--assume-old=unit-build)
     # The client tests mostly wait. Only stages that write little to disk run beside them.
-    overlap clients sim-short loom audit
-    stages 0 lint-standalone unit mutants-short jepsen-short archive-short
+    overlap clients lint docs sim-short loom audit lint-standalone
+    stages 0 unit
+    overlap jepsen-short mutants-short
+    stages 0 archive-short
 fi
 
 echo "=== durations (stages overlap)"
