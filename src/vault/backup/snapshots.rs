@@ -279,7 +279,10 @@ impl Vault {
     ) -> Result<RestoreEntries, VaultError> {
         let held = self.session().await?.unsealed;
         let (archived, opened) = self.verified(spooled, &held, force, progress).await?;
-        let dr_state = self.dr_state_after_restore(opened.as_ref()).await?;
+        let mut overrides = self
+            .rewrapped_archive_keys(&archived.opening, opened.as_ref())
+            .await?;
+        overrides.extend(self.dr_state_after_restore(opened.as_ref()).await?);
         // Verifying may have taken minutes, and others may have led meanwhile.
         let session = self.session().await?;
         let peer_keyring = session.value(PEER_KEYRING).await?.unwrap_or_default();
@@ -304,7 +307,7 @@ impl Vault {
         let entries =
             blocking(move || archived.into_entries(peer_keyring, succession, &progress)).await?;
         Ok(Box::new(
-            without_dr_state(entries).chain(dr_state.into_iter().map(Ok)),
+            without_dr_state(entries).chain(overrides.into_iter().map(Ok)),
         ))
     }
 
@@ -357,6 +360,8 @@ impl Vault {
         let held = self.session().await?.unsealed;
         let (archived, opened) = self
             .verified(spooled, &held, force, &Arc::default())
+            .await?;
+        self.rewrapped_archive_keys(&archived.opening, opened.as_ref())
             .await?;
         self.dr_state_after_restore(opened.as_ref()).await?;
         examined(archived, opened.map(Arc::new)).await
