@@ -121,8 +121,10 @@ pub(in crate::vault) async fn rotated<'a>(
     let keyring: Keyring = held.barrier.keyring().with_root_key(RootKey::generate());
     let mut batch = Batch::new(&held.barrier);
     batch.expect(KEYRING_PATH, Some(&held.keyring_stored));
-    // Vault's copy of the root key that is being replaced.
-    batch.delete("core/master");
+    // Vault's copy of the root key that is being replaced. A secondary's belongs to its primary.
+    if !held.dr_role.is_secondary() {
+        batch.delete("core/master");
+    }
     put_seal_under(seal, &mut batch, &keyring, unseal_key, config).await?;
     Ok(batch)
 }
