@@ -1,6 +1,5 @@
 //! The operator's changes: enable, demote, promote, disable, and registering secondaries.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
@@ -79,10 +78,14 @@ async fn become_primary(call: &Call, mut edit: Edit<'_>) -> Result<(), VaultErro
     let origin = point_of(&edit.session).await?;
     edit.state.role = Role::Primary;
     edit.state.epochs.push(u64::from_le_bytes(*random_bytes()));
+    // When a demotion is undone, the secondaries must learn that their copy is no longer final.
+    let former = edit.state.source.take();
+    let mut secondaries = former.map(|source| source.secondaries).unwrap_or_default();
+    secondaries.retain(|_, known| known.expires_ms.is_none());
     edit.state.source = Some(Source {
         address,
         origin,
-        secondaries: BTreeMap::new(),
+        secondaries,
     });
     edit.state.upstream = None;
     edit.state.operation_tokens.clear();
