@@ -142,7 +142,7 @@ impl Server {
             );
         }
         let board = Arc::default();
-        let entrance = Entrance::before(Before {
+        let before = Before {
             identity: identity(
                 &config,
                 config.storage.node_id.as_deref().unwrap_or_default(),
@@ -151,7 +151,8 @@ impl Server {
             board: Arc::clone(&board),
             hold_time_max: HOLD_TIME_MAX,
             begun: Instant::now(),
-        });
+        };
+        let entrance = Entrance::before_with_seal(before, extras.seals.kind());
         let stop = CancellationToken::new();
         let mut listeners = JoinSet::new();
         for listener in bound {

@@ -29,7 +29,8 @@ pub struct Entrance {
 
 #[derive(Clone)]
 enum State {
-    Opening(Arc<Before>),
+    /// With the configured seal type.
+    Opening(Arc<Before>, &'static str),
     Open(Arc<Router>),
 }
 
@@ -73,7 +74,11 @@ impl Entrance {
     /// To one that is still to come.
     #[must_use]
     pub fn before(before: Before) -> Arc<Self> {
-        Self::in_state(State::Opening(Arc::new(before)))
+        Self::before_with_seal(before, seal::SHAMIR)
+    }
+
+    pub(crate) fn before_with_seal(before: Before, seal_type: &'static str) -> Arc<Self> {
+        Self::in_state(State::Opening(Arc::new(before), seal_type))
     }
 
     fn in_state(state: State) -> Arc<Self> {
@@ -93,9 +98,9 @@ impl Entrance {
             return refusal;
         }
         let present = self.state.borrow().clone();
-        let before = match present {
+        let (before, seal_type) = match present {
             State::Open(router) => return router.route(request, arrival).await,
-            State::Opening(before) => before,
+            State::Opening(before, seal_type) => (before, seal_type),
         };
         let head_only = request.method() == Method::HEAD;
         let told = match target(request.uri().path()) {
@@ -112,7 +117,7 @@ impl Entrance {
             return router.route(request, arrival).await;
         }
         let reply = match told {
-            Some(path) => before.tell(&Call::new(request, path)),
+            Some(path) => before.tell(&Call::new(request, path), seal_type),
             None => before.refusal(),
         };
         finished(reply, head_only, &before.identity)
@@ -124,7 +129,7 @@ impl Entrance {
         let opened = tokio::time::timeout(time_max, opened).await.ok()?.ok()?;
         match &*opened {
             State::Open(router) => Some(Arc::clone(router)),
-            State::Opening(_) => None,
+            State::Opening(..) => None,
         }
     }
 }
@@ -154,7 +159,7 @@ impl Before {
     }
 
     /// As a sealed node, or one without a cluster.
-    fn tell(&self, call: &Call) -> Reply {
+    fn tell(&self, call: &Call, seal_type: &str) -> Reply {
         if call.path == HEALTH {
             let health = Health {
                 initialized: self.initialized,
@@ -173,7 +178,7 @@ impl Before {
         match call.path.as_str() {
             SEAL_STATUS => {
                 let status = SealStatus {
-                    kind: "shamir".to_owned(),
+                    kind: seal_type.to_owned(),
                     initialized: self.initialized,
                     sealed: true,
                     ..SealStatus::default()

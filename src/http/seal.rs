@@ -13,6 +13,8 @@ use super::request::{Arrival, Call, token};
 use super::router::{Identity, Router, to_its_end, wrong_method};
 use crate::vault::{SealStatus, UnsealRequest, VaultError};
 
+pub(super) const SHAMIR: &str = "shamir";
+
 pub(super) async fn status(router: &Router, call: Call) -> Reply {
     if call.method != Method::GET {
         return wrong_method();
@@ -97,8 +99,6 @@ pub(super) async fn step_down(router: &Router, call: Call, arrival: &Arrival) ->
 async fn status_reply(status: SealStatus, router: &Router) -> Reply {
     let auto = router.vault.auto_seal_status().await;
     let body = SealBody {
-        recovery_seal: auto.recovery_seal,
-        recovery_seal_type: auto.recovery_seal.then_some("shamir"),
         migration: auto.migration,
         warnings: Vec::from_iter(auto.warning),
         ..body(status, &router.identity)
@@ -108,6 +108,7 @@ async fn status_reply(status: SealStatus, router: &Router) -> Reply {
 
 /// As `sys/seal-status` and `sys/unseal` answer.
 pub(super) fn body(status: SealStatus, identity: &Identity) -> SealBody {
+    let recovery_seal = !["", SHAMIR].contains(&status.kind.as_str());
     SealBody {
         kind: status.kind,
         initialized: status.initialized,
@@ -116,8 +117,8 @@ pub(super) fn body(status: SealStatus, identity: &Identity) -> SealBody {
         n: status.shares,
         progress: status.progress,
         nonce: status.nonce,
-        recovery_seal: false,
-        recovery_seal_type: None,
+        recovery_seal,
+        recovery_seal_type: recovery_seal.then_some(SHAMIR),
         warnings: Vec::new(),
         version: identity.version.clone(),
         build_date: identity.build_date.clone(),

@@ -33,7 +33,7 @@ pub(crate) struct Seals {
 }
 
 impl Seals {
-    pub(super) fn kind(&self) -> &'static str {
+    pub(crate) fn kind(&self) -> &'static str {
         self.current.as_ref().map_or(SHAMIR, |seal| seal.kind)
     }
 
