@@ -3,6 +3,7 @@
 import base64
 import contextlib
 import hashlib
+import os
 import resource
 import subprocess
 import threading
@@ -16,7 +17,7 @@ from databases import Postgres
 from identities import Double
 from key_services import stanza
 from released import call
-from servers import Bao, Cluster, program_of
+from servers import Bao, Cluster, program_of, start_process
 from test_ha_only import SharedCluster, in_table
 from waiting import await_that
 
@@ -194,6 +195,17 @@ def test_recovery_keys_rekey_generate_root_and_undo_a_seal(fresh_cluster):
     assert not submit(node, new[:2]).json()["sealed"]
 
 
+def test_seal_type_is_reported_while_storage_opens(fresh_cluster):
+    node = configure(fresh_cluster(size=1, formed=False).nodes[0], static())
+    node.config.write_text(node.config.read_text().replace('node_id = "node1"', ""))
+    os.mkfifo(node.data / "node-id")  # Reading it blocks.
+    command = [program_of("holdfast"), "server", f"-config={node.config}"]
+    node.process = start_process(command, subprocess.DEVNULL)
+    status = await_that("a status", node.seal_status)
+    assert "opening" in status
+    assert (status["type"], status["recovery_seal"]) == ("static", True)
+
+
 def test_static_key_rotates(single, tmp_path):
     seal = stanza("static", current_key_id="first", current_key="env://SEAL_KEY")
     cluster, node = single(seal, {"SEAL_KEY": key_named("first")})
@@ -260,6 +272,21 @@ def test_snapshot_of_another_seal_key_needs_force(single):
     await_warning(node, "which is not configured")
     restart(node, static("other"))
     cluster.root_token = source.root_token
+    await_secret(cluster)
+
+
+def test_own_snapshot_of_a_retired_key_is_rewrapped(single):
+    cluster, node = single(static())
+    archive = save(cluster)
+    write(cluster, "kv/secret", value="later")
+    both = static("second", previous_key_id="first", previous_key=key_named("first"))
+    await_rewrap(restart(node, both))
+    restart(node, static("second"))
+    cluster.await_active()
+    assert restore(cluster, archive).status_code == 400
+    assert restore(cluster, archive, "-force").status_code == 204
+    save(cluster)
+    restart(node)
     await_secret(cluster)
 
 
@@ -361,8 +388,14 @@ def test_crash_at_any_step_of_a_migration_loses_nothing(source, target, single, 
         return answer.status_code, answer.content
 
     def begin(old, new):
+        """Restarts with both seals, and returns whether a migration is pending."""
+
+        def settled():
+            status = node.seal_status()
+            return (status["migration"] or not status["sealed"] or not new) and status
+
         restart(node, new + disabled(old))
-        await_that("migration mode", lambda: node.seal_status()["migration"])
+        return await_that("the node to try both seals", settled)["migration"]
 
     def opens_with(seal):
         restart(node, seal)
@@ -379,20 +412,19 @@ def test_crash_at_any_step_of_a_migration_loses_nothing(source, target, single, 
         resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE, (0, 0))
 
     def crash(step, action):
-        """Returns whether the migration took effect, and undoes it."""
-        begin(old, new)
+        """Returns whether the migration took effect, and leaves it pending again."""
         actions[:] = [lambda: None] * step + [action]
         with contextlib.suppress(requests.RequestException):
             submit(node, keys, migrate=True)
         node.kill()
         actions.clear()
-        opened = opens_with(old)
         # A logged transaction commits once the node is unsealed, even with the old seal.
-        if not opens_with(new):
-            assert opened
+        if opens_with(old) and begin(old, new):
             return False
-        begin(new, old)
+        assert opens_with(new)
+        assert begin(new, old)
         assert not submit(node, keys, migrate=True).json()["migration"]
+        assert begin(old, new)
         return True
 
     with Double(forward) as proxy:
@@ -401,6 +433,7 @@ def test_crash_at_any_step_of_a_migration_loses_nothing(source, target, single, 
         old, new = (name and transit(openbao, name, **options) for name in (source, target))
         cluster, node = single(old)
         keys = cluster.keys[:2]
+        assert begin(old, new)
         steps = next(n for n in range(30) if crash(n, lambda: node.process.kill()))
         assert steps >= 4
         crash(steps - 1, fail_writes)

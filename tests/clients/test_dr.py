@@ -7,7 +7,6 @@ import time
 
 import pytest
 import requests
-
 from replicas import (
     DISABLED,
     DR,
@@ -301,13 +300,63 @@ def test_each_cluster_keeps_its_own_seal(fresh_cluster, automatic):
     assert read(west, "kv/a") == {"v": 1}
 
 
+def test_secondary_migrates_its_seal(pair):
+    east, west, token = pair()
+    node = west.nodes[0]
+    node.kill()
+    with node.config.open("a") as config:
+        config.write(f'seal "static" {{\ncurrent_key_id="k"\ncurrent_key="{"c3" * 32}"\n}}\n')
+    node.start()
+    for key in east.keys[:3]:
+        seal = post(west, "sys/unseal", key=key, migrate=True)
+    assert not seal["migration"], seal
+    post(east, "sys/rotate")
+    post(east, "kv/a", v=1)
+    await_sync(east, west)
+    restart(node, [])
+    await_sync(east, west)
+    switch(east, west, token)
+    assert read(west, "kv/a") == {"v": 1}
+
+
+def test_undone_demotion_reaches_the_secondary(pair):
+    east, west, token = pair()
+    post(east, DEMOTE)
+    assert await_sync(east, west)["primary_demoted"]
+    post(east, PROMOTE, dr_operation_token=token, force=True)
+    post(east, "kv/a", v=1)
+    await_that("the undoing", lambda: not status(west)["primary_demoted"])
+    refusal(west, PROMOTE, 503, dr_operation_token=token)
+    switch(east, west, token)
+    assert read(west, "kv/a") == {"v": 1}
+
+
+def test_streamed_mounts_identities_and_audit_apply_after_promotion(fresh_cluster, tmp_path):
+    east, west = (fresh_cluster(1, formed=False) for _ in range(2))
+    config, log = east.nodes[0].config, tmp_path / "audit.log"
+    config.write_text("unsafe_allow_api_audit_creation = true\n" + config.read_text())
+    token = replicate(east.form(), west.form())
+    post(west, DR + "secondary/merkle-check", dr_operation_token=token)  # Fills the caches.
+    post(east, "sys/audit/file", type="file", options={"file_path": str(log)})
+    post(east, "sys/mounts/late", type="kv")
+    post(east, "identity/entity/name/late", policies=["dr"])
+    quota = {"path": "late/", "rate": 1, "interval": "1h"}
+    east.nodes[0].request("POST", "sys/quotas/rate-limit/late", east.root_token, json=quota)
+    switch(east, west, token)
+    assert read(west, "identity/entity/name/late")["policies"] == ["dr"]
+    post(west, "late/a", v=1)
+    assert read(west, "late/a") == 429
+    issued, records = activation(west), log.read_text()
+    assert "late/a" in records and token not in records and issued not in records
+
+
 def test_dev_starts_a_replicating_pair(tmp_path):
     log = tmp_path / "log"
     with log.open("wb") as output:
         process = start_process([program_of("holdfast"), "dev", "-dr"], output)
     try:
         await_that("the welcome", lambda: "Root Token" in log.read_text(), seconds=120)
-        address, token = re.search(r"node6 +(\S+).*?Token: (\S+)", log.read_text(), re.S).groups()
+        address, token = re.search(r"(?s)node6 +(\S+).*?Token: (\S+)", log.read_text()).groups()
         body = {"dr_operation_token": token, "force": True}
         assert requests.post(f"{address}/v1/{PROMOTE}", json=body, timeout=30).status_code == 200
     finally:
