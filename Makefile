@@ -218,7 +218,7 @@ differential: server $(VENV)/installed
 
 .PHONY: dr dr-runbook dr-bench
 ## Two replicating clusters under kills, partitions and promotions. DR passes options.
-dr: server jepsen
+dr: server harness
 	$(JEPSEN) run --workload dr --nodes 3 $(DR)
 
 ## The commands of docs/operating/disaster-recovery.md, with Vault's CLI. Needs micromamba.
@@ -226,10 +226,10 @@ dr-runbook: server $(VENV)/installed $(TOOLS)/vault/bin/vault
 	PATH=$(CURDIR)/$(TOOLS)/vault/bin:$$PATH $(PYTEST) tests/clients/test_dr_runbook.py
 
 $(TOOLS)/vault/bin/vault:
-	micromamba create -y -p $(CURDIR)/$(TOOLS)/vault -c conda-forge vault=2.0.1 jq
+	micromamba create -y -p $(CURDIR)/$(TOOLS)/vault --override-channels -c conda-forge vault=2.0.1 jq
 
 ## Replication lag, the primary's CPU per write and promotion time, in about a minute.
-dr-bench: server jepsen
+dr-bench: server harness
 	$(JEPSEN) dr-bench
 
 ## Kubernetes and JWT logins against a real kube-apiserver. Needs micromamba.
@@ -238,7 +238,7 @@ kubernetes: server $(VENV)/installed $(TOOLS)/kubernetes/bin/kube-apiserver
 	KUBERNETES_BIN=$(CURDIR)/$(TOOLS)/kubernetes/bin $(PYTEST) tests/clients/test_real_kubernetes.py
 
 $(TOOLS)/kubernetes/bin/kube-apiserver:
-	micromamba create -y -p $(CURDIR)/$(TOOLS)/kubernetes -c conda-forge kubernetes-server=1.34 etcd
+	micromamba create -y -p $(CURDIR)/$(TOOLS)/kubernetes --override-channels -c conda-forge kubernetes-server=1.34 etcd
 
 ## OpenTofu with the Vault provider, and Ansible; needs micromamba.
 .PHONY: provisioning
