@@ -329,7 +329,10 @@ async fn launch(
         ..options
     })
     .await;
-    store.disable_cleanup(cluster.keep || !matches!(outcome, Ok((Verdict::Valid, _))));
+    match outcome {
+        Ok((Verdict::Valid, _)) if !cluster.keep => println!("store removed; --keep retains it"),
+        _ => store.disable_cleanup(true),
+    }
     outcome
 }
 
