@@ -16,7 +16,7 @@ use crate::client::{Failure, Reply};
 /// Short, so that clients keep probing a node that is paused or cut off.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// Long enough for the server to give up first and claim an outcome.
-const PATIENT_TIMEOUT: Duration = Duration::from_secs(12);
+const PATIENT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A request to a path below `/v1/`.
 #[derive(Clone)]

@@ -4,10 +4,14 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use async_trait::async_trait;
+use futures_util::FutureExt;
 use tokio::time::sleep;
 
 use super::{NO_QUORUM, Nemesis, Turn, modes_if};
 use crate::run::Options;
+
+/// Longer than the server waits for a read or a commit.
+const OUTAGE: Duration = Duration::from_secs(11);
 
 pub struct Partition;
 
@@ -16,8 +20,10 @@ impl Nemesis for Partition {
     fn modes(&self, options: &Options) -> anyhow::Result<Vec<&'static str>> {
         ensure!(1 < options.nodes, "it needs two nodes");
         Ok(modes_if([
+            ("stale-leader", true),
             ("leader", true),
             ("reset", true),
+            ("mid-commit", true),
             ("one-way", true),
             ("deaf-leader", true),
             ("minority", 2 < options.nodes),
@@ -30,6 +36,8 @@ impl Nemesis for Partition {
     async fn inject(&self, turn: &mut Turn<'_>) -> anyhow::Result<()> {
         let (nodes, links) = match turn.mode {
             "reset" => return lose_responses(turn).await,
+            "mid-commit" => return strand_writes(turn).await,
+            "stale-leader" => return deceive_leader(turn).await,
             "deaf-leader" => {
                 let leader = turn.leader().await?;
                 (vec![leader], turn.links(|_, to| to == leader))
@@ -83,4 +91,32 @@ async fn lose_responses(turn: &mut Turn<'_>) -> anyhow::Result<()> {
         Ok(())
     };
     turn.during(&ranking[1..], resets).await
+}
+
+/// Isolates the leader, but keeps feeding it acknowledgements from before the cut.
+///
+/// After a plain cut, a leader steps down before its successor has written anything. Here
+/// both are in office for about two seconds.
+async fn deceive_leader(turn: &mut Turn<'_>) -> anyhow::Result<()> {
+    let (network, leader) = (&turn.bed.network, turn.claim("leader").await?[0]);
+    let inbound = turn.links(|_, to| to == leader);
+    let _inbound = network.trickle(inbound, Duration::from_millis(150));
+    // The backlog builds up.
+    sleep(Duration::from_millis(1000)).await;
+    let _outbound = network.cut(turn.links(|from, _| from == leader));
+    turn.during(&[leader], sleep(Duration::from_secs(3)).map(Ok))
+        .await
+}
+
+/// Isolates the leader with entries that only it holds, until its own timeouts expire.
+async fn strand_writes(turn: &mut Turn<'_>) -> anyhow::Result<()> {
+    let (network, leader) = (&turn.bed.network, turn.claim("leader").await?[0]);
+    // On slow links, the cut finds many entries in transit.
+    let _slow = network.delay(
+        turn.links(|from, _| from == leader),
+        Duration::from_millis(100),
+    );
+    sleep(Duration::from_millis(turn.rng.u64(500..1000))).await;
+    let _cut = network.cut(turn.border(&[leader]));
+    turn.during(&[leader], sleep(OUTAGE).map(Ok)).await
 }

@@ -12,6 +12,7 @@ use tokio::task::block_in_place;
 use tokio::time::sleep;
 
 use super::{Nemesis, Turn, modes_if};
+use crate::loop_disk::Frozen;
 use crate::run::Options;
 use crate::run::testbed::{Disk, Equipment};
 
@@ -39,13 +40,7 @@ impl Nemesis for Power {
             .flat_map(|&node| &bed.nodes[node].disk)
             .collect();
         let outage = async {
-            let stop = || {
-                disks
-                    .iter()
-                    .map(|disk| disk.stop_device())
-                    .collect::<Result<Vec<_>, _>>()
-            };
-            let stopped = block_in_place(stop)?;
+            let stopped = block_in_place(|| stop_together(&disks))?;
             sleep(Duration::from_millis(300)).await;
             for &node in &nodes {
                 bed.nodes[node].terminate(Signal::KILL)?;
@@ -60,4 +55,15 @@ impl Nemesis for Power {
         turn.during(&nodes, outage).await?;
         bed.revive_all(&nodes).await
     }
+}
+
+/// A disk that stopped later would hold the writes that the others lose.
+fn stop_together(disks: &[&Disk]) -> anyhow::Result<Vec<Frozen>> {
+    std::thread::scope(|scope| {
+        let threads = Vec::from_iter(disks.iter().map(|disk| scope.spawn(|| disk.stop_device())));
+        let results = threads.into_iter().map(|thread| thread.join());
+        results
+            .map(|result| result.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+            .collect()
+    })
 }

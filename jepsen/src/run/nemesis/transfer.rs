@@ -31,7 +31,7 @@ impl Nemesis for Transfer {
         let _delay = turn
             .bed
             .network
-            .delay(inbound, Duration::from_millis(turn.rng.u64(..100)));
+            .delay(inbound, Duration::from_millis(turn.rng.u64(..200)));
         turn.request(ranking[0], request).await
     }
 }

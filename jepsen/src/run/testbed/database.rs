@@ -74,7 +74,7 @@ impl Database {
         let child = command("postgres", directory)
             .args(["-D", "data", "-h", "127.0.0.1", "-p", &port, "-k", "", "-N", "400"])
             // A commit is then durable only if the node asks for it, as it must.
-            .args(["-c", "synchronous_commit=off"])
+            .args(["-c", "synchronous_commit=off", "-c", "wal_writer_delay=10s"])
             .stderr(Stdio::null())
             .spawn()
             .context("start postgres")?;

@@ -46,8 +46,15 @@ struct Shared {
 
 struct Rule {
     links: Vec<Link>,
-    /// `None` cuts the links.
-    delay: Option<Duration>,
+    effect: Effect,
+}
+
+/// Of several effects on a link, the greatest applies.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Effect {
+    Delay(Duration),
+    Trickle(Duration),
+    Cut,
 }
 
 impl Network {
@@ -69,15 +76,17 @@ impl Network {
 
     /// Holds all bytes on these links.
     pub fn cut(&self, links: Vec<Link>) -> Impairment<'_> {
-        self.impair(Rule { links, delay: None })
+        self.impair(links, Effect::Cut)
     }
 
     /// Delays bytes on these links by one to two times `delay`.
     pub fn delay(&self, links: Vec<Link>, delay: Duration) -> Impairment<'_> {
-        self.impair(Rule {
-            links,
-            delay: Some(delay),
-        })
+        self.impair(links, Effect::Delay(delay))
+    }
+
+    /// Lets one TLS record through per `period`, as a congested link would.
+    pub fn trickle(&self, links: Vec<Link>, period: Duration) -> Impairment<'_> {
+        self.impair(links, Effect::Trickle(period))
     }
 
     /// Closes all connections from and to an endpoint, and discards held bytes.
@@ -86,8 +95,8 @@ impl Network {
         let _ = self.shared.resets.send(endpoint);
     }
 
-    fn impair(&self, rule: Rule) -> Impairment<'_> {
-        let rule = Arc::new(rule);
+    fn impair(&self, links: Vec<Link>, effect: Effect) -> Impairment<'_> {
+        let rule = Arc::new(Rule { links, effect });
         self.shared
             .rules
             .send_modify(|rules| rules.push(Arc::clone(&rule)));
@@ -168,31 +177,44 @@ impl Shared {
         let mut rules = self.rules.subscribe();
         let mut buffer = vec![0; 64 << 10];
         loop {
-            // The end of a stream travels over the link too.
             let count = input.read(&mut buffer).await.unwrap_or(0);
-            let delay = latency(&rules.borrow(), link).unwrap_or_default();
-            if !delay.is_zero() {
-                tokio::time::sleep(delay).await;
-            }
-            let is_open = rules
-                .wait_for(|rules| latency(rules, link).is_some())
-                .await
-                .is_ok();
-            if count == 0 || !is_open {
+            if count == 0 {
+                // The end of a stream travels over the link too.
+                passage(&mut rules, link).await;
                 return output.shutdown().await;
             }
-            output.write_all(&buffer[..count]).await?;
+            let mut rest = &buffer[..count];
+            while !rest.is_empty() {
+                let length = match (passage(&mut rules, link).await, rest) {
+                    // A record's five-byte header ends with the length of its body.
+                    (Some(Effect::Trickle(_)), &[_, _, _, high, low, ..]) => rest
+                        .len()
+                        .min(5 + usize::from(u16::from_be_bytes([high, low]))),
+                    _ => rest.len(),
+                };
+                output.write_all(&rest[..length]).await?;
+                rest = &rest[length..];
+            }
         }
     }
 }
 
-/// The total delay on a link; `None` if it is cut.
-fn latency(rules: &[Arc<Rule>], link: Link) -> Option<Duration> {
-    rules
-        .iter()
-        .filter(|rule| rule.links.contains(&link))
-        .map(|rule| rule.delay)
-        .sum()
+/// Waits until the link lets something through, and returns the effect on it then.
+async fn passage(rules: &mut watch::Receiver<Vec<Arc<Rule>>>, link: Link) -> Option<Effect> {
+    let effect = |rules: &[Arc<Rule>]| {
+        let matching = rules.iter().filter(|rule| rule.links.contains(&link));
+        matching.map(|rule| rule.effect).max()
+    };
+    let current = effect(&rules.borrow())?;
+    if let Effect::Delay(pause) | Effect::Trickle(pause) = current {
+        tokio::time::sleep(pause).await;
+    }
+    effect(
+        &rules
+            .wait_for(|rules| effect(rules) != Some(Effect::Cut))
+            .await
+            .ok()?,
+    )
 }
 
 /// The endpoint whose process holds the loopback socket with these local and remote ports.

@@ -12,7 +12,7 @@ use jepsen::store::Membership;
 use serde_json::{Value, json};
 use tokio::sync::MutexGuard;
 
-use super::{Testbed, eventually};
+use super::{Stuck, Testbed, eventually};
 use crate::api;
 use crate::client::Reply;
 use crate::run::request::{Invocation, Request};
@@ -20,6 +20,7 @@ use crate::run::request::{Invocation, Request};
 // Status codes of `sys/health`.
 const ACTIVE: u16 = 200;
 const STANDBY: u16 = 429;
+const UNINITIALIZED: u16 = 501;
 const REMOVED: u16 = 530;
 
 impl Testbed {
@@ -73,6 +74,10 @@ impl Testbed {
                 ACTIVE | STANDBY => Ok(()),
                 // A removal that timed out earlier has taken effect after all.
                 REMOVED => self.join(node).await,
+                UNINITIALIZED if !self.options.is_ha_only() => bail!(Stuck(format!(
+                    "{} has lost its data",
+                    self.nodes[node].name
+                ))),
                 status => {
                     self.unseal(node).await?;
                     bail!("health status {status}")

@@ -213,8 +213,12 @@ impl Client {
         is_stopped: Arc<AtomicBool>,
     ) -> anyhow::Result<()> {
         while !is_stopped.load(SeqCst) {
-            // Abandoned writes test cancellation, but too many would overload a slow server.
-            self.is_patient = !self.is_reader() && self.rng.u8(..3) != 0;
+            self.is_patient = match self.is_reader() {
+                // Shows what a node that is cut off does when its own timeout expires.
+                true => !self.bed.nodes[self.home].is_responsive() && self.rng.bool(),
+                // Abandoned writes test cancellation, but too many overload a slow server.
+                false => self.rng.u8(..3) != 0,
+            };
             workload.step(&mut self).await?;
             let home = &self.bed.nodes[self.home];
             if !home.is_responsive() || !home.is_serving() {
