@@ -11,6 +11,7 @@ use clap::{Parser, ValueEnum};
 pub struct Options {
     /// Workloads: register, set, cas, cas-kv2, tokens, secret-ids, snapshot, membership.
     /// Default: all of them. Or `dr` alone, which runs two clusters under kills and partitions.
+    /// `snapshot` restores only alone or with `membership`.
     #[arg(long, value_delimiter = ',')]
     pub workload: Vec<String>,
     /// Faults, as NAME or NAME:MODE: kill, pause, partition, delay, member, seal, rotate,
