@@ -12,7 +12,6 @@ use crate::run::request::Request;
 use crate::run::testbed::Testbed;
 
 const ATTEMPTS_PER_KEY: u64 = 100;
-const ACTIVE_KEYS: u64 = 4;
 
 /// An API with check-and-set.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -24,6 +23,7 @@ pub enum Api {
 pub struct Cas {
     api: Api,
     attempts: Counter,
+    active_keys: u64,
 }
 
 #[async_trait]
@@ -37,7 +37,7 @@ impl Workload for Cas {
     }
 
     async fn step(&self, client: &mut Client) -> anyhow::Result<()> {
-        let object = self.objects() - client.rng.u64(1..=ACTIVE_KEYS);
+        let object = self.objects() - client.rng.u64(1..=self.active_keys);
         let key = client.key(object);
         // A writer reads elsewhere, so it still writes through a node that cannot read.
         let other = client.any_node();
@@ -52,7 +52,7 @@ impl Workload for Cas {
     }
 
     fn objects(&self) -> u64 {
-        self.attempts.last() / ATTEMPTS_PER_KEY + ACTIVE_KEYS
+        self.attempts.last() / ATTEMPTS_PER_KEY + self.active_keys
     }
 
     async fn final_read(&self, client: &Client, object: u64) -> Option<()> {
@@ -63,10 +63,11 @@ impl Workload for Cas {
 }
 
 impl Cas {
-    pub fn new(api: Api) -> Self {
+    pub fn new(api: Api, active_keys: u64) -> Self {
         Self {
             api,
             attempts: Counter::default(),
+            active_keys,
         }
     }
 

@@ -55,11 +55,13 @@ fn catalogue(options: &Options) -> Vec<Named> {
     // A restore rolls back the data of every other workload.
     let keeps_no_data = |name: &String| name == "snapshot" || name == "membership";
     let restores = !options.workload.is_empty() && options.workload.iter().all(keeps_no_data);
+    // Checking a key takes time exponential in the number of its concurrent clients.
+    let keys = (options.nodes * options.concurrency / 4).max(4) as u64;
     vec![
-        ("register", Arc::new(register::Register::default())),
+        ("register", Arc::new(register::Register::new(keys))),
         ("set", Arc::new(set::Set::default())),
-        ("cas", Arc::new(cas::Cas::new(cas::Api::Policy))),
-        ("cas-kv2", Arc::new(cas::Cas::new(cas::Api::Kv2))),
+        ("cas", Arc::new(cas::Cas::new(cas::Api::Policy, keys))),
+        ("cas-kv2", Arc::new(cas::Cas::new(cas::Api::Kv2, keys))),
         ("tokens", Arc::new(tokens::Tokens::new(tokens::TOKENS))),
         (
             "secret-ids",

@@ -10,19 +10,27 @@ use super::{Client, Counter, Workload};
 use crate::run::request::Request;
 
 const WRITES_PER_KEY: u64 = 100;
-const ACTIVE_KEYS: u64 = 4;
 /// Deletes all look alike, which makes indeterminate ones expensive to check.
 const WRITES_PER_DELETE: u64 = 50;
 
-#[derive(Default)]
 pub struct Register {
     writes: Counter,
+    active_keys: u64,
+}
+
+impl Register {
+    pub fn new(active_keys: u64) -> Self {
+        Self {
+            writes: Counter::default(),
+            active_keys,
+        }
+    }
 }
 
 #[async_trait]
 impl Workload for Register {
     async fn step(&self, client: &mut Client) -> anyhow::Result<()> {
-        let object = self.objects() - client.rng.u64(1..=ACTIVE_KEYS);
+        let object = self.objects() - client.rng.u64(1..=self.active_keys);
         let key = client.key(object);
         if client.is_reader() {
             read(client, client.home, &key).await;
@@ -43,7 +51,7 @@ impl Workload for Register {
     }
 
     fn objects(&self) -> u64 {
-        self.writes.last() / WRITES_PER_KEY + ACTIVE_KEYS
+        self.writes.last() / WRITES_PER_KEY + self.active_keys
     }
 
     async fn final_read(&self, client: &Client, object: u64) -> Option<()> {
