@@ -13,7 +13,6 @@ use tokio::time::sleep;
 use crate::client::Client;
 use crate::cluster::{Cluster, ClusterArguments, MOUNT, await_some};
 use crate::load::{Load, Plan};
-use crate::process::Tuning;
 use crate::statistics::Durations;
 use crate::{Verdict, api};
 
@@ -34,7 +33,7 @@ pub struct Arguments {
 
 /// Prints the measurements beside their goals. Missing a goal is not a failure.
 pub async fn run(arguments: Arguments) -> anyhow::Result<Verdict> {
-    let form = || Cluster::form(&arguments.cluster, Tuning::default());
+    let form = || Cluster::form(&arguments.cluster);
     let (east, west) = tokio::try_join!(form(), form())?;
     let (token, phase) = (east.token(), Duration::from_secs(arguments.seconds));
     let addresses = [

@@ -21,6 +21,8 @@ use crate::statistics::Durations;
 pub struct Plan {
     /// Clients, each with one request under way at a time.
     pub clients: usize,
+    /// All clients together start at most this many writes a second.
+    pub rate: Option<u32>,
     /// Stop after this many writes in all.
     pub count: Option<u64>,
     /// Length of every value.
@@ -138,10 +140,12 @@ impl Writer {
         let mut node = self.number;
         let mut client = self.client(node);
         let (mut key_number, mut writes_to_key) = (0_u64, 0_u64);
+        let mut pace = Pace::new(&self.plan);
         for sequence in 0_u64.. {
             if self.is_over() {
                 break;
             }
+            pace.wait().await;
             let key = format!("{}-c{}-k{key_number}", self.plan.prefix, self.number);
             let id = format!("{}-c{}-w{sequence}", self.plan.prefix, self.number);
             let value = padded(&id, self.plan.value_bytes);
@@ -173,6 +177,30 @@ impl Writer {
     fn is_over(&self) -> bool {
         let ticket = self.tickets.fetch_add(1, Ordering::Relaxed);
         self.stop.load(Ordering::Relaxed) || self.plan.count.is_some_and(|count| count <= ticket)
+    }
+}
+
+/// Spreads the starts of one client's requests evenly; a late one does not
+/// cause a burst.
+struct Pace {
+    interval: Option<Duration>,
+    next: Instant,
+}
+
+impl Pace {
+    fn new(plan: &Plan) -> Pace {
+        let share = |rate: u32| Duration::from_secs_f64(plan.clients as f64 / f64::from(rate));
+        Pace {
+            interval: plan.rate.map(share),
+            next: Instant::now(),
+        }
+    }
+
+    async fn wait(&mut self) {
+        if let Some(interval) = self.interval {
+            tokio::time::sleep_until(self.next.into()).await;
+            self.next = (self.next + interval).max(Instant::now());
+        }
     }
 }
 
@@ -338,6 +366,7 @@ pub async fn run(arguments: LoadArguments) -> anyhow::Result<Verdict> {
     };
     let plan = Plan {
         clients: arguments.clients,
+        rate: None,
         count: arguments.count,
         value_bytes: arguments.value_bytes,
         mount: mount.clone(),
