@@ -39,6 +39,7 @@ pub(in crate::vault) fn secrets_routes() -> Vec<Route> {
             .run(|call| read_tuning(call, ""))
             .write("mounts-tune-configuration-parameters", "Change settings.")
             .takes(TUNING_REQUEST)
+            .may_return(Schema::NO_DATA)
             .run(|call| change(call, "", Change::Tune)),
         Route::new("mounts/{*path}")
             .name(Name::PATH)
