@@ -248,7 +248,9 @@ def test_activation_token_works_once_for_its_holder(fresh_cluster):
     east.stop_all()
     east.nodes[0].move()
     restart(east.nodes[0], east.keys[:3])
-    moved = [f"https://{east.nodes[0].cluster_address}"]
+    address = east.nodes[0].cluster_address
+    await_that("the new address", lambda: east.servers()["node1"]["address"] == address)
+    moved = [f"https://{address}"]
     post(west, UPDATE, dr_operation_token=token, update_primary_addrs=moved)
     await_sync(east, west)
     post(east, DR + "primary/disable")
