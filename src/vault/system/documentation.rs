@@ -84,7 +84,9 @@ pub(in crate::vault) fn help(
     let all = target.routes(path)?;
     let routes = match &target.matched {
         _ if path == target.prefix => all,
-        Some(matched) if matched.params.is_some() => std::slice::from_ref(matched.route),
+        Some(matched) if matched.params.is_some() && !matched.has_extra_slash => {
+            std::slice::from_ref(matched.route)
+        }
         _ => return Err(VaultError::UnsupportedPath),
     };
     let mut document = Document::default();

@@ -18,6 +18,8 @@ def classify(caller: Caller, request: Request, ours: Outcome, theirs: Outcome) -
             return "both authorize; OpenBao has no user names with +"
         if request.query == "help=1" and theirs.errors == ["missing role_id"]:
             return "both authorize; OpenBao fails to give help for the AppRole login"
+        if request.query == "help=1" and theirs.status == 400 and "sys/wrapping/" in path:
+            return "help only; OpenBao wants a wrapping token to describe a wrapping route"
         if "could not find version data" in str(theirs.errors):
             return "both authorize; OpenBao finds a version only by its writer's spelling"
         return "only Holdfast allows"
@@ -49,7 +51,8 @@ def expected_refusal(caller: Caller, request: Request, ours: Outcome) -> str | N
     path = unquote(request.path)
     if request.area not in ("kv", "cubbyhole") and re.search(r"//|/$|/users/.*[A-Z].*/", path):
         return "stricter: the path is not canonical"
-    if ours.status == 403 and (is_respelled(path) or re.search("/role/[^/]*[A-Z]", path)):
+    is_lowered = re.search("/(role|request-headers)/[^/]*[A-Z]", path)
+    if ours.status == 403 and (is_respelled(path) or is_lowered):
         return "stricter: the stored spelling of the name is denied"
     if (
         ours.status == 403

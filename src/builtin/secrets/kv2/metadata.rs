@@ -22,7 +22,18 @@ pub(super) async fn write_config(cx: Context) -> Result<(), VaultError> {
     Ok(())
 }
 
+/// As in OpenBao, a malformed `limit` also fails the operations that do not list.
+fn check_limit(cx: &Context) -> Result<(), VaultError> {
+    match cx.query("limit") {
+        Some(text) if !text.is_empty() && text.parse::<i64>().is_err() => {
+            bad("invalid limit: expected an integer")
+        }
+        _ => Ok(()),
+    }
+}
+
 pub(super) async fn read(cx: Context) -> Result<Response, VaultError> {
+    check_limit(&cx)?;
     let secret = Store::of(&cx, Mode::Read)
         .await?
         .secret(cx.param("path"))
@@ -86,6 +97,7 @@ fn check_cas(cx: &Context, config: &Config, secret: &Secret) -> Result<(), Vault
 }
 
 pub(super) async fn delete(cx: Context) -> Result<(), VaultError> {
+    check_limit(&cx)?;
     let store = Store::of(&cx, Mode::Write).await?;
     let secret = store.secret(cx.param("path")).await?;
     if secret.exists {
