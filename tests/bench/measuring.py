@@ -85,7 +85,7 @@ def resident_mib(pid: int) -> float:
     return counter(pid, "status", "VmRSS") / 1024
 
 
-def put(node: Node, token: str, path: str, **body: object) -> dict:
+def put(node: Node, token: str, path: str, /, **body: object) -> dict:
     response = node.request("PUT", path, token, json=body, timeout=300)
     assert response.ok, (path, response.text)
     return response.json() if response.content else {}
