@@ -92,7 +92,7 @@ lint-standalone:
 	cargo clippy --locked --manifest-path tests/loom/Cargo.toml --target-dir target/loom -- -D warnings
 	cargo clippy --locked --manifest-path tests/vaultrs/Cargo.toml --target-dir target/vaultrs -- -D warnings
 	cargo clippy --locked --manifest-path jepsen/peers/Cargo.toml --target-dir target/peers -- -D warnings
-	CUSTOM_LIBFUZZER_PATH=unused/libfuzzer.a CARGO_PROFILE_RELEASE_DEBUG=line-tables-only \
+	CUSTOM_LIBFUZZER_PATH=unused/libfuzzer.a \
 	    cargo clippy --release --manifest-path fuzz/Cargo.toml --target-dir target -- -D warnings
 
 ## Every public item is documented, every link leads somewhere.

@@ -13,15 +13,7 @@ pub use holdfast_cluster::{membership, node, peer, physical, shared};
 use holdfast_cloud::kms;
 pub use holdfast_cloud::{depot, discovery};
 
-pub mod seal;
-
-pub mod barrier;
-
-use holdfast_logical as logical;
-
-use holdfast_builtin as builtin;
-
-pub mod vault;
+pub use holdfast_server::{barrier, seal, vault};
 
 pub mod http;
 

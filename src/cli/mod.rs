@@ -23,6 +23,8 @@ mod snapshot;
 mod storage;
 mod wal;
 
+#[cfg(test)]
+pub(crate) use connect::DiscoveredLeader;
 pub use memory::use_large_pages;
 
 use std::ffi::OsString;

@@ -7,24 +7,57 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use crate::cli::DiscoveredLeader;
 use crate::http::fake::{Nowhere, ask, listen, router};
 use crate::http::server::Limits;
-use crate::logical::{Method, object};
-use crate::vault::tests::{request, vault_with_token_of};
+use crate::physical::in_memory::InMemory;
+use crate::vault::{
+    InitRequest, Method, Request, Response, UnsealRequest, Vault, VaultOptions, VaultParts,
+};
+
+async fn write(vault: &Arc<Vault>, token: &str, path: &str, body: Value) -> Response {
+    let request = Request {
+        method: Method::Update,
+        path: path.to_owned(),
+        query: Default::default(),
+        body: body.as_object().cloned(),
+        token: Some(token.to_owned().into()),
+        forwarded: false,
+        is_private: false,
+        may_generate_root: false,
+        wrap_ttl: None,
+    };
+    vault.handle(request).await.unwrap()
+}
+
+/// An unsealed vault and a token with exactly these policies.
+async fn vault_with_token_of(policies: &[&str]) -> (Arc<Vault>, String) {
+    let parts = VaultParts {
+        leader_api: Arc::new(DiscoveredLeader),
+        generate_peer_keyring: || br#"{"keys":[]}"#.to_vec(),
+        scratch: Arc::default(),
+    };
+    let vault = Vault::with_parts(InMemory::new("node1"), VaultOptions::default(), parts);
+    let init = InitRequest {
+        secret_shares: 1,
+        secret_threshold: 1,
+        unsupported: Vec::new(),
+    };
+    let keys = vault.init(init).await.unwrap();
+    let unseal = UnsealRequest {
+        key: Some(hex::encode(&keys.shares[0]).into()),
+        ..UnsealRequest::default()
+    };
+    vault.unseal(unseal).await.unwrap();
+    let body = json!({"policies": policies, "no_default_policy": !policies.contains(&"default")});
+    let created = write(&vault, &keys.root_token, "auth/token/create", body).await;
+    let token = &created.auth.unwrap()["client_token"];
+    (vault, token.as_str().unwrap().to_owned())
+}
 
 async fn document(generic: bool) -> Value {
     let (vault, token) = vault_with_token_of(&["root"]).await;
-    let write = async |path: &str, body| {
-        vault
-            .handle(request(
-                Method::Update,
-                path,
-                Some(&token),
-                Some(object(body)),
-            ))
-            .await
-            .unwrap()
-    };
+    let write = async |path: &str, body| write(&vault, &token, path, body).await;
     for (path, kind) in [
         ("mounts/kv", "kv"),
         ("mounts/team/kv", "kv"),
@@ -201,7 +234,7 @@ async fn answers(policies: &[&str]) -> Vec<(String, String, u16, String)> {
 
 #[tokio::test]
 async fn token_without_rights_is_refused_everywhere() {
-    let answers = answers(&[]).await;
+    let answers = answers(&["undefined"]).await;
     assert!(80 < answers.len(), "{}", answers.len());
     for (verb, path, status, error) in answers {
         let says = match path.as_str() {

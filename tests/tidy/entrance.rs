@@ -7,7 +7,7 @@ use crate::source::{is_test_file, product_code_of};
 
 /// What finds out whose token it is, and who calls that.
 const FINDERS: [&str; 2] = [".authenticate(", ".identify("];
-const ENTRANCES: [&str; 1] = ["src/vault/pipeline/authorization.rs"];
+const ENTRANCES: [&str; 1] = ["src/server/vault/pipeline/authorization.rs"];
 
 fn bypasses(file: &TextFile) -> Vec<String> {
     if ENTRANCES.contains(&file.path.as_str()) || is_test_file(&file.path) {
@@ -41,6 +41,6 @@ fn planted_bypass_is_found() {
         path: path.into(),
         text: "fn seal() { self.authenticate(&session, token).await?; }".into(),
     };
-    assert_eq!(bypasses(&file("src/vault/active.rs")).len(), 1);
-    assert!(bypasses(&file("src/vault/pipeline/authorization.rs")).is_empty());
+    assert_eq!(bypasses(&file("src/server/vault/active.rs")).len(), 1);
+    assert!(bypasses(&file("src/server/vault/pipeline/authorization.rs")).is_empty());
 }

@@ -96,7 +96,14 @@ const TABLE: &[(&str, &[&str])] = &[
 ];
 
 /// Crates whose top-level modules have rows of their own.
-const CRATES: [&str; 5] = ["formats", "consensus", "storage", "cluster", "cloud"];
+const CRATES: [&str; 6] = [
+    "formats",
+    "consensus",
+    "storage",
+    "cluster",
+    "cloud",
+    "server",
+];
 
 /// Imports beyond the table: (file, import, reason).
 const EXCEPTIONS: [(&str, &str, &str); 8] = [
@@ -287,7 +294,7 @@ fn planted_imports_are_found() {
         1
     );
     let direct = "use holdfast_cluster::node::RaftNode;";
-    assert_eq!(check("src/vault/x.rs", direct).len(), 1);
+    assert_eq!(check("src/server/vault/x.rs", direct).len(), 1);
     for fine in [
         (
             "src/cluster/peer/x.rs",

@@ -20,7 +20,7 @@ use crate::vault::mounts::{mount_paths, remount};
 use crate::vault::pipeline::{Call, Route, locked_users};
 use crate::vault::{policies, replication, tokens};
 pub(super) use documentation::help;
-pub(crate) use endpoints::Endpoint;
+pub use endpoints::Endpoint;
 
 static SYSTEM: LazyLock<Vec<Route>> = LazyLock::new(|| {
     let schedules = auto_snapshots::routes()

@@ -20,7 +20,7 @@ pub(super) struct Format {
 
 impl AuditDevice {
     /// Checks the type and options without opening anything.
-    pub(crate) fn validate(&self, allow_prefix: bool) -> Result<(), String> {
+    pub fn validate(&self, allow_prefix: bool) -> Result<(), String> {
         if self.path == "/" {
             return Err("audit device path must be specified".to_owned());
         } else if self.option("prefix").is_some() && !allow_prefix {
@@ -31,7 +31,7 @@ impl AuditDevice {
         self.destination().and(self.format()).map(drop)
     }
 
-    pub(crate) fn overlaps(&self, other: &Self) -> bool {
+    pub fn overlaps(&self, other: &Self) -> bool {
         self.path.starts_with(&other.path) || other.path.starts_with(&self.path)
     }
 

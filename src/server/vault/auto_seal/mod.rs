@@ -21,19 +21,19 @@ use crate::logical::bad;
 
 pub(super) use archive::ArchiveSeal;
 pub(super) use stored::{RECOVERY_CONFIG, RECOVERY_KEY, RECOVERY_KEY_COPY, put_seal_under};
-pub(crate) use wrapper::Wrapper;
+pub use wrapper::Wrapper;
 
 /// The `seal` stanzas of this node.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Seals {
+pub struct Seals {
     /// `None` selects Shamir.
-    pub(crate) current: Option<Wrapper>,
+    pub current: Option<Wrapper>,
     /// The seal to migrate from.
-    pub(crate) disabled: Option<Wrapper>,
+    pub disabled: Option<Wrapper>,
 }
 
 impl Seals {
-    pub(crate) fn kind(&self) -> &'static str {
+    pub fn kind(&self) -> &'static str {
         self.current.as_ref().map_or(SHAMIR, |seal| seal.kind)
     }
 
@@ -76,7 +76,8 @@ pub(super) struct AutoSealState {
 
 impl Vault {
     /// Installs the configured seals and starts unsealing. Call once, before serving.
-    pub(crate) fn start_auto_unseal(self: &Arc<Self>, seals: Seals) {
+    #[doc(hidden)]
+    pub fn start_auto_unseal(self: &Arc<Self>, seals: Seals) {
         for seal in seals.iter() {
             tokio::spawn(watch::renew(Arc::downgrade(self), seal.clone()));
         }
@@ -89,7 +90,8 @@ impl Vault {
     }
 
     /// Never contacts the key service.
-    pub(crate) async fn auto_seal_status(&self) -> AutoSealStatus {
+    #[doc(hidden)]
+    pub async fn auto_seal_status(&self) -> AutoSealStatus {
         let migration = self.is_migration_pending().await;
         let state = lock(&self.auto_seal);
         AutoSealStatus {

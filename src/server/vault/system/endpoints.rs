@@ -11,7 +11,7 @@ use crate::vault::pipeline::Route;
 
 /// Selects the handler in `http`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Endpoint {
+pub enum Endpoint {
     Health,
     SealStatus,
     Leader,
@@ -33,7 +33,7 @@ static ENDPOINTS: LazyLock<Vec<(Endpoint, Route)>> = LazyLock::new(|| all().coll
 
 impl Endpoint {
     /// The endpoint at exactly `path`, with the parameters of its pattern.
-    pub(crate) fn find(path: &str) -> Option<(Self, Params)> {
+    pub fn find(path: &str) -> Option<(Self, Params)> {
         let path = path
             .strip_prefix("sys/")
             .filter(|path| !path.ends_with('/'))?;

@@ -77,7 +77,8 @@ impl Acceptor for Listener {
 
 impl Vault {
     /// What serves DR secondaries on the cluster port.
-    pub(crate) fn dr_acceptor(&self) -> Arc<dyn Acceptor> {
+    #[doc(hidden)]
+    pub fn dr_acceptor(&self) -> Arc<dyn Acceptor> {
         Arc::new(Listener {
             vault: self.this.clone(),
             connections: Semaphore::new(CONNECTIONS_MAX),

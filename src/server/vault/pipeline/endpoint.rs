@@ -47,7 +47,8 @@ impl Exchange {
     }
 
     /// Audits an endpoint's response. If that fails, the response must not be sent.
-    pub(crate) async fn finish(&self, status: hyper::StatusCode) -> Result<(), VaultError> {
+    #[doc(hidden)]
+    pub async fn finish(&self, status: hyper::StatusCode) -> Result<(), VaultError> {
         let Some(progress) = lock(&self.endpoint).take() else {
             return Ok(());
         };
@@ -141,7 +142,8 @@ impl Vault {
     }
 
     /// Audits the current request, which was denied before it reached the pipeline.
-    pub(crate) async fn audit_denial(&self, method: Method, token: Option<&str>) {
+    #[doc(hidden)]
+    pub async fn audit_denial(&self, method: Method, token: Option<&str>) {
         if let Some(exchange) = Exchange::current() {
             let request = exchange.request(method, &exchange.path, token);
             self.audit_refusal(&request, &VaultError::PermissionDenied)

@@ -52,7 +52,8 @@ impl Vault {
     }
 
     /// `replication_dr_mode` of `sys/health`.
-    pub(crate) async fn dr_mode(&self) -> &'static str {
+    #[doc(hidden)]
+    pub async fn dr_mode(&self) -> &'static str {
         if self.backend.raft_role() != RaftRole::Storage {
             return Role::Disabled.name();
         }

@@ -81,7 +81,8 @@ impl Vault {
 
     /// Checks that a token is valid without spending a use, so that the HTTP layer
     /// can reject a request before it buffers a large body.
-    pub(crate) async fn check_token(&self, token: Option<&str>) -> Result<(), VaultError> {
+    #[doc(hidden)]
+    pub async fn check_token(&self, token: Option<&str>) -> Result<(), VaultError> {
         let session = self.session().await?;
         self.presented(&session, token).await.map(drop)
     }

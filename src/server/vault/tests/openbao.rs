@@ -7,7 +7,7 @@ use super::*;
 use crate::physical::Physical;
 
 pub(super) const ARCHIVE: &[u8] =
-    include_bytes!("../../storage/snapshot/archive/testdata/openbao.snap");
+    include_bytes!("../../../storage/snapshot/archive/testdata/openbao.snap");
 pub(super) const ROOT_TOKEN: &str = "s.pSpjf6zzHBMdGzvB83IkQyhi";
 pub(super) const SHARES: [&str; 3] = [
     "8ca012808a293a5a5f775bb451b21a7b01a547253e448a2bd1462e412f129c5d1e",

@@ -25,16 +25,17 @@ const STANDARD_HEADERS: [&str; 10] = [
 
 #[derive(Clone, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Cors {
+pub struct Cors {
     enabled: Option<u32>,
-    pub(crate) allowed_origins: Vec<String>,
-    pub(crate) allowed_headers: Vec<String>,
-    pub(crate) allow_credentials: bool,
+    pub allowed_origins: Vec<String>,
+    pub allowed_headers: Vec<String>,
+    pub allow_credentials: bool,
 }
 
 impl Vault {
     /// The settings, if CORS is enabled and this node is unsealed. Needs no quorum.
-    pub(crate) async fn cors(&self) -> Result<Option<Cors>, VaultError> {
+    #[doc(hidden)]
+    pub async fn cors(&self) -> Result<Option<Cors>, VaultError> {
         let session = match self.session_over(self.backend.local()).await {
             Err(VaultError::Sealed) => return Ok(None),
             session => session?,

@@ -9,25 +9,25 @@ use super::Vault;
 /// Limits that apply wherever a mount does not set its own. `None` selects
 /// OpenBao's default.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Settings {
-    pub(crate) default_lease_ttl: Option<Duration>,
-    pub(crate) max_lease_ttl: Option<Duration>,
+pub struct Settings {
+    pub default_lease_ttl: Option<Duration>,
+    pub max_lease_ttl: Option<Duration>,
     /// The `user_lockout` stanzas by label: an auth method type, or `all`.
-    pub(crate) user_lockout: BTreeMap<String, UserLockout>,
+    pub user_lockout: BTreeMap<String, UserLockout>,
     /// Set by `BAO_DISABLE_USER_LOCKOUT`; overrides stanzas and mounts.
-    pub(crate) disable_user_lockout: bool,
+    pub disable_user_lockout: bool,
     /// The size limit that storage enforces; used to warn before it is reached.
-    pub(crate) max_entry_size: Option<usize>,
-    pub(crate) audit: super::AuditSettings,
+    pub max_entry_size: Option<usize>,
+    pub audit: super::AuditSettings,
 }
 
 /// One `user_lockout` stanza.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct UserLockout {
-    pub(crate) threshold: Option<u64>,
-    pub(crate) duration: Option<Duration>,
-    pub(crate) counter_reset: Option<Duration>,
-    pub(crate) disabled: Option<bool>,
+pub struct UserLockout {
+    pub threshold: Option<u64>,
+    pub duration: Option<Duration>,
+    pub counter_reset: Option<Duration>,
+    pub disabled: Option<bool>,
 }
 
 /// The default of both lease TTLs: 32 days.
@@ -57,7 +57,8 @@ impl Vault {
     }
 
     /// Applies `settings` to every later request.
-    pub(crate) fn configure(&self, settings: Settings) {
+    #[doc(hidden)]
+    pub fn configure(&self, settings: Settings) {
         self.settings.store(Arc::new(settings));
     }
 }

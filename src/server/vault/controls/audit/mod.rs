@@ -26,26 +26,26 @@ const HEADERS: &str = "sys/audited-headers-config/audited-headers";
 
 /// What the configuration file says about auditing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct AuditSettings {
-    pub(crate) devices: Vec<AuditDevice>,
-    pub(crate) allow_api_creation: bool,
-    pub(crate) allow_prefix: bool,
+pub struct AuditSettings {
+    pub devices: Vec<AuditDevice>,
+    pub allow_api_creation: bool,
+    pub allow_prefix: bool,
 }
 
 /// A device's definition. It serializes as `sys/audit` lists it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct AuditDevice {
+pub struct AuditDevice {
     /// Ends in `/`.
-    pub(crate) path: String,
+    pub path: String,
     #[serde(rename = "type")]
-    pub(crate) kind: String,
-    pub(crate) description: String,
-    pub(crate) options: Option<BTreeMap<String, String>>,
-    pub(crate) local: bool,
+    pub kind: String,
+    pub description: String,
+    pub options: Option<BTreeMap<String, String>>,
+    pub local: bool,
     /// Empty unless the device is stored.
     #[serde(skip_serializing)]
-    pub(crate) uuid: String,
+    pub uuid: String,
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -184,7 +184,8 @@ impl Broker {
 
 impl Vault {
     /// Reopens every device, with new settings if the configuration could be read.
-    pub(crate) fn reload_audit(&self, audit: Option<AuditSettings>) {
+    #[doc(hidden)]
+    pub fn reload_audit(&self, audit: Option<AuditSettings>) {
         let mut settings = Settings::clone(&self.settings());
         settings.audit = audit.unwrap_or(settings.audit);
         self.settings.store(Arc::new(settings));

@@ -11,7 +11,7 @@ tokio::task_local! {
 }
 
 /// Runs `work` for the client at `address`. Spawned tasks do not inherit it.
-pub(crate) fn with_client_address<F: Future>(
+pub fn with_client_address<F: Future>(
     address: Option<IpAddr>,
     work: F,
 ) -> impl Future<Output = F::Output> {
@@ -19,6 +19,6 @@ pub(crate) fn with_client_address<F: Future>(
 }
 
 /// The client's address, after the PROXY protocol and `X-Forwarded-For`.
-pub(crate) fn client_address() -> Option<IpAddr> {
+pub fn client_address() -> Option<IpAddr> {
     CLIENT_ADDRESS.try_with(|address| *address).ok().flatten()
 }

@@ -2,13 +2,6 @@
 
 use super::*;
 
-/// An unsealed vault and a token with these policies, for the tests above.
-pub(crate) async fn vault_with_token_of(policies: &[&str]) -> (Arc<Vault>, String) {
-    let node = unsealed().await;
-    let token = node.token_of(policies).await;
-    (node.vault, token)
-}
-
 impl Node {
     pub(super) async fn token_of(&self, policies: &[&str]) -> String {
         // A policy that nobody has written allows nothing.

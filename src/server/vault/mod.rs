@@ -66,17 +66,23 @@ use tokens::UseLocks;
 pub use crate::logical::{Method, Request, Response, Shape, VaultError};
 pub use api::*;
 pub use auto_seal::AutoSealStatus;
-pub(crate) use auto_seal::{Seals, Wrapper};
+#[doc(hidden)]
+pub use auto_seal::{Seals, Wrapper};
 pub use backup::scratch::{Scratch, ScratchError};
 pub use backup::snapshots::{AcceptedSnapshot, PreparedSnapshot, SnapshotSource};
-pub(crate) use client::{client_address, with_client_address};
+#[doc(hidden)]
+pub use client::{client_address, with_client_address};
 pub use cluster::join_search::{LeaderApi, LeaderApiError, MemberSeal};
 pub use cluster::join_status::JoinFailure;
-pub(crate) use controls::audit::{AuditDevice, AuditSettings};
+#[doc(hidden)]
+pub use controls::audit::{AuditDevice, AuditSettings};
 pub use lifecycle::migration::{MIGRATION, refuse_migrating};
-pub(crate) use pipeline::Exchange;
-pub(crate) use settings::{Settings, UserLockout};
-pub(crate) use system::Endpoint;
+#[doc(hidden)]
+pub use pipeline::Exchange;
+#[doc(hidden)]
+pub use settings::{Settings, UserLockout};
+#[doc(hidden)]
+pub use system::Endpoint;
 pub use system::wrapping::wrap_ttl;
 
 /// The OpenBao version whose API is answered: clients gate features on it.
@@ -284,4 +290,4 @@ fn text_field<'a>(body: &'a Map<String, Value>, name: &str) -> &'a str {
 }
 
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;

@@ -15,23 +15,19 @@ tokio::task_local! {
 
 /// One HTTP request, through all attempts on this node.
 #[derive(Default)]
-pub(crate) struct Exchange {
-    pub(crate) path: String,
-    pub(crate) headers: HeaderMap,
+pub struct Exchange {
+    pub path: String,
+    pub headers: HeaderMap,
     pub(super) query: BTreeMap<String, String>,
     /// Set once a quota has counted the request: the headers for its response.
-    pub(crate) quota_headers: OnceLock<Vec<(&'static str, u64)>>,
-    pub(crate) quota_error: OnceLock<String>,
+    pub quota_headers: OnceLock<Vec<(&'static str, u64)>>,
+    pub quota_error: OnceLock<String>,
     pub(super) endpoint: Mutex<Option<Box<Progress>>>,
     id: OnceLock<String>,
 }
 
 impl Exchange {
-    pub(crate) fn new(
-        path: String,
-        query: BTreeMap<String, String>,
-        headers: HeaderMap,
-    ) -> Arc<Self> {
+    pub fn new(path: String, query: BTreeMap<String, String>, headers: HeaderMap) -> Arc<Self> {
         Arc::new(Self {
             path,
             headers,
@@ -40,7 +36,7 @@ impl Exchange {
         })
     }
 
-    pub(crate) fn scope<F: Future>(
+    pub fn scope<F: Future>(
         exchange: Option<Arc<Self>>,
         work: F,
     ) -> impl Future<Output = F::Output> {
@@ -48,12 +44,12 @@ impl Exchange {
     }
 
     /// `None` when the vault is called as a library.
-    pub(crate) fn current() -> Option<Arc<Self>> {
+    pub fn current() -> Option<Arc<Self>> {
         EXCHANGE.try_with(Clone::clone).ok().flatten()
     }
 
     /// The id that the response and its audit records share.
-    pub(crate) fn request_id() -> String {
+    pub fn request_id() -> String {
         Self::current().map_or_else(uuid, |exchange| exchange.id.get_or_init(uuid).clone())
     }
 }

@@ -34,7 +34,7 @@ use crate::logical::{
 use crate::physical::PhysicalError;
 use authorization::Permit;
 pub(super) use contention::WriteQueues;
-pub(crate) use exchange::Exchange;
+pub use exchange::Exchange;
 pub(super) use host::{MountStorage, hosted};
 pub(super) use lockout::locks_of;
 pub(super) use login::Logins;

@@ -28,8 +28,6 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Map, Value, json};
 use zeroize::Zeroizing;
 
-pub(crate) use policies::vault_with_token_of;
-
 use super::*;
 use crate::discovery::Host;
 use crate::physical::in_memory::InMemory;

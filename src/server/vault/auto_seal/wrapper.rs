@@ -21,7 +21,7 @@ const BLOB_BYTES_MAX: usize = 16 << 10;
 
 /// A configured `seal` stanza.
 #[derive(Clone)]
-pub(crate) struct Wrapper {
+pub struct Wrapper {
     pub(in crate::vault) kind: &'static str,
     layout: Layout,
     service: Arc<dyn KeyService>,
@@ -37,7 +37,7 @@ enum Layout {
 
 impl Wrapper {
     /// Validates the parameters without contacting the key service.
-    pub(crate) fn new(kind: &'static str, parameters: &Parameters) -> Result<Self, kms::Error> {
+    pub fn new(kind: &'static str, parameters: &Parameters) -> Result<Self, kms::Error> {
         let direct = |iv_bytes| Layout::Direct { iv_bytes };
         let envelope = |mechanism| Layout::Envelope { mechanism };
         let (service, layout) = match kind {
