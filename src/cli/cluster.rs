@@ -221,7 +221,7 @@ fn spawn(folder: &Path, number: usize, api: u16, cluster: u16) -> anyhow::Result
          cluster_address = \"127.0.0.1:{cluster}\"\n  tls_disable = true\n}}\n\
          api_addr = \"http://127.0.0.1:{api}\"\n\
          cluster_addr = \"https://127.0.0.1:{cluster}\"\n\
-         disable_mlock = true\n"
+         disable_mlock = true\nui = true\n"
     );
     let config = home.join("config.hcl");
     std::fs::write(&config, configuration)?;

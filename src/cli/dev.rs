@@ -34,6 +34,9 @@ pub(super) async fn run(flags: &ServerFlags) -> anyhow::Result<()> {
     extras
         .listeners
         .extend(config.listeners.iter().cloned().map(Into::into));
+    for listener in &mut extras.listeners {
+        listener.options.serves_ui = true;
+    }
     let server = Server::start(config, extras).await?;
     let (unseal_key, mut root_token) = initialise(&server).await?;
     // Command lines that worked before version 2 existed keep version 1.

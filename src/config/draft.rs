@@ -457,7 +457,6 @@ const REFUSED: [(&str, &str); 4] = [
 
 /// These configure features that Holdfast lacks, or ask for what it always does.
 const IGNORED: &[&str] = &[
-    "ui",
     "cache_size",
     "disable_cache",
     "disable_printable_check",
@@ -466,7 +465,6 @@ const IGNORED: &[&str] = &[
     "disable_performance_standby",
     "disable_standby_reads",
     "disable_sentinel_trace",
-    "enable_ui",
     "raw_storage_endpoint",
     "introspection_endpoint",
     "enable_post_unseal_trace",

@@ -26,6 +26,7 @@ pub(crate) struct Extras {
     pub(crate) seals: Seals,
     seal_stanzas: Vec<SealStanza>,
     request_time_max: Option<Duration>,
+    serves_ui: bool,
 }
 
 /// A listener with all of its settings.
@@ -89,6 +90,9 @@ impl Extras {
         if let Some(disabled) = top.boolean("disable_core_dumps")? {
             self.disable_core_dumps = disabled;
         }
+        for key in ["enable_ui", "ui"] {
+            self.serves_ui = top.boolean(key)?.unwrap_or(self.serves_ui);
+        }
         self.seal_stanzas.extend(seal::read(top)?);
         let log = &mut self.log_file;
         if let Some(path) = top.nonempty("log_file")? {
@@ -149,7 +153,9 @@ impl Extras {
             None if max < LEASE_TTL_DEFAULT => self.settings.default_lease_ttl = Some(max),
             _ => {}
         }
+        let serves_ui = environment.parsed("UI", "true or false", boolean_word)?;
         for listener in &mut self.listeners {
+            listener.options.serves_ui = serves_ui.unwrap_or(self.serves_ui);
             let own = &mut listener.options.request_time_max;
             *own = own.or(self.request_time_max);
         }

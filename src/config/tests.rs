@@ -141,10 +141,7 @@ fn load_full_hcl() {
         (config.log_level, config.log_format),
         ("warn", LogFormat::Json)
     );
-    assert_eq!(
-        config.warnings,
-        ["ui has no effect", "telemetry has no effect"]
-    );
+    assert_eq!(config.warnings, ["telemetry has no effect"]);
 }
 
 /// What hvac's test suite generates.

@@ -27,6 +27,8 @@ pub(crate) struct ListenerOptions {
     /// By `default`, a status class such as `4xx`, or a status code.
     pub(crate) response_headers: BTreeMap<String, HeaderMap>,
     pub(crate) require_request_header: bool,
+    /// Serves the cluster page at `/ui/`.
+    pub(crate) serves_ui: bool,
     pub(crate) hides_replication_status: bool,
     /// Replaces `/v1/sys/metrics` on a listener that serves only metrics.
     pub(crate) metrics_path: Option<String>,
