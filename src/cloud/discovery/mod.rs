@@ -12,6 +12,7 @@ pub(crate) mod aws;
 mod body;
 pub mod client;
 mod exchange;
+mod pod;
 mod proxy;
 mod self_signed;
 pub mod target;
@@ -25,6 +26,8 @@ pub use client::{ClientError, LeaderClient};
 pub use exchange::{Stream, dial};
 #[doc(hidden)]
 pub use exchange::{exchange, send};
+#[doc(hidden)]
+pub use pod::label_pod;
 pub use target::{JoinStanza, JoinTarget, Origin, TargetError};
 pub(crate) use transport::Transport;
 

@@ -1,20 +1,11 @@
 //! `provider=k8s`: pods of this cluster, by label, as the pod's own service
 //! account may list them.
-//!
-//! Address, certificate authority and token are those that every pod is
-//! given; a token is read anew each time, because it is renewed in place.
 
-use std::path::{Path, PathBuf};
-
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use http::Request;
-use http::header::{ACCEPT, AUTHORIZATION, HeaderValue};
 use serde_json::Value;
-use zeroize::Zeroizing;
 
-use super::super::target::read_bounded;
-use super::service::{Service, encoded, form};
+use super::super::pod::Pods;
+use super::service::form;
 use super::syntax::Keys;
 use super::{AskedBy, AutoJoinError, Environment, FindError, Host, Provider};
 
@@ -24,28 +15,16 @@ struct Kubernetes {
     field_selector: Option<String>,
     host_network: bool,
     environment: Environment,
-    account: PathBuf,
 }
 
-/// Where a pod finds its service account.
-const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-const NAME: &str = "the Kubernetes API";
 /// Pages of at most 250 pods that are read.
 const PAGES_MAX: usize = 8;
 
 pub(super) fn open(
-    keys: Keys,
+    mut keys: Keys,
     _: AskedBy,
     environment: &Environment,
 ) -> Result<Box<dyn Provider>, AutoJoinError> {
-    Ok(Box::new(parse(keys, environment, Path::new(ACCOUNT))?))
-}
-
-fn parse(
-    mut keys: Keys,
-    environment: &Environment,
-    account: &Path,
-) -> Result<Kubernetes, AutoJoinError> {
     let namespace = keys.take("namespace");
     let label_selector = keys.take("label_selector");
     let field_selector = keys.take("field_selector");
@@ -62,14 +41,13 @@ fn parse(
             });
         }
     };
-    Ok(Kubernetes {
+    Ok(Box::new(Kubernetes {
         namespace,
         label_selector,
         field_selector,
         host_network,
         environment: environment.clone(),
-        account: account.to_owned(),
-    })
+    }))
 }
 
 impl Provider for Kubernetes {
@@ -80,18 +58,8 @@ impl Provider for Kubernetes {
 
 impl Kubernetes {
     async fn pods(&self) -> Result<Vec<Host>, FindError> {
-        let api = self.api()?;
-        let token = Zeroizing::new(self.account_file("token")?);
-        let bearer = Zeroizing::new(format!("Bearer {}", token.trim()));
-        let mut bearer = HeaderValue::from_str(&bearer).map_err(|_| {
-            FindError::Unprepared("the service account token is invalid".to_owned())
-        })?;
-        bearer.set_sensitive(true);
         // go-discover looks in `default`; the members are beside the joiner.
-        let namespace = match &self.namespace {
-            Some(namespace) => namespace.clone(),
-            None => self.account_file("namespace")?.trim().to_owned(),
-        };
+        let client = Pods::open(&self.environment, self.namespace.as_deref())?;
         let mut hosts = Vec::new();
         let mut next = String::new();
         for _ in 0..PAGES_MAX {
@@ -107,12 +75,10 @@ impl Kubernetes {
                     self.field_selector.as_deref().unwrap_or_default(),
                 ),
             ]);
-            let path = format!("/api/v1/namespaces/{}/pods?{query}", encoded(&namespace));
-            let request = Request::get(path)
-                .header(ACCEPT, "application/json")
-                .header(AUTHORIZATION, bearer.clone());
-            let list = api.json(request, Bytes::new()).await?;
-            let pods = list["items"].as_array().ok_or_else(|| api.unexpected())?;
+            let list = client.list(&query).await?;
+            let pods = list["items"]
+                .as_array()
+                .ok_or_else(|| client.api.unexpected())?;
             hosts.extend(pods.iter().filter_map(|pod| self.host(pod)));
             match list["metadata"]["continue"].as_str() {
                 Some(more) if !more.is_empty() => more.clone_into(&mut next),
@@ -122,13 +88,11 @@ impl Kubernetes {
         Ok(hosts)
     }
 
-    /// Of a pod that runs and does not say that it is not ready.
+    /// Readiness is ignored: a pod becomes ready only after it is initialized and
+    /// unsealed, and `bootstrap_expect` must find it before that.
     fn host(&self, pod: &Value) -> Option<Host> {
         let status = &pod["status"];
-        let conditions = status["conditions"].as_array().into_iter().flatten();
-        let is_unready =
-            |condition: &Value| condition["type"] == "Ready" && condition["status"] != "True";
-        if status["phase"] != "Running" || conditions.into_iter().any(is_unready) {
+        if status["phase"] != "Running" {
             return None;
         }
         let address = match self.host_network {
@@ -136,29 +100,6 @@ impl Kubernetes {
             false => &status["podIP"],
         };
         Host::of_address(address.as_str()?)
-    }
-
-    fn api(&self) -> Result<Service, FindError> {
-        let variable = |name: &str| {
-            self.environment.get(name).ok_or_else(|| {
-                FindError::Unprepared(format!(
-                    "{name} is not set: the server is not running in a Kubernetes pod"
-                ))
-            })
-        };
-        let host = variable("KUBERNETES_SERVICE_HOST")?;
-        let port = variable("KUBERNETES_SERVICE_PORT")?;
-        let url = match host.contains(':') {
-            true => format!("https://[{host}]:{port}"),
-            false => format!("https://{host}:{port}"),
-        };
-        Ok(Service::at(NAME, &url)?.trusting(self.account_file("ca.crt")?))
-    }
-
-    fn account_file(&self, name: &str) -> Result<String, FindError> {
-        let path = self.account.join(name);
-        read_bounded(&path)
-            .map_err(|error| FindError::Unprepared(format!("read {}: {error}", path.display())))
     }
 }
 

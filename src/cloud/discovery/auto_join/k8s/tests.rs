@@ -19,18 +19,22 @@ fn account(folder: &Path, authority: &str) {
     }
 }
 
-fn provider(text: &str, address: &str, account: &Path) -> Kubernetes {
+fn provider(text: &str, address: &str, account: &Path) -> Box<dyn Provider> {
     let (host, port) = address.rsplit_once(':').expect("a port");
     let environment = Environment::of(&[
         ("KUBERNETES_SERVICE_HOST", host),
         ("KUBERNETES_SERVICE_PORT", port),
+        (
+            "HOLDFAST_K8S_ACCOUNT_PATH",
+            account.to_str().expect("UTF-8"),
+        ),
     ]);
     let keys = Keys::new("k8s", syntax::pairs(text).expect("pairs"));
-    parse(keys, &environment, account).expect("a provider")
+    open(keys, AskedBy::Operator, &environment).expect("a provider")
 }
 
 #[tokio::test]
-async fn ready_pods_with_the_label_are_found_on_all_pages() {
+async fn running_pods_with_the_label_are_found_on_all_pages() {
     let pod = |ip: &str, phase: &str, ready: &str| {
         json!({"status": {
             "phase": phase, "podIP": ip, "hostIP": "10.9.9.9",
@@ -54,7 +58,11 @@ async fn ready_pods_with_the_label_are_found_on_all_pages() {
     let found = provider(text, &address, folder.path()).find().await;
     assert_eq!(
         found.expect("pods"),
-        [host("10.0.0.1", None), host("fd00::4", None)]
+        [
+            host("10.0.0.1", None),
+            host("10.0.0.2", None),
+            host("fd00::4", None)
+        ]
     );
     for page in ["", "next%20page"] {
         let request = asked.recv().await.expect("a request for each page");
@@ -100,7 +108,7 @@ async fn request_is_the_service_accounts_and_only_over_trusted_tls() {
 #[tokio::test]
 async fn machine_outside_of_a_pod_says_so() {
     let keys = Keys::new("k8s", syntax::pairs("").expect("pairs"));
-    let provider = parse(keys, &Environment::of(&[]), Path::new("/nonexistent"));
+    let provider = open(keys, AskedBy::Operator, &Environment::of(&[]));
     let error = provider.expect("a provider").find().await;
     assert_eq!(
         error.expect_err("no pod").to_string(),
