@@ -2,10 +2,23 @@
 
 use std::io::Read;
 
+use rustix::process::Signal as Number;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-const TOO_LARGE: rustix::process::Signal = rustix::process::Signal::XFSZ;
+/// Signals that would end the process by default, and that Vault survives. With SIGXFSZ
+/// caught, a write beyond the file size limit fails like any other.
+const IGNORED: [Number; 9] = [
+    Number::USR1,
+    Number::USR2,
+    Number::ALARM,
+    Number::VTALARM,
+    Number::PROF,
+    Number::IO,
+    Number::POWER,
+    Number::XCPU,
+    Number::XFSZ,
+];
 
 /// Why a server was woken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,9 +36,6 @@ pub struct Signals {
     terminate: Signal,
     interrupt: Signal,
     hang_up: Signal,
-    /// A file would become larger than this process may make one. By default that
-    /// ends it without a word; listened to, the write fails like any other.
-    _too_large: Signal,
     /// Never cancelled if the parent is not watched.
     parent_gone: CancellationToken,
 }
@@ -37,6 +47,10 @@ impl Signals {
     /// # Errors
     /// Of the system.
     pub fn listen(watches_parent: bool) -> std::io::Result<Self> {
+        for number in IGNORED {
+            // Tokio keeps the handler installed after the stream is dropped.
+            drop(signal(SignalKind::from_raw(number.as_raw()))?);
+        }
         let parent_gone = CancellationToken::new();
         if watches_parent {
             let gone = parent_gone.clone();
@@ -49,7 +63,6 @@ impl Signals {
             terminate: signal(SignalKind::terminate())?,
             interrupt: signal(SignalKind::interrupt())?,
             hang_up: signal(SignalKind::hangup())?,
-            _too_large: signal(SignalKind::from_raw(TOO_LARGE.as_raw()))?,
             parent_gone,
         })
     }
