@@ -1,6 +1,9 @@
 //! `holdfast server`: a configuration becomes a node, a vault over it and
 //! listeners before it; signals end or reload them.
 
+mod registration;
+mod systemd;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,6 +12,7 @@ use anyhow::Context;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use self::registration::Registration;
 use super::connect::{DiscoveredLeader, NodeDial};
 use super::descriptors::connection_slots;
 use super::logging::{self, LogLevel};
@@ -59,6 +63,7 @@ pub(super) async fn run(flags: &ServerFlags) -> anyhow::Result<()> {
     let server = tokio::select! {
         started = Server::start(config, extras) => started?,
         wish = signals.exit() => {
+            systemd::stopping();
             tracing::info!("stopped before storage was open");
             if let (Wish::Orphaned, Some(folder)) = (wish, &flags.exit_with_parent) {
                 super::cluster::remove_folder(folder);
@@ -119,6 +124,7 @@ pub(super) struct Server {
     tls: Vec<Arc<ReloadableTls>>,
     stop: CancellationToken,
     listeners: JoinSet<()>,
+    registration: Option<Registration>,
 }
 
 impl Server {
@@ -152,6 +158,8 @@ impl Server {
             hold_time_max: HOLD_TIME_MAX,
             begun: Instant::now(),
         };
+        let register = |pod| Registration::start(pod, before.initialized);
+        let registration = extras.pod.map(register);
         let entrance = Entrance::before_with_seal(before, extras.seals.kind());
         let stop = CancellationToken::new();
         let mut listeners = JoinSet::new();
@@ -176,19 +184,25 @@ impl Server {
                 .with_context(|| format!("failed to write pid file {}", path.display()))?;
         }
         entrance.open(router);
+        if let Some(registration) = &registration {
+            registration.follow(&vault);
+        }
         tracing::info!("storage is open");
+        systemd::ready();
         Ok(Self {
             vault,
             config,
             tls,
             stop,
             listeners,
+            registration,
         })
     }
 
     /// Reads certificates, audit devices and the log level again; what cannot be read leaves
     /// things as they are.
     fn reload(&self, flags: &ServerFlags, level: &LogLevel) {
+        systemd::reloading();
         for tls in &self.tls {
             match tls.reload() {
                 Ok(()) => tracing::info!("certificates reloaded"),
@@ -204,12 +218,15 @@ impl Server {
             Ok((config, _)) => level.set(config.log_level),
             Err(error) => tracing::error!(%error, "failed to reload configuration"),
         }
+        systemd::ready();
     }
 
     /// Takes no more connections, lets requests finish, hands over leadership,
     /// seals.
     pub async fn stop(mut self) {
         tracing::info!("stopping");
+        systemd::stopping();
+        let deregistration = self.registration.map(|it| tokio::spawn(it.stop()));
         self.stop.cancel();
         while self.listeners.join_next().await.is_some() {}
         if tokio::time::timeout(SHUTDOWN_TIME_MAX, self.vault.shutdown())
@@ -217,6 +234,9 @@ impl Server {
             .is_err()
         {
             tracing::warn!("timed out sealing the vault");
+        }
+        if let Some(deregistration) = deregistration {
+            let _ = deregistration.await;
         }
         if let Some(path) = &self.config.pid_file
             && let Err(error) = std::fs::remove_file(path)

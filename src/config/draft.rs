@@ -163,6 +163,7 @@ impl Draft {
             return Err(no_listener());
         }
         self.extras.resolve(&environment)?;
+        self.warnings.append(&mut self.extras.warnings);
         let first = self.listeners.first();
         let names = ["API_ADDR", "REDIRECT_ADDR", "ADVERTISE_ADDR"];
         let (api_name, api_addr) =
@@ -482,7 +483,6 @@ const IGNORED: &[&str] = &[
     "unsafe_relative_paths",
     "disable_ssct_tokens",
     "telemetry",
-    "service_registration",
     "experiments",
     "detect_deadlocks",
     "imprecise_lease_role_tracking",

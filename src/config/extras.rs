@@ -1,6 +1,7 @@
 //! Settings that the released [`Config`](super::Config) has no field for.
 
 mod audit;
+mod registration;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -14,6 +15,8 @@ use crate::http::{ListenerOptions, SocketFile, boolean_word};
 use crate::physical::bounds::SizeLimits;
 use crate::vault::{Seals, Settings, UserLockout};
 
+pub(crate) use registration::Pod;
+
 /// The rest of a server's configuration.
 #[derive(Debug, Default)]
 pub(crate) struct Extras {
@@ -24,6 +27,10 @@ pub(crate) struct Extras {
     pub(crate) log_file: LogFileConfig,
     pub(crate) disable_core_dumps: bool,
     pub(crate) seals: Seals,
+    /// The pod to label, with `service_registration "kubernetes"`.
+    pub(crate) pod: Option<Pod>,
+    pub(super) warnings: Vec<String>,
+    registration: Option<registration::Stanza>,
     seal_stanzas: Vec<SealStanza>,
     request_time_max: Option<Duration>,
     serves_ui: bool,
@@ -91,8 +98,10 @@ impl Extras {
             self.disable_core_dumps = disabled;
         }
         for key in ["enable_ui", "ui"] {
-            self.serves_ui = top.boolean(key)?.unwrap_or(self.serves_ui);
+            self.serves_ui = self.or_warn(top.boolean(key)).unwrap_or(self.serves_ui);
         }
+        let registration = self.or_warn(registration::read(top));
+        replace(&mut self.registration, registration);
         self.seal_stanzas.extend(seal::read(top)?);
         let log = &mut self.log_file;
         if let Some(path) = top.nonempty("log_file")? {
@@ -106,6 +115,19 @@ impl Extras {
         }
         audit::add(&mut self.settings.audit, top)?;
         self.add_lockouts(top)
+    }
+
+    /// For settings whose invalid values must not prevent startup.
+    fn or_warn<T>(&mut self, setting: Result<Option<T>, ConfigError>) -> Option<T> {
+        setting.unwrap_or_else(|error| {
+            let text = match error {
+                ConfigError::Incomplete(text) => text,
+                other => other.to_string(),
+            };
+            self.warnings
+                .push(format!("{text}; the setting is ignored"));
+            None
+        })
     }
 
     fn add_lockouts(&mut self, top: &mut Section<'_>) -> Result<(), ConfigError> {
@@ -153,7 +175,9 @@ impl Extras {
             None if max < LEASE_TTL_DEFAULT => self.settings.default_lease_ttl = Some(max),
             _ => {}
         }
-        let serves_ui = environment.parsed("UI", "true or false", boolean_word)?;
+        let pod = self.registration.take().map(|it| it.resolve(environment));
+        self.pod = self.or_warn(pod.transpose());
+        let serves_ui = self.or_warn(environment.parsed("UI", "true or false", boolean_word));
         for listener in &mut self.listeners {
             listener.options.serves_ui = serves_ui.unwrap_or(self.serves_ui);
             let own = &mut listener.options.request_time_max;

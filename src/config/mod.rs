@@ -21,7 +21,7 @@ mod storage;
 use std::path::PathBuf;
 
 pub use address::HostPort;
-pub(crate) use extras::{Extras, FullListener, LogFileConfig};
+pub(crate) use extras::{Extras, FullListener, LogFileConfig, Pod};
 pub use files::load;
 pub(crate) use files::load_with_extras;
 pub use listener::ListenerConfig;

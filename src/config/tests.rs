@@ -509,3 +509,24 @@ fn cluster_port_opens_on_the_listener_that_peers_dial() {
         );
     }
 }
+
+#[test]
+fn unusable_registration_and_ui_settings_only_warn() {
+    for (line, warning) in [
+        ("service_registration \"consul\" {}", "has no effect"),
+        ("service_registration \"kubernetes\" {}", "needs pod_name"),
+        ("service_registration = 1", "expected a block"),
+        (
+            "service_registration \"kubernetes\" { pod_name = true }",
+            "expected a quoted string",
+        ),
+        ("enable_ui = \"yes\"", "expected true or false"),
+    ] {
+        let config = load_text("a.hcl", &format!("{MINIMAL}{line}")).expect(line);
+        let warnings = config.warnings;
+        assert!(
+            matches!(&warnings[..], [only] if only.contains(warning)),
+            "{line}: {warnings:?}"
+        );
+    }
+}
