@@ -1,0 +1,143 @@
+# Prometheus alert rules. They expect one scrape job per cluster, with a name that
+# starts with "holdfast". See docs/operating/monitoring.md.
+groups:
+  - name: holdfast
+    rules:
+      - alert: HoldfastNodeDown
+        expr: up{job=~"holdfast.*"} == 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Prometheus cannot scrape {{ $labels.instance }}."
+          description: Check that the node runs and is unsealed, and that the scrape token is valid.
+
+      - alert: HoldfastNodeSealed
+        expr: vault_core_unsealed{job=~"holdfast.*"} == 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is sealed."
+          description: A sealed node neither votes nor replicates. Unseal it.
+
+      - alert: HoldfastNoActiveNode
+        expr: count by (job) (up{job=~"holdfast.*"}) unless on (job) vault_core_active == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.job }} has no active node."
+          description: Start and unseal a majority of the voters.
+
+      - alert: HoldfastNoFailureTolerance
+        expr: vault_autopilot_failure_tolerance{job=~"holdfast.*"} == 0 and on (job, instance) vault_raft_peers > 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "One more voter failure loses the quorum of {{ $labels.job }}."
+          description: Repair or replace the unhealthy voters, or add voters.
+
+      - alert: HoldfastMemberUnhealthy
+        expr: vault_autopilot_node_healthy{job=~"holdfast.*"} == 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Autopilot reports {{ $labels.node_id }} as unhealthy."
+          description: Run holdfast operator raft autopilot state for the reason.
+
+      - alert: HoldfastFrequentElections
+        expr: max by (job) (changes(vault_raft_storage_stats_term{job=~"holdfast.*"}[15m])) > 3
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} changed its term more than three times in 15 minutes."
+          description: The Raft events in the nodes' logs give the reasons.
+
+      - alert: HoldfastStandbyLagging
+        expr: holdfast_standby_lag_ms{job=~"holdfast.*"} > 10000
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is more than 10 seconds behind the leader."
+          description: Check its disk and its connection to the leader.
+
+      - alert: HoldfastSlowDisk
+        expr: holdfast_log_write_ms{job=~"holdfast.*", quantile="0.99"} > 100
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "WAL writes on {{ $labels.instance }} exceed 100 ms at the 99th percentile."
+          description: Reduce other load on the disk, or use a faster one.
+
+      - alert: HoldfastDiskSpaceLow
+        expr: holdfast_disk_free_bytes{job=~"holdfast.*"} < 2^30 + holdfast_state_bytes
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has less than 1 GiB free beyond the size of a snapshot."
+          description: Enlarge the disk before the node rejects writes.
+
+      - alert: HoldfastWritesRejected
+        expr: increase(holdfast_writes_refused{job=~"holdfast.*"}[5m]) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} is rejecting writes."
+          description: Check free disk space, memory_quota_bytes and the write load.
+
+      - alert: HoldfastCorruption
+        expr: holdfast_scrub_flaws{job=~"holdfast.*"} > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} detected corruption in its WAL or snapshots."
+          description: Check the disk, and check in the log that the repair finished.
+
+      - alert: HoldfastBackupFailing
+        expr: holdfast_autosnapshots_consecutive_errors{job=~"holdfast.*"} > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The snapshot schedule {{ $labels.snapshot_config_name }} is failing."
+          description: Read its status under sys/storage/raft/snapshot-auto/status for the error.
+
+      - alert: HoldfastBackupStale
+        expr: time() - vault_autosnapshots_last_success_time{job=~"holdfast.*"} > 48 * 3600
+        labels:
+          severity: critical
+        annotations:
+          summary: "The snapshot schedule {{ $labels.snapshot_config_name }} has not succeeded for two days."
+          description: Save a snapshot manually, then repair the schedule.
+
+      - alert: HoldfastReplicationStopped
+        expr: holdfast_dr_streaming{job=~"holdfast.*"} == 0
+        for: 10m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The DR secondary {{ $labels.job }} is not streaming from its primary."
+          description: Read sys/replication/dr/status on the secondary.
+
+      - alert: HoldfastReplicationLagging
+        expr: holdfast_dr_lag_seconds{job=~"holdfast.*"} > 60
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The DR secondary {{ $labels.job }} is more than a minute behind."
+          description: Check its connection to the primary. A failover now may lose writes.
+
+      - alert: HoldfastDatabaseWritesFailing
+        expr: increase(holdfast_storage_write_errors{job=~"holdfast.*"}[5m]) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} cannot write to its database."
+          description: Check the database and the node's log.

@@ -1,0 +1,91 @@
+# For `promtool test rules`. Each rule gets a faulty series (n1) and a healthy one (n2).
+rule_files:
+  - ../../../src/packaging/monitoring/alerts.yml
+
+tests:
+  - name: faulty nodes fire and healthy nodes do not
+    interval: 1m
+    input_series:
+      - {series: 'up{job="holdfast-faulty", instance="n1"}', values: 0x20}
+      - {series: 'up{job="holdfast", instance="n2"}', values: 1x20}
+      - {series: 'vault_core_unsealed{job="holdfast-faulty", instance="n1"}', values: 0x20}
+      - {series: 'vault_core_unsealed{job="holdfast", instance="n2"}', values: 1x20}
+      - {series: 'vault_core_active{job="holdfast-faulty", instance="n1"}', values: 0x20}
+      - {series: 'vault_core_active{job="holdfast", instance="n2"}', values: 1x20}
+      - {series: 'vault_autopilot_failure_tolerance{job="holdfast-faulty", instance="n1"}', values: 0x20}
+      - {series: 'vault_autopilot_failure_tolerance{job="holdfast", instance="n2"}', values: 1x20}
+      - {series: 'vault_raft_peers{job="holdfast-faulty", instance="n1"}', values: 3x20}
+      - {series: 'vault_raft_peers{job="holdfast", instance="n2"}', values: 3x20}
+      - {series: 'vault_autopilot_node_healthy{job="holdfast-faulty", instance="n1"}', values: 0x20}
+      - {series: 'vault_autopilot_node_healthy{job="holdfast", instance="n2"}', values: 1x20}
+      - {series: 'vault_raft_storage_stats_term{job="holdfast-faulty", instance="n1"}', values: 1+1x20}
+      - {series: 'vault_raft_storage_stats_term{job="holdfast", instance="n2"}', values: 1x15 2x5}
+      - {series: 'holdfast_standby_lag_ms{job="holdfast-faulty", instance="n1"}', values: 20000x20}
+      - {series: 'holdfast_standby_lag_ms{job="holdfast", instance="n2"}', values: 100x20}
+      - {series: 'holdfast_log_write_ms{job="holdfast-faulty", instance="n1", quantile="0.99"}', values: 200x20}
+      - {series: 'holdfast_log_write_ms{job="holdfast", instance="n2", quantile="0.99"}', values: 5x20}
+      - {series: 'holdfast_disk_free_bytes{job="holdfast-faulty", instance="n1"}', values: 2e9x20}
+      - {series: 'holdfast_disk_free_bytes{job="holdfast", instance="n2"}', values: 2e9x20}
+      - {series: 'holdfast_state_bytes{job="holdfast-faulty", instance="n1"}', values: 1e9x20}
+      - {series: 'holdfast_state_bytes{job="holdfast", instance="n2"}', values: 1e6x20}
+      - {series: 'holdfast_writes_refused{job="holdfast-faulty", instance="n1"}', values: 0+1x20}
+      - {series: 'holdfast_writes_refused{job="holdfast", instance="n2"}', values: 7x20}
+      - {series: 'holdfast_scrub_flaws{job="holdfast-faulty", instance="n1"}', values: 1x20}
+      - {series: 'holdfast_scrub_flaws{job="holdfast", instance="n2"}', values: 0x20}
+      - {series: 'holdfast_autosnapshots_consecutive_errors{job="holdfast-faulty", instance="n1"}', values: 1x20}
+      - {series: 'holdfast_autosnapshots_consecutive_errors{job="holdfast", instance="n2"}', values: 0x20}
+      - {series: 'vault_autosnapshots_last_success_time{job="holdfast-faulty", instance="n1"}', values: -200000x20}
+      - {series: 'vault_autosnapshots_last_success_time{job="holdfast", instance="n2"}', values: 0x20}
+      - {series: 'holdfast_dr_streaming{job="holdfast-faulty", instance="n1"}', values: 0x20}
+      - {series: 'holdfast_dr_streaming{job="holdfast", instance="n2"}', values: 1x20}
+      - {series: 'holdfast_dr_lag_seconds{job="holdfast-faulty", instance="n1"}', values: 90x20}
+      - {series: 'holdfast_dr_lag_seconds{job="holdfast", instance="n2"}', values: 0.5x20}
+      - {series: 'holdfast_storage_write_errors{job="holdfast-faulty", instance="n1"}', values: 0+1x20}
+      - {series: 'holdfast_storage_write_errors{job="holdfast", instance="n2"}', values: 7x20}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="HoldfastNodeDown", job="holdfast-faulty"}', value: 1}
+          - {labels: '{alertname="HoldfastNodeSealed", job="holdfast-faulty"}', value: 1}
+          - {labels: '{alertname="HoldfastNoActiveNode", job="holdfast-faulty"}', value: 1}
+          - {labels: '{alertname="HoldfastNoFailureTolerance", job="holdfast-faulty"}', value: 1}
+          - {labels: '{alertname="HoldfastMemberUnhealthy", job="holdfast-faulty"}', value: 1}
+          - {labels: '{alertname="HoldfastFrequentElections", job="holdfast-faulty"}', value: 1}
+          - {labels: '{alertname="HoldfastStandbyLagging", job="holdfast-faulty"}', value: 1}
+          - {labels: '{alertname="HoldfastSlowDisk", job="holdfast-faulty"}', value: 1}
+          - {labels: '{alertname="HoldfastDiskSpaceLow", job="holdfast-faulty"}', value: 1}
+          - {labels: '{alertname="HoldfastWritesRejected", job="holdfast-faulty"}', value: 1}
+          - {labels: '{alertname="HoldfastCorruption", job="holdfast-faulty"}', value: 1}
+          - {labels: '{alertname="HoldfastBackupFailing", job="holdfast-faulty"}', value: 1}
+          - {labels: '{alertname="HoldfastBackupStale", job="holdfast-faulty"}', value: 1}
+          - {labels: '{alertname="HoldfastReplicationStopped", job="holdfast-faulty"}', value: 1}
+          - {labels: '{alertname="HoldfastReplicationLagging", job="holdfast-faulty"}', value: 1}
+          - {labels: '{alertname="HoldfastDatabaseWritesFailing", job="holdfast-faulty"}', value: 1}
+
+  - name: a cluster whose nodes are all unreachable has no active node
+    interval: 1m
+    input_series:
+      - {series: 'up{job="holdfast", instance="n1"}', values: 1x4 0x5}
+      - {series: 'vault_core_active{job="holdfast", instance="n1"}', values: 1x4 stale}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="HoldfastNodeDown", job="holdfast"}', value: 1}
+          - {labels: '{alertname="HoldfastNoActiveNode", job="holdfast"}', value: 1}
+
+  - name: a failover, a single node and other jobs do not fire
+    interval: 1m
+    input_series:
+      - {series: 'up{job="holdfast", instance="n1"}', values: 1x8 0 1}
+      - {series: 'vault_core_active{job="holdfast", instance="n1"}', values: 1x8 0 0}
+      - {series: 'vault_core_active{job="holdfast", instance="n2"}', values: 0x9 1}
+      - {series: 'vault_autopilot_failure_tolerance{job="holdfast-single", instance="n1"}', values: 0x10}
+      - {series: 'vault_raft_peers{job="holdfast-single", instance="n1"}', values: 1x10}
+      - {series: 'up{job="vault", instance="n1"}', values: 0x10}
+      - {series: 'vault_core_unsealed{job="vault", instance="n1"}', values: 0x10}
+    promql_expr_test:
+      - expr: max_over_time(ALERTS{alertstate="firing"}[10m])
+        eval_time: 10m
+        exp_samples: []
