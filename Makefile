@@ -381,3 +381,44 @@ system-tools postgresql:
 clean:
 	cargo clean
 	rm -rf $(VENV)
+
+.PHONY: dist dist-test chart monitoring
+# The binary that the next four targets use, and what builds it unless BINARY is set.
+PROGRAM := $(abspath $(or $(BINARY),$(HOLDFAST)))
+PROGRAM_BUILD := $(if $(BINARY),,server)
+PACKAGING_TEST := HOLDFAST_PROGRAM=$(PROGRAM) $(PYTEST)
+
+## A stripped tarball and a .deb in target/dist. Needs dpkg and binutils.
+dist: $(PROGRAM_BUILD)
+	src/packaging/dist.sh $(PROGRAM) target/dist
+
+## Installs, upgrades and purges the .deb in a private mount namespace, and checks the
+## systemd unit against the server's system calls. Needs root on Debian.
+dist-test: $(PROGRAM_BUILD) $(VENV)/installed
+	command -v strace && command -v systemd-analyze || apt-get install -y --no-install-recommends strace systemd
+	$(PACKAGING_TEST) tests/clients/deployment/test_installation.py
+
+## Runs the pods of the rendered OpenBao chart against a real kube-apiserver. CHART is a
+## chart directory or a reference that helm can pull. Needs micromamba and user namespaces.
+chart: $(PROGRAM_BUILD) $(VENV)/installed $(TOOLS)/helm/bin/helm $(TOOLS)/kubernetes/bin/kube-apiserver
+	$(if $(CHART),,$(error set CHART to charts/openbao in a checkout of openbao/openbao-helm))
+	PATH=$$PATH:$(CURDIR)/$(TOOLS)/helm/bin KUBERNETES_BIN=$(CURDIR)/$(TOOLS)/kubernetes/bin CHART=$(CHART) \
+	    $(PACKAGING_TEST) tests/clients/deployment/test_chart.py
+
+$(TOOLS)/helm/bin/helm:
+	micromamba create --quiet --yes --prefix $(CURDIR)/$(TOOLS)/helm --override-channels \
+	    --channel conda-forge kubernetes-helm=4.2 bubblewrap
+
+## The alert rules under promtool, then the rules and the dashboard's queries in a
+## Prometheus that scrapes real clusters. Needs Prometheus on PATH, or apt.
+monitoring: export PATH := $(PATH):$(CURDIR)/$(TOOLS)/prometheus/usr/bin
+monitoring: $(PROGRAM_BUILD) $(VENV)/installed $(if $(shell command -v promtool),,$(TOOLS)/prometheus/usr/bin/promtool)
+	promtool check rules --lint-fatal src/packaging/monitoring/alerts.yml
+	promtool test rules tests/clients/deployment/alerts_test.yml
+	$(PACKAGING_TEST) tests/clients/deployment/test_monitoring.py
+
+# Unpacked instead of installed, which would start a service. Newer releases ship promtool apart.
+$(TOOLS)/prometheus/usr/bin/promtool:
+	mkdir -p $(TOOLS)/prometheus
+	cd $(TOOLS)/prometheus && apt-get download prometheus $$(apt-cache pkgnames promtool) && \
+	    for package in *.deb; do dpkg-deb --extract $$package . && rm $$package; done
