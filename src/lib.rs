@@ -15,6 +15,8 @@ pub use holdfast_cloud::{depot, discovery};
 
 pub use holdfast_server::{barrier, seal, vault};
 
+mod ui;
+
 pub mod http;
 
 pub mod config;

@@ -6,10 +6,10 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use http_body_util::BodyExt;
-use hyper::{HeaderMap, Request, StatusCode};
+use hyper::{HeaderMap, Method, Request, StatusCode};
 use serde_json::{Map, Value};
 
-use super::body::{Body, full};
+use super::body::{Body, empty, full};
 use super::complexity::JsonLimits;
 use super::entrance::Entrance;
 use super::path::{Target, target};
@@ -17,6 +17,7 @@ use super::proxy::{ForwardedFor, ProxyProtocol};
 use super::reply::{self, Reply};
 use super::request::Arrival;
 use super::router::is_streamed;
+use crate::ui::{self, Asset};
 use crate::vault::with_client_address;
 
 /// Optional behaviour of one listener. The default changes nothing.
@@ -48,6 +49,7 @@ impl ListenerOptions {
         arrival: &Arrival,
         peer: Option<IpAddr>,
     ) -> Reply {
+        let asset = Asset::at(request.uri().path()).filter(|_| self.is_page(&request, arrival));
         let routed = self.route(entrance, request, arrival, peer).await;
         let mut reply = routed.unwrap_or_else(|(status, text)| {
             let mut refusal = reply::errors(status, &[text]);
@@ -63,7 +65,20 @@ impl ListenerOptions {
                 }
             }
         }
+        // After the custom headers, which must neither weaken nor break the page.
+        if let Some(asset) = asset.filter(|_| reply.status().is_success()) {
+            reply.headers_mut().extend(asset.headers());
+        }
         reply
+    }
+
+    /// Whether the request is for a file of the cluster page, or a path that redirects to it.
+    fn is_page(&self, request: &Request<Body>, arrival: &Arrival) -> bool {
+        let path = request.uri().path();
+        self.serves_ui
+            && !arrival.metrics.is_only
+            && matches!(*request.method(), Method::GET | Method::HEAD)
+            && (matches!(path, "/" | "/ui") || Asset::at(path).is_some())
     }
 
     async fn route(
@@ -78,6 +93,10 @@ impl ListenerOptions {
             None => Ok(peer),
         };
         let client = client.map_err(|text| (StatusCode::BAD_REQUEST, text))?;
+        // A browser cannot add `X-Vault-Request` when it loads a page.
+        if self.is_page(&request, arrival) {
+            return Ok(page(&request));
+        }
         if self.require_request_header
             && request
                 .headers()
@@ -153,6 +172,16 @@ impl ListenerOptions {
     }
 }
 
+fn page(request: &Request<Body>) -> Reply {
+    let mut reply = match Asset::at(request.uri().path()) {
+        Some(_) if request.method() == Method::HEAD => Reply::new(empty()),
+        Some(asset) => Reply::new(full(asset.text)),
+        None => reply::redirect(ui::ROOT, false),
+    };
+    reply::add_common_headers(&mut reply);
+    reply
+}
+
 fn is_replication_status(path: &str) -> bool {
     matches!(path, "sys/replication/status" | "sys/replication/dr/status")
 }
@@ -166,4 +195,59 @@ fn is_status(path: &str) -> bool {
             | "sys/leader"
             | "sys/storage/raft/join/status"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::Instant;
+
+    use hyper::header::{CONTENT_SECURITY_POLICY, HeaderValue, X_FRAME_OPTIONS};
+
+    use super::*;
+    use crate::http::entrance::Before;
+    use crate::http::fake::{FakeVault, Nowhere, Role, ask, bind, router, serve_on};
+    use crate::http::server::Limits;
+
+    #[tokio::test]
+    async fn page_loads_on_a_strict_listener_while_storage_opens() {
+        let custom = HeaderMap::from_iter([
+            (CONTENT_SECURITY_POLICY, HeaderValue::from_static("custom")),
+            (X_FRAME_OPTIONS, HeaderValue::from_static("DENY")),
+        ]);
+        let options = ListenerOptions {
+            serves_ui: true,
+            require_request_header: true,
+            response_headers: [("default".to_owned(), custom)].into(),
+            ..ListenerOptions::default()
+        };
+        let router = router(&FakeVault::playing(Role::Active), Nowhere);
+        let entrance = Entrance::before(Before {
+            identity: router.identity.clone(),
+            initialized: true,
+            board: Arc::default(),
+            hold_time_max: Duration::ZERO,
+            begun: Instant::now(),
+        });
+        let listener = bind(Limits::default()).await.with_options(options);
+        let server = serve_on(listener, entrance);
+        for (line, status) in [
+            ("GET /", 307),
+            ("GET /ui", 307),
+            ("GET /ui/", 200),
+            ("HEAD /ui/", 200),
+            ("GET /ui/main.js", 200),
+            ("POST /ui/", 412),
+            ("GET /ui/mod.rs", 412),
+            ("GET /ui/../v1/sys/health", 412),
+            ("GET /v1/sys/health", 412),
+        ] {
+            let reply = ask(server.address, line, "", b"").await;
+            assert_eq!(reply.status, status, "{line}");
+            assert_eq!(reply.header("x-frame-options"), Some("DENY"), "{line}");
+            let policy = reply.header("content-security-policy").unwrap();
+            let is_strict = policy.starts_with("default-src 'none'");
+            assert_eq!(is_strict, status == 200, "{line}");
+        }
+    }
 }

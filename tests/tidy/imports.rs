@@ -71,7 +71,8 @@ const TABLE: &[(&str, &[&str])] = &[
         ],
     ),
     // `physical` is how the vault's errors and futures name the node below.
-    ("http", &["vault", "node", "physical"]),
+    ("http", &["vault", "node", "physical", "ui"]),
+    ("ui", &[]),
     (
         "sim",
         &[

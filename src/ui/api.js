@@ -1,0 +1,119 @@
+// Requests to the node that served the page. The token exists only in this module's memory.
+
+const READ_TIMEOUT_MS = 10_000;
+
+let token = "";
+
+/** A failed request. `status` is 0 if no response arrived. */
+export class ApiError extends Error {
+  /** @param {number} status @param {string} message */
+  constructor(status, message) {
+    super(message);
+    this.status = status;
+  }
+}
+
+/** @param {string} value The empty string signs out. */
+export function setToken(value) {
+  token = value;
+}
+
+export function hasToken() {
+  return token !== "";
+}
+
+/**
+ * Sends a request and returns the successful response with its body unread.
+ * @param {string} path
+ * @param {RequestInit} [options]
+ */
+export async function send(path, options) {
+  const response = await fetch(`../v1/${path}`, { ...options, headers: headers() }).catch(lost);
+  if (!response.ok) throw refusal(response.status, await response.text().catch(lost));
+  return response;
+}
+
+/** @param {string} path */
+export async function read(path) {
+  const response = await send(path, { signal: AbortSignal.timeout(READ_TIMEOUT_MS) });
+  return payload(await response.text().catch(lost));
+}
+
+/**
+ * Has no timeout: the last unseal key of a join returns only when the node has caught up.
+ * @param {string} path
+ * @param {object} body
+ */
+export async function write(path, body) {
+  const response = await send(path, { method: "POST", body: JSON.stringify(body) });
+  return payload(await response.text().catch(lost));
+}
+
+/**
+ * Posts a file. This uses XMLHttpRequest because `fetch` reports no upload progress.
+ * @param {string} path
+ * @param {File} file
+ * @param {(sentBytes: number) => void} onProgress
+ */
+export async function upload(path, file, onProgress) {
+  const request = new XMLHttpRequest();
+  request.open("POST", `../v1/${path}`);
+  for (const [name, value] of Object.entries(headers())) request.setRequestHeader(name, value);
+  request.upload.onprogress = (event) => onProgress(event.loaded);
+  await new Promise((resolve) => {
+    request.onloadend = resolve;
+    request.send(file);
+  });
+  if (request.status === 0) lost();
+  if (request.status >= 300) throw refusal(request.status, request.responseText);
+  return payload(request.responseText);
+}
+
+/** @returns {Promise<{node_id: string, address: string, leader: boolean, voter: boolean}[]>} */
+export async function readConfiguration(/** @type {boolean} */ isSecondary) {
+  const path = "sys/storage/raft/configuration";
+  const { config } = await (isSecondary ? write(path, { dr_operation_token: token }) : read(path));
+  return config.servers;
+}
+
+/** @param {unknown} error */
+export function statusOf(error) {
+  return error instanceof ApiError ? error.status : undefined;
+}
+
+/** Whether a write that failed with `error` may still have taken effect. */
+export function isUncertain(/** @type {unknown} */ error) {
+  return [0, 500, 502, 503, 504].includes(statusOf(error) ?? -1);
+}
+
+/** @returns {Record<string, string>} */
+function headers() {
+  return { "X-Vault-Request": "true", ...(token && { "X-Vault-Token": token }) };
+}
+
+/** The envelope's `data`, or the whole body if there is no envelope. */
+function payload(/** @type {string} */ text) {
+  const body = JSON.parse(text || "{}");
+  return body.data ?? body;
+}
+
+/** @returns {never} */
+function lost() {
+  throw new ApiError(0, "no response from this node");
+}
+
+/** @param {number} status @param {string} body */
+function refusal(status, body) {
+  let text;
+  try {
+    text = JSON.parse(body).errors.join("; ");
+  } catch {
+    // A proxy's error page is not JSON.
+    text = "";
+  }
+  text = text.replace(/\d+ errors? occurred:\s+\* /, "").trim() || `HTTP status ${status}`;
+  if (text === "origin not allowed") {
+    text += `: add ${location.origin} to allowed_origins in sys/config/cors`;
+  }
+  return new ApiError(status, text);
+}

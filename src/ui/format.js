@@ -1,0 +1,44 @@
+// Numbers, durations, addresses and errors as text.
+
+/** @param {number} value */
+export function number(value) {
+  return value.toLocaleString("en-US");
+}
+
+/** @param {number} value @param {string} singular @param {string} [plural] */
+export function count(value, singular, plural = `${singular}s`) {
+  return `${number(value)} ${value === 1 ? singular : plural}`;
+}
+
+/** @param {number} value */
+export function entries(value) {
+  return count(value, "entry", "entries");
+}
+
+/** @param {number} value */
+export function bytes(value) {
+  const units = ["B", "KiB", "MiB", "GiB", "TiB"];
+  const power = Math.min(Math.floor(Math.log2(value || 1) / 10), units.length - 1);
+  return `${(value / 1024 ** power).toFixed(power ? 1 : 0)} ${units[power]}`;
+}
+
+/** Shortens a Go duration such as `1m4.706s` to `1m4s`. */
+export function duration(/** @type {string} */ text) {
+  return /^0s$|[mµn]s$/.test(text) ? "< 1s" : text.replace(/\.\d+/, "");
+}
+
+/** @param {string} url */
+export function withoutScheme(url) {
+  return url.replace(/^\w+:\/\//, "");
+}
+
+/** @param {unknown} error */
+export function reason(error) {
+  return (error instanceof Error ? error.message : String(error)).replace(/\.$/, "");
+}
+
+/** An error as a sentence. */
+export function describe(/** @type {unknown} */ error) {
+  const text = reason(error);
+  return `${text.charAt(0).toUpperCase()}${text.slice(1)}.`;
+}

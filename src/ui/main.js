@@ -1,0 +1,25 @@
+// Starts polling and redraws the panels after each response.
+
+import { byId } from "./dom.js";
+import * as download from "./download.js";
+import * as init from "./init.js";
+import * as join from "./join.js";
+import * as members from "./members.js";
+import * as replication from "./replication.js";
+import * as restore from "./restore.js";
+import * as session from "./session.js";
+import { node, updates } from "./state.js";
+import * as summary from "./summary.js";
+import * as unseal from "./unseal.js";
+
+const PANELS = [summary, init, unseal, join, session, members, download, restore, replication];
+
+updates.addEventListener("change", () => {
+  if (!node.reading.value && !node.reading.error) return;
+  const focused = document.activeElement;
+  for (const panel of PANELS) panel.render();
+  // If the focused control has gone, keyboard navigation restarts at the top of the content.
+  if (focused && !focused.checkVisibility()) byId("main").focus({ preventScroll: true });
+});
+
+node.refresh();

@@ -1,0 +1,76 @@
+//! The cluster page's files, embedded in the binary.
+//!
+//! They are the same for every client and hold no state: the page gets all of its
+//! data from the public API.
+
+use hyper::header::{self, HeaderMap, HeaderValue};
+
+/// The URL path of the page. Its other files are below it.
+pub(crate) const ROOT: &str = "/ui/";
+
+/// One file of the page.
+pub(crate) struct Asset {
+    name: &'static str,
+    pub(crate) text: &'static str,
+}
+
+impl Asset {
+    /// The file at a URL path.
+    pub(crate) fn at(path: &str) -> Option<&'static Self> {
+        let name = match path.strip_prefix(ROOT)? {
+            "" => "index.html",
+            name => name,
+        };
+        ASSETS.iter().find(|asset| asset.name == name)
+    }
+
+    /// The content type and the security headers.
+    pub(crate) fn headers(&self) -> HeaderMap {
+        let content_type = match self.name.rsplit('.').next() {
+            Some("html") => "text/html; charset=utf-8",
+            Some("css") => "text/css; charset=utf-8",
+            Some("svg") => "image/svg+xml",
+            _ => "text/javascript; charset=utf-8",
+        };
+        let headers = [
+            (header::CONTENT_TYPE, content_type),
+            (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
+            (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+            (header::REFERRER_POLICY, "no-referrer"),
+        ];
+        HeaderMap::from_iter(headers.map(|(name, value)| (name, HeaderValue::from_static(value))))
+    }
+}
+
+/// `form-action` keeps a key out of the URL if a form is submitted before its script loads.
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
+    img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; \
+    frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
+
+macro_rules! embed {
+    ($($name:literal,)*) => {
+        &[$(Asset { name: $name, text: include_str!($name) }),*]
+    };
+}
+
+const ASSETS: &[Asset] = embed![
+    "index.html",
+    "icon.svg",
+    "style.css",
+    "api.js",
+    "change.js",
+    "dialog.js",
+    "dom.js",
+    "download.js",
+    "format.js",
+    "init.js",
+    "join.js",
+    "main.js",
+    "members.js",
+    "replication.js",
+    "restore.js",
+    "session.js",
+    "state.js",
+    "summary.js",
+    "unseal.js",
+];

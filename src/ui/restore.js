@@ -1,0 +1,104 @@
+// Restoring a snapshot: a dry run, its report for the operator to confirm, then the restore.
+
+/** @import { SnapshotReport } from "./types.js" */
+import { isUncertain, upload } from "./api.js";
+import { confirm } from "./dialog.js";
+import { byId, create, guardUnload, input, notify, onSubmit } from "./dom.js";
+import { setFacts, setProgress, setText, show } from "./dom.js";
+import { bytes, number, reason } from "./format.js";
+import { isEmpty, isRestoring, node, offersSnapshots, refresh, restore } from "./state.js";
+
+let isSending = false;
+
+export function render() {
+  const bootstraps = isEmpty() && node.reading.value?.seal.storage_type === "raft";
+  show("restore", offersSnapshots() || bootstraps || isSending);
+  show("restore-foreign", !bootstraps);
+
+  const status = restore.reading.value;
+  if (status && isRestoring()) {
+    const { phase, bytes_done: done, bytes_total: total } = status;
+    const verb = phase === "verifying" ? "Verifying" : "Restoring";
+    setProgress("restore-progress", `${verb}… ${Math.floor((100 * done) / (total || 1))}%`, done, total);
+  } else if (!isSending) {
+    show("restore-progress", false);
+  }
+  const time = status?.ended && new Date(status.ended).toLocaleString();
+  const outcome = status?.error ? `failed at ${time}: ${status.error}` : `finished at ${time}`;
+  setText(byId("restore-last"), time ? `The last restore ${outcome}.` : "");
+}
+
+onSubmit("restore-form", async () => {
+  const file = input("restore-file").files?.[0];
+  if (!file) return;
+  const bootstraps = isEmpty();
+  const path = `sys/storage/raft/snapshot${input("restore-force").checked ? "-force" : ""}`;
+
+  /** @type {SnapshotReport} */
+  const report = await post(`${path}?dry_run=true`, file, "Verifying…").catch((error) => {
+    throw new Error(`the dry run failed: ${reason(error)}`);
+  });
+  const body = explain(report, file, bootstraps);
+  if (!(await confirm({ title: `Restore ${file.name}?`, body, verb: "Restore", isDestructive: true }))) {
+    return;
+  }
+
+  // A restore can seal the node and hide this form, so the outcome goes to the notice.
+  const watch = setInterval(() => isRestoring() || restore.refresh(), 1000);
+  try {
+    await post(path, file, "Restoring…");
+    const next = report.seals ? " Unseal with the snapshot's keys." : "";
+    notify(`Restored ${file.name}.${next}`, "good");
+    input("restore-file").value = "";
+    input("restore-force").checked = false;
+  } catch (error) {
+    const text = isUncertain(error)
+      ? `The outcome of the restore is unknown: ${reason(error)}. Check the data before you retry.`
+      : `The restore was refused: ${reason(error)}.`;
+    notify(text, "bad");
+  } finally {
+    clearInterval(watch);
+    refresh();
+  }
+});
+
+/** @param {string} path @param {File} file @param {string} afterUpload */
+async function post(path, file, afterUpload) {
+  const allowUnload = guardUnload();
+  const showProgress = (/** @type {number} */ sent) => {
+    if (sent === file.size) setProgress("restore-progress", afterUpload);
+    else setProgress("restore-progress", `Uploaded ${bytes(sent)} of ${bytes(file.size)}`, sent, file.size);
+  };
+  isSending = true;
+  showProgress(0);
+  try {
+    return await upload(path, file, showProgress);
+  } finally {
+    isSending = false;
+    allowUnload();
+    show("restore-progress", false);
+  }
+}
+
+/** @param {SnapshotReport} report @param {File} file @param {boolean} bootstraps */
+function explain(report, file, bootstraps) {
+  const facts = setFacts(create("dl", "facts"), [
+    ["Cluster", report.cluster_name ?? "Unknown: sealed with other keys"],
+    ["Log index", `${number(report.index)} in term ${number(report.term)}`],
+    ["Storage entries", number(report.entries)],
+    ["Size", bytes(file.size)],
+    ["Members then", report.servers.join(", ")],
+    ["Seal", report.seal_type ?? "Unknown"],
+  ]);
+  const warnings = [];
+  if (bootstraps) {
+    warnings.push("This node becomes a new cluster. You need the snapshot's keys to unseal it.");
+  } else {
+    warnings.push("Every write since the snapshot is lost, and tokens revoked since then work again.");
+    if (report.seals) warnings.push("All nodes will seal. You need the snapshot's keys to unseal them.");
+  }
+  for (const { kind, name, effect } of report.unsupported ?? []) {
+    warnings.push(`Unsupported ${kind} ${name}: ${effect}.`);
+  }
+  return [create("p", "", "The dry run passed."), facts, create("p", "alert warn", warnings.join("\n"))];
+}
