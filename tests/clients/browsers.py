@@ -25,6 +25,8 @@ ARGUMENTS = [
     "--window-size=1240,900",
 ]
 
+TAB, ENTER, ESCAPE = "\ue004", "\ue007", "\ue00c"
+
 
 def command(url: str, /, **parameters: Any) -> Any:
     response = requests.post(url, json=parameters, timeout=120)
@@ -56,10 +58,29 @@ class Browser:
     def boxes(self, selector: str) -> list[dict[str, float]]:
         return self.each(selector, "e.getBoundingClientRect().toJSON()")
 
-    def click(self, selector: str) -> None:
+    def element(self, selector: str) -> str:
+        """The WebDriver URL of the first match."""
         found = command(f"{self.session}/element", using="css selector", value=selector)
         (element,) = found.values()
-        command(f"{self.session}/element/{element}/click")
+        return f"{self.session}/element/{element}"
+
+    def click(self, selector: str) -> None:
+        command(f"{self.element(selector)}/click")
+
+    def fill(self, selector: str, text: str) -> None:
+        """Replaces an input's value by typing. For a file input, `text` is a path."""
+        element = self.element(selector)
+        command(f"{element}/clear")
+        command(f"{element}/value", text=text)
+
+    def press(self, keys: str) -> None:
+        """Sends keystrokes to whatever has the focus."""
+        strokes = [{"type": kind, "value": key} for key in keys for kind in ("keyDown", "keyUp")]
+        keyboard = {"type": "key", "id": "keyboard", "actions": strokes}
+        command(f"{self.session}/actions", actions=[keyboard])
+
+    def devtools(self, method: str, **parameters: Any) -> Any:
+        return command(f"{self.session}/goog/cdp/execute", cmd=method, params=parameters)
 
     def errors(self) -> list[str]:
         """Console errors since the last call, including blocked and failed requests."""
@@ -68,11 +89,7 @@ class Browser:
 
     def screenshot(self, path: Path) -> None:
         """Saves the whole page as a PNG."""
-        image = command(
-            f"{self.session}/goog/cdp/execute",
-            cmd="Page.captureScreenshot",
-            params={"captureBeyondViewport": True},
-        )
+        image = self.devtools("Page.captureScreenshot", captureBeyondViewport=True)
         path.write_bytes(base64.b64decode(image["data"]))
 
 
