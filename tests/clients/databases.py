@@ -177,6 +177,7 @@ class Relay(socketserver.ThreadingTCPServer):
         self.port = self.server_address[1]
         self.behind = ("127.0.0.1", port)
         self.is_cut = False
+        self.bytes_passed = 0
         self.passes = threading.Event()
         self.passes.set()
         threading.Thread(target=self.serve_forever, daemon=True).start()
@@ -190,6 +191,7 @@ class Relay(socketserver.ThreadingTCPServer):
                     data = ready.recv(65536)
                     if not data:
                         return
+                    self.bytes_passed += len(data)
                     other[ready].sendall(data)
 
     @contextlib.contextmanager

@@ -7,6 +7,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::Change;
 use crate::physical::PhysicalError;
 
 /// Where the fence is stored. It holds no secret and is not encrypted.
@@ -14,6 +15,9 @@ pub const FENCE_KEY: &str = "core/raft/fence";
 
 /// No stamp of a write begins with it.
 const QUESTION: char = '?';
+/// In a stamp, precedes the stamp of the last write that may have changed a policy.
+const INHERITED: char = '.';
+const POLICIES: &str = "sys/policy/";
 
 /// Who writes, and what was written last.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,6 +74,27 @@ impl Fence {
             stamp,
             ..self.clone()
         }
+    }
+
+    /// The fence of the next write, which makes `changes`. If they touch no policy, its
+    /// stamp also names the last write that may have.
+    pub(super) fn after(&self, changes: &[Change<'_>], stamp: String) -> Self {
+        let is_policy = |change: &Change<'_>| change.key.starts_with(POLICIES);
+        self.following(match changes.iter().any(is_policy) {
+            true => stamp,
+            false => format!("{stamp}{INHERITED}{}", self.policy_stamp()),
+        })
+    }
+
+    /// `Reader::folder_digest` for a view whose fence is `stored`.
+    pub(super) fn folder_digest(stored: &[u8], prefix: &str) -> Option<u128> {
+        let fence = Self::parse(stored).ok().filter(|_| prefix == POLICIES)?;
+        u128::from_str_radix(fence.policy_stamp(), 16).ok()
+    }
+
+    /// A seize or an older version writes a plain stamp, which counts as a policy change.
+    fn policy_stamp(&self) -> &str {
+        self.stamp.rsplit(INHERITED).next().unwrap_or_default()
     }
 
     /// Asks whether its holder is there: whoever is claims the storage anew.
@@ -251,6 +276,22 @@ mod tests {
         let free = Fence::disowned(Some(&lost), "t".into());
         assert!(Fence::claimed(Some(&free), &claimant("c", 9, "n1"), "t".into()).is_err());
         assert!(Fence::founded(Some(&free), &claimant("d", 0, "n1"), "t".into()).is_ok());
+    }
+
+    #[test]
+    fn policy_digest_survives_only_writes_known_to_change_no_policy() {
+        let digest = |fence: &Fence| Fence::folder_digest(&fence.to_bytes(), POLICIES);
+        let delete = |key| [Change { key, value: None }];
+        let first = fence("c", 5, "n1").following("a1".into());
+        let second = first.after(&delete("logical/a"), "a2".into());
+        let third = second.after(&[], "a3".into());
+        assert_eq!([&first, &second, &third].map(digest), [Some(0xa1); 3]);
+        assert_ne!(second.stamp, third.stamp);
+        let changed = third.after(&delete("sys/policy/a"), "a4".into());
+        assert_eq!(digest(&changed), Some(0xa4));
+        assert_eq!(digest(&third.following("a5".into())), Some(0xa5));
+        assert_eq!(Fence::folder_digest(&third.to_bytes(), "logical/"), None);
+        assert_eq!(Fence::folder_digest(b"", POLICIES), None);
     }
 
     #[test]

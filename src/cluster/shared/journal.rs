@@ -27,7 +27,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
-use super::fence::FENCE_KEY;
+use super::fence::{FENCE_KEY, Fence};
 use super::{Change, PAGE_BYTES, PAGE_ENTRIES_MAX, SharedStorage, StepError, Succession};
 use crate::physical::{BoxFuture, PhysicalError, Reader};
 use crate::types::{Pair, StoredValue};
@@ -370,24 +370,35 @@ impl Reader for Picture {
     }
 
     fn list<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<String>, PhysicalError>> {
+        self.list_from(prefix, "", usize::MAX)
+    }
+
+    fn list_from<'a>(
+        &'a self,
+        prefix: &'a str,
+        from: &'a str,
+        limit: usize,
+    ) -> BoxFuture<'a, Result<Vec<String>, PhysicalError>> {
         Box::pin(async move {
-            let mut names: Vec<String> = Vec::new();
-            for (key, _) in self.entries.range(Arc::<str>::from(prefix)..) {
-                let Some(rest) = key.strip_prefix(prefix) else {
-                    break;
+            let (mut names, mut next) = (Vec::new(), format!("{prefix}{from}"));
+            while names.len() < limit
+                && let Some((key, _)) = self.entries.range(Arc::<str>::from(next)..).next()
+                && let Some(rest) = key.strip_prefix(prefix)
+            {
+                let name = rest.split_inclusive('/').next().unwrap_or_default();
+                next = match name.strip_suffix('/') {
+                    // `0` follows `/`, so this skips everything in the folder.
+                    Some(folder) => format!("{prefix}{folder}0"),
+                    None => format!("{key}\0"),
                 };
-                let name = match rest.split_once('/') {
-                    Some((directory, _)) => format!("{directory}/"),
-                    None => rest.to_owned(),
-                };
-                if names.last() != Some(&name) {
-                    names.push(name);
-                }
+                names.extend((from <= name).then(|| name.to_owned()));
             }
-            names.sort();
-            names.dedup();
             Ok(names)
         })
+    }
+
+    fn folder_digest(&self, prefix: &str) -> Option<u128> {
+        Fence::folder_digest(self.entries.get(FENCE_KEY)?, prefix)
     }
 
     fn restore_epoch(&self) -> u64 {

@@ -182,7 +182,7 @@ impl Holder {
 
     async fn step(&mut self, plan: &Plan<'_>, deadline: Instant) -> Result<(), Trouble> {
         loop {
-            let next = self.fence.following(stamp());
+            let next = self.fence.after(&plan.changes, stamp());
             let (expected, bytes) = (self.fence.to_bytes(), next.to_bytes());
             let error = match self.storage.step(&expected, &bytes, &plan.changes).await {
                 Ok(true) => {

@@ -8,6 +8,7 @@ use tokio::sync::{Mutex, OwnedSemaphorePermit};
 use tokio_postgres::types::Type;
 use tokio_postgres::{Row, SimpleQueryMessage};
 
+use super::super::fence::Fence;
 use super::seen::Seen;
 use super::sql::{Place, Statements};
 use super::{Parameter, Trouble, timed, unavailable};
@@ -114,15 +115,42 @@ impl Reader for Picture {
             {
                 return Ok(names);
             }
-            let folder = format!("/{prefix}");
-            let rows = self.query(&self.sql.list, &[(&folder, Type::TEXT)]).await?;
-            let mut names: Vec<String> = rows.iter().map(|row| row.get(0)).collect();
-            names.sort_unstable();
+            let names = self.list_from(prefix, "", usize::MAX).await?;
             if self.is_fenced() {
                 self.seen.keep_list(&self.fence, prefix, &names);
             }
             Ok(names)
         })
+    }
+
+    fn list_from<'a>(
+        &'a self,
+        prefix: &'a str,
+        from: &'a str,
+        limit: usize,
+    ) -> BoxFuture<'a, Result<Vec<String>, PhysicalError>> {
+        Box::pin(async move {
+            // Text cannot contain NUL. The shortened bound, or one that points into a folder,
+            // admits one key or folder too many.
+            let first = from.split('\0').next().unwrap_or_default();
+            let rows = i64::try_from(limit).map_or(i64::MAX, |limit| limit.saturating_add(1));
+            let folder = format!("/{prefix}");
+            let asked: [Parameter<'_>; 3] = [
+                (&folder, Type::TEXT),
+                (&first, Type::TEXT),
+                (&rows, Type::INT8),
+            ];
+            let rows = self.query(&self.sql.list, &asked).await?;
+            let mut names: Vec<String> = rows.iter().map(|row| row.get(0)).collect();
+            names.retain(|name| from <= name.as_str());
+            names.sort_unstable();
+            names.truncate(limit);
+            Ok(names)
+        })
+    }
+
+    fn folder_digest(&self, prefix: &str) -> Option<u128> {
+        Fence::folder_digest(&self.fence, prefix)
     }
 
     fn restore_epoch(&self) -> u64 {

@@ -22,7 +22,7 @@ pub(super) struct Statements {
     pub(super) value: String,
     /// Arrays of `path` and `key` → position from 1, `value`.
     pub(super) values: String,
-    /// `path` → `key`.
+    /// `path`, first name, limit → up to that many keys and that many folders.
     pub(super) list: String,
     /// `path` and `key` of an entry → those behind it: `path`, `key`, `value`.
     pub(super) page: String,
@@ -112,6 +112,27 @@ fn own_names(table: &str) -> [String; 5] {
     ["asked", "stored", "fenced", "gone", "put"].map(|name| format!("{first}_{name}"))
 }
 
+/// Reads the primary key in order, with one search for each folder, so the cost does not
+/// depend on what the folders contain. `0` is the character after `/`.
+fn list(t: &str, folders: &str) -> String {
+    let next_folder = |first: &str| {
+        format!(
+            "SELECT split_part(substr(path, length($1) + 1), '/', 1) FROM {t} \
+             WHERE path COLLATE \"C\" {first} AND path COLLATE \"C\" < left($1, -1) || '0' \
+             ORDER BY path COLLATE \"C\" LIMIT 1"
+        )
+    };
+    let first = next_folder("> $1 AND path COLLATE \"C\" >= $1 || $2");
+    let next = next_folder(&format!(">= $1 || {folders}.name || '0'"));
+    format!(
+        "WITH RECURSIVE {folders} (name) AS (({first}) UNION ALL \
+         SELECT ({next}) FROM {folders} WHERE name IS NOT NULL) \
+         (SELECT key FROM {t} WHERE path = $1 AND key COLLATE \"C\" >= $2 \
+         ORDER BY key COLLATE \"C\" LIMIT $3) UNION ALL \
+         (SELECT name || '/' FROM {folders} WHERE name IS NOT NULL LIMIT $3)"
+    )
+}
+
 fn page(t: &str) -> String {
     // The length of a value is known without reading it.
     format!(
@@ -152,13 +173,7 @@ impl Statements {
                  FROM unnest($1, $2) WITH ORDINALITY AS {asked} (path, key, position) \
                  JOIN {t} AS {stored} USING (path, key)"
             ),
-            // A folder is what any entry lies under; its own entries have it
-            // as `path`, those further down begin `parent_path` with it.
-            list: format!(
-                "SELECT key FROM {t} WHERE path = $1 UNION \
-                 SELECT split_part(substr(path, length($1) + 1), '/', 1) || '/' FROM {t} \
-                 WHERE parent_path >= $1 AND parent_path < left($1, -1) || '0'"
-            ),
+            list: list(&t, &asked),
             page: page(&t),
             picture: format!(
                 "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; {settings} {IDLE_LIMIT} \
