@@ -190,6 +190,12 @@ pub trait Reader: Send + Sync {
         None
     }
 
+    /// Whether all reads see one state. The local reader of shared storage does not.
+    #[doc(hidden)]
+    fn is_consistent(&self) -> bool {
+        true
+    }
+
     /// Counts restores: another value means that everything cached above must
     /// be read anew, keyring included.
     fn restore_epoch(&self) -> u64;

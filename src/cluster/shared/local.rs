@@ -98,6 +98,10 @@ impl Reader for LocalReader {
         Box::pin(async move { self.storage.picture().await?.list(prefix).await })
     }
 
+    fn is_consistent(&self) -> bool {
+        false
+    }
+
     fn restore_epoch(&self) -> u64 {
         0
     }

@@ -44,9 +44,9 @@ impl Input<'_> {
     }
 
     pub(super) fn mount(&self, accessor: &str) -> Result<&MountEntry, VaultError> {
-        let mut mounts = self.mounts.all().map(|mount| &mount.entry);
-        mounts
-            .find(|mount| mount.accessor() == accessor)
+        self.mounts
+            .with_accessor(accessor)
+            .map(|mount| &mount.entry)
             .map_or_else(|| bad(format!("invalid mount accessor {accessor:?}")), Ok)
     }
 

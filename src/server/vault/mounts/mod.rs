@@ -9,25 +9,29 @@
 //! writes the `sys/` entry anew, expecting the old bytes: a fence in a format
 //! that needs no key of its own.
 
+mod cache;
+mod changes;
 pub(super) mod legacy_tables;
 pub(super) mod mount_paths;
 pub(super) mod mount_settings;
 pub(super) mod remount;
 pub(super) mod upgrade;
 
-use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::ops::Bound;
+use std::sync::Arc;
 
+use imbl::{OrdMap, OrdSet};
 use serde_json::{Map, Value, json};
 
-use super::backup::unsupported;
 use super::lifecycle::init::random_hex;
 use super::storage::{Batch, Session, malformed};
-use super::{Settings, VaultError, lock, object, text_field, uuid};
+use super::{Settings, VaultError, object, text_field, uuid};
 use crate::builtin::REGISTRY;
 use crate::logical::{Backend, Class};
 use crate::types::StoredValue;
+pub(super) use cache::MountCache;
+use changes::Changes;
 
 /// Which table an entry is in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -271,83 +275,26 @@ pub(super) struct StoredMount {
     pub(super) stored: StoredValue,
 }
 
-/// All tables at one moment.
+/// All tables at one moment. A clone shares its structure with the original.
+#[derive(Clone, Default)]
 pub(super) struct MountTable {
     /// By API path.
-    mounts: BTreeMap<String, Arc<StoredMount>>,
-    /// The longest API path, which bounds the cost of routing.
+    mounts: OrdMap<String, Arc<StoredMount>>,
+    /// By storage path.
+    stored_at: OrdMap<String, Arc<StoredMount>>,
+    /// Accessor and API path.
+    accessors: OrdSet<(String, String)>,
+    /// No API path is longer, which bounds the cost of routing.
     path_bytes_max: usize,
+    changes: Changes,
     restore_epoch: u64,
     /// Paths of restored namespaces, which are not served.
-    namespaces: Vec<String>,
+    namespaces: Arc<[String]>,
     /// Some table is still in Vault's form and must be converted before a change.
     pub(super) is_legacy: bool,
 }
 
-/// The last table read: reused until the fence changes or a snapshot is restored.
-#[derive(Default)]
-pub(super) struct MountCache(Mutex<Option<Arc<MountTable>>>);
-
 impl MountTable {
-    /// Reads the tables.
-    pub(super) async fn read(session: &Session) -> Result<Arc<Self>, VaultError> {
-        let held = lock(&session.unsealed.mounts.0).clone();
-        if let Some(held) = &held
-            && held.is_current(session).await?
-        {
-            return Ok(Arc::clone(held));
-        }
-        let known = held.iter().flat_map(|held| held.all());
-        let known: BTreeMap<_, _> = known.map(|mount| (&mount.storage_path, mount)).collect();
-        let (mut mounts, mut is_legacy) = (Vec::new(), false);
-        for table in Table::ALL {
-            if let Some(stored) = session.stored(table.legacy_path()).await? {
-                is_legacy = true;
-                for entry in legacy_tables::mounts(session, table).await? {
-                    mounts.push(Arc::new(StoredMount {
-                        entry,
-                        storage_path: table.legacy_path().to_owned(),
-                        stored: stored.clone(),
-                    }));
-                }
-                continue;
-            }
-            for name in session.reader.list(table.prefix()).await? {
-                let storage_path = format!("{}{name}", table.prefix());
-                let Some(stored) = session.stored(&storage_path).await? else {
-                    continue;
-                };
-                mounts.push(match known.get(&storage_path) {
-                    Some(mount) if mount.stored.is_same(&stored) => Arc::clone(mount),
-                    _ => Arc::new(parse(session, table, storage_path, stored)?),
-                });
-            }
-        }
-        mounts.retain(|mount| mount.entry.is_in_root_namespace());
-        let mounts: BTreeMap<_, _> = mounts
-            .into_iter()
-            .map(|mount| (mount.entry.api_path(), mount))
-            .collect();
-        let table = Arc::new(Self {
-            path_bytes_max: mounts.keys().map(String::len).max().unwrap_or(0),
-            mounts,
-            restore_epoch: session.reader.restore_epoch(),
-            is_legacy,
-            namespaces: unsupported::namespaces(session).await?,
-        });
-        *lock(&session.unsealed.mounts.0) = Some(Arc::clone(&table));
-        Ok(table)
-    }
-
-    async fn is_current(&self, session: &Session) -> Result<bool, VaultError> {
-        let Some(fence) = self.at("sys/").filter(|_| !self.is_legacy) else {
-            return Ok(false);
-        };
-        let stored = session.stored(&fence.storage_path).await?;
-        Ok(self.restore_epoch == session.reader.restore_epoch()
-            && stored.as_ref() == Some(&fence.stored))
-    }
-
     pub(super) fn secrets(&self) -> impl Iterator<Item = &Arc<StoredMount>> {
         self.all().filter(|mount| !mount.entry.table.is_auth())
     }
@@ -363,6 +310,13 @@ impl MountTable {
     /// The mount at exactly this path (as requests name it, ending in `/`).
     pub(super) fn at(&self, path: &str) -> Option<&Arc<StoredMount>> {
         self.mounts.get(path)
+    }
+
+    pub(super) fn with_accessor(&self, accessor: &str) -> Option<&Arc<StoredMount>> {
+        let first = (accessor.to_owned(), String::new());
+        let (_, path) = self.accessors.range(first..).next()?;
+        self.at(path)
+            .filter(|mount| mount.entry.accessor() == accessor)
     }
 
     /// The mount that serves `path`, and the rest of the path below it. A mount's own
@@ -397,38 +351,30 @@ impl MountTable {
 
     /// A mount that another at `path` (ending in `/`) would hide or be hidden by.
     pub(super) fn conflict(&self, path: &str) -> Option<&MountEntry> {
-        let mut entries = self.all().map(|mount| &mount.entry);
-        entries.find(|entry| {
-            let taken = entry.api_path();
-            path.starts_with(&taken) || taken.starts_with(path)
-        })
+        let mut folders = path.match_indices('/').map(|(slash, _)| &path[..=slash]);
+        let above = folders.find_map(|folder| self.at(folder));
+        let from = (Bound::Included(path), Bound::Unbounded);
+        let next = self.mounts.range::<_, str>(from).next();
+        let below = next.filter(|(taken, _)| taken.starts_with(path));
+        Some(&above.or(below.map(|(_, mount)| mount))?.entry)
     }
 
-    /// Makes `batch` conflict with every other change of the tables.
-    pub(super) fn fence(&self, batch: &mut Batch<'_>) -> Result<(), VaultError> {
+    /// Makes `batch`, which writes or deletes the mount stored at `changed`, conflict with
+    /// every other change of the tables.
+    pub(super) fn fence(
+        &self,
+        session: &Session,
+        batch: &mut Batch<'_>,
+        changed: &str,
+    ) -> Result<(), VaultError> {
         let system = self.at("sys/").ok_or_else(|| malformed("core/mounts"))?;
+        let barrier = &session.unsealed.barrier;
+        let fence = barrier.encrypt(&system.storage_path, &system.entry.to_json());
+        self.changes.put_next(batch, &fence, changed);
         batch.expect(&system.storage_path, Some(&system.stored));
-        batch.put(&system.storage_path, &system.entry.to_json());
+        batch.put_plain(&system.storage_path, fence);
         Ok(())
     }
-}
-
-fn parse(
-    session: &Session,
-    table: Table,
-    storage_path: String,
-    stored: StoredValue,
-) -> Result<StoredMount, VaultError> {
-    let json = session.decrypt(&storage_path, &stored)?;
-    let entry = serde_json::from_slice(&json)
-        .ok()
-        .and_then(|fields| MountEntry::of(table, fields))
-        .ok_or_else(|| malformed(&storage_path))?;
-    Ok(StoredMount {
-        entry,
-        storage_path,
-        stored,
-    })
 }
 
 pub(super) fn find_backend(is_auth: bool, kind: &str, version: &str) -> Option<&'static Backend> {

@@ -108,7 +108,7 @@ impl Vault {
             tuned = self.check_upgrade(session, tuned).await?;
         }
         let mut batch = session.batch();
-        table.fence(&mut batch)?;
+        table.fence(session, &mut batch, &mount.storage_path)?;
         if mount.entry.path() != SYSTEM {
             batch.expect(&mount.storage_path, Some(&mount.stored));
         }
@@ -154,7 +154,7 @@ impl Vault {
             return bad(format!("path is already in use at {}", taken.path()));
         }
         let mut batch = session.batch();
-        table.fence(&mut batch)?;
+        table.fence(session, &mut batch, &entry.storage_path())?;
         batch.put(&entry.storage_path(), &entry.to_json());
         if let Some(upgrade) = entry.upgrade() {
             self.require_upgraded_cluster("KV version 2")?;
@@ -188,7 +188,7 @@ impl Vault {
                 self.revoke_leases_below(session, path).await?;
             }
             let mut batch = session.batch();
-            table.fence(&mut batch)?;
+            table.fence(session, &mut batch, &mount.storage_path)?;
             let marked = mount.entry.clone().with("tainted", json!(true));
             batch.expect(&mount.storage_path, Some(&mount.stored));
             batch.put(&mount.storage_path, &marked.to_json());
@@ -201,7 +201,7 @@ impl Vault {
         }
         self.delete_data(session, mount).await?;
         let mut batch = session.batch();
-        table.fence(&mut batch)?;
+        table.fence(session, &mut batch, &mount.storage_path)?;
         batch.expect(&mount.storage_path, Some(&mount.stored));
         batch.delete(&mount.storage_path);
         quotas::follow_mount(session, &mut batch, path, None).await?;
@@ -311,6 +311,7 @@ pub(in crate::vault) async fn keys_below(
             } else {
                 keys.push(path);
             }
+            tokio::task::consume_budget().await;
         }
     }
     Ok(keys)

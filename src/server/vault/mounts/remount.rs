@@ -59,9 +59,7 @@ impl Vault {
         if table.is_legacy {
             return self.convert_legacy_tables(session).await.map(|()| None);
         }
-        let mut mounts = table.all();
-        let mount = mounts.find(|mount| mount.entry.api_path() == source);
-        let Some(mount) = mount.filter(|mount| !mount.entry.is_tainted()) else {
+        let Some(mount) = table.at(&source).filter(|mount| !mount.entry.is_tainted()) else {
             return bad(format!("no matching mount at {source:?}"));
         };
         if let Some(taken) = table.conflict(&target) {
@@ -81,7 +79,7 @@ impl Vault {
         let path = target.strip_prefix(AUTH).unwrap_or(&target);
         let moved = mount.entry.clone().with("path", json!(path));
         let mut batch = session.batch();
-        table.fence(&mut batch)?;
+        table.fence(session, &mut batch, &mount.storage_path)?;
         quotas::follow_mount(session, &mut batch, &mount.entry.api_path(), Some(&target)).await?;
         batch.expect(&mount.storage_path, Some(&mount.stored));
         batch.put(&mount.storage_path, &moved.to_json());

@@ -105,15 +105,23 @@ impl Vault {
         false
     }
 
-    /// Upgrades every mount, unless the table is `complete`, in which none needs it.
-    async fn upgrade_mounts(&self, complete: &mut Weak<MountTable>) -> Result<(), VaultError> {
-        let session = self.session_over(self.backend.local()).await?;
-        let table = MountTable::read(&session).await?;
-        if complete.ptr_eq(&Arc::downgrade(&table)) {
-            return Ok(());
+    /// Upgrades the mounts that changed since the table `complete`, in which none needs it.
+    async fn upgrade_mounts(
+        &self,
+        complete: &mut Option<Arc<MountTable>>,
+    ) -> Result<(), VaultError> {
+        if let Some(table) = complete {
+            let local = self.session_over(self.backend.local()).await?;
+            if table.is_current(&local).await? {
+                return Ok(());
+            }
         }
+        let session = self.session().await?;
+        let table = MountTable::read(&session).await?;
+        let changed = complete.as_ref().and_then(|old| table.changed_since(old));
         let mut pending = Vec::new();
-        for entry in table.all().map(|mount| &mount.entry) {
+        for mount in changed.unwrap_or_else(|| table.all().collect()) {
+            let entry = &mount.entry;
             if let Some(upgrade) = entry.upgrade() {
                 let mut trial = session.batch();
                 let tried = self
@@ -125,7 +133,7 @@ impl Vault {
         }
         drop(session);
         if pending.is_empty() {
-            *complete = Arc::downgrade(&table);
+            *complete = Some(table);
         }
         for path in pending {
             if self.upgrade_mount(&path, usize::MAX).await {
@@ -138,13 +146,13 @@ impl Vault {
 
 /// Finishes upgrades, including those that a former leader or a restored snapshot began.
 pub(in crate::vault) async fn watch(vault: Weak<Vault>) {
-    let mut complete = Weak::new();
+    let mut complete = None;
     loop {
         tokio::time::sleep(POLL).await;
         let Some(vault) = vault.upgrade() else { return };
-        if vault.serves_clients()
-            && let Err(error) = vault.upgrade_mounts(&mut complete).await
-        {
+        if !vault.serves_clients() {
+            complete = None;
+        } else if let Err(error) = vault.upgrade_mounts(&mut complete).await {
             tracing::debug!(%error, "failed to look for mounts to upgrade; will retry");
         }
     }

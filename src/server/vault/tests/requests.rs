@@ -388,7 +388,7 @@ async fn mounts_at_one_path_at_the_same_time_make_one_mount() {
         .await
         .unwrap();
     let mut batch = session.batch();
-    table.fence(&mut batch).unwrap();
+    table.fence(&session, &mut batch, "core/mounts/a").unwrap();
     enable().await.unwrap();
     let committed = node.vault.commit(batch).await.unwrap();
     assert_eq!(committed, super::super::storage::Committed::Conflict);

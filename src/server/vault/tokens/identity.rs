@@ -51,8 +51,8 @@ impl TokenEntry {
             Origin::Login { accessor, name } => {
                 let table = MountTable::read(session).await?;
                 let mount = table
-                    .auths()
-                    .find(|mount| mount.entry.accessor() == accessor);
+                    .with_accessor(&accessor)
+                    .filter(|mount| mount.entry.table.is_auth());
                 match mount
                     .map(|mount| store.of_login(&mount.entry, &name))
                     .transpose()?
