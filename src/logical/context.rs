@@ -7,7 +7,10 @@ use std::time::SystemTime;
 use serde_json::{Map, Value};
 use zeroize::Zeroizing;
 
-use super::{Fields, Page, Params, Request, VaultError, is_scan};
+use super::{
+    Fields, NameCodec, Page, Params, Request, Response, VaultError, is_scan, malformed,
+    page_response,
+};
 
 /// One mount's entries, under keys relative to the mount.
 ///
@@ -26,6 +29,16 @@ pub trait Storage: Send + Sync {
     /// One page of `list`, at the cost of that page.
     async fn list_page(&self, prefix: &str, page: &Page) -> Result<Vec<String>, VaultError> {
         Ok(page.take(self.list(prefix).await?))
+    }
+    /// One page of the decoded names below `prefix`, in their own order.
+    async fn list_decoded(
+        &self,
+        prefix: &str,
+        codec: NameCodec,
+        page: &Page,
+    ) -> Result<Vec<String>, VaultError> {
+        let names = codec.sorted(&self.list(prefix).await?);
+        Ok(page.take(names.ok_or_else(|| malformed(prefix))?))
     }
     /// The mount's `backend_aware_uuid`, which some storage formats use as a folder.
     fn backend_uuid(&self) -> &str;
@@ -133,6 +146,15 @@ impl Context {
             true => self.environment.page.scan(folder).await,
             false => folder(String::new(), self.environment.page.clone()).await,
         }
+    }
+
+    /// Responds to a LIST or SCAN with the requested page of the keys below `prefix`.
+    pub async fn list_stored(&self, prefix: &str) -> Result<Response, VaultError> {
+        let storage = self.storage();
+        let folder = |folder, page| async move {
+            storage.list_page(&format!("{prefix}{folder}"), &page).await
+        };
+        page_response(storage, prefix, self.list(folder).await?).await
     }
 
     /// The value of a query parameter.

@@ -23,7 +23,7 @@ pub use backend::{AuthMethod, Backend, Class, Grant, Issued, Renew, TidyStep};
 pub use context::{Context, Environment, LeaseLimits, Storage};
 pub use error::{VaultError, bad, malformed};
 pub use fields::Fields;
-pub use listing::{Page, is_scan};
+pub use listing::{NameCodec, Page, is_scan, page_response};
 pub use message::*;
 pub use pattern::{Name, Params, is_generic_name};
 pub use route::{

@@ -1,10 +1,50 @@
 //! Paged lists and recursive scans.
 
-use super::{Method, Request, VaultError, bad};
+use serde_json::json;
+
+use super::{Method, Request, Response, Storage, VaultError, bad, data, keys, object};
 
 /// Whether `request` is a SCAN, which travels as a list with the query parameter `scan`.
 pub fn is_scan(request: &Request) -> bool {
     request.method == Method::List && request.query.get("scan").is_some_and(|scan| scan == "true")
+}
+
+/// The response for `names`, a page of the folder `prefix`. Only an empty folder is not
+/// found; a page beyond the last name is empty.
+pub async fn page_response(
+    storage: &dyn Storage,
+    prefix: &str,
+    names: Vec<String>,
+) -> Result<Response, VaultError> {
+    let first = Page {
+        limit: 1,
+        ..Page::ALL
+    };
+    match names.is_empty() && !storage.list_page(prefix, &first).await?.is_empty() {
+        true => Ok(data(object(json!({"keys": []})))),
+        false => keys(names),
+    }
+}
+
+/// How to list a folder whose names are stored in another form, such as encrypted.
+pub struct NameCodec {
+    /// A value that the backend replaces whenever it adds or removes a name. The server
+    /// reuses the decoded names for as long as it is the same.
+    pub version: Vec<u8>,
+    /// Decodes a stored name; `None` if it is malformed.
+    pub decode: Box<DecodeName>,
+}
+
+type DecodeName = dyn Fn(&str) -> Option<String> + Send + Sync;
+
+impl NameCodec {
+    /// The decoded names in order; `None` if one is malformed.
+    pub fn sorted(&self, stored: &[String]) -> Option<Vec<String>> {
+        let names = stored.iter().map(|name| (self.decode)(name));
+        let mut names: Vec<String> = names.collect::<Option<_>>()?;
+        names.sort_unstable();
+        Some(names)
+    }
 }
 
 /// The part of a sorted list that a client asked for.

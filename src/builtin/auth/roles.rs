@@ -4,7 +4,7 @@ use serde_json::{Map, Value};
 
 use super::stored::Stored;
 use crate::logical::{
-    Context, Fields, Issued, Name, Response, Storage, VaultError, bad, is_generic_name, keys,
+    Context, Fields, Issued, Name, Response, Storage, VaultError, bad, is_generic_name,
 };
 
 /// Role names are case-insensitive.
@@ -18,7 +18,7 @@ pub(super) fn key(name: &str) -> String {
 }
 
 pub(super) async fn list(cx: Context) -> Result<Response, VaultError> {
-    keys(cx.storage().list(&key("")).await?)
+    cx.list_stored(&key("")).await
 }
 
 pub(super) async fn delete(cx: Context) -> Result<(), VaultError> {

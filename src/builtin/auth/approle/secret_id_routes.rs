@@ -82,6 +82,7 @@ async fn list(cx: Context) -> Result<Response, VaultError> {
     for name in cx.storage().list(&folder).await? {
         let entry = SecretId::get(cx.storage(), &format!("{folder}{name}")).await?;
         accessors.extend(entry.map(|entry| entry.secret_id_accessor));
+        tokio::task::consume_budget().await;
     }
     accessors.sort();
     keys(accessors)

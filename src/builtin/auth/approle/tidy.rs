@@ -42,6 +42,7 @@ async fn plan(storage: Arc<dyn Storage>) -> Result<Vec<TidyStep>, VaultError> {
                 .await?
                 .map(|role| role.folder()),
         );
+        tokio::task::consume_budget().await;
     }
     for folders in [false, true].map(Folders::of) {
         let mut hmacs = BTreeSet::new();

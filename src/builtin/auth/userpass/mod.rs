@@ -13,7 +13,7 @@ use super::stored::Stored;
 use super::token_fields::{normalized, schema};
 use crate::logical::{
     Access, AuthMethod, Backend, Class, Context, Credential, Grant, Issued, Name, Reply, Response,
-    Route, Schema, Storage, VaultError, bad, data, is_generic_name, keys,
+    Route, Schema, Storage, VaultError, bad, data, is_generic_name,
 };
 use user::{Changes, User};
 
@@ -61,7 +61,7 @@ fn routes() -> Vec<Route<Context>> {
             .run(login),
         Route::new("users")
             .list("userpass-list-users", "List the users.")
-            .run(async |cx: Context| keys(cx.storage().list(&key_of("")).await?)),
+            .run(async |cx: Context| cx.list_stored(&key_of("")).await),
         Route::new("users/{username}")
             .name(USERNAME)
             .stored_at(|params| key_of(params.get("username")))

@@ -1,13 +1,13 @@
 //! KV version 1: one JSON object a path, stored as OpenBao's passthrough
 //! engine stores it.
 
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 use zeroize::Zeroizing;
 
 use crate::logical::fields::seconds_of;
 use crate::logical::{
-    Backend, Class, Context, GoDuration, LeaseLimits, Page, Response, Route, Schema, VaultError,
-    bad, data, keys, malformed, object,
+    Backend, Class, Context, GoDuration, LeaseLimits, Response, Route, Schema, VaultError, bad,
+    malformed,
 };
 
 pub const BACKEND: Backend = Backend {
@@ -60,19 +60,7 @@ async fn read(cx: Context) -> Result<Response, VaultError> {
 }
 
 async fn list(cx: Context) -> Result<Response, VaultError> {
-    let (storage, root) = (cx.storage(), cx.param("path"));
-    let folder =
-        |folder, page| async move { storage.list_page(&format!("{root}{folder}"), &page).await };
-    let names = cx.list(folder).await?;
-    // Only an empty folder is not found; a page beyond the last name is empty.
-    let first = Page {
-        limit: 1,
-        ..Page::ALL
-    };
-    match names.is_empty() && !storage.list_page(root, &first).await?.is_empty() {
-        true => Ok(data(object(json!({"keys": []})))),
-        false => keys(names),
-    }
+    cx.list_stored(cx.param("path")).await
 }
 
 async fn write(cx: Context) -> Result<(), VaultError> {

@@ -6,6 +6,7 @@
 //! | `config` | [`Config`] |
 //! | `policy/metadata` | the [`NameKey`] |
 //! | `salt` | random text |
+//! | `names-version` | random bytes, replaced when a secret is created or removed; OpenBao ignores it |
 //! | `metadata/<encrypted path>` | [`Metadata`] |
 //! | `versions/<SHA-256 of salt, path and number>` | [`Version`] |
 
@@ -16,12 +17,13 @@ use zeroize::Zeroizing;
 
 use super::names::{self, NameKey};
 use super::records::{Config, Metadata, Time, UpgradeInfo, Version, VersionMetadata};
-use crate::logical::{Context, Page, Storage, VaultError, bad, malformed};
+use crate::logical::{Context, NameCodec, Page, Storage, VaultError, bad, malformed};
 
 pub(super) const UPGRADING: &str = "upgrading";
 pub(super) const CONFIG: &str = "config";
 const POLICY: &str = "policy/metadata";
 const SALT: &str = "salt";
+const NAMES_VERSION: &str = "names-version";
 const MAX_VERSIONS_DEFAULT: u32 = 10;
 
 #[derive(Clone, Copy, PartialEq)]
@@ -166,6 +168,9 @@ impl<'a> Store<'a> {
     pub fn save(&self, secret: &Secret) {
         self.storage
             .put(&secret.storage_key, &secret.metadata.encode_to_vec());
+        if !secret.exists {
+            self.invalidate_lists();
+        }
     }
 
     pub fn remove(&self, secret: &Secret) {
@@ -173,6 +178,13 @@ impl<'a> Store<'a> {
             self.erase_version(secret, *number);
         }
         self.storage.delete(&secret.storage_key);
+        self.invalidate_lists();
+    }
+
+    /// The version is random rather than counted, so concurrent writers do not conflict.
+    fn invalidate_lists(&self) {
+        let key = own_key(self.storage, NAMES_VERSION);
+        self.storage.put(&key, uuid::Uuid::new_v4().as_bytes());
     }
 
     pub async fn read_version(
@@ -256,31 +268,17 @@ impl<'a> Store<'a> {
         )
     }
 
-    /// A page of the names in `folder`. Encryption does not preserve their order, so any
-    /// page takes all names of that folder.
+    /// A page of the names in `folder`.
     pub async fn list(&self, folder: String, page: Page) -> Result<Vec<String>, VaultError> {
-        const INLINE_BYTES_MAX: usize = 16 << 10;
-        static LARGE_FOLDERS: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(1);
-
         let (key, context) = self.locate(&folder)?;
-        let encrypted = self.storage.list(&format!("{key}/")).await?;
-        let is_small = encrypted.iter().map(String::len).sum::<usize>() <= INLINE_BYTES_MAX;
+        let version_key = own_key(self.storage, NAMES_VERSION);
+        let version = self.storage.get(&version_key).await?.unwrap_or_default();
         let cipher = self.name_key.folder(&context);
-        let decrypt = move || {
-            let names = encrypted.into_iter().map(|name| cipher.decrypt(&name));
-            let mut names: Vec<String> = names.collect::<Option<_>>()?;
-            names.sort_unstable();
-            Some(page.take(names))
+        let codec = NameCodec {
+            version: version.to_vec(),
+            decode: Box::new(move |name| cipher.decrypt(name)),
         };
-        let names = match is_small {
-            true => decrypt(),
-            false => {
-                let _turn = LARGE_FOLDERS.acquire().await;
-                tokio::task::spawn_blocking(decrypt)
-                    .await
-                    .map_err(|_| VaultError::Sealed)?
-            }
-        };
-        names.ok_or_else(|| malformed(&key))
+        let prefix = format!("{key}/");
+        self.storage.list_decoded(&prefix, codec, &page).await
     }
 }

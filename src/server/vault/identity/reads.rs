@@ -12,7 +12,6 @@ use super::table::{Index, Record, Table};
 use super::{Edit, IdentityStore};
 use crate::logical::{VaultError, bad};
 use crate::membership::timestamp::Timestamp;
-use crate::vault::policies::{Ask, Operation};
 
 /// A record as the API presents it.
 pub(super) trait Shown: Record {
@@ -175,60 +174,31 @@ pub(super) fn read_alias<T: Shown>(input: &Input<'_>, edit: &mut Edit) -> Outcom
     Ok(Some(shown))
 }
 
-pub(super) fn list_names<T: Shown>(_: &Input<'_>, edit: &mut Edit) -> Outcome {
-    let mut names: Vec<_> = T::table(&edit.store)
-        .all()
-        .map(|record| record.name())
-        .collect();
-    names.sort_unstable();
-    match names.is_empty() {
+pub(super) fn list_names<T: Shown>(input: &Input<'_>, edit: &mut Edit) -> Outcome {
+    let (table, page) = (T::table(&edit.store), input.call.page());
+    let names = table.keys_from(Index::Spelling, &page.from);
+    let names: Vec<_> = names.take(page.limit).collect();
+    match table.is_empty() {
         true => Err(VaultError::NotFound),
         false => Ok(Some(json!({"keys": names}))),
     }
 }
 
 pub(super) fn list_ids<T: Shown>(input: &Input<'_>, edit: &mut Edit) -> Outcome {
-    let records = T::table(&edit.store)
-        .all()
-        .map(|record| (record.id(), record));
-    page(input, records, |record| record.summary(input))
+    let page = input.call.page();
+    let records = T::table(&edit.store).records_from(&page.from);
+    let info = records.map(|record| (record.id().to_owned(), record.summary(input)));
+    with_key_info(info.take(page.limit).collect())
 }
 
 pub(super) fn list_aliases<T: Shown>(input: &Input<'_>, edit: &mut Edit) -> Outcome {
-    let aliases = T::table(&edit.store)
-        .all()
-        .flat_map(|record| record.aliases());
-    let sorted: BTreeMap<_, _> = aliases.map(|alias| (alias.id.as_str(), alias)).collect();
-    page(input, sorted.into_iter(), |alias| alias.summary(input))
+    let (table, page) = (T::table(&edit.store), input.call.page());
+    let ids = table.keys_from(Index::AliasId, &page.from);
+    let info = ids.filter_map(|id| Some((id.to_owned(), table.alias(id)?.1.summary(input))));
+    with_key_info(info.take(page.limit).collect())
 }
 
-/// Builds `key_info` only for the keys that the pipeline's paging will keep.
-fn page<'a, T>(
-    input: &Input<'_>,
-    sorted: impl Iterator<Item = (&'a str, T)>,
-    summary: impl Fn(T) -> Value,
-) -> Outcome {
-    let request = &input.call.request;
-    let query = |name| request.query.get(name).map_or("", String::as_str);
-    let folder = format!("{}/", request.path.trim_end_matches('/'));
-    let allowed = input
-        .call
-        .acl()
-        .judge(&Ask::new(Operation::List, &folder))
-        .page_max;
-    let limits = [query("limit").parse().ok(), usize::try_from(allowed).ok()];
-    let limit = limits
-        .into_iter()
-        .flatten()
-        .filter(|limit| 0 < *limit)
-        .min();
-    let after = query("after");
-    let kept = sorted
-        .skip_while(|(key, _)| *key <= after)
-        .take(limit.unwrap_or(usize::MAX));
-    let info: Map<_, _> = kept
-        .map(|(key, item)| (key.to_owned(), summary(item)))
-        .collect();
+fn with_key_info(info: Map<String, Value>) -> Outcome {
     if info.is_empty() {
         return Err(VaultError::NotFound);
     }

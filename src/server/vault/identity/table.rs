@@ -1,6 +1,7 @@
 //! Records with their indexes. A clone shares its structure with the original.
 
 use std::collections::BTreeSet;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
@@ -11,6 +12,8 @@ use crate::vault::uuid;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Index {
     Name,
+    /// Names as they are spelled, which is the order of lists.
+    Spelling,
     AliasId,
     AliasName,
     /// Entities by the ids that were merged into them.
@@ -82,7 +85,10 @@ pub(super) fn folded(name: &str) -> String {
 }
 
 fn keys_of(record: &impl Record) -> BTreeSet<(Index, String)> {
-    let mut keys = vec![(Index::Name, folded(record.name()))];
+    let mut keys = vec![
+        (Index::Name, folded(record.name())),
+        (Index::Spelling, record.name().to_owned()),
+    ];
     for alias in record.aliases() {
         keys.push((Index::AliasId, alias.id.clone()));
         keys.push((Index::AliasName, folded(&alias.name)));
@@ -105,8 +111,17 @@ impl<T: Record> Table<T> {
         self.records.is_empty()
     }
 
-    pub(super) fn all(&self) -> impl Iterator<Item = &Arc<T>> {
-        self.records.values()
+    /// The records whose ids do not sort before `first`, in that order.
+    pub(super) fn records_from(&self, first: &str) -> impl Iterator<Item = &Arc<T>> {
+        let from = (Bound::Included(Arc::<str>::from(first)), Bound::Unbounded);
+        self.records.range(from).map(|(_, record)| record)
+    }
+
+    /// The keys of `index` that do not sort before `first`, in order.
+    pub(super) fn keys_from(&self, index: Index, first: &str) -> impl Iterator<Item = &str> {
+        let first: (Index, Arc<str>, Arc<str>) = (index, first.into(), "".into());
+        let entries = self.indexes.range(first..);
+        entries.map_while(move |entry| (entry.0 == index).then_some(&*entry.1))
     }
 
     pub(super) fn get(&self, id: &str) -> Option<&Arc<T>> {

@@ -3,7 +3,7 @@
 
 use serde_json::json;
 
-use crate::logical::{Access, Body, Fields, Name, Reply, Schema, bad, data, keys};
+use crate::logical::{Access, Body, Fields, Name, Reply, Schema, bad, data};
 use crate::vault::leases::expiry::name_of;
 use crate::vault::mounts::mount_paths::keys_below;
 use crate::vault::pipeline::{Call, Route};
@@ -105,6 +105,7 @@ impl Vault {
                 true => names.extend(name_of(&key)),
                 false => irrevocable.push(key),
             }
+            tokio::task::consume_budget().await;
         }
         self.revoke_trees(names, false).await?;
         Ok(irrevocable)
@@ -133,7 +134,7 @@ async fn named(call: &Call) -> Result<(String, Option<Lifetime>), VaultError> {
 
 async fn list(call: Call) -> Result<Response, VaultError> {
     let prefix = format!("{LEASES}{}", call.param("prefix"));
-    keys(call.session.reader.list(&prefix).await?)
+    call.list_stored(&prefix).await
 }
 
 async fn look_up(call: Call) -> Result<Response, VaultError> {

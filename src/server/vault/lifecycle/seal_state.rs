@@ -23,6 +23,7 @@ use crate::vault::identity::IdentityCache;
 use crate::vault::lifecycle::consent::Consents;
 use crate::vault::lifecycle::successor::Successor;
 use crate::vault::mounts::MountCache;
+use crate::vault::pipeline::FolderCache;
 use crate::vault::policies::AclCache;
 use crate::vault::replication::{Role, handed_over_root_key};
 use crate::vault::storage::{CLUSTER_INFO, SEAL_CONFIG, decryption_failed, malformed};
@@ -128,6 +129,7 @@ pub(in crate::vault) struct Unsealed {
     pub(in crate::vault) tokens: TokenCache,
     pub(in crate::vault) acls: AclCache,
     pub(in crate::vault) identities: IdentityCache,
+    pub(in crate::vault) folders: FolderCache,
     /// Every change of role rewrites the stored keyring, so it is constant here.
     pub(in crate::vault) dr_role: Role,
     /// As the keyring was read, for preconditions.
@@ -203,6 +205,7 @@ impl Unsealed {
             tokens: TokenCache::default(),
             acls: AclCache::default(),
             identities: IdentityCache::default(),
+            folders: FolderCache::default(),
             keyring_stored,
             since: Instant::now(),
             upgrades_forgotten: AtomicBool::new(false),

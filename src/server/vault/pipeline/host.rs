@@ -7,7 +7,8 @@ use zeroize::Zeroizing;
 
 use super::{Call, Route, listing, login};
 use crate::logical::{
-    self, Access, Context, Environment, Handler, LeaseLimits, Page, Params, Reply, Storage, bad,
+    self, Access, Context, Environment, Handler, LeaseLimits, NameCodec, Page, Params, Reply,
+    Storage, bad,
 };
 use crate::physical::PhysicalError;
 use crate::types::Transaction;
@@ -81,6 +82,15 @@ impl Storage for MountStorage {
 
     async fn list_page(&self, prefix: &str, page: &Page) -> Result<Vec<String>, VaultError> {
         listing::list_page(&*self.session.reader, &self.path(prefix), page).await
+    }
+
+    async fn list_decoded(
+        &self,
+        prefix: &str,
+        codec: NameCodec,
+        page: &Page,
+    ) -> Result<Vec<String>, VaultError> {
+        listing::list_decoded(&self.session, self.path(prefix), codec, page).await
     }
 
     fn backend_uuid(&self) -> &str {

@@ -1,17 +1,38 @@
 //! Lists folders without holding up other requests.
 
+mod decoded;
+
+use std::sync::Arc;
+
 use serde_json::Value;
 use tokio::sync::Semaphore;
 
-use crate::logical::Page;
+use super::{Call, MountStorage};
+use crate::logical::{Page, Storage, page_response};
 use crate::physical::Reader;
 use crate::vault::{Response, VaultError};
+pub(in crate::vault) use decoded::FolderCache;
+pub(super) use decoded::list_decoded;
 
 /// The names that a task reads before it lets others run.
 const CHUNK: usize = 1024;
 
 /// Long lists take turns, so that they occupy one worker thread.
 static LONG_LISTS: Semaphore = Semaphore::const_new(1);
+
+impl Call {
+    /// The part of a list that the client asked for and may see.
+    pub(in crate::vault) fn page(&self) -> &Page {
+        &self.page
+    }
+
+    /// Responds with the requested page of the keys below the storage path `prefix`.
+    pub(in crate::vault) async fn list_stored(&self, prefix: &str) -> Result<Response, VaultError> {
+        let storage = MountStorage::new(Arc::clone(&self.session), String::new());
+        let names = storage.list_page(prefix, &self.page).await?;
+        page_response(&*storage, prefix, names).await
+    }
+}
 
 pub(super) async fn list_page(
     reader: &dyn Reader,

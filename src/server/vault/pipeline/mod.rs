@@ -36,6 +36,7 @@ use authorization::Permit;
 pub(super) use contention::WriteQueues;
 pub use exchange::Exchange;
 pub(super) use host::{MountStorage, hosted};
+pub(super) use listing::FolderCache;
 pub(super) use lockout::locks_of;
 pub(super) use login::Logins;
 pub(super) use routing::{Target, routes_of};

@@ -31,7 +31,10 @@ pub(super) async fn list(session: &Session) -> Result<Response, VaultError> {
         if let Some(accessor) = read(session, &name).await? {
             keys.push(accessor.accessor_id);
         }
+        tokio::task::consume_budget().await;
     }
+    // Paging compares the accessors, which storage orders by their hashes.
+    keys.sort_unstable();
     Ok(data(object(json!({"keys": keys}))))
 }
 

@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::policies::{lowercase, matches, sanitized};
 use super::{cidrs, object, seconds};
-use crate::logical::{Fields, Name, Schema, bad, data, keys};
+use crate::logical::{Fields, Name, Schema, bad, data};
 use crate::vault::pipeline::{Call, Route};
 use crate::vault::storage::{Session, malformed};
 use crate::vault::{Response, VaultError};
@@ -82,7 +82,7 @@ pub(in crate::vault) fn routes() -> Vec<Route> {
     vec![
         Route::new("roles")
             .list("token-list-roles", "List the roles.")
-            .run(async |call| keys(call.session.reader.list(ROLES).await?)),
+            .run(async |call| call.list_stored(ROLES).await),
         Route::new("roles/{role_name}")
             .name(Name::GENERIC)
             .stored_at(|params| format!("roles/{}", params.get("role_name")))

@@ -40,6 +40,7 @@ impl Vault {
                 let token = name_of(&salt, accessor.token_id.as_str());
                 orphaned.push((format!("{ACCESSOR_PREFIX}{name}"), token));
             }
+            tokio::task::consume_budget().await;
         }
         for parent in session.reader.list(PARENT_PREFIX).await? {
             let prefix = format!("{PARENT_PREFIX}{parent}");
@@ -49,6 +50,7 @@ impl Vault {
         }
         let mut count = 0;
         for (key, token) in orphaned {
+            tokio::task::consume_budget().await;
             if session.stored(&id_path(&token)).await?.is_some() {
                 continue;
             }
