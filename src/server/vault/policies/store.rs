@@ -31,7 +31,7 @@ pub(super) const RESPONSE_WRAPPING: &str = "response-wrapping";
 const DEFAULT_TEXT: &str = include_str!("default.hcl");
 const RESPONSE_WRAPPING_TEXT: &str = include_str!("response-wrapping.hcl");
 
-/// More sets of policies than this, and the cache starts over.
+/// A cache with more entries than this starts over.
 const CACHED_MAX: usize = 1024;
 /// What Go writes for no time.
 const NEVER: &str = "0001-01-01T00:00:00Z";
@@ -205,7 +205,17 @@ fn decrypted(
 
 /// What sets of policies mean, beside the entries they were read from.
 #[derive(Default)]
-pub(in crate::vault) struct AclCache(Mutex<BTreeMap<AclKey, CachedAcl>>);
+pub(in crate::vault) struct AclCache {
+    acls: Mutex<BTreeMap<AclKey, CachedAcl>>,
+    /// By name. Each entity has its own ACL, and these make one cheap to build.
+    policies: Mutex<BTreeMap<String, Arc<ParsedPolicy>>>,
+}
+
+struct ParsedPolicy {
+    entry: Option<StoredValue>,
+    stored: StoredPolicy,
+    rules: Vec<Rule>,
+}
 
 /// Policy names, how many of them may grant, and the identity that templates were resolved for.
 type AclKey = (Vec<String>, usize, Option<String>);
@@ -216,6 +226,8 @@ type Substitution = (String, &'static [char], Option<Rendered>);
 #[derive(Clone)]
 struct CachedAcl {
     entries: Arc<[Option<StoredValue>]>,
+    /// The digest of all policies in the last view that had these entries.
+    digest: Option<u128>,
     /// When the first of its rules is over.
     until: Option<Timestamp>,
     acl: Arc<Acl>,
@@ -230,15 +242,13 @@ impl CachedAcl {
             .all(|(template, blocked, result)| render(template, identity, blocked) == *result)
     }
 
-    fn is_of(&self, entries: &[Option<StoredValue>], now: Timestamp) -> bool {
+    fn is_of(&self, entries: &[Option<StoredValue>]) -> bool {
         let same = |pair: (&Option<StoredValue>, &Option<StoredValue>)| match pair {
-            (Some(one), Some(other)) => one.is_same(other),
+            (Some(one), Some(other)) => one.is_same(other) || one == other,
             (None, None) => true,
             _ => false,
         };
-        self.entries.len() == entries.len()
-            && self.entries.iter().zip(entries).all(same)
-            && self.until.is_none_or(|until| now < until)
+        self.entries.len() == entries.len() && self.entries.iter().zip(entries).all(same)
     }
 }
 
@@ -317,54 +327,95 @@ async fn cached_acl(
         true => token.policies().len(),
         false => policies.len(),
     };
-    let mut entries = Vec::with_capacity(policies.len());
-    for name in &policies {
-        entries.push(session.stored(&path_of(name)).await?);
-    }
-    let now = now();
+    let (now, digest) = (now(), session.reader.folder_digest(POLICIES));
     let key = (policies, granting, identity.map(Identity::cache_key));
-    let cache = &session.unsealed.acls.0;
+    let cache = &session.unsealed.acls.acls;
     let cached = lock(cache).get(&key).cloned();
-    if let Some(cached) = cached
-        && cached.is_of(&entries, now)
-        && cached.fits(identity)
-    {
+    let mut cached = cached
+        .filter(|cached| cached.until.is_none_or(|until| now < until) && cached.fits(identity));
+    if let Some(cached) = cached.take_if(|cached| digest.is_some() && cached.digest == digest) {
         return Ok(cached);
     }
+    let mut entries = Vec::with_capacity(key.0.len());
+    for name in &key.0 {
+        entries.push(session.stored(&path_of(name)).await?);
+    }
+    let cached = match cached.filter(|cached| cached.is_of(&entries)) {
+        Some(cached) => CachedAcl { digest, ..cached },
+        None => merge(session, &key, entries, identity).await?,
+    };
+    insert_bounded(cache, key, cached.clone());
+    Ok(cached)
+}
+
+/// Builds the ACL of `key`, whose policies are stored as `entries`.
+async fn merge(
+    session: &Session,
+    (names, granting, _): &AclKey,
+    entries: Vec<Option<StoredValue>>,
+    identity: Option<&Identity>,
+) -> Result<CachedAcl, VaultError> {
     let (mut rules, mut expirations, mut needs_identity) = (Vec::new(), Vec::new(), false);
-    let mut substitutions = Vec::new();
-    for (position, name) in key.0.iter().enumerate() {
-        let (Some(stored), _) = find(session, name).await? else {
+    let (mut substitutions, now) = (Vec::new(), now());
+    for (position, (name, entry)) in names.iter().zip(&entries).enumerate() {
+        let policy = parsed(session, name, entry.as_ref()).await?;
+        let Some(policy) = policy.filter(|policy| !policy.stored.is_over(now)) else {
             continue;
         };
-        expirations.extend(stored.expires());
-        let policy = Policy::parse(&stored.raw).map_err(|reason| {
-            tracing::error!(name, reason, "failed to parse a stored policy");
-            VaultError::Internal(format!("policy {name:?} in storage cannot be read"))
-        })?;
-        for rule in policy.rules {
+        expirations.extend(policy.stored.expires());
+        for rule in &policy.rules {
             if rule.expires.is_none_or(|expires| now < expires) {
                 expirations.extend(rule.expires);
                 needs_identity |= rule.needs_identity();
-                let rule = substituted(rule, identity, &stored, &mut substitutions);
-                rules.extend(match position < granting {
+                let rule = substituted(rule.clone(), identity, &policy.stored, &mut substitutions);
+                rules.extend(match position < *granting {
                     true => rule,
                     false => rule.and_then(Rule::denial_only),
                 });
             }
         }
     }
-    let cached = CachedAcl {
+    Ok(CachedAcl {
         entries: entries.into(),
+        digest: session.reader.folder_digest(POLICIES),
         until: expirations.into_iter().min(),
         acl: Arc::new(Acl::of(&rules)),
         needs_identity,
         substitutions: substitutions.into(),
+    })
+}
+
+/// The policy `name`, which is stored as `entry`. It may have expired since it was cached.
+async fn parsed(
+    session: &Session,
+    name: &str,
+    entry: Option<&StoredValue>,
+) -> Result<Option<Arc<ParsedPolicy>>, VaultError> {
+    let cache = &session.unsealed.acls.policies;
+    let cached = lock(cache).get(name).cloned();
+    if let Some(cached) = cached.filter(|cached| cached.entry.as_ref() == entry) {
+        return Ok(Some(cached));
+    }
+    let (Some(stored), entry) = find(session, name).await? else {
+        return Ok(None);
     };
+    let Policy { rules, .. } = Policy::parse(&stored.raw).map_err(|reason| {
+        tracing::error!(name, reason, "failed to parse a stored policy");
+        VaultError::Internal(format!("policy {name:?} in storage cannot be read"))
+    })?;
+    let policy = Arc::new(ParsedPolicy {
+        entry,
+        stored,
+        rules,
+    });
+    insert_bounded(cache, name.to_owned(), Arc::clone(&policy));
+    Ok(Some(policy))
+}
+
+fn insert_bounded<K: Ord, V>(cache: &Mutex<BTreeMap<K, V>>, key: K, value: V) {
     let mut cache = lock(cache);
-    if CACHED_MAX <= cache.len() {
+    if CACHED_MAX <= cache.len() && !cache.contains_key(&key) {
         cache.clear();
     }
-    cache.insert(key, cached.clone());
-    Ok(cached)
+    cache.insert(key, value);
 }
