@@ -7,7 +7,7 @@
 //! by their leases, not by this: late is untidy, not unsafe.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, SystemTime};
 
 use crate::types::{Operation, Transaction};
@@ -18,10 +18,10 @@ use crate::vault::tokens::{LEASES, Lifetime, is_due};
 use crate::vault::{Vault, VaultError, lock};
 
 const INTERVAL: Duration = Duration::from_millis(500);
-/// How many leases are read at a time …
-const READ_MAX: usize = 2000;
-/// … and how many tokens end.
-const ENDED_MAX: usize = 256;
+/// How many leases are handled at a time.
+const READ_MAX: usize = 512;
+/// How long a lease waits if a request is revoking its token.
+const CLAIM_WAIT: Duration = Duration::from_secs(2);
 /// What failed is tried again after this.
 const PAUSE: Duration = Duration::from_secs(10);
 
@@ -33,35 +33,51 @@ pub(in crate::vault) struct Expiry(Mutex<Agenda>);
 struct Agenda {
     // The term and the state that it was made for; `None`: not active.
     made_for: Option<(u64, u64)>,
-    times: BTreeSet<(SystemTime, String)>,
+    times: BTreeSet<(SystemTime, Arc<str>)>,
     // The same, by lease: each is there once, however often it is written.
-    by_lease: BTreeMap<String, SystemTime>,
+    by_lease: BTreeMap<Arc<str>, SystemTime>,
     // Of writes that may still take effect.
     in_doubt: BTreeSet<String>,
+    /// The names of the tokens that are being revoked.
+    claimed: BTreeSet<String>,
+}
+
+/// See [`Expiry::claim`].
+pub(in crate::vault) struct Claim<'a>(&'a Expiry, &'a [String]);
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        let mut agenda = lock(&self.0.0);
+        for name in self.1 {
+            agenda.claimed.remove(name);
+        }
+    }
 }
 
 impl Agenda {
     /// The earlier time counts: then it is seen what became of the lease.
     fn add(&mut self, time: SystemTime, lease: String) {
-        if let Some(known) = self.by_lease.get_mut(&lease) {
-            if *known <= time {
-                return;
+        let lease = match self.by_lease.get_key_value(lease.as_str()) {
+            Some((_, known)) if *known <= time => return,
+            Some((lease, known)) => {
+                self.times.remove(&(*known, Arc::clone(lease)));
+                Arc::clone(lease)
             }
-            self.times.remove(&(*known, lease.clone()));
-            *known = time;
-        } else {
-            self.by_lease.insert(lease.clone(), time);
-        }
+            None => lease.into(),
+        };
+        self.by_lease.insert(Arc::clone(&lease), time);
         self.times.insert((time, lease));
     }
 }
 
 impl Expiry {
-    /// Leases that a transaction writes.
+    /// Leases that a transaction writes or deletes.
     pub(in crate::vault) fn leases_in(&self, transaction: &Transaction) -> Vec<String> {
         let operations = transaction.operations.iter();
         let leases = operations.filter_map(|operation| match operation {
-            Operation::Put { key, .. } if key.starts_with(LEASES) => Some(key.clone()),
+            Operation::Put { key, .. } | Operation::Delete { key } if key.starts_with(LEASES) => {
+                Some(key.clone())
+            }
             _ => None,
         });
         leases.collect()
@@ -86,6 +102,13 @@ impl Expiry {
         }
     }
 
+    /// Keeps the expiry task from repeating the revocation of these tokens, whose leases are
+    /// due while it runs. The task takes over if the claim is dropped before they are gone.
+    pub(in crate::vault) fn claim<'a>(&'a self, names: &'a [String]) -> Claim<'a> {
+        lock(&self.0).claimed.extend(names.iter().cloned());
+        Claim(self, names)
+    }
+
     /// All leases are looked at again.
     pub(in crate::vault) fn begin_anew(&self) {
         *lock(&self.0) = Agenda::default();
@@ -100,7 +123,7 @@ impl Expiry {
         {
             if let Some((_, lease)) = agenda.times.pop_first() {
                 agenda.by_lease.remove(&lease);
-                due.push(lease);
+                due.push((*lease).to_owned());
             }
         }
         due
@@ -123,12 +146,21 @@ pub(in crate::vault) async fn watch(vault: Weak<Vault>) {
 
 impl Vault {
     pub(in crate::vault) async fn end_what_is_due(&self) -> Result<(), VaultError> {
-        self.settle_doubts().await?;
-        self.find_leases().await?;
-        let due = self.expiry.due(self.clock.now());
-        if due.is_empty() {
-            return Ok(());
+        loop {
+            self.settle_doubts().await?;
+            self.find_leases().await?;
+            let due = self.expiry.due(self.clock.now());
+            let has_more = due.len() == READ_MAX;
+            if !due.is_empty() {
+                self.handle_due(due).await?;
+            }
+            if !has_more || !self.serves_clients() {
+                return Ok(());
+            }
         }
+    }
+
+    async fn handle_due(&self, due: Vec<String>) -> Result<(), VaultError> {
         let session = match self.session().await {
             Ok(session) => session,
             Err(error) => {
@@ -138,11 +170,12 @@ impl Vault {
         };
         let mut ended = Vec::new();
         for key in due {
-            if ended.len() < ENDED_MAX {
-                ended.extend(self.due_lease(&session, key).await);
-            } else {
-                self.expiry.look_at(vec![key]);
-            }
+            ended.extend(self.due_lease(&session, key).await);
+            tokio::task::consume_budget().await;
+        }
+        drop(session);
+        if ended.is_empty() {
+            return Ok(());
         }
         let names: Vec<String> = ended.iter().filter_map(|key| name_of(key)).collect();
         if self.revoke_trees(names, true).await.is_err() && self.is_active() {
@@ -191,12 +224,9 @@ impl Vault {
             Ok(session) => keys_below(&session, LEASES.to_owned()).await,
             Err(error) => Err(error),
         };
-        match found {
-            Ok(leases) => self.expiry.look_at(leases),
-            Err(error) => {
-                self.expiry.begin_anew();
-                return Err(error);
-            }
+        for lease in found.inspect_err(|_| self.expiry.begin_anew())? {
+            self.expiry.look_at(vec![lease]);
+            tokio::task::consume_budget().await;
         }
         Ok(())
     }
@@ -204,6 +234,10 @@ impl Vault {
     /// The same lease, if it has run out; otherwise it is looked at when it has.
     async fn due_lease(&self, session: &Session, key: String) -> Option<String> {
         let now = self.clock.now();
+        if name_of(&key).is_some_and(|name| lock(&self.expiry.0).claimed.contains(&name)) {
+            self.expiry.add([(now + CLAIM_WAIT, key)].into_iter());
+            return None;
+        }
         let lifetime = match session.value(&key).await {
             Ok(Some(json)) => Lifetime::parse(&json),
             Ok(None) => return None,
@@ -242,7 +276,8 @@ impl Vault {
             batch.expect(key, Some(&stored));
             batch.delete(key);
             if self.commit(batch).await? == Committed::Conflict {
-                self.expiry.look_at(vec![key.clone()]);
+                let later = (self.clock.now() + PAUSE, key.clone());
+                self.expiry.add([later].into_iter());
             }
         }
         Ok(())

@@ -212,6 +212,10 @@ impl TokenEntry {
         self.bound_cidrs.as_deref().unwrap_or_default()
     }
 
+    fn parse(json: &[u8]) -> Result<Self, VaultError> {
+        serde_json::from_slice(json).map_err(|_| malformed(ID_PREFIX))
+    }
+
     fn to_json(&self) -> Zeroizing<Vec<u8>> {
         zeroized_json(self)
     }
@@ -446,10 +450,23 @@ async fn find_named(session: &Session, name: &str) -> Result<Option<Token>, Vaul
         return Ok(None);
     };
     let cache = &session.unsealed.tokens.entries;
-    let parse = |json: &[u8]| serde_json::from_slice(json).map_err(|_| malformed(ID_PREFIX));
-    let entry = cached(session, cache, &path, &stored, parse)?;
+    let entry = cached(session, cache, &path, &stored, TokenEntry::parse)?;
     Ok(Some(Token {
         entry,
+        name: name.to_owned(),
+        stored: Some(stored),
+    }))
+}
+
+/// Like [`find_named`], for bulk work, which must not evict the tokens that are in use.
+async fn find_uncached(session: &Session, name: &str) -> Result<Option<Token>, VaultError> {
+    tokio::task::consume_budget().await;
+    let path = id_path(name);
+    let Some(stored) = session.stored(&path).await? else {
+        return Ok(None);
+    };
+    Ok(Some(Token {
+        entry: Arc::new(TokenEntry::parse(&session.decrypt(&path, &stored)?)?),
         name: name.to_owned(),
         stored: Some(stored),
     }))
@@ -464,7 +481,7 @@ fn cached<T>(
     parse: impl FnOnce(&[u8]) -> Result<T, VaultError>,
 ) -> Result<Arc<T>, VaultError> {
     if let Some((ciphertext, value)) = lock(cache).get(path)
-        && ciphertext.is_same(stored)
+        && (ciphertext.is_same(stored) || ciphertext == stored)
     {
         return Ok(Arc::clone(value));
     }
@@ -484,7 +501,7 @@ pub(super) async fn salt(session: &Session) -> Result<Option<Arc<Zeroizing<Strin
     };
     let cache = &session.unsealed.tokens.salt;
     if let Some((ciphertext, salt)) = lock(cache).as_ref()
-        && ciphertext.is_same(&stored)
+        && *ciphertext == stored
     {
         return Ok(Some(Arc::clone(salt)));
     }

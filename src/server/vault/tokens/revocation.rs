@@ -17,7 +17,7 @@ use super::lease::{self, LEASES, Lease, Moment, Terms};
 use super::lookup::{ACCESSOR_REQUEST, TOKEN_LOOKUP};
 use super::{
     ACCESSOR_PREFIX, Batch, PARENT_PREFIX, REVOKED, Session, Token, TokenEntry, Vault, VaultError,
-    find, find_named, is_for_others, name_of, present_salt, salted,
+    find, find_uncached, is_for_others, name_of, present_salt, salted,
 };
 use crate::logical::{Body, Response, Schema, bad};
 use crate::vault::mounts::mount_paths::{bounded_count, keys_below};
@@ -26,8 +26,19 @@ use crate::vault::storage::Committed;
 use crate::vault::system::cubbyhole;
 
 /// How many tokens change in one transaction, if they are small.
-const TOGETHER: usize = 64;
+const TOGETHER: usize = 256;
 const TRIES: usize = 8;
+
+/// Why a token is revoked.
+#[derive(Clone, Copy, PartialEq)]
+enum Cause {
+    Request,
+    /// Its lease is due, unless it has been renewed since.
+    Expiry,
+    /// An ancestor is revoked. That token's lease stays due until this one is deleted, so
+    /// this one's lease need not be rewritten.
+    Ancestor,
+}
 
 pub(in crate::vault) fn routes() -> Vec<Route> {
     vec![
@@ -66,7 +77,9 @@ impl Vault {
             return bad("batch tokens cannot be revoked");
         }
         let is_own = token.name == caller.name;
-        let marked = self.mark_all(&[token.name], false).await?;
+        let names = [token.name];
+        let _claim = self.expiry.claim(&names);
+        let marked = self.mark_all(&names, Cause::Request).await?;
         match self.end_marked(marked).await {
             // Tried again elsewhere, the request would be refused for its token.
             Err(error) if is_own && is_for_others(&error) => Err(VaultError::Internal(format!(
@@ -83,7 +96,13 @@ impl Vault {
         names: Vec<String>,
         if_due: bool,
     ) -> Result<(), VaultError> {
-        let marked = self.mark_all(&names, if_due).await?;
+        let _claim = self.expiry.claim(&names);
+        let cause = if if_due {
+            Cause::Expiry
+        } else {
+            Cause::Request
+        };
+        let marked = self.mark_all(&names, cause).await?;
         self.end_marked(marked).await
     }
 
@@ -99,10 +118,11 @@ impl Vault {
                 let prefix = format!("{PARENT_PREFIX}{name}/");
                 let made = session.reader.list(&prefix).await?.into_iter();
                 children.extend(made.filter(|child| seen.insert(child.clone())));
+                tokio::task::consume_budget().await;
             }
             drop(session);
             ended.append(&mut level);
-            level = self.mark_all(&children, false).await?;
+            level = self.mark_all(&children, Cause::Ancestor).await?;
         }
         ended.reverse();
         let mut rest = ended.as_slice();
@@ -113,12 +133,12 @@ impl Vault {
         Ok(())
     }
 
-    async fn mark_all(&self, names: &[String], if_due: bool) -> Result<Vec<String>, VaultError> {
+    async fn mark_all(&self, names: &[String], cause: Cause) -> Result<Vec<String>, VaultError> {
         let mut marked = Vec::new();
         let mut rest = names;
         while !rest.is_empty() {
             let some = &rest[..rest.len().min(TOGETHER)];
-            let (count, mut now_marked) = self.mark(some, if_due).await?;
+            let (count, mut now_marked) = self.mark(some, cause).await?;
             marked.append(&mut now_marked);
             rest = &rest[count..];
         }
@@ -129,7 +149,7 @@ impl Vault {
     async fn mark(
         &self,
         names: &[String],
-        if_due: bool,
+        cause: Cause,
     ) -> Result<(usize, Vec<String>), VaultError> {
         let _turns = self.use_locks.all().await;
         for _ in 0..TRIES {
@@ -142,11 +162,16 @@ impl Vault {
                     break;
                 }
                 count += 1;
-                if let Some(token) = find_named(&session, name).await? {
-                    if if_due && self.has_time_left(&session, &token).await? {
+                if let Some(token) = find_uncached(&session, name).await? {
+                    let (is_marked, if_due) =
+                        (token.entry.num_uses == REVOKED, cause == Cause::Expiry);
+                    if cause == Cause::Ancestor {
+                        if !is_marked {
+                            put_mark(&mut batch, &token);
+                        }
+                    } else if if_due && self.has_time_left(&session, &token).await? {
                         continue;
-                    }
-                    if token.entry.num_uses != REVOKED {
+                    } else if !is_marked || self.has_time_left(&session, &token).await? {
                         self.put_end(&session, &mut batch, &token, if_due).await?;
                     }
                 }
@@ -175,12 +200,7 @@ impl Vault {
         if_due: bool,
     ) -> Result<(), VaultError> {
         let now = self.clock.now();
-        let entry = TokenEntry {
-            num_uses: REVOKED,
-            ..TokenEntry::clone(&token.entry)
-        };
-        batch.expect(&token.id_path(), token.stored.as_deref());
-        batch.put(&token.id_path(), &entry.to_json());
+        put_mark(batch, token);
         let found = lease::read(session, token).await?;
         let (mut lease, stored) = match found {
             Some((lease, stored)) => (lease, Some(stored)),
@@ -213,7 +233,7 @@ impl Vault {
                     break;
                 }
                 count += 1;
-                let found = find_named(&session, name).await?;
+                let found = find_uncached(&session, name).await?;
                 // Others were brought back by a restore.
                 let ended = found.filter(|token| token.entry.num_uses == REVOKED);
                 let Some(token) = ended else { continue };
@@ -271,19 +291,33 @@ impl Vault {
                     break;
                 }
                 count += 1;
-                batch.delete(&format!("{prefix}{name}"));
-                if let Some(token) = find_named(&session, name).await? {
+                if let Some(token) = find_uncached(&session, name).await? {
+                    // An interrupted revocation finds a marked token through its parent.
+                    if token.entry.num_uses == REVOKED {
+                        continue;
+                    }
                     let entry = token.entry.orphaned(&session).await?;
                     batch.expect(&token.id_path(), token.stored.as_deref());
                     batch.put(&token.id_path(), &entry.to_json());
                 }
+                batch.delete(&format!("{prefix}{name}"));
             }
-            if self.commit(batch).await? == Committed::Applied {
+            if batch.is_empty() || self.commit(batch).await? == Committed::Applied {
                 return Ok(count);
             }
         }
         changed_too_often()
     }
+}
+
+/// The token is refused once `batch` takes effect.
+fn put_mark(batch: &mut Batch<'_>, token: &Token) {
+    let entry = TokenEntry {
+        num_uses: REVOKED,
+        ..TokenEntry::clone(&token.entry)
+    };
+    token.fence(batch);
+    batch.put(&token.id_path(), &entry.to_json());
 }
 
 /// The token in the body, even if it is refused here: another server may accept it.
