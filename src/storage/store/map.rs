@@ -74,8 +74,9 @@ pub struct PersistentMap {
     pairs: imbl::OrdMap<ByKey, Pair>,
 }
 
-/// Longer values, in bytes, are kept beside the key.
-const VALUE_WITH_KEY_MAX: usize = 512;
+/// Longer values, in bytes, are kept beside the key. Tokens and their leases are shorter,
+/// so they need no second copy of their keys.
+const VALUE_WITH_KEY_MAX: usize = 2048;
 
 impl StateMap for PersistentMap {
     fn pair(&self, key: &str) -> Option<&Pair> {
