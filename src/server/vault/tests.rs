@@ -3,6 +3,7 @@
 
 mod auto_snapshots;
 mod founding;
+mod growth;
 mod ha_only;
 mod join;
 mod join_pace;
