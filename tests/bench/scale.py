@@ -1,9 +1,18 @@
-"""Prints how the cost of a request changes as the vault grows. Arguments select scenarios."""
+"""Prints how the cost of a request changes as the vault grows.
 
+Arguments select scenarios. SCALE_SIZE=0.1 divides the large counts by ten.
+"""
+
+import contextlib
+import itertools
+import json
+import os
+import re
+import socket
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 from measuring import (
@@ -25,6 +34,44 @@ from waiting import await_that
 
 READ: Call = ("GET", "/v1/kv/a", None)
 WRITE: Call = ("PUT", "/v1/kv/a", VALUE)
+CREATE_TOKEN: Call = ("PUT", "/v1/auth/token/create", {"policies": ["app"]})
+SECRET = {"data": VALUE}
+LEASES = "sys/leases/lookup/auth/token/create"
+
+
+def scaled(count: int) -> int:
+    return int(count * float(os.environ.get("SCALE_SIZE", "1")))
+
+
+def page_of(folder: str) -> Call:
+    return ("GET", f"/v1/{folder}/?list=true&limit=100", None)
+
+
+def puts(writes: Iterable[tuple[str, dict]]) -> Iterator[Call]:
+    return (("PUT", f"/v1/{path}", body) for path, body in writes)
+
+
+def exchange(port: int, calls: Iterable[tuple[str, Call]], clients: int) -> list[bytes]:
+    """Sends each call with its token and returns the bodies. `http.client` would spend more
+    CPU on a request than the server does."""
+    bodies, calls = [], iter(calls)
+    with contextlib.ExitStack() as stack:
+        files = []
+        for _ in range(clients):
+            connection = stack.enter_context(socket.create_connection(("127.0.0.1", port), 300))
+            files.append(stack.enter_context(connection.makefile("rwb")))
+        while batch := list(zip(files, calls, strict=False)):
+            for file, (token, (method, path, body)) in batch:
+                data = json.dumps(body) if body else ""
+                headers = f"Host: vault\r\nX-Vault-Token: {token}\r\nContent-Length: {len(data)}"
+                file.write(f"{method} {path} HTTP/1.1\r\n{headers}\r\n\r\n{data}".encode())
+                file.flush()
+            for file, (_, call) in batch:
+                head = b"".join(itertools.takewhile(bytes.strip, file))
+                length = re.search(rb"(?i)content-length: (\d+)", head)
+                bodies.append(file.read(int(length[1]) if length else 0))
+                assert head.startswith(b"HTTP/1.1 2"), (call, head, bodies[-1])
+    return bodies
 
 
 class Vault:
@@ -38,9 +85,11 @@ class Vault:
     def put(self, path: str, **body: object) -> dict:
         return put(self.node, self.root, path, **body)
 
-    def fill(self, writes: Iterable[tuple[str, dict]], token: str = "") -> None:
-        calls = (("PUT", f"/v1/{path}", body) for path, body in writes)
-        send_all(self.node.port, token or self.root, calls)
+    def send(self, calls: Iterable[Call], token: str = "", clients: int = 64) -> list[bytes]:
+        return exchange(self.node.port, ((token or self.root, call) for call in calls), clients)
+
+    def fill(self, writes: Iterable[tuple[str, dict]], token: str = "") -> list[bytes]:
+        return self.send(puts(writes), token)
 
     def token(self, *policies: str) -> str:
         return self.put("auth/token/create", policies=policies)["auth"]["client_token"]
@@ -55,16 +104,41 @@ class Vault:
             costs.append((cpu_seconds(self.pid) - before) / load.succeeded * 1e6)
         return min(costs)
 
+    def cost_in_turn(self, *calls: Call, token: str = "", repeat: int = 50) -> float:
+        """The same for one client that sends `calls` in order: the best of three rounds."""
+        return min(self.cpu(self.send, calls * repeat, token, 1) for _ in range(3)) / repeat
+
+    def cpu(self, work: Callable, *arguments: object) -> float:
+        """Microseconds of the server's CPU during `work`."""
+        before = cpu_seconds(self.pid)
+        work(*arguments)
+        return (cpu_seconds(self.pid) - before) * 1e6
+
 
 def compare(growth: str, measure: str, small: float, large: float) -> None:
     row(growth, measure, small, large, large / small)
 
 
+def compare_all(growth: str, measures: dict[str, Callable[[], float]], grow: Callable) -> None:
+    """Prints a row of CPU time for each measure, before and after `grow`."""
+    before = [measure() for measure in measures.values()]
+    grow()
+    for (name, measure), small in zip(measures.items(), before, strict=True):
+        compare(growth, f"CPU µs per {name}", small, measure())
+        growth = ""
+
+
 def mounts(vault: Vault) -> None:
-    small = vault.cost()
-    for first, last in [(0, 1000), (1000, 10_000)]:
-        vault.fill((f"sys/mounts/m{n}", {"type": "kv"}) for n in range(first, last))
-        compare(f"{last:,} mounts", "CPU µs per read", small, vault.cost())
+    def change() -> float:
+        writes = [("sys/mounts/new", {"type": "kv"}), ("sys/mounts/new/tune", {"description": "a"})]
+        return vault.cost_in_turn(*puts(writes), READ, ("DELETE", "/v1/sys/mounts/new", None))
+
+    count = scaled(10_000)
+    compare_all(
+        f"{count:,} mounts",
+        {"read": vault.cost, "enable, tune, read and disable": change},
+        lambda: vault.fill((f"sys/mounts/m{n}", {"type": "kv"}) for n in range(count)),
+    )
 
 
 def rotations(vault: Vault) -> None:
@@ -84,16 +158,33 @@ def keys(vault: Vault) -> None:
     def p99() -> float:
         return wrk(vault.node.address, vault.root, [READ], 1, 3).p99_ms
 
-    page = ("GET", "/v1/kv/many/?list=true&limit=100", None)
+    count = scaled(200_000)
     vault.fill((f"kv/many/{n}", {"v": 1}) for n in range(200))
-    small = vault.cost(page)
-    vault.fill((f"kv/many/{n}", {"v": 1}) for n in range(200, 200_000))
-    compare("200,000 keys", "CPU µs per page of 100", small, vault.cost(page))
+    compare_all(
+        f"{count:,} keys",
+        {"page of 100": lambda: vault.cost(page_of("kv/many"))},
+        lambda: vault.fill((f"kv/many/{n}", {"v": 1}) for n in range(200, count)),
+    )
     quiet, whole = p99(), ("GET", "/v1/kv/many/?list=true", None)
     with ThreadPoolExecutor() as pool:
         listers = pool.submit(wrk, vault.node.address, vault.root, [whole], 8, 4)
         compare("8 clients list them all", "p99 ms of a read", quiet, p99())
         assert listers.result().succeeded
+
+
+def versioned_keys(vault: Vault) -> None:
+    count, page = scaled(20_000), page_of("v2/metadata")
+    create, remove = ("PUT", "/v1/v2/data/new", SECRET), ("DELETE", "/v1/v2/metadata/new", None)
+    vault.put("sys/mounts/v2", type="kv-v2")
+    vault.fill((f"v2/data/{n}", SECRET) for n in range(200))
+    compare_all(
+        f"{count:,} KV v2 keys",
+        {
+            "page of 100": lambda: vault.cost_in_turn(page),
+            "create, page and delete": lambda: vault.cost_in_turn(create, page, remove, repeat=5),
+        },
+        lambda: vault.fill((f"v2/data/{n}", SECRET) for n in range(200, count)),
+    )
 
 
 def policies(vault: Vault) -> None:
@@ -107,50 +198,120 @@ def policies(vault: Vault) -> None:
 def tokens(vault: Vault) -> None:
     def family(count: int) -> str:
         parent = vault.token("root")
-        vault.fill([("auth/token/create", {"policies": ["app"]})] * count, parent)
+        vault.send([CREATE_TOKEN] * count, parent)
         return parent
 
     def revoke(parent: str, count: int) -> float:
-        before = cpu_seconds(vault.pid)
-        vault.put("auth/token/revoke", token=parent)
-        return (cpu_seconds(vault.pid) - before) / count * 1e6
+        return vault.cpu(vault.fill, [("auth/token/revoke", {"token": parent})]) / count
 
-    token = vault.token("app")
-    read, empty = vault.cost(token=token), resident_mib(vault.pid)
-    small = revoke(family(5000), 5000)
-    parents = [family(50_000), family(50_000)]
-    compare("100,000 tokens and leases", "CPU µs per read", read, vault.cost(token=token))
-    compare("", "resident MiB", empty, resident_mib(vault.pid))
-    compare(
-        "50,000 children, from 5,000", "CPU µs per revocation", small, revoke(parents[0], 50_000)
+    token, few, half = vault.token("app"), scaled(5000), scaled(50_000)
+    empty, small, parents = resident_mib(vault.pid), revoke(family(few), few), []
+    family(200)
+    compare_all(
+        f"{2 * half:,} tokens and leases",
+        {
+            "read": lambda: vault.cost(token=token),
+            "new token": lambda: vault.cost_in_turn(CREATE_TOKEN),
+            "renewal": lambda: vault.cost_in_turn(
+                ("PUT", "/v1/auth/token/renew-self", None), token=token
+            ),
+            "page of 100 leases": lambda: vault.cost_in_turn(page_of(LEASES)),
+        },
+        lambda: parents.extend([family(half), family(half)]),
     )
+    compare("", "resident MiB", empty, resident_mib(vault.pid))
+    growth = f"{half:,} children, from {few:,}"
+    compare(growth, "CPU µs per revocation", small, revoke(parents[0], half))
+
+
+def leases(vault: Vault) -> None:
+    def is_empty() -> bool:
+        return (
+            vault.node.request("GET", f"{LEASES}?list=true&limit=1", vault.root).status_code == 404
+        )
+
+    def expire(count: int) -> tuple[float, float]:
+        before = cpu_seconds(vault.pid)
+        vault.fill([("auth/token/create", {"policies": ["app"], "ttl": 1})] * count)
+        due = time.monotonic() + 1
+        await_that("the leases to expire", is_empty, seconds=120)
+        return (cpu_seconds(vault.pid) - before) / count * 1e6, time.monotonic() - due
+
+    few, many = scaled(2000), scaled(20_000)
+    small, large = expire(few), expire(many)
+    compare(f"{many:,} expiring leases, from {few:,}", "CPU µs per lease", small[0], large[0])
+    compare("", "s until the last is deleted", small[1], large[1])
 
 
 def versions(vault: Vault) -> None:
+    def keep(count: int) -> None:
+        vault.put("v2/config", max_versions=count)
+        vault.send([write] * count, clients=1)
+
+    read, write = ("GET", "/v1/v2/data/a", None), ("PUT", "/v1/v2/data/a", SECRET)
     vault.put("sys/mounts/v2", type="kv-v2")
-    vault.put("v2/config", max_versions=100)
-    costs = []
-    for count in (10, 90):
-        vault.fill([("v2/data/a", {"data": VALUE})] * count)
-        costs.append(vault.cost(("GET", "/v1/v2/data/a", None)))
-    compare("100 versions, from 10", "CPU µs per read", *costs)
+    keep(10)
+    measures = {"read": lambda: vault.cost(read), "write": lambda: vault.cost_in_turn(write)}
+    compare_all("100 versions, from 10", measures, lambda: keep(100))
+
+
+def add_roles(vault: Vault, numbers: range) -> list[Call]:
+    """Creates AppRole roles and returns a login for each."""
+    role = {
+        "token_policies": "app",
+        "secret_id_bound_cidrs": "127.0.0.1/32",
+        "bind_secret_id": False,
+    }
+    vault.fill((f"auth/approle/role/r{n}", {"role_id": f"r{n}", **role}) for n in numbers)
+    return list(puts(("auth/approle/login", {"role_id": f"r{n}"}) for n in numbers))
+
+
+def roles(vault: Vault) -> None:
+    vault.put("sys/auth/approle", type="approle")
+    count, login = scaled(10_000), add_roles(vault, range(100))[0]
+    write = ("PUT", "/v1/auth/approle/role/r1", {"token_ttl": 60})
+    compare_all(
+        f"{count:,} roles",
+        {
+            "login": lambda: vault.cost_in_turn(login),
+            "role write": lambda: vault.cost_in_turn(write),
+            "page of 100": lambda: vault.cost_in_turn(page_of("auth/approle/role")),
+        },
+        lambda: add_roles(vault, range(100, count)),
+    )
 
 
 def identities(vault: Vault) -> None:
-    role = {"token_policies": "app", "token_type": "batch"}
+    def add(numbers: range) -> None:
+        """Each first login creates an entity."""
+        responses = vault.send(add_roles(vault, numbers), clients=1)
+        users.extend(json.loads(body)["auth"]["client_token"] for body in responses)
+        groups = ((f"identity/group/name/g{n}", {"policies": "app"}) for n in numbers)
+        vault.send(puts(groups), clients=1)
+
+    def read_as_each() -> float:
+        calls = [(user, READ) for user in itertools.islice(itertools.cycle(users), count)]
+        return min(vault.cpu(exchange, vault.node.port, calls, 16) for _ in range(2)) / count
+
+    def write(kind: str) -> float:
+        return vault.cost_in_turn(("PUT", f"/v1/identity/{kind}/name/a", {"policies": "app"}))
+
     vault.put("sys/auth/approle", type="approle")
-    vault.put("auth/approle/role/app", role_id="app", **role)
-    secret = vault.put("auth/approle/role/app/secret-id")["data"]["secret_id"]
-    body = {"role_id": "app", "secret_id": secret}
-    token = vault.put("auth/approle/login", **body)["auth"]["client_token"]
-    login = ("PUT", "/v1/auth/approle/login", body)
-    small = vault.cost(token=token), vault.cost(login)
-    for kind in ("identity/entity/name", "identity/group/name", "auth/approle/role"):
-        vault.fill((f"{kind}/n{n}", {"policies": "app"}) for n in range(10_000))
-    compare(
-        "10,000 entities, groups and roles", "CPU µs per read", small[0], vault.cost(token=token)
+    count, users = scaled(10_000), []
+    add(range(100))
+    login = ("PUT", "/v1/auth/approle/login", {"role_id": "r0"})
+    compare_all(
+        f"{count:,} entities and groups, from 100",
+        {
+            "read": lambda: vault.cost(token=users[0]),
+            "read, by each entity in turn": read_as_each,
+            "login": lambda: vault.cost_in_turn(login),
+            "entity write": lambda: write("entity"),
+            "group write": lambda: write("group"),
+            "page of 100": lambda: vault.cost_in_turn(page_of("identity/entity/name")),
+        },
+        lambda: add(range(100, count)),
     )
-    compare("", "CPU µs per login", small[1], vault.cost(login))
 
 
 def connections(vault: Vault) -> None:
@@ -199,9 +360,9 @@ def volume(megabytes: int) -> None:
 
 
 def main(wanted: list[str]) -> None:
-    scenarios: list[Callable[[Vault], None]] = [mounts, rotations, keys, policies, tokens]
+    scenarios: list[Callable[[Vault], None]] = [mounts, rotations, keys, versioned_keys, policies]
     heading("Growth", "Measure", "Before", "After", "Ratio")
-    for scenario in [*scenarios, versions, identities, connections]:
+    for scenario in [*scenarios, tokens, leases, versions, roles, identities, connections]:
         if not wanted or scenario.__name__ in wanted:
             with unstarted(3 if scenario is connections else 1) as cluster:
                 scenario(Vault(cluster))
