@@ -399,10 +399,12 @@ dist-test: $(PROGRAM_BUILD) $(VENV)/installed
 	$(PACKAGING_TEST) tests/clients/deployment/test_installation.py
 
 ## Runs the pods of the rendered OpenBao chart against a real kube-apiserver. CHART is a
-## chart directory or a reference that helm can pull. Needs micromamba and user namespaces.
-chart: $(PROGRAM_BUILD) $(VENV)/installed $(TOOLS)/helm/bin/helm $(TOOLS)/kubernetes/bin/kube-apiserver
+## chart directory or a reference that helm can pull. Needs micromamba, apt and user namespaces.
+chart: export PATH := $(PATH):$(CURDIR)/$(TOOLS)/helm/bin:$(CURDIR)/$(TOOLS)/busybox
+chart: $(TOOLS)/helm/bin/helm $(TOOLS)/kubernetes/bin/kube-apiserver $(TOOLS)/busybox/busybox
+chart: $(PROGRAM_BUILD) $(VENV)/installed
 	$(if $(CHART),,$(error set CHART to charts/openbao in a checkout of openbao/openbao-helm))
-	PATH=$$PATH:$(CURDIR)/$(TOOLS)/helm/bin KUBERNETES_BIN=$(CURDIR)/$(TOOLS)/kubernetes/bin CHART=$(CHART) \
+	KUBERNETES_BIN=$(CURDIR)/$(TOOLS)/kubernetes/bin CHART=$(CHART) \
 	    $(PACKAGING_TEST) tests/clients/deployment/test_chart.py
 
 $(TOOLS)/helm/bin/helm:
@@ -417,8 +419,14 @@ monitoring: $(PROGRAM_BUILD) $(VENV)/installed $(if $(shell command -v promtool)
 	promtool test rules tests/clients/deployment/alerts_test.yml
 	$(PACKAGING_TEST) tests/clients/deployment/test_monitoring.py
 
-# Unpacked instead of installed, which would start a service. Newer releases ship promtool apart.
+# Debian packages are unpacked instead of installed, which could start a service.
+unpack = mkdir -p $(TOOLS)/$1 && cd $(TOOLS)/$1 && apt-get download $1 $2 && \
+    for package in *.deb; do dpkg-deb --extract $$package . && rm $$package; done
+
+# Newer Debian releases have a separate package for promtool.
 $(TOOLS)/prometheus/usr/bin/promtool:
-	mkdir -p $(TOOLS)/prometheus
-	cd $(TOOLS)/prometheus && apt-get download prometheus $$(apt-cache pkgnames promtool) && \
-	    for package in *.deb; do dpkg-deb --extract $$package . && rm $$package; done
+	$(call unpack,prometheus,$$(apt-cache pkgnames promtool))
+
+# The image's /bin/sh.
+$(TOOLS)/busybox/busybox:
+	$(call unpack,busybox) && find . -type f -path '*/bin/busybox' -exec cp {} . ';'

@@ -74,13 +74,14 @@ class Pod:
         options += ["--uid", str(user["runAsUser"]), "--gid", str(user["runAsGroup"])]
         options += ["--proc", "/proc", "--dev", "/dev", "--tmpfs", "/tmp", "--clearenv"]
         for path in ("/usr", "/bin", "/sbin", "/lib", "/lib64", "/sys"):
-            options += ["--ro-bind-try", path, path]
+            link = os.path.islink(path) and os.readlink(path)
+            options += ["--symlink", link, path] if link else ["--ro-bind-try", path, path]
         options += ["--tmpfs", "/usr/local", "--symlink", "holdfast", "/usr/local/bin/bao"]
         entrypoint = PACKAGING / "kubernetes" / "docker-entrypoint.sh"
         for source, target in (
             (program_of("holdfast"), "/usr/local/bin/holdfast"),
             (entrypoint, "/usr/local/bin/docker-entrypoint.sh"),
-            ("/bin/bash", os.path.realpath("/bin/sh")),
+            (shutil.which("busybox"), os.path.realpath("/bin/sh")),
             (self.directory / "etc/hosts", "/etc/hosts"),
             (self.directory / "account", ACCOUNT),
         ):
@@ -129,7 +130,7 @@ class Pod:
     def stop(self):
         """Runs the preStop hook, which must end the server."""
         hook = self.exec(*self.container["lifecycle"]["preStop"]["exec"]["command"])
-        assert hook.stderr == ""
+        assert not hook.stderr, hook.stderr
         assert self.process.wait(timeout=self.spec["terminationGracePeriodSeconds"]) == 0
 
     def kill(self):
