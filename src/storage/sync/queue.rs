@@ -45,6 +45,8 @@ struct State<T> {
     senders: usize,
     /// Invariant: nothing is in a closed queue.
     closed: bool,
+    /// Whether a receiver waits and has not been notified. Notifying is a system call.
+    is_awaited: bool,
 }
 
 /// A new queue.
@@ -55,6 +57,7 @@ pub fn channel<T>() -> (Sender<T>, Receiver<T>) {
             items: VecDeque::new(),
             senders: 1,
             closed: false,
+            is_awaited: false,
         }),
         changed: Condvar::new(),
     });
@@ -76,8 +79,11 @@ impl<T> Sender<T> {
             return Err(Closed(item));
         }
         state.items.push_back(item);
+        let is_awaited = std::mem::take(&mut state.is_awaited);
         drop(state);
-        self.shared.changed.notify_one();
+        if is_awaited {
+            self.shared.changed.notify_all();
+        }
         Ok(())
     }
 }
@@ -112,6 +118,7 @@ impl<T> Receiver<T> {
                 Ok(item) => return Some(item),
                 Err(Nothing::Ever) => return None,
                 Err(Nothing::Yet) => {
+                    state.is_awaited = true;
                     let waited = self.shared.changed.wait(state);
                     state = waited.unwrap_or_else(PoisonError::into_inner);
                 }
@@ -126,6 +133,7 @@ impl<T> Receiver<T> {
     pub fn recv_timeout(&self, timeout: Duration) -> Result<T, Nothing> {
         let mut state = self.shared.state();
         if let Err(Nothing::Yet) = state.next_is_there() {
+            state.is_awaited = true;
             let waited = self.shared.changed.wait_timeout(state, timeout);
             state = waited.unwrap_or_else(PoisonError::into_inner).0;
         }
