@@ -73,6 +73,10 @@ pub trait Machine {
     fn mismatched(&mut self, mismatch: Mismatch);
     /// The state is wrong: nothing of it may be served any more.
     fn diverged(&mut self, divergence: Divergence);
+    /// Receives [`Raft::leader_position`] after each step, before any effect of that
+    /// step can reveal a new commit index.
+    #[doc(hidden)]
+    fn set_leader_position(&mut self, _position: Option<(Term, LogIndex)>) {}
 }
 
 /// Those who asked for something.
@@ -113,6 +117,8 @@ pub struct Driver {
     is_dead: bool,
     /// For the next step.
     inputs: Vec<Input>,
+    /// For the next step, ahead of `inputs`.
+    first_inputs: Vec<Input>,
     /// Messages waiting for a mark, by its sequence.
     held: BTreeMap<Sequence, Vec<(NodeId, Message)>>,
     durable: Sequence,
@@ -127,6 +133,7 @@ impl Driver {
             tap: None,
             is_dead: false,
             inputs: Vec::new(),
+            first_inputs: Vec::new(),
             held: BTreeMap::new(),
             durable: Sequence(0),
         }
@@ -148,10 +155,17 @@ impl Driver {
         self.inputs.push(input);
     }
 
+    /// Queues a proposal ahead of all other inputs, so that it meets the core in the
+    /// role and term that it has now.
+    pub(crate) fn push_first(&mut self, proposal: Input) {
+        self.first_inputs.push(proposal);
+    }
+
     /// Steps the core with everything queued, and carries out what it decides:
     /// one write and one message per peer for all of it.
     pub fn step<P: Ports>(&mut self, now: Millis, ports: &mut P) {
-        let inputs = std::mem::take(&mut self.inputs);
+        let mut inputs = std::mem::take(&mut self.first_inputs);
+        inputs.append(&mut self.inputs);
         if inputs.is_empty() {
             return;
         }
@@ -176,6 +190,7 @@ impl Driver {
                 effects
             }
         };
+        ports.set_leader_position(self.raft.leader_position());
         for effect in effects {
             if self.tap.as_mut().is_some_and(|tap| !tap.lives()) {
                 self.is_dead = true;

@@ -23,7 +23,7 @@ use tokio::sync::watch;
 use crate::membership::{
     AutopilotConfig, ClusterHealth, Forecast, KeyringDigest, Labels, PeerKeys,
 };
-use crate::types::{Outcome, Pair, StoredValue, Transaction};
+use crate::types::{Outcome, Pair, StoredValue, Term, Transaction};
 use measure::Metric;
 
 /// A boxed future, so that the traits stay object safe.
@@ -203,6 +203,12 @@ pub trait Reader: Send + Sync {
     /// The applied index of this picture.
     fn applied_index(&self) -> u64;
 
+    /// The term of the last applied entry; `None` unless raft holds the entries.
+    #[doc(hidden)]
+    fn applied_term(&self) -> Option<Term> {
+        None
+    }
+
     /// The wrapping sum of every entry's XXH3-128; `None` unless raft holds the entries.
     #[doc(hidden)]
     fn digest(&self) -> Option<u128> {
@@ -245,6 +251,24 @@ pub trait Physical: Send + Sync + 'static {
         transaction: Transaction,
     ) -> BoxFuture<'_, Result<Outcome, PhysicalError>> {
         self.commit(transaction)
+    }
+
+    /// The leader's view at its commit index, without asking a quorum. It is as good as
+    /// [`Self::confirmed`] once a later [`Self::commit_in`] its term is applied, or a later
+    /// confirmed view has the same [`Reader::applied_term`]. Until then it may be stale.
+    #[doc(hidden)]
+    fn tentative(&self) -> BoxFuture<'_, Option<Arc<dyn Reader>>> {
+        Box::pin(std::future::ready(None))
+    }
+
+    /// As [`Self::commit`], but fails with `NotLeader` unless this node leads in `term`.
+    #[doc(hidden)]
+    fn commit_in(
+        &self,
+        _term: Term,
+        _transaction: Transaction,
+    ) -> BoxFuture<'_, Result<Outcome, PhysicalError>> {
+        Box::pin(std::future::ready(Err(PhysicalError::NotLeader)))
     }
 }
 

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use crate::raft::change::{self, Plan};
+use crate::raft::progress::{Pace, Progress};
 use crate::raft::replication::Leadership;
-use crate::raft::{ChangeError, Effect, Raft, Rejection, RequestId, State};
-use crate::types::{Entry, EntryPayload, LogIndex, Membership, MembershipChange};
+use crate::raft::{ChangeError, Effect, Raft, Rejection, RequestId, State, quorum};
+use crate::types::{Entry, EntryPayload, LogIndex, Membership, MembershipChange, Term};
 
 /// A joint change whose last entry is not appended yet.
 #[derive(Clone, Copy, Debug)]
@@ -37,6 +38,26 @@ impl Raft {
         let (index, term) = (self.append_own(payload), self.term);
         self.outbox
             .effect(Effect::ProposalAccepted { id, index, term });
+    }
+
+    /// The term and commit index of a leader that would append a proposal at once and
+    /// expects to commit it: an entry of its term is committed, no transfer is under way,
+    /// and a quorum is receiving its log.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn leader_position(&self) -> Option<(Term, LogIndex)> {
+        let State::Leader(lead) = &self.state else {
+            return None;
+        };
+        let is_replicating = |peer: &Progress| {
+            peer.pace == Pace::Replicate
+                && peer.heard_within(self.now, self.config.election_timeout_min)
+        };
+        let has_quorum = quorum::agrees(&self.memberships.active().membership, |id| {
+            id == self.config.id || lead.peers.get(&id).is_some_and(is_replicating)
+        });
+        (self.is_ready() && lead.transfer.is_none() && has_quorum)
+            .then(|| (self.term, self.log.commit()))
     }
 
     /// Whether a request to append may be taken at all.

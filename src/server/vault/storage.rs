@@ -6,6 +6,7 @@ use std::sync::Arc;
 use zeroize::Zeroizing;
 
 use super::lifecycle::seal_state::Unsealed;
+use super::pipeline::Tentative;
 use super::{Vault, VaultError};
 use crate::barrier::{Barrier, BarrierError};
 pub(super) use crate::logical::malformed;
@@ -33,9 +34,19 @@ pub(super) const INDEX_HEADER_KEY: &str = "core/index-header-hmac-key";
 pub(super) struct Session {
     pub(super) reader: Arc<dyn Reader>,
     pub(super) unsealed: Arc<Unsealed>,
+    /// Set if no quorum had confirmed the view when it was taken.
+    pub(super) tentative: Option<Arc<Tentative>>,
 }
 
 impl Session {
+    pub(super) fn new(reader: Arc<dyn Reader>, unsealed: Arc<Unsealed>) -> Self {
+        Self {
+            reader,
+            unsealed,
+            tentative: None,
+        }
+    }
+
     /// The entry as it is stored.
     pub(super) async fn stored(&self, path: &str) -> Result<Option<StoredValue>, VaultError> {
         Ok(self.reader.value(path).await?)
@@ -64,6 +75,7 @@ impl Session {
         let mut batch = Batch::new(&self.unsealed.barrier);
         let (path, stored) = &self.unsealed.fence;
         batch.expect(path, Some(stored));
+        batch.tentative = self.tentative.as_deref();
         batch
     }
 }
@@ -73,6 +85,7 @@ pub(super) struct Batch<'a> {
     barrier: &'a Barrier,
     transaction: Transaction,
     is_removal: bool,
+    tentative: Option<&'a Tentative>,
 }
 
 impl<'a> Batch<'a> {
@@ -81,6 +94,7 @@ impl<'a> Batch<'a> {
             barrier,
             transaction: Transaction::default(),
             is_removal: false,
+            tentative: None,
         }
     }
 
@@ -223,9 +237,10 @@ impl Vault {
             );
         }
         let leases = self.expiry.leases_in(&batch.transaction);
-        let outcome = match batch.is_removal {
-            true => self.backend.commit_removal(batch.transaction).await,
-            false => self.backend.commit(batch.transaction).await,
+        let outcome = match (batch.tentative, batch.is_removal) {
+            (Some(view), _) => view.commit(self, batch.transaction).await,
+            (None, true) => self.backend.commit_removal(batch.transaction).await,
+            (None, false) => self.backend.commit(batch.transaction).await,
         };
         if let Err(PhysicalError::OutcomeUnknown { .. }) = outcome {
             self.expiry.doubt(&leases);
@@ -275,7 +290,7 @@ impl Vault {
     ) -> Result<Session, VaultError> {
         let unsealed = self.unsealed.load_full().ok_or(VaultError::Sealed)?;
         let unsealed = self.fresh(unsealed, reader.as_ref()).await?;
-        Ok(Session { reader, unsealed })
+        Ok(Session::new(reader, unsealed))
     }
 }
 

@@ -19,10 +19,12 @@ use crate::physical::{
 };
 use crate::raft::{Role, Status};
 use crate::store::View;
-use crate::types::{Command, LogIndex, Outcome, Transaction};
+use crate::sync::oneshot;
+use crate::types::{Command, LogIndex, Outcome, Term, Transaction};
 
 use super::handle::{Inner, RaftNode};
 use crate::node::data::space::{check_voters, takes_room};
+use crate::node::runtime::event::Event;
 use crate::node::status::standing::servers_of;
 
 impl Physical for RaftNode {
@@ -48,7 +50,24 @@ impl Physical for RaftNode {
         transaction: Transaction,
     ) -> BoxFuture<'_, Result<Outcome, PhysicalError>> {
         let inner = self.inner();
-        Box::pin(async move { inner.counted(inner.propose(transaction)).await })
+        Box::pin(async move { inner.counted(inner.propose(None, transaction)).await })
+    }
+
+    fn tentative(&self) -> BoxFuture<'_, Option<Arc<dyn Reader>>> {
+        let inner = self.inner();
+        Box::pin(async move { Some(inner.tentative_view().await? as Arc<dyn Reader>) })
+    }
+
+    fn commit_in(
+        &self,
+        term: Term,
+        transaction: Transaction,
+    ) -> BoxFuture<'_, Result<Outcome, PhysicalError>> {
+        let inner = self.inner();
+        Box::pin(async move {
+            let commit = inner.propose_if_it_fits(Some(term), transaction);
+            inner.counted(commit).await
+        })
     }
 }
 
@@ -78,8 +97,24 @@ impl Inner {
         }
     }
 
+    /// Waits for the commit index, because a follower may already have served it.
+    async fn tentative_view(&self) -> Option<Arc<View>> {
+        let (term, commit_index) = (**self.board.leader_position.load())?;
+        let mut view = self.board.newest();
+        if view.applied_index() < commit_index {
+            let _permit = self.readers.try_acquire().ok()?;
+            let (reply, applied) = oneshot::channel();
+            let event = Event::AwaitApplied(commit_index, reply);
+            self.running().ok()?.events.send(event);
+            let applied = tokio::time::timeout(READ_WAIT, applied).await;
+            view = applied.ok()?.ok()?.ok()?;
+        }
+        (view.applied_term() == term).then_some(view)
+    }
+
     pub(crate) async fn commit(&self, transaction: Transaction) -> Result<Outcome, PhysicalError> {
-        self.counted(self.propose_if_it_fits(transaction)).await
+        self.counted(self.propose_if_it_fits(None, transaction))
+            .await
     }
 
     async fn counted(
@@ -92,7 +127,11 @@ impl Inner {
         outcome
     }
 
-    async fn propose_if_it_fits(&self, transaction: Transaction) -> Result<Outcome, PhysicalError> {
+    async fn propose_if_it_fits(
+        &self,
+        term: Option<Term>,
+        transaction: Transaction,
+    ) -> Result<Outcome, PhysicalError> {
         let _reservation = self.space.admit(&transaction, &self.board)?;
         if let Err(error) = self.check_room_of_voters()
             && takes_room(&transaction, &self.board.newest())
@@ -100,7 +139,7 @@ impl Inner {
             self.space.note_refusal();
             return Err(error);
         }
-        self.propose(transaction).await
+        self.propose(term, transaction).await
     }
 
     fn check_room_of_voters(&self) -> Result<(), PhysicalError> {
@@ -112,12 +151,16 @@ impl Inner {
         check_voters(&status.membership, |id| network.transport.has_room(id))
     }
 
-    async fn propose(&self, transaction: Transaction) -> Result<Outcome, PhysicalError> {
+    async fn propose(
+        &self,
+        term: Option<Term>,
+        transaction: Transaction,
+    ) -> Result<Outcome, PhysicalError> {
         check_bounds(&transaction)?;
         let answer = self
             .running()?
             .events
-            .propose(&Command::Transaction(transaction))?;
+            .propose_in(term, &Command::Transaction(transaction))?;
         match tokio::time::timeout(COMMIT_WAIT, answer).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => {

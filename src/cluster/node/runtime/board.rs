@@ -8,7 +8,7 @@ use crate::physical::{BoxFuture, EntryIterator, PhysicalError, Reader};
 use crate::store::View;
 use crate::sync::ArcSwap;
 use crate::sync::atomic::{AtomicU64, Ordering};
-use crate::types::{LogIndex, StoredValue};
+use crate::types::{LogIndex, StoredValue, Term};
 
 impl Reader for View {
     fn value<'a>(
@@ -45,6 +45,10 @@ impl Reader for View {
         View::applied_index(self).0
     }
 
+    fn applied_term(&self) -> Option<Term> {
+        Some(View::applied_term(self))
+    }
+
     fn digest(&self) -> Option<u128> {
         Some(self.entries_digest())
     }
@@ -62,6 +66,8 @@ pub(crate) struct Board {
     applied: AtomicU64,
     /// Filled before the view that includes its commands is published.
     pub feed: Feed,
+    /// The core's newest [`leader_position`](crate::raft::Raft::leader_position).
+    pub leader_position: ArcSwap<Option<(Term, LogIndex)>>,
 }
 
 impl Board {
@@ -72,6 +78,7 @@ impl Board {
             newest: ArcSwap::from_pointee(view),
             applied,
             feed: Feed::default(),
+            leader_position: ArcSwap::from_pointee(None),
         }
     }
 

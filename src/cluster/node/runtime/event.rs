@@ -28,6 +28,8 @@ pub(crate) enum Event {
     Propose(Proposal),
     /// Confirm a read.
     Read(ReadReply),
+    /// Reply with a view once this committed index is applied.
+    AwaitApplied(LogIndex, ReadReply),
     /// Change the membership.
     Change(Change),
     /// Hand leadership over; answered with whom, or why not.
@@ -122,6 +124,8 @@ pub(crate) struct ProposalReply {
     /// Another entry in its place proves that this one never took effect;
     /// false for membership changes, which another leader may complete.
     pub displaced_is_undone: bool,
+    /// The only term in which it may be appended, if there is one.
+    pub term: Option<Term>,
     /// Held until answered: bounds what is in flight.
     pub _permit: Option<Permit>,
 }
@@ -231,9 +235,19 @@ impl EventSender {
         &self,
         command: &Command,
     ) -> Result<oneshot::Receiver<ProposalResult>, PhysicalError> {
+        self.propose_in(None, command)
+    }
+
+    /// As [`Self::propose`], but the outcome is `NotLeader` unless this node appends
+    /// the command in `term`.
+    pub fn propose_in(
+        &self,
+        term: Option<Term>,
+        command: &Command,
+    ) -> Result<oneshot::Receiver<ProposalResult>, PhysicalError> {
         let permit = self.callers.take().ok_or(PhysicalError::Busy)?;
         let (outcome, receiver) = oneshot::channel();
-        self.send_proposal(command, None, outcome, Some(permit))?;
+        self.send_proposal(command, term, None, outcome, Some(permit))?;
         Ok(receiver)
     }
 
@@ -245,7 +259,7 @@ impl EventSender {
     pub fn propose_in_order(&self, command: &Command) -> Result<OrderedProposal, PhysicalError> {
         let (accepted, accepted_receiver) = oneshot::channel();
         let (outcome, receiver) = oneshot::channel();
-        self.send_proposal(command, Some(accepted), outcome, None)?;
+        self.send_proposal(command, None, Some(accepted), outcome, None)?;
         Ok(OrderedProposal {
             accepted: accepted_receiver,
             outcome: receiver,
@@ -308,6 +322,7 @@ impl EventSender {
             accepted: None,
             outcome,
             displaced_is_undone: false,
+            term: None,
             _permit: None,
         };
         self.send_or_stopped(Event::Change(Change {
@@ -334,6 +349,7 @@ impl EventSender {
     fn send_proposal(
         &self,
         command: &Command,
+        term: Option<Term>,
         accepted: Option<oneshot::Sender<Result<(), PhysicalError>>>,
         outcome: oneshot::Sender<ProposalResult>,
         permit: Option<Permit>,
@@ -344,6 +360,7 @@ impl EventSender {
                 accepted,
                 outcome,
                 displaced_is_undone: true,
+                term,
                 _permit: permit,
             },
         }))

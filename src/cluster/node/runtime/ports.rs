@@ -235,6 +235,12 @@ impl driver::Machine for RuntimePorts {
         let _ = self.apply.send(ApplyCommand::Restore(meta));
     }
 
+    fn set_leader_position(&mut self, position: Option<(Term, LogIndex)>) {
+        if *self.board.leader_position.load_full() != position {
+            self.board.leader_position.store(Arc::new(position));
+        }
+    }
+
     fn mismatched(&mut self, mismatch: Mismatch) {
         tracing::error!(%mismatch, "replica states have diverged");
     }
@@ -256,6 +262,10 @@ impl RuntimePorts {
 impl driver::Requests for RuntimePorts {
     fn accepted(&mut self, id: RequestId, index: LogIndex, term: Term) {
         if let Some(mut reply) = self.pending.proposals.remove(&id) {
+            assert!(
+                reply.term.is_none_or(|required| required == term),
+                "a proposal was appended outside its term"
+            );
             reply.accept();
             self.pending
                 .waiters

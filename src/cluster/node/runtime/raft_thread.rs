@@ -27,7 +27,7 @@ use super::clock::Clock;
 use super::event::{Change, Event, Proposal, ProposalReply, ReadReply, Wish};
 use super::ports::RuntimePorts;
 use crate::node::data::identity::node_number;
-use crate::node::driver::Driver;
+use crate::node::driver::{Driver, Requests};
 use crate::node::peering::belonging::Belonging;
 use crate::node::repairs::repair;
 use crate::node::status::standing::{Standing, StatusBoard, leadership_of};
@@ -147,10 +147,11 @@ impl RaftThread {
 
     fn handle(&mut self, event: Event) {
         let input = match event {
-            Event::Propose(Proposal { payload, reply }) => Input::Propose {
-                id: self.ports.pending.add_proposal(reply),
-                payload,
-            },
+            Event::Propose(proposal) => return self.propose(proposal),
+            Event::AwaitApplied(index, reply) => {
+                let id = self.ports.pending.add_round(vec![reply]);
+                return self.ports.read_ready(id, index);
+            }
             Event::Read(reply) => {
                 self.progress.collecting.push(reply);
                 return;
@@ -199,6 +200,20 @@ impl RaftThread {
             }
         };
         self.driver.push(input);
+    }
+
+    fn propose(&mut self, Proposal { payload, reply }: Proposal) {
+        let Some(required) = reply.term else {
+            let id = self.ports.pending.add_proposal(reply);
+            return self.driver.push(Input::Propose { id, payload });
+        };
+        match self.driver.raft().leader_position() {
+            Some((term, _)) if term == required => {
+                let id = self.ports.pending.add_proposal(reply);
+                self.driver.push_first(Input::Propose { id, payload });
+            }
+            _ => reply.finish(Err(PhysicalError::NotLeader)),
+        }
     }
 
     fn receive(&mut self, from: NodeId, incarnation: Incarnation, message: Message) {
@@ -517,7 +532,7 @@ impl RaftThread {
                 Event::Propose(Proposal { reply, .. }) | Event::Change(Change { reply, .. }) => {
                     reply.finish(Err(error.clone()));
                 }
-                Event::Read(reply) => {
+                Event::Read(reply) | Event::AwaitApplied(_, reply) => {
                     let _ = reply.send(Err(error.clone()));
                 }
                 _ => {}

@@ -192,7 +192,7 @@ impl Vault {
             let reader = self.backend.local();
             match self.fresh(held, reader.as_ref()).await {
                 Ok(unsealed) => {
-                    self.follow_cluster_info(&Session { reader, unsealed })
+                    self.follow_cluster_info(&Session::new(reader, unsealed))
                         .await
                 }
                 Err(VaultError::Sealed) => {}
@@ -390,7 +390,7 @@ async fn examined(
     let unsupported = match archived.metadata.zip(opened.clone()) {
         Some((entries, unsealed)) => {
             let reader = Arc::new(entries);
-            Some(unsupported::report(&Session { reader, unsealed }).await?)
+            Some(unsupported::report(&Session::new(reader, unsealed)).await?)
         }
         None => None,
     };

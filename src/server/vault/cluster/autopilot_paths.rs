@@ -91,10 +91,7 @@ impl Vault {
     pub(in crate::vault) async fn follow_autopilot(&self, unsealed: &Arc<Unsealed>) {
         // One at a time, each over a newer picture than the one before.
         let _turn = self.autopilot_turn.lock().await;
-        let session = &Session {
-            reader: self.backend.local(),
-            unsealed: Arc::clone(unsealed),
-        };
+        let session = &Session::new(self.backend.local(), Arc::clone(unsealed));
         let Ok(stored) = session.stored(AUTOPILOT).await else {
             return;
         };

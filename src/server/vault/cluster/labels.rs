@@ -46,10 +46,7 @@ impl Vault {
 
     /// Uses what storage holds by now; the active node adds what it has heard.
     pub(in crate::vault) async fn follow_labels(&self, unsealed: &Arc<Unsealed>) {
-        let session = Session {
-            reader: self.backend.local(),
-            unsealed: Arc::clone(unsealed),
-        };
+        let session = Session::new(self.backend.local(), Arc::clone(unsealed));
         let keeping = self.exchange_labels(&session);
         match tokio::time::timeout(KEPT_WITHIN, keeping).await {
             // Late is not lost: it is looked at again.

@@ -111,10 +111,7 @@ impl Vault {
     }
 
     async fn follow_peer_keyring(&self, unsealed: &Arc<Unsealed>) -> Result<(), VaultError> {
-        let session = Session {
-            reader: self.backend.local(),
-            unsealed: Arc::clone(unsealed),
-        };
+        let session = Session::new(self.backend.local(), Arc::clone(unsealed));
         let Some(stored) = stored_keyring(&session).await? else {
             return Ok(());
         };

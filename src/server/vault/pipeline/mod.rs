@@ -17,6 +17,7 @@ pub(super) mod locked_users;
 mod lockout;
 mod login;
 mod routing;
+mod tentative;
 mod trail;
 
 use std::sync::Arc;
@@ -40,6 +41,7 @@ pub(super) use listing::FolderCache;
 pub(super) use lockout::locks_of;
 pub(super) use login::Logins;
 pub(super) use routing::{Target, routes_of};
+pub(super) use tentative::Tentative;
 use trail::Trail;
 
 /// A queued writer needs two attempts; this bounds what unrelated changes can cause.
@@ -150,9 +152,13 @@ impl Vault {
             // Another mount may have taken the path during the wait.
             suspended.take_if(|(on, _)| *on != mount);
             let resumed = suspended.as_ref().map(|(_, handler)| Arc::clone(handler));
-            let reply = self
+            let tentative = session.tentative.clone();
+            let mut reply = self
                 .attempt(session, target, &request, &mut visitor, trail, resumed)
                 .await;
+            if let Some(view) = tentative {
+                reply = view.confirm(self, reply).await;
+            }
             let mut response = match reply.map_err(|error| visitor.failure(error))? {
                 Reply::Response(response) => response,
                 Reply::Suspend(work) => {

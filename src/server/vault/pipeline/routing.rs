@@ -146,6 +146,9 @@ impl Vault {
             };
             return Ok((session, target));
         }
+        if let Some(resolved) = self.resolve_tentatively(request).await {
+            return Ok(resolved);
+        }
         let session = first_view(self.session()).await?;
         let target = Target::find(&session, &request.path).await?;
         check_node(&target)?;

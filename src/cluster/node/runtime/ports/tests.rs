@@ -9,6 +9,7 @@ fn reply() -> (ProposalReply, oneshot::Receiver<ProposalResult>) {
         accepted: None,
         outcome,
         displaced_is_undone: true,
+        term: None,
         _permit: None,
     };
     (reply, receiver)

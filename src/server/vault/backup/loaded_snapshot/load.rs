@@ -128,10 +128,7 @@ impl Vault {
             Err(OpenError::Other(error)) => return bad(format!("{FOREIGN}: {error}")),
         };
         let unsealed = Arc::new(unsealed);
-        let session = Session {
-            reader: Arc::new(archived.opening.clone()),
-            unsealed: Arc::clone(&unsealed),
-        };
+        let session = Session::new(Arc::new(archived.opening.clone()), Arc::clone(&unsealed));
         let seal = self.archive_seal(&session).await?;
         let unseal = move |sealed: &[u8]| seal.open(sealed).map(|sums| sums.to_vec());
         blocking(move || match archived.archive.check_seal(unseal) {
@@ -148,10 +145,8 @@ impl Vault {
         let (loaded, stop) = (Arc::downgrade(loaded), loaded.stop.clone());
         tokio::task::spawn_blocking(move || {
             let entries = extracted(own.archived, &scratch, &stop);
-            let session = entries.map(|entries| Session {
-                reader: Arc::new(LoadedReader::new(entries)),
-                unsealed: own.unsealed,
-            });
+            let session = entries
+                .map(|entries| Session::new(Arc::new(LoadedReader::new(entries)), own.unsealed));
             if let Some(loaded) = loaded.upgrade() {
                 loaded.end(session);
             }
