@@ -4,6 +4,7 @@ pub(super) mod apply_thread;
 pub(super) mod board;
 pub(super) mod changes;
 pub(super) mod clock;
+pub(super) mod commit_notices;
 pub(super) mod event;
 pub(super) mod failure;
 pub(super) mod ports;

@@ -18,6 +18,7 @@ use crate::wal::{Damage, WalError, WalReader};
 
 use super::apply_thread::ApplyCommand;
 use super::board::Board;
+use super::commit_notices::CommitNotices;
 use super::event::{DueWaiters, ProposalReply, ReadReply, Waiter, refusal};
 use super::failure::Failure;
 use super::wal_thread::{WalCommand, chain};
@@ -38,6 +39,7 @@ pub(crate) struct RuntimePorts {
     /// Told of every flaw in the log, each time it is met.
     pub flaws: UnboundedSender<Damage>,
     pub pending: Pending,
+    pub notices: CommitNotices,
 }
 
 impl RuntimePorts {
@@ -212,7 +214,9 @@ impl driver::LogReader for RuntimePorts {
 
 impl driver::Network for RuntimePorts {
     fn send(&mut self, to: NodeId, message: Message) {
-        self.peers.send(to, message);
+        for message in self.notices.filter(to, message).into_iter().flatten() {
+            self.peers.send(to, message);
+        }
     }
 
     fn stream_snapshot(&mut self, to: NodeId, least: LogIndex) {

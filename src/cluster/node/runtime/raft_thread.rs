@@ -105,7 +105,8 @@ impl RaftThread {
 
     /// When a turn is due though nothing happens.
     pub fn deadline(&self) -> Millis {
-        self.driver.next_deadline().min(self.policy.next_look)
+        let own = self.policy.next_look.min(self.ports.notices.deadline());
+        self.driver.next_deadline().min(own)
     }
 
     /// Does everything queued, `first` first, and carries out what follows.
@@ -138,6 +139,9 @@ impl RaftThread {
         if now >= self.policy.next_look {
             self.look_after_members(now);
             self.discard_half_a_restore(now);
+        }
+        for (to, notice) in self.ports.notices.take_due(now) {
+            self.ports.peers.send(to, notice);
         }
         if now >= self.progress.next_prune {
             self.ports.pending.prune();

@@ -109,6 +109,7 @@ impl Parts {
             failure: Arc::clone(&foundation.failure),
             flaws: foundation.flaws.clone(),
             pending: Pending::default(),
+            notices: Default::default(),
         };
         let wal = WalThread {
             wal: recovery.wal,

@@ -9,6 +9,9 @@ pub mod event;
 #[path = "../../../../src/cluster/node/runtime/board.rs"]
 pub mod board;
 
+#[path = "../../../../src/cluster/node/runtime/commit_notices.rs"]
+pub mod commit_notices;
+
 #[path = "../../../../src/cluster/node/runtime/ports.rs"]
 pub mod ports;
 
