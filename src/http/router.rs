@@ -337,7 +337,7 @@ pub(super) fn is_streamed(path: &str) -> bool {
 }
 
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(25);
-const RETRY_PAUSE_MAX: Duration = Duration::from_millis(200);
+const RETRY_PAUSE_MAX: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Doer {

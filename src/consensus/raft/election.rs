@@ -121,7 +121,10 @@ impl Raft {
             return true;
         }
         let patience = if self.leader.is_none() || self.memberships.names(candidate) {
-            self.config.election_timeout_min
+            match self.suspicion.is_raised {
+                true => self.promised_timeout(),
+                false => self.config.election_timeout_min,
+            }
         } else {
             self.config.election_timeout_max
         };
@@ -244,6 +247,7 @@ impl Raft {
         if leader.is_some() {
             self.leader = leader;
             self.heard_at = self.now;
+            self.suspicion.is_raised = false;
             self.reset_election_deadline();
         }
     }

@@ -95,7 +95,7 @@ impl Raft {
         Message::HeartbeatResponse {
             term: self.term,
             read_context,
-            patience: self.config.election_timeout_min,
+            patience: self.promised_timeout(),
             checkpoints: self.digests.newest(),
         }
     }

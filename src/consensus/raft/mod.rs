@@ -40,6 +40,7 @@ mod refusal;
 mod replication;
 mod rng;
 mod snapshot;
+mod suspicion;
 mod transfer;
 
 #[cfg(test)]
@@ -68,6 +69,7 @@ use output::Outbox;
 use read::Reads;
 use replication::Leadership;
 use rng::SplitMix64;
+use suspicion::Suspicion;
 
 /// One node's part in the consensus. See the [guide](crate) for how to drive it.
 #[derive(Clone, Debug)]
@@ -85,6 +87,8 @@ pub struct Raft {
     leader: Option<NodeId>,
     heard_at: Millis,
     election_deadline: Millis,
+    #[cfg_attr(feature = "sim", serde(skip))]
+    suspicion: Suspicion,
     log: Log,
     /// The log is known to be a prefix of this term's leader's.
     accepted_term: Term,
@@ -241,7 +245,10 @@ impl Raft {
             Input::SnapshotTaken(meta) => self.on_snapshot_taken(&meta),
             Input::SnapshotStreamed { to, delivered } => self.on_snapshot_streamed(to, delivered),
             Input::Compact(through) => self.compact(through),
-            Input::Unreachable(peer) => self.on_unreachable(peer),
+            Input::Unreachable(peer) => {
+                self.on_unreachable(peer);
+                self.suspect(peer);
+            }
             Input::Unreadable(through) => self.on_unreadable(through),
             Input::Checkpoint(checkpoint) => self.on_checkpoint(checkpoint),
             Input::CommittedMembership { index, membership } => {

@@ -85,6 +85,10 @@ impl Raft {
             leader: None,
             heard_at: now,
             election_deadline: now,
+            suspicion: super::Suspicion {
+                is_raised: false,
+                not_before: Millis(now.0 + config.election_timeout_min.0),
+            },
             accepted_term: log.last().term,
             leader_commit: LogIndex(0),
             freshness: Freshness::default(),
