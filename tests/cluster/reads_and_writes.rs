@@ -3,7 +3,7 @@ use std::sync::Arc;
 use holdfast::physical::{Backend, KEY_BYTES_MAX, Physical, PhysicalError, VALUE_BYTES_MAX};
 use holdfast::types::{Operation, Outcome, Precondition, Transaction};
 
-use crate::cluster::{Cluster, Shape, confirmed, eventually, put};
+use crate::cluster::{Cluster, Member, Shape, confirmed, eventually, put};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_write_is_seen_by_confirmed_reads_on_every_node() {
@@ -18,6 +18,60 @@ async fn acknowledged_write_is_seen_by_confirmed_reads_on_every_node() {
             );
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tentative_view_holds_every_write_that_a_follower_has_served() {
+    let cluster = Cluster::of(3, Shape::default()).await;
+    let leader = Arc::clone(cluster.members[cluster.leader().await].node());
+    let follower = cluster.members[cluster.followers().await[0]].node();
+    let writer = Arc::clone(&leader);
+    let writes = tokio::spawn(async move {
+        loop {
+            let _ = put(&writer, "key", "value").await;
+        }
+    });
+    let mut compared = 0;
+    eventually("the leader has offered 100 views", async || {
+        while compared < 100 {
+            let served = follower.confirmed().await.unwrap();
+            let Some(view) = leader.tentative().await else {
+                return false;
+            };
+            if view.applied_term() == served.applied_term() {
+                assert!(served.applied_index() <= view.applied_index());
+                compared += 1;
+            }
+        }
+        true
+    })
+    .await;
+    writes.abort();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tentative_view_commits_only_in_its_own_term() {
+    let cluster = Cluster::of(2, Shape::default()).await;
+    let first = &cluster.members[cluster.leader().await];
+    let second = &cluster.members[cluster.followers().await[0]];
+    let lead = async |member: &Member, other: &Member| {
+        let mut term = None;
+        eventually("the member commits in its term", async || {
+            let _ = other.node().hand_over(member.name.clone()).await;
+            let view = member.node().tentative().await;
+            term = view.and_then(|view| view.applied_term());
+            let commit = |term| member.node().commit_in(term, Transaction::default());
+            term.is_some() && commit(term.unwrap()).await.is_ok()
+        })
+        .await;
+        term.unwrap()
+    };
+    let old_term = lead(first, second).await;
+    lead(second, first).await;
+    assert!(first.node().tentative().await.is_none());
+    lead(first, second).await;
+    let late = first.node().commit_in(old_term, Transaction::default());
+    assert!(matches!(late.await, Err(PhysicalError::NotLeader)));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -18,7 +18,7 @@ use super::{
 use crate::membership::{
     AutopilotConfig, ClusterHealth, Forecast, KeyringDigest, Labels, PeerKeys, Quorum, ServerHealth,
 };
-use crate::types::{Operation, Outcome, Pair, StoredValue, Transaction};
+use crate::types::{Operation, Outcome, Pair, StoredValue, Term, Transaction};
 
 /// One node of a cluster in memory.
 pub struct InMemory {
@@ -38,6 +38,7 @@ struct NodeState {
     successions: Vec<Vec<u8>>,
     autopilot: AutopilotConfig,
     labels: Labels,
+    stale: Option<Arc<View>>,
 }
 
 #[derive(Default)]
@@ -61,6 +62,7 @@ struct View {
     entries: Entries,
     index: u64,
     restore_epoch: u64,
+    term: Option<Term>,
 }
 
 impl InMemory {
@@ -105,6 +107,18 @@ impl InMemory {
             .send_modify(|seen| (seen.is_leader, seen.leader) = (false, None));
     }
 
+    /// Offers the present state as its tentative view from now on, like a leader that
+    /// does not know that it was deposed.
+    #[doc(hidden)]
+    pub fn freeze_tentative_view(&self) {
+        let term = Some(Term(1));
+        let view = View {
+            term,
+            ..self.view()
+        };
+        lock(&self.node).stale = Some(Arc::new(view));
+    }
+
     /// Whether it takes part.
     #[must_use]
     pub fn is_running(&self) -> bool {
@@ -138,6 +152,7 @@ impl InMemory {
         let cluster = self.cluster();
         let state = lock(&cluster.state);
         View {
+            term: None,
             entries: Arc::clone(&state.entries),
             index: state.index,
             restore_epoch: state.restore_epoch,
@@ -214,6 +229,7 @@ impl Physical for InMemory {
         // A node that has not joined holds nothing of the cluster beside it.
         if !lock(&self.node).member {
             return Arc::new(View {
+                term: None,
                 entries: Entries::default(),
                 index: 0,
                 restore_epoch: 0,
@@ -228,6 +244,10 @@ impl Physical for InMemory {
             let outcome = self.apply(&transaction);
             told.map_or(outcome, Err)
         })
+    }
+
+    fn tentative(&self) -> BoxFuture<'_, Option<Arc<dyn Reader>>> {
+        Box::pin(async { Some(lock(&self.node).stale.clone()? as Arc<dyn Reader>) })
     }
 }
 
@@ -536,6 +556,10 @@ impl Backend for InMemory {
 }
 
 impl Reader for View {
+    fn applied_term(&self) -> Option<Term> {
+        self.term
+    }
+
     fn value<'a>(
         &'a self,
         key: &'a str,

@@ -189,6 +189,33 @@ async fn kv1_answers_as_recorded() {
 
 /// The user's pain: an entry that has grown for months fails one day, for good.
 #[tokio::test]
+async fn deposed_leader_neither_grants_nor_denies_a_write_from_its_stale_view() {
+    let node = with_kv().await;
+    let revoked = node.token_of(&["root"]).await;
+    node.backend.freeze_tentative_view();
+    let revocation = node.call_as(
+        &revoked,
+        Method::Update,
+        "auth/token/revoke-self",
+        json!({}),
+    );
+    revocation.await.unwrap();
+    let created = node.token_of(&["root"]).await;
+    for token in [&revoked, &created] {
+        let written = node.call_as(token, Method::Update, "kv1/a", json!({"k": "v"}));
+        let error = written.await.unwrap_err();
+        assert!(
+            matches!(error, VaultError::Physical(PhysicalError::NotLeader)),
+            "{error:?}"
+        );
+    }
+    assert!(matches!(
+        node.read("kv1/a").await,
+        Err(VaultError::NotFound)
+    ));
+}
+
+#[tokio::test]
 async fn kv1_warns_of_what_storage_will_soon_refuse() {
     let node = with_kv().await;
     for (length, warns) in [(800_000, false), (850_000, true)] {
