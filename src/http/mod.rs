@@ -35,6 +35,7 @@ mod service;
 mod snapshot;
 mod spool;
 pub mod tls;
+mod uncancelled;
 mod unix;
 mod upload;
 mod urlencoded;

@@ -2,9 +2,11 @@
 //! decides what happens when this node is not the one to answer.
 
 use std::future::Future;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use hyper::{HeaderMap, Method, Request, StatusCode};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -19,6 +21,7 @@ use super::reply::{self, NOT_DONE, Reply, add_common_headers};
 use super::request::{Arrival, BufferedCall, Call, flag, namespace, token};
 use super::service::VaultService;
 use super::spool::Spool;
+use super::uncancelled::Uncancelled;
 use super::upload::Uploads;
 use super::{
     controls, errors, health, init, leader, logical, metrics, raft, seal, snapshot, upload,
@@ -299,15 +302,15 @@ pub(super) fn finished(mut reply: Reply, head_only: bool, identity: &Identity) -
 
 /// Runs a vault request to its end even if the client goes away: a reply that
 /// nobody reads is cheaper than a change done by half.
-pub(super) async fn to_its_end<T: Send + 'static>(
+pub(super) fn to_its_end<T: Send + 'static>(
     request: impl Future<Output = Result<T, VaultError>> + Send + 'static,
-) -> Result<T, VaultError> {
+) -> Uncancelled<Result<T, VaultError>> {
     let request = CHARGE.scope(CHARGE.try_with(Clone::clone).ok().flatten(), request);
     let request = Exchange::scope(Exchange::current(), request);
-    match tokio::spawn(with_client_address(client_address(), request)).await {
-        Ok(outcome) => outcome,
-        Err(_) => Err(VaultError::Internal("request handler stopped".into())),
-    }
+    let request = with_client_address(client_address(), request);
+    Uncancelled::new(AssertUnwindSafe(request).catch_unwind().map(|outcome| {
+        outcome.unwrap_or_else(|_| Err(VaultError::Internal("request handler stopped".into())))
+    }))
 }
 
 /// Marks a forwarded request's reply: not executed, try elsewhere.
