@@ -9,6 +9,7 @@
 use std::mem;
 
 use crate::raft::message::Message;
+use crate::raft::replication::Audience;
 use crate::raft::{Config, Effect, Raft, Rejection, RequestId, State, quorum};
 use crate::types::{LogIndex, Millis, NodeId};
 
@@ -150,7 +151,7 @@ impl Raft {
                 index: self.log.commit(),
                 reads,
             });
-            self.send_heartbeats();
+            self.send_heartbeats(Audience::Voters);
             self.finish_round();
         }
     }

@@ -29,6 +29,14 @@ pub(super) struct Leadership {
     pub(super) lease: Lease,
 }
 
+/// Which peers get a round of heartbeats.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Audience {
+    All,
+    /// For a read, which learners cannot confirm.
+    Voters,
+}
+
 impl Leadership {
     pub(super) fn new(now: Millis, first_index: LogIndex, heartbeat_due: Millis) -> Self {
         Self {
@@ -133,7 +141,7 @@ impl Raft {
                 // Each round may renew the lease.
                 self.begin_round();
             }
-            self.send_heartbeats();
+            self.send_heartbeats(Audience::All);
         }
     }
 
@@ -173,7 +181,7 @@ impl Raft {
 
     /// A stalled leader falls silent: its followers shall not wait for it while
     /// it looks for an heir.
-    pub(super) fn send_heartbeats(&mut self) {
+    pub(super) fn send_heartbeats(&mut self, audience: Audience) {
         if self.is_disk_stalled() && self.has_other_voters() {
             return;
         }
@@ -182,7 +190,12 @@ impl Raft {
         let State::Leader(lead) = &mut self.state else {
             return;
         };
+        let membership = &self.memberships.active().membership;
         for (id, peer) in &mut lead.peers {
+            let votes = membership.voters.contains(id) || membership.voters_outgoing.contains(id);
+            if audience == Audience::Voters && !votes {
+                continue;
+            }
             // Never more than the peer is known to hold (R4).
             let commit_index = commit.min(peer.match_index);
             peer.commit_sent = peer.commit_sent.max(commit_index);
