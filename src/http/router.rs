@@ -144,9 +144,8 @@ impl Router {
                             _ => crate::vault::Method::Update,
                         };
                         let token = token(&call.headers);
-                        vault
-                            .audit_denial(method, token.as_deref().map(String::as_str))
-                            .await;
+                        let token = token.as_deref().map(String::as_str);
+                        Box::pin(vault.audit_denial(method, token)).await;
                     }
                     return *refusal;
                 }
@@ -170,6 +169,11 @@ impl Router {
         let Some((endpoint, params)) = found else {
             return logical::serve(self, call, arrival).await;
         };
+        // Boxed, so that every logical request does not have to move this large future.
+        Box::pin(self.endpoint(endpoint, params.get("id"), call, arrival)).await
+    }
+
+    async fn endpoint(&self, endpoint: Endpoint, id: &str, call: Call, arrival: &Arrival) -> Reply {
         match endpoint {
             Endpoint::Health if arrival.forwarded && call.headers.contains_key(CHECK_TOKEN) => {
                 admission::check_token(self, &call.headers, arrival).await
@@ -188,7 +192,7 @@ impl Router {
             Endpoint::Snapshot => snapshot::serve(self, call, arrival, false).await,
             Endpoint::SnapshotForce => snapshot::serve(self, call, arrival, true).await,
             Endpoint::SnapshotLoad => snapshot::load(self, call, arrival).await,
-            Endpoint::SnapshotUpload => upload::serve(self, call, arrival, params.get("id")).await,
+            Endpoint::SnapshotUpload => upload::serve(self, call, arrival, id).await,
         }
     }
 
@@ -221,7 +225,7 @@ impl Router {
                 if flag(&call.headers, "x-vault-no-request-forwarding") {
                     return self.redirect_to_active(&call.uri).await;
                 }
-                if let Some(reply) = self.forward(call).await {
+                if let Some(reply) = Box::pin(self.forward(call)).await {
                     return reply;
                 }
             }

@@ -360,7 +360,7 @@ impl Vault {
         if held.fits(newest.as_ref()).await? {
             return Err(replaced_meanwhile());
         }
-        match self.reopen_or_unwrap(&held, newest.as_ref()).await {
+        match Box::pin(self.reopen_or_unwrap(&held, newest.as_ref())).await {
             Ok(opened) => {
                 tracing::info!("the keyring in storage changed: opened the new one");
                 let peer_keys = self.keys_for_peers(newest.as_ref(), &opened).await?;

@@ -49,7 +49,7 @@ impl Vault {
             Access::OptionalToken => request.token.is_some() || request.wrap_ttl.is_some(),
             Access::WrappingToken if request.method != Method::Update => true,
             Access::WrappingToken => {
-                let (_, is_own) = self.wrapping_token(session, request).await?;
+                let (_, is_own) = Box::pin(self.wrapping_token(session, request)).await?;
                 !is_own
             }
             Access::Login(_) | Access::Unauthenticated => false,

@@ -131,7 +131,7 @@ async fn run(call: Call, handler: Handler<Context>) -> Result<Reply, VaultError>
     let context = call.context(storage.clone(), call.params.clone())?;
     let handler = call.resumed.clone().unwrap_or(handler);
     if let Access::Login(credential) = call.target.access(call.request.method) {
-        return login::run(&call, credential, &storage, handler(context)).await;
+        return Box::pin(login::run(&call, credential, &storage, handler(context))).await;
     }
     match handler(context).await? {
         Reply::Response(response) => call.commit(&storage, response).await,

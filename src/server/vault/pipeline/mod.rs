@@ -105,8 +105,7 @@ impl Vault {
     /// that was forwarded already gets `NoActiveNode` instead.
     pub async fn handle(&self, request: Request) -> Result<Response, VaultError> {
         if self.unsealed.load().is_none() {
-            return self
-                .founding_status(&request)
+            return Box::pin(self.founding_status(&request))
                 .await
                 .ok_or(VaultError::Sealed);
         }
@@ -119,7 +118,7 @@ impl Vault {
         if let Err(error @ VaultError::BadRequest(_)) = &result
             && !trail.is_admitted()
         {
-            self.audit_refusal(&request, error).await;
+            Box::pin(self.audit_refusal(&request, error)).await;
         }
         trail.log_response(&result).await.and(result)
     }
@@ -176,7 +175,7 @@ impl Vault {
                 .filter(|_| access != Access::Unauthenticated)
             {
                 Some(ttl) => {
-                    let wrapped = self.wrap(&request, &visitor, response, ttl).await;
+                    let wrapped = Box::pin(self.wrap(&request, &visitor, response, ttl)).await;
                     wrapped.map_err(|error| reply_lost(&request, error))
                 }
                 None => Ok(response),
@@ -224,7 +223,7 @@ impl Vault {
             resumed,
         };
         match is_from_snapshot {
-            true => serve_from_snapshot(call, route).await,
+            true => Box::pin(serve_from_snapshot(call, route)).await,
             false => route.handler(request.method)?(call).await,
         }
     }
