@@ -28,7 +28,10 @@ scratch_cargo() { # directory argument...
         tar -c --format=posix -C "$target/release" --exclude='*holdfast*' --exclude='*jepsen*' \
             .fingerprint build deps | tar -x -C "$scratch/target/release"
     fi
-    (cd "$1" && cargo "${@:2}" --release --target-dir "$scratch/target")
+    # This tree's profile, so that they are reused. The released server need not be fast.
+    { sed -n '/^\[profile.release/,/^$/p' Cargo.toml | sed 's/^\[profile.release\]$/&\ndebug = false/'
+        echo 'holdfast.opt-level = 0'; } > "$scratch/profile.toml"
+    (cd "$1" && cargo "${@:2}" --release --config "$scratch/profile.toml" --target-dir "$scratch/target")
 }
 
 build() {
@@ -45,7 +48,6 @@ callers() {
         -e 's|^libfuzzer-sys = \(.*\)|libfuzzer-sys = { version = \1, default-features = false }|' \
         "$tree"/{jepsen,fuzz}/Cargo.toml
     printf '[workspace]\nmembers = ["jepsen", "fuzz"]\nresolver = "3"\n' > "$tree/Cargo.toml"
-    sed -n '/^\[profile.release\]/,/^$/p' Cargo.toml >> "$tree/Cargo.toml"
     cp Cargo.lock "$tree"
     scratch_cargo "$tree" check --workspace --all-targets
 }
