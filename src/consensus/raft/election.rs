@@ -121,7 +121,7 @@ impl Raft {
             return true;
         }
         let patience = if self.leader.is_none() || self.memberships.names(candidate) {
-            match self.suspicion.is_raised {
+            match self.suspicion.is_raised() {
                 true => self.promised_timeout(),
                 false => self.config.election_timeout_min,
             }
@@ -247,7 +247,7 @@ impl Raft {
         if leader.is_some() {
             self.leader = leader;
             self.heard_at = self.now;
-            self.suspicion.is_raised = false;
+            self.suspicion.failures = 0;
             self.reset_election_deadline();
         }
     }

@@ -17,6 +17,7 @@
 //! * It does not campaign itself either: its own timeout is at least as long.
 //! * If it restarted, it waits as long from its start.
 //! * It says how long it waits; who waits less than this node does not count.
+//!   A node that may shorten its timeout (`suspicion`) reports the short one.
 //! * Only an election asked for by the leader itself is exempt (transfer). The
 //!   lease is void during a transfer, and for the rest of the term once the
 //!   message that asks for it was sent: it may be delayed for ever.

@@ -87,6 +87,7 @@ pub struct Raft {
     leader: Option<NodeId>,
     heard_at: Millis,
     election_deadline: Millis,
+    /// Only moves timeouts, which the model checker ignores.
     #[cfg_attr(feature = "sim", serde(skip))]
     suspicion: Suspicion,
     log: Log,

@@ -86,7 +86,7 @@ impl Raft {
             heard_at: now,
             election_deadline: now,
             suspicion: super::Suspicion {
-                is_raised: false,
+                failures: 0,
                 not_before: Millis(now.0 + config.election_timeout_min.0),
             },
             accepted_term: log.last().term,

@@ -1,9 +1,10 @@
-//! Shortens the election timeout of a follower that has lost its connection to the leader.
+//! Shortens the election timeout of a follower that cannot reconnect to the leader.
 //!
 //! A crashed process closes its connections at once, so its followers need wait only for
 //! one missed heartbeat. Pre-vote still applies: a leader keeps its office while a quorum
 //! hears it. A node configured for leases never shortens its timeout, because leases rely
-//! on it. Any other node reports the short timeout, so no leader counts it toward a lease.
+//! on it. Any other node reports the short timeout, and a leader counts a node toward a
+//! lease only if it reports at least the leader's own timeout.
 
 use crate::raft::{Raft, ReadMode, State};
 use crate::types::{Millis, NodeId};
@@ -11,10 +12,17 @@ use crate::types::{Millis, NodeId};
 /// Whether the leader is suspected to have crashed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Suspicion {
-    /// Cleared by any message from a leader.
-    pub(super) is_raised: bool,
-    /// Until then a lease may rely on what this node promised before it restarted.
+    /// Connection failures since the last message from a leader.
+    pub(super) failures: u8,
+    /// No suspicion before this time: a lease may rely on a promise from before a restart.
     pub(super) not_before: Millis,
+}
+
+impl Suspicion {
+    /// The first failure may be a reset by a proxy; the second is a failed reconnect.
+    pub(super) fn is_raised(self) -> bool {
+        2 <= self.failures
+    }
 }
 
 impl Raft {
@@ -35,10 +43,13 @@ impl Raft {
             && self.leader == Some(peer)
             && self.config.read_mode == ReadMode::Quorum
             && self.suspicion.not_before <= self.now;
-        if !applies || self.suspicion.is_raised {
+        if !applies || self.suspicion.is_raised() {
             return;
         }
-        self.suspicion.is_raised = true;
+        self.suspicion.failures += 1;
+        if !self.suspicion.is_raised() {
+            return;
+        }
         let earliest = self.now.0.max(self.heard_at.0 + self.promised_timeout().0);
         let jitter = self.rng.within(Millis(0), self.config.heartbeat_interval);
         self.election_deadline = self.election_deadline.min(Millis(earliest + jitter.0));
@@ -61,7 +72,7 @@ mod tests {
         agreed: None,
     };
 
-    /// A follower that hears the leader at `uptime` and then loses a connection.
+    /// A follower that hears the leader at `uptime` and then fails to reach `peer` twice.
     fn disconnected(read_mode: ReadMode, uptime: u64, peer: NodeId) -> Stage {
         let config = Config {
             read_mode,
@@ -73,6 +84,7 @@ mod tests {
         let mut stage = Stage::new(config, membership(3, 0));
         stage.now.0 += uptime;
         stage.hear(LEADER, HEARTBEAT);
+        stage.step(Input::Unreachable(peer));
         stage.step(Input::Unreachable(peer));
         stage
     }
@@ -101,9 +113,10 @@ mod tests {
     }
 
     #[test]
-    fn heartbeat_restores_the_full_timeout() {
+    fn one_reset_after_a_heartbeat_keeps_the_full_timeout() {
         let mut stage = disconnected(ReadMode::Quorum, 500, LEADER);
         stage.hear(LEADER, HEARTBEAT);
+        stage.step(Input::Unreachable(LEADER));
         assert!(matches!(waits(stage), (500.., 500)));
     }
 
