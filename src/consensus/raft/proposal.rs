@@ -60,6 +60,13 @@ impl Raft {
             .then(|| (self.term, self.log.commit()))
     }
 
+    /// Whether a proposal would be appended in `term` or refused, and never held.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn appends_in(&self, term: Term) -> bool {
+        matches!(&self.state, State::Leader(lead) if lead.transfer.is_none()) && self.term == term
+    }
+
     /// Whether a request to append may be taken at all.
     fn may_append(&self, payload: Option<&EntryPayload>) -> Result<(), Rejection> {
         if !matches!(self.state, State::Leader(_)) {

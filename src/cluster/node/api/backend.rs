@@ -97,7 +97,8 @@ impl Inner {
         }
     }
 
-    /// Waits for the commit index, because a follower may already have served it.
+    /// Waits until the commit index is applied, because a follower may already have served
+    /// a read at that index.
     async fn tentative_view(&self) -> Option<Arc<View>> {
         let (term, commit_index) = (**self.board.leader_position.load())?;
         let mut view = self.board.newest();

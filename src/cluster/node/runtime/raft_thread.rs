@@ -207,16 +207,14 @@ impl RaftThread {
     }
 
     fn propose(&mut self, Proposal { payload, reply }: Proposal) {
-        let Some(required) = reply.term else {
-            let id = self.ports.pending.add_proposal(reply);
-            return self.driver.push(Input::Propose { id, payload });
-        };
-        match self.driver.raft().leader_position() {
-            Some((term, _)) if term == required => {
-                let id = self.ports.pending.add_proposal(reply);
-                self.driver.push_first(Input::Propose { id, payload });
-            }
-            _ => reply.finish(Err(PhysicalError::NotLeader)),
+        let term = reply.term;
+        if term.is_some_and(|term| !self.driver.raft().appends_in(term)) {
+            return reply.finish(Err(PhysicalError::NotLeader));
+        }
+        let id = self.ports.pending.add_proposal(reply);
+        match term {
+            Some(_) => self.driver.push_first(Input::Propose { id, payload }),
+            None => self.driver.push(Input::Propose { id, payload }),
         }
     }
 

@@ -3,9 +3,9 @@
 //! authorize, audit the request, run the handler and commit, then page, wrap and audit the
 //! response.
 //!
-//! An attempt sees one linearizable view. After a conflict the whole attempt is repeated,
-//! authorization included, but a token's use is counted once. A commit with an unknown
-//! outcome is never repeated.
+//! An attempt sees one linearizable view, or a [`Tentative`] one that is confirmed later.
+//! After a conflict the whole attempt is repeated, authorization included, but a token's use
+//! is counted once. A commit with an unknown outcome is never repeated.
 
 mod authorization;
 mod contention;
@@ -193,7 +193,11 @@ impl Vault {
         trail: &mut Trail,
         resumed: Option<Handler<Context>>,
     ) -> Result<Reply, VaultError> {
-        let permit = self.authorize(&session, &target, request, visitor).await;
+        let mut permit = self.authorize(&session, &target, request, visitor).await;
+        if let (Err(_), Some(view)) = (&permit, &session.tentative) {
+            // The audit log must not record a denial that the current policies would not make.
+            permit = view.confirm(self, permit).await;
+        }
         trail
             .log_request(&session, &target, request, visitor, permit.as_ref().err())
             .await?;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::Target;
-use crate::logical::{Access, Class, Reply};
+use crate::logical::{Access, Class};
 use crate::physical::PhysicalError;
 use crate::types::{Outcome, Term, Transaction};
 use crate::vault::backup::loaded_snapshot::is_about_snapshot;
@@ -20,8 +20,8 @@ use crate::vault::{Method, Request, Vault, VaultError};
 /// The term of a view that may be stale.
 pub(in crate::vault) struct Tentative {
     term: Term,
-    /// Whether the attempt's entry may be in the log. Its outcome is then the answer.
-    is_proposed: AtomicBool,
+    /// ReadIndex has confirmed the view, or the attempt's entry may be in the log.
+    is_settled: AtomicBool,
 }
 
 impl Tentative {
@@ -32,24 +32,26 @@ impl Tentative {
     ) -> Result<Outcome, PhysicalError> {
         let outcome = vault.backend.commit_in(self.term, transaction).await;
         if matches!(outcome, Ok(_) | Err(PhysicalError::OutcomeUnknown { .. })) {
-            self.is_proposed.store(true, Ordering::Relaxed);
+            self.is_settled.store(true, Ordering::Relaxed);
         }
         outcome
     }
 
-    /// Passes on the attempt's result if its view was current.
-    pub(super) async fn confirm(
+    /// Passes on the attempt's result if its view was current. An unknown outcome, and an
+    /// error that asks for a retry, need no proof.
+    pub(super) async fn confirm<T>(
         &self,
         vault: &Vault,
-        result: Result<Reply, VaultError>,
-    ) -> Result<Reply, VaultError> {
-        if self.is_proposed.load(Ordering::Relaxed) || result.as_ref().is_err_and(is_for_others) {
+        result: Result<T, VaultError>,
+    ) -> Result<T, VaultError> {
+        if self.is_settled.load(Ordering::Relaxed) || result.as_ref().is_err_and(is_for_others) {
             return result;
         }
-        match vault.session().await?.reader.applied_term() == Some(self.term) {
-            true => result,
-            false => Err(PhysicalError::NotLeader.into()),
+        if vault.session().await?.reader.applied_term() != Some(self.term) {
+            return Err(PhysicalError::NotLeader.into());
         }
+        self.is_settled.store(true, Ordering::Relaxed);
+        result
     }
 }
 
@@ -67,7 +69,7 @@ impl Vault {
         let reader = self.backend.tentative().await?;
         let tentative = Tentative {
             term: reader.applied_term()?,
-            is_proposed: AtomicBool::new(false),
+            is_settled: AtomicBool::new(false),
         };
         let mut session = self.session_over(reader).await.ok()?;
         session.tentative = Some(Arc::new(tentative));

@@ -187,7 +187,6 @@ async fn kv1_answers_as_recorded() {
     ));
 }
 
-/// The user's pain: an entry that has grown for months fails one day, for good.
 #[tokio::test]
 async fn deposed_leader_neither_grants_nor_denies_a_write_from_its_stale_view() {
     let node = with_kv().await;
@@ -215,6 +214,7 @@ async fn deposed_leader_neither_grants_nor_denies_a_write_from_its_stale_view() 
     ));
 }
 
+/// The user's pain: an entry that has grown for months fails one day, for good.
 #[tokio::test]
 async fn kv1_warns_of_what_storage_will_soon_refuse() {
     let node = with_kv().await;
