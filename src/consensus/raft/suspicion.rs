@@ -79,6 +79,7 @@ mod tests {
             heartbeat_interval: Millis(100),
             election_timeout_min: Millis(500),
             election_timeout_max: Millis(1000),
+            disk_stall_timeout: Millis(2000),
             ..config()
         };
         let mut stage = Stage::new(config, membership(3, 0));
