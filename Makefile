@@ -3,9 +3,11 @@
 #   make check    the inner loop: lints, unit tests and repository rules
 #   make test     what every change must pass; installs or names the tools it needs
 #   make server   the release binary: target/release/holdfast
+#   make dist     a stripped tarball and a .deb in target/dist
 #
 # Longer runs: jepsen, sim, model, mutants, cargo-mutants, loom, kills, faults, archive, bench,
-# scale, fuzz, openapi, differential, kubernetes, compat, histories, unsafe. Each is described below.
+# scale, fuzz, openapi, differential, kubernetes, compat, histories, unsafe, dist-test, chart,
+# monitoring. Each is described below.
 
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
@@ -56,7 +58,7 @@ MODEL_SECONDS ?= 300
 JEPSEN_SECONDS ?= 120
 SEED ?= 1
 
-.PHONY: test check lint lint-standalone docs audit server harness unit-build unit tools system-tools
+.PHONY: test check lint lint-ui lint-standalone docs audit server harness unit-build unit tools system-tools
 .PHONY: jepsen jepsen-short server-mutants
 .PHONY: clients openapi kills-short kills lag bench storage fuzz fuzz-build calibrate clean compat differential histories
 .PHONY: enumerations archive archive-short postgresql sim sim-short model mutants mutants-short cargo-mutants loom faults unsafe
@@ -85,6 +87,10 @@ lint: $(CHECKED_CONFIG) $(VENV)/installed
 	$(VENV)/bin/ruff check
 	cargo clippy $(ALL) --all-targets -- -D warnings
 	cargo clippy --package holdfast $(CHECKED) -- -D warnings
+
+## eslint and the type checker on the cluster page.
+lint-ui: | system-tools
+	tests/lint-ui.sh
 
 ## The packages outside the workspace. The fuzz targets reuse its dependencies and
 ## are not linked, so libFuzzer need not be compiled.

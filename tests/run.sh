@@ -37,7 +37,7 @@ if passing; then
     stages 0 unit-build
     built+=(--assume-old=unit-build)
     # The client tests mostly wait. Only stages that write little to disk run beside them.
-    overlap clients lint docs sim-short loom audit lint-standalone
+    overlap clients lint lint-ui docs sim-short loom audit lint-standalone
     stages 0 unit
     overlap jepsen-short mutants-short
     stages 0 archive-short
