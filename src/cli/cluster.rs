@@ -15,7 +15,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tokio::process::{Child, ChildStdin, Command};
 
-use super::api::Api;
+use super::client::Client;
 use super::signals::{Signals, Wish};
 
 const NODES: usize = 3;
@@ -107,8 +107,8 @@ async fn start_all(
     }
     let replaced = start(folder, nodes).await?;
     let (primary, secondary) = (
-        Api::new(&nodes[0].address)?,
-        Api::new(&nodes[NODES].address)?,
+        Client::new(&nodes[0].address)?,
+        Client::new(&nodes[NODES].address)?,
     );
     let put = async |path, body| primary.put(path, &credentials.root_token, &body).await;
     let policy = r#"path "sys/replication/dr/secondary/*" { capabilities = ["update"] }
@@ -152,13 +152,13 @@ async fn start(folder: &Path, nodes: &mut Vec<Node>) -> anyhow::Result<Credentia
     }
     let nodes = &nodes[nodes.len() - NODES..];
     for node in nodes {
-        let api = Api::new(&node.address)?;
+        let api = Client::new(&node.address)?;
         let is_ready = |status: u16, reply: &Value| status == 501 && reply["opening"].is_null();
         api.await_that("sys/health", "", READY_TIME_MAX, is_ready)
             .await
             .with_context(|| format!("{} failed to start", node.name))?;
     }
-    let first = Api::new(&nodes[0].address)?;
+    let first = Client::new(&nodes[0].address)?;
     let body = json!({"secret_shares": 1, "secret_threshold": 1});
     let initialised = first.put("sys/init", "", &body).await?;
     let text = |value: &serde_json::Value| value.as_str().map(str::to_owned);
@@ -173,7 +173,7 @@ async fn start(folder: &Path, nodes: &mut Vec<Node>) -> anyhow::Result<Credentia
         first.mount(path, kind, &credentials.root_token).await?;
     }
     for node in &nodes[1..] {
-        let api = Api::new(&node.address)?;
+        let api = Client::new(&node.address)?;
         let body = json!({"leader_api_addr": nodes[0].address});
         api.put("sys/storage/raft/join", "", &body).await?;
         api.put("sys/unseal", "", &key).await?;
@@ -185,7 +185,7 @@ async fn start(folder: &Path, nodes: &mut Vec<Node>) -> anyhow::Result<Credentia
     Ok(credentials)
 }
 
-async fn await_voters(api: &Api, token: &str) -> anyhow::Result<()> {
+async fn await_voters(api: &Client, token: &str) -> anyhow::Result<()> {
     let three_voters = |status: u16, reply: &serde_json::Value| {
         let servers = reply["data"]["config"]["servers"].as_array();
         let voters = servers.into_iter().flatten();
@@ -330,10 +330,10 @@ fn print_welcome(nodes: &[Node], credentials: &Credentials) {
          Write through one node, read through another:\n\n  \
          curl -H 'X-Vault-Token: {root_token}' -X PUT -d '{body}' {last}/v1/secret/first\n  \
          curl -H 'X-Vault-Token: {root_token}' {first}/v1/secret/first\n\n\
-         or with the bao command:\n\n  \
+         or with the command line:\n\n  \
          export BAO_ADDR='{first}' BAO_TOKEN='{root_token}'\n  \
-         bao kv put secret/second message=hello\n  \
-         bao kv put versioned/third message=hello\n  \
-         bao operator raft list-peers\n"
+         holdfast kv put secret/second message=hello\n  \
+         holdfast kv put versioned/third message=hello\n  \
+         holdfast operator raft list-peers\n"
     );
 }

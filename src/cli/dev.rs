@@ -6,7 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
 use zeroize::Zeroizing;
 
-use super::api::Api;
+use super::client::{Client, variable};
 use super::server::Server;
 use super::signals::{Signals, Wish};
 use super::{ServerFlags, logging};
@@ -41,7 +41,7 @@ pub(super) async fn run(flags: &ServerFlags) -> anyhow::Result<()> {
     let (unseal_key, mut root_token) = initialise(&server).await?;
     // Command lines that worked before version 2 existed keep version 1.
     let is_versioned = flags.dev_kv_v2 || flags.dev_root_token_id.is_some() && !flags.dev_kv_v1;
-    let api = Api::new(&address)?;
+    let api = Client::new(&address)?;
     let kind = if is_versioned { "kv-v2" } else { "kv" };
     api.mount("secret", kind, &root_token).await?;
     let chosen = flags
@@ -60,13 +60,6 @@ pub(super) async fn run(flags: &ServerFlags) -> anyhow::Result<()> {
     while signals.next().await == Wish::Reload {}
     server.stop().await;
     Ok(())
-}
-
-fn variable(suffix: &str) -> Option<String> {
-    ["HOLDFAST", "BAO", "VAULT"]
-        .iter()
-        .filter_map(|prefix| std::env::var(format!("{prefix}_{suffix}")).ok())
-        .find(|value| !value.is_empty())
 }
 
 fn config(listen: &str, log_level: &'static str) -> anyhow::Result<Config> {
@@ -135,7 +128,7 @@ fn print_welcome(address: &str, unseal_key: &str, root_token: &str, is_versioned
     println!(
         "\nWARNING! dev mode is enabled! Everything is in memory, unsealed, and lost when this\n\
          server exits. Never run a dev mode server in production!\n\n\
-         Set the address for the bao command:\n\n    \
+         Set the address for the command line:\n\n    \
          export BAO_ADDR='{address}'\n\n\
          Unseal Key: {unseal_key}\nRoot Token: {root_token}\n\n\
          secret/ is KV version {version}. Try:\n\n    \

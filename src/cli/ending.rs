@@ -39,3 +39,26 @@ impl From<Ending> for ExitCode {
         })
     }
 }
+
+/// Ends a client command with a chosen code. Any other error exits with 2, as in Vault.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+pub(super) struct Exit {
+    pub code: u8,
+    /// Empty if the command has already printed its result.
+    message: String,
+}
+
+impl Exit {
+    /// Code 1: the arguments or local input are wrong.
+    pub fn local(message: impl std::fmt::Display) -> anyhow::Error {
+        let message = format!("{message:#}");
+        Self { code: 1, message }.into()
+    }
+
+    /// Code 2 without a message: the printed result is negative, such as "sealed".
+    pub fn negative() -> anyhow::Error {
+        let message = String::new();
+        Self { code: 2, message }.into()
+    }
+}

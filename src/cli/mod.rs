@@ -1,20 +1,24 @@
-//! The command line: a server, a single development server, a development
-//! cluster of three; tools for the files of a server that is not running.
+//! The command line: the server and its development modes, the API client's
+//! commands, and tools for the files of a stopped server.
 //!
 //! Flags are Go's: one dash or two, `-flag=value` or `-flag value`.
 
-mod api;
+mod client;
 mod cluster;
+mod commands;
 mod connect;
 mod descriptors;
 mod dev;
+mod diagnose;
 mod ending;
+mod flag;
 mod log_file;
 mod logging;
 mod memory;
 mod migrate;
 mod node_headers;
 mod node_id;
+mod output;
 mod raft_join;
 mod recover;
 mod server;
@@ -32,14 +36,27 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Context;
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 /// Runs the command that the arguments name.
 ///
 /// # Errors
 /// What made it fail, with its causes.
 pub async fn run(arguments: impl Iterator<Item = OsString>) -> anyhow::Result<ExitCode> {
-    let command = Arguments::parse_from(normalised(arguments)).command;
+    let arguments = normalised(arguments);
+    let matches = match parser().try_get_matches_from(&arguments) {
+        Ok(matches) => matches,
+        // Vault's client commands exit with 1 here; the server and the tools with 2.
+        Err(error) if error.use_stderr() && commands::is_named_by(&arguments) => {
+            error.print()?;
+            return Ok(ExitCode::FAILURE);
+        }
+        Err(error) => error.exit(),
+    };
+    if let Some(code) = commands::run(&matches).await? {
+        return Ok(code);
+    }
+    let command = Arguments::from_arg_matches(&matches)?.command;
     if matches!(command, Command::Server(_) | Command::Dev { .. }) {
         // Nothing was begun yet that would end with it.
         use_large_pages();
@@ -52,18 +69,30 @@ pub async fn run(arguments: impl Iterator<Item = OsString>) -> anyhow::Result<Ex
         Command::Server(flags) => server::run(&flags).await?,
         Command::Dev { dr } => cluster::run(dr).await?,
         Command::Version => println!("{}", version()),
+        Command::Completions { shell } => {
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut parser(), "holdfast", &mut script);
+            output::print(String::from_utf8(script)?.trim_end())?;
+        }
         Command::Wal { command } => return Ok(wal::run(&command)?.into()),
         Command::Operator {
             command:
                 Operator::Raft {
                     command: Raft::Snapshot { command },
                 },
-        } => return Ok(snapshot::run(&command).await?.into()),
+        } => return Ok(snapshot::run(&command).await.map_err(flattened)?.into()),
         Command::Operator {
             command: Operator::Raft {
                 command: Raft::Join(join),
             },
-        } => join.run().await.context("join the raft cluster")?,
+        } => join
+            .run()
+            .await
+            .map_err(flattened)
+            .context("join the raft cluster")?,
+        Command::Operator {
+            command: Operator::Diagnose(command),
+        } => return command.run().await,
         Command::Operator {
             command: Operator::Recover(command),
         } => return Ok(recover::run(&command)?.into()),
@@ -72,6 +101,18 @@ pub async fn run(arguments: impl Iterator<Item = OsString>) -> anyhow::Result<Ex
         } => migrate::run(&command).await.context("migrate")?,
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// The commands declared here, and those of the [`commands`] table.
+fn parser() -> clap::Command {
+    let operator =
+        |operator: clap::Command| operator.mut_subcommand("raft", flag::with_go_switches);
+    commands::add_to(Arguments::command().mut_subcommand("operator", operator))
+}
+
+/// Keeps an error that may quote a server on one line.
+fn flattened(error: anyhow::Error) -> anyhow::Error {
+    anyhow::Error::msg(client::one_line(&format!("{error:#}")))
 }
 
 /// `Holdfast v0.1.0 (API of OpenBao 2.7.2)`.
@@ -102,6 +143,8 @@ enum Command {
     },
     /// Print the version.
     Version,
+    /// Print a completion script for a shell.
+    Completions { shell: clap_complete::Shell },
     /// Inspect, verify or repair the write-ahead log (WAL) of a stopped server.
     #[command(after_help = ending::HELP)]
     Wal {
@@ -122,6 +165,9 @@ enum Operator {
         #[command(subcommand)]
         command: Raft,
     },
+    /// Check a server's configuration and host before starting it.
+    #[command(after_help = diagnose::HELP)]
+    Diagnose(diagnose::Diagnose),
     /// Recover a cluster from the surviving servers after permanent loss of quorum.
     #[command(after_help = recover::HELP)]
     Recover(recover::Recover),
@@ -140,7 +186,7 @@ enum Raft {
     #[command(after_help = ending::HELP)]
     Snapshot {
         #[command(subcommand)]
-        command: snapshot::SnapshotCommand,
+        command: Box<snapshot::SnapshotCommand>,
     },
 }
 
@@ -220,6 +266,11 @@ mod tests {
             Ok(Command::Server(flags)) => flags,
             other => panic!("{arguments:?}: {other:?}"),
         }
+    }
+
+    #[test]
+    fn command_table_is_consistent() {
+        parser().debug_assert();
     }
 
     #[test]

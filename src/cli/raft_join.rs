@@ -1,16 +1,16 @@
 //! `holdfast operator raft join`: as `bao operator raft join`, and with `-wait`
 //! it tells how joining goes until the node is a member.
 
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use clap::{Args, ValueEnum};
+use clap::Args;
 use http::Method;
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
-use crate::discovery::{JoinStanza, JoinTarget, LeaderClient};
+use super::client::{Client, Connection, one_line};
+use super::output::{Format, Output, pairs, print};
 
 /// The exit codes.
 pub(super) const HELP: &str = "\
@@ -23,8 +23,8 @@ Exit codes:
   1  the server refused, is unreachable, or did not finish joining; see standard error
   2  invalid arguments";
 
-const JOIN: &str = "/v1/sys/storage/raft/join";
-const STATUS: &str = "/v1/sys/storage/raft/join/status";
+const JOIN: &str = "sys/storage/raft/join";
+const STATUS: &str = "sys/storage/raft/join/status";
 const LOOK: Duration = Duration::from_millis(500);
 /// A server that does not answer for so long is given up.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
@@ -62,37 +62,11 @@ pub(super) struct Join {
     /// Name expected in the member's certificate.
     #[arg(long, value_name = "NAME", default_value = "")]
     leader_tls_servername: String,
-    /// Output format.
-    #[arg(long, value_enum, default_value_t = Format::Table)]
-    format: Format,
+    /// Output format [BAO_FORMAT; default: table].
+    #[arg(long, value_enum)]
+    format: Option<Format>,
     #[command(flatten)]
-    server: ServerFlags,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Format {
-    Table,
-    Json,
-}
-
-/// The server that is to join.
-#[derive(Args, Debug)]
-struct ServerFlags {
-    /// API address of the server. Defaults to `BAO_ADDR` or `VAULT_ADDR`.
-    #[arg(long, value_name = "URL")]
-    address: Option<String>,
-    /// CA certificate file used to verify the server. Defaults to `BAO_CACERT`.
-    #[arg(long, value_name = "FILE")]
-    ca_cert: Option<PathBuf>,
-    /// Client certificate file. Defaults to `BAO_CLIENT_CERT`.
-    #[arg(long, value_name = "FILE")]
-    client_cert: Option<PathBuf>,
-    /// Client private key file. Defaults to `BAO_CLIENT_KEY`.
-    #[arg(long, value_name = "FILE")]
-    client_key: Option<PathBuf>,
-    /// Name expected in the server's certificate. Defaults to `BAO_TLS_SERVER_NAME`.
-    #[arg(long, value_name = "NAME")]
-    tls_server_name: Option<String>,
+    server: Connection,
 }
 
 impl Join {
@@ -102,23 +76,21 @@ impl Join {
     /// Why the node did not get where it was to get.
     pub(super) async fn run(&self) -> anyhow::Result<()> {
         let server = self.server.client()?;
-        let (status, answer) = server.exchange(Method::POST, JOIN, &self.body()?).await?;
-        if !status.is_success() {
-            bail!("{}", error_text(status.as_u16(), &answer));
-        }
+        let format = Format::resolve(self.format)?;
+        let answer = server.call(Method::POST, JOIN, &self.body()?).await?;
+        let output = Output::new(format, None);
         if !self.wait {
-            match self.format {
-                Format::Json => println!("{}", json!({"joined": answer["joined"]})),
-                Format::Table => println!(
-                    "Key       Value\n---       -----\nJoined    {}",
-                    answer["joined"]
-                ),
-            }
-            return Ok(());
+            let joined = &answer["joined"];
+            let table = || pairs([("Joined".to_owned(), joined.to_string())]);
+            return match format {
+                // On one line, as released.
+                Format::Json => print(&json!({"joined": joined}).to_string()),
+                _ => output.data(&json!({"joined": joined}), table),
+            };
         }
-        let last = Following::default().follow(&server, self.format).await?;
-        if self.format == Format::Json {
-            println!("{last:#}");
+        let last = Following::default().follow(&server, format).await?;
+        if format != Format::Table {
+            output.data(&last, String::new)?;
         }
         Ok(())
     }
@@ -146,48 +118,11 @@ impl Join {
     }
 }
 
-impl ServerFlags {
-    fn client(&self) -> anyhow::Result<LeaderClient> {
-        let variable = |name: &str| {
-            let names = [format!("BAO_{name}"), format!("VAULT_{name}")];
-            let set = names.iter().find_map(|name| std::env::var(name).ok());
-            set.filter(|value| !value.is_empty())
-        };
-        let file = |given: &Option<PathBuf>, name: &str| {
-            let path = given.clone().or_else(|| variable(name).map(PathBuf::from));
-            let Some(path) = path else {
-                return Ok(String::new());
-            };
-            std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))
-        };
-        let text = |given: &Option<String>, name| given.clone().or_else(|| variable(name));
-        let address = text(&self.address, "ADDR");
-        let stanza = JoinStanza {
-            leader_api_addr: address.unwrap_or_else(|| "https://127.0.0.1:8200".to_owned()),
-            leader_tls_servername: text(&self.tls_server_name, "TLS_SERVER_NAME")
-                .unwrap_or_default(),
-            leader_ca_cert: file(&self.ca_cert, "CACERT")?,
-            leader_client_cert: file(&self.client_cert, "CLIENT_CERT")?,
-            leader_client_key: file(&self.client_key, "CLIENT_KEY")?.into(),
-            ..JoinStanza::default()
-        };
-        let target = JoinTarget::new(&stanza)
-            .context("invalid connection settings for the joining server")?;
-        Ok(LeaderClient::new(target))
-    }
-}
-
 fn text_or_file(flag: &str, given: &str) -> anyhow::Result<String> {
     match given.strip_prefix('@') {
         Some(path) => std::fs::read_to_string(path).with_context(|| format!("{flag}: read {path}")),
         None => Ok(given.to_owned()),
     }
-}
-
-fn error_text(status: u16, answer: &Value) -> String {
-    let errors = answer["errors"].as_array().into_iter().flatten();
-    let errors: Vec<&str> = errors.filter_map(Value::as_str).collect();
-    format!("status {status}: {}", errors.join("; "))
 }
 
 /// What was told of a join so far.
@@ -207,11 +142,12 @@ enum Seen {
 
 impl Following {
     /// Prints each phase and its progress, until the node is a member.
-    async fn follow(mut self, server: &LeaderClient, format: Format) -> anyhow::Result<Value> {
+    async fn follow(mut self, server: &Client, format: Format) -> anyhow::Result<Value> {
         let mut heard = Instant::now();
         loop {
             match server.exchange(Method::GET, STATUS, &Value::Null).await {
-                Ok((status, answer)) if status.is_success() => {
+                Ok(reply) => {
+                    let answer = server.accept(STATUS, reply)?;
                     heard = Instant::now();
                     match self.look(&answer) {
                         Seen::Member => {
@@ -222,8 +158,7 @@ impl Following {
                         Seen::Going(line) => self.tell(&line, format),
                     }
                 }
-                Ok((status, answer)) => bail!("{}", error_text(status.as_u16(), &answer)),
-                Err(error) if SILENCE_MAX < heard.elapsed() => return Err(error.into()),
+                Err(error) if SILENCE_MAX < heard.elapsed() => return Err(error),
                 Err(_) => {}
             }
             tokio::time::sleep(LOOK).await;
@@ -232,7 +167,7 @@ impl Following {
 
     fn tell(&mut self, line: &str, format: Format) {
         if self.line != line && format == Format::Table {
-            println!("{line}");
+            println!("{}", one_line(line));
         }
         line.clone_into(&mut self.line);
     }

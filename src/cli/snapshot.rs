@@ -9,7 +9,6 @@
 mod load;
 mod meter;
 mod prefixes;
-mod server;
 mod source;
 mod transfer;
 mod upload;
@@ -20,6 +19,7 @@ use anyhow::Context;
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::{Value, json};
 
+use super::client::Connection;
 use super::ending::Ending;
 use crate::store;
 use crate::types::Pair;
@@ -36,7 +36,7 @@ pub(super) enum SnapshotCommand {
     /// node bootstraps a cluster from the snapshot and requires no token.
     Restore(transfer::Restore),
     /// Show the last restore, and list stored features that Holdfast does not support.
-    Status(server::ServerFlags),
+    Status(Connection),
     /// Load a snapshot without restoring it, to read or recover individual
     /// secrets. Prints the snapshot ID.
     Load(load::Load),

@@ -10,8 +10,8 @@ use clap::Args;
 use hyper::Method;
 
 use super::meter::Meter;
-use super::server::{ServerFlags, data_of};
 use super::transfer::{nothing, whole};
+use crate::cli::client::Connection;
 
 /// Flags of `load`.
 #[derive(Args, Debug)]
@@ -20,7 +20,7 @@ pub struct Load {
     #[arg(value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]
-    server: ServerFlags,
+    server: Connection,
 }
 
 const STATUS_PAUSE: Duration = Duration::from_millis(200);
@@ -30,7 +30,7 @@ const STATUS_PAUSE: Duration = Duration::from_millis(200);
 /// # Errors
 /// The server's words, a broken connection, a file that cannot be read.
 pub async fn load(load: &Load) -> anyhow::Result<()> {
-    let server = load.server.server()?;
+    let server = load.server.client()?;
     let place = || format!("read {}", load.file.display());
     let file = File::open(&load.file).with_context(place)?;
     let length = file.metadata().with_context(place)?.len();
@@ -40,13 +40,13 @@ pub async fn load(load: &Load) -> anyhow::Result<()> {
         .ask(Method::POST, "snapshot-load", body, length)
         .await;
     meter.finish();
-    let mut told = data_of(answer?).await?;
+    let mut told = server.data_of(answer?).await?;
     let id = told["snapshot_id"].as_str().unwrap_or_default().to_owned();
     let path = format!("snapshot-load/{id}");
     while told["status"] == "loading" {
         tokio::time::sleep(STATUS_PAUSE).await;
         let answer = server.ask(Method::GET, &path, nothing(), 0).await?;
-        told = data_of(answer).await?;
+        told = server.data_of(answer).await?;
     }
     if told["status"] != "ready" {
         let reason = told["error"]
@@ -55,6 +55,6 @@ pub async fn load(load: &Load) -> anyhow::Result<()> {
         bail!("the snapshot could not be loaded: {reason}");
     }
     println!("{id}");
-    eprintln!("read a secret: bao read PATH read_snapshot_id={id}");
+    eprintln!("read a secret: holdfast read PATH read_snapshot_id={id}");
     Ok(())
 }

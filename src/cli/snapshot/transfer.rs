@@ -23,8 +23,8 @@ use hyper::{Method, Response, StatusCode};
 use serde_json::Value;
 
 use super::meter::{Meter, bytes};
-use super::server::{Server, ServerFlags, data_of};
 use super::upload;
+use crate::cli::client::{Client, Connection, Unreachable};
 use crate::discovery::ClientError;
 use crate::http::{Body, BodyError};
 
@@ -35,7 +35,7 @@ pub struct Save {
     #[arg(value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]
-    server: ServerFlags,
+    server: Connection,
 }
 
 /// Flags of `restore`.
@@ -51,7 +51,7 @@ pub struct Restore {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
-    server: ServerFlags,
+    server: Connection,
 }
 
 const PIECE_BYTES: usize = 256 << 10;
@@ -64,12 +64,12 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// # Errors
 /// The server's words, a broken connection, the disk.
 pub async fn save(save: &Save) -> anyhow::Result<()> {
-    let server = save.server.server()?;
+    let server = save.server.client()?;
     let meter = Meter::new();
     meter.set("waiting for the snapshot", 0, 0);
     let answer = server.ask(Method::GET, "snapshot", nothing(), 0).await?;
     if !answer.status().is_success() {
-        data_of(answer).await?;
+        server.data_of(answer).await?;
         bail!("the server did not send a snapshot");
     }
     let header = |name: &str| answer.headers().get(name)?.to_str().ok().map(str::to_owned);
@@ -147,7 +147,7 @@ async fn receive(
 /// # Errors
 /// The server's words, a broken connection, a file that cannot be read.
 pub async fn restore(restore: &Restore) -> anyhow::Result<()> {
-    let server = restore.server.server()?;
+    let server = restore.server.client()?;
     let place = || format!("read {}", restore.file.display());
     let file = File::open(&restore.file).with_context(place)?;
     let length = file.metadata().with_context(place)?.len();
@@ -174,7 +174,7 @@ pub async fn restore(restore: &Restore) -> anyhow::Result<()> {
     let answer = send(&server, &path, body, length, &meter).await;
     let goes_on = !restore.dry_run && is_lost(&answer) && meter.is_beyond(SENDING, length);
     let told = match answer {
-        Ok(answer) => data_of(answer).await,
+        Ok(answer) => server.data_of(answer).await,
         Err(error) => Err(error),
     };
     let told = match told {
@@ -202,8 +202,8 @@ pub async fn restore(restore: &Restore) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// The server cannot be reached or refuses the request.
-pub async fn status(flags: &ServerFlags) -> anyhow::Result<()> {
-    let status = restore_status(&flags.server()?).await?;
+pub async fn status(flags: &Connection) -> anyhow::Result<()> {
+    let status = restore_status(&flags.client()?).await?;
     println!(
         "last restore on this node: {}",
         status["phase"].as_str().unwrap_or("unknown")
@@ -231,7 +231,7 @@ fn unsupported(status: &Value) -> String {
 
 /// Shows how far it is until there is an answer.
 async fn send(
-    server: &Server,
+    server: &Client,
     path: &str,
     file: Option<File>,
     length: u64,
@@ -295,7 +295,7 @@ fn read_piece(file: File, left: Range<u64>) -> io::Result<(File, Bytes)> {
 pub(super) const SENDING: &str = "sending";
 
 /// Shows what the active node says of the restore, once all is sent.
-async fn follow(server: &Server, length: u64, meter: &Meter) -> std::convert::Infallible {
+async fn follow(server: &Client, length: u64, meter: &Meter) -> std::convert::Infallible {
     loop {
         tokio::time::sleep(STATUS_PAUSE).await;
         if !meter.is_beyond(SENDING, length) {
@@ -308,9 +308,11 @@ async fn follow(server: &Server, length: u64, meter: &Meter) -> std::convert::In
     }
 }
 
-async fn restore_status(server: &Server) -> anyhow::Result<Value> {
+async fn restore_status(server: &Client) -> anyhow::Result<Value> {
     let path = "restore/status";
-    data_of(server.ask(Method::GET, path, nothing(), 0).await?).await
+    server
+        .data_of(server.ask(Method::GET, path, nothing(), 0).await?)
+        .await
 }
 
 fn show(status: &Value, meter: &Meter) {
@@ -328,7 +330,10 @@ fn is_lost(answer: &anyhow::Result<Response<Incoming>>) -> bool {
             answer.status(),
             StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT
         ),
-        Err(error) => matches!(error.downcast_ref(), Some(ClientError::Http { .. })),
+        Err(error) => matches!(
+            error.downcast_ref(),
+            Some(Unreachable(ClientError::Http { .. }))
+        ),
     }
 }
 
@@ -336,7 +341,7 @@ fn is_lost(answer: &anyhow::Result<Response<Incoming>>) -> bool {
 /// `before` is what that said earlier: the restore before, and those of other
 /// nodes, are no news.
 async fn await_end(
-    server: &Server,
+    server: &Client,
     before: &Value,
     meter: &Meter,
     lost: anyhow::Error,

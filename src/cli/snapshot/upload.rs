@@ -12,8 +12,8 @@ use aws_lc_rs::digest::{Context as Digest, SHA256};
 use hyper::{Method, StatusCode};
 
 use super::meter::Meter;
-use super::server::{Server, data_of};
 use super::transfer::{SENDING, archive, nothing};
+use crate::cli::client::Client;
 
 /// Shorter archives are sent in one request, as `bao` does.
 pub const LENGTH_MIN: u64 = 16 << 20;
@@ -33,7 +33,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// # Errors
 /// The server's words; no progress for three minutes.
 pub async fn send(
-    server: &Server,
+    server: &Client,
     file: &File,
     length: u64,
     meter: &Meter,
@@ -90,11 +90,13 @@ fn identity(file: &File, length: u64) -> std::io::Result<String> {
     Ok(hex::encode(&digest.finish().as_ref()[..16]))
 }
 
-async fn received(server: &Server, id: &str) -> anyhow::Result<u64> {
+async fn received(server: &Client, id: &str) -> anyhow::Result<u64> {
     let path = format!("snapshot-upload/{id}");
     let asked = server.ask(Method::GET, &path, nothing(), 0);
     let asked = tokio::time::timeout(STILL_MAX, asked).await;
-    let told = data_of(asked.context("the request timed out")??).await?;
+    let told = server
+        .data_of(asked.context("the request timed out")??)
+        .await?;
     told["bytes_received"]
         .as_u64()
         .context("the response has no bytes_received")
@@ -107,7 +109,7 @@ enum Trouble {
 }
 
 async fn send_part(
-    server: &Server,
+    server: &Client,
     id: &str,
     file: &File,
     (start, end, length): (u64, u64, u64),
@@ -131,7 +133,7 @@ async fn send_part(
     let status = answer.status();
     let passes = status.is_server_error() && status != StatusCode::INSUFFICIENT_STORAGE
         || [StatusCode::CONFLICT, StatusCode::REQUEST_TIMEOUT].contains(&status);
-    match data_of(answer).await {
+    match server.data_of(answer).await {
         Ok(_) => Ok(()),
         Err(error) if passes => Err(Trouble::Passing(error)),
         Err(error) => Err(Trouble::Final(error)),

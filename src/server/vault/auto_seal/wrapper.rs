@@ -57,7 +57,8 @@ impl Wrapper {
 
     /// Encrypts, and checks that the result decrypts: credentials that may only
     /// encrypt would otherwise lock the cluster out.
-    pub(in crate::vault) async fn seal(&self, plaintext: &[u8]) -> Result<Vec<u8>, VaultError> {
+    #[doc(hidden)]
+    pub async fn seal(&self, plaintext: &[u8]) -> Result<Vec<u8>, VaultError> {
         let blob = self.call("encrypt", self.encrypt(plaintext)).await?;
         if *self.open(&blob).await? != plaintext {
             return Err(self.error("encrypt", "the result decrypts to other data".into()));

@@ -1,0 +1,124 @@
+//! The flags and variables that select a server and say how to trust it.
+
+use std::fs;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use clap::Args;
+use zeroize::Zeroizing;
+
+use super::{Client, token_file};
+use crate::cli::flag::{duration, switch_value};
+
+#[derive(Args, Debug)]
+#[command(next_help_heading = "Connection")]
+pub(in crate::cli) struct Connection {
+    /// URL of a node's API [BAO_ADDR; default: https://127.0.0.1:8200].
+    #[arg(long, value_name = "URL")]
+    address: Option<String>,
+    /// PEM file of the CA that signed the server's certificate [BAO_CACERT].
+    #[arg(long, value_name = "FILE")]
+    ca_cert: Option<String>,
+    /// Directory of such files; -ca-cert takes precedence [BAO_CAPATH].
+    #[arg(long, value_name = "DIR")]
+    ca_path: Option<String>,
+    /// PEM file of a client certificate [BAO_CLIENT_CERT].
+    #[arg(long, value_name = "FILE")]
+    client_cert: Option<String>,
+    /// PEM file of the client certificate's private key [BAO_CLIENT_KEY].
+    #[arg(long, value_name = "FILE")]
+    client_key: Option<String>,
+    /// Name expected in the server's certificate [BAO_TLS_SERVER_NAME].
+    #[arg(long, value_name = "NAME")]
+    tls_server_name: Option<String>,
+    /// Accept any server certificate. This is insecure [BAO_SKIP_VERIFY].
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true")]
+    tls_skip_verify: Option<String>,
+    /// Do not follow a redirect [BAO_DISABLE_REDIRECTS].
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true")]
+    disable_redirects: Option<String>,
+    /// Add an HTTP header; may be repeated.
+    #[arg(long, value_name = "NAME=VALUE")]
+    header: Vec<String>,
+}
+
+impl Connection {
+    /// Builds a client from the flags, the environment and the token file, in that order.
+    pub fn client(&self) -> anyhow::Result<Client> {
+        let setting = |flag: &Option<String>, name| {
+            let value = flag.clone().or_else(|| variable(name));
+            value.filter(|value| !value.is_empty())
+        };
+        let file = |flag, name, label| match setting(flag, name) {
+            Some(path) => {
+                fs::read_to_string(&path).with_context(|| format!("{label}: read {path}"))
+            }
+            None => Ok(String::new()),
+        };
+        let switch = |flag, name| {
+            let value = setting(flag, name).map_or(Ok(false), |text| switch_value(&text));
+            value.with_context(|| format!("BAO_{name} or its flag"))
+        };
+        let address = setting(&self.address, "ADDR");
+        let mut client = Client::new(address.as_deref().unwrap_or("https://127.0.0.1:8200"))?;
+        let tls = &mut client.endpoint.tls;
+        tls.leader_ca_cert = match (
+            setting(&self.ca_cert, "CACERT"),
+            setting(&self.ca_path, "CAPATH"),
+        ) {
+            (Some(_), _) => file(&self.ca_cert, "CACERT", "-ca-cert")?,
+            (None, Some(path)) => concatenate(&path).with_context(|| format!("-ca-path {path}"))?,
+            (None, None) => variable("CACERT_BYTES").unwrap_or_default(),
+        };
+        tls.leader_client_cert = file(&self.client_cert, "CLIENT_CERT", "-client-cert")?;
+        tls.leader_client_key = file(&self.client_key, "CLIENT_KEY", "-client-key")?.into();
+        ensure!(
+            tls.leader_client_cert.is_empty() == tls.leader_client_key.is_empty(),
+            "-client-cert and -client-key must be given together"
+        );
+        tls.leader_tls_servername =
+            setting(&self.tls_server_name, "TLS_SERVER_NAME").unwrap_or_default();
+        client.endpoint.skips_verification = switch(&self.tls_skip_verify, "SKIP_VERIFY")?;
+        client.follows_redirects = !switch(&self.disable_redirects, "DISABLE_REDIRECTS")?;
+        if let Some(text) = variable("CLIENT_TIMEOUT") {
+            let timeout = duration(&text).context("BAO_CLIENT_TIMEOUT")?;
+            if 0 < timeout.as_milliseconds() {
+                client.timeout = Duration::from_millis(timeout.as_milliseconds());
+            }
+        }
+        for header in &self.header {
+            let (name, value) = header
+                .split_once('=')
+                .context("-header: expected NAME=VALUE")?;
+            let is_reserved = name.to_ascii_lowercase().starts_with("x-vault-");
+            ensure!(!is_reserved, "-header: X-Vault- headers are reserved");
+            client.add_header(name, value)?;
+        }
+        client.token = variable("TOKEN").map_or_else(token_file::read, Zeroizing::new);
+        Ok(client)
+    }
+}
+
+/// The first of `HOLDFAST_<suffix>`, `BAO_<suffix>` and `VAULT_<suffix>` that is not empty.
+pub(in crate::cli) fn variable(suffix: &str) -> Option<String> {
+    ["HOLDFAST", "BAO", "VAULT"]
+        .iter()
+        .filter_map(|prefix| std::env::var(format!("{prefix}_{suffix}")).ok())
+        .find(|value| !value.is_empty())
+}
+
+fn concatenate(directory: &str) -> anyhow::Result<String> {
+    let mut pem = String::new();
+    for entry in fs::read_dir(directory)? {
+        let path = entry?.path();
+        if path.is_file() {
+            pem += &String::from_utf8_lossy(&fs::read(path)?);
+            pem.push('\n');
+        }
+    }
+    // An empty text would select the system's roots.
+    ensure!(!pem.is_empty(), "the directory contains no files");
+    Ok(pem)
+}

@@ -1,0 +1,112 @@
+//! Turns a failed request into one line with the cause and the remedy.
+
+use std::fmt;
+
+use http::StatusCode;
+use rustls::CertificateError;
+
+use super::{Client, Reply};
+use crate::discovery::{ClientError, chain};
+
+/// No response arrived.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::cli) struct Unreachable(pub ClientError);
+
+/// The server responded with an error status.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+pub(in crate::cli) struct Refused {
+    pub status: StatusCode,
+    message: String,
+}
+
+const CHECK_ADDRESS: &str =
+    "check that the server is running and that -address or BAO_ADDR names it";
+const USE_HTTPS: &str = "if the server uses TLS, start the address with https://";
+
+impl fmt::Display for Unreachable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The shared dialer names its settings as `retry_join` does.
+        let cause = chain(&self.0)
+            .replace("leader_ca_cert", "-ca-cert")
+            .replace("leader_client_", "-client-");
+        let remedy = match &self.0 {
+            ClientError::TlsSetup { .. } => "check the certificate and key files",
+            ClientError::Tls { source, .. } => {
+                handshake_remedy(source.get_ref().and_then(|inner| inner.downcast_ref()))
+            }
+            ClientError::Http { .. } if cause.contains("Certificate") => {
+                "set -client-cert and -client-key to a certificate that the server trusts"
+            }
+            ClientError::Http { origin, source } if !origin.secure && source.is_parse() => {
+                USE_HTTPS
+            }
+            ClientError::Http { .. } => "the request may have been executed, so check the server",
+            _ => CHECK_ADDRESS,
+        };
+        write!(f, "{cause}; {remedy}")
+    }
+}
+
+fn handshake_remedy(error: Option<&rustls::Error>) -> &'static str {
+    use CertificateError as Cause;
+    match error {
+        Some(rustls::Error::InvalidCertificate(cause)) => match cause {
+            Cause::NotValidForName | Cause::NotValidForNameContext { .. } => {
+                "use one of the certificate's names in the address, or set -tls-server-name"
+            }
+            Cause::ExpiredContext { .. } | Cause::NotValidYetContext { .. } => {
+                "renew the server's certificate, or correct this host's clock"
+            }
+            _ => "the certificate is not trusted: set -ca-cert or BAO_CACERT to its CA's file",
+        },
+        Some(rustls::Error::AlertReceived(_)) => {
+            "check the listener's TLS settings, and -client-cert if it requires one"
+        }
+        _ => "if the server does not use TLS, start the address with http://",
+    }
+}
+
+impl Refused {
+    pub(super) fn new(client: &Client, path: &str, reply: &Reply) -> Self {
+        let errors = reply.json["errors"].as_array();
+        let texts = errors
+            .into_iter()
+            .flatten()
+            .filter_map(|text| text.as_str());
+        let text = texts.collect::<Vec<_>>().join("; ");
+        let text = text.trim_start_matches("1 error occurred:\n\t* ").trim();
+        let (address, status) = (client.address(), reply.status);
+        let cause = match text {
+            "" => format!("{address} returned {status}"),
+            text => format!("{address} returned {status}: {text}"),
+        };
+        let is_login = path.starts_with("auth/") && path.contains("/login");
+        let is_denied = status == StatusCode::FORBIDDEN || text == "missing client token";
+        let remedy = if is_denied && is_login {
+            "check -method and -path, and that the user is not locked out"
+        } else if is_denied && client.token.is_empty() {
+            "no token was sent: run `holdfast login` or set BAO_TOKEN"
+        } else if is_denied {
+            "check the token's validity and policies with `holdfast token lookup`"
+        } else if status == StatusCode::SERVICE_UNAVAILABLE && text == "Vault is sealed" {
+            "run `holdfast operator unseal`, or first `holdfast operator init` for a new cluster"
+        } else if reply.bytes.starts_with(b"Client sent an HTTP request") {
+            USE_HTTPS
+        } else if reply.json.is_null() && !reply.bytes.is_empty() {
+            CHECK_ADDRESS
+        } else {
+            ""
+        };
+        let separator = if remedy.is_empty() { "" } else { "; " };
+        let message = format!("{}{separator}{remedy}", one_line(&cause));
+        Self { status, message }
+    }
+}
+
+/// Replaces line breaks and other control characters, which a terminal would interpret.
+pub(in crate::cli) fn one_line(text: &str) -> String {
+    let words = text.split(|character: char| character.is_control() || character.is_whitespace());
+    let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
+    words.join(" ")
+}

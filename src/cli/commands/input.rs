@@ -1,0 +1,69 @@
+//! Request data from arguments, files and standard input.
+//!
+//! Any argument may be a secret, so errors name its position and never its text.
+
+use std::io::Read;
+
+use anyhow::{Context, bail};
+use serde_json::{Map, Value};
+
+use crate::cli::ending::Exit;
+
+pub(super) const HELP: &str = "\
+DATA is KEY=VALUE, KEY=@FILE, or KEY=- for standard input. A repeated key makes a list.
+@FILE or - alone supplies a JSON object. Write a leading @ in a value as \\@.";
+
+/// Parses `DATA` arguments.
+pub(super) fn data(arguments: &[String]) -> anyhow::Result<Map<String, Value>> {
+    let from_stdin =
+        |text: &&String| text.split_once('=').map_or(text.as_str(), |pair| pair.1) == "-";
+    if 1 < arguments.iter().filter(from_stdin).count() {
+        return Err(Exit::local("only one argument can read standard input"));
+    }
+    let mut data = Map::new();
+    for (position, argument) in (1..).zip(arguments) {
+        let added = add(&mut data, argument).with_context(|| format!("data argument {position}"));
+        added.map_err(Exit::local)?;
+    }
+    Ok(data)
+}
+
+pub(super) fn stdin() -> anyhow::Result<String> {
+    let mut text = String::new();
+    let read = std::io::stdin().read_to_string(&mut text);
+    read.map_err(|error| Exit::local(format!("read standard input: {error}")))?;
+    Ok(text)
+}
+
+fn add(data: &mut Map<String, Value>, argument: &str) -> anyhow::Result<()> {
+    let Some((key, value)) = argument.split_once('=') else {
+        match argument {
+            "" => return Ok(()),
+            _ if argument == "-" || argument.starts_with('@') => {}
+            _ => bail!("expected KEY=VALUE, @FILE or -"),
+        }
+        // Parsing straight into a map would quote a mismatched value in the error.
+        match serde_json::from_str(&resolve(argument)?).context("invalid JSON")? {
+            Value::Object(object) => data.extend(object),
+            _ => bail!("expected a JSON object"),
+        }
+        return Ok(());
+    };
+    let value = Value::String(resolve(value)?);
+    match data.get_mut(key) {
+        Some(Value::Array(values)) => values.push(value),
+        Some(first) => *first = Value::Array(vec![first.take(), value]),
+        None => drop(data.insert(key.to_owned(), value)),
+    }
+    Ok(())
+}
+
+fn resolve(value: &str) -> anyhow::Result<String> {
+    match value.strip_prefix('@') {
+        Some(path) => std::fs::read_to_string(path)
+            .context("cannot read the file named after @ (write a literal @ as \\@)"),
+        None if value == "-" => stdin(),
+        None if value.starts_with("\\@") => Ok(value[1..].to_owned()),
+        None => Ok(value.to_owned()),
+    }
+}

@@ -1,0 +1,427 @@
+//! `kv`: finds the mount's version and inserts the path segment that version 2 needs.
+
+use anyhow::{Context, bail, ensure};
+use http::{Method, StatusCode};
+use serde_json::{Map, Value, json};
+
+use super::call::{find, has_status, send, trimmed};
+use super::logical::{change, list, missing};
+use super::secret::{confirm, data_rows, show, show_or, warn};
+use super::{Call, Command, Outcome};
+use crate::cli::ending::Exit;
+use crate::cli::flag::Kind::{Duration, Integer, List, Pairs, Switch, Text};
+use crate::cli::flag::{Flag, flag};
+use crate::cli::output::{cell, pairs, print};
+
+const MOUNT: &[Flag] = &[flag(
+    "mount",
+    Text,
+    "Path of the mount; KEY is then relative to it",
+)];
+const VERSION: &[Flag] = &[flag("version", Integer, "Version of the secret")];
+const VERSIONS: &[Flag] = &[flag(
+    "versions",
+    List,
+    "Comma-separated versions of the secret",
+)];
+const CAS: &[Flag] = &[flag(
+    "cas",
+    Integer,
+    "Write only if this is the current version; 0 if none",
+)];
+const PATCH: &[Flag] = &[
+    flag(
+        "method",
+        Text,
+        "patch, or rw to read and write; the default tries them in turn",
+    ),
+    flag("remove-data", List, "Field to remove; may be repeated"),
+];
+const METADATA: &[Flag] = &[
+    flag("max-versions", Integer, "Number of versions to keep"),
+    flag("cas-required", Switch, "Require -cas for every write"),
+    flag(
+        "delete-version-after",
+        Duration,
+        "Delete each version at this age",
+    ),
+    flag("custom-metadata", Pairs, "Custom metadata; may be repeated"),
+];
+const REMOVE_METADATA: &[Flag] = &[flag(
+    "remove-custom-metadata",
+    List,
+    "Metadata key to remove",
+)];
+
+pub(super) const COMMANDS: &[Command] = &[
+    Command {
+        usage: "kv get KEY",
+        about: "Read a secret",
+        flags: &[MOUNT, VERSION],
+        run: get,
+    },
+    Command {
+        usage: "kv put KEY DATA...",
+        about: "Write a secret, replacing all of its fields",
+        flags: &[MOUNT, CAS],
+        run: put,
+    },
+    Command {
+        usage: "kv patch KEY [DATA...]",
+        about: "Change some fields of a secret (version 2)",
+        flags: &[MOUNT, CAS, PATCH],
+        run: patch,
+    },
+    Command {
+        usage: "kv list [KEY]",
+        about: "List the secrets in a folder",
+        flags: &[MOUNT],
+        run: |call| {
+            list(
+                call,
+                &Key::locate(call)?.path("metadata"),
+                "list",
+                json!({}),
+                false,
+            )
+        },
+    },
+    Command {
+        usage: "kv scan [KEY]",
+        about: "List the secrets below a folder recursively",
+        flags: &[MOUNT],
+        run: |call| {
+            list(
+                call,
+                &Key::locate(call)?.path("metadata"),
+                "scan",
+                json!({}),
+                false,
+            )
+        },
+    },
+    Command {
+        usage: "kv delete KEY",
+        about: "Delete a secret; in version 2, its latest or the named versions",
+        flags: &[MOUNT, VERSIONS],
+        run: delete,
+    },
+    Command {
+        usage: "kv undelete KEY",
+        about: "Restore deleted versions (version 2)",
+        flags: &[MOUNT, VERSIONS],
+        run: |call| change_versions(call, "undelete"),
+    },
+    Command {
+        usage: "kv destroy KEY",
+        about: "Erase versions permanently (version 2)",
+        flags: &[MOUNT, VERSIONS],
+        run: |call| change_versions(call, "destroy"),
+    },
+    Command {
+        usage: "kv rollback KEY",
+        about: "Write an earlier version as the newest (version 2)",
+        flags: &[MOUNT, VERSION],
+        run: rollback,
+    },
+    Command {
+        usage: "kv enable-versioning MOUNT",
+        about: "Upgrade a mount from version 1 to version 2",
+        flags: &[],
+        run: |call| {
+            let (mount, body) = (call.path(), json!({"options": {"version": "2"}}));
+            let response = call.put(&format!("sys/mounts/{mount}/tune"), &body)?;
+            confirm(&response, &format!("Tuned the secrets engine at: {mount}/"))
+        },
+    },
+    Command {
+        usage: "kv metadata get KEY",
+        about: "Show a secret's settings and versions",
+        flags: &[MOUNT],
+        run: get_metadata,
+    },
+    Command {
+        usage: "kv metadata put KEY",
+        about: "Set a secret's settings",
+        flags: &[MOUNT, METADATA],
+        run: |call| {
+            change(
+                call,
+                Method::PUT,
+                &versioned(call, "metadata")?,
+                &call.body(METADATA),
+            )
+        },
+    },
+    Command {
+        usage: "kv metadata patch KEY",
+        about: "Change some of a secret's settings",
+        flags: &[MOUNT, METADATA, REMOVE_METADATA],
+        run: |call| {
+            let mut body = call.body(METADATA);
+            for name in call.list("remove-custom-metadata") {
+                body["custom_metadata"][name] = Value::Null;
+            }
+            change(call, Method::PATCH, &versioned(call, "metadata")?, &body)
+        },
+    },
+    Command {
+        usage: "kv metadata delete KEY",
+        about: "Erase a secret and all of its versions",
+        flags: &[MOUNT],
+        run: |call| {
+            change(
+                call,
+                Method::DELETE,
+                &versioned(call, "metadata")?,
+                &Value::Null,
+            )
+        },
+    },
+];
+
+/// A secret's path as the user wrote it.
+struct Key {
+    full: String,
+    /// The mount's path, if it is KV version 2.
+    versioned_mount: Option<String>,
+}
+
+impl Key {
+    fn locate(call: &Call) -> anyhow::Result<Self> {
+        let full = format!(
+            "{}/{}",
+            trimmed(call.text("mount").unwrap_or_default()),
+            call.path()
+        );
+        let full = trimmed(&full).to_owned();
+        if full.is_empty() {
+            return Err(Exit::local("no path; pass KEY or -mount"));
+        }
+        let path = format!("sys/internal/ui/mounts/{full}");
+        let mount = find(&call.client, &path, &Value::Null)?.unwrap_or_default();
+        let is_versioned = mount["data"]["options"]["version"] == "2";
+        Ok(Self {
+            full,
+            versioned_mount: is_versioned.then(|| trimmed(&cell(&mount["data"]["path"])).into()),
+        })
+    }
+
+    /// The API path; `segment` applies to version 2 only.
+    fn path(&self, segment: &str) -> String {
+        match &self.versioned_mount {
+            Some(mount) => {
+                let rest = self.full.strip_prefix(mount).unwrap_or_default();
+                format!("{mount}/{segment}{rest}")
+            }
+            None => self.full.clone(),
+        }
+    }
+
+    fn versioned_path(&self, segment: &str) -> anyhow::Result<String> {
+        ensure!(
+            self.versioned_mount.is_some(),
+            "{} is not in a KV version 2 mount; see `holdfast kv enable-versioning`",
+            self.full
+        );
+        Ok(self.path(segment))
+    }
+}
+
+/// For the commands that exit with 1 on a version 1 mount. `patch` and `rollback` exit with 2.
+fn versioned(call: &Call, segment: &str) -> anyhow::Result<String> {
+    Key::locate(call)?
+        .versioned_path(segment)
+        .map_err(Exit::local)
+}
+
+fn get(call: &Call) -> Outcome {
+    let key = Key::locate(call)?;
+    let (path, is_versioned) = (key.path("data"), key.versioned_mount.is_some());
+    let query = if is_versioned {
+        call.body(VERSION)
+    } else {
+        Value::Null
+    };
+    let response = find(&call.wrapping()?, &path, &query)?.with_context(|| missing(&path))?;
+    let data = &response["data"];
+    if response["wrap_info"].is_object() {
+        return show(&call.output, &response);
+    }
+    match (&call.output.field, is_versioned) {
+        (Some(_), true) if data["data"].is_null() => bail!(missing(&path)),
+        (Some(name), true) => {
+            call.output
+                .selected(data["data"].get(name).unwrap_or(match name.as_str() {
+                    "data" => &data["data"],
+                    _ => &Value::Null,
+                }))
+        }
+        _ if !call.output.is_table() => show(&call.output, &response),
+        (_, true) => {
+            let parts = [
+                ("Metadata".into(), &data["metadata"]),
+                ("Data".into(), &data["data"]),
+            ];
+            print_sections(call, &response, Some(("Secret Path", &path)), &parts)
+        }
+        (_, false) => print_sections(call, &response, None, &[("Data".into(), data)]),
+    }
+}
+
+fn put(call: &Call) -> Outcome {
+    let data = call.data()?;
+    let key = Key::locate(call)?;
+    let cas = call.integer("cas").filter(|cas| 0 <= *cas);
+    match key.versioned_mount {
+        Some(_) => write_version(call, Method::PUT, &key.path("data"), data, cas),
+        // Ignoring the flag would overwrite what the caller meant to protect.
+        None if cas.is_some() => Err(Exit::local("-cas needs a KV version 2 mount")),
+        None => change(call, Method::PUT, &key.full, &data.into()),
+    }
+}
+
+fn patch(call: &Call) -> Outcome {
+    let mut changes = call.data()?;
+    changes.extend(
+        call.list("remove-data")
+            .map(|name| (name.to_owned(), Value::Null)),
+    );
+    if changes.is_empty() {
+        return Err(Exit::local(
+            "no data; pass KEY=VALUE arguments, or -remove-data",
+        ));
+    }
+    let path = Key::locate(call)?.versioned_path("data")?;
+    let cas = call.integer("cas").filter(|cas| 0 < *cas);
+    match call.text("method") {
+        method @ (None | Some("patch")) => {
+            match write_version(call, Method::PATCH, &path, changes.clone(), cas) {
+                // The token may have `read` and `update` without `patch`.
+                Err(error) if method.is_none() && has_status(&error, StatusCode::FORBIDDEN) => {}
+                Err(error) if has_status(&error, StatusCode::NOT_FOUND) => bail!(missing(&path)),
+                outcome => return outcome,
+            }
+        }
+        Some("rw") => {}
+        Some(_) => bail!("-method: expected patch or rw"),
+    }
+    let (data, version) = read_version(call, &path, &Value::Null)?;
+    let mut data = data.with_context(|| missing(&path))?;
+    for (name, value) in changes {
+        match value {
+            Value::Null => data.remove(&name),
+            value => data.insert(name, value),
+        };
+    }
+    write_version(call, Method::PUT, &path, data, cas.or(Some(version)))
+}
+
+fn rollback(call: &Call) -> Outcome {
+    let Some(wanted) = call.integer("version").filter(|version| 0 < *version) else {
+        return Err(Exit::local("pass the version to restore as -version"));
+    };
+    let path = Key::locate(call)?.versioned_path("data")?;
+    let (_, current) = read_version(call, &path, &Value::Null)?;
+    let (data, _) = read_version(call, &path, &call.body(VERSION))?;
+    let data = data.with_context(|| format!("version {wanted} is deleted or destroyed"))?;
+    let body = json!({"data": data, "options": {"cas": current}});
+    change(call, Method::PUT, &path, &body)
+}
+
+/// A version's data, unless it is deleted, and its number.
+fn read_version(
+    call: &Call,
+    path: &str,
+    query: &Value,
+) -> anyhow::Result<(Option<Map<String, Value>>, i64)> {
+    let response = find(&call.client, path, query)?.unwrap_or_default();
+    let version = response["data"]["metadata"]["version"].as_i64();
+    let data = response["data"]["data"].as_object().cloned();
+    Ok((data, version.with_context(|| missing(path))?))
+}
+
+fn write_version(
+    call: &Call,
+    method: Method,
+    path: &str,
+    data: Map<String, Value>,
+    cas: Option<i64>,
+) -> Outcome {
+    let options = cas.map_or(json!({}), |cas| json!({"cas": cas}));
+    let body = json!({"data": data, "options": options});
+    let response = send(&call.wrapping()?, method, path, &body)?;
+    if !call.output.is_table() || !response["data"].is_object() {
+        return show_or(&call.output, &response, &format!("Data written to: {path}"));
+    }
+    let parts = [("Metadata".into(), &response["data"])];
+    print_sections(call, &response, Some(("Secret Path", path)), &parts)
+}
+
+fn delete(call: &Call) -> Outcome {
+    let key = Key::locate(call)?;
+    let Some(body) = versions(call) else {
+        return change(call, Method::DELETE, &key.path("data"), &Value::Null);
+    };
+    // On version 1, ignoring -versions would delete the only copy.
+    let response = call.put(&key.versioned_path("delete").map_err(Exit::local)?, &body)?;
+    let success = format!("Data deleted (if it existed) at: {}", key.path("data"));
+    show_or(&call.output, &response, &success)
+}
+
+fn change_versions(call: &Call, segment: &str) -> Outcome {
+    let body =
+        versions(call).ok_or_else(|| Exit::local(format!("pass the -versions to {segment}")))?;
+    change(call, Method::PUT, &versioned(call, segment)?, &body)
+}
+
+fn versions(call: &Call) -> Option<Value> {
+    let versions = call.list("versions").flat_map(|list| list.split(','));
+    let versions: Vec<&str> = versions.map(str::trim).collect();
+    (!versions.is_empty()).then(|| json!({"versions": versions}))
+}
+
+fn get_metadata(call: &Call) -> Outcome {
+    let path = versioned(call, "metadata")?;
+    let response = find(&call.wrapping()?, &path, &Value::Null)?.with_context(|| missing(&path))?;
+    let Some(mut settings) = response["data"]
+        .as_object()
+        .filter(|_| call.output.is_table())
+        .cloned()
+    else {
+        return show(&call.output, &response);
+    };
+    let versions = settings.remove("versions").unwrap_or_default();
+    let mut versions: Vec<_> = versions.as_object().into_iter().flatten().collect();
+    versions.sort_by_key(|(number, _)| number.parse::<u64>().ok());
+    let settings = Value::Object(settings);
+    let mut parts = vec![("Metadata".to_owned(), &settings)];
+    parts.extend(
+        versions
+            .into_iter()
+            .map(|(number, it)| (format!("Version {number}"), it)),
+    );
+    print_sections(call, &response, Some(("Metadata Path", &path)), &parts)
+}
+
+/// Prints the API path and then each object as a table, all under `== Title ==` lines.
+fn print_sections(
+    call: &Call,
+    response: &Value,
+    path: Option<(&str, &str)>,
+    parts: &[(String, &Value)],
+) -> Outcome {
+    warn(&call.output, response);
+    let section = |title: &str, width: usize, body: &str| {
+        let bar = "=".repeat(width.saturating_sub(title.len() + 2).max(4).div_ceil(2));
+        format!("{bar} {title} {bar}\n{body}")
+    };
+    let mut sections = Vec::from_iter(path.map(|(title, path)| section(title, path.len(), path)));
+    for (title, object) in parts {
+        let rows = data_rows(object);
+        if let Some(longest) = rows.iter().map(|(key, _)| key.len()).max() {
+            sections.push(section(title, longest + "    Value".len(), &pairs(rows)));
+        }
+    }
+    print(&sections.join("\n\n"))
+}

@@ -1,0 +1,172 @@
+//! Membership and leadership. `join` and `snapshot` have modules of their own.
+
+use http::Method;
+use serde_json::{Value, json};
+
+use super::call::send;
+use super::secret::{confirm, copy_nonempty, project, show, warn};
+use super::{Call, Command, Outcome};
+use crate::cli::flag::Kind::{Switch, Text};
+use crate::cli::flag::{Flag, flag};
+use crate::cli::output::{cell, print, table};
+
+pub(super) const DR_TOKEN: &[Flag] = &[flag(
+    "dr-token",
+    Text,
+    "DR operation token, on a DR secondary",
+)];
+const CHANGE: &[Flag] = &[
+    flag(
+        "dry-run",
+        Switch,
+        "Show the effect on the quorum without changing anything",
+    ),
+    flag(
+        "force",
+        Switch,
+        "Proceed even if too few voters would be reachable",
+    ),
+];
+
+pub(super) const COMMANDS: &[Command] = &[
+    Command {
+        usage: "operator raft list-peers",
+        about: "List the members",
+        flags: &[DR_TOKEN],
+        run: list_peers,
+    },
+    Command {
+        usage: "operator raft remove-peer NODE_ID",
+        about: "Remove a member",
+        flags: &[DR_TOKEN, CHANGE],
+        run: |call| change(call, "remove-peer", "Peer removed successfully!"),
+    },
+    Command {
+        usage: "operator raft promote NODE_ID",
+        about: "Make a non-voter a voter",
+        flags: &[DR_TOKEN, CHANGE],
+        run: |call| change(call, "promote", "Server promoted successfully!"),
+    },
+    Command {
+        usage: "operator raft demote NODE_ID",
+        about: "Make a voter a permanent non-voter",
+        flags: &[DR_TOKEN, CHANGE],
+        run: |call| change(call, "demote", "Server demoted successfully!"),
+    },
+    Command {
+        usage: "operator raft transfer-leader [NODE_ID]",
+        about: "Transfer leadership to a voter; the default is the best one",
+        flags: &[],
+        run: |call| {
+            let body = call
+                .argument(0)
+                .map_or(json!({}), |id| json!({"server_id": id}));
+            confirm(
+                &call.put("sys/storage/raft/transfer-leader", &body)?,
+                "Transferred leadership",
+            )
+        },
+    },
+    Command {
+        usage: "operator step-down",
+        about: "Make the active node give up leadership",
+        flags: &[],
+        run: |call| {
+            let response = call.put("sys/step-down", &Value::Null)?;
+            confirm(
+                &response,
+                &format!("Stepped down: {}", call.client.address()),
+            )
+        },
+    },
+    Command {
+        usage: "operator members",
+        about: "List the nodes that the active node is in contact with",
+        flags: &[],
+        run: members,
+    },
+];
+
+/// Calls `sys/storage/raft/<path>`, with the DR operation token if there is one.
+pub(super) fn request(
+    call: &Call,
+    method: Method,
+    path: &str,
+    body: &Value,
+) -> anyhow::Result<Value> {
+    let token = call.text("dr-token").unwrap_or(call.client.token());
+    send(
+        &call.client.with_token(token),
+        method,
+        &format!("sys/storage/raft/{path}"),
+        body,
+    )
+}
+
+fn list_peers(call: &Call) -> Outcome {
+    let response = match call.text("dr-token") {
+        Some(token) => request(
+            call,
+            Method::PUT,
+            "configuration",
+            &json!({"dr_operation_token": token}),
+        )?,
+        None => request(call, Method::GET, "configuration", &Value::Null)?,
+    };
+    if !call.output.is_table() {
+        return show(&call.output, &response);
+    }
+    let servers = response["data"]["config"]["servers"].as_array();
+    let rows = servers.into_iter().flatten().map(|server| {
+        let state = if server["leader"] == true {
+            "leader"
+        } else {
+            "follower"
+        };
+        let [node, address, voter] =
+            ["node_id", "address", "voter"].map(|name| cell(&server[name]));
+        vec![node, address, state.to_owned(), voter]
+    });
+    print(&table(&["Node", "Address", "State", "Voter"], rows))
+}
+
+fn change(call: &Call, path: &str, success: &str) -> Outcome {
+    let mut body = call.body(CHANGE);
+    body["server_id"] = call.arguments[0].trim().into();
+    let response = request(call, Method::PUT, path, &body)?;
+    if call.is_set("dry-run") {
+        return show(&call.output, &response);
+    }
+    warn(&call.output, &response);
+    print(success)
+}
+
+fn members(call: &Call) -> Outcome {
+    const COLUMNS: [(&str, &str); 7] = [
+        ("Host Name", "hostname"),
+        ("API Address", "api_address"),
+        ("Cluster Address", "cluster_address"),
+        ("Active Node", "active_node"),
+        ("Version", "version"),
+        ("Upgrade Version", "upgrade_version"),
+        ("Last Echo", "last_echo"),
+    ];
+    let response = call.get("sys/ha-status")?;
+    let nodes = response["data"]["nodes"].as_array().into_iter().flatten();
+    let defaults = json!({
+        "hostname": "", "api_address": "", "cluster_address": "", "active_node": false,
+        "last_echo": null, "version": "",
+    });
+    let shape = |node| {
+        let mut shaped = project(node, defaults.clone());
+        copy_nonempty(node, &mut shaped, &["upgrade_version"]);
+        shaped
+    };
+    let nodes: Vec<Value> = nodes.map(shape).collect();
+    let rows = nodes
+        .iter()
+        .map(|node| COLUMNS.map(|(_, name)| cell(&node[name])).to_vec());
+    call.output.data(&json!({"Nodes": nodes}), || {
+        table(&COLUMNS.map(|(title, _)| title), rows)
+    })
+}
