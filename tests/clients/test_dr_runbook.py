@@ -1,16 +1,18 @@
-"""Runs the DR runbook's commands as they are printed. `make dr-runbook` installs the CLI."""
+"""Runs the DR runbook's commands as they are printed. `make dr-runbook` installs Vault's CLI."""
 
 import os
 import re
 import subprocess
 
+import pytest
 from replicas import await_sync, post, read, restart, status
-from servers import REPOSITORY
+from servers import REPOSITORY, program_of
 
 RUNBOOK = REPOSITORY / "docs" / "operating" / "disaster-recovery.md"
 
 
-def test_failover_and_failback(fresh_cluster, tmp_path):
+@pytest.mark.parametrize("client", [program_of("holdfast"), "vault"], ids=["holdfast", "vault"])
+def test_failover_and_failback(fresh_cluster, tmp_path, client):
     east, west = fresh_cluster(1), fresh_cluster(3)
     east.mount_kv()
     sections = {
@@ -28,7 +30,7 @@ def test_failover_and_failback(fresh_cluster, tmp_path):
         "KEY_SHARES": " ".join(east.keys[:3]),
         "OLD_NODE": "node3",
     }
-    (tmp_path / "shell").touch()
+    (tmp_path / "shell").write_text(f'holdfast() {{ command "{client}" "$@"; }}')
 
     def run(title):
         """Variables and functions carry over, as in one shell."""
