@@ -47,7 +47,9 @@ def transcript(program, node):
         "HOME": str(node.directory),
         "BAO_ADDR": node.address,
         "BAO_MAX_RETRIES": "0",
-        "GOGC": "off",  # `bao` starts faster
+        # With these two, `bao` starts faster.
+        "GOGC": "off",
+        "GOMAXPROCS": "1",
         "CLOSED": f"http://127.0.0.1:{free_port()}",
     }
     done = subprocess.run(
