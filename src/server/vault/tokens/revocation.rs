@@ -35,8 +35,8 @@ enum Cause {
     Request,
     /// Its lease is due, unless it has been renewed since.
     Expiry,
-    /// An ancestor is revoked. That token's lease stays due until this one is deleted, so
-    /// this one's lease need not be rewritten.
+    /// The ancestor's lease stays due until its descendants are deleted, so their leases
+    /// need not be rewritten.
     Ancestor,
 }
 
@@ -165,7 +165,8 @@ impl Vault {
                 if let Some(token) = find_uncached(&session, name).await? {
                     let (is_marked, if_due) =
                         (token.entry.num_uses == REVOKED, cause == Cause::Expiry);
-                    if cause == Cause::Ancestor {
+                    // A token that was orphaned meanwhile is found only by its own lease.
+                    if cause == Cause::Ancestor && !token.entry.parent.as_str().is_empty() {
                         if !is_marked {
                             put_mark(&mut batch, &token);
                         }
@@ -292,7 +293,8 @@ impl Vault {
                 }
                 count += 1;
                 if let Some(token) = find_uncached(&session, name).await? {
-                    // An interrupted revocation finds a marked token through its parent.
+                    // An interrupted revocation finds a marked token through its parent, so
+                    // keep that link.
                     if token.entry.num_uses == REVOKED {
                         continue;
                     }
@@ -396,4 +398,31 @@ fn changed_too_often<T>() -> Result<T, VaultError> {
 /// Whether a lease is due.
 pub(in crate::vault) fn is_due(expires: Option<SystemTime>, now: SystemTime) -> bool {
     expires.is_some_and(|end| end < now)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::vault::Method;
+    use crate::vault::tests::unsealed;
+
+    // `revoke` lists a child, `revoke-orphan` frees it, and `revoke` marks it. If the leader
+    // changes then, only the child's own lease can lead to its descendants.
+    #[tokio::test]
+    async fn descendant_that_was_orphaned_meanwhile_gets_a_due_lease() {
+        let node = unsealed().await;
+        let body = json!({"policies": ["default"], "no_parent": true, "ttl": "1h"});
+        let created = node.call(Method::Update, "auth/token/create", Some(body));
+        let auth = created.await.unwrap().auth.unwrap();
+        let vault = &node.vault;
+        let session = vault.session().await.unwrap();
+        let token = find(&session, auth["client_token"].as_str().unwrap());
+        let token = token.await.unwrap().unwrap();
+        let names = [token.name.clone()];
+        vault.mark(&names, Cause::Ancestor).await.unwrap();
+        let session = vault.session().await.unwrap();
+        assert!(!vault.has_time_left(&session, &token).await.unwrap());
+    }
 }
