@@ -10,6 +10,7 @@ use super::pipeline::Tentative;
 use super::{Vault, VaultError};
 use crate::barrier::{Barrier, BarrierError};
 pub(super) use crate::logical::malformed;
+use crate::physical::bounds::SizeLimits;
 use crate::physical::{PhysicalError, RaftRole, Reader, VALUE_BYTES_MAX};
 use crate::types::{Operation, Outcome, Precondition, StoredValue, Transaction};
 
@@ -178,7 +179,7 @@ impl<'a> Batch<'a> {
 
     /// Whether more should go into another one: values may be large.
     pub(super) fn is_large(&self) -> bool {
-        const BYTES: usize = 1 << 20;
+        let bytes_max = (SizeLimits::current().transaction_bytes / 4).min(1 << 20);
         let written = self.transaction.operations.iter();
         let written = written.map(|operation| match operation {
             Operation::Put { value, .. } => value.len(),
@@ -186,7 +187,7 @@ impl<'a> Batch<'a> {
         });
         let expected = self.transaction.preconditions.iter();
         let expected = expected.map(|known| known.expected.as_ref().map_or(0, Vec::len));
-        BYTES < written.chain(expected).sum::<usize>()
+        bytes_max < written.chain(expected).sum::<usize>()
     }
 
     /// Only if `path` still holds these stored bytes.
