@@ -15,7 +15,7 @@ pub const FENCE_KEY: &str = "core/raft/fence";
 
 /// No stamp of a write begins with it.
 const QUESTION: char = '?';
-/// In a stamp, precedes the stamp of the last write that may have changed a policy.
+/// Separates a write's stamp from that of the last write that may have changed a policy.
 const INHERITED: char = '.';
 const POLICIES: &str = "sys/policy/";
 
@@ -77,7 +77,7 @@ impl Fence {
     }
 
     /// The fence of the next write, which makes `changes`. If they touch no policy, its
-    /// stamp also names the last write that may have.
+    /// stamp also names the last write that may have changed one.
     pub(super) fn after(&self, changes: &[Change<'_>], stamp: String) -> Self {
         let is_policy = |change: &Change<'_>| change.key.starts_with(POLICIES);
         self.following(match changes.iter().any(is_policy) {

@@ -131,7 +131,7 @@ impl Reader for Picture {
     ) -> BoxFuture<'a, Result<Vec<String>, PhysicalError>> {
         Box::pin(async move {
             // Text cannot contain NUL. The shortened bound, or one that points into a folder,
-            // admits one key or folder too many.
+            // admits one key or folder too many, so ask for one more and filter.
             let first = from.split('\0').next().unwrap_or_default();
             let rows = i64::try_from(limit).map_or(i64::MAX, |limit| limit.saturating_add(1));
             let folder = format!("/{prefix}");

@@ -46,7 +46,11 @@ impl MountTable {
         if let Some(table) = Self::update(session).await? {
             return Ok(table);
         }
-        let _turn = session.unsealed.mounts.loading.lock().await;
+        // An inconsistent view's table is not cached, so other requests gain nothing by waiting.
+        let _turn = match session.reader.is_consistent() {
+            true => Some(session.unsealed.mounts.loading.lock().await),
+            false => None,
+        };
         match Self::update(session).await? {
             Some(table) => Ok(table),
             None => Ok(Self::load(session).await?.keep(session)),

@@ -105,7 +105,7 @@ impl Vault {
         false
     }
 
-    /// Upgrades the mounts that changed since the table `complete`, in which none needs it.
+    /// Upgrades the mounts that changed since `complete`, the last table with no pending upgrade.
     async fn upgrade_mounts(
         &self,
         complete: &mut Option<Arc<MountTable>>,
