@@ -5,11 +5,13 @@ use std::env;
 use std::fs;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
+use std::time::Duration;
 
 use rustix::mm::{MlockAllFlags, mlockall};
 use rustix::process::{
     DumpableBehavior, Resource, Rlimit, getrlimit, set_dumpable_behavior, setrlimit,
 };
+use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
 
 /// Keeps the process's memory out of core dumps.
 pub fn disable_core_dumps() -> std::io::Result<()> {
@@ -53,6 +55,43 @@ pub fn lock() {
 /// fraction. The C library takes that from its environment only, at its start.
 /// Returns where it is done, impossible or not wanted.
 pub fn use_large_pages() {
+    restart_with_huge_pages("1");
+}
+
+/// As [`use_large_pages`], but the kernel provides them only once the process is large.
+/// They would double the memory of a small server and gain it nothing.
+pub(super) fn use_huge_pages_once_large() {
+    const DEFERRED: &str = "deferred";
+    if env::var_os(LARGE_PAGES).is_some_and(|value| value == DEFERRED) {
+        tokio::spawn(enable_huge_pages_once_large());
+    } else if transparent_huge_pages_are_disabled() == Ok(false) {
+        // The new program inherits this setting.
+        let _ = disable_transparent_huge_pages(true);
+        restart_with_huge_pages(DEFERRED);
+        let _ = disable_transparent_huge_pages(false);
+    }
+}
+
+async fn enable_huge_pages_once_large() {
+    const RESIDENT_KIB_MIN: u64 = 96 << 10;
+    let resident_kib = || {
+        let status = fs::read_to_string("/proc/self/status").ok()?;
+        let (_, rest) = status.split_once("RssAnon:")?;
+        rest.split_whitespace().next()?.parse::<u64>().ok()
+    };
+    // Often at first, while the state is being loaded.
+    let mut pause = Duration::from_millis(10);
+    while resident_kib().is_some_and(|kib| kib < RESIDENT_KIB_MIN) {
+        tokio::time::sleep(pause).await;
+        pause = (pause * 5 / 4).min(Duration::from_secs(1));
+    }
+    let _ = disable_transparent_huge_pages(false);
+}
+
+const LARGE_PAGES: &str = "HOLDFAST_LARGE_PAGES";
+
+/// `marker` becomes the value of [`LARGE_PAGES`] in the new program.
+fn restart_with_huge_pages(marker: &str) {
     // The second one also says that this was tried: a program with capabilities
     // of its own never sees the first.
     const TUNABLES: (&str, &str) = (
@@ -60,7 +99,6 @@ pub fn use_large_pages() {
         // It asks for large pages only if it takes much memory at once.
         "glibc.malloc.hugetlb=1:glibc.malloc.top_pad=67108864",
     );
-    const LARGE_PAGES: &str = "HOLDFAST_LARGE_PAGES";
     let is_set = |name| env::var_os(name).is_some();
     if !cfg!(target_env = "gnu") || is_set(TUNABLES.0) || is_set(LARGE_PAGES) {
         return;
@@ -76,6 +114,6 @@ pub fn use_large_pages() {
         again.arg0(name);
     }
     again.args(arguments).env(TUNABLES.0, TUNABLES.1);
-    let error = again.env(LARGE_PAGES, "1").exec();
+    let error = again.env(LARGE_PAGES, marker).exec();
     eprintln!("holdfast: continuing without huge pages: {error}");
 }

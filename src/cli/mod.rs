@@ -59,7 +59,7 @@ pub async fn run(arguments: impl Iterator<Item = OsString>) -> anyhow::Result<Ex
     let command = Arguments::from_arg_matches(&matches)?.command;
     if matches!(command, Command::Server(_) | Command::Dev { .. }) {
         // Nothing was begun yet that would end with it.
-        use_large_pages();
+        memory::use_huge_pages_once_large();
         descriptors::raise_limit();
     }
     match command {
