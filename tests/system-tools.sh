@@ -15,7 +15,7 @@ need() { # description debian-package
 survey() {
     missing=() packages=()
     for pair in cc:gcc git:git node:nodejs npm:npm openssl:openssl pgbouncer:pgbouncer xz:xz-utils \
-        chromium:chromium chromedriver:chromium-driver; do
+        chromium:chromium chromedriver:chromium-driver dpkg-deb:dpkg strip:binutils; do
         has "${pair%:*}" || need "${pair%:*}" "${pair#*:}"
     done
     has initdb || compgen -G '/usr/lib/postgresql/*/bin/initdb' > /dev/null ||
