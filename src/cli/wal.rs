@@ -151,7 +151,7 @@ fn advice(directory: &DataDirectory, path: &std::path::Path, found: &Survey) -> 
             "Acknowledged entries are lost on this node. Start and unseal the server: it fetches \
              them from the other members before it participates in raft again.\n\
              Only if it refuses, with a quorum of the others running, replace this node:\n  \
-             bao operator raft remove-peer {node}\n  \
+             holdfast operator raft remove-peer {node}\n  \
              mv {path} {path}.damaged\n  \
              holdfast server -config=...   (with retry_join; it joins as a new member)\n\
              Keep {path} in any case: it may hold what others have lost."

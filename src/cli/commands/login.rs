@@ -61,7 +61,7 @@ fn login(call: &Call) -> Outcome {
     }
     let stored = is_stored.then(|| token_file::write(token)).transpose()?;
     if is_stored && variable("TOKEN").is_some() {
-        eprintln!("warning: BAO_TOKEN or VAULT_TOKEN is set and overrides the stored token");
+        eprintln!("warning: BAO_TOKEN, VAULT_TOKEN or HOLDFAST_TOKEN overrides the stored token");
     }
     if call.is_set("no-print") {
         return Ok(());

@@ -47,7 +47,7 @@ impl Losses {
             let name = name(id);
             notices.push(Notice::Lost(format!(
                 "voter {name} has not responded for {}: {} of {} voters are in contact, {} more \
-                 may fail; if it is permanently lost, run: bao operator raft remove-peer {name}",
+                 may fail; if it is permanently lost, run: holdfast operator raft remove-peer {name}",
                 config.last_contact_threshold,
                 quorum.voters_in_contact,
                 quorum.voters,
@@ -110,7 +110,7 @@ mod tests {
         assert_eq!(look(0, &status(0, 0)), []);
         assert_eq!(look(9_999, &status(9_999, 0)), []);
         let told = "voter n3 has not responded for 10s: 2 of 3 voters are in contact, 0 more may \
-             fail; if it is permanently lost, run: bao operator raft remove-peer n3";
+             fail; if it is permanently lost, run: holdfast operator raft remove-peer n3";
         let lost = status(10_000, 0);
         assert_eq!(look(10_000, &lost), [Notice::Lost(told.to_owned())]);
         assert_eq!(look(20_000, &status(20_000, 0)), [], "once");
