@@ -62,7 +62,7 @@ pub(super) struct Join {
     /// Name expected in the member's certificate.
     #[arg(long, value_name = "NAME", default_value = "")]
     leader_tls_servername: String,
-    /// Output format [BAO_FORMAT; default: table].
+    /// Output format (BAO_FORMAT; default: table).
     #[arg(long, value_enum)]
     format: Option<Format>,
     #[command(flatten)]

@@ -13,29 +13,29 @@ use crate::cli::flag::{duration, switch_value};
 #[derive(Args, Debug)]
 #[command(next_help_heading = "Connection")]
 pub(in crate::cli) struct Connection {
-    /// URL of a node's API [BAO_ADDR; default: https://127.0.0.1:8200].
+    /// URL of a node's API (BAO_ADDR; default: 127.0.0.1:8200 with TLS).
     #[arg(long, value_name = "URL")]
     address: Option<String>,
-    /// PEM file of the CA that signed the server's certificate [BAO_CACERT].
+    /// PEM file of the CA that signed the server's certificate (BAO_CACERT).
     #[arg(long, value_name = "FILE")]
     ca_cert: Option<String>,
-    /// Directory of such files; -ca-cert takes precedence [BAO_CAPATH].
+    /// Directory of such files; -ca-cert takes precedence (BAO_CAPATH).
     #[arg(long, value_name = "DIR")]
     ca_path: Option<String>,
-    /// PEM file of a client certificate [BAO_CLIENT_CERT].
+    /// PEM file of a client certificate (BAO_CLIENT_CERT).
     #[arg(long, value_name = "FILE")]
     client_cert: Option<String>,
-    /// PEM file of the client certificate's private key [BAO_CLIENT_KEY].
+    /// PEM file of the client certificate's private key (BAO_CLIENT_KEY).
     #[arg(long, value_name = "FILE")]
     client_key: Option<String>,
-    /// Name expected in the server's certificate [BAO_TLS_SERVER_NAME].
+    /// Name expected in the server's certificate (BAO_TLS_SERVER_NAME).
     #[arg(long, value_name = "NAME")]
     tls_server_name: Option<String>,
-    /// Accept any server certificate. This is insecure [BAO_SKIP_VERIFY].
+    /// Accept any server certificate. This is insecure (BAO_SKIP_VERIFY).
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true")]
     tls_skip_verify: Option<String>,
-    /// Do not follow a redirect [BAO_DISABLE_REDIRECTS].
+    /// Do not follow a redirect (BAO_DISABLE_REDIRECTS).
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true")]
     disable_redirects: Option<String>,

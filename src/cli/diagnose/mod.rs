@@ -47,7 +47,7 @@ pub(super) struct Diagnose {
     /// Checks to leave out; may be repeated.
     #[arg(long, value_name = "CHECK", value_delimiter = ',', value_parser = CHECKS)]
     skip: Vec<String>,
-    /// Output format [BAO_FORMAT; default: table].
+    /// Output format (BAO_FORMAT; default: table).
     #[arg(long, value_enum)]
     format: Option<Format>,
 }
