@@ -155,7 +155,8 @@ impl Progress {
             self.inflight_bytes -= oldest.bytes;
         }
         let news = self.match_index < index;
-        if news {
+        // A send from disk starts at `next_index`; anything lower answers an earlier append.
+        if self.next_index <= index {
             self.disk_read_at = None;
         }
         self.match_index = self.match_index.max(index);
@@ -232,6 +233,21 @@ mod tests {
         progress.matched(LogIndex(matched));
         assert_eq!(progress.pace, Pace::Replicate);
         progress
+    }
+
+    #[test]
+    fn earlier_acknowledgement_does_not_repeat_a_send_from_disk() {
+        let window = Window {
+            messages_max: 2,
+            bytes_max: 100,
+        };
+        let mut progress = replicating(4);
+        progress.sent(Millis(0), LogIndex(5), 10);
+        progress.disk_read_at = Some(Millis(0));
+        progress.matched(LogIndex(5));
+        assert!(!progress.has_room(window));
+        progress.matched(LogIndex(6));
+        assert!(progress.has_room(window));
     }
 
     #[test]
