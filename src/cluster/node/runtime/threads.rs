@@ -317,7 +317,8 @@ pub(crate) fn config(
         inflight_bytes_max: 16 << 20,
         message_bytes_max: 1 << 20,
         uncommitted_bytes_max: 64 << 20,
-        cache_bytes_max: 64 << 20,
+        // A follower that lags by more than the send window is served from the WAL.
+        cache_bytes_max: 16 << 20,
         trailing_entries,
         read_mode,
         disk_stall_timeout: Millis(DISK_STALL_FACTOR * timings.election_max.0),
