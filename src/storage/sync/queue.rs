@@ -79,12 +79,33 @@ impl<T> Sender<T> {
             return Err(Closed(item));
         }
         state.items.push_back(item);
+        self.wake(state);
+        Ok(())
+    }
+
+    /// Like [`Self::send`] for each item, but the receiver finds all or none of them.
+    ///
+    /// # Errors
+    /// [`Closed`].
+    #[doc(hidden)]
+    pub fn send_all(&self, items: Vec<T>) -> Result<(), Closed<Vec<T>>> {
+        let mut state = self.shared.state();
+        if state.closed {
+            return Err(Closed(items));
+        }
+        if !items.is_empty() {
+            state.items.extend(items);
+            self.wake(state);
+        }
+        Ok(())
+    }
+
+    fn wake(&self, mut state: MutexGuard<'_, State<T>>) {
         let is_awaited = std::mem::take(&mut state.is_awaited);
         drop(state);
         if is_awaited {
             self.shared.changed.notify_all();
         }
-        Ok(())
     }
 }
 

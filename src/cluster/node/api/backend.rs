@@ -79,8 +79,11 @@ impl Inner {
             .map_err(|_| PhysicalError::Busy)?;
         let deadline = Instant::now() + READ_WAIT;
         loop {
-            let answer = self.running()?.events.read()?;
-            let error = match tokio::time::timeout_at(deadline, answer).await {
+            let (reply, answer) = oneshot::channel();
+            let outstanding = self.running()?.reads.submit(Event::Read(reply));
+            let answer = tokio::time::timeout_at(deadline, answer).await;
+            drop(outstanding);
+            let error = match answer {
                 Ok(Ok(Ok(view))) => return Ok(view),
                 Ok(Ok(Err(error))) => error,
                 Ok(Err(_)) => return Err(self.stopped()),
@@ -158,10 +161,10 @@ impl Inner {
         transaction: Transaction,
     ) -> Result<Outcome, PhysicalError> {
         check_bounds(&transaction)?;
-        let answer = self
-            .running()?
-            .events
-            .propose_in(term, &Command::Transaction(transaction))?;
+        let command = Command::Transaction(transaction);
+        let (proposal, answer) = self.running()?.events.proposal(term, &command)?;
+        drop(command);
+        let _outstanding = self.running()?.writes.submit(proposal);
         match tokio::time::timeout(COMMIT_WAIT, answer).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => {

@@ -25,6 +25,7 @@ use crate::snapshot::SnapshotDirectory;
 use crate::store::Store;
 use crate::types::{ClusterId, LogIndex, NodeId};
 
+use super::batching::Batcher;
 use crate::node::data::directory::{LOCK_NAME, SNAPSHOT_FOLDER, WAL_FOLDER, finish_reseed};
 use crate::node::data::identity::DirectoryIdentity;
 use crate::node::data::space::Space;
@@ -120,6 +121,8 @@ impl Facts {
 /// What callers need while consensus runs.
 pub(crate) struct Running {
     pub(crate) events: EventSender,
+    pub(crate) reads: Arc<Batcher>,
+    pub(crate) writes: Arc<Batcher>,
     pub(crate) network: Option<Network>,
     /// Ends the upkeep when this goes.
     pub(crate) _upkeep: Sender<()>,

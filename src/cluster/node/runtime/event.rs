@@ -86,6 +86,40 @@ pub(crate) enum Event {
     Stop,
 }
 
+impl Event {
+    fn proposal(
+        command: &Command,
+        term: Option<Term>,
+        accepted: Option<oneshot::Sender<Result<(), PhysicalError>>>,
+        outcome: oneshot::Sender<ProposalResult>,
+        permit: Option<Permit>,
+    ) -> Self {
+        Self::Propose(Proposal {
+            payload: EntryPayload::Command(crate::codec::encode_command(command)),
+            reply: ProposalReply {
+                accepted,
+                outcome,
+                displaced_is_undone: true,
+                term,
+                _permit: permit,
+            },
+        })
+    }
+
+    /// Answers the caller of an event that the Raft thread will not handle.
+    pub fn refuse(self, error: &PhysicalError) {
+        match self {
+            Self::Propose(Proposal { reply, .. }) | Self::Change(Change { reply, .. }) => {
+                reply.finish(Err(error.clone()));
+            }
+            Self::Read(reply) | Self::AwaitApplied(_, reply) => {
+                let _ = reply.send(Err(error.clone()));
+            }
+            _ => {}
+        }
+    }
+}
+
 /// A membership change that somebody waits for.
 pub(crate) struct Change {
     /// What is asked for.
@@ -235,20 +269,31 @@ impl EventSender {
         &self,
         command: &Command,
     ) -> Result<oneshot::Receiver<ProposalResult>, PhysicalError> {
-        self.propose_in(None, command)
+        let (proposal, outcome) = self.proposal(None, command)?;
+        self.send_or_stopped(proposal)?;
+        Ok(outcome)
     }
 
-    /// As [`Self::propose`], but the outcome is `NotLeader` unless this node appends
-    /// the command in `term`.
-    pub fn propose_in(
+    /// Prepares a proposal for [`Self::send_requests`]. With a `term`, the outcome is
+    /// `NotLeader` unless this node appends the command in that term.
+    pub fn proposal(
         &self,
         term: Option<Term>,
         command: &Command,
-    ) -> Result<oneshot::Receiver<ProposalResult>, PhysicalError> {
+    ) -> Result<(Event, oneshot::Receiver<ProposalResult>), PhysicalError> {
         let permit = self.callers.take().ok_or(PhysicalError::Busy)?;
         let (outcome, receiver) = oneshot::channel();
-        self.send_proposal(command, term, None, outcome, Some(permit))?;
-        Ok(receiver)
+        let event = Event::proposal(command, term, None, outcome, Some(permit));
+        Ok((event, receiver))
+    }
+
+    /// Queues all requests in one step, or refuses them if the Raft thread has ended.
+    pub fn send_requests(&self, requests: Vec<Event>) {
+        if let Err(queue::Closed(requests)) = self.queue.send_all(requests) {
+            for request in requests {
+                request.refuse(&PhysicalError::NotRunning);
+            }
+        }
     }
 
     /// Proposes without counting against the callers' bound; tells separately
@@ -259,7 +304,13 @@ impl EventSender {
     pub fn propose_in_order(&self, command: &Command) -> Result<OrderedProposal, PhysicalError> {
         let (accepted, accepted_receiver) = oneshot::channel();
         let (outcome, receiver) = oneshot::channel();
-        self.send_proposal(command, None, Some(accepted), outcome, None)?;
+        self.send_or_stopped(Event::proposal(
+            command,
+            None,
+            Some(accepted),
+            outcome,
+            None,
+        ))?;
         Ok(OrderedProposal {
             accepted: accepted_receiver,
             outcome: receiver,
@@ -280,6 +331,10 @@ impl EventSender {
     ///
     /// # Errors
     /// `NotRunning`.
+    #[cfg_attr(
+        not(feature = "sim"),
+        allow(dead_code, reason = "servers batch their reads")
+    )]
     pub fn read(
         &self,
     ) -> Result<oneshot::Receiver<Result<Arc<View>, PhysicalError>>, PhysicalError> {
@@ -344,26 +399,6 @@ impl EventSender {
         let (reply, receiver) = oneshot::channel();
         self.send_or_stopped(Event::Transfer { target, reply })?;
         Ok(receiver)
-    }
-
-    fn send_proposal(
-        &self,
-        command: &Command,
-        term: Option<Term>,
-        accepted: Option<oneshot::Sender<Result<(), PhysicalError>>>,
-        outcome: oneshot::Sender<ProposalResult>,
-        permit: Option<Permit>,
-    ) -> Result<(), PhysicalError> {
-        self.send_or_stopped(Event::Propose(Proposal {
-            payload: EntryPayload::Command(crate::codec::encode_command(command)),
-            reply: ProposalReply {
-                accepted,
-                outcome,
-                displaced_is_undone: true,
-                term,
-                _permit: permit,
-            },
-        }))
     }
 
     fn send_or_stopped(&self, event: Event) -> Result<(), PhysicalError> {

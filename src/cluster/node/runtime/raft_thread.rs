@@ -530,15 +530,7 @@ impl RaftThread {
         }
         // In one step: who comes later is refused at once.
         for event in self.events.close() {
-            match event {
-                Event::Propose(Proposal { reply, .. }) | Event::Change(Change { reply, .. }) => {
-                    reply.finish(Err(error.clone()));
-                }
-                Event::Read(reply) | Event::AwaitApplied(_, reply) => {
-                    let _ = reply.send(Err(error.clone()));
-                }
-                _ => {}
-            }
+            event.refuse(&error);
         }
         self.ports.pending.close(&error);
         let term = self.driver.status().term.0;

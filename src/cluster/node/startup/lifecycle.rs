@@ -24,6 +24,7 @@ use crate::wal::{Damage, Identity, Wal, WalScrub};
 
 use super::recovery::{Recovery, recover};
 use super::survivors::{self, SurvivorsError};
+use crate::node::api::batching::Batcher;
 use crate::node::api::handle::{Facts, Inner, Network, Running};
 use crate::node::data::compaction::Compaction;
 use crate::node::data::identity::node_number;
@@ -524,6 +525,8 @@ impl Inner {
             Ok(threads) => {
                 *lifecycle = Lifecycle::Running(threads);
                 self.running.store(Some(Arc::new(Running {
+                    reads: Batcher::for_reads(events.clone()),
+                    writes: Batcher::for_writes(events.clone()),
                     events,
                     network,
                     _upkeep: upkeep,
