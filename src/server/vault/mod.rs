@@ -285,6 +285,15 @@ fn uuid() -> String {
     uuid::Uuid::new_v4().to_string()
 }
 
+/// `hex::encode` goes one character at a time, which shows in a request's profile.
+fn hex_after(prefix: &str, bytes: &[u8]) -> String {
+    let mut text = vec![0; prefix.len() + 2 * bytes.len()];
+    let (start, digits) = text.split_at_mut(prefix.len());
+    start.copy_from_slice(prefix.as_bytes());
+    hex::encode_to_slice(bytes, digits).expect("two digits per byte");
+    String::from_utf8(text).expect("text followed by digits")
+}
+
 fn text_field<'a>(body: &'a Map<String, Value>, name: &str) -> &'a str {
     body.get(name).and_then(Value::as_str).unwrap_or_default()
 }

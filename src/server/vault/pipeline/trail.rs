@@ -23,7 +23,7 @@ const MOUNT_FIELDS: [&str; 4] = ["mount_point", "mount_type", "mount_accessor", 
 pub(super) struct Trail {
     controls: Option<Arc<Controls>>,
     /// The request's record, once a device has accepted it.
-    logged: Option<Box<Record>>,
+    logged: Option<Arc<Record>>,
 }
 
 impl Trail {
@@ -91,10 +91,11 @@ impl Trail {
         add_headers(&mut record, broker);
         record.entry["error"] = json!(denial.map(ToString::to_string));
         record.entry["auth"]["policy_results"] = json!({"allowed": denial.is_none()});
-        if !Box::pin(broker.log(record.clone())).await {
+        let record = Arc::new(record);
+        if !Box::pin(broker.log(&record)).await {
             return Err(VaultError::Internal(NOT_EXECUTED.to_owned()));
         }
-        self.logged = Some(Box::new(record));
+        self.logged = Some(record);
         Ok(())
     }
 
@@ -106,7 +107,7 @@ impl Trail {
         let Some((controls, mut record)) = self.controls.zip(self.logged) else {
             return Ok(());
         };
-        let entry = &mut record.entry;
+        let entry = &mut Arc::make_mut(&mut record).entry;
         entry["type"] = json!("response");
         match result {
             Ok(response) => entry["response"] = describe_response(response),
@@ -120,7 +121,7 @@ impl Trail {
         if entry["auth"]["client_token"].is_null() && entry["response"]["auth"].is_object() {
             entry["auth"] = entry["response"]["auth"].clone();
         }
-        match Box::pin(controls.audit.log(*record)).await {
+        match Box::pin(controls.audit.log(&record)).await {
             true => Ok(()),
             false => Err(VaultError::Internal(WITHHELD.to_owned())),
         }
@@ -176,7 +177,8 @@ async fn describe(
         "mount_accessor": mount.map(MountEntry::accessor),
         "mount_class": mount.map(|mount| if mount.table.is_auth() { "auth" } else { "secret" }),
     });
-    let mut entry = json!({"type": "request", "auth": describe_token(token, presented)});
+    let mut entry = json!({"type": "request"});
+    entry["auth"] = describe_token(token, presented);
     entry["request"] = described;
     if let Some(token) = token {
         add_identity_policies(session, token, &mut entry["auth"]).await;
@@ -222,21 +224,21 @@ fn describe_token(token: Option<&Token>, presented: Option<&str>) -> Value {
     let Some(token) = token else {
         return json!({"token_type": "default"});
     };
-    let stored = json!(token.entry);
-    let issued = stored["creation_time"]
-        .as_u64()
+    let entry = &token.entry;
+    let issued = u64::try_from(entry.creation_time)
+        .ok()
         .and_then(|seconds| UNIX_EPOCH.checked_add(Duration::from_secs(seconds)));
     json!({
         "client_token": presented,
-        "accessor": stored["accessor"],
-        "display_name": stored["display_name"],
-        "policies": stored["policies"],
-        "token_policies": stored["policies"],
-        "metadata": stored["meta"],
-        "entity_id": stored["entity_id"],
-        "remaining_uses": stored["num_uses"],
-        "token_type": if token.entry.is_batch() { "batch" } else { "service" },
-        "token_ttl": stored["ttl"].as_u64().map(|ttl| Duration::from_nanos(ttl).as_secs()),
+        "accessor": entry.accessor,
+        "display_name": entry.display_name,
+        "policies": entry.policies,
+        "token_policies": entry.policies,
+        "metadata": entry.meta,
+        "entity_id": entry.entity_id,
+        "remaining_uses": entry.num_uses,
+        "token_type": if entry.is_batch() { "batch" } else { "service" },
+        "token_ttl": u64::try_from(entry.ttl).ok().map(|ttl| Duration::from_nanos(ttl).as_secs()),
         "token_issue_time": issued.map(rfc3339),
     })
 }

@@ -214,6 +214,27 @@ async fn deposed_leader_neither_grants_nor_denies_a_write_from_its_stale_view() 
     ));
 }
 
+#[tokio::test]
+async fn deposed_leader_audits_no_denial_from_its_stale_view() {
+    let (node, directory) = (with_kv().await, tempfile::tempdir().unwrap());
+    let log = directory.path().join("audit");
+    let mut settings = crate::vault::Settings::default();
+    settings.audit.devices.push(crate::vault::AuditDevice {
+        path: "file/".into(),
+        kind: "file".into(),
+        options: Some([("file_path".into(), log.display().to_string())].into()),
+        ..Default::default()
+    });
+    node.vault.configure(settings);
+    node.backend.freeze_tentative_view();
+    let created = node.token_of(&["root"]).await;
+    let written = node.call_as(&created, Method::Update, "kv1/a", json!({"k": "v"}));
+    written.await.unwrap_err();
+    let records = std::fs::read_to_string(log).unwrap();
+    assert!(records.contains("auth/token/create"), "{records}");
+    assert!(!records.contains("kv1/a"), "{records}");
+}
+
 /// The user's pain: an entry that has grown for months fails one day, for good.
 #[tokio::test]
 async fn kv1_warns_of_what_storage_will_soon_refuse() {

@@ -24,6 +24,7 @@ mod identity;
 mod lease;
 mod login;
 mod lookup;
+mod name_cache;
 mod new_token;
 mod policies;
 mod renewal;
@@ -94,17 +95,17 @@ pub(super) struct TokenEntry {
     #[serde(default)]
     path: String,
     #[serde(default)]
-    meta: Option<BTreeMap<String, String>>,
+    pub(super) meta: Option<BTreeMap<String, String>>,
     #[serde(default)]
     internal_meta: Option<BTreeMap<String, String>>,
     #[serde(default)]
     pub(super) display_name: String,
     #[serde(default)]
-    num_uses: i64,
-    creation_time: i64,
+    pub(super) num_uses: i64,
+    pub(super) creation_time: i64,
     /// Nanoseconds.
     #[serde(default)]
-    ttl: i64,
+    pub(super) ttl: i64,
     /// Nanoseconds.
     #[serde(default)]
     explicit_max_ttl: i64,
@@ -114,7 +115,7 @@ pub(super) struct TokenEntry {
     #[serde(default)]
     period: i64,
     #[serde(default)]
-    entity_id: String,
+    pub(super) entity_id: String,
     #[serde(default)]
     pub(super) no_identity_policies: bool,
     #[serde(default)]
@@ -169,6 +170,7 @@ pub(super) struct TokenCache {
     salt: Mutex<Option<Cached<Zeroizing<String>>>>,
     entries: Mutex<BTreeMap<String, Cached<TokenEntry>>>,
     lifetimes: Mutex<BTreeMap<String, Cached<Lifetime>>>,
+    names: name_cache::NameCache,
 }
 
 type Cached<T> = (StoredValue, Arc<T>);
@@ -325,7 +327,7 @@ fn name_of(salt: &str, token: &str) -> String {
     }
     let key = hmac::Key::new(hmac::HMAC_SHA256, salt.as_bytes());
     let tag = hmac::sign(&key, token.as_bytes());
-    format!("h{}", hex::encode(tag.as_ref()))
+    super::hex_after("h", tag.as_ref())
 }
 
 /// What names an accessor.
@@ -435,7 +437,8 @@ async fn find(session: &Session, token: &str) -> Result<Option<Token>, VaultErro
     let Some(salt) = salt(session).await? else {
         return Ok(None);
     };
-    let found = find_named(session, &name_of(&salt, token)).await?;
+    let names = &session.unsealed.tokens.names;
+    let found = find_named(session, &names.of(&salt, token)).await?;
     let is_same = |found: &Token| {
         let same = found.entry.id.as_str().as_bytes().ct_eq(token.as_bytes());
         bool::from(same)

@@ -112,11 +112,15 @@ pub(in crate::vault) async fn stored_devices(
 impl Device {
     async fn log(self: Arc<Self>, record: Arc<Record>) -> Result<(), String> {
         let (output, renderer) = (self.output.clone()?, self.output.clone()?);
-        // Hashing a large body must not hold up the tasks that carry Raft's messages.
-        let line = tokio::task::spawn_blocking(move || record.render(&renderer.0, &self.key));
+        let is_large = record.is_large();
+        let render = move || record.render(&renderer.0, &self.key);
+        let line = match is_large {
+            true => tokio::task::spawn_blocking(render).await,
+            false => Ok(render()),
+        };
         output
             .1
-            .write(line.await.map_err(|error| error.to_string())?)
+            .write(line.map_err(|error| error.to_string())?)
             .await
     }
 }
@@ -173,10 +177,10 @@ impl Broker {
     }
 
     /// Whether at least one device accepted the record.
-    pub(in crate::vault) async fn log(&self, record: Record) -> bool {
-        let (record, mut writes) = (Arc::new(record), Vec::new());
+    pub(in crate::vault) async fn log(&self, record: &Arc<Record>) -> bool {
+        let mut writes = Vec::new();
         for device in self.devices.values() {
-            writes.push(Arc::clone(device).log(Arc::clone(&record)));
+            writes.push(Arc::clone(device).log(Arc::clone(record)));
         }
         join_all(writes).await.iter().any(Result::is_ok)
     }
