@@ -50,7 +50,9 @@ pub struct InFlight(Arc<Activity>);
 impl Drop for InFlight {
     fn drop(&mut self) {
         self.0.finished.fetch_add(1, Ordering::Relaxed);
-        self.0.reader.wake();
+        if let (0, _) = self.0.counts() {
+            self.0.reader.wake();
+        }
     }
 }
 
@@ -72,7 +74,9 @@ pub struct Impatient<S> {
     patience: Patience,
     finished_seen: usize,
     head_begun: bool,
-    deadline: Pin<Box<Sleep>>,
+    deadline: Instant,
+    /// Set to `deadline` only when the stream has to wait, because resetting takes a lock.
+    timer: Pin<Box<Sleep>>,
     /// Since nothing more was taken of what is written.
     stuck: Option<Pin<Box<Sleep>>>,
 }
@@ -81,19 +85,21 @@ impl<S> Impatient<S> {
     /// Watches `stream`, which has just been opened: the first request is
     /// waited for as the head of one.
     pub fn new(stream: S, activity: Arc<Activity>, patience: Patience) -> Self {
+        let deadline = Instant::now() + patience.head;
         Self {
             stream,
             activity,
             patience,
             finished_seen: 0,
             head_begun: true,
-            deadline: Box::pin(tokio::time::sleep(patience.head)),
+            deadline,
+            timer: Box::pin(tokio::time::sleep_until(deadline)),
             stuck: None,
         }
     }
 
     fn restart(&mut self, limit: Duration) {
-        self.deadline.as_mut().reset(Instant::now() + limit);
+        self.deadline = Instant::now() + limit;
     }
 
     /// What came of writing, or an error once it has waited for too long.
@@ -145,10 +151,13 @@ impl<S: AsyncRead + Unpin> AsyncRead for Impatient<S> {
             }
             return Poll::Ready(Ok(()));
         }
-        if in_flight == 0 && this.deadline.as_mut().poll(context).is_ready() {
-            return Poll::Ready(Ok(()));
+        if 0 < in_flight {
+            return Poll::Pending;
         }
-        Poll::Pending
+        if this.timer.deadline() != this.deadline {
+            this.timer.as_mut().reset(this.deadline);
+        }
+        this.timer.as_mut().poll(context).map(Ok)
     }
 }
 

@@ -2,12 +2,12 @@
 //! which is a released type. It is task-local, like the client's address.
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use hyper::HeaderMap;
 
 use super::endpoint::Progress;
-use crate::vault::uuid;
 
 tokio::task_local! {
     static EXCHANGE: Option<Arc<Exchange>>;
@@ -50,6 +50,15 @@ impl Exchange {
 
     /// The id that the response and its audit records share.
     pub fn request_id() -> String {
-        Self::current().map_or_else(uuid, |exchange| exchange.id.get_or_init(uuid).clone())
+        Self::current().map_or_else(new_id, |exchange| exchange.id.get_or_init(new_id).clone())
     }
+}
+
+/// A request id is no secret, so it needs no system call: each `RandomState` is a new
+/// 128-bit key, derived from one that the thread drew from the kernel.
+fn new_id() -> String {
+    let key = RandomState::new();
+    let bits = u128::from(key.hash_one(0)) << 64 | u128::from(key.hash_one(1));
+    let id = uuid::Builder::from_random_bytes(bits.to_le_bytes()).into_uuid();
+    id.to_string()
 }
