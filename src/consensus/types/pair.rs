@@ -40,6 +40,7 @@ impl Pair {
 
     /// The key's bytes, which order as keys do.
     #[must_use]
+    #[inline]
     pub fn key_bytes(&self) -> &[u8] {
         &self.bytes[HEAD_BYTES..self.key_end()]
     }
@@ -79,6 +80,7 @@ impl Pair {
         1 < Arc::strong_count(&self.bytes)
     }
 
+    #[inline]
     fn key_end(&self) -> usize {
         let head = self.bytes.first_chunk().expect("every pair has one");
         // It was a length in memory.
@@ -98,6 +100,7 @@ impl StoredValue {
 impl Deref for StoredValue {
     type Target = [u8];
 
+    #[inline]
     fn deref(&self) -> &[u8] {
         &self.bytes[self.start..]
     }
