@@ -5,6 +5,7 @@ use std::env;
 use std::fs;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rustix::mm::{MlockAllFlags, mlockall};
@@ -55,20 +56,24 @@ pub fn lock() {
 /// fraction. The C library takes that from its environment only, at its start.
 /// Returns where it is done, impossible or not wanted.
 pub fn use_large_pages() {
-    restart_with_huge_pages("1");
+    restart_with_huge_pages();
 }
 
-/// As [`use_large_pages`], but the kernel provides them only once the process is large.
-/// They would double the memory of a small server and gain it nothing.
+static HUGE_PAGES_ARE_DEFERRED: AtomicBool = AtomicBool::new(false);
+
+/// mimalloc asks for huge pages, which would double the memory of a small server and gain
+/// it nothing. `main` calls this before it allocates.
+#[doc(hidden)]
+pub fn defer_huge_pages() {
+    let is_deferred = transparent_huge_pages_are_disabled() == Ok(false)
+        && disable_transparent_huge_pages(true).is_ok();
+    HUGE_PAGES_ARE_DEFERRED.store(is_deferred, Ordering::Relaxed);
+}
+
 pub(super) fn use_huge_pages_once_large() {
-    const DEFERRED: &str = "deferred";
-    if env::var_os(LARGE_PAGES).is_some_and(|value| value == DEFERRED) {
+    let is_wanted = env::var_os(LARGE_PAGES).is_none_or(|value| value != "off");
+    if is_wanted && HUGE_PAGES_ARE_DEFERRED.load(Ordering::Relaxed) {
         tokio::spawn(enable_huge_pages_once_large());
-    } else if transparent_huge_pages_are_disabled() == Ok(false) {
-        // The new program inherits this setting.
-        let _ = disable_transparent_huge_pages(true);
-        restart_with_huge_pages(DEFERRED);
-        let _ = disable_transparent_huge_pages(false);
     }
 }
 
@@ -90,8 +95,7 @@ async fn enable_huge_pages_once_large() {
 
 const LARGE_PAGES: &str = "HOLDFAST_LARGE_PAGES";
 
-/// `marker` becomes the value of [`LARGE_PAGES`] in the new program.
-fn restart_with_huge_pages(marker: &str) {
+fn restart_with_huge_pages() {
     // The second one also says that this was tried: a program with capabilities
     // of its own never sees the first.
     const TUNABLES: (&str, &str) = (
@@ -114,6 +118,6 @@ fn restart_with_huge_pages(marker: &str) {
         again.arg0(name);
     }
     again.args(arguments).env(TUNABLES.0, TUNABLES.1);
-    let error = again.env(LARGE_PAGES, marker).exec();
+    let error = again.env(LARGE_PAGES, "1").exec();
     eprintln!("holdfast: continuing without huge pages: {error}");
 }

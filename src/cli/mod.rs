@@ -29,7 +29,7 @@ mod wal;
 
 #[cfg(test)]
 pub(crate) use connect::DiscoveredLeader;
-pub use memory::use_large_pages;
+pub use memory::{defer_huge_pages, use_large_pages};
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -37,13 +37,24 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use futures_util::future::BoxFuture;
 
 /// Runs the command that the arguments name.
 ///
 /// # Errors
 /// What made it fail, with its causes.
 pub async fn run(arguments: impl Iterator<Item = OsString>) -> anyhow::Result<ExitCode> {
-    let arguments = normalised(arguments);
+    boxed_dispatch(normalised(arguments)).await
+}
+
+/// A future is compiled in the crate that polls it. Unboxed, much of the server would be
+/// compiled a second time for `main`.
+#[inline(never)]
+fn boxed_dispatch(arguments: Vec<OsString>) -> BoxFuture<'static, anyhow::Result<ExitCode>> {
+    Box::pin(dispatch(arguments))
+}
+
+async fn dispatch(arguments: Vec<OsString>) -> anyhow::Result<ExitCode> {
     let matches = match parser().try_get_matches_from(&arguments) {
         Ok(matches) => matches,
         // Vault's client commands exit with 1 here; the server and the tools with 2.
@@ -58,7 +69,6 @@ pub async fn run(arguments: impl Iterator<Item = OsString>) -> anyhow::Result<Ex
     }
     let command = Arguments::from_arg_matches(&matches)?.command;
     if matches!(command, Command::Server(_) | Command::Dev { .. }) {
-        // Nothing was begun yet that would end with it.
         memory::use_huge_pages_once_large();
         descriptors::raise_limit();
     }
