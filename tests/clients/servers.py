@@ -200,14 +200,17 @@ class Node:
         headers = {"X-Vault-Token": token} if token else {}
         headers.update(options.pop("headers", {}))
         options.setdefault("timeout", 30)
-        answer = requests.request(
-            method,
-            f"{self.address}/v1/{path}",
-            headers=headers,
-            verify=self.verify,
-            allow_redirects=False,
-            **options,
-        )
+        with requests.Session() as session:
+            # Searching the environment for proxies takes a quarter of a request's time.
+            session.trust_env = False
+            answer = session.request(
+                method,
+                f"{self.address}/v1/{path}",
+                headers=headers,
+                verify=self.verify,
+                allow_redirects=False,
+                **options,
+            )
         if self.kind == "holdfast":
             described.remember(method, path, headers, answer.status_code)
         return answer
@@ -260,10 +263,23 @@ class Cluster:
         self.initialise(shares, threshold)
         first.unseal(self.keys[:threshold])
         self.await_active()
-        self.add(others, threshold)
+        self.join(others, threshold)
         if self.kind == "holdfast":
             described.learn(first, self.root_token)
+            for node in others:
+                self.promote(node)
+        self.await_voters(len(self.nodes))
         return self
+
+    def promote(self, node):
+        """Saves the ten seconds that autopilot waits before it grants a vote."""
+
+        def is_voter():
+            body = {"server_id": node.name}
+            self.nodes[0].request("POST", "sys/storage/raft/promote", self.root_token, json=body)
+            return self.servers()[node.name]["voter"]
+
+        await_that(f"{node.name} to be promoted", is_voter)
 
     def node(self, name):
         """One more node, which ends with the others."""
@@ -272,13 +288,16 @@ class Cluster:
 
     def add(self, nodes, threshold):
         """Starts nodes, lets them join and waits until all have a vote."""
+        self.join(nodes, threshold)
+        self.await_voters(len(self.nodes))
+
+    def join(self, nodes, threshold):
         for node in nodes:
             node.start()
             body = {"leader_api_addr": self.nodes[0].address, "leader_ca_cert": self._ca()}
             answer = node.request("POST", "sys/storage/raft/join", json=body)
             assert answer.json() == {"joined": True}, answer.text
             node.unseal(self.keys[:threshold])
-        self.await_voters(len(self.nodes))
 
     def initialise(self, shares, threshold):
         body = {"secret_shares": shares, "secret_threshold": threshold}

@@ -6,7 +6,7 @@ import time
 def await_that(description, condition, seconds=60):
     """Returns the first true value of `condition()`; says what it last saw if
     there is none within the limit. An exception counts as not yet."""
-    deadline = time.monotonic() + seconds
+    deadline, pause = time.monotonic() + seconds, 0.02
     while True:
         try:
             seen = condition()
@@ -19,4 +19,6 @@ def await_that(description, condition, seconds=60):
             return seen
         if time.monotonic() > deadline:
             raise AssertionError(f"waited {seconds} s for {description}; last: {last}")
-        time.sleep(0.05)
+        time.sleep(pause)
+        # Polling takes CPU time from the servers that it waits for.
+        pause = min(pause * 1.1, 0.2)
