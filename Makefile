@@ -44,6 +44,7 @@ PACKAGES := holdfast jepsen $(patsubst src/%/Cargo.toml,holdfast-%,$(wildcard sr
 # Their tests are CPU-bound.
 OPTIMIZED := $(addprefix holdfast-,consensus disk storage)
 CHECKED_CONFIG := target/checked.toml
+RELEASE_CONFIG := target/release.toml
 CHECKED := --locked --release --config $(CHECKED_CONFIG) --target-dir target/checked
 CHECKED_JEPSEN := target/checked/release/jepsen
 ALL := --workspace $(CHECKED)
@@ -74,11 +75,16 @@ $(CHECKED_CONFIG): Makefile $(wildcard src/*/Cargo.toml)
 	@mkdir -p $(@D)
 	@{ echo 'build.build-dir = "{workspace-root}/target"'; \
 	for package in $(PACKAGES); do \
-	    [[ ' $(OPTIMIZED) ' == *" $$package "* ]] && level=1 || level=0; \
-	    printf '%s\n' "[profile.release.package.$$package]" "opt-level = $$level" \
-	        'debug-assertions = true' 'overflow-checks = true' \
-	        'incremental = true' 'codegen-units = 256'; \
+	    printf '%s\n' "[profile.release.package.$$package]" \
+	        'debug-assertions = true' 'overflow-checks = true' 'incremental = true'; \
+	    [[ ' $(OPTIMIZED) ' == *" $$package "* ]] && echo 'opt-level = 1' || \
+	        printf '%s\n' 'opt-level = 0' 'codegen-units = 256'; \
 	done; } > $@
+
+# The release profile for another workspace, so that it can reuse the dependencies.
+$(RELEASE_CONFIG): Cargo.toml
+	@mkdir -p $(@D)
+	@awk '/^\[/ { copy = /^\[profile\.release/ } copy' $< > $@
 
 ## Formatting and lints, warnings being errors; the server also without what
 ## only the simulator needs.
@@ -94,12 +100,12 @@ lint-ui: | system-tools
 
 ## The packages outside the workspace. The fuzz targets reuse its dependencies and
 ## are not linked, so libFuzzer need not be compiled.
-lint-standalone:
+lint-standalone: $(RELEASE_CONFIG)
 	cargo clippy --locked --manifest-path tests/loom/Cargo.toml --target-dir target/loom -- -D warnings
 	cargo clippy --locked --manifest-path tests/vaultrs/Cargo.toml --target-dir target/vaultrs -- -D warnings
 	cargo clippy --locked --manifest-path jepsen/peers/Cargo.toml --target-dir target/peers -- -D warnings
-	CUSTOM_LIBFUZZER_PATH=unused/libfuzzer.a \
-	    cargo clippy --release --manifest-path fuzz/Cargo.toml --target-dir target -- -D warnings
+	CUSTOM_LIBFUZZER_PATH=unused/libfuzzer.a cargo clippy --release --config $(RELEASE_CONFIG) \
+	    --manifest-path fuzz/Cargo.toml --target-dir target -- -D warnings
 
 ## Every public item is documented, every link leads somewhere.
 docs: $(CHECKED_CONFIG)

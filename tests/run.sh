@@ -19,10 +19,10 @@ stages() { # niceness stage...
     done
 }
 
-# Runs the first stage while the others use the CPU time that it leaves. Unlike a
+# Runs two lanes at once and prints the second one's output afterwards. Unlike a
 # background job, a pipeline stops as a whole on Ctrl-C.
-overlap() { # stage other...
-    stages 19 "${@:2}" > "$scratch/log" 2>&1 | stages 0 "$1"
+overlap() { # function function
+    "$2" > "$scratch/log" 2>&1 | "$1"
     cat "$scratch/log"
 }
 
@@ -30,17 +30,30 @@ passing() {
     ! grep -q FAILED "$scratch/times"
 }
 
+builds() {
+    stages 0 server unit-build
+}
+
+# These do not need the lock on Cargo's build directory.
+tools_and_models() {
+    stages 0 tools
+    stages 19 loom lint-ui audit
+}
+
+# These wait for real timers, so they run one at a time and come first for the CPU.
+timed_tests() {
+    stages 0 clients unit jepsen-short archive-short
+}
+
+untimed_checks() {
+    stages 19 lint docs lint-standalone sim-short mutants-short
+}
+
 stages 0 system-tools
-passing && overlap tools server
-if passing; then
-    built=(--assume-old=server --assume-old=tools)
-    stages 0 unit-build
-    built+=(--assume-old=unit-build)
-    # The client tests mostly wait. Only stages that write little to disk run beside them.
-    overlap clients lint lint-ui docs sim-short loom audit lint-standalone
-    stages 0 unit
-    overlap jepsen-short mutants-short
-    stages 0 archive-short
+passing && overlap builds tools_and_models
+if ! grep -qE '^stage (system-tools|tools|server|unit-build) .* FAILED' "$scratch/times"; then
+    built=(--assume-old=server --assume-old=tools --assume-old=unit-build)
+    overlap timed_tests untimed_checks
 fi
 
 echo "=== durations (stages overlap)"
