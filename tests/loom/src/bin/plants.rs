@@ -83,8 +83,8 @@ const PLANTS: &[Plant] = &[
         name: "permit given back before the answer",
         model: "proposals_hold_their_permit",
         file: "src/cluster/node/runtime/event.rs",
-        right: "outcome, Some(permit))?;",
-        wrong: "outcome, Some(permit).filter(|_| !PLANTED))?;",
+        right: "outcome, Some(permit));",
+        wrong: "outcome, Some(permit).filter(|_| !PLANTED));",
     },
     Plant {
         name: "every failure calls the hook",
