@@ -3,11 +3,12 @@
 set -uo pipefail
 cd "$(dirname "$0")/.."
 
-scratch=$(mktemp -d)
+scratch=$(mktemp -d) || exit 1
 trap 'rm -rf "$scratch"' EXIT
 
 # Targets that later stages must not rebuild: they would wait for Cargo's lock.
 built=()
+exit_status=0
 
 stages() { # niceness stage...
     local stage begin result
@@ -22,12 +23,13 @@ stages() { # niceness stage...
 # Runs two lanes at once and prints the second one's output afterwards. Unlike a
 # background job, a pipeline stops as a whole on Ctrl-C.
 overlap() { # function function
-    "$2" > "$scratch/log" 2>&1 | "$1"
+    # A lane that is killed records no failure of its own.
+    "$2" > "$scratch/log" 2>&1 | "$1" || exit_status=1
     cat "$scratch/log"
 }
 
 passing() {
-    ! grep -q FAILED "$scratch/times"
+    ((exit_status == 0)) && [[ -s $scratch/times ]] && ! grep -q FAILED "$scratch/times"
 }
 
 builds() {
