@@ -1,6 +1,7 @@
 """What `sys/health` and its like say beyond the status."""
 
 import os
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -72,3 +73,19 @@ def test_standby_that_is_cut_off_says_so_with_a_vote_and_without(fresh_cluster):
         await_that(f"{node.name} to say so", lambda: told().status_code == 474)
         assert told().json()["ha_connection_healthy"] is False
         assert "leader_address" not in node.request("GET", "sys/leader").json()
+
+
+@pytest.mark.beyond_openbao("does not guarantee it")
+def test_applied_index_never_exceeds_the_commit_index(fresh_cluster):
+    cluster = fresh_cluster(size=1)
+    cluster.mount_kv()
+    (node,) = cluster.nodes
+
+    def write_then_check(number):
+        written = node.request("PUT", "kv/x", cluster.root_token, json={"v": number})
+        assert written.status_code == 204, written.text
+        leader = node.request("GET", "sys/leader").json()
+        assert leader["raft_applied_index"] <= leader["raft_committed_index"]
+
+    with ThreadPoolExecutor(8) as pool:
+        list(pool.map(write_then_check, range(200)))

@@ -280,13 +280,15 @@ impl Inner {
         });
         let now = self.clock.now().0;
         let leader_silence = status.leader_heard_at.map(|at| now.saturating_sub(at.0));
+        let applied_index = self.board.applied();
         RaftStatus {
             leader_silence,
             lag: self.lag(&status),
             repair,
             arriving_snapshot: self.arriving_snapshot(),
-            commit_index: status.commit_index.0,
-            applied_index: self.board.applied().0,
+            // An entry can be applied before the Raft thread publishes its commit.
+            commit_index: status.commit_index.max(applied_index).0,
+            applied_index: applied_index.0,
             term: status.term.0,
             peers: status
                 .peers
