@@ -22,7 +22,7 @@ use super::errors::{self, Spelling};
 use super::reply::{self, Reply};
 use super::request::{Arrival, BufferedCall, Call, token};
 use super::router::Router;
-use crate::vault::VaultError;
+use crate::vault::{Endpoint, VaultError};
 
 /// Read without a token check or a charge: about what a connection costs anyway.
 const FREE_BYTES: usize = 16 << 10;
@@ -78,12 +78,12 @@ pub(super) async fn read(
     if arrival.body_bytes_max < declared.max(bytes.len()) {
         return Err(too_large());
     }
-    let mut denial = match call.path.as_str() {
-        "sys/init" | "sys/unseal" | "sys/storage/raft/join" => {
+    let mut denial = match Endpoint::is_at(&call.path, Endpoint::precedes_tokens) {
+        true => {
             let text = format!("request body too large or too complex for {}", call.path);
             Some(Box::new(reply::errors(StatusCode::BAD_REQUEST, &[text])))
         }
-        _ => Some(Box::new(check_token(router, &call.headers, arrival).await)),
+        false => Some(Box::new(check_token(router, &call.headers, arrival).await)),
     };
     denial.take_if(|reply| reply.status().is_success());
     let pool = match denial {

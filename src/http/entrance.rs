@@ -20,7 +20,7 @@ use super::request::{Arrival, Call};
 use super::router::{Identity, Router, finished, wrong_method};
 use super::{health, seal};
 use crate::node::{OpeningBoard, OpeningPhase};
-use crate::vault::{Health, SealStatus, VaultError};
+use crate::vault::{Endpoint, Health, SealStatus, VaultError};
 
 /// Before the router, and in its place while there is none.
 pub struct Entrance {
@@ -104,7 +104,7 @@ impl Entrance {
         };
         let head_only = request.method() == Method::HEAD;
         let told = match target(request.uri().path()) {
-            Target::Api(path) if TOLD.contains(&path.as_str()) => Some(path),
+            Target::Api(path) if Endpoint::is_at(&path, Endpoint::is_status) => Some(path),
             _ => None,
         };
         let time_max = match &told {
@@ -134,14 +134,6 @@ impl Entrance {
     }
 }
 
-const HEALTH: &str = "sys/health";
-const SEAL_STATUS: &str = "sys/seal-status";
-const LEADER: &str = "sys/leader";
-const JOIN_STATUS: &str = "sys/storage/raft/join/status";
-
-/// What is answered before storage is open.
-const TOLD: [&str; 4] = [HEALTH, SEAL_STATUS, LEADER, JOIN_STATUS];
-
 impl Before {
     fn opening(&self) -> Opening {
         let progress = self.board.newest();
@@ -160,7 +152,8 @@ impl Before {
 
     /// As a sealed node, or one without a cluster.
     fn tell(&self, call: &Call, seal_type: &str) -> Reply {
-        if call.path == HEALTH {
+        let endpoint = Endpoint::find(&call.path).map(|(endpoint, _)| endpoint);
+        if endpoint == Some(Endpoint::Health) {
             let health = Health {
                 initialized: self.initialized,
                 sealed: true,
@@ -175,8 +168,8 @@ impl Before {
         if call.method != Method::GET {
             return wrong_method();
         }
-        match call.path.as_str() {
-            SEAL_STATUS => {
+        match endpoint {
+            Some(Endpoint::SealStatus) => {
                 let status = SealStatus {
                     kind: seal_type.to_owned(),
                     initialized: self.initialized,
@@ -185,7 +178,7 @@ impl Before {
                 };
                 self.bare(StatusCode::OK, seal::body(status, &self.identity))
             }
-            LEADER => {
+            Some(Endpoint::Leader) => {
                 let answer = json!({"errors": [VaultError::Sealed.to_string()]});
                 self.bare(StatusCode::SERVICE_UNAVAILABLE, answer)
             }

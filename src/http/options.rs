@@ -18,7 +18,7 @@ use super::reply::{self, Reply};
 use super::request::Arrival;
 use super::router::is_streamed;
 use crate::ui::{self, Asset};
-use crate::vault::with_client_address;
+use crate::vault::{Endpoint, with_client_address};
 
 /// Optional behaviour of one listener. The default changes nothing.
 #[derive(Clone, Debug, Default)]
@@ -187,14 +187,7 @@ fn is_replication_status(path: &str) -> bool {
 }
 
 fn is_status(path: &str) -> bool {
-    matches!(
-        path,
-        "sys/health"
-            | "sys/seal-status"
-            | "sys/unseal"
-            | "sys/leader"
-            | "sys/storage/raft/join/status"
-    )
+    Endpoint::is_at(path, Endpoint::is_redacted)
 }
 
 #[cfg(test)]

@@ -331,16 +331,7 @@ pub(super) fn wrong_method() -> Reply {
 
 /// Whether a path streams snapshots instead of buffering its bodies.
 pub(super) fn is_streamed(path: &str) -> bool {
-    matches!(
-        Endpoint::find(path),
-        Some((
-            Endpoint::Snapshot
-                | Endpoint::SnapshotForce
-                | Endpoint::SnapshotLoad
-                | Endpoint::SnapshotUpload,
-            _
-        ))
-    )
+    Endpoint::is_at(path, Endpoint::is_streamed)
 }
 
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(25);
@@ -370,16 +361,12 @@ fn is_read(method: &Method) -> bool {
 
 /// There is only the root namespace. `None`: the path does not care.
 fn refuse_namespace(path: &str) -> Option<Reply> {
-    const ROOT_ONLY: [&str; 5] = [
-        "sys/health",
-        "sys/init",
-        "sys/unseal",
-        "sys/seal",
-        "sys/step-down",
-    ];
-    match path {
-        "sys/seal-status" | "sys/leader" => None,
-        _ if ROOT_ONLY.contains(&path) || path.starts_with("sys/storage/") => Some(reply::errors(
+    use Endpoint::{Health, Init, Leader, Seal, SealStatus, StepDown, Unseal};
+    let endpoint = Endpoint::find(path).map(|(endpoint, _)| endpoint);
+    let is_root_only = matches!(endpoint, Some(Health | Init | Unseal | Seal | StepDown));
+    match endpoint {
+        Some(SealStatus | Leader) => None,
+        _ if is_root_only || path.starts_with("sys/storage/") => Some(reply::errors(
             StatusCode::BAD_REQUEST,
             &["operation unavailable in namespaces".into()],
         )),

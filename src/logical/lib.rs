@@ -27,7 +27,8 @@ pub use listing::{NameCodec, Page, is_scan, page_response};
 pub use message::*;
 pub use pattern::{Name, Params, is_generic_name};
 pub use route::{
-    Access, BoxFuture, Credential, Handler, Matched, Operation, Reply, Route, Suspended, find_route,
+    Access, BoxFuture, Credential, Handler, Matched, Operation, Reply, Route, Secondary, Suspended,
+    find_route,
 };
 pub use schema::{Body, Schema};
 pub use upgrade::{Upgrade, UpgradeHook};

@@ -49,6 +49,17 @@ pub enum Credential {
     Signed,
 }
 
+/// Whether a DR secondary serves a route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Secondary {
+    /// It refuses every request.
+    Disabled,
+    /// It serves the route. An operation token takes the place of the client's token.
+    Served,
+    /// The same, but only POST and PUT.
+    WriteOnly,
+}
+
 /// Work outside the server, which yields the handler that continues the request.
 pub struct Suspended(pub BoxFuture<Result<Handler<Context>, VaultError>>);
 
@@ -128,6 +139,8 @@ pub struct Route<C> {
     pub access: Access,
     /// See [`Route::on_active`].
     pub reads_on_active: bool,
+    /// See [`Route::on_secondary`].
+    pub secondary: Secondary,
     /// See [`Route::stored_at`].
     pub storage_key: Option<fn(&Params) -> String>,
     /// See [`Route::recoverable`].
@@ -171,6 +184,7 @@ impl<C> Route<C> {
             pattern,
             access: Access::Token,
             reads_on_active: false,
+            secondary: Secondary::Disabled,
             storage_key: None,
             is_recoverable: false,
             locate: None,
@@ -197,6 +211,11 @@ impl<C> Route<C> {
     pub fn on_active(mut self) -> Self {
         self.reads_on_active = true;
         self
+    }
+
+    /// Opens a `sys/` route on DR secondaries.
+    pub fn on_secondary(self, secondary: Secondary) -> Self {
+        Self { secondary, ..self }
     }
 
     /// Names the entry whose existence decides whether a write needs `create` or `update`.
@@ -344,6 +363,7 @@ impl<C> Route<C> {
             pattern: self.pattern,
             access: self.access,
             reads_on_active: self.reads_on_active,
+            secondary: self.secondary,
             storage_key: self.storage_key,
             is_recoverable: self.is_recoverable,
             locate: self.locate,

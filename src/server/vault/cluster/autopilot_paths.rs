@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use crate::logical::{Body, Fields, Schema, bad, data};
+use crate::logical::{Body, Fields, Schema, Secondary, bad, data};
 use crate::membership::{AutopilotConfig, AutopilotUpdate};
 use crate::types::StoredValue;
 use crate::vault::cluster::autopilot_state::state_json;
@@ -19,12 +19,14 @@ pub(in crate::vault) const AUTOPILOT: &str = "core/raft/autopilot/configuration"
 pub(in crate::vault) fn routes() -> Vec<Route> {
     vec![
         Route::new("storage/raft/autopilot/state")
+            .on_secondary(Secondary::Served)
             .on_active()
             .read("raft-read-autopilot-state", "Read each server's health.")
             .returns(AUTOPILOT_STATE)
             .responds(404, Body::ERRORS)
             .run(read_state),
         Route::new("storage/raft/autopilot/configuration")
+            .on_secondary(Secondary::Served)
             .on_active()
             .read("raft-read-autopilot-configuration", "Read the settings.")
             .returns(AUTOPILOT_CONFIGURATION)

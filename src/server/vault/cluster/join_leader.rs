@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Map, Value, json};
 
-use crate::logical::{Access, Body, Schema, bad, data};
+use crate::logical::{Access, Body, Schema, Secondary, bad, data};
 use crate::membership::Keyring;
 use crate::membership::challenge::{Claim, SERVER_ID_BYTES_MAX};
 use crate::physical::{JoinRequest, ServerInfo};
@@ -25,6 +25,7 @@ const ADDRESS_BYTES_MAX: usize = 512;
 pub(in crate::vault) fn routes() -> Vec<Route> {
     vec![
         Route::new("storage/raft/bootstrap/challenge")
+            .on_secondary(Secondary::Served)
             .access(Access::Unauthenticated)
             .write(
                 "raft-create-challenge",
@@ -35,6 +36,7 @@ pub(in crate::vault) fn routes() -> Vec<Route> {
             .responds(429, Body::ERRORS)
             .run(challenge),
         Route::new("storage/raft/bootstrap/answer")
+            .on_secondary(Secondary::Served)
             .access(Access::Unauthenticated)
             .write("raft-answer-challenge", "Admit a node that answers it.")
             .takes(ANSWER_REQUEST)

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::logical::{Fields, Schema, bad, data};
+use crate::logical::{Fields, Schema, Secondary, bad, data};
 use crate::membership::autopilot::HERE_WITHIN;
 use crate::membership::{Forecast, Quorum, ServerHealth};
 use crate::physical::{MemberWish, PhysicalError};
@@ -40,6 +40,7 @@ impl Ask {
 pub(in crate::vault) fn routes() -> Vec<Route> {
     vec![
         Route::new("storage/raft/remove-peer")
+            .on_secondary(Secondary::Served)
             .write("raft-remove-peer", "Remove a server from the cluster.")
             .takes(MEMBER_REQUEST)
             .may_return(FORECAST)
@@ -49,6 +50,7 @@ pub(in crate::vault) fn routes() -> Vec<Route> {
                     .await
             }),
         Route::new("storage/raft/promote")
+            .on_secondary(Secondary::Served)
             .write("raft-promote", "Make a server a voter.")
             .takes(MEMBER_REQUEST)
             .may_return(FORECAST)
@@ -58,6 +60,7 @@ pub(in crate::vault) fn routes() -> Vec<Route> {
                     .await
             }),
         Route::new("storage/raft/demote")
+            .on_secondary(Secondary::Served)
             .write("raft-demote", "Make a server a non-voter.")
             .takes(MEMBER_REQUEST)
             .may_return(FORECAST)

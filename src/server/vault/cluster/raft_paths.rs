@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::logical::{Body, Schema, data};
+use crate::logical::{Body, Schema, Secondary, data};
 use crate::vault::backup::unsupported;
 use crate::vault::pipeline::{Call, Route};
 use crate::vault::replication::OPERATION_REQUEST;
@@ -11,6 +11,7 @@ use crate::vault::{Response, Vault, VaultError, lock, object};
 pub(in crate::vault) fn routes() -> Vec<Route> {
     vec![
         Route::new("storage/raft/configuration")
+            .on_secondary(Secondary::WriteOnly)
             .read("raft-read-configuration", "Read the committed membership.")
             .returns(RAFT_CONFIGURATION)
             .run(async |call| call.vault.configuration().await)

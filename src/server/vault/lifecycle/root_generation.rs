@@ -10,7 +10,9 @@ use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
 use crate::barrier::KEYRING_PATH;
-use crate::logical::{Access, Body, Fields, Handler, Reply, Schema, bad, data, for_older_clients};
+use crate::logical::{
+    Access, Body, Fields, Handler, Reply, Schema, Secondary, bad, data, for_older_clients,
+};
 use crate::vault::lifecycle::consent::{
     Consent, GivenShare, Purpose, must_open_seal, once_more, refuse_while_done,
 };
@@ -84,6 +86,7 @@ pub(in crate::vault) fn routes() -> Vec<Route> {
     .map(|route| {
         route
             .access(Access::Unauthenticated)
+            .on_secondary(Secondary::Served)
             .around(require_secondary)
             .around(in_vault_format)
     });

@@ -36,7 +36,7 @@ impl Vault {
     ) -> Result<Permit, VaultError> {
         let with_batch_token = match session.unsealed.dr_role.is_secondary() {
             false => None,
-            true => match Box::pin(replication::admit(session, request)).await? {
+            true => match Box::pin(replication::admit(session, target, request)).await? {
                 Admission::Granted => return Ok(Permit::default()),
                 Admission::As(request) => Some(request),
             },

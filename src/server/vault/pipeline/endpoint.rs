@@ -11,10 +11,8 @@ use crate::physical::RaftRole;
 use crate::vault::policies::Operation;
 use crate::vault::storage::Session;
 use crate::vault::tokens::Visitor;
-use crate::vault::{Method, Request, Response, Vault, VaultError, lock};
+use crate::vault::{Endpoint, Method, Request, Response, Vault, VaultError, lock};
 
-/// These act on the node that receives them, so they cannot be forwarded.
-const NODE_LOCAL: [&str; 3] = ["sys/seal", "sys/metrics", "sys/storage/raft/bootstrap"];
 const UNCOUNTABLE: &str =
     "permission denied: only the active node accepts a limited-use token for this path";
 
@@ -71,7 +69,7 @@ fn target_of(path: &str) -> Result<Target, VaultError> {
 }
 
 impl Vault {
-    /// Admits a request to an [`Endpoint`](crate::vault::Endpoint).
+    /// Admits a request to an [`Endpoint`].
     pub(in crate::vault) async fn authorize_endpoint(
         &self,
         session: &Session,
@@ -127,7 +125,9 @@ impl Vault {
                         .map(|_| path);
                 }
             }
-            if matches!(verdict, Err(VaultError::Standby)) && NODE_LOCAL.contains(&sent) {
+            if matches!(verdict, Err(VaultError::Standby))
+                && Endpoint::is_at(sent, Endpoint::is_node_local)
+            {
                 verdict = Err(VaultError::Forbidden(UNCOUNTABLE));
             }
             trail

@@ -3,8 +3,8 @@
 use zeroize::Zeroizing;
 
 use super::state::{Blob, Edit, State, changed};
-use crate::logical::{Fields, Handler, Reply, bad};
-use crate::vault::pipeline::Call;
+use crate::logical::{Access, Fields, Handler, Reply, Secondary, bad};
+use crate::vault::pipeline::{Call, Route, Target};
 use crate::vault::storage::Session;
 use crate::vault::tokens::ROOT_TOKEN_BYTES;
 use crate::vault::{Method, Request, Vault, VaultError, random_text};
@@ -23,41 +23,27 @@ pub(in crate::vault) enum Admission {
     As(Box<Request>),
 }
 
-/// An allowlist, so that a new route is disabled on secondaries until it is added here.
+/// Admits a request only if its route is declared with [`Route::on_secondary`].
 pub(in crate::vault) async fn admit(
     session: &Session,
+    target: &Target,
     request: &Request,
 ) -> Result<Admission, VaultError> {
-    let is_plain = request.wrap_ttl.is_none() && request.method != Method::Help;
-    match request
-        .path
-        .strip_prefix("sys/")
-        .filter(|_| is_plain)
-        .unwrap_or_default()
+    let is_served = |route: &&Route| match route.secondary {
+        Secondary::Disabled => false,
+        Secondary::Served => request.method != Method::Help,
+        Secondary::WriteOnly => request.method == Method::Update,
+    };
+    let route = (target.matched.as_ref())
+        .filter(|matched| target.prefix == "sys/" && !matched.has_extra_slash)
+        .map(|matched| matched.route);
+    match route
+        .filter(is_served)
+        .filter(|_| request.wrap_ttl.is_none())
     {
-        "replication/status"
-        | "replication/dr/status"
-        | "replication/dr/secondary/generate-operation-token/attempt"
-        | "replication/dr/secondary/generate-operation-token/update"
-        | "storage/raft/bootstrap/challenge"
-        | "storage/raft/bootstrap/answer" => return Ok(Admission::Granted),
-        "storage/raft/configuration" if request.method == Method::Update => {}
-        "replication/dr/secondary/promote"
-        | "replication/dr/secondary/update-primary"
-        | "replication/dr/secondary/generate-public-key"
-        | "replication/dr/secondary/disable"
-        | "replication/dr/secondary/reindex"
-        | "replication/dr/secondary/merkle-check"
-        | "replication/dr/secondary/operation-token/delete"
-        | "storage/raft/remove-peer"
-        | "storage/raft/promote"
-        | "storage/raft/demote"
-        | "storage/raft/autopilot/state"
-        | "storage/raft/autopilot/configuration"
-        | "metrics"
-        | "seal"
-        | "step-down" => {}
-        _ => return bad(DISABLED),
+        None => return bad(DISABLED),
+        Some(route) if route.access == Access::Unauthenticated => return Ok(Admission::Granted),
+        Some(_) => {}
     }
     let token = operation_token(request)?;
     if State::read(session)

@@ -5,7 +5,7 @@ use serde_json::json;
 use super::access::{delete_operation_token, require_secondary};
 use super::roles;
 use super::status::{merkle_check, status};
-use crate::logical::{Access, Body, Handler, Reply, Schema, bad, data, object};
+use crate::logical::{Access, Body, Handler, Reply, Schema, Secondary, bad, data, object};
 use crate::physical::RaftRole;
 use crate::vault::VaultError;
 use crate::vault::pipeline::{Call, Route};
@@ -13,6 +13,7 @@ use crate::vault::pipeline::{Call, Route};
 pub(in crate::vault) fn routes() -> Vec<Route> {
     let statuses = [
         Route::new("replication/status")
+            .on_secondary(Secondary::Served)
             .access(Access::Unauthenticated)
             .read("replication-read-status", "Read the replication status.")
             .returns(ALL_STATUS)
@@ -24,14 +25,17 @@ pub(in crate::vault) fn routes() -> Vec<Route> {
                 })))
             }),
         Route::new("replication/dr/status")
+            .on_secondary(Secondary::Served)
             .access(Access::Unauthenticated)
             .read("dr-read-status", "Read the DR replication status.")
             .returns(STATUS)
             .run(async |call| status(&call).await.map(data)),
     ];
-    let secondary = on_secondary()
-        .into_iter()
-        .map(|route| route.around(require_secondary));
+    let secondary = on_secondary().into_iter().map(|route| {
+        route
+            .on_secondary(Secondary::Served)
+            .around(require_secondary)
+    });
     let changes = with_token()
         .into_iter()
         .chain(secondary)
@@ -76,6 +80,7 @@ fn with_token() -> Vec<Route> {
             .returns(Schema::NO_DATA)
             .run(roles::disable_primary),
         Route::new("replication/dr/secondary/generate-public-key")
+            .on_secondary(Secondary::Served)
             .write("dr-secondary-public-key", "Get a key to bind a token to.")
             .returns(Schema::new("DrPublicKey", "secondary_public_key  string!"))
             .run(roles::generate_public_key),

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use crate::logical::Access::{Sudo, Unauthenticated};
 use crate::logical::Body::Json;
-use crate::logical::{Body, Method, Params, Schema};
+use crate::logical::{Body, Method, Params, Schema, Secondary};
 use crate::vault::backup::loaded_snapshot::{LOADED_SNAPSHOT, list_loaded};
 use crate::vault::pipeline::Route;
 
@@ -40,6 +40,42 @@ impl Endpoint {
         ENDPOINTS
             .iter()
             .find_map(|(endpoint, route)| Some((*endpoint, route.matched(path)?.params?)))
+    }
+
+    /// Whether `path` is an endpoint that has `property`.
+    pub fn is_at(path: &str, property: fn(Self) -> bool) -> bool {
+        Self::find(path).is_some_and(|(endpoint, _)| property(endpoint))
+    }
+
+    /// It reports the node's state without a token, even before storage is open.
+    pub fn is_status(self) -> bool {
+        matches!(
+            self,
+            Self::Health | Self::SealStatus | Self::Leader | Self::JoinStatus
+        )
+    }
+
+    /// A listener's `redact_*` options apply to its response.
+    pub fn is_redacted(self) -> bool {
+        self.is_status() || self == Self::Unseal
+    }
+
+    /// It runs before any token can be checked, so a token never earns it a larger body.
+    pub fn precedes_tokens(self) -> bool {
+        matches!(self, Self::Init | Self::Unseal | Self::Join)
+    }
+
+    /// It acts on the node that receives it, so its token cannot be counted elsewhere.
+    pub(in crate::vault) fn is_node_local(self) -> bool {
+        matches!(self, Self::Seal | Self::Metrics | Self::Bootstrap)
+    }
+
+    /// It streams snapshots instead of buffering its bodies.
+    pub fn is_streamed(self) -> bool {
+        matches!(
+            self,
+            Self::Snapshot | Self::SnapshotForce | Self::SnapshotLoad | Self::SnapshotUpload
+        )
     }
 }
 
@@ -90,6 +126,7 @@ fn status() -> Vec<(Endpoint, Route)> {
         (
             Endpoint::Metrics,
             Route::new("metrics")
+                .on_secondary(Secondary::Served)
                 .read("metrics", "Read the node's metrics.")
                 .query("format  string  prometheus, or JSON by default.")
                 .responds(200, Json(METRICS))
@@ -136,12 +173,14 @@ fn lifecycle() -> Vec<(Endpoint, Route)> {
         (
             Endpoint::Seal,
             Route::new("seal")
+                .on_secondary(Secondary::Served)
                 .access(Sudo)
                 .write("seal", "Seal this node."),
         ),
         (
             Endpoint::StepDown,
             Route::new("step-down")
+                .on_secondary(Secondary::Served)
                 .access(Sudo)
                 .write("step-down-leader", "Transfer leadership to another voter."),
         ),
