@@ -1,12 +1,13 @@
 //! What the server needs to know of a secrets engine or auth method.
 
 use std::collections::BTreeMap;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use serde_json::Value;
 
-use super::{BoxFuture, Context, Route, Storage, Upgrade, VaultError};
+use super::{BoxFuture, Context, Fields, Route, Storage, Upgrade, VaultError};
 
 /// One type of mount.
 pub struct Backend {
@@ -34,7 +35,16 @@ pub struct AuthMethod {
     pub renew: Renew,
     /// Starts the removal of expired entries. The active node calls it periodically.
     pub tidy: Option<fn() -> TidyStep>,
+    /// Present if the method has roles, to which quotas can apply.
+    pub login_role: Option<LoginRole>,
 }
+
+/// Returns the role that a login's body asks for, or `""`. The credentials are unchecked.
+pub type LoginRole =
+    for<'a> fn(
+        &'a dyn Storage,
+        Fields<'a>,
+    ) -> Pin<Box<dyn Future<Output = Result<String, VaultError>> + Send + 'a>>;
 
 /// Returns the current `ttl`, `max_ttl` and `period` of a token, or refuses its renewal.
 pub type Renew = fn(Arc<dyn Storage>, Issued) -> BoxFuture<Result<Grant, VaultError>>;
@@ -99,6 +109,8 @@ pub struct Grant {
     pub num_uses: i64,
     /// The addresses that may log in and use the token.
     pub bound_cidrs: Vec<String>,
+    /// `bound_cidrs` do not restrict the login, so that one host can log in for another.
+    pub allows_any_login_address: bool,
     /// The token works only from the address that logs in.
     pub binds_client: bool,
     /// The stored `token_type`; the mount may override it.

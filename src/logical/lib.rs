@@ -19,7 +19,7 @@ mod schema;
 pub mod testing;
 mod upgrade;
 
-pub use backend::{AuthMethod, Backend, Class, Grant, Issued, Renew, TidyStep};
+pub use backend::{AuthMethod, Backend, Class, Grant, Issued, LoginRole, Renew, TidyStep};
 pub use context::{Context, Environment, LeaseLimits, Storage};
 pub use error::{VaultError, bad, malformed};
 pub use fields::Fields;

@@ -3,6 +3,7 @@
 //! so a rule is right about this code base, not about all of Rust.
 
 mod argument;
+mod backends;
 mod entrance;
 mod files;
 mod imports;

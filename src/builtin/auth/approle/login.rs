@@ -6,12 +6,13 @@ use serde_json::json;
 use zeroize::Zeroizing;
 
 use super::networks;
-use super::role::Role;
+use super::role::{Role, name_of};
 use super::secret_id::SecretId;
 use crate::auth::roles::{self, required};
 use crate::auth::stored::{Stored, refuse_unknown_restrictions};
 use crate::logical::{
-    Access, Context, Credential, Grant, Issued, Reply, Route, Schema, Storage, VaultError, bad,
+    Access, Context, Credential, Fields, Grant, Issued, Reply, Route, Schema, Storage, VaultError,
+    bad,
 };
 
 const INVALID: &str = "invalid role or secret ID";
@@ -47,6 +48,7 @@ async fn login(cx: Context) -> Result<Reply, VaultError> {
         }
     }
     networks::check_client(&cx, role.login_cidrs(), "role")?;
+    grant.allows_any_login_address = true;
     grant.internal_data = json!({"role_name": role.name});
     grant.metadata.insert("role_name".to_owned(), role.name);
     grant.alias_metadata = grant.metadata.clone();
@@ -77,6 +79,14 @@ async fn spend(cx: &Context, role: &Role) -> Result<Option<SecretId>, VaultError
         }
     }
     Ok(Some(entry))
+}
+
+pub(super) async fn role_name(
+    storage: &dyn Storage,
+    fields: Fields<'_>,
+) -> Result<String, VaultError> {
+    let role_id = fields.text("role_id").unwrap_or_default();
+    Ok(name_of(storage, role_id.trim()).await?.unwrap_or_default())
 }
 
 pub(super) async fn renew(storage: Arc<dyn Storage>, token: Issued) -> Result<Grant, VaultError> {

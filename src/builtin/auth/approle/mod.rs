@@ -24,6 +24,7 @@ pub const BACKEND: Backend = Backend {
     class: Class::Auth(AuthMethod {
         renew: |storage, token| Box::pin(login::renew(storage, token)),
         tidy: Some(tidy::start),
+        login_role: Some(|storage, fields| Box::pin(login::role_name(storage, fields))),
     }),
     routes: || {
         let mut routes = vec![login::route(), tidy::route()];

@@ -200,7 +200,10 @@ impl Role {
     }
 }
 
-async fn name_of(storage: &dyn Storage, role_id: &str) -> Result<Option<String>, VaultError> {
+pub(super) async fn name_of(
+    storage: &dyn Storage,
+    role_id: &str,
+) -> Result<Option<String>, VaultError> {
     let key = Salt::read(storage).await?.key(INDEX, role_id);
     Ok(Index::get(storage, &key).await?.map(|index| index.name))
 }

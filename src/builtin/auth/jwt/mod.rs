@@ -14,8 +14,8 @@ use super::signed_token::{PublicKey, SignedToken};
 use super::stored::Stored;
 use super::{remote, roles};
 use crate::logical::{
-    Access, AuthMethod, Backend, Class, Context, Credential, Grant, Issued, Method, Reply, Route,
-    Schema, Storage, VaultError, bad,
+    Access, AuthMethod, Backend, Class, Context, Credential, Fields, Grant, Issued, Method, Reply,
+    Route, Schema, Storage, VaultError, bad,
 };
 use config::Config;
 use key_sets::Source;
@@ -27,6 +27,7 @@ pub const BACKEND: Backend = Backend {
     class: Class::Auth(AuthMethod {
         renew: |storage, token| Box::pin(renew(storage, token)),
         tidy: None,
+        login_role: Some(|storage, fields| Box::pin(role_name(storage, fields))),
     }),
     routes,
 };
@@ -101,6 +102,15 @@ fn login(cx: Context, signer: Option<Source>) -> remote::Resumable {
         };
         Ok(remote::suspend(search, login))
     })
+}
+
+async fn role_name(storage: &dyn Storage, fields: Fields<'_>) -> Result<String, VaultError> {
+    let given = fields.text("role").unwrap_or_default();
+    if !given.is_empty() {
+        return Ok(given);
+    }
+    let config = Config::get(storage, config::KEY).await?;
+    Ok(config.map(|config| config.default_role).unwrap_or_default())
 }
 
 async fn role_of(cx: &Context, config: &Config) -> Result<(String, Role), VaultError> {

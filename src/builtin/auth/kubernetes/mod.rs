@@ -30,6 +30,9 @@ pub const BACKEND: Backend = Backend {
     class: Class::Auth(AuthMethod {
         renew: |storage, token| Box::pin(renew(storage, token)),
         tidy: None,
+        login_role: Some(|_, fields| {
+            Box::pin(async move { Ok(fields.text("role").unwrap_or_default()) })
+        }),
     }),
     routes,
 };

@@ -23,6 +23,7 @@ pub const BACKEND: Backend = Backend {
     class: Class::Auth(AuthMethod {
         renew: |storage, token| Box::pin(renew(storage, token)),
         tidy: None,
+        login_role: None,
     }),
     routes,
 };

@@ -20,7 +20,7 @@ impl Vault {
         batch: &mut Batch<'_>,
     ) -> Result<Identity, VaultError> {
         // Version 0.1.0 serves userpass, and refuses every token that has an entity.
-        if mount.kind() == "userpass"
+        if mount.is_auth_method_of_0_1()
             && grant.alias_custom_metadata.is_empty()
             && self.require_upgraded_cluster("identity").is_err()
         {

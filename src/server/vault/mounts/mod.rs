@@ -28,7 +28,7 @@ use super::lifecycle::init::random_hex;
 use super::storage::{Batch, Session, malformed};
 use super::{Settings, VaultError, object, text_field, uuid};
 use crate::builtin::REGISTRY;
-use crate::logical::{Backend, Class};
+use crate::logical::{AuthMethod, Backend, Class};
 use crate::types::StoredValue;
 pub(super) use cache::MountCache;
 use changes::Changes;
@@ -165,6 +165,19 @@ impl MountEntry {
             self.kind(),
             version.unwrap_or_default(),
         )
+    }
+
+    /// The same, if it is an auth method.
+    pub(super) fn auth_method(&self) -> Option<&'static AuthMethod> {
+        match &self.backend()?.class {
+            Class::Auth(method) => Some(method),
+            Class::Secrets(_) => None,
+        }
+    }
+
+    /// Whether this is the one auth method that version 0.1.0 serves.
+    pub(super) fn is_auth_method_of_0_1(&self) -> bool {
+        self.kind() == "userpass"
     }
 
     /// Each token has its own entries in this mount.

@@ -135,7 +135,7 @@ impl Vault {
         if !path.starts_with(AUTH) && PROTECTED.iter().any(|taken| path.starts_with(taken)) {
             return bad(format!("cannot mount \"{path}\""));
         }
-        if path.starts_with(AUTH) && entry.kind() != "userpass" {
+        if path.starts_with(AUTH) && !entry.is_auth_method_of_0_1() {
             self.require_upgraded_cluster(&format!("the {} auth method", entry.kind()))?;
         }
         // Version 0.1.0 does not read this table.

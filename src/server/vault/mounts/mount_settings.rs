@@ -5,7 +5,7 @@
 use serde_json::{Map, Value, json};
 
 use crate::logical::fields::seconds_of as seconds;
-use crate::logical::{Fields, bad};
+use crate::logical::{Access, Context, Credential, Fields, Route, bad};
 use crate::membership::GoDuration;
 use crate::vault::mounts::MountEntry;
 use crate::vault::{Settings, VaultError, object};
@@ -251,7 +251,16 @@ impl MountEntry {
         config: &mut Map<String, Value>,
         given: &Map<String, Value>,
     ) -> Result<(), VaultError> {
-        if !["userpass", "approle"].contains(&self.kind()) {
+        let can_be_guessed = |route: &Route<Context>| {
+            matches!(
+                route.access,
+                Access::Login(Credential::Password(_) | Credential::Secret(_))
+            )
+        };
+        if !self
+            .backend()
+            .is_some_and(|backend| (backend.routes)().iter().any(can_be_guessed))
+        {
             return bad(format!(
                 "tuning of user lockout configuration for auth type {:?} not allowed",
                 self.kind()

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant, SystemTime};
 use serde_json::Value;
 
 use super::Logins;
+use crate::logical::Credential;
 use crate::vault::mounts::{MountEntry, StoredMount};
 use crate::vault::storage::Session;
 use crate::vault::{Settings, Vault, VaultError, lock};
@@ -166,6 +167,7 @@ impl Vault {
         &self,
         session: &Session,
         mount: &StoredMount,
+        credential: Credential,
         name: &str,
         is_known: bool,
     ) -> Result<(), VaultError> {
@@ -178,7 +180,7 @@ impl Vault {
         tracing::warn!(
             mount = mount.entry.path(),
             // Other methods lock a credential, such as a role id.
-            name = (mount.entry.kind() == "userpass").then_some(name),
+            name = matches!(credential, Credential::Password(_)).then_some(name),
             "user locked out after too many failed logins"
         );
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);

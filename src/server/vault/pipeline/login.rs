@@ -82,7 +82,9 @@ pub(super) async fn run(
         }
         Reply::InvalidCredentials { is_known, message } => {
             if let Some(name) = name {
-                vault.note_failure(session, mount, name, is_known).await?;
+                vault
+                    .note_failure(session, mount, credential, name, is_known)
+                    .await?;
             }
             bad(message)
         }

@@ -128,7 +128,7 @@ impl TokenEntry {
             return Ok(Origin::NoLogin);
         };
         Ok(match MountTable::read(session).await?.route(&self.path) {
-            Some((mount, _)) if mount.entry.kind() == "userpass" => Origin::Login {
+            Some((mount, _)) if mount.entry.is_auth_method_of_0_1() => Origin::Login {
                 accessor: mount.entry.accessor().to_owned(),
                 name,
             },

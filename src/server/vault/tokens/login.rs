@@ -30,8 +30,7 @@ impl Vault {
             return bad("auth methods cannot create root tokens");
         }
         check_assignable(&policies)?;
-        // AppRole has its own CIDRs for the login, so one host can log in for another.
-        if mount.entry.kind() != "approle" || grant.binds_client {
+        if !grant.allows_any_login_address || grant.binds_client {
             cidrs::check_client(&grant.bound_cidrs)?;
         }
         let bound_cidrs = match grant.binds_client {

@@ -9,7 +9,7 @@ use super::identity::{renew_groups, with_policies};
 use super::lease::{self, LEASES, Moment, Terms};
 use super::{Session, Token, Vault, VaultError, Zeroized, roles};
 use crate::logical::fields::nanoseconds;
-use crate::logical::{Class, Issued, Reply, Response, Schema, bad};
+use crate::logical::{Issued, Reply, Response, Schema, bad};
 use crate::vault::backup::unsupported;
 use crate::vault::mounts::MountTable;
 use crate::vault::pipeline::{Call, MountStorage, Route};
@@ -154,7 +154,7 @@ async fn ask_method(call: &Call, token: &Token, terms: &Terms) -> Result<Reply, 
     let Some((mount, _)) = table.route(&token.entry.path) else {
         return bad("the auth method no longer exists, not renewing");
     };
-    let Some(Class::Auth(method)) = mount.entry.backend().map(|backend| &backend.class) else {
+    let Some(method) = mount.entry.auth_method() else {
         return Err(unsupported::refusal(&mount.entry));
     };
     let storage = MountStorage::new(call.session.clone(), mount.entry.data_prefix());

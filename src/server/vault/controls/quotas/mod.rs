@@ -7,16 +7,15 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use aws_lc_rs::digest;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::{fence, put, read};
 use crate::logical::Fields;
 use crate::vault::mounts::MountEntry;
-use crate::vault::pipeline::Target;
+use crate::vault::pipeline::{MountStorage, Target};
 use crate::vault::storage::{Batch, Session};
-use crate::vault::{Request, VaultError, client_address, lock, text_field};
+use crate::vault::{Request, VaultError, client_address, lock};
 use limiter::{Limiter, Verdict};
 pub(super) use paths::routes;
 
@@ -174,26 +173,11 @@ async fn login_role(
     mount: &MountEntry,
     request: &Request,
 ) -> Result<String, VaultError> {
-    let field = |name| {
-        Fields::of(request.body.as_ref())
-            .text(name)
-            .unwrap_or_default()
+    let Some(find) = mount.auth_method().and_then(|method| method.login_role) else {
+        return Ok(String::new());
     };
-    let prefix = mount.data_prefix();
-    let (key, name) = match (mount.kind(), field("role")) {
-        ("approle", _) => {
-            let mut salted = session
-                .value(&format!("{prefix}salt"))
-                .await?
-                .unwrap_or_default();
-            salted.extend_from_slice(field("role_id").trim().as_bytes());
-            let id = hex::encode(digest::digest(&digest::SHA256, &salted));
-            (format!("{prefix}role_id/{id}"), "name")
-        }
-        (_, role) if role.is_empty() => (format!("{prefix}config"), "default_role"),
-        (_, role) => return Ok(role),
-    };
-    Ok(text_field(&read(session, &key).await?.unwrap_or_default(), name).to_owned())
+    let storage = MountStorage::of(Arc::new(session.clone()), mount);
+    find(&*storage, Fields::of(request.body.as_ref())).await
 }
 
 /// Moves the quotas of the mount at `from` along with it, or deletes them with it.

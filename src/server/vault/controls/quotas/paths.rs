@@ -109,9 +109,8 @@ async fn scope(call: &Call, role: &str) -> Result<(String, String), VaultError> 
     let Some((mount, suffix)) = table.route(path) else {
         return bad(format!("invalid mount path {path:?}"));
     };
-    let has_roles = mount.entry.table.is_auth()
-        && suffix.is_empty()
-        && !matches!(mount.entry.kind(), "token" | "userpass");
+    let method = mount.entry.auth_method().filter(|_| suffix.is_empty());
+    let has_roles = method.is_some_and(|method| method.login_role.is_some());
     if !role.is_empty() && !has_roles {
         return bad("a quota with a role needs the path of an auth method that has roles");
     }

@@ -4,7 +4,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
 use super::{Logins, MountStorage};
-use crate::logical::{Class, TidyStep};
+use crate::logical::TidyStep;
 use crate::vault::mounts::{MountTable, StoredMount};
 use crate::vault::{Vault, VaultError};
 
@@ -30,7 +30,7 @@ impl Logins {
 async fn tidy_all(vault: &Vault) -> Result<(), VaultError> {
     let table = MountTable::read(&vault.session().await?).await?;
     for mount in table.all() {
-        if let Some(Class::Auth(method)) = mount.entry.backend().map(|backend| &backend.class)
+        if let Some(method) = mount.entry.auth_method()
             && let Some(start) = method.tidy
             && let Err(error) = tidy(vault, mount, start()).await
         {
