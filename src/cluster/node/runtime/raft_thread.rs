@@ -182,7 +182,11 @@ impl RaftThread {
             Event::Checkpoint(checkpoint) => Input::Checkpoint(checkpoint),
             Event::TakeSnapshot => return self.ports.take_snapshot(),
             Event::Compact(through) => Input::Compact(through),
-            Event::PeersChanged => return self.progress.standing = None,
+            Event::PeersChanged => {
+                // Features that need an upgraded cluster wait for the peer's version.
+                self.policy.next_look = Millis(0);
+                return self.progress.standing = None;
+            }
             Event::Excluded(proof) => match self.belonging.concern(proof) {
                 Some(MembershipProof { index, membership }) => {
                     // Published even if the core knew it already.
