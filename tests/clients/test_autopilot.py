@@ -1,6 +1,9 @@
 """`bao operator raft autopilot …`, promote, demote, remove-peer and hand-over
 on real nodes; the answers as a real OpenBao gives them."""
 
+import signal
+import threading
+
 import hvac
 import pytest
 
@@ -312,6 +315,18 @@ def test_leadership_is_handed_to_a_named_node(fresh_cluster):
     for method, token in (("GET", cluster.root_token), ("POST", None)):
         path = "sys/storage/raft/transfer-leader"
         assert cluster.await_active().request(method, path, token).status_code in (403, 405)
+
+
+@GONE
+def test_new_leader_waits_for_the_named_node(fresh_cluster):
+    cluster = fresh_cluster(performance_multiplier=5)
+    first, (second, late) = cluster.await_active(), cluster.standbys()
+    late.process.send_signal(signal.SIGSTOP)
+    assert post(cluster, "transfer-leader", {"server_id": second.name}, first).status_code == 204
+    await_that("the new leader", lambda: second.health() == 200)
+    threading.Timer(0.3, late.process.send_signal, [signal.SIGCONT]).start()
+    answer = post(cluster, "transfer-leader", {"server_id": late.name}, second)
+    assert answer.status_code == 204, answer.text
 
 
 @GONE

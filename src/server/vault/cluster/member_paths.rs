@@ -132,9 +132,7 @@ impl Vault {
         let asked = Instant::now();
         loop {
             let forecast = self.backend.forecast(server_id, wish)?;
-            let leads_for = self.active_since().elapsed().unwrap_or_default();
-            let is_settled = HEARD_OF_WITHIN < leads_for.max(asked.elapsed());
-            if forecast.objection().is_none() || is_settled {
+            if forecast.objection().is_none() || self.knows_members(asked) {
                 return Ok(forecast);
             }
             tokio::time::sleep(FORECAST_PAUSE).await;
@@ -179,9 +177,27 @@ impl Vault {
         if ask.server_id.is_empty() {
             self.backend.step_down().await?;
         } else {
-            self.backend.hand_over(ask.server_id).await?;
+            self.hand_over_when_known(&ask.server_id).await?;
         }
         Ok(Response::default())
+    }
+
+    /// A new leader refuses a target until it has heard from it.
+    async fn hand_over_when_known(&self, server_id: &str) -> Result<(), PhysicalError> {
+        let asked = Instant::now();
+        loop {
+            let result = self.backend.hand_over(server_id.to_owned()).await;
+            if !matches!(result, Err(PhysicalError::Refused { .. })) || self.knows_members(asked) {
+                return result;
+            }
+            tokio::time::sleep(FORECAST_PAUSE).await;
+        }
+    }
+
+    /// Whether this leader has had the time to hear from every live member.
+    fn knows_members(&self, asked: Instant) -> bool {
+        let leads_for = self.active_since().elapsed().unwrap_or_default();
+        HEARD_OF_WITHIN < leads_for.max(asked.elapsed())
     }
 }
 
