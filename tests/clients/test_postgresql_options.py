@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 from databases import Postgres
-from servers import free_port, program_of, start_process
+from servers import Tls, free_port, program_of, start_process
 from test_ha_only import SharedNode
 from waiting import await_that
 
@@ -174,6 +174,20 @@ def test_version_1_certificates(database, launch, key_type):
         assert_refused(launch(f"{url}require&sslrootcert={other_ca}"), "UnknownIssuer")
         assert_refused(launch(f"{url}verify-full&sslrootcert={ca}"), "subjectAltName")
         assert_refused(launch(f"{url}require&sslcert={client}&sslkey={key}"), "does not match")
+    finally:
+        database.kill()
+        database.start()
+
+
+def test_system_roots_include_ssl_cert_file(database, launch):
+    tls = Tls(database.directory / "trusted")
+    os.chown(tls.key, database.user.pw_uid, database.user.pw_gid)
+    database.kill()
+    database.start(ssl_cert_file=tls.certificate, ssl_key_file=tls.key)
+    url = database.url.partition("?")[0] + "?sslrootcert=system"
+    try:
+        assert_refused(launch(url), "UnknownIssuer")
+        assert_starts(launch(url, SSL_CERT_FILE=str(tls.certificate)))
     finally:
         database.kill()
         database.start()

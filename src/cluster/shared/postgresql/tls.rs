@@ -90,7 +90,10 @@ impl Verifier {
             Some(_) => {
                 let (_added, _ignored) = roots.add_parsable_certificates(named.iter().cloned());
             }
-            None => roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned()),
+            None => {
+                roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
+                roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+            }
         }
         // None at all: only the named certificates themselves are accepted.
         let issuers = (!roots.is_empty()).then(|| {
