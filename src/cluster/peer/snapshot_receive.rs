@@ -273,7 +273,7 @@ fn write_chunks(
             Piece::End => return sink.finish(),
         }
     }
-    Err(SinkError("the stream was cut".to_owned()))
+    Err(SinkError("the snapshot stream ended early".to_owned()))
 }
 
 /// Reads chunks in order up to the end; anything else is an error.
@@ -302,7 +302,9 @@ async fn take_chunks(
                 staging.push(Piece::Chunk(frame.payload)).await?;
             }
             FrameKind::SnapshotEnd if expected == bytes => return Ok(()),
-            FrameKind::SnapshotEnd => return Err(protocol("the end came early")),
+            FrameKind::SnapshotEnd => {
+                return Err(protocol("the snapshot ended before its last chunk"));
+            }
             _ => return Err(protocol("expected a chunk of the snapshot")),
         }
     }
