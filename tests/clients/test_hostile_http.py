@@ -6,7 +6,6 @@ import socket
 import ssl
 
 import pytest
-import requests
 
 from waiting import await_that
 
@@ -39,9 +38,10 @@ def raw(node, data, seconds=15, half_close=False):
     A server that falls silent instead fails the test."""
     received = b""
     with socket.create_connection(("127.0.0.1", node.port), timeout=seconds) as connection:
-        with contextlib.suppress(OSError):  # it may refuse before reading all
+        with contextlib.suppress(ConnectionError):  # it may refuse before reading all
             connection.sendall(data)
-            if half_close:
+        if half_close:
+            with contextlib.suppress(OSError):  # it may have closed already
                 connection.shutdown(socket.SHUT_WR)
         with contextlib.suppress(ConnectionError):
             while chunk := connection.recv(65536):
@@ -110,11 +110,8 @@ def test_senseless_fields_are_refused(cluster, node, path, body):
 def test_body_over_32_mebibytes_is_refused(cluster, node):
     body = b'{"a":"' + b"x" * (33 << 20) + b'"}'
     for path in ("kv/hostile", "sys/unseal"):
-        try:
-            status = node.request("PUT", path, cluster.root_token, data=body).status_code
-        except requests.ConnectionError:  # refused and closed while we were still sending
-            continue
-        assert status in (400, 413), status
+        head = f"PUT /v1/{path} HTTP/1.1\r\nX-Vault-Token: {cluster.root_token}"
+        assert raw_status(node, f"{head}\r\nContent-Length: {len(body)}", body) in (400, 413)
 
 
 def test_value_over_the_entry_limit_is_refused_with_its_size(cluster, node):

@@ -72,7 +72,7 @@ def show(browser, run, tmp_path):
             lines = "".join(json.dumps(record) + "\n" for record in run[name])
             (tmp_path / f"{name}.jsonl").write_text(lines)
         program = os.environ.get("JEPSEN_PROGRAM", BUILT)
-        assert subprocess.run([program, "analyze", tmp_path], check=False).returncode <= 3
+        assert subprocess.run([program, "analyze", tmp_path], check=False).returncode in range(4)
         browser.open((tmp_path / "index.html").as_uri())
         assert browser.errors() == []
         assert browser.texts("script, img, i, [src], [href]") == []
