@@ -61,7 +61,8 @@ def cluster(tmp_path_factory):
     """Three voters with a KV v1 mount at kv/, shared by a file's tests: those
     leave it as they found it, apart from secrets."""
     directory = tmp_path_factory.mktemp("cluster")
-    with running(Cluster(directory)) as cluster:
+    # Tests expect one leader throughout, even if a busy host stalls a node for a second.
+    with running(Cluster(directory, performance_multiplier=4)) as cluster:
         cluster.form()
         cluster.mount_kv()
         yield cluster

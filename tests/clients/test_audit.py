@@ -49,7 +49,8 @@ def restore(source, target):
 
 @pytest.fixture(scope="module")
 def audited(tmp_path_factory):
-    with running(Cluster(tmp_path_factory.mktemp("audited"), 2)) as cluster:
+    directory = tmp_path_factory.mktemp("audited")
+    with running(Cluster(directory, 2, performance_multiplier=4)) as cluster:
         for node in cluster.nodes:
             node.trail = (node if node.kind == "holdfast" else cluster.nodes[0]).directory / "trail"
             configure(node, ALLOW + stanza("main", node.trail))

@@ -38,7 +38,7 @@ def await_value(cluster, node, path, value):
 
 
 def test_two_nodes_join_and_become_voters(fresh_cluster):
-    cluster = fresh_cluster(formed=False)
+    cluster = fresh_cluster(formed=False, performance_multiplier=4)
     first, *others = cluster.nodes
     answer = Bao(first.start()).json(
         "operator", "init", "-key-shares=5", "-key-threshold=3", "-format=json"
@@ -317,8 +317,9 @@ def test_reads_of_a_non_voter_never_go_back_and_it_never_leads(fresh_cluster):
         for _ in range(2):
             killed = cluster.await_active()
             killed.kill()
-            end = time.monotonic() + 5
-            while time.monotonic() < end:
+            end, wanted = time.monotonic() + 5, reads + 50
+            while time.monotonic() < end or reads < wanted:
+                assert time.monotonic() < end + 60, "the non-voter stopped serving reads"
                 assert reader.health() == 429
                 least = max(seen, acknowledged)
                 answer = reader.request("GET", "kv/counter", cluster.root_token)
@@ -327,7 +328,6 @@ def test_reads_of_a_non_voter_never_go_back_and_it_never_leads(fresh_cluster):
                     assert least <= seen
             killed.start()
             killed.unseal(cluster.keys[:3])
-        assert 100 < reads
     finally:
         over.set()
         writer.join()

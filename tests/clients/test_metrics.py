@@ -40,8 +40,8 @@ def test_active_node_and_standby_tell_of_themselves(cluster):
     assert seen["holdfast_log_write_ms_count"] > 0
     assert seen["holdfast_state_bytes"] > 5000
     assert seen["holdfast_disk_free_bytes"] > 0
-    follower = numbers(active, token, peer_id=standby.name)
-    assert follower["vault_raft_storage_follower_last_heartbeat_ms"] < 5000
+    age = "vault_raft_storage_follower_last_heartbeat_ms"
+    await_that("a heartbeat", lambda: numbers(active, token, peer_id=standby.name)[age] < 5000)
 
     behind = numbers(standby, token)
     assert (behind["vault_core_unsealed"], behind["vault_core_active"]) == (1, 0)

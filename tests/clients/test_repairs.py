@@ -73,6 +73,7 @@ def test_survivors_of_a_lost_quorum_go_on_as_the_plan_says(fresh_cluster):
     cluster = fresh_cluster(size=5)
     cluster.mount_kv()
     write(cluster, "kept", "1")
+    cluster.await_everywhere("kv/kept", {"a": "1"})
     cluster.stop_all()
     gone, cluster.nodes = cluster.nodes[:3], cluster.nodes[3:]
     recover = [program_of("holdfast"), "operator", "recover"]

@@ -123,14 +123,14 @@ def test_wrapping_of_hvac(cluster):
 def test_token_ends_everywhere_whoever_is_active(fresh_cluster):
     cluster = fresh_cluster()
     tokens = client_of(cluster.await_active(), cluster.root_token).auth.token
-    parent = tokens.create(ttl="3s")["auth"]["client_token"]
+    parent = tokens.create(ttl="6s")["auth"]["client_token"]
     child = client_of(cluster.nodes[0], parent).auth.token.create(ttl="1h")["auth"]
     lasting = tokens.create(ttl="1h")["auth"]["client_token"]
     begun = time.monotonic()
     active = cluster.await_active()
     active.request("PUT", "sys/step-down", cluster.root_token)
     active = cluster.await_active()
-    time.sleep(max(0, begun + 3.1 - time.monotonic()))
+    time.sleep(max(0, begun + 6.1 - time.monotonic()))
     assert all(is_refused(node, parent) for node in cluster.nodes)
     await_that("the child to go", lambda: is_refused(active, child["client_token"]))
 

@@ -248,11 +248,11 @@ async fn orphans_outlive_who_made_them() {
 async fn expired_tokens_are_refused_at_once_and_removed_soon() {
     let node = unsealed().await;
     let before = entries(&node).await;
-    let short = token(&node, json!({"ttl": "1s"})).await;
+    let short = token(&node, json!({"ttl": "4s"})).await;
     let child = create(&node, &short, json!({"ttl": "1h"})).await;
     let child = child["client_token"].as_str().unwrap();
     assert!(!is_refused(&node, &short).await);
-    tokio::time::sleep(Duration::from_millis(1100)).await;
+    tokio::time::sleep(Duration::from_millis(4100)).await;
     assert!(is_refused(&node, &short).await);
     await_entries(&node, &before).await;
     assert!(is_refused(&node, child).await);
@@ -261,15 +261,15 @@ async fn expired_tokens_are_refused_at_once_and_removed_soon() {
 #[tokio::test]
 async fn renewed_token_lives_on() {
     let node = unsealed().await;
-    let short = token(&node, json!({"ttl": "1s", "policies": ["default"]})).await;
+    let short = token(&node, json!({"ttl": "4s", "policies": ["default"]})).await;
     let renew = json!({"increment": "1h"});
     let renewed = node
         .call_as(&short, Method::Update, "auth/token/renew-self", renew)
         .await;
     assert_eq!(renewed.unwrap().auth.unwrap()["lease_duration"], 3600);
-    tokio::time::sleep(Duration::from_millis(1700)).await;
+    tokio::time::sleep(Duration::from_millis(4700)).await;
     let found = look_up(&node, &short).await.unwrap();
-    assert_eq!(found["creation_ttl"], 1);
+    assert_eq!(found["creation_ttl"], 4);
     assert!(found["last_renewal_time"].is_u64());
 }
 
