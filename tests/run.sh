@@ -11,12 +11,15 @@ built=()
 exit_status=0
 
 stages() { # niceness stage...
-    local stage begin result
+    local stage result seconds user system TIMEFORMAT='%0R %0U %0S'
     for stage in "${@:2}"; do
         echo "=== $stage"
-        begin=$SECONDS result=ok
-        nice -n "$1" "${MAKE:-make}" --no-print-directory "${built[@]}" "$stage" || result=FAILED
-        printf 'stage %-16s %4d s  %s\n' "$stage" $((SECONDS - begin)) $result >> "$scratch/times"
+        result=ok
+        { time nice -n "$1" "${MAKE:-make}" --no-print-directory "${built[@]}" "$stage" 2>&1; } \
+            2> "$scratch/$stage" || result=FAILED
+        read -r seconds user system < "$scratch/$stage"
+        printf 'stage %-16s %4d s, CPU %4d s  %s\n' "$stage" "$seconds" $((user + system)) $result \
+            >> "$scratch/times"
     done
 }
 
@@ -44,11 +47,11 @@ tools_and_models() {
 
 # These wait for real timers, so they run one at a time and come first for the CPU.
 timed_tests() {
-    stages 0 clients unit jepsen-short archive-short
+    stages 0 clients unit jepsen-short archive-short mutants-short
 }
 
 untimed_checks() {
-    stages 19 lint docs lint-standalone sim-short mutants-short
+    stages 19 lint docs lint-standalone sim-short
 }
 
 stages 0 system-tools
