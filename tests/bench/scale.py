@@ -9,11 +9,14 @@ import json
 import os
 import re
 import socket
+import statistics
 import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from functools import partial
 
 from measuring import (
     VALUE,
@@ -35,6 +38,7 @@ from waiting import await_that
 READ: Call = ("GET", "/v1/kv/a", None)
 WRITE: Call = ("PUT", "/v1/kv/a", VALUE)
 CREATE_TOKEN: Call = ("PUT", "/v1/auth/token/create", {"policies": ["app"]})
+ROUNDS = 7
 SECRET = {"data": VALUE}
 LEASES = "sys/leases/lookup/auth/token/create"
 
@@ -95,18 +99,15 @@ class Vault:
         return self.put("auth/token/create", policies=policies)["auth"]["client_token"]
 
     def cost(self, call: Call = READ, token: str = "") -> float:
-        """Microseconds of the server's CPU per request: the best of three seconds."""
-        costs = []
-        for _ in range(3):
-            before = cpu_seconds(self.pid)
-            load = wrk(self.node.address, token or self.root, [call], 16, 1)
-            assert not load.refused and not load.broken, load
-            costs.append((cpu_seconds(self.pid) - before) / load.succeeded * 1e6)
-        return min(costs)
+        """Microseconds of the server's CPU per request, over one second."""
+        before = cpu_seconds(self.pid)
+        load = wrk(self.node.address, token or self.root, [call], 16, 1)
+        assert not load.refused and not load.broken, load
+        return (cpu_seconds(self.pid) - before) / load.succeeded * 1e6
 
     def cost_in_turn(self, *calls: Call, token: str = "", repeat: int = 50) -> float:
-        """The same for one client that sends `calls` in order: the best of three rounds."""
-        return min(self.cpu(self.send, calls * repeat, token, 1) for _ in range(3)) / repeat
+        """The same for one client that sends `calls` in order."""
+        return self.cpu(self.send, calls * repeat, token, 1) / repeat
 
     def cpu(self, work: Callable, *arguments: object) -> float:
         """Microseconds of the server's CPU during `work`."""
@@ -119,22 +120,42 @@ def compare(growth: str, measure: str, small: float, large: float) -> None:
     row(growth, measure, small, large, large / small)
 
 
-def compare_all(growth: str, measures: dict[str, Callable[[], float]], grow: Callable) -> None:
-    """Prints a row of CPU time for each measure, before and after `grow`."""
-    before = [measure() for measure in measures.values()]
-    grow()
-    for (name, measure), small in zip(measures.items(), before, strict=True):
-        compare(growth, f"CPU µs per {name}", small, measure())
-        growth = ""
+@dataclass
+class Growth:
+    """Ways to measure the CPU time of a request, and what makes the vault large."""
+
+    name: str
+    measures: dict[str, Callable[[], float]]
+    grow: Callable[[], object]
 
 
-def mounts(vault: Vault) -> None:
+def compare_in_turn(
+    name: str, small: Callable[[], float], large: Callable[[], float], measure: str
+) -> None:
+    """Alternates between the two, so that a change in the host's speed affects both."""
+    pairs = [(small(), large()) for _ in range(ROUNDS)]
+    costs = map(statistics.median, zip(*pairs, strict=True))
+    row(name, f"CPU µs per {measure}", *costs, statistics.median(b / a for a, b in pairs))
+
+
+def run(scenario: Callable[[Vault], Iterator[Growth] | None], vault: Vault) -> None:
+    """If the scenario yields a `Growth`, a second vault stays small for the comparison."""
+    for growth in scenario(vault) or ():
+        growth.grow()
+        with unstarted(1) as cluster:
+            small, name = next(scenario(Vault(cluster))), growth.name
+            for measure, large in growth.measures.items():
+                compare_in_turn(name, small.measures[measure], large, measure)
+                name = ""
+
+
+def mounts(vault: Vault) -> Iterator[Growth]:
     def change() -> float:
         writes = [("sys/mounts/new", {"type": "kv"}), ("sys/mounts/new/tune", {"description": "a"})]
         return vault.cost_in_turn(*puts(writes), READ, ("DELETE", "/v1/sys/mounts/new", None))
 
     count = scaled(10_000)
-    compare_all(
+    yield Growth(
         f"{count:,} mounts",
         {"read": vault.cost, "enable, tune, read and disable": change},
         lambda: vault.fill((f"sys/mounts/m{n}", {"type": "kv"}) for n in range(count)),
@@ -154,13 +175,13 @@ def rotations(vault: Vault) -> None:
     compare("365 key rotations", "KiB written per write", small, kib_per_write())
 
 
-def keys(vault: Vault) -> None:
+def keys(vault: Vault) -> Iterator[Growth]:
     def p99() -> float:
         return wrk(vault.node.address, vault.root, [READ], 1, 3).p99_ms
 
     count = scaled(200_000)
     vault.fill((f"kv/many/{n}", {"v": 1}) for n in range(200))
-    compare_all(
+    yield Growth(
         f"{count:,} keys",
         {"page of 100": lambda: vault.cost(page_of("kv/many"))},
         lambda: vault.fill((f"kv/many/{n}", {"v": 1}) for n in range(200, count)),
@@ -172,12 +193,12 @@ def keys(vault: Vault) -> None:
         assert listers.result().succeeded
 
 
-def versioned_keys(vault: Vault) -> None:
+def versioned_keys(vault: Vault) -> Iterator[Growth]:
     count, page = scaled(20_000), page_of("v2/metadata")
     create, remove = ("PUT", "/v1/v2/data/new", SECRET), ("DELETE", "/v1/v2/metadata/new", None)
     vault.put("sys/mounts/v2", type="kv-v2")
     vault.fill((f"v2/data/{n}", SECRET) for n in range(200))
-    compare_all(
+    yield Growth(
         f"{count:,} KV v2 keys",
         {
             "page of 100": lambda: vault.cost_in_turn(page),
@@ -191,11 +212,11 @@ def policies(vault: Vault) -> None:
     names = [f"p{n}" for n in range(999)]
     texts = {name: rule(f"kv/{name}/*") + rule(f"+/+/{name}") for name in names}
     vault.fill((f"sys/policies/acl/{name}", {"policy": text}) for name, text in texts.items())
-    costs = [vault.cost(token=vault.token("app", *more)) for more in ([], names)]
-    compare("1,000 policies on a token", "CPU µs per read", *costs)
+    costs = [partial(vault.cost, token=vault.token("app", *more)) for more in ([], names)]
+    compare_in_turn("1,000 policies on a token", *costs, "read")
 
 
-def tokens(vault: Vault) -> None:
+def tokens(vault: Vault) -> Iterator[Growth]:
     def family(count: int) -> str:
         parent = vault.token("root")
         vault.send([CREATE_TOKEN] * count, parent)
@@ -207,7 +228,7 @@ def tokens(vault: Vault) -> None:
     token, few, half = vault.token("app"), scaled(5000), scaled(50_000)
     empty, small, parents = resident_mib(vault.pid), revoke(family(few), few), []
     family(200)
-    compare_all(
+    yield Growth(
         f"{2 * half:,} tokens and leases",
         {
             "read": lambda: vault.cost(token=token),
@@ -243,7 +264,7 @@ def leases(vault: Vault) -> None:
     compare("", "s until the last is deleted", small[1], large[1])
 
 
-def versions(vault: Vault) -> None:
+def versions(vault: Vault) -> Iterator[Growth]:
     def keep(count: int) -> None:
         vault.put("v2/config", max_versions=count)
         vault.send([write] * count, clients=1)
@@ -252,7 +273,7 @@ def versions(vault: Vault) -> None:
     vault.put("sys/mounts/v2", type="kv-v2")
     keep(10)
     measures = {"read": lambda: vault.cost(read), "write": lambda: vault.cost_in_turn(write)}
-    compare_all("100 versions, from 10", measures, lambda: keep(100))
+    yield Growth("100 versions, from 10", measures, lambda: keep(100))
 
 
 def add_roles(vault: Vault, numbers: range) -> list[Call]:
@@ -266,11 +287,11 @@ def add_roles(vault: Vault, numbers: range) -> list[Call]:
     return list(puts(("auth/approle/login", {"role_id": f"r{n}"}) for n in numbers))
 
 
-def roles(vault: Vault) -> None:
+def roles(vault: Vault) -> Iterator[Growth]:
     vault.put("sys/auth/approle", type="approle")
     count, login = scaled(10_000), add_roles(vault, range(100))[0]
     write = ("PUT", "/v1/auth/approle/role/r1", {"token_ttl": 60})
-    compare_all(
+    yield Growth(
         f"{count:,} roles",
         {
             "login": lambda: vault.cost_in_turn(login),
@@ -281,7 +302,7 @@ def roles(vault: Vault) -> None:
     )
 
 
-def identities(vault: Vault) -> None:
+def identities(vault: Vault) -> Iterator[Growth]:
     def add(numbers: range) -> None:
         """Each first login creates an entity."""
         responses = vault.send(add_roles(vault, numbers), clients=1)
@@ -291,7 +312,7 @@ def identities(vault: Vault) -> None:
 
     def read_as_each() -> float:
         calls = [(user, READ) for user in itertools.islice(itertools.cycle(users), count)]
-        return min(vault.cpu(exchange, vault.node.port, calls, 16) for _ in range(2)) / count
+        return vault.cpu(exchange, vault.node.port, calls, 16) / count
 
     def write(kind: str) -> float:
         return vault.cost_in_turn(("PUT", f"/v1/identity/{kind}/name/a", {"policies": "app"}))
@@ -300,7 +321,7 @@ def identities(vault: Vault) -> None:
     count, users = scaled(10_000), []
     add(range(100))
     login = ("PUT", "/v1/auth/approle/login", {"role_id": "r0"})
-    compare_all(
+    yield Growth(
         f"{count:,} entities and groups, from 100",
         {
             "read": lambda: vault.cost(token=users[0]),
@@ -360,12 +381,12 @@ def volume(megabytes: int) -> None:
 
 
 def main(wanted: list[str]) -> None:
-    scenarios: list[Callable[[Vault], None]] = [mounts, rotations, keys, versioned_keys, policies]
+    scenarios: list[Callable] = [mounts, rotations, keys, versioned_keys, policies]
     heading("Growth", "Measure", "Before", "After", "Ratio")
     for scenario in [*scenarios, tokens, leases, versions, roles, identities, connections]:
         if not wanted or scenario.__name__ in wanted:
             with unstarted(3 if scenario is connections else 1) as cluster:
-                scenario(Vault(cluster))
+                run(scenario, Vault(cluster))
     if not wanted or "volume" in wanted:
         volume(300)
         volume(100)
