@@ -102,7 +102,6 @@ lint-ui: | system-tools
 ## are not linked, so libFuzzer need not be compiled.
 lint-standalone: $(RELEASE_CONFIG)
 	cargo clippy --locked --manifest-path tests/loom/Cargo.toml --target-dir target/loom -- -D warnings
-	cargo clippy --locked --manifest-path tests/vaultrs/Cargo.toml --target-dir target/vaultrs -- -D warnings
 	cargo clippy --locked --manifest-path jepsen/peers/Cargo.toml --target-dir target/peers -- -D warnings
 	CUSTOM_LIBFUZZER_PATH=unused/libfuzzer.a cargo clippy --release --config $(RELEASE_CONFIG) \
 	    --manifest-path fuzz/Cargo.toml --target-dir target -- -D warnings
@@ -212,8 +211,10 @@ clients: server tools unit-build
 
 tools: system-tools $(VENV)/installed $(NODE_VAULT) $(AZURITE) $(VAULTRS)
 
+# clippy runs within the build, so that the dependencies are compiled once.
 $(VAULTRS): $(wildcard tests/vaultrs/Cargo.* tests/vaultrs/src/*.rs)
-	cargo build --locked --manifest-path tests/vaultrs/Cargo.toml --target-dir target/vaultrs
+	RUSTC_WORKSPACE_WRAPPER=clippy-driver cargo rustc --locked \
+	    --manifest-path tests/vaultrs/Cargo.toml --target-dir target/vaultrs -- -D warnings
 	touch $@
 
 ## Many requests that follow the OpenAPI document, and many that miss it:
