@@ -17,7 +17,7 @@ stages() { # niceness stage...
         result=ok
         { time nice -n "$1" "${MAKE:-make}" --no-print-directory "${built[@]}" "$stage" 2>&1; } \
             2> "$scratch/$stage" || result=FAILED
-        read -r seconds user system < "$scratch/$stage"
+        read -r seconds user system < <(tail -n 1 "$scratch/$stage")
         printf 'stage %-16s %4d s, CPU %4d s  %s\n' "$stage" "$seconds" $((user + system)) $result \
             >> "$scratch/times"
     done
