@@ -90,10 +90,11 @@ impl Verifier {
             Some(_) => {
                 let (_added, _ignored) = roots.add_parsable_certificates(named.iter().cloned());
             }
-            None => {
-                roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
-                roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-            }
+            None => roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned()),
+        }
+        // Without a name check, any certificate from a company's authority would pass.
+        if tls.roots.is_none() && matches!(tls.check, Check::Name) {
+            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         }
         // None at all: only the named certificates themselves are accepted.
         let issuers = (!roots.is_empty()).then(|| {
