@@ -67,9 +67,9 @@ SEED ?= 1
 test:
 	@tests/run.sh
 
-## TESTS filters the tests by name.
+## TESTS filters the tests by name. Many of them wait for timers, hence the threads.
 check: lint
-	cargo test $(ALL) --lib --test tidy --test compat -- --quiet $(TESTS)
+	cargo test $(ALL) --lib --test tidy --test compat -- --quiet --test-threads 8 $(TESTS)
 
 $(CHECKED_CONFIG): Makefile $(wildcard src/*/Cargo.toml)
 	@mkdir -p $(@D)
@@ -86,21 +86,20 @@ $(RELEASE_CONFIG): Cargo.toml
 	@mkdir -p $(@D)
 	@awk '/^\[/ { copy = /^\[profile\.release/ } copy' $< > $@
 
-## Formatting and lints, warnings being errors; the server also without what
-## only the simulator needs.
+## Formatting and lints, warnings being errors.
 lint: $(CHECKED_CONFIG) $(VENV)/installed
 	cargo fmt --all --check
 	$(VENV)/bin/ruff check
 	cargo clippy $(ALL) --all-targets -- -D warnings
-	cargo clippy --package holdfast $(CHECKED) -- -D warnings
 
 ## eslint and the type checker on the cluster page.
 lint-ui: | system-tools
 	tests/lint-ui.sh
 
-## The packages outside the workspace. The fuzz targets reuse its dependencies and
-## are not linked, so libFuzzer need not be compiled.
-lint-standalone: $(RELEASE_CONFIG)
+## The server without `sim`, and the packages outside the workspace. The fuzz targets
+## reuse its dependencies and are not linked, so libFuzzer need not be compiled.
+lint-standalone: $(CHECKED_CONFIG) $(RELEASE_CONFIG)
+	cargo clippy --package holdfast $(CHECKED) -- -D warnings
 	cargo clippy --locked --manifest-path tests/loom/Cargo.toml --target-dir target/loom -- -D warnings
 	cargo clippy --locked --manifest-path jepsen/peers/Cargo.toml --target-dir target/peers -- -D warnings
 	CUSTOM_LIBFUZZER_PATH=unused/libfuzzer.a cargo clippy --release --config $(RELEASE_CONFIG) \
