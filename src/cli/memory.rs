@@ -6,6 +6,7 @@ use std::fs;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
 use std::time::Duration;
 
 use rustix::mm::{MlockAllFlags, mlockall};
@@ -57,6 +58,19 @@ pub fn lock() {
 /// Returns where it is done, impossible or not wanted.
 pub fn use_large_pages() {
     restart_with_huge_pages();
+}
+
+/// mimalloc returns free pages to the kernel only while it frees others, so a server would
+/// stay at its peak size after a burst. A thread does it, because a large purge is slow.
+pub(super) fn return_free_pages_periodically() -> std::io::Result<()> {
+    let purge = || {
+        loop {
+            thread::sleep(Duration::from_secs(1));
+            mimalloc::collect(true);
+        }
+    };
+    thread::Builder::new().name("purge".into()).spawn(purge)?;
+    Ok(())
 }
 
 static HUGE_PAGES_ARE_DEFERRED: AtomicBool = AtomicBool::new(false);

@@ -70,6 +70,7 @@ async fn dispatch(arguments: Vec<OsString>) -> anyhow::Result<ExitCode> {
     let command = Arguments::from_arg_matches(&matches)?.command;
     if matches!(command, Command::Server(_) | Command::Dev { .. }) {
         memory::use_huge_pages_once_large();
+        memory::return_free_pages_periodically()?;
         descriptors::raise_limit();
     }
     match command {
