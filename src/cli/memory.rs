@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use mimalloc::sys::mi_option_allow_thp;
 use rustix::mm::{MlockAllFlags, mlockall};
 use rustix::process::{
     DumpableBehavior, Resource, Rlimit, getrlimit, set_dumpable_behavior, setrlimit,
@@ -82,6 +83,14 @@ pub fn defer_huge_pages() {
     let is_deferred = transparent_huge_pages_are_disabled() == Ok(false)
         && disable_transparent_huge_pages(true).is_ok();
     HUGE_PAGES_ARE_DEFERRED.store(is_deferred, Ordering::Relaxed);
+    purge_only_whole_huge_pages(false);
+}
+
+/// That avoids splitting huge pages, but keeps most of a small heap's free memory.
+fn purge_only_whole_huge_pages(is_on: bool) {
+    if mimalloc::option_is_enabled(mi_option_allow_thp) {
+        mimalloc::option_set(mi_option_allow_thp, if is_on { 2 } else { 1 });
+    }
 }
 
 pub(super) fn use_huge_pages_once_large() {
@@ -105,6 +114,7 @@ async fn enable_huge_pages_once_large() {
         pause = (pause * 5 / 4).min(Duration::from_secs(1));
     }
     let _ = disable_transparent_huge_pages(false);
+    purge_only_whole_huge_pages(true);
 }
 
 const LARGE_PAGES: &str = "HOLDFAST_LARGE_PAGES";
