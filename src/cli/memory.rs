@@ -86,7 +86,8 @@ pub fn defer_huge_pages() {
     purge_only_whole_huge_pages(false);
 }
 
-/// That avoids splitting huge pages, but keeps most of a small heap's free memory.
+/// Purging only whole huge pages avoids splitting them, but keeps most of a small heap's
+/// free memory.
 fn purge_only_whole_huge_pages(is_on: bool) {
     if mimalloc::option_is_enabled(mi_option_allow_thp) {
         mimalloc::option_set(mi_option_allow_thp, if is_on { 2 } else { 1 });
