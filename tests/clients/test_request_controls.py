@@ -6,6 +6,7 @@ from conftest import running
 from differential.areas import HASH, PASSWORD
 from servers import Cluster
 from test_audit import put, restore
+from test_auth_restrictions import KEY
 from waiting import await_that
 
 SNAPSHOT = "sys/storage/raft/snapshot"
@@ -37,6 +38,37 @@ def test_closest_quota_applies_and_follows_its_mount(single):
     await_that("the quota to move", lambda: node.read("moved/x", root) == 429)
     assert node.request("DELETE", "sys/mounts/moved", root).ok
     assert node.read("sys/quotas/rate-limit/q1", root) == 404
+
+
+@pytest.mark.parametrize(
+    "kind, same_role, other_role",
+    [
+        ("approle", [{"role_id": "id"}, {"role_id": " id "}], {"role_id": "other"}),
+        ("jwt", [{"role": "web"}, {"role": "WEB"}, {}], {"role": "other"}),
+        ("kubernetes", [{"role": "web"}, {"role": "WEB"}], {"role": "other"}),
+    ],
+)
+def test_role_quota_counts_every_spelling_of_its_role(single, kind, same_role, other_role):
+    def post(path, body):
+        # `Node.request` checks responses against a document that lists no auth mounts.
+        url = f"{single.nodes[0].address}/v1/auth/{kind}/{path}"
+        headers = {} if path == "login" else {"X-Vault-Token": single.root_token}
+        return requests.post(url, json=body, headers=headers, timeout=30)
+
+    def is_limited(body):
+        return post("login", body).status_code == 429
+
+    put(single, f"sys/auth/{kind}", type=kind)
+    if kind == "approle":
+        assert post("role/web", {"role_id": "id"}).ok
+    if kind == "jwt":
+        assert post("config", {"jwt_validation_pubkeys": KEY.pem, "default_role": "web"}).ok
+    quota = {"path": f"auth/{kind}", "role": "web", "rate": 1, "interval": "1h"}
+    put(single, f"sys/quotas/rate-limit/{kind}", **quota)
+    assert not is_limited(same_role[0])
+    assert all(map(is_limited, same_role))
+    assert not is_limited(other_role)
+    assert single.nodes[0].request("DELETE", f"sys/auth/{kind}", single.root_token).ok
 
 
 def test_quota_blocks_an_endpoint_for_the_block_interval(single):
