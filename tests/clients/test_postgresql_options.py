@@ -188,6 +188,9 @@ def test_system_roots_include_ssl_cert_file(database, launch):
     try:
         assert_refused(launch(url), "UnknownIssuer")
         assert_starts(launch(url, SSL_CERT_FILE=str(tls.certificate)))
+        # verify-ca checks no name, so it must not trust every certificate of that store.
+        unnamed = url.replace("sslrootcert=system", "sslmode=verify-ca")
+        assert_refused(launch(unnamed, SSL_CERT_FILE=str(tls.certificate)), "UnknownIssuer")
     finally:
         database.kill()
         database.start()
