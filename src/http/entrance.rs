@@ -160,7 +160,8 @@ impl Before {
                 standby: true,
                 ..Health::default()
             };
-            return match health::answer(call, health, "unknown", &self.identity.version) {
+            let version = &self.identity.version;
+            return match health::answer(call, health, Vec::new(), "unknown", version) {
                 Ok((status, answer)) => self.bare(status, answer),
                 Err(refusal) => *refusal,
             };

@@ -9,15 +9,22 @@ use super::reply::{Reply, bare, errors};
 use super::request::Call;
 use super::router::{Router, wrong_method};
 use super::urlencoded;
-use crate::vault::Health;
+use crate::physical::Problem;
+use crate::vault::{self, Health};
 
 pub(super) async fn serve(router: &Router, call: Call) -> Reply {
     let health = router.vault.health().await;
     let dr_mode = router.vault.dr_mode().await;
-    match answer(&call, health, dr_mode, &router.identity.version) {
+    let version = &router.identity.version;
+    match answer(&call, health, problems(router), dr_mode, version) {
         Ok((status, body)) => bare(status, &body),
         Err(refusal) => *refusal,
     }
+}
+
+pub(super) fn problems(router: &Router) -> Vec<Problem> {
+    let vault = router.vault.as_vault();
+    vault.map(vault::problems).unwrap_or_default()
 }
 
 /// Status and body for a node that is so.
@@ -27,6 +34,7 @@ pub(super) async fn serve(router: &Router, call: Call) -> Reply {
 pub(super) fn answer(
     call: &Call,
     health: Health,
+    problems: Vec<Problem>,
     dr_mode: &'static str,
     version: &str,
 ) -> Result<(StatusCode, HealthBody), Box<Reply>> {
@@ -39,7 +47,13 @@ pub(super) fn answer(
     if matches!(dr_mode, "secondary" | "bootstrapping") {
         (codes.active, codes.standby) = (codes.dr_secondary, codes.dr_secondary);
     }
-    Ok((codes.status(&health), body(health, dr_mode, version)))
+    let has_outage = health.cut_off || problems.iter().any(|problem| problem.is_outage);
+    let status = codes.status(&health, has_outage);
+    let body = HealthBody {
+        warnings: problems.into_iter().map(|problem| problem.text).collect(),
+        ..body(health, dr_mode, version)
+    };
+    Ok((status, body))
 }
 
 /// The status for each state, as the query asks for it.
@@ -48,9 +62,9 @@ struct Codes {
     active: StatusCode,
     standby: StatusCode,
     dr_secondary: StatusCode,
-    /// Only if asked for: a probe that ends what is unhealthy would seal a
-    /// whole cluster that waits for its quorum.
-    cut_off: Option<StatusCode>,
+    /// For an unsealed node that cannot serve.
+    unhealthy: StatusCode,
+    is_unhealthy_given: bool,
     sealed: StatusCode,
     uninitialized: StatusCode,
     removed: StatusCode,
@@ -80,10 +94,8 @@ impl Codes {
             active: code("activecode", 200)?,
             standby: code("standbycode", 429)?,
             dr_secondary: code("drsecondarycode", 472)?,
-            cut_off: match query.contains_key("haunhealthycode") {
-                true => Some(code("haunhealthycode", 474)?),
-                false => None,
-            },
+            unhealthy: code("haunhealthycode", 474)?,
+            is_unhealthy_given: query.contains_key("haunhealthycode"),
             sealed: code("sealedcode", 503)?,
             uninitialized: code("uninitcode", 501)?,
             removed: code("removedcode", 530)?,
@@ -91,19 +103,24 @@ impl Codes {
         })
     }
 
-    fn status(&self, health: &Health) -> StatusCode {
+    fn status(&self, health: &Health, has_outage: bool) -> StatusCode {
+        let serving = match health.standby && !self.standby_is_ok {
+            true => self.standby,
+            false => self.active,
+        };
+        // A probe that accepts a sealed node checks liveness. Failing it would restart, and so
+        // seal, every node of a cluster that waits for its quorum or its database.
+        let would_mislead = serving.is_success() && !self.sealed.is_success();
         if !health.initialized {
             self.uninitialized
         } else if health.removed {
             self.removed
         } else if health.sealed {
             self.sealed
-        } else if let Some(cut_off) = self.cut_off.filter(|_| health.cut_off) {
-            cut_off
-        } else if health.standby && !self.standby_is_ok {
-            self.standby
+        } else if has_outage && (self.is_unhealthy_given || would_mislead) {
+            self.unhealthy
         } else {
-            self.active
+            serving
         }
     }
 }
@@ -130,6 +147,7 @@ fn body(health: Health, dr_mode: &'static str, version: &str) -> HealthBody {
         removed_from_cluster: health.removed,
         standby_lag_entries: health.lag.map(|lag| lag.entries),
         standby_lag_ms: health.lag.and_then(|lag| lag.milliseconds),
+        warnings: Vec::new(),
     }
 }
 
@@ -160,6 +178,8 @@ pub(super) struct HealthBody {
     standby_lag_entries: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     standby_lag_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
 }
 
 #[cfg(test)]
@@ -225,7 +245,11 @@ mod tests {
             ("standbycode=204", &standby, Some(204)),
             ("removedcode=599", &removed, Some(599)),
             ("", &cut_off, Some(429)),
-            ("standbyok=true", &cut_off, Some(200)),
+            ("standbyok=true", &cut_off, Some(474)),
+            ("standbycode=200", &cut_off, Some(474)),
+            ("standbyok=true&sealedcode=204", &cut_off, Some(200)),
+            ("sealedcode=204&haunhealthycode=500", &cut_off, Some(500)),
+            ("standbyok=true&haunhealthycode=200", &cut_off, Some(200)),
             ("standbyok=true&haunhealthycode=474", &cut_off, Some(474)),
             ("haunhealthycode=474", &standby, Some(429)),
             ("haunhealthycode=x", &standby, None),
@@ -235,7 +259,8 @@ mod tests {
             ("activecode=1000", &active, None),
             ("drsecondarycode=x", &active, None),
         ] {
-            let status = Codes::parse(query).map(|codes| codes.status(health).as_u16());
+            let status =
+                Codes::parse(query).map(|codes| codes.status(health, health.cut_off).as_u16());
             assert_eq!(status, expected, "{query}");
         }
     }

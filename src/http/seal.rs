@@ -8,6 +8,7 @@ use zeroize::Zeroizing;
 
 use super::errors::{self, Spelling};
 use super::fields::Fields;
+use super::health;
 use super::reply::{self, Reply, bare, no_content};
 use super::request::{Arrival, Call, token};
 use super::router::{Identity, Router, to_its_end, wrong_method};
@@ -98,9 +99,12 @@ pub(super) async fn step_down(router: &Router, call: Call, arrival: &Arrival) ->
 
 async fn status_reply(status: SealStatus, router: &Router) -> Reply {
     let auto = router.vault.auto_seal_status().await;
+    let problems = health::problems(router).into_iter();
+    let mut warnings: Vec<String> = problems.map(|problem| problem.text).collect();
+    warnings.extend(auto.warning.filter(|text| !warnings.contains(text)));
     let body = SealBody {
         migration: auto.migration,
-        warnings: Vec::from_iter(auto.warning),
+        warnings,
         ..body(status, &router.identity)
     };
     bare(StatusCode::OK, &body)

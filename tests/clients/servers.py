@@ -228,6 +228,26 @@ class Node:
     def seal_status(self):
         return self.request("GET", "sys/seal-status").json()
 
+    def await_warning(self, text):
+        """Waits until sys/health, sys/seal-status and the log all have this warning."""
+        for path in ("sys/health", "sys/seal-status"):
+            warnings = lambda path=path: self.request("GET", path).json().get("warnings")
+            await_that(f"{text!r} in {path} of {self.name}", lambda: text in str(warnings()))
+        await_that(f"{text!r} in the log of {self.name}", lambda: text in self.log.read_text())
+
+    def await_outage(self, text):
+        """Waits until the node has this warning and load balancers would avoid it."""
+        self.await_warning(text)
+        status = lambda: self.request("GET", "sys/health?standbyok=true").status_code
+        await_that(f"{self.name} to fail health checks", lambda: status() == 474)
+
+    def await_healthy(self):
+        def is_healthy():
+            answer = self.request("GET", "sys/health?standbyok=true")
+            return answer.ok and "warnings" not in {**answer.json(), **self.seal_status()}
+
+        await_that(f"{self.name} to be healthy", is_healthy)
+
     def assert_alive(self):
         """Fails with the end of the log if the process ended by itself."""
         assert self.process is not None, f"{self.name} is not running"

@@ -213,10 +213,12 @@ def test_blocked_device_fails_requests_while_raft_commits(audited):
     os.mkfifo(standby.trail)
     standby.process.send_signal(signal.SIGHUP)
     await_that("requests to fail", lambda: standby.read("kv/blocked", root) == 500)
+    standby.await_warning("no audit device accepted")
     # With two voters, this commit needs the blocked node.
     put(audited, "kv/blocked", a="b")
     reader = os.open(standby.trail, os.O_RDONLY | os.O_NONBLOCK)
     await_that("recovery", lambda: standby.read("kv/blocked", root) == {"a": "b"})
+    standby.await_healthy()
     standby.trail.unlink()
     os.close(reader)
 

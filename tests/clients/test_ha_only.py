@@ -183,6 +183,7 @@ def test_removed_node_opens_and_joins_again_when_told(shared):
         assert not removed.seal_status()["sealed"]
         assert removed.health() == 530, "it does not come back by itself"
         assert removed.request("GET", f"{JOIN}/status").json()["phase"] == "removed"
+        removed.await_warning("run `operator raft join`")
     assert "Joined" in Bao(removed).run("operator", "raft", "join")
     assert removed.health() == 429
     [aside] = (removed.data / "removed").iterdir()
@@ -284,7 +285,10 @@ def test_leader_that_alone_loses_the_database_hands_over(shared, relayed, silent
         new = await_that("a successor", lambda: next((n for n in others if n.health() == 200), None), seconds=30)
         [third] = [other for other in others if other is not new]
         assert put(third, token, "cut/off", "after").status_code == 204
+        if not silently:
+            node.await_outage("cannot read its storage (postgresql: ")
     await_that("it to serve again", lambda: value_at(node, token, "cut/off") == "after")
+    node.await_healthy()
     let_it_lead()
     assert put(node, token, "cut/off", "mended").status_code == 204
 
@@ -337,7 +341,7 @@ def test_database_that_dies_comes_back_with_all_that_was_answered(shared, databa
             assert shared.nodes[0].request("GET", "sys/metrics", token).status_code == 200
             for node in shared.nodes:
                 # Out of reach is not uninitialised.
-                assert node.health() in (200, 429)
+                assert node.health() in (200, 429, 474)
             refused = shared.nodes[0].request("GET", "kv/x", token)
             assert refused.status_code == 503, refused.text
             assert "postgresql: " in refused.json()["errors"][0]
@@ -409,6 +413,7 @@ def test_database_of_openbao_opens_and_gets_a_cluster(database, tmp_path):
         node.start().unseal(cluster.keys[:2])
         assert value_at(node, token, "made/by") == "openbao"
         assert node.health() == 429
+        node.await_outage("POST sys/storage/raft/bootstrap")
         refused = node.request("POST", JOIN, json={})
         assert refused.json() == {"errors": ["unable to fetch leadership entry"]}
         second.start().unseal(cluster.keys[:2])
@@ -427,6 +432,28 @@ def test_database_of_openbao_opens_and_gets_a_cluster(database, tmp_path):
         # And back.
         bao.start().unseal(cluster.keys[:2])
         assert value_at(bao, token, "made/by") == "holdfast"
+
+
+def test_nodes_report_a_database_that_their_cluster_cannot_write_to(database, tmp_path):
+    with running(SharedCluster(tmp_path, in_table(database, "unusable"))) as cluster:
+        token = cluster.form().root_token
+        database.query("CREATE TABLE unusable_backup AS TABLE unusable")
+        fence = "path = '/core/raft/' AND key = 'fence'"
+        restore = "BEGIN; DELETE FROM unusable; INSERT INTO unusable TABLE unusable_backup; COMMIT"
+        replaced = "convert_to(replace(convert_from(value, 'UTF8'), '{}', '{}'), 'UTF8')"
+        edit = f"UPDATE unusable SET value = {replaced} WHERE {fence}"
+        for statement, text in [
+            (edit.format('"cluster":"', '"cluster":"00'), "belongs to another raft cluster"),
+            (edit.format('"term":', '"term":999'), "a later leader"),
+            ("DELETE FROM unusable", "restore a backup"),
+        ]:
+            database.query(statement)
+            for node in cluster.nodes:
+                node.await_outage(text)
+            database.query(restore)
+            for node in cluster.nodes:
+                node.await_healthy()
+        await_that("a write", lambda: put(cluster.nodes[0], token, "a", "b").status_code == 204)
 
 
 # What statements call things themselves, and what has to be quoted.

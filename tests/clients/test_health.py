@@ -73,6 +73,13 @@ def test_standby_that_is_cut_off_says_so_with_a_vote_and_without(fresh_cluster):
         await_that(f"{node.name} to say so", lambda: told().status_code == 474)
         assert told().json()["ha_connection_healthy"] is False
         assert "leader_address" not in node.request("GET", "sys/leader").json()
+        node.await_outage("unseal a majority of the voters")
+        assert node.health() == 429
+        liveness = node.request("GET", "sys/health?standbyok=true&sealedcode=204&uninitcode=204")
+        assert liveness.status_code == 200
+    active.start().unseal(cluster.keys[:3])
+    for node in cluster.nodes:
+        node.await_healthy()
 
 
 @pytest.mark.beyond_openbao("does not guarantee it")

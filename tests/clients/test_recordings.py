@@ -49,10 +49,11 @@ ITS_SHARES = "tells how many shares the archive needs, not the state before it"
 MODE = "tells the mode of the cluster, which has not changed"
 REMOVED = "a removed node says so, seals itself and answers nothing from what it has"
 PARSER = "names the place in the words of another parser"
+WARNS = "a node that cannot serve says why"
 
 # For these reasons only values differ: the status and the names of all fields
 # are as recorded.
-OF_VALUES = {AT_ONCE_TOO, OWN_ADDRESS, PGP, FAILURE, ITS_SHARES, MODE, PARSER, WORDING}
+OF_VALUES = {AT_ONCE_TOO, OWN_ADDRESS, PGP, FAILURE, ITS_SHARES, MODE, PARSER, WARNS, WORDING}
 
 # In a request: the answer to the last challenge.
 OPENED = "<opened challenge>"
@@ -72,6 +73,7 @@ DIFFERENCES = {
     r"\S+ \S+ sys/rekey/init": "answers as Vault does; OpenBao has switched it off",
     r"node4 \S+ \S+ (unseal with|status after unseal|read the foreign|peers after)": WITH_ITS_SEAL,
     r"node4 GET sys/seal-status status after forced": ITS_SHARES,
+    r"node4 GET sys/health health after forced": WARNS,
     r"\S+ \S+ sys/(leader|unseal) .*(KEY3|share 3|node3 3|1 of 1|keys 3)": AT_ONCE,
     r"\S+ PUT sys/storage/raft/bootstrap/answer unseal": INCARNATION,
     r"\S+ POST sys/storage/raft/join .*dead leader": FAILURE,
@@ -203,7 +205,10 @@ class Replay:
 
 
 def same_names(one, other):
-    """Whether two answers have one status, and fields of the same names."""
+    """Whether two answers have one status, and fields of the same names. A node's status
+    may add warnings."""
+    if isinstance(other[1], dict) and "sealed" in other[1]:
+        other = other[0], {name: value for name, value in other[1].items() if name != "warnings"}
     return one[0] == other[0] and names_in(one[1]) == names_in(other[1])
 
 

@@ -15,12 +15,13 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::backoff::{Backoff, jitter};
-use super::dial::{PeerStream, Refuser, certificate_of};
+use super::dial::{DialError, PeerStream, Refuser, certificate_of};
 use super::frame::{self, FrameError, FrameKind, PAYLOAD_BYTES_MAX};
 use super::hello::{Goodbye, Hello, Printable, decode_goodbye};
+use super::inquiry;
 use super::lines::Line;
 use super::pong::Pong;
-use super::queue::{Letter, Peer};
+use super::queue::{Letter, Peer, Rejection};
 use super::shared::Shared;
 use super::tls::{LoadedKeyring, Service};
 use crate::codec;
@@ -105,6 +106,7 @@ async fn call_forever(shared: &Arc<Shared>, peer: &Peer, queue: &mut mpsc::Recei
             Err(error) => {
                 tracing::debug!(peer = %peer.id, error = %chain(&error), "failed to connect to peer");
                 note_failure(peer, &error);
+                peer.status().rejection = rejection(&error);
                 if let Some((goodbye, refuser)) = error.goodbye() {
                     is_lasting = goodbye.is_lasting();
                     shared.handler.refused(peer.id, goodbye, refuser);
@@ -131,8 +133,19 @@ fn note_success(peer: &Peer) {
     let mut status = peer.status();
     status.connected = true;
     status.last_error = None;
+    status.rejection = None;
     status.keyring = None;
     status.has_room = None;
+}
+
+fn rejection(error: &DialError) -> Option<Rejection> {
+    match (error, error.goodbye()) {
+        (_, Some((goodbye, Refuser::Peer))) if goodbye.is_lasting() => {
+            Some(Rejection::Goodbye(goodbye.to_string()))
+        }
+        (DialError::Tls { source, .. }, _) if inquiry::names_keys(source) => Some(Rejection::Keys),
+        _ => None,
+    }
 }
 
 fn note_failure(peer: &Peer, error: &(dyn std::error::Error + 'static)) {

@@ -44,6 +44,15 @@ struct Counts {
     dropped: AtomicU64,
 }
 
+/// Why a peer that is running does not accept this node.
+#[derive(Clone)]
+pub(crate) enum Rejection {
+    /// The two have no TLS key in common.
+    Keys,
+    /// The peer's reason, which retrying does not change.
+    Goodbye(String),
+}
+
 #[derive(Clone, Default)]
 pub(super) struct CallStatus {
     pub(super) connected: bool,
@@ -51,6 +60,8 @@ pub(super) struct CallStatus {
     pub(super) was_misdirected: bool,
     pub(super) round_trip: Option<Duration>,
     pub(super) last_error: Option<String>,
+    /// Set if the last attempt to connect was rejected.
+    pub(super) rejection: Option<Rejection>,
     pub(super) keyring: Option<KeyringDigest>,
     pub(super) has_room: Option<bool>,
     pub(super) snapshot: Option<SnapshotProgress>,

@@ -367,6 +367,16 @@ impl Transport {
         peers.iter().map(|(id, peer)| (*id, peer.state())).collect()
     }
 
+    /// Why a peer rejects this node, if it is connected to none.
+    pub(crate) fn rejection(&self) -> Option<super::Rejection> {
+        let peers = self.shared.peers.load();
+        if peers.values().any(|peer| peer.status().connected) {
+            return None;
+        }
+        let mut peers = peers.values();
+        peers.find_map(|peer| peer.status().rejection.clone())
+    }
+
     /// Whether the disk of a node has room for more: this one's as it is
     /// measured, others' as they say; `None` of whom nothing is heard.
     #[must_use]

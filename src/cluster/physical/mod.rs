@@ -10,6 +10,7 @@ pub mod bounds;
 pub mod feed;
 pub mod in_memory;
 pub mod measure;
+mod problem;
 #[doc(hidden)]
 pub mod reserve;
 
@@ -25,6 +26,8 @@ use crate::membership::{
 };
 use crate::types::{Outcome, Pair, StoredValue, Term, Transaction};
 use measure::Metric;
+#[doc(hidden)]
+pub use problem::Problem;
 
 /// A boxed future, so that the traits stay object safe.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -546,6 +549,12 @@ pub trait Backend: Physical {
 
     /// What this node has counted and timed, running or not.
     fn metrics(&self) -> Vec<Metric> {
+        Vec::new()
+    }
+
+    /// Why this node's storage cannot serve some or all requests. Does no I/O.
+    #[doc(hidden)]
+    fn problems(&self) -> Vec<Problem> {
         Vec::new()
     }
 

@@ -9,6 +9,7 @@ use tokio::sync::watch;
 
 use super::fence::{Claimant, FENCE_KEY, Fence};
 use super::local::{LocalReader, Remembered};
+use super::monitor::{self, Monitor};
 use super::writer::Writer;
 use super::{SharedStorage, leading, stamp};
 use crate::membership::{
@@ -18,16 +19,18 @@ use crate::physical::bounds::check_bounds;
 use crate::physical::measure::{Measured, Metric, Series};
 use crate::physical::{
     ArchiveSource, Backend, BoxFuture, JoinGrant, JoinRequest, Leadership, MemberWish, PeerInfo,
-    Physical, PhysicalError, RaftRole, RaftStatus, Reader, RestoreEntries, ServerInfo,
+    Physical, PhysicalError, Problem, RaftRole, RaftStatus, Reader, RestoreEntries, ServerInfo,
 };
 use crate::types::{Outcome, Transaction};
 
 /// Where the barrier's keys are, in every storage that was initialised.
-const KEYRING_KEY: &str = "core/keyring";
+pub(super) const KEYRING_KEY: &str = "core/keyring";
 /// For the first leader to hold the storage.
 const BOOTSTRAP_WAIT: Duration = Duration::from_secs(15);
 /// For a leader that was told to stop to write no more.
 const STOP_WAIT: Duration = Duration::from_secs(2);
+/// A leader that has been silent for longer may have been replaced.
+const LEADER_SILENCE_MS_MAX: u64 = 5000;
 
 /// A node whose entries are not in raft's log.
 pub struct SharedBackend {
@@ -43,6 +46,7 @@ pub(super) struct Inner {
     leadership: watch::Sender<Leadership>,
     writer: ArcSwapOption<Writer>,
     remembered: Arc<Remembered>,
+    pub(super) monitor: Monitor,
     autopilot: Mutex<AutopilotConfig>,
     /// Of transactions, in milliseconds.
     writes: Series,
@@ -66,6 +70,7 @@ impl SharedBackend {
             leadership: watch::Sender::default(),
             writer: ArcSwapOption::empty(),
             remembered: Arc::default(),
+            monitor: Monitor::default(),
             autopilot: Mutex::default(),
             writes: Series::default(),
             failures: Series::default(),
@@ -78,6 +83,7 @@ impl SharedBackend {
         let removed = elected.borrow().removed;
         inner.leadership.send_modify(|seen| seen.removed = removed);
         tokio::spawn(leading::follow(Arc::downgrade(&inner), elected));
+        tokio::spawn(monitor::watch(Arc::downgrade(&inner)));
         Arc::new(Self { inner })
     }
 
@@ -105,6 +111,17 @@ impl Inner {
             term: 0,
             holder: self.own.node_id.clone(),
         }
+    }
+
+    /// The term of the elected leader, if this node is that leader or hears from it.
+    pub(super) fn elected_term(&self) -> Option<u64> {
+        let (seen, silence) = match &self.raft {
+            Some(raft) => (raft.leadership(), raft.status().leader_silence),
+            None => (self.alone.subscribe(), None),
+        };
+        let seen = seen.borrow();
+        let follows = seen.leader.is_some() && silence.is_some_and(|ms| ms < LEADER_SILENCE_MS_MAX);
+        (seen.is_leader || follows).then_some(seen.term)
     }
 
     /// The writer first: whoever is told that this node leads can write.
@@ -383,6 +400,11 @@ impl Backend for SharedBackend {
             ),
         ]);
         metrics
+    }
+
+    fn problems(&self) -> Vec<Problem> {
+        let raft = self.inner.raft.iter().flat_map(|raft| raft.problems());
+        raft.chain(self.inner.monitor.problem()).collect()
     }
 
     fn cluster_id(&self) -> Option<[u8; 16]> {

@@ -179,10 +179,11 @@ fn belongs_to_another(present: &Fence, claimant: &Claimant) -> PhysicalError {
     let reason = if claimant.cluster.is_empty() {
         "the storage belongs to a raft cluster: configure ha_storage \"raft\" on this server too"
     } else if present.cluster.is_empty() {
-        "the storage was taken over by a server without ha_storage \"raft\""
+        "the storage was taken over by a server without ha_storage \"raft\": stop that server, \
+         empty every node's raft directory and force a bootstrap"
     } else {
         "the storage belongs to another raft cluster: empty this node's raft directory and let it \
-         join that one"
+         join that one, or force a bootstrap if that cluster is lost"
     };
     PhysicalError::Refused {
         reason: reason.to_owned(),

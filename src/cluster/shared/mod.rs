@@ -16,6 +16,7 @@ pub mod fence;
 pub mod journal;
 mod leading;
 mod local;
+mod monitor;
 pub mod plan;
 #[cfg(feature = "postgresql")]
 pub mod postgresql;

@@ -31,6 +31,7 @@ mod metrics;
 mod mounts;
 mod pipeline;
 mod policies;
+mod problems;
 mod replication;
 mod settings;
 mod storage;
@@ -79,6 +80,8 @@ pub use controls::audit::{AuditDevice, AuditSettings};
 pub use lifecycle::migration::{MIGRATION, refuse_migrating};
 #[doc(hidden)]
 pub use pipeline::Exchange;
+#[doc(hidden)]
+pub use problems::problems;
 #[doc(hidden)]
 pub use settings::{Settings, UserLockout};
 #[doc(hidden)]
@@ -223,6 +226,7 @@ impl Vault {
         tokio::spawn(mounts::upgrade::watch(Arc::downgrade(&vault)));
         tokio::spawn(replication::watch(Arc::downgrade(&vault)));
         tokio::spawn(leases::expiry::watch(Arc::downgrade(&vault)));
+        tokio::spawn(problems::watch(Arc::downgrade(&vault)));
         vault
     }
 

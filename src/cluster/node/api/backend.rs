@@ -14,7 +14,7 @@ use crate::physical::feed::AppliedCommand;
 use crate::physical::measure::Metric;
 use crate::physical::{
     ArchiveSource, ArrivingSnapshot, Backend, BoxFuture, JoinGrant, JoinRequest, Lag, Leadership,
-    MemberWish, Physical, PhysicalError, RaftStatus, Reader, RepairStatus, RestoreEntries,
+    MemberWish, Physical, PhysicalError, Problem, RaftStatus, Reader, RepairStatus, RestoreEntries,
     ServerInfo,
 };
 use crate::raft::{Role, Status};
@@ -416,6 +416,10 @@ impl Backend for RaftNode {
 
     fn metrics(&self) -> Vec<Metric> {
         self.inner().metrics()
+    }
+
+    fn problems(&self) -> Vec<Problem> {
+        self.inner().problems()
     }
 
     fn cluster_id(&self) -> Option<[u8; 16]> {

@@ -1,6 +1,7 @@
 //! What a node reports about itself.
 
 pub(super) mod opening;
+mod problems;
 pub(super) mod standing;
 pub(super) mod tally;
 pub(super) mod transitions;

@@ -71,7 +71,7 @@ pub(super) struct AutoSealState {
     pub(super) may_migrate: bool,
     /// Only the disabled seal opens storage. Tells two seals of one type apart.
     needs_disabled_seal: bool,
-    warning: Option<String>,
+    pub(super) warning: Option<String>,
 }
 
 impl Vault {

@@ -19,6 +19,8 @@ const POLL: Duration = Duration::from_millis(250);
 /// How often an unsealed node checks the key service while nothing changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(600);
 
+const MIGRATION_PENDING: &str = "a seal migration is pending: run `operator unseal -migrate`";
+
 /// Runs until the vault is dropped.
 pub(super) async fn watch(vault: Weak<Vault>) {
     let (mut backoff, mut checked, mut due) = (Backoff::default(), None, Instant::now());
@@ -117,7 +119,7 @@ impl Vault {
         let local = self.backend.local();
         let unwrapped = self.unwrap_and_note(local.as_ref()).await?;
         if self.is_migration_pending().await {
-            tracing::warn!("a seal migration is pending: run `operator unseal -migrate`");
+            lock(&self.seal_state).cause = Some(MIGRATION_PENDING);
             return Ok(());
         }
         let Some(unwrapped) = unwrapped else {

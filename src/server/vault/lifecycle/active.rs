@@ -121,7 +121,7 @@ impl Vault {
     /// Whether this node has heard of no active one for longer than elections
     /// take. One without a vote follows a leader that is gone until it hears of
     /// the next.
-    fn is_cut_off(&self) -> bool {
+    pub(in crate::vault) fn is_cut_off(&self) -> bool {
         self.silence()
             .is_some_and(|silence| CUT_OFF_AFTER <= silence)
     }
@@ -157,7 +157,7 @@ impl Vault {
         }
     }
 
-    fn lag(&self) -> Option<Lag> {
+    pub(in crate::vault) fn lag(&self) -> Option<Lag> {
         let holds_entries = self.backend.raft_role() == RaftRole::Storage;
         let leads = self.backend.leadership().borrow().is_leader;
         let lag = (holds_entries && !leads).then(|| self.backend.status().lag);

@@ -33,6 +33,10 @@ use crate::vault::{SealStatus, Vault, VaultError, lock};
 /// The default seal type.
 pub(in crate::vault) const SHAMIR: &str = "shamir";
 
+const KEYS_REPLACED: &str = "this node sealed itself because its keys no longer open the storage, \
+                             which was restored or rekeyed: unseal it with the current key shares, \
+                             which after a restore are those of the snapshot or backup";
+
 /// What `core/seal-config` says, and what a leader tells a joiner.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::vault) struct SealConfig {
@@ -107,6 +111,8 @@ pub(in crate::vault) struct SealState {
     pub(in crate::vault) joining: bool,
     /// Whose shares are asked for instead of those of the storage here.
     pub(in crate::vault) successor: Option<Successor>,
+    /// Why the node is sealed, with the remedy, unless an operator or a restart sealed it.
+    pub(in crate::vault) cause: Option<&'static str>,
 }
 
 impl SealState {
@@ -386,6 +392,7 @@ impl Vault {
                      unseal with the keys of the restored snapshot"
                 );
                 self.close_barrier();
+                lock(&self.seal_state).cause = Some(KEYS_REPLACED);
                 drop(guard);
                 self.stop_after_replacement();
                 Err(VaultError::Sealed)

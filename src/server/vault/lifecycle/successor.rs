@@ -38,6 +38,9 @@ const ROOT_KEY_BYTES_MAX: usize = 1 << 10;
 /// By then a cluster that has a quorum has elected somebody.
 const ALONE_AFTER: Duration = Duration::from_secs(3);
 
+const RESTORED: &str = "another cluster's snapshot was restored while this node was offline: unseal \
+                        it with the keys of that snapshot";
+
 /// The storage that took the place of this node's.
 #[derive(Clone, Serialize, Deserialize)]
 pub(in crate::vault) struct Successor {
@@ -127,7 +130,11 @@ impl Vault {
              unseal with the keys of the restored snapshot"
         );
         self.close_barrier();
-        lock(&self.seal_state).successor = Some(successor);
+        *lock(&self.seal_state) = SealState {
+            successor: Some(successor),
+            cause: Some(RESTORED),
+            ..SealState::default()
+        };
         self.backend.stop().await;
         true
     }

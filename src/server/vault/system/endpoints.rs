@@ -102,6 +102,7 @@ fn status() -> Vec<(Endpoint, Route)> {
                 .responds(200, Json(HEALTH))
                 .responds(429, Json(HEALTH))
                 .responds(472, Json(HEALTH))
+                .responds(474, Json(HEALTH))
                 .responds(501, Json(HEALTH))
                 .responds(503, Json(HEALTH))
                 .responds(530, Json(HEALTH)),
@@ -272,7 +273,7 @@ const HEALTH_QUERY: &str = "
     sealedcode       integer  Status of a sealed node.
     uninitcode       integer  Status of an uninitialized node.
     removedcode      integer  Status of a removed node.
-    haunhealthycode  integer  Status of a standby that cannot reach the active node.";
+    haunhealthycode  integer  Status of an unsealed node that cannot serve.";
 const RESTORE_QUERY: &str = "
     dry_run  boolean  Only verify the archive and report what a restore would do.
     wait     boolean  If false, respond as soon as the archive is verified.
@@ -337,6 +338,7 @@ const HEALTH: Schema = Schema::new(
      removed_from_cluster               boolean!
      standby_lag_entries                integer   Committed entries not yet applied.
      standby_lag_ms                     integer   Upper bound on local staleness.
+     warnings                           [string]  Why the node cannot serve, with the remedy.
      opening                            Opening",
 )
 .with(&[OPENING]);
@@ -351,7 +353,7 @@ const SEAL_STATUS: Schema = Schema::new(
      nonce                 string!
      recovery_seal         boolean!
      recovery_seal_type    string
-     warnings              [string]  Why auto-unseal or a seal migration fails.
+     warnings              [string]  Why the node cannot serve, with the remedy.
      version               string!   The compatible OpenBao version.
      build_date            string!
      commit_date           string!

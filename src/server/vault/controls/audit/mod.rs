@@ -7,6 +7,7 @@ mod sink;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use aws_lc_rs::hmac;
 use futures_util::future::join_all;
@@ -65,6 +66,7 @@ pub(in crate::vault) struct Broker {
     devices: BTreeMap<String, Arc<Device>>,
     /// By lowercase name.
     pub(in crate::vault) headers: BTreeMap<String, AuditedHeader>,
+    is_failing: AtomicBool,
 }
 
 impl AuditDevice {
@@ -169,7 +171,11 @@ impl Broker {
             .flatten()
             .map(|(name, header)| (name.to_lowercase(), header))
             .collect();
-        Ok(Self { devices, headers })
+        Ok(Self {
+            devices,
+            headers,
+            is_failing: AtomicBool::new(false),
+        })
     }
 
     pub(in crate::vault) fn is_enabled(&self) -> bool {
@@ -182,7 +188,15 @@ impl Broker {
         for device in self.devices.values() {
             writes.push(Arc::clone(device).log(Arc::clone(record)));
         }
-        join_all(writes).await.iter().any(Result::is_ok)
+        let is_logged = join_all(writes).await.iter().any(Result::is_ok);
+        self.is_failing
+            .store(self.is_enabled() && !is_logged, Ordering::Relaxed);
+        is_logged
+    }
+
+    /// Whether every device refused the last record.
+    pub(in crate::vault) fn is_failing(&self) -> bool {
+        self.is_failing.load(Ordering::Relaxed)
     }
 }
 

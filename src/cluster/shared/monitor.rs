@@ -1,0 +1,105 @@
+//! Every node reads the fence once a second, to report storage that it cannot use.
+
+use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::backend::{Inner, KEYRING_KEY};
+use super::fence::{FENCE_KEY, Fence};
+use super::stamp;
+use crate::physical::{PhysicalError, Problem};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// A database failover or an election is normally over sooner.
+const OUTAGE_AFTER: Duration = Duration::from_secs(10);
+
+const EMPTY: &str = "the storage is empty, but this node belongs to a cluster: restore a backup, or \
+                     correct the storage stanza. To start over, empty every node's raft directory";
+const NOT_SEIZED: &str = "the elected leader has not taken over the storage: check that the \
+                          database accepts writes and that no OpenBao server uses it. The leader's \
+                          log has the reason";
+const SUPERSEDED: &str = "a later leader than this node knows has written to the storage: stop any \
+                          other server that uses it and restart this one. If raft directories were \
+                          restored from older images, empty them and force a bootstrap";
+
+/// The result of the last look at the storage.
+#[derive(Default)]
+pub(super) struct Monitor(Mutex<Option<Problem>>);
+
+impl Monitor {
+    pub(super) fn problem(&self) -> Option<Problem> {
+        self.lock().clone()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Problem>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Runs until the backend is dropped.
+pub(super) async fn watch(backend: Weak<Inner>) {
+    let now = Instant::now();
+    let mut last = Last {
+        reached: now,
+        led: now,
+        seized: now,
+    };
+    while let Some(inner) = backend.upgrade() {
+        let problem = look(&inner, &mut last).await;
+        *inner.monitor.lock() = problem;
+        drop(inner);
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+/// When the storage last responded, had an elected leader, and needed no seize.
+struct Last {
+    reached: Instant,
+    led: Instant,
+    seized: Instant,
+}
+
+async fn look(inner: &Inner, last: &mut Last) -> Option<Problem> {
+    // Read first: a bootstrap writes the fence before the node has a cluster.
+    let (own, term) = (inner.claimant(), inner.elected_term());
+    let mut values = match inner.storage.values(&[FENCE_KEY, KEYRING_KEY]).await {
+        Ok(values) => values,
+        Err(error) => {
+            last.seized = Instant::now();
+            return Some(Problem {
+                text: format!(
+                    "this node cannot read its storage ({error}): check the database and the \
+                     connection to it. Service resumes automatically"
+                ),
+                is_outage: OUTAGE_AFTER <= last.reached.elapsed(),
+            });
+        }
+    };
+    last.reached = Instant::now();
+    let has_keyring = values.pop().flatten().is_some();
+    let fence = values.pop().flatten().map(|stored| Fence::parse(&stored));
+    let fence = match fence.transpose() {
+        Ok(None) if !has_keyring && !own.cluster.is_empty() => return Some(Problem::outage(EMPTY)),
+        Ok(fence) => fence,
+        Err(error) => return Some(Problem::outage(error.to_string())),
+    };
+    if !own.cluster.is_empty()
+        && let Err(PhysicalError::Refused { reason }) =
+            Fence::claimed(fence.as_ref(), &own, stamp())
+    {
+        return Some(Problem::outage(reason));
+    }
+    let stored_term = fence.map_or(0, |fence| fence.term);
+    // Leaders that fail to seize take turns, so a short gap between two does not count.
+    if term == Some(stored_term) || OUTAGE_AFTER / 2 <= last.led.elapsed() {
+        last.seized = last.reached;
+    }
+    let term = term?;
+    last.led = last.reached;
+    let text = match term < stored_term {
+        true => SUPERSEDED,
+        false => NOT_SEIZED,
+    };
+    (OUTAGE_AFTER <= last.seized.elapsed()).then(|| Problem::outage(text))
+}
