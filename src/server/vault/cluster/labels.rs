@@ -15,21 +15,27 @@ const LABELS: &str = "core/raft/autopilot/members";
 /// Longer than a write takes while there is a quorum.
 const KEPT_WITHIN: Duration = Duration::from_secs(1);
 
-/// Whether a member announces feature level 1 or later: identity, KV version 2, machine
-/// logins, audit and quotas. The operator's `upgrade_version` does not count.
-fn is_upgraded(label: &Label) -> bool {
-    label.program.contains("+level.")
+/// The feature level that a member announces; the operator's `upgrade_version` does not count.
+/// `docs/internals/requests.md` lists the levels.
+fn level_of(label: &Label) -> u32 {
+    let level = label.program.split_once("+level.");
+    level.and_then(|(_, level)| level.parse().ok()).unwrap_or(0)
 }
 
 impl Vault {
+    /// As [`Self::require_level`], for the features of level 1.
+    pub(crate) fn require_upgraded_cluster(&self, feature: &str) -> Result<(), VaultError> {
+        self.require_level(1, feature)
+    }
+
     /// Rejects a write that turns on `feature` while a member would not enforce it.
     /// Only the active node knows the members' versions.
-    pub(crate) fn require_upgraded_cluster(&self, feature: &str) -> Result<(), VaultError> {
+    pub(crate) fn require_level(&self, level: u32, feature: &str) -> Result<(), VaultError> {
         let (labels, own) = (self.backend.labels(), self.backend.node_id());
         let mut servers = self.backend.servers().1;
         servers.retain(|server| match labels.get(&server.node_id) {
             _ if server.node_id == own => false,
-            Some(label) => !is_upgraded(label),
+            Some(label) => level_of(label) < level,
             // A joiner that has not connected yet serves nothing.
             None => server.voter || server.non_voter,
         });
@@ -80,7 +86,7 @@ impl Vault {
         let versions: BTreeSet<&str> = said.values().map(Label::version_text).collect();
         let is_of_use = 1 < versions.len()
             || said.values().any(Label::is_chosen)
-            || (1 < said.len() && said.values().any(is_upgraded));
+            || (1 < said.len() && said.values().any(|label| 0 < level_of(label)));
         if said.is_empty() || said == recorded || (stored.is_none() && !is_of_use) {
             return Ok(());
         }
