@@ -84,3 +84,52 @@ def restart(node, keys):
     for key in keys:
         node.request("PUT", "sys/unseal", json={"key": key}).raise_for_status()
     await_that(f"{node.name} to unseal", lambda: not node.seal_status()["sealed"])
+
+
+def with_seal(node, seals):
+    node.config.write_text(node.config.read_text().split('seal "')[0] + seals)
+    return node
+
+
+def form(cluster, seal="", shares=3):
+    """Initializes one node with `shares` key shares, all required; Shamir without `seal`."""
+    if seal:
+        with_seal(cluster.nodes[0], seal).start()
+        made = post(cluster, "sys/init", recovery_shares=shares, recovery_threshold=shares)
+        cluster.root_token, cluster.keys = made["root_token"], made.get("recovery_keys_base64")
+    else:
+        cluster.form(shares, shares)
+    cluster.mount_kv()
+    return cluster
+
+
+def rekey(cluster):
+    """Replaces the unseal or recovery keys by two new ones."""
+    is_auto = cluster.living[-1].seal_status()["recovery_seal"]
+    path = "sys/rotate/recovery/" if is_auto else "sys/rotate/root/"
+    done = begun = post(cluster, path + "init", secret_shares=2, secret_threshold=2)["data"]
+    for key in (cluster.keys or [])[: begun.get("required", 0)]:
+        done = post(cluster, path + "update", key=key, nonce=begun["nonce"])["data"]
+    cluster.keys = done["keys_base64"]
+
+
+def accepts(cluster, keys):
+    """Whether the key shares authorize a root token."""
+    path = "sys/generate-root-token/"
+    attempt = post(cluster, path + "attempt")["data"]
+    for key in keys[: attempt["required"]]:
+        done = post(cluster, path + "update", (200, 400), key=key, nonce=attempt["nonce"])
+    cluster.living[-1].request("DELETE", path + "attempt", cluster.root_token)
+    return done.get("data", {}).get("complete", False)
+
+
+def save(cluster):
+    answer = leader(cluster).request("GET", "sys/storage/raft/snapshot", cluster.root_token)
+    assert answer.status_code == 200, answer.text
+    return answer.content
+
+
+def restore(cluster, archive, force=False):
+    path = "sys/storage/raft/snapshot" + "-force" * force
+    answer = leader(cluster).request("POST", path, cluster.root_token, data=archive)
+    assert answer.status_code == 204, answer.text

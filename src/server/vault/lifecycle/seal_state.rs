@@ -10,8 +10,8 @@ use subtle::ConstantTimeEq;
 use zeroize::Zeroizing;
 
 use crate::barrier::{
-    Barrier, BarrierError, KEYRING_PATH, Keyring, ROOT_KEY_PATH, RootKey, UNSEAL_KEY_PATH,
-    UnsealKey, upgrade_path,
+    Barrier, BarrierError, KEYRING_PATH, Keyring, ROOT_KEY_PATH, RootKey, STORED_ROOT_KEY_PATH,
+    UNSEAL_KEY_PATH, UnsealKey, upgrade_path,
 };
 use crate::logical::bad;
 use crate::physical::{PhysicalError, RaftRole, Reader};
@@ -170,6 +170,36 @@ async fn keyring_fence(
     })
 }
 
+/// The key that the current shares combine to: `known`, or after a rekey the copy in the
+/// barrier. Either must decrypt the stored root key, because OpenBao's seal migrations leave
+/// a copy of a retired key behind.
+async fn shamir_key(
+    reader: &dyn Reader,
+    barrier: &Barrier,
+    keyring_stored: &StoredValue,
+    known: UnsealKey,
+) -> Result<UnsealKey, OpenError> {
+    let read = async |path| reader.value(path).await.map_err(VaultError::from);
+    let stored = read(STORED_ROOT_KEY_PATH).await?;
+    let is_current = |key: &UnsealKey| {
+        let root_key = key.open_root_key(stored.as_deref().unwrap_or_default());
+        root_key.is_ok_and(|root_key| root_key == *barrier.keyring().root_key())
+    };
+    if is_current(&known) {
+        return Ok(known);
+    }
+    let copy = plaintext(reader, barrier, UNSEAL_KEY_PATH).await?;
+    let copy = copy.and_then(|key| UnsealKey::from_slice(&key).ok());
+    match copy.filter(is_current) {
+        Some(key) => Ok(key),
+        // A database can change between two reads.
+        None if read(KEYRING_PATH).await?.as_ref() != Some(keyring_stored) => {
+            Err(replaced_meanwhile().into())
+        }
+        None => Err(OpenError::WrongRootKey),
+    }
+}
+
 impl Unsealed {
     /// Opens what `reader` holds with the root key.
     pub(in crate::vault) async fn open(
@@ -189,13 +219,9 @@ impl Unsealed {
             Some(json) => serde_json::from_slice(&json).map_err(|_| malformed(CLUSTER_INFO))?,
             None => ClusterInfo::default(),
         };
-        let unseal_key = match plaintext(reader, &barrier, UNSEAL_KEY_PATH).await? {
-            Some(key) => UnsealKey::from_slice(&key).map_err(decryption_failed)?,
-            None => unseal_key,
-        };
         let config = SealConfig::read(reader).await?;
         let unseal_key = match config.filter(SealConfig::is_auto) {
-            None => unseal_key,
+            None => shamir_key(reader, &barrier, &keyring_stored, unseal_key).await?,
             Some(_) => seals
                 .recovery_key(reader, &barrier)
                 .await?
