@@ -1,7 +1,7 @@
 """Key procedures in combination: restores, rekeys, rotations and seal migrations."""
 
 import pytest
-from replicas import accepts, form, post, read, rekey, restart, restore, save, with_seal
+from replicas import accepts, leader, post, read, rekey, restart, restore, save, with_seal
 from test_auto_unseal import disabled, static
 from waiting import await_that
 
@@ -35,3 +35,29 @@ def test_retired_unseal_key_in_a_snapshot_of_openbao_is_ignored(fresh_cluster):
     restore(ours, archive)
     assert not accepts(ours, retired)
     assert accepts(ours, theirs.keys)
+
+
+def test_rotation_settings_respond_as_in_openbao(fresh_cluster):
+    clusters = fresh_cluster(1, kind="openbao"), fresh_cluster(1)
+    bodies = [{"max_operations": n} for n in (0, 999_999, 3_865_470_567, "1000000")]
+    bodies += [{"interval": "1h"}, {"interval": "25h"}, {"enabled": False}, {}, {"interval": 0}]
+    for body in bodies:
+        theirs, ours = (post(it, "sys/rotate/config", (204, 400), **body) for it in clusters)
+        assert ours == theirs, body
+        theirs, ours = (read(it, "sys/rotate/keyring/config") for it in clusters)
+        assert ours == theirs, body
+
+
+def test_encryption_count_survives_the_loss_of_leaders(fresh_cluster):
+    cluster = fresh_cluster()
+    cluster.mount_kv()
+    for turn in range(1, 3):
+        for _ in range(150):
+            post(cluster, "kv/a", v=1)
+        lost = leader(cluster)
+        counted = lost.read("sys/key-status", cluster.root_token)["encryptions"]
+        assert turn * 150 <= counted
+        restart(lost, cluster.keys[:3])
+        leader(cluster)
+        for node in cluster.nodes:
+            assert counted <= node.read("sys/key-status", cluster.root_token)["encryptions"]

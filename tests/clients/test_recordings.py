@@ -62,7 +62,7 @@ OPENED = "<opened challenge>"
 # why the answer differs.
 DIFFERENCES = {
     r"\S+ \S+ sys/(audit|config|host-info|namespaces)": ABSENT,
-    r"\S+ \S+ sys/(plugins|quotas|rotate/config|version-history)": ABSENT,
+    r"\S+ \S+ sys/(plugins|quotas|version-history)": ABSENT,
     r"\S+ GET sys/mounts\?help=1": ABSENT,
     r"\S+ GET sys/polic(y|ies/acl)/\w": MINIMAL,
     r"\S+ PUT sys/policies/acl/bad .*no HCL": PARSER,

@@ -156,7 +156,8 @@ def test_restored_lockout_holds_until_it_is_lifted(restored):
 
 
 @pytest.mark.beyond_openbao("it serves both")
-def test_report_names_key_rotation_and_jwt_wrapping(restored):
+def test_key_rotation_is_served_and_jwt_wrapping_is_reported(restored):
     node, root, _ = restored
     listed = node.read("sys/storage/raft/restore/status", root)["unsupported"]
-    assert {"sys/rotate/config", "jwt"} <= {item["name"] for item in listed}
+    assert {"sys/rotate/config", "jwt"} & {item["name"] for item in listed} == {"jwt"}
+    assert node.read("sys/rotate/config", root)["interval"] == "48h0m0s"

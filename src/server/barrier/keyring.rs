@@ -6,6 +6,8 @@
 //!  "InstallTime":"<RFC 3339>","encryptions":7}],
 //!  "RotationConfig":{"Disabled":false,"MaxOperations":3865470566,"Interval":0}}
 //! ```
+//!
+//! Holdfast adds the field `BatchTokens` when it has something to record. OpenBao ignores it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,7 +24,7 @@ use super::{BarrierError, KEY_BYTES, KEYRING_PATH, ROOT_KEY_PATH, random_bytes};
 /// Entries that are not encrypted under the keyring carry this term.
 const TERM_OUTSIDE: u32 = 1;
 /// Slightly below what NIST allows under one key with random nonces.
-const OPERATIONS_MAX: i64 = 3_865_470_566;
+pub(crate) const OPERATIONS_MAX: i64 = 3_865_470_566;
 /// Room for a keyring's JSON, so that no half-grown copy of it is left behind.
 const JSON_BYTES: usize = 16 << 10;
 
@@ -74,7 +76,8 @@ impl fmt::Debug for RootKey {
 pub struct Keyring {
     root_key: RootKey,
     keys: BTreeMap<u32, TermKey>,
-    rotation: Rotation,
+    pub(crate) rotation: Rotation,
+    pub(crate) batch_tokens: BatchTokens,
 }
 
 #[derive(Clone)]
@@ -84,12 +87,30 @@ struct TermKey {
     encryptions: u64,
 }
 
+/// When the active key is replaced automatically.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Rotation {
-    disabled: bool,
-    max_operations: i64,
-    interval: i64,
+pub(crate) struct Rotation {
+    pub(crate) disabled: bool,
+    pub(crate) max_operations: i64,
+    /// Nanoseconds; zero means no limit.
+    pub(crate) interval: i64,
+}
+
+/// Which keys may vouch for a batch token. Any holder of a key can make such a token.
+#[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct BatchTokens {
+    /// Tokens under the keys of earlier terms are revoked.
+    pub(crate) term_min: u32,
+    /// A cluster that is no longer trusted holds the active key.
+    pub(crate) is_exposed: bool,
+}
+
+impl BatchTokens {
+    fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 impl Keyring {
@@ -109,6 +130,7 @@ impl Keyring {
                 max_operations: OPERATIONS_MAX,
                 interval: 0,
             },
+            batch_tokens: BatchTokens::default(),
         }
     }
 
@@ -131,7 +153,25 @@ impl Keyring {
             root_key,
             keys: self.keys.clone(),
             rotation: self.rotation.clone(),
+            batch_tokens: self.batch_tokens,
         }
+    }
+
+    /// A copy whose settings can be changed.
+    pub(crate) fn copy(&self) -> Self {
+        self.with_root_key(self.root_key.clone())
+    }
+
+    /// A copy that records how often the active key has encrypted.
+    pub(crate) fn with_encryptions(&self, encryptions: u64) -> Self {
+        let (&term, key) = self.active();
+        self.with_key(
+            term,
+            TermKey {
+                encryptions,
+                ..key.clone()
+            },
+        )
     }
 
     /// The plaintext of [`super::upgrade_path`]: how a node that lacks the active key
@@ -173,6 +213,7 @@ impl Keyring {
             root_key: self.root_key.clone(),
             keys,
             rotation: self.rotation.clone(),
+            batch_tokens: self.batch_tokens,
         }
     }
 
@@ -249,11 +290,15 @@ impl Keyring {
         self.active().1.encryptions
     }
 
-    /// Whether an operator of Vault or OpenBao configured automatic rotation.
-    pub(crate) fn has_rotation_schedule(&self) -> bool {
-        let rotation = &self.rotation;
-        !rotation.disabled
-            && (0 < rotation.interval || (1..OPERATIONS_MAX).contains(&rotation.max_operations))
+    /// Encryptions under the key of `term`, as stored.
+    pub(crate) fn encryptions_of(&self, term: u32) -> u64 {
+        self.keys.get(&term).map_or(0, |key| key.encryptions)
+    }
+
+    /// Whether both keyrings have the same key for `term`.
+    pub(crate) fn shares_key_with(&self, other: &Self, term: u32) -> bool {
+        let keys = self.keys.get(&term).zip(other.keys.get(&term));
+        keys.is_some_and(|(own, other)| own.value.ct_eq(other.value.as_slice()).into())
     }
 
     pub(super) fn entry_keys(&self) -> impl Iterator<Item = (u32, &[u8])> {
@@ -287,6 +332,7 @@ impl Keyring {
             root_key: RootKey(decode_key(input.root_key)?),
             keys,
             rotation: input.rotation,
+            batch_tokens: input.batch_tokens,
         })
     }
 
@@ -302,6 +348,7 @@ impl Keyring {
             root_key: Base64(self.root_key.as_bytes()),
             keys: keys.collect(),
             rotation: &self.rotation,
+            batch_tokens: self.batch_tokens,
         })
     }
 }
@@ -320,6 +367,11 @@ struct KeyringJson<'a> {
     keys: Vec<KeyJson<'a>>,
     #[serde(rename = "RotationConfig")]
     rotation: &'a Rotation,
+    #[serde(
+        rename = "BatchTokens",
+        skip_serializing_if = "BatchTokens::is_default"
+    )]
+    batch_tokens: BatchTokens,
 }
 
 #[derive(Serialize)]
@@ -343,6 +395,8 @@ struct KeyringInput<'a> {
     keys: Vec<KeyInput<'a>>,
     #[serde(rename = "RotationConfig")]
     rotation: Rotation,
+    #[serde(rename = "BatchTokens", default)]
+    batch_tokens: BatchTokens,
 }
 
 #[derive(Deserialize)]

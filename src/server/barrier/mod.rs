@@ -150,7 +150,12 @@ impl Barrier {
     /// Encryptions under the active key that this node knows of.
     #[must_use]
     pub fn encryptions(&self) -> u64 {
-        self.keyring.active_encryptions() + self.encryptions.load(Ordering::Relaxed)
+        (self.keyring.active_encryptions()).saturating_add(self.encryptions.load(Ordering::Relaxed))
+    }
+
+    /// Counts encryptions that another cluster makes with the active key.
+    pub(crate) fn add_encryptions(&self, count: u64) {
+        self.encryptions.fetch_add(count, Ordering::Relaxed);
     }
 }
 

@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use zeroize::Zeroizing;
 
+use super::lifecycle::key_usage::{KeyUsage, Reservation};
 use super::lifecycle::seal_state::Unsealed;
 use super::pipeline::Tentative;
 use super::{Vault, VaultError};
 use crate::barrier::{Barrier, BarrierError};
 pub(super) use crate::logical::malformed;
 use crate::physical::bounds::SizeLimits;
-use crate::physical::{PhysicalError, RaftRole, Reader, VALUE_BYTES_MAX};
+use crate::physical::{Backend, PhysicalError, RaftRole, Reader, VALUE_BYTES_MAX};
 use crate::types::{Operation, Outcome, Precondition, StoredValue, Transaction};
 
 /// Seal configuration: plain JSON.
@@ -70,6 +71,14 @@ impl Session {
         plaintext.map_err(decryption_failed)
     }
 
+    /// How often the cluster has encrypted with the active key.
+    pub(super) async fn encryptions(&self) -> Result<u64, VaultError> {
+        let held = &self.unsealed;
+        held.key_usage
+            .total(self.reader.as_ref(), &held.barrier)
+            .await
+    }
+
     /// Writes under the keys of this picture, as long as they are those of storage:
     /// a restore may take away the one that was active.
     pub(super) fn batch(&self) -> Batch<'_> {
@@ -77,6 +86,8 @@ impl Session {
         let (path, stored) = &self.unsealed.fence;
         batch.expect(path, Some(stored));
         batch.tentative = self.tentative.as_deref();
+        batch.key_usage =
+            Some(&self.unsealed.key_usage).filter(|_| !self.unsealed.dr_role.is_secondary());
         batch
     }
 }
@@ -87,6 +98,7 @@ pub(super) struct Batch<'a> {
     transaction: Transaction,
     is_removal: bool,
     tentative: Option<&'a Tentative>,
+    key_usage: Option<&'a KeyUsage>,
 }
 
 impl<'a> Batch<'a> {
@@ -96,6 +108,7 @@ impl<'a> Batch<'a> {
             transaction: Transaction::default(),
             is_removal: false,
             tentative: None,
+            key_usage: None,
         }
     }
 
@@ -190,6 +203,18 @@ impl<'a> Batch<'a> {
         bytes_max < written.chain(expected).sum::<usize>()
     }
 
+    /// Reserves more encryptions if this node has used up its last block. A clean-up never does,
+    /// because full storage could then refuse it.
+    async fn count_encryptions(&mut self, backend: &dyn Backend) -> Option<Reservation<'a>> {
+        let (barrier, operations) = (self.barrier, &self.transaction.operations);
+        let usage = self.key_usage.filter(|usage| usage.needs_block(barrier))?;
+        let is_put = |operation: &Operation| matches!(operation, Operation::Put { .. });
+        if self.is_removal || operations.is_empty() || !operations.iter().all(is_put) {
+            return None;
+        }
+        Box::pin(usage.reserve(backend.local().as_ref(), barrier, self)).await
+    }
+
     /// Only if `path` still holds these stored bytes.
     pub(super) fn expect(&mut self, path: &str, stored: Option<&[u8]>) {
         self.transaction.preconditions.push(Precondition {
@@ -238,6 +263,7 @@ impl Vault {
             );
         }
         let leases = self.expiry.leases_in(&batch.transaction);
+        let reservation = batch.count_encryptions(self.backend.as_ref()).await;
         let outcome = match (batch.tentative, batch.is_removal) {
             (Some(view), _) => view.commit(self, batch.transaction).await,
             (None, true) => self.backend.commit_removal(batch.transaction).await,
@@ -249,6 +275,7 @@ impl Vault {
         match outcome? {
             Outcome::Applied => {
                 self.expiry.look_at(leases);
+                reservation.into_iter().for_each(Reservation::confirm);
                 Ok(None)
             }
             Outcome::PreconditionFailed { key } => Ok(Some(key)),

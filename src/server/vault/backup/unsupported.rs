@@ -166,13 +166,6 @@ async fn collect_settings(
             );
         }
     }
-    if session.unsealed.barrier.keyring().has_rotation_schedule() {
-        add(
-            "automatic key rotation",
-            "sys/rotate/config",
-            "the key changes only through sys/rotate",
-        );
-    }
     // Storage does not record a wrapping token's format, so any pending one may be a JWT.
     if let Some(mount) = table.at("cubbyhole/")
         && session.stored("core/wrapping/jwtkey").await?.is_some()

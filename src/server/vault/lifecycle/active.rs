@@ -10,6 +10,7 @@ use crate::physical::{Lag, Leadership, PhysicalError, RaftRole, RaftStatus};
 use crate::types::StoredValue;
 use crate::vault::lifecycle::consent::Consents;
 use crate::vault::lifecycle::farewell::Farewell;
+use crate::vault::lifecycle::key_rotation;
 use crate::vault::policies::Operation;
 use crate::vault::{Health, LeaderStatus, Vault, VaultError, lock};
 
@@ -113,6 +114,7 @@ impl Vault {
                 self.follow_labels(&unsealed).await;
                 self.forget_upgrades(&unsealed, reader.as_ref()).await;
                 self.advertise(seen, &unsealed).await;
+                key_rotation::maintain(self, &unsealed).await;
             }
             Err(error) => tracing::warn!(%error, "failed to check the keyring in storage"),
         }

@@ -4,6 +4,8 @@ pub(super) mod active;
 pub(super) mod consent;
 pub(super) mod farewell;
 pub(super) mod init;
+pub(super) mod key_rotation;
+pub(super) mod key_usage;
 pub(super) mod migration;
 pub(super) mod new_shares;
 pub(super) mod root_generation;

@@ -1,22 +1,16 @@
-//! `sys/rotate…`: a new key for what is written from now on.
-//!
-//! Nothing that is stored is encrypted anew: the keyring keeps the keys of all
-//! terms. Nodes open the new keyring when they next look; one that missed
-//! several finds the keys in between at `core/upgrade/`, for two minutes.
+//! Replaces the root key, and deletes the links from old keys to new ones.
 
 use std::sync::atomic::Ordering;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
-use crate::barrier::{
-    Barrier, KEYRING_PATH, Keyring, ROOT_KEY_PATH, RootKey, UPGRADES, UnsealKey, upgrade_path,
-};
+use crate::barrier::{KEYRING_PATH, Keyring, RootKey, UPGRADES, UnsealKey};
 use crate::logical::Access;
 use crate::physical::Reader;
 use crate::vault::auto_seal::{Wrapper, put_seal_under};
 use crate::vault::lifecycle::seal_state::{SealConfig, Unsealed};
 use crate::vault::pipeline::Route;
-use crate::vault::storage::{Batch, Session, decryption_failed};
-use crate::vault::{Response, Vault, VaultError, rfc3339};
+use crate::vault::storage::{Batch, Session};
+use crate::vault::{Response, Vault, VaultError};
 
 /// How long a node may be behind a rotation and still follow.
 const UPGRADES_KEPT_FOR: Duration = Duration::from_secs(120);
@@ -27,14 +21,6 @@ pub(in crate::vault) const KEYRING_CHANGED: &str =
 
 pub(in crate::vault) fn routes() -> Vec<Route> {
     vec![
-        Route::new("rotate")
-            .access(Access::Sudo)
-            .write("encryption-key-rotate", "Rotate the encryption key.")
-            .run(async |call| call.vault.rotate_barrier_key(&call.session).await),
-        Route::new("rotate/keyring")
-            .access(Access::Sudo)
-            .write("rotate-keyring", "Rotate the encryption key.")
-            .run(async |call| call.vault.rotate_barrier_key(&call.session).await),
         Route::new("rotate/root")
             .access(Access::Sudo)
             .write(
@@ -46,23 +32,6 @@ pub(in crate::vault) fn routes() -> Vec<Route> {
 }
 
 impl Vault {
-    async fn rotate_barrier_key(&self, session: &Session) -> Result<Option<Response>, VaultError> {
-        let held = &session.unsealed;
-        let now = rfc3339(SystemTime::now());
-        let keyring = held.barrier.keyring().with_next_term(now);
-        let next = Barrier::new(keyring).map_err(decryption_failed)?;
-        let before = held.barrier.keyring().active_term();
-        let upgrade = next.keyring().upgrade_entry();
-        let mut batch = Batch::new(&next);
-        batch.expect(KEYRING_PATH, Some(&held.keyring_stored));
-        batch.put_plain(KEYRING_PATH, next.keyring().seal());
-        batch.put(ROOT_KEY_PATH, &next.keyring().root_key_entry());
-        let path = upgrade_path(before);
-        batch.put_plain(&path, held.barrier.encrypt(&path, &upgrade));
-        let committed = self.finish(batch, Response::default()).await?;
-        Ok(committed.inspect(|_| tracing::info!(term = before + 1, "rotated the encryption key")))
-    }
-
     // The shares stay: what they open holds another root key now.
     async fn rotate_root_key(&self, session: &Session) -> Result<Option<Response>, VaultError> {
         let held = &session.unsealed;

@@ -21,6 +21,7 @@ use crate::vault::auto_seal::{RECOVERY_CONFIG, Seals};
 use crate::vault::cluster::join::HeldJoin;
 use crate::vault::identity::IdentityCache;
 use crate::vault::lifecycle::consent::Consents;
+use crate::vault::lifecycle::key_usage::KeyUsage;
 use crate::vault::lifecycle::successor::Successor;
 use crate::vault::mounts::MountCache;
 use crate::vault::pipeline::FolderCache;
@@ -130,6 +131,9 @@ pub(in crate::vault) struct Unsealed {
     /// Under an auto seal, the recovery key.
     pub(in crate::vault) unseal_key: UnsealKey,
     pub(in crate::vault) barrier: Barrier,
+    pub(in crate::vault) key_usage: KeyUsage,
+    /// The last attempt to count or rotate the key failed, and was logged.
+    pub(in crate::vault) is_rotation_failing: AtomicBool,
     pub(in crate::vault) cluster: ClusterInfo,
     pub(in crate::vault) mounts: MountCache,
     pub(in crate::vault) tokens: TokenCache,
@@ -230,6 +234,8 @@ impl Unsealed {
         Ok(Self {
             dr_role: Role::read(reader, &barrier).await?,
             fence: keyring_fence(reader, &barrier, &keyring_stored).await?,
+            key_usage: KeyUsage::read(reader, &barrier).await?,
+            is_rotation_failing: AtomicBool::new(false),
             unseal_key,
             barrier,
             cluster,

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use super::scope::local_entries;
-use super::state::Blob;
+use super::state::{Blob, to_json};
 use crate::barrier::{Barrier, KEYRING_PATH, RootKey, UPGRADES, UnsealKey};
 use crate::logical::bad;
 use crate::physical::Reader;
@@ -30,13 +30,14 @@ pub(super) struct Keys {
 }
 
 impl Keys {
-    /// Changes with a rotation or rekey, but not when a fence rewrites the keyring.
+    /// Changes with a rotation, a rekey or the keyring's settings, but not when a fence rewrites the keyring.
     pub(super) async fn id(session: &Session) -> Result<Blob, VaultError> {
         let keyring = session.unsealed.barrier.keyring();
         let mut hash = aws_lc_rs::digest::Context::new(&aws_lc_rs::digest::SHA256);
         hash.update(keyring.root_key().as_bytes());
         hash.update(keyring.active_install_time().as_bytes());
         hash.update(&keyring.active_term().to_be_bytes());
+        hash.update(&to_json(&(&keyring.rotation, keyring.batch_tokens)));
         let config = share_counts(session).await?;
         hash.update(&[config.secret_shares, config.secret_threshold]);
         hash.update(session.unsealed.unseal_key.as_bytes());

@@ -15,7 +15,7 @@ use crate::physical::RaftRole;
 use crate::vault::backup::{auto_snapshots, loaded_snapshot};
 use crate::vault::cluster::{autopilot_paths, join_leader, member_paths, raft_paths};
 use crate::vault::leases::lease_paths;
-use crate::vault::lifecycle::{new_shares, root_generation, rotation_paths};
+use crate::vault::lifecycle::{key_rotation, new_shares, root_generation, rotation_paths};
 use crate::vault::mounts::{mount_paths, remount};
 use crate::vault::pipeline::{Call, Route, locked_users};
 use crate::vault::{policies, replication, tokens};
@@ -48,6 +48,7 @@ static SYSTEM: LazyLock<Vec<Route>> = LazyLock::new(|| {
         tools::routes(),
         crate::vault::controls::routes(),
         locked_users::routes(),
+        key_rotation::routes(),
         rotation_paths::routes(),
         new_shares::routes(),
         root_generation::routes(),

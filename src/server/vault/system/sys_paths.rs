@@ -23,7 +23,7 @@ pub(in crate::vault) fn routes() -> Vec<Route> {
                 "Read the encryption key's term and age.",
             )
             .returns(KEY_STATUS)
-            .run(async |call| Ok(key_status(&call.session))),
+            .run(async |call| key_status(&call.session).await),
         Route::new("ha-status")
             .read("ha-status", "List the nodes.")
             .returns(HIGH_AVAILABILITY)
@@ -89,13 +89,13 @@ impl Vault {
     }
 }
 
-fn key_status(session: &Session) -> Response {
+async fn key_status(session: &Session) -> Result<Response, VaultError> {
     let barrier = &session.unsealed.barrier;
-    data_twice(object(json!({
+    Ok(data_twice(object(json!({
         "term": barrier.keyring().active_term(),
         "install_time": barrier.keyring().active_install_time(),
-        "encryptions": barrier.encryptions(),
-    })))
+        "encryptions": session.encryptions().await?,
+    }))))
 }
 
 // What the CLI asks before every KV command, and user interfaces. Only what the

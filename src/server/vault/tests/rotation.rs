@@ -315,3 +315,39 @@ async fn new_shares_are_wrapped_only_if_they_await_verification() {
         assert!(!node.unseal(&node.shares[1..]).await.sealed);
     }
 }
+
+async fn key_status(node: &Node, field: &str) -> u64 {
+    node.read("sys/key-status").await.unwrap()[field]
+        .as_u64()
+        .unwrap()
+}
+
+/// Uses the key `count` times, lets the node react, and returns the active term.
+async fn term_after(node: &Node, count: u64) -> u64 {
+    let held = node.vault.session().await.unwrap().unsealed;
+    held.barrier.add_encryptions(count);
+    crate::vault::lifecycle::key_rotation::maintain(&node.vault, &held).await;
+    key_status(node, "term").await
+}
+
+async fn configure(node: &Node, body: Value) {
+    let path = "sys/rotate/config";
+    node.call(Method::Update, path, Some(body)).await.unwrap();
+}
+
+#[tokio::test]
+async fn key_rotates_at_max_operations_counted_across_seals() {
+    let node = unsealed().await;
+    configure(&node, json!({"max_operations": 1_000_000})).await;
+    assert_eq!(term_after(&node, 600_000).await, 1);
+    node.vault.seal(Some(&node.root_token)).await.unwrap();
+    node.unseal(&node.shares[1..]).await;
+    rotated(&node, &["rotate/root"]).await;
+    assert_eq!(term_after(&node, 300_000).await, 1);
+    assert_eq!(term_after(&node, 100_000).await, 2);
+    assert!(key_status(&node, "encryptions").await < 1000);
+    configure(&node, json!({"enabled": false})).await;
+    assert_eq!(term_after(&node, 2_000_000).await, 2);
+    configure(&node, json!({"enabled": true})).await;
+    assert_eq!(term_after(&node, 0).await, 3);
+}
