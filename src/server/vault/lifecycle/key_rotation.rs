@@ -9,7 +9,7 @@ use std::time::SystemTime;
 
 use serde_json::json;
 
-use crate::barrier::keyring::{OPERATIONS_MAX, Rotation};
+use crate::barrier::keyring::{BatchTokens, OPERATIONS_MAX, Rotation};
 use crate::barrier::{Barrier, KEYRING_PATH, Keyring, ROOT_KEY_PATH, upgrade_path};
 use crate::logical::{Access, Schema, bad, data};
 use crate::membership::GoDuration;
@@ -17,7 +17,7 @@ use crate::membership::timestamp::Timestamp;
 use crate::vault::lifecycle::seal_state::Unsealed;
 use crate::vault::pipeline::{Call, Route};
 use crate::vault::storage::{Batch, Committed, Session, decryption_failed};
-use crate::vault::{Response, Vault, VaultError, object, rfc3339};
+use crate::vault::{Response, Vault, VaultError, lock, object, rfc3339};
 
 const OPERATIONS_MIN: i64 = 1_000_000;
 const INTERVAL_MIN: GoDuration = GoDuration::from_seconds(24 * 60 * 60);
@@ -42,10 +42,12 @@ pub(in crate::vault) fn routes() -> Vec<Route> {
         Route::new("rotate")
             .access(Access::Sudo)
             .write("encryption-key-rotate", "Rotate the encryption key.")
+            .takes(ROTATE_REQUEST)
             .run(rotate),
         Route::new("rotate/keyring")
             .access(Access::Sudo)
             .write("rotate-keyring", "Rotate the encryption key.")
+            .takes(ROTATE_REQUEST)
             .run(rotate),
         config_route!("rotate/config", "encryption-key-config"),
         config_route!("rotate/keyring/config", "rotate-keyring-config"),
@@ -53,12 +55,29 @@ pub(in crate::vault) fn routes() -> Vec<Route> {
 }
 
 async fn rotate(call: Call) -> Result<Option<Response>, VaultError> {
-    let next = next_keyring(&call.session).await?;
-    let next = Barrier::new(next).map_err(decryption_failed)?;
+    let mut keyring = next_keyring(&call.session).await?;
+    let term = keyring.active_term();
+    let is_requested = call.fields().boolean("revoke_batch_tokens")? == Some(true);
+    let revokes = is_requested || keyring.batch_tokens.is_exposed;
+    if revokes {
+        call.vault.require_level(2, "revoking batch tokens")?;
+        // A restore carries over the revocation that it read when it began.
+        lock(&call.vault.restore_trace).refuse_if_under_way()?;
+        keyring.batch_tokens = BatchTokens {
+            term_min: term,
+            is_exposed: false,
+        };
+    }
+    let next = Barrier::new(keyring).map_err(decryption_failed)?;
     let batch = replacement(&call.session.unsealed, &next);
     let committed = call.vault.finish(batch, Response::default()).await?;
-    let term = next.keyring().active_term();
-    Ok(committed.inspect(|_| tracing::info!(term, "rotated the encryption key")))
+    Ok(committed.inspect(|_| match revokes {
+        false => tracing::info!(term, "rotated the encryption key"),
+        true => tracing::warn!(
+            term,
+            "rotated the encryption key and revoked all batch tokens, including DR operation tokens"
+        ),
+    }))
 }
 
 /// The retired key keeps its final count, in case a restore makes it active again.
@@ -209,6 +228,10 @@ async fn count(vault: &Vault, session: &Session) -> Result<(), VaultError> {
     Ok(())
 }
 
+const ROTATE_REQUEST: Schema = Schema::new(
+    "RotateRequest",
+    "revoke_batch_tokens  boolean  Reject batch tokens that earlier keys made.",
+);
 const CONFIG_REQUEST: Schema = Schema::new(
     "KeyRotationRequest",
     "enabled         boolean   Rotate the encryption key automatically.

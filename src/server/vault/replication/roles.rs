@@ -81,7 +81,7 @@ async fn become_primary(call: &Call, mut edit: Edit<'_>) -> Result<(), VaultErro
     // When a demotion is undone, the secondaries must learn that their copy is no longer final.
     let former = edit.state.source.take();
     let mut secondaries = former.map(|source| source.secondaries).unwrap_or_default();
-    secondaries.retain(|_, known| known.expires_ms.is_none());
+    secondaries.retain(|_, known| known.is_enrolled());
     edit.state.source = Some(Source {
         address,
         origin,
@@ -122,6 +122,9 @@ pub(super) async fn disable_primary(call: Call) -> Result<Response, VaultError> 
 
 pub(super) async fn disable(call: Call) -> Result<Response, VaultError> {
     let mut edit = edit_for(&call).await?;
+    if let Some(source) = &edit.state.source {
+        edit.exposes_keys = source.secondaries.values().any(Registration::is_enrolled);
+    }
     edit.state = State::default();
     edit.save_and_fence().await?;
     Ok(warning(
@@ -209,14 +212,11 @@ fn public_key(text: &str) -> Result<Blob, VaultError> {
 pub(super) async fn revoke_secondary(call: Call) -> Result<(), VaultError> {
     let id = call.fields().text("id")?;
     let mut edit = edit_for(&call).await?;
-    if source_of(&mut edit.state)?
-        .secondaries
-        .remove(&id)
-        .is_none()
-    {
+    let Some(revoked) = source_of(&mut edit.state)?.secondaries.remove(&id) else {
         return bad("id does not name a known secondary");
-    }
-    edit.save().await?;
+    };
+    edit.exposes_keys = revoked.is_enrolled();
+    edit.save_and_fence().await?;
     lock(&call.vault.replication.activity)
         .secondaries
         .remove(&id);

@@ -180,7 +180,7 @@ impl Vault {
                 .extend(json.map(|json| (path.to_owned(), restored.barrier.encrypt(path, &json))));
         }
         // Rewritten, so that a write fenced by an earlier change of role stays fenced.
-        entries.extend(new_fence(&restored.barrier));
+        entries.extend(new_fence(&restored.barrier, restored.barrier.keyring()));
         Ok(entries)
     }
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use zeroize::Zeroizing;
 
 use super::failed;
-use crate::barrier::{Barrier, KEYRING_PATH, ROOT_KEY_PATH};
+use crate::barrier::{Barrier, KEYRING_PATH, Keyring, ROOT_KEY_PATH};
 use crate::peer::link::Trust;
 use crate::physical::feed::DR_STATE_PATH;
 use crate::physical::{PhysicalError, Reader};
@@ -82,6 +82,13 @@ pub(super) struct Registration {
     pub(super) certificate: Blob,
     /// When the activation token expires, in Unix milliseconds; `None` once it is used.
     pub(super) expires_ms: Option<u64>,
+}
+
+impl Registration {
+    /// Whether a cluster has used the activation token, and so may hold the keys.
+    pub(super) fn is_enrolled(&self) -> bool {
+        self.expires_ms.is_none()
+    }
 }
 
 /// How a secondary reaches its primary.
@@ -225,6 +232,8 @@ pub(super) struct Edit<'a> {
     pub(super) session: Session,
     pub(super) state: State,
     pub(super) position: Position,
+    /// A secondary that holds the keys is being cut off. Needs [`Self::save_and_fence`].
+    pub(super) exposes_keys: bool,
     _turn: tokio::sync::MutexGuard<'a, ()>,
 }
 
@@ -239,6 +248,7 @@ impl<'a> Edit<'a> {
             state: State::read(&session).await?,
             position: Position::read(&session).await?,
             session,
+            exposes_keys: false,
             _turn: turn,
         })
     }
@@ -276,7 +286,9 @@ impl<'a> Edit<'a> {
             vault.abort_staged_copy().await?;
         }
         let mut batch = self.batch().await?;
-        for (path, stored) in new_fence(&held.barrier) {
+        let mut keyring = held.barrier.keyring().copy();
+        keyring.batch_tokens.is_exposed |= self.exposes_keys;
+        for (path, stored) in new_fence(&held.barrier, &keyring) {
             batch.put_plain(&path, stored);
         }
         self.commit(batch).await?;
@@ -285,6 +297,12 @@ impl<'a> Edit<'a> {
             epoch = self.state.epochs.len(),
             "DR replication changed"
         );
+        if self.exposes_keys {
+            tracing::warn!(
+                "a former DR secondary holds this cluster's keys: replace the key shares and run \
+                 `operator rotate`, which will revoke all batch tokens"
+            );
+        }
         lock(&vault.replication.activity).reset_upstream();
         vault.expiry.begin_anew();
         // The change is committed. If opening it fails here, the next request does it.
@@ -317,10 +335,10 @@ impl<'a> Edit<'a> {
 }
 
 /// The entries that writes have as their precondition, encrypted again with new nonces.
-pub(super) fn new_fence(barrier: &Barrier) -> [(String, Vec<u8>); 2] {
-    let root_key = barrier.encrypt(ROOT_KEY_PATH, &barrier.keyring().root_key_entry());
+pub(super) fn new_fence(barrier: &Barrier, keyring: &Keyring) -> [(String, Vec<u8>); 2] {
+    let root_key = barrier.encrypt(ROOT_KEY_PATH, &keyring.root_key_entry());
     [
-        (KEYRING_PATH.to_owned(), barrier.keyring().seal()),
+        (KEYRING_PATH.to_owned(), keyring.seal()),
         (ROOT_KEY_PATH.to_owned(), root_key),
     ]
 }

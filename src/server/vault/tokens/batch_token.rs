@@ -1,5 +1,5 @@
 //! Batch tokens: nothing is stored, the token is its own entry, encrypted like
-//! one and bound to no path. So none can be revoked or renewed.
+//! one and bound to no path. So none can be renewed, or revoked except with its key.
 //!
 //! Source: `TokenEntry` of OpenBao's plugin protocol.
 
@@ -11,7 +11,7 @@ use prost::Message;
 use zeroize::Zeroizing;
 
 use super::{TYPE_BATCH, TokenEntry, Zeroized};
-use crate::barrier::Barrier;
+use crate::barrier::{Barrier, envelope};
 
 /// Longer than any that fits into a request's headers.
 const BYTES_MAX: usize = 64 << 10;
@@ -78,6 +78,9 @@ pub(super) fn open(barrier: &Barrier, token: &str) -> Option<TokenEntry> {
         return None;
     }
     let ciphertext = BASE64.decode(text).ok()?;
+    if envelope::term("", &ciphertext).ok()? < barrier.keyring().batch_tokens.term_min {
+        return None;
+    }
     let plaintext = barrier.decrypt("", &ciphertext).ok()?;
     let sealed = Sealed::decode(plaintext.as_slice()).ok()?;
     if sealed.kind != u32::from(TYPE_BATCH) {
