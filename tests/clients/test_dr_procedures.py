@@ -74,3 +74,34 @@ def test_rotation_rejects_the_batch_tokens_of_a_former_secondary(single, cut):
         post(north, REINDEX, dr_operation_token=batch_token(east))
     post(east, "sys/rotate", revoke_batch_tokens=True)
     assert not reads(east, later)
+
+
+@pytest.mark.parametrize("seal", ["", static()], ids=["shamir", "auto"])
+@pytest.mark.parametrize("rotates_first", [True, False])
+def test_restore_does_not_revive_the_keys_of_a_former_secondary(single, seal, rotates_first):
+    east, west = single(seal), single()
+    operator, archive = replicate(east, west), save(east)
+    post(east, DR + "primary/revoke-secondary", id="west")
+    post(west, DR + "secondary/disable", dr_operation_token=operator)
+    steps = [lambda: post(east, "sys/rotate"), lambda: restore(east, archive)]
+    for step in steps if rotates_first else reversed(steps):
+        step()
+    restart(east.nodes[0], [] if seal else east.keys)
+    assert reads(east, reader_token(east))
+    assert not reads(east, reader_token(west))
+
+
+def test_restore_keeps_the_shares_that_unseal_the_secondary(single):
+    east, west = single(static()), single()
+    replicate(east, west)
+    post(east, "kv/a", v="old")
+    archive = save(east)
+    rekey(east)
+    post(east, "kv/a", v="new")
+    await_sync(east, west)
+    restore(east, archive)
+    await_sync(east, west)
+    restart(west.nodes[0], east.keys)
+    await_sync(east, west)
+    post(west, PROMOTE, dr_operation_token=token_from_shares(west, east.keys), force=True)
+    assert read(west, "kv/a") == {"v": "old"}

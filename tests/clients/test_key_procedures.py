@@ -1,7 +1,7 @@
 """Key procedures in combination: restores, rekeys, rotations and seal migrations."""
 
 import pytest
-from replicas import accepts, leader, post, read, rekey, restart, restore, save, with_seal
+from replicas import accepts, form, leader, post, read, rekey, restart, restore, save, with_seal
 from test_auto_unseal import disabled, static
 from waiting import await_that
 
@@ -61,3 +61,32 @@ def test_encryption_count_survives_the_loss_of_leaders(fresh_cluster):
         leader(cluster)
         for node in cluster.nodes:
             assert counted <= node.read("sys/key-status", cluster.root_token)["encryptions"]
+
+
+def test_only_a_forced_restore_brings_back_retired_recovery_keys(fresh_cluster):
+    cluster = form(fresh_cluster(1, formed=False), static(), shares=0)
+    without_keys = save(cluster)
+    rekey(cluster)
+    archive, retired = save(cluster), cluster.keys
+    rekey(cluster)
+    for snapshot, force in ((archive, False), (without_keys, True)):
+        restore(cluster, snapshot, force)
+        restart(cluster.nodes[0], [])
+        assert accepts(cluster, cluster.keys) and not accepts(cluster, retired)
+    restore(cluster, archive, force=True)
+    assert accepts(cluster, retired)
+
+
+@pytest.mark.parametrize("rotates", [False, True])
+def test_restore_keeps_the_encryption_count(fresh_cluster, rotates):
+    cluster = form(fresh_cluster(1, formed=False))
+    archive = save(cluster)
+    for _ in range(200):
+        post(cluster, "auth/token/create")
+    before = read(cluster, "sys/key-status")
+    if rotates:
+        post(cluster, "sys/rotate")
+    restore(cluster, archive)
+    restart(cluster.nodes[0], cluster.keys)
+    after = read(cluster, "sys/key-status")
+    assert after["term"] == before["term"] and 600 <= before["encryptions"] <= after["encryptions"]

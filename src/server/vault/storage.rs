@@ -162,6 +162,15 @@ impl<'a> Batch<'a> {
         append(other, &mut self.transaction);
     }
 
+    /// The entries that this batch sets, for a restore.
+    pub(super) fn into_puts(self) -> Vec<(String, Vec<u8>)> {
+        let entry = |operation| match operation {
+            Operation::Put { key, value } => Some((key, value)),
+            Operation::Delete { .. } => None,
+        };
+        (self.transaction.operations.into_iter().filter_map(entry)).collect()
+    }
+
     /// Takes over the preconditions and writes of `other`.
     pub(super) fn take_from(&mut self, other: &mut Transaction) {
         append(&mut self.transaction, other);

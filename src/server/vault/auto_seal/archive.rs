@@ -8,7 +8,6 @@ use super::stored::put_wrapped_keys;
 use crate::barrier::UnsealKey;
 use crate::logical::bad;
 use crate::physical::Reader;
-use crate::types::{Operation, Transaction};
 use crate::vault::lifecycle::seal_state::{SealConfig, Unsealed};
 use crate::vault::storage::{Batch, Session, decryption_failed};
 use crate::vault::{Vault, VaultError};
@@ -55,19 +54,10 @@ impl Vault {
         let Some(seal) = seal.filter(|seal| Some(seal.kind) == kind.as_deref()) else {
             return bad(format!("refused to restore: {error}"));
         };
-        let (mut batch, mut transaction) = (Batch::new(&opened.barrier), Transaction::default());
+        let mut batch = Batch::new(&opened.barrier);
         let root_key = opened.barrier.keyring().root_key();
         put_wrapped_keys(&seal, &mut batch, root_key, &opened.unseal_key).await?;
-        batch.move_into(&mut transaction);
-        let entry = |operation| match operation {
-            Operation::Put { key, value } => Some((key, value)),
-            Operation::Delete { .. } => None,
-        };
-        Ok(transaction
-            .operations
-            .into_iter()
-            .filter_map(entry)
-            .collect())
+        Ok(batch.into_puts())
     }
 
     /// The seal for archives of the storage in `session`.

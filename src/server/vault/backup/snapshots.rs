@@ -13,6 +13,7 @@ use crate::physical::{ArchiveSource, EntryIterator, RestoreEntries};
 use crate::snapshot::archive::{ArchiveMeta, ArchiveServer, ArchiveWriter};
 use crate::vault::auto_seal::{ArchiveSeal, Seals};
 use crate::vault::backup::archived::{Archived, PeerKeyringAfter};
+use crate::vault::backup::kept_keys::kept_keys;
 use crate::vault::backup::restore_status::{Progress, RestoreTurn, Restoring};
 use crate::vault::backup::unsupported;
 use crate::vault::lifecycle::seal_state::{OpenError, SealConfig, Unsealed};
@@ -278,10 +279,13 @@ impl Vault {
         progress: &Arc<Progress>,
     ) -> Result<RestoreEntries, VaultError> {
         let held = self.session().await?.unsealed;
-        let (archived, opened) = self.verified(spooled, &held, force, progress).await?;
+        let (archived, mut opened) = self.verified(spooled, &held, force, progress).await?;
         let mut overrides = self
             .rewrapped_archive_keys(&archived.opening, opened.as_ref())
             .await?;
+        if let Some(opened) = &mut opened {
+            overrides.extend(kept_keys(self, &archived.opening, opened, force).await?);
+        }
         overrides.extend(self.dr_state_after_restore(opened.as_ref()).await?);
         // Verifying may have taken minutes, and others may have led meanwhile.
         let session = self.session().await?;

@@ -15,7 +15,7 @@ use crate::vault::storage::{Batch, decryption_failed, malformed};
 
 /// A big-endian `u64`. It counts for the key that encrypts it, so a rotation resets it.
 pub(in crate::vault) const KEY_USAGE: &str = "core/key-usage";
-const BLOCK: u64 = 256;
+pub(in crate::vault) const BLOCK: u64 = 256;
 
 /// Relates this node's count, [`Barrier::encryptions`], to the stored one.
 pub(in crate::vault) struct KeyUsage {

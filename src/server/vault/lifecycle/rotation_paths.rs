@@ -75,7 +75,9 @@ pub(in crate::vault) async fn stored_seal_config(
 }
 
 /// As [`stored_seal_config`], but accepts zero recovery shares.
-pub(super) async fn read_seal_config(session: &Session) -> Result<SealConfig, VaultError> {
+pub(in crate::vault) async fn read_seal_config(
+    session: &Session,
+) -> Result<SealConfig, VaultError> {
     let config = SealConfig::read(session.reader.as_ref()).await?;
     config.ok_or_else(|| VaultError::Internal("no usable seal configuration in storage".to_owned()))
 }

@@ -1,0 +1,111 @@
+//! What a restore of the cluster's own snapshot must not roll back: the recovery keys, the
+//! revocation of batch tokens, and the count of encryptions.
+
+use std::time::SystemTime;
+
+use crate::barrier::keyring::BatchTokens;
+use crate::barrier::{Barrier, Keyring};
+use crate::physical::Reader;
+use crate::vault::auto_seal::put_seal_under;
+use crate::vault::lifecycle::key_usage::{BLOCK, KEY_USAGE};
+use crate::vault::lifecycle::rotation_paths::read_seal_config;
+use crate::vault::lifecycle::seal_state::{SealConfig, Unsealed};
+use crate::vault::replication::Role;
+use crate::vault::storage::{Batch, SEAL_CONFIG, Session, decryption_failed, malformed};
+use crate::vault::{Vault, VaultError, rfc3339};
+
+/// Entries that replace the archive's. `restored` holds the archive's keys, and receives the
+/// ones that the cluster will have.
+pub(super) async fn kept_keys(
+    vault: &Vault,
+    archive: &dyn Reader,
+    restored: &mut Unsealed,
+    force: bool,
+) -> Result<Vec<(String, Vec<u8>)>, VaultError> {
+    let session = vault.session().await?;
+    let held = &session.unsealed;
+    let (live, archived) = (held.barrier.keyring(), restored.barrier.keyring());
+    let is_own = live.shares_key_with(archived, 1);
+    let archived_shares = SealConfig::read(archive).await?;
+    let archived_shares = archived_shares.ok_or_else(|| malformed(SEAL_CONFIG))?;
+    let live_shares = read_seal_config(&session).await?;
+    // Nothing tells the operator that an auto seal's shares changed, and a secondary may need
+    // them to unseal. `force` asks for the snapshot's, if it has any.
+    let keeps_shares = (is_own || held.dr_role == Role::Primary)
+        && archived_shares.is_auto()
+        && 0 < live_shares.secret_threshold
+        && (!force || archived_shares.secret_threshold == 0)
+        && !held.unseal_key.matches(restored.unseal_key.as_bytes());
+    let keyring = is_own.then(|| with_revocation(live, archived)).flatten();
+    let mut entries = Vec::new();
+    if keeps_shares || keyring.is_some() {
+        // Under the live root key, so that every standby opens it.
+        let keyring = (keyring.as_ref().unwrap_or(archived)).with_root_key(live.root_key().clone());
+        restored.barrier = Barrier::new(keyring).map_err(decryption_failed)?;
+        let mut shares = archived_shares;
+        if keeps_shares {
+            (restored.unseal_key, shares) = (held.unseal_key.clone(), live_shares);
+        }
+        let seal = match vault.seals().unwrap_root_key(archive).await {
+            Ok(unwrapped) => unwrapped.map(|unwrapped| unwrapped.seal),
+            // The archive's wrapping key is retired, or its service failed just now.
+            Err(error) => Some(vault.seal_in_use(&session).await?.ok_or(error)?),
+        };
+        let (keyring, mut batch) = (restored.barrier.keyring(), Batch::new(&restored.barrier));
+        put_seal_under(
+            seal.as_ref(),
+            &mut batch,
+            keyring,
+            &restored.unseal_key,
+            &shares,
+        )
+        .await?;
+        entries = batch.into_puts();
+    }
+    entries.extend(usage(&session, &restored.barrier).await?);
+    Ok(entries)
+}
+
+/// The archived keyring with the live one's restrictions on batch tokens; `None` if it has them.
+fn with_revocation(live: &Keyring, archived: &Keyring) -> Option<Keyring> {
+    let (now, then) = (live.batch_tokens, archived.batch_tokens);
+    if 0 < now.term_min && !live.shares_key_with(archived, now.term_min) {
+        // The snapshot predates the revocation, so none of its keys may vouch for a token.
+        let mut keyring = archived.with_next_term(rfc3339(SystemTime::now()));
+        keyring.batch_tokens = BatchTokens {
+            term_min: keyring.active_term(),
+            ..now
+        };
+        return Some(keyring);
+    }
+    let mut keyring = archived.copy();
+    keyring.batch_tokens = BatchTokens {
+        term_min: now.term_min.max(then.term_min),
+        is_exposed: now.is_exposed || then.is_exposed,
+    };
+    (keyring.batch_tokens != then).then_some(keyring)
+}
+
+/// How often the key that the restore makes active has been used by now.
+async fn usage(
+    session: &Session,
+    restored: &Barrier,
+) -> Result<Option<(String, Vec<u8>)>, VaultError> {
+    let (live, term) = (
+        session.unsealed.barrier.keyring(),
+        restored.keyring().active_term(),
+    );
+    let count = match term {
+        _ if !live.shares_key_with(restored.keyring(), term) => 0,
+        // This node goes on using the rest of its block.
+        _ if term == live.active_term() => session.encryptions().await?.saturating_add(BLOCK),
+        _ => live.encryptions_of(term),
+    };
+    let entry = || {
+        (
+            KEY_USAGE.to_owned(),
+            restored.encrypt(KEY_USAGE, &count.to_be_bytes()),
+        )
+    };
+    Ok((0 < count).then(entry))
+}
