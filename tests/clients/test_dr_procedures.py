@@ -9,6 +9,7 @@ from replicas import (
     form,
     post,
     read,
+    refusal,
     rekey,
     replicate,
     restart,
@@ -105,3 +106,26 @@ def test_restore_keeps_the_shares_that_unseal_the_secondary(single):
     await_sync(east, west)
     post(west, PROMOTE, dr_operation_token=token_from_shares(west, east.keys), force=True)
     assert read(west, "kv/a") == {"v": "old"}
+
+
+def test_primary_without_recovery_keys_cannot_lock_the_operator_out(single):
+    east, west = single(static(), shares=0), single(static("west"), shares=0)
+    post(east, DR + "primary/enable")
+    for path in (DEMOTE, DR + "primary/secondary-token"):
+        assert "sys/rotate/recovery/init" in refusal(east, path, id="west")
+    rekey(east)
+    follow(east, west, "west")
+    refusal(west, PROMOTE, 403, dr_operation_token=east.root_token, force=True)
+    post(east, DEMOTE)
+    post(west, PROMOTE, dr_operation_token=token_from_shares(west, east.keys))
+
+
+def test_secondary_without_any_shares_accepts_its_root_token(single):
+    east, west = single(), single(static(), shares=0, memory_quota_bytes=300_000)
+    post(east, "kv/large", v="x" * 400_000)
+    post(east, DR + "primary/enable")
+    post(west, DR + "secondary/enable", token=activation(east))
+    east.stop_all()
+    refusal(west, DR + "secondary/disable", 403, dr_operation_token="s.wrong")
+    post(west, DR + "secondary/disable", dr_operation_token=west.root_token)
+    post(west, "kv/own", v=1)

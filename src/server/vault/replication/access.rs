@@ -2,6 +2,7 @@
 
 use zeroize::Zeroizing;
 
+use super::keys::has_shares;
 use super::state::{Blob, Edit, State, changed};
 use crate::logical::{Access, Fields, Handler, Reply, Secondary, bad};
 use crate::vault::pipeline::{Call, Route, Target};
@@ -19,7 +20,7 @@ const TOKENS_MAX: usize = 64;
 pub(in crate::vault) enum Admission {
     /// The path is public, or the token was made from key shares.
     Granted,
-    /// As this request, which presents a batch token in the usual way.
+    /// As this request, which presents the token in the usual way.
     As(Box<Request>),
 }
 
@@ -53,7 +54,8 @@ pub(in crate::vault) async fn admit(
     {
         return Ok(Admission::Granted);
     }
-    if !token.starts_with("b.") && !token.starts_with("hvb.") {
+    // Without key shares, a stored token may be the only way in.
+    if !token.starts_with("b.") && !token.starts_with("hvb.") && has_shares(session).await? {
         return Err(VaultError::Forbidden(
             "permission denied: missing or invalid DR operation token",
         ));

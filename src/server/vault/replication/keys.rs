@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use super::scope::local_entries;
-use super::state::{Blob, to_json};
+use super::state::{Blob, Role, to_json};
 use crate::barrier::{Barrier, KEYRING_PATH, RootKey, UPGRADES, UnsealKey};
 use crate::logical::bad;
 use crate::physical::Reader;
@@ -17,6 +17,9 @@ use crate::vault::{Vault, VaultError};
 
 /// How many changes of the root key a standby can follow at once.
 const HANDOVERS_MAX: usize = 64;
+
+pub(super) const NO_SHARES: &str = "the primary has no recovery keys, which a DR secondary needs \
+     to authorize its promotion: create them at sys/rotate/recovery/init on the primary";
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Keys {
@@ -89,10 +92,10 @@ impl Keys {
         }
         let config = SealConfig::shamir(self.shares, self.threshold);
         let seal = vault.seal_in_use(session).await?;
-        if seal.is_none() && !config.is_sound() {
-            return bad(
-                "the primary has no recovery keys, which this cluster needs as its unseal keys",
-            );
+        // An activated secondary of an earlier version may have none, and must keep following.
+        let is_first_copy = session.unsealed.dr_role == Role::Bootstrapping;
+        if (seal.is_none() || is_first_copy) && !config.is_sound() {
+            return bad(NO_SHARES);
         }
         let share_key = UnsealKey::from_slice(&self.share_key.0).map_err(decryption_failed)?;
         put_seal_under(
@@ -105,6 +108,10 @@ impl Keys {
         .await?;
         Ok(batch)
     }
+}
+
+pub(super) async fn has_shares(session: &Session) -> Result<bool, VaultError> {
+    Ok(0 < share_counts(session).await?.secret_threshold)
 }
 
 /// Zero under an auto seal without recovery shares.

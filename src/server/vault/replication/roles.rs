@@ -7,6 +7,7 @@ use zeroize::Zeroizing;
 
 use super::access::NOT_SECONDARY;
 use super::activation::{ADDRESSES_MAX, Activation, cluster_address};
+use super::keys::{NO_SHARES, has_shares};
 use super::scope::point_of;
 use super::source::CERTIFICATE_BYTES_MAX;
 use super::state::{
@@ -94,6 +95,15 @@ async fn become_primary(call: &Call, mut edit: Edit<'_>) -> Result<(), VaultErro
     edit.save_and_fence().await
 }
 
+/// A secondary issues operation tokens for key shares. A batch token is no substitute: it
+/// expires, and nothing records whether the operator has one.
+async fn require_shares(call: &Call) -> Result<(), VaultError> {
+    match has_shares(&call.session).await? {
+        true => Ok(()),
+        false => bad(NO_SHARES),
+    }
+}
+
 pub(super) async fn enable_primary(call: Call) -> Result<Response, VaultError> {
     let mut edit = edit_to_enable(&call).await?;
     edit.state.cluster_id = uuid();
@@ -106,6 +116,7 @@ pub(super) async fn demote(call: Call) -> Result<Response, VaultError> {
     let mut edit = edit_for(&call).await?;
     // Without secondaries, no other cluster can take over this one's data.
     edit.position.is_final = source_of(&mut edit.state)?.secondaries.is_empty();
+    require_shares(&call).await?;
     edit.state.role = Role::Secondary;
     edit.save_and_fence().await?;
     Ok(warning(
@@ -151,6 +162,7 @@ pub(super) async fn secondary_token(call: Call) -> Result<Response, VaultError> 
     };
     let mut edit = edit_for(&call).await?;
     let source = source_of(&mut edit.state)?;
+    require_shares(&call).await?;
     source
         .secondaries
         .retain(|_, known| known.expires_ms.is_none_or(|end| unix_ms(now) < end));
