@@ -1,5 +1,7 @@
 """DR replication in combination with other procedures and with failures."""
 
+import time
+
 import pytest
 from replicas import (
     DR,
@@ -18,7 +20,8 @@ from replicas import (
     status,
     token_from_shares,
 )
-from test_auto_unseal import static
+from test_auto_unseal import static, transit
+from waiting import await_that
 
 pytestmark = pytest.mark.beyond_openbao("has no replication")
 PROMOTE, DEMOTE = DR + "secondary/promote", DR + "primary/demote"
@@ -129,3 +132,39 @@ def test_secondary_without_any_shares_accepts_its_root_token(single):
     refusal(west, DR + "secondary/disable", 403, dr_operation_token="s.wrong")
     post(west, DR + "secondary/disable", dr_operation_token=west.root_token)
     post(west, "kv/own", v=1)
+
+
+def assert_paused(secondary, reason):
+    await_that(reason, lambda: reason in status(secondary)["last_error"])
+    started, deadline = status(secondary)["last_start"], time.monotonic() + 3
+    while time.monotonic() < deadline:
+        seen = status(secondary)
+        assert reason in seen["last_error"], seen
+        assert seen["last_start"] == started, "it polled the primary again"
+        time.sleep(0.02)
+    assert reason in secondary.nodes[0].log.read_text()
+
+
+def test_secondary_over_its_quota_pauses_until_the_primary_shrinks(single):
+    east, west = single(), single(memory_quota_bytes=1_000_000)
+    replicate(east, west)
+    west.stop_all()
+    for name in range(8):
+        post(east, f"kv/{name}", v="x" * 400_000)
+    restart(west.nodes[0], east.keys)
+    assert_paused(west, "quota")
+    for name in range(8):
+        east.nodes[0].request("DELETE", f"kv/{name}", east.root_token).raise_for_status()
+    await_sync(east, west)
+
+
+def test_secondary_without_its_key_service_pauses_until_it_returns(single, fresh_cluster):
+    service = fresh_cluster(1, kind="openbao")
+    post(service, "sys/mounts/transit", type="transit")
+    east, west = single(), single(transit(service))
+    replicate(east, west)
+    post(service, "sys/seal")
+    post(east, "sys/rotate")
+    assert_paused(west, "key service")
+    service.nodes[0].unseal(service.keys[:3])
+    await_sync(east, west)

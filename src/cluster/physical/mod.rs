@@ -218,6 +218,12 @@ pub trait Reader: Send + Sync {
         None
     }
 
+    /// The size of all keys and values; `None` unless raft holds the entries.
+    #[doc(hidden)]
+    fn state_bytes(&self) -> Option<u64> {
+        None
+    }
+
     /// All entries in key order; `None` unless raft holds them.
     #[doc(hidden)]
     fn entries(&self) -> Option<EntryIterator> {

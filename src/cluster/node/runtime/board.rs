@@ -53,6 +53,10 @@ impl Reader for View {
         Some(self.entries_digest())
     }
 
+    fn state_bytes(&self) -> Option<u64> {
+        Some(self.bytes())
+    }
+
     fn entries(&self) -> Option<EntryIterator> {
         Some(Box::new(self.scan()))
     }

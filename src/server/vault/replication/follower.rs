@@ -3,15 +3,15 @@
 
 use std::convert::Infallible;
 use std::sync::Weak;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Instant, SystemTime};
 
 use super::activation::{ADDRESSES_MAX, RESPONSE_TIMEOUT, check_descent};
 use super::failed;
 use super::keys::Keys;
+use super::retry::{Obstacle, RETRY_INTERVAL};
 use super::scope::{Forecast, point_of};
 use super::state::{
-    Edit, Identity, POSITION, Point, Position, Role, State, Upstream, applied, changed, to_json,
-    unix_ms,
+    Edit, Identity, POSITION, Point, Position, State, Upstream, applied, changed, to_json, unix_ms,
 };
 use super::status::Contact;
 use super::wire::{Ask, BATCH_BYTES, Poll, Round, Welcome, Wire, bytes_of, within};
@@ -21,45 +21,41 @@ use crate::types::{Operation, Transaction};
 use crate::vault::storage::{Batch, Session};
 use crate::vault::{Vault, VaultError, lock};
 
-const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// A copy is expensive for the primary, so repeated failures back off up to this.
-const COPY_BACKOFF_MAX: Duration = Duration::from_secs(60);
-
 /// Follows the primary whenever this node is a secondary's active node.
 pub(in crate::vault) async fn watch(vault: Weak<Vault>) {
-    let mut backoff = RETRY_INTERVAL;
     loop {
-        tokio::time::sleep(backoff).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
         let Some(vault) = vault.upgrade() else { return };
-        let result = match vault.dr_role().is_secondary() && vault.is_active() {
-            true => Box::pin(follow(&vault)).await,
-            false => Ok(()),
-        };
-        let mut activity = lock(&vault.replication.activity);
-        backoff = match std::mem::take(&mut activity.is_copying) {
-            true => (backoff * 2).min(COPY_BACKOFF_MAX),
-            false => RETRY_INTERVAL,
-        };
-        let error = result
-            .err()
-            .filter(|_| vault.dr_role().is_secondary())
-            .map(|error| error.to_string());
-        if let (Some(error), None) = (&error, &activity.error) {
-            tracing::warn!(error, "DR replication was interrupted; will retry");
+        let activity = &vault.replication.activity;
+        let follows = || vault.dr_role().is_secondary() && vault.is_active();
+        if !follows() {
+            lock(activity).reset_upstream();
+        } else if lock(activity).retry.is_due() {
+            let error = Box::pin(follow(&vault)).await.err().filter(|_| follows());
+            lock(activity).end_attempt(error);
         }
-        activity.error = error;
     }
 }
 
 async fn follow(vault: &Vault) -> Result<(), VaultError> {
+    let activity = &vault.replication.activity;
     let session = vault.session().await?;
-    let Some(upstream) = State::read(&session).await?.upstream else {
+    let state = State::read(&session).await?;
+    let Some(upstream) = state.upstream.clone() else {
         return Ok(());
     };
+    let obstacle = lock(activity).retry.obstacle;
+    if let Some(obstacle) = obstacle {
+        obstacle.probe(vault, &session).await?;
+        lock(activity).retry.obstacle = None;
+    }
     let identity = Identity::read(&session).await?;
     drop(session);
     let (wire, welcome) = vault.connect_to_primary(&upstream, &identity).await?;
-    lock(&vault.replication.activity).started = Some(SystemTime::now());
+    if lock(activity).needs_copy(&state) {
+        vault.backend.check_room_to_restore(welcome.state_bytes)?;
+    }
+    lock(activity).started = Some(SystemTime::now());
     let Err(error) = Follower {
         vault,
         wire,
@@ -89,7 +85,7 @@ impl Follower<'_> {
             let stored = Position::read(&session).await?;
             let mut position = stored.clone();
             position.point.digest = point_of(&session).await?.digest;
-            let wants_copy = state.role == Role::Bootstrapping || lock(activity).wants_copy;
+            let wants_copy = lock(activity).needs_copy(&state);
             let base = position.point;
             let poll = Poll {
                 epoch: state.epochs.last().copied(),
@@ -100,7 +96,7 @@ impl Follower<'_> {
             self.wire.send(&Ask::Poll(poll)).await?;
             let round: Round = within(RESPONSE_TIMEOUT, self.wire.receive()).await?;
             let received = Instant::now();
-            lock(activity).error = None;
+            lock(activity).retry.is_fetching = true;
             if round.is_copy {
                 drop(session);
                 self.install_copy(&round).await?;
@@ -113,12 +109,9 @@ impl Follower<'_> {
                     self.commit_steps(stored, steps, &round).await?;
                 }
             }
-            lock(activity).primary = Some(Contact::new(
-                &self.welcome.node,
-                round.position.point.index,
-                round.time_ms,
-                received,
-            ));
+            let index = round.position.point.index;
+            let contact = Contact::new(&self.welcome.node, index, round.time_ms, received);
+            lock(activity).end_round(contact);
         }
     }
 
@@ -253,7 +246,14 @@ impl Follower<'_> {
         let session = &edit.session;
         let barrier = keys.map(Keys::barrier).transpose()?;
         let mut batch = match keys.zip(barrier.as_ref()) {
-            Some((keys, barrier)) => keys.install(self.vault, session, barrier).await?,
+            Some((keys, barrier)) => {
+                let installed = keys.install(self.vault, session, barrier).await;
+                if installed.is_err() && self.vault.seal_in_use(session).await.is_err() {
+                    lock(&self.vault.replication.activity).retry.obstacle =
+                        Some(Obstacle::KeyService);
+                }
+                installed?
+            }
             None => Batch::new(&session.unsealed.barrier),
         };
         for path in [session.unsealed.fence.0, POSITION] {

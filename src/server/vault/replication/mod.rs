@@ -10,6 +10,7 @@ mod activation;
 mod copy;
 mod follower;
 mod keys;
+mod retry;
 mod roles;
 mod routes;
 mod scope;

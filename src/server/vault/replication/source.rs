@@ -154,12 +154,14 @@ impl Connection<'_> {
                 leader.ok_or(VaultError::NoActiveNode)?.cluster_address,
             ));
         }
-        let mut state = State::read(&self.vault.session().await?).await?;
+        let session = self.vault.session().await?;
+        let mut state = State::read(&session).await?;
         self.registration(&mut state)?;
         Ok(Greeting::Welcome(Welcome {
             cluster_id: state.cluster_id,
             epochs: state.epochs,
             node: self.vault.own_node(),
+            state_bytes: session.reader.state_bytes().unwrap_or(0),
         }))
     }
 

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant, SystemTime};
 use serde_json::{Map, Value, json};
 
 use super::activation::RESPONSE_TIMEOUT;
+use super::retry::{Obstacle, Retry};
 use super::scope::{hash, point_of, replicated_entries};
 use super::state::{Position, Role, Source, State, unix_ms};
 use super::wire::Node;
@@ -23,8 +24,11 @@ pub(super) struct Activity {
     pub(super) secondaries: BTreeMap<String, Contact>,
     pub(super) primary: Option<Contact>,
     pub(super) started: Option<SystemTime>,
-    /// Why the last connection to the primary failed.
+    /// Why the last attempt to follow the primary failed. A completed round clears it.
     pub(super) error: Option<String>,
+    pub(super) retry: Retry,
+    /// The obstacle that `error` describes.
+    reported: Option<Obstacle>,
     pub(super) wants_copy: bool,
     pub(super) is_copying: bool,
     pub(super) copies: u64,
@@ -75,6 +79,39 @@ impl Contact {
 impl Activity {
     pub(super) fn reset_upstream(&mut self) {
         (self.primary, self.error, self.wants_copy) = (None, None, false);
+        self.retry = Retry::default();
+    }
+
+    pub(super) fn needs_copy(&self, state: &State) -> bool {
+        self.wants_copy || state.role == Role::Bootstrapping
+    }
+
+    pub(super) fn end_round(&mut self, contact: Contact) {
+        (self.primary, self.retry) = (Some(contact), Retry::default());
+        if self.error.take().is_some() {
+            tracing::info!("DR replication resumed");
+        }
+    }
+
+    pub(super) fn end_attempt(&mut self, error: Option<VaultError>) {
+        self.is_copying = false;
+        let Some(error) = error else {
+            self.error = None;
+            return;
+        };
+        let obstacle = Obstacle::of(&error).or(self.retry.obstacle);
+        // The changes lead through a state that does not fit, but the latest one may.
+        self.wants_copy |= obstacle == Some(Obstacle::Quota);
+        self.retry.obstacle = obstacle;
+        self.retry.back_off();
+        let error = match obstacle {
+            Some(obstacle) => format!("{}: {error}", obstacle.remedy()),
+            None => error.to_string(),
+        };
+        if std::mem::replace(&mut self.reported, obstacle) != obstacle || self.error.is_none() {
+            tracing::warn!(error, "DR replication was interrupted; will retry");
+        }
+        self.error = Some(error);
     }
 
     fn is_streaming(&self) -> bool {

@@ -58,6 +58,9 @@ pub(super) struct Welcome {
     pub(super) cluster_id: String,
     pub(super) epochs: Vec<u64>,
     pub(super) node: Node,
+    /// The size of a full copy; zero if unknown.
+    #[serde(default)]
+    pub(super) state_bytes: u64,
 }
 
 #[derive(Serialize, Deserialize)]
