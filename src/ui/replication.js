@@ -18,6 +18,7 @@ const STATES = {
   "stream-wals": ["Streaming", "good"],
   "merkle-sync": ["Receiving a full copy", "warn"],
   connecting: ["Connecting to the primary", "bad"],
+  halted: ["Halted: it holds writes that the primary has lost", "bad"],
   idle: ["No primary is configured", "warn"],
 };
 

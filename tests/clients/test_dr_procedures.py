@@ -1,5 +1,7 @@
 """DR replication in combination with other procedures and with failures."""
 
+import json
+import shutil
 import time
 
 import pytest
@@ -167,4 +169,89 @@ def test_secondary_without_its_key_service_pauses_until_it_returns(single, fresh
     post(east, "sys/rotate")
     assert_paused(west, "key service")
     service.nodes[0].unseal(service.keys[:3])
+    await_sync(east, west)
+
+
+def names(cluster):
+    return read(cluster, "kv?list=true")["keys"]
+
+
+def await_halt(secondary):
+    await_that("the halt", lambda: status(secondary)["state"] == "halted")
+    assert "reindex" in status(secondary)["last_error"]
+
+
+def test_secondary_keeps_the_writes_that_a_recovered_primary_lost(fresh_cluster, single):
+    east, west = fresh_cluster(), single()
+    east.mount_kv()
+    token, survivor = replicate(east, west), east.standbys()[0]
+    survivor.kill()
+    for number in range(20):
+        post(east, f"kv/{number:02}", v=1)
+    await_sync(east, west)
+    east.stop_all()
+    peers = [{"id": survivor.name, "address": survivor.cluster_address}]
+    (survivor.data / "raft" / "peers.json").write_text(json.dumps(peers))
+    restart(survivor, east.keys[:3])
+    await_halt(west)
+    operator = token_from_shares(west, east.keys[:3])
+    metrics = west.nodes[0].request("GET", "sys/metrics?format=prometheus", operator)
+    assert "holdfast_dr_streaming 0" in metrics.text
+    refusal(west, PROMOTE, 503, dr_operation_token=token)
+    assert not post(west, PROMOTE, dr_operation_token=token, force=True)["data"]["lossless"]
+    assert len(names(west)) == 20
+
+
+@pytest.mark.parametrize("lost", ["write", "rekey", "registration"])
+def test_rolled_back_primary_cannot_overtake_its_secondary(single, tmp_path, lost):
+    """The secondary is away while the primary reuses its indexes and restores a snapshot."""
+    east, west = single(), single()
+    node, token, keys = east.nodes[0], batch_token(east), east.keys
+    post(east, DR + "primary/enable")
+    if lost != "registration":
+        follow(east, west, "west")
+    node.stop()
+    shutil.copytree(node.data, tmp_path / "image")
+    restart(node, keys)
+    if lost == "registration":
+        follow(east, west, "west")
+    if lost == "rekey":
+        rekey(east)
+    else:
+        post(east, "kv/lost", v=1)
+    await_sync(east, west)
+    west.stop_all()
+    node.kill()
+    shutil.rmtree(node.data)
+    (tmp_path / "image").rename(node.data)
+    restart(node, keys)
+    if lost != "rekey":
+        for _ in range(50):
+            post(east, "kv/later", v=1)
+        restore(east, save(east))
+    restart(west.nodes[0], east.keys)
+    if lost == "registration":
+        post(west, UPDATE, dr_operation_token=token, token=activation(east))
+    await_halt(west)
+    restart(west.nodes[0], east.keys)
+    updated = post(west, UPDATE, dr_operation_token=token, token=activation(east, "again"))
+    assert "halted" in updated["warnings"][-1]
+    post(west, REINDEX, dr_operation_token=token)
+    await_sync(east, west)
+
+
+def test_restores_and_restarts_do_not_halt_a_secondary_that_was_away(single):
+    east, west, north = single(), single(), single()
+    replicate(east, west)
+    follow(east, north, "north")
+    archive = save(east)
+    post(east, "kv/discarded", v=1)
+    await_sync(east, west)
+    west.stop_all()
+    for _ in range(2):
+        restart(east.nodes[0], east.keys)
+        restore(east, archive)
+        post(east, "kv/kept", v=1)
+        await_sync(east, north)
+    restart(west.nodes[0], east.keys)
     await_sync(east, west)

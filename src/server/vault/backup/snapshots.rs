@@ -286,7 +286,7 @@ impl Vault {
         if let Some(opened) = &mut opened {
             overrides.extend(kept_keys(self, &archived.opening, opened, force).await?);
         }
-        overrides.extend(self.dr_state_after_restore(opened.as_ref()).await?);
+        overrides.extend(self.dr_state_after_restore(opened.as_ref(), false).await?);
         // Verifying may have taken minutes, and others may have led meanwhile.
         let session = self.session().await?;
         let peer_keyring = session.value(PEER_KEYRING).await?.unwrap_or_default();
@@ -367,7 +367,7 @@ impl Vault {
             .await?;
         self.rewrapped_archive_keys(&archived.opening, opened.as_ref())
             .await?;
-        self.dr_state_after_restore(opened.as_ref()).await?;
+        self.dr_state_after_restore(opened.as_ref(), true).await?;
         examined(archived, opened.map(Arc::new)).await
     }
 

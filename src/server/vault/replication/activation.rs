@@ -82,6 +82,10 @@ impl Activation {
         within(RESPONSE_TIMEOUT, wire.receive::<()>())
             .await
             .map_err(refused)?;
+        // After a promotion, the operator has chosen the new primary's history.
+        edit.position
+            .mark
+            .take_if(|_| edit.state.epochs != welcome.epochs);
         edit.state.cluster_id = welcome.cluster_id;
         edit.state.upstream = Some(self.upstream);
         edit.state.source = None;

@@ -70,6 +70,7 @@ impl<'a> Follower<'a> {
         edit.settle().await?;
         self.check(&edit.state)?;
         let mut state = self.adopted(&edit.state, round);
+        state.is_reindexing = false;
         if state.role == Role::Bootstrapping {
             state.role = Role::Secondary;
             // They were made with key shares that no longer apply.

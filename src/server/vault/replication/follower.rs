@@ -13,7 +13,7 @@ use super::scope::{Forecast, point_of};
 use super::state::{
     Edit, Identity, POSITION, Point, Position, State, Upstream, applied, changed, to_json, unix_ms,
 };
-use super::status::Contact;
+use super::status::{Contact, HALTED};
 use super::wire::{Ask, BATCH_BYTES, Poll, Round, Welcome, Wire, bytes_of, within};
 use crate::physical::PhysicalError;
 use crate::physical::feed::{DR_STATE_PATH, FEED_BYTES_MAX};
@@ -41,7 +41,7 @@ async fn follow(vault: &Vault) -> Result<(), VaultError> {
     let activity = &vault.replication.activity;
     let session = vault.session().await?;
     let state = State::read(&session).await?;
-    let Some(upstream) = state.upstream.clone() else {
+    let Some(upstream) = state.upstream.clone().filter(|_| !state.is_halted) else {
         return Ok(());
     };
     let obstacle = lock(activity).retry.obstacle;
@@ -85,6 +85,7 @@ impl Follower<'_> {
             let stored = Position::read(&session).await?;
             let mut position = stored.clone();
             position.point.digest = point_of(&session).await?.digest;
+            position.mark.take_if(|_| state.is_reindexing);
             let wants_copy = lock(activity).needs_copy(&state);
             let base = position.point;
             let poll = Poll {
@@ -96,6 +97,9 @@ impl Follower<'_> {
             self.wire.send(&Ask::Poll(poll)).await?;
             let round: Round = within(RESPONSE_TIMEOUT, self.wire.receive()).await?;
             let received = Instant::now();
+            if !state.is_reindexing && self.is_ahead(&state, &stored, &round) {
+                return Err(self.halt(&stored).await?);
+            }
             lock(activity).retry.is_fetching = true;
             if round.is_copy {
                 drop(session);
@@ -115,6 +119,28 @@ impl Follower<'_> {
         }
     }
 
+    fn is_ahead(&self, state: &State, held: &Position, round: &Round) -> bool {
+        // Without marks, only an index that has gone backwards shows a loss.
+        let is_unmarked = held.mark.and(round.position.mark).is_none();
+        let has_shrunk = state.epochs == self.welcome.epochs
+            && round.position.point.index < held.point.index
+            && round.position.point.digest != held.point.digest;
+        round.is_ahead || (is_unmarked && has_shrunk)
+    }
+
+    /// Returns the error that ends the connection.
+    async fn halt(&self, held: &Position) -> Result<VaultError, VaultError> {
+        let mut edit = Edit::begin(self.vault).await?;
+        self.check(&edit.state)?;
+        if edit.position != *held || edit.state.is_reindexing {
+            return Err(changed());
+        }
+        (edit.state.is_halted, edit.position.is_final) = (true, false);
+        edit.save().await?;
+        tracing::error!(last_remote_wal = held.point.index, "{HALTED}");
+        Ok(failed("this secondary is ahead of its primary"))
+    }
+
     /// The local view, if this node should still follow this primary.
     pub(super) async fn current(&self) -> Result<(Session, State), VaultError> {
         let session = self.vault.session_over(self.vault.backend.local()).await?;
@@ -130,6 +156,7 @@ impl Follower<'_> {
         };
         if !(self.vault.is_active()
             && state.role.is_secondary()
+            && !state.is_halted
             && state.upstream.as_ref().is_some_and(is_same))
         {
             return Err(changed());

@@ -9,6 +9,7 @@ mod access;
 mod activation;
 mod copy;
 mod follower;
+mod history;
 mod keys;
 mod retry;
 mod roles;
@@ -36,6 +37,8 @@ pub(super) struct Replication {
     /// Orders changes of the DR state, and on a secondary all writes, on the active node.
     turn: tokio::sync::Mutex<()>,
     activity: Mutex<status::Activity>,
+    /// Its lock is taken after `turn`.
+    history: history::History,
 }
 
 impl Vault {

@@ -8,11 +8,13 @@ use zeroize::Zeroizing;
 use super::access::NOT_SECONDARY;
 use super::activation::{ADDRESSES_MAX, Activation, cluster_address};
 use super::keys::{NO_SHARES, has_shares};
+use super::retry::Retry;
 use super::scope::point_of;
 use super::source::CERTIFICATE_BYTES_MAX;
 use super::state::{
     Blob, Edit, Identity, Position, Registration, Role, Source, State, Upstream, changed, unix_ms,
 };
+use super::status::HALTED;
 use crate::barrier::random_bytes;
 use crate::logical::{Shape, bad, data, object};
 use crate::vault::pipeline::Call;
@@ -89,6 +91,7 @@ async fn become_primary(call: &Call, mut edit: Edit<'_>) -> Result<(), VaultErro
         secondaries,
     });
     edit.state.upstream = None;
+    (edit.state.is_halted, edit.state.is_reindexing) = (false, false);
     edit.state.operation_tokens.clear();
     edit.position = Position::default();
     lock(&call.vault.replication.activity).secondaries.clear();
@@ -280,8 +283,15 @@ pub(super) async fn update_primary(call: Call) -> Result<Response, VaultError> {
             ));
         }
     }
+    let mut response = warning("The primary of this DR secondary was updated.");
+    if edit.state.is_halted {
+        response.warnings.push(format!("{HALTED}."));
+    } else if !token.is_empty() && edit.position.mark.is_none() {
+        let text = "This discards any write that the new primary does not have.";
+        response.warnings.push(text.to_owned());
+    }
     edit.save_and_fence().await?;
-    Ok(warning("The primary of this DR secondary was updated."))
+    Ok(response)
 }
 
 pub(super) async fn promote(call: Call) -> Result<Response, VaultError> {
@@ -331,8 +341,11 @@ pub(super) async fn promote(call: Call) -> Result<Response, VaultError> {
 }
 
 pub(super) async fn reindex(call: Call) -> Result<Response, VaultError> {
-    lock(&call.vault.replication.activity).wants_copy = true;
+    let mut edit = edit_for(&call).await?;
+    (edit.state.is_halted, edit.state.is_reindexing) = (false, true);
+    edit.save().await?;
+    lock(&call.vault.replication.activity).retry = Retry::default();
     Ok(warning(
-        "This secondary will fetch a full copy of its primary.",
+        "This secondary will fetch a full copy of its primary. That discards any write that the primary does not have.",
     ))
 }

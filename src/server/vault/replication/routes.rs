@@ -175,7 +175,7 @@ const ALL_STATUS: Schema = Schema::new(
 const STATUS: Schema = Schema::new(
     "DrStatus",
     "mode                         string!   disabled, primary, bootstrapping or secondary.
-     state                        string    running, idle, connecting, merkle-sync or stream-wals.
+     state                        string    running, idle, connecting, merkle-sync, stream-wals or halted.
      cluster_id                   string
      epoch                        integer   1 plus the number of promotions.
      merkle_root                  string    Digest of the replicated entries.

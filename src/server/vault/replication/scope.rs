@@ -4,7 +4,8 @@ use std::collections::HashMap;
 
 use super::access::DISABLED;
 use super::failed;
-use super::state::{IDENTITY, Point, Role, new_fence};
+use super::history::{HEAD, TIMELINES};
+use super::state::{IDENTITY, Point, Role, new_fence, to_json};
 use crate::logical::bad;
 use crate::physical::feed::DR_STATE_PATH;
 use crate::physical::{EntryIterator, PhysicalError, RestoreEntries};
@@ -160,6 +161,7 @@ impl Vault {
     pub(in crate::vault) async fn dr_state_after_restore(
         &self,
         restored: Option<&Unsealed>,
+        is_dry_run: bool,
     ) -> Result<Vec<(String, Vec<u8>)>, VaultError> {
         let _turn = self.replication.turn.lock().await;
         let session = self.session().await?;
@@ -173,8 +175,13 @@ impl Vault {
             }
             _ => return bad(DISABLED),
         };
-        let mut entries = Vec::new();
-        for path in [IDENTITY, DR_STATE_PATH] {
+        if is_dry_run {
+            return Ok(Vec::new());
+        }
+        let head = to_json(&self.replication.history.head_after_restore(self).await?);
+        let mut entries = vec![(HEAD.to_owned(), restored.barrier.encrypt(HEAD, &head))];
+        let session = self.session().await?;
+        for path in [IDENTITY, DR_STATE_PATH, TIMELINES] {
             let json = session.value(path).await?;
             entries
                 .extend(json.map(|json| (path.to_owned(), restored.barrier.encrypt(path, &json))));

@@ -8,8 +8,9 @@ use tokio::sync::Semaphore;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::failed;
+use super::history::{self, Mark};
 use super::keys::Keys;
-use super::scope::{is_local, key_of, point_of, replicated_entries};
+use super::scope::{is_local, key_of, replicated_entries};
 use super::state::{
     Blob, Edit, Identity, Point, Position, Registration, Role, Source, State, unix_ms,
 };
@@ -213,11 +214,20 @@ impl Connection<'_> {
             .as_ref()
             .filter(|_| state.epochs == welcome.epochs)
             .ok_or_else(|| failed(UNKNOWN))?;
-        let position = Position {
-            point: point_of(&session).await?,
-            keys_id: Keys::id(&session).await?,
+        let mut position = Position {
             is_final: state.role != Role::Primary,
+            ..Position::of_primary(&session).await?
         };
+        if let Some(mark) = poll.position.mark
+            && !poll.position.has_content_of(&position)
+            && !history::contains(&session, mark).await?
+        {
+            return self.report_ahead().await;
+        }
+        position.mark = Some(self.mark(&position).await?);
+        // The secondary encrypts its position with the same key.
+        let is_stored = position != poll.position;
+        session.unsealed.barrier.add_encryptions(is_stored.into());
         let is_same_log = poll.epoch.as_ref() == state.epochs.last();
         let commands = self.missing(poll, is_same_log, source.origin, position.point);
         let keys = match commands.is_none() || position.keys_id != poll.position.keys_id {
@@ -228,6 +238,7 @@ impl Connection<'_> {
             position,
             is_copy: commands.is_none(),
             keys,
+            is_ahead: false,
             addresses: self.vault.source_addresses(source),
             time_ms: unix_ms(SystemTime::now()),
         };
@@ -237,6 +248,28 @@ impl Connection<'_> {
             None => self.send_copy(&session).await?,
         }
         self.wire.end_round().await
+    }
+
+    async fn mark(&self, position: &Position) -> Result<Mark, VaultError> {
+        let mark = || self.vault.replication.history.mark(self.vault, position);
+        match mark().await {
+            // A rotation or a change of role fails the transactions that it overtakes.
+            Err(_) => mark().await,
+            marked => marked,
+        }
+    }
+
+    async fn report_ahead(&mut self) -> Result<(), VaultError> {
+        tracing::error!(
+            id = self.hello.secondary_id,
+            "a DR secondary holds writes that this primary has lost: promote it, or reindex it \
+             to discard them"
+        );
+        let round = Round {
+            is_ahead: true,
+            ..Round::default()
+        };
+        self.wire.send(&round).await
     }
 
     /// The commands that the secondary lacks; `None` if it needs a copy.

@@ -10,6 +10,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use zeroize::Zeroizing;
 
 use super::failed;
+use super::history::{HEAD, Mark, TIMELINES};
+use super::keys::Keys;
+use super::scope::point_of;
 use crate::barrier::{Barrier, KEYRING_PATH, Keyring, ROOT_KEY_PATH};
 use crate::peer::link::Trust;
 use crate::physical::feed::DR_STATE_PATH;
@@ -66,6 +69,12 @@ pub(super) struct State {
     pub(super) upstream: Option<Upstream>,
     /// SHA-256 of each operation token made from key shares.
     pub(super) operation_tokens: Vec<Blob>,
+    /// This secondary holds writes that its primary has lost, and follows it no longer.
+    #[serde(default)]
+    pub(super) is_halted: bool,
+    /// The operator has asked for a full copy, whatever it discards.
+    #[serde(default)]
+    pub(super) is_reindexing: bool,
 }
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -117,6 +126,9 @@ pub(super) struct Position {
     pub(super) keys_id: Blob,
     /// The primary had been demoted at `point`, so nothing follows it.
     pub(super) is_final: bool,
+    /// Absent if the primary is of an earlier version.
+    #[serde(default)]
+    pub(super) mark: Option<Mark>,
 }
 
 /// A cluster's certificate and key for replication, in either role.
@@ -191,12 +203,29 @@ impl State {
 }
 
 impl Position {
+    /// Where a secondary that holds all of `session` is.
+    pub(super) async fn of_primary(session: &Session) -> Result<Self, VaultError> {
+        Ok(Self {
+            point: point_of(session).await?,
+            keys_id: Keys::id(session).await?,
+            ..Self::default()
+        })
+    }
+
+    /// Whether both have the same data and keys.
+    pub(super) fn has_content_of(&self, other: &Self) -> bool {
+        self.point.digest == other.point.digest && self.keys_id == other.keys_id
+    }
+
     pub(super) async fn read(session: &Session) -> Result<Self, VaultError> {
         Ok(read(session, POSITION).await?.unwrap_or_default())
     }
 }
 
-async fn read<T: DeserializeOwned>(session: &Session, path: &str) -> Result<Option<T>, VaultError> {
+pub(super) async fn read<T: DeserializeOwned>(
+    session: &Session,
+    path: &str,
+) -> Result<Option<T>, VaultError> {
     read_with(session.reader.as_ref(), &session.unsealed.barrier, path).await
 }
 
@@ -316,7 +345,7 @@ impl<'a> Edit<'a> {
             batch.expect(path, self.session.stored(path).await?.as_deref());
         }
         if self.state.role == Role::Disabled {
-            [DR_STATE_PATH, POSITION, IDENTITY]
+            [DR_STATE_PATH, POSITION, IDENTITY, HEAD, TIMELINES]
                 .into_iter()
                 .for_each(|path| batch.delete(path));
         } else {

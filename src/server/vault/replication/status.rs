@@ -18,6 +18,10 @@ use crate::vault::pipeline::Call;
 use crate::vault::storage::Session;
 use crate::vault::{Response, Vault, VaultError, lock, rfc3339};
 
+pub(super) const HALTED: &str = "DR replication is halted because this secondary holds writes \
+     that its primary has lost: promote it with force to keep them, or discard them with \
+     sys/replication/dr/secondary/reindex";
+
 /// What the active node has seen of the other clusters.
 #[derive(Default)]
 pub(super) struct Activity {
@@ -83,7 +87,7 @@ impl Activity {
     }
 
     pub(super) fn needs_copy(&self, state: &State) -> bool {
-        self.wants_copy || state.role == Role::Bootstrapping
+        self.wants_copy || state.is_reindexing || state.role == Role::Bootstrapping
     }
 
     pub(super) fn end_round(&mut self, contact: Contact) {
@@ -96,7 +100,7 @@ impl Activity {
     pub(super) fn end_attempt(&mut self, error: Option<VaultError>) {
         self.is_copying = false;
         let Some(error) = error else {
-            self.error = None;
+            self.reset_upstream();
             return;
         };
         let obstacle = Obstacle::of(&error).or(self.retry.obstacle);
@@ -141,6 +145,7 @@ impl Activity {
     fn of_secondary(&self, state: &State, position: &Position) -> Value {
         let upstream = state.upstream.as_ref();
         let (stream, connection) = match upstream {
+            _ if state.is_halted => ("halted", "shutdown"),
             None => ("idle", "idle"),
             _ if self.is_copying => ("merkle-sync", "ready"),
             _ if self.is_streaming() => ("stream-wals", "ready"),
@@ -150,6 +155,7 @@ impl Activity {
         let addresses = upstream
             .iter()
             .flat_map(|known| known.seeds.iter().chain(&known.addresses));
+        let error = state.is_halted.then_some(HALTED).or(self.error.as_deref());
         let primary = self.primary.as_ref().filter(|_| upstream.is_some());
         json!({
             "state": stream,
@@ -160,7 +166,7 @@ impl Activity {
             "primaries": Vec::from_iter(primary.map(|it| it.json(self.is_streaming()))),
             "last_remote_wal": position.point.index,
             "last_start": self.started.map(rfc3339).unwrap_or_default(),
-            "last_error": self.error.as_deref().unwrap_or_default(),
+            "last_error": error.unwrap_or_default(),
             "primary_demoted": position.is_final,
             "full_copies": self.copies,
             "digest_mismatches": self.mismatches,

@@ -80,13 +80,16 @@ pub(super) struct Poll {
 }
 
 /// Announces the changes that take a secondary to `position`.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub(super) struct Round {
     pub(super) position: Position,
     /// The changes start from empty storage.
     pub(super) is_copy: bool,
     /// Present in a copy, and when they differ from the secondary's.
     pub(super) keys: Option<Keys>,
+    /// The primary has lost the secondary's position. Nothing else is set, and nothing follows.
+    #[serde(default)]
+    pub(super) is_ahead: bool,
     pub(super) addresses: Vec<String>,
     pub(super) time_ms: u64,
 }
@@ -101,6 +104,7 @@ impl Round {
             point,
             keys_id: self.position.keys_id.clone(),
             is_final: false,
+            mark: self.position.mark,
         }
     }
 }

@@ -1,0 +1,96 @@
+//! Lets a primary tell whether it has lost writes that a secondary holds.
+//!
+//! A log index cannot: recovery from `peers.json` or from volume images reuses indexes. So the
+//! primary commits a [`Mark`] before it sends a state. A log that has the mark has every entry
+//! before it. A primary that has lost the mark never issues it again, because a node continues
+//! a timeline only while the stored mark is the one that it wrote last.
+
+use serde::{Deserialize, Serialize};
+
+use super::state::{Position, applied, read, to_json};
+use crate::barrier::random_bytes;
+use crate::types::Transaction;
+use crate::vault::storage::Session;
+use crate::vault::{Vault, VaultError};
+
+/// The latest mark.
+pub(super) const HEAD: &str = "core/dr/head";
+/// The last mark of each earlier timeline, oldest first.
+pub(super) const TIMELINES: &str = "core/dr/timelines";
+/// A secondary that stays away for more leader changes than this halts.
+const TIMELINES_MAX: usize = 256;
+
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(super) struct Mark {
+    /// Random.
+    timeline: u64,
+    sequence: u64,
+}
+
+/// The position that this node marked last.
+#[derive(Default)]
+pub(super) struct History(tokio::sync::Mutex<Option<Position>>);
+
+impl History {
+    /// Commits a mark for `position`, unless the latest one is for the same data and keys.
+    /// The caller has read `position` from an applied view.
+    pub(super) async fn mark(
+        &self,
+        vault: &Vault,
+        position: &Position,
+    ) -> Result<Mark, VaultError> {
+        let mut last = self.0.lock().await;
+        let session = vault.session_over(vault.backend.local()).await?;
+        let head: Option<Mark> = read(&session, HEAD).await?;
+        let mut batch = session.batch();
+        batch.expect(HEAD, session.stored(HEAD).await?.as_deref());
+        let mark = match last.as_ref().filter(|last| last.mark == head).zip(head) {
+            Some((last, head)) if last.has_content_of(position) => return Ok(head),
+            Some((_, head)) => Mark {
+                sequence: head.sequence + 1,
+                ..head
+            },
+            None => {
+                let marks = last_marks(&session).await?;
+                let kept = &marks[marks.len().saturating_sub(TIMELINES_MAX)..];
+                batch.put(TIMELINES, &to_json(&kept));
+                Mark {
+                    timeline: u64::from_le_bytes(*random_bytes()),
+                    sequence: 0,
+                }
+            }
+        };
+        batch.put(HEAD, &to_json(&mark));
+        let mut transaction = Transaction::default();
+        batch.move_into(&mut transaction);
+        // Exempt from quotas: a full primary must keep replicating.
+        applied(vault.backend.commit_removal(transaction).await?)?;
+        *last = Some(Position {
+            mark: Some(mark),
+            ..position.clone()
+        });
+        Ok(mark)
+    }
+
+    /// The head to keep through a restore. It covers the marks that this node issues while the
+    /// restore runs, because the operator has chosen to discard those writes.
+    pub(super) async fn head_after_restore(&self, vault: &Vault) -> Result<Mark, VaultError> {
+        Ok(Mark {
+            sequence: u64::MAX,
+            ..self.mark(vault, &Position::default()).await?
+        })
+    }
+}
+
+/// Whether this cluster's log has committed `mark`.
+pub(super) async fn contains(session: &Session, mark: Mark) -> Result<bool, VaultError> {
+    let covers = |last: &Mark| last.timeline == mark.timeline && mark.sequence <= last.sequence;
+    let head: Option<Mark> = read(session, HEAD).await?;
+    Ok(head.as_ref().is_some_and(covers) || last_marks(session).await?.iter().any(covers))
+}
+
+async fn last_marks(session: &Session) -> Result<Vec<Mark>, VaultError> {
+    let mut marks: Vec<Mark> = read(session, TIMELINES).await?.unwrap_or_default();
+    marks.extend(read::<Mark>(session, HEAD).await?);
+    Ok(marks)
+}
