@@ -255,3 +255,40 @@ def test_restores_and_restarts_do_not_halt_a_secondary_that_was_away(single):
         await_sync(east, north)
     restart(west.nodes[0], east.keys)
     await_sync(east, west)
+
+
+@pytest.mark.parametrize("force", [False, True])
+def test_demotion_allows_one_promotion(single, force):
+    east, west, north = single(), single(), single()
+    token = replicate(east, west)
+    follow(east, north, "north")
+    post(east, DEMOTE)
+    for secondary in (west, north):
+        assert await_sync(east, secondary)["primary_demoted"]
+    assert post(west, PROMOTE, dr_operation_token=token, force=force)["data"]["lossless"]
+    post(west, "kv/a", v=1)
+    assert '"west" was promoted' in refusal(north, PROMOTE, 503, dr_operation_token=token)
+    await_that("the notice", lambda: "update-primary" in status(north)["last_error"])
+    assert not status(north)["primary_demoted"] and status(north)["state"] != "stream-wals"
+    restart(east.nodes[0], east.keys)
+    refusal(north, PROMOTE, 503, dr_operation_token=token)
+    post(north, UPDATE, dr_operation_token=token, token=activation(west, "north"))
+    await_sync(west, north)
+
+
+@pytest.mark.parametrize("is_up", [True, False])
+def test_secondary_that_missed_an_undone_demotion_is_not_lossless(single, is_up):
+    east, west = single(), single()
+    token = replicate(east, west)
+    post(east, DEMOTE)
+    assert await_sync(east, west)["primary_demoted"]
+    west.stop_all()
+    post(east, PROMOTE, dr_operation_token=token, force=True)
+    post(east, "kv/a", v=1)
+    if is_up:
+        post(east, DR + "primary/revoke-secondary", id="west")
+    else:
+        east.stop_all()
+    restart(west.nodes[0], east.keys)
+    refusal(west, PROMOTE, 503, dr_operation_token=token)
+    assert not post(west, PROMOTE, dr_operation_token=token, force=True)["data"]["lossless"]

@@ -134,6 +134,7 @@ impl Vault {
         let hello = Hello {
             secondary_id: upstream.secondary_id.clone(),
             node: self.own_node(),
+            has_claims: true,
         };
         let mut attempts = Vec::new();
         for address in upstream

@@ -115,7 +115,7 @@ impl Follower<'_> {
             }
             let index = round.position.point.index;
             let contact = Contact::new(&self.welcome.node, index, round.time_ms, received);
-            lock(activity).end_round(contact);
+            lock(activity).end_round(contact, round.superseded);
         }
     }
 

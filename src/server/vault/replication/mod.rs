@@ -11,6 +11,7 @@ mod copy;
 mod follower;
 mod history;
 mod keys;
+mod promotion;
 mod retry;
 mod roles;
 mod routes;

@@ -1,11 +1,8 @@
-//! The operator's changes: enable, demote, promote, disable, and registering secondaries.
-
-use std::time::{Duration, Instant};
+//! The operator's changes: enable, demote, disable, and registering secondaries.
 
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
-use super::access::NOT_SECONDARY;
 use super::activation::{ADDRESSES_MAX, Activation, cluster_address};
 use super::keys::{NO_SHARES, has_shares};
 use super::retry::Retry;
@@ -23,15 +20,10 @@ use crate::vault::{Response, VaultError, lock, rfc3339, uuid};
 const SECONDARIES_MAX: usize = 32;
 const ID_BYTES_MAX: usize = 128;
 const TOKEN_TTL_SECONDS: u64 = 30 * 60;
-/// How long a promotion waits for the demoted primary's last entries.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
-const CATCH_UP_INTERVAL: Duration = Duration::from_millis(20);
-const CATCHING_UP: &str =
-    "replication is still catching up, try again later or provide the \"force\" argument";
 const NOT_PRIMARY: &str = "this cluster is not a DR primary";
 
 /// Begins an edit in the role under which the call was authorized.
-async fn edit_for(call: &Call) -> Result<Edit<'_>, VaultError> {
+pub(super) async fn edit_for(call: &Call) -> Result<Edit<'_>, VaultError> {
     let edit = Edit::begin(&call.vault).await?;
     match edit.state.role == call.session.unsealed.dr_role {
         true => Ok(edit),
@@ -58,21 +50,21 @@ fn source_of(state: &mut State) -> Result<&mut Source, VaultError> {
     }
 }
 
-fn warning(text: &str) -> Response {
+pub(super) fn warning(text: &str) -> Response {
     Response {
         warnings: vec![text.to_owned()],
         ..Response::default()
     }
 }
 
-fn bare(body: Value) -> Response {
+pub(super) fn bare(body: Value) -> Response {
     Response {
         shape: Shape::Bare,
         ..data(object(body))
     }
 }
 
-async fn become_primary(call: &Call, mut edit: Edit<'_>) -> Result<(), VaultError> {
+pub(super) async fn become_primary(call: &Call, mut edit: Edit<'_>) -> Result<(), VaultError> {
     let address = match call.fields().text("primary_cluster_addr")?.as_str() {
         "" => String::new(),
         text => cluster_address("primary_cluster_addr", text)?,
@@ -89,6 +81,7 @@ async fn become_primary(call: &Call, mut edit: Edit<'_>) -> Result<(), VaultErro
         address,
         origin,
         secondaries,
+        successor: None,
     });
     edit.state.upstream = None;
     (edit.state.is_halted, edit.state.is_reindexing) = (false, false);
@@ -292,52 +285,6 @@ pub(super) async fn update_primary(call: Call) -> Result<Response, VaultError> {
     }
     edit.save_and_fence().await?;
     Ok(response)
-}
-
-pub(super) async fn promote(call: Call) -> Result<Response, VaultError> {
-    let force = call.fields().boolean("force")?.unwrap_or(false);
-    let begun = Instant::now();
-    let edit = loop {
-        let edit = edit_for(&call).await?;
-        match edit.state.role {
-            Role::Secondary if force || edit.position.is_final => break edit,
-            Role::Secondary => drop(edit),
-            Role::Bootstrapping => {
-                return bad(
-                    "this secondary has no complete copy of the primary yet, so it cannot be promoted",
-                );
-            }
-            _ => return bad(NOT_SECONDARY),
-        }
-        if CATCH_UP_TIMEOUT < begun.elapsed() {
-            let why = "this secondary has not received a primary's demotion, so promoting it may lose writes";
-            // As an error, a 503 would be retried by the router and lose its text.
-            return Ok(Response {
-                status: Some(503),
-                ..bare(json!({"errors": [CATCHING_UP, why]}))
-            });
-        }
-        tokio::time::sleep(CATCH_UP_INTERVAL).await;
-    };
-    let index = match edit.state.source {
-        Some(_) => edit.session.reader.applied_index(),
-        None => edit.position.point.index,
-    };
-    let (lossless, epoch) = (edit.position.is_final, edit.state.epochs.len() + 1);
-    become_primary(&call, edit).await?;
-    tracing::warn!(last_remote_wal = index, lossless, "promoted to DR primary");
-    let text = match lossless {
-        true => "This cluster is now the DR primary.".to_owned(),
-        false => format!(
-            "This cluster is now the DR primary. It has none of the old primary's writes after index {index}; keep clients away from that cluster."
-        ),
-    };
-    Ok(Response {
-        data: Some(object(
-            json!({"last_remote_wal": index, "lossless": lossless, "epoch": epoch}),
-        )),
-        ..warning(&text)
-    })
 }
 
 pub(super) async fn reindex(call: Call) -> Result<Response, VaultError> {

@@ -3,6 +3,7 @@
 use serde_json::json;
 
 use super::access::{delete_operation_token, require_secondary};
+use super::promotion::promote;
 use super::roles;
 use super::status::{merkle_check, status};
 use crate::logical::{Access, Body, Handler, Reply, Schema, Secondary, bad, data, object};
@@ -98,7 +99,7 @@ fn on_secondary() -> Vec<Route> {
             .write("dr-secondary-promote", "Make this secondary the primary.")
             .takes(PROMOTE_REQUEST)
             .returns(PROMOTION)
-            .run(roles::promote),
+            .run(promote),
         Route::new("replication/dr/secondary/update-primary")
             .write("dr-secondary-update-primary", "Follow another primary.")
             .takes(UPDATE_REQUEST)
@@ -162,7 +163,7 @@ const PROMOTE_REQUEST: Schema = Schema::new(
 const PROMOTION: Schema = Schema::new(
     "DrPromotion",
     "last_remote_wal  integer!  The old primary's last index that this cluster holds.
-     lossless         boolean!  The old primary had been demoted at that index.
+     lossless         boolean!  The old primary was demoted there, and agreed.
      epoch            integer!",
 );
 const ALL_STATUS: Schema = Schema::new(
@@ -195,7 +196,7 @@ const STATUS: Schema = Schema::new(
      last_remote_wal              integer
      last_start                   string
      last_error                   string
-     primary_demoted              boolean   Promotion needs no force.
+     primary_demoted              boolean   The primary was demoted at last_remote_wal.
      full_copies                  integer
      digest_mismatches            integer",
 );

@@ -10,12 +10,15 @@ use tokio_util::task::AbortOnDropHandle;
 use super::failed;
 use super::history::{self, Mark};
 use super::keys::Keys;
+use super::promotion;
 use super::scope::{is_local, key_of, replicated_entries};
 use super::state::{
     Blob, Edit, Identity, Point, Position, Registration, Role, Source, State, unix_ms,
 };
 use super::status::Contact;
-use super::wire::{Ask, BATCH_BYTES, Greeting, Hello, Node, Poll, Round, Welcome, Wire, bytes_of};
+use super::wire::{
+    Ask, BATCH_BYTES, Claim, Greeting, Hello, Node, Poll, Round, Welcome, Wire, bytes_of,
+};
 use crate::codec;
 use crate::peer::link::{Acceptor, PeerStream, Trust};
 use crate::physical::BoxFuture;
@@ -130,6 +133,7 @@ impl Connection<'_> {
         loop {
             let poll = match self.wire.receive().await? {
                 Ask::Enroll(certificate) => return self.enroll(certificate).await,
+                Ask::Claim(claim) => return self.decide(&claim).await,
                 Ask::Poll(poll) => poll,
             };
             let index = poll.position.point.index;
@@ -163,6 +167,7 @@ impl Connection<'_> {
             epochs: state.epochs,
             node: self.vault.own_node(),
             state_bytes: session.reader.state_bytes().unwrap_or(0),
+            has_claims: true,
         }))
     }
 
@@ -194,6 +199,13 @@ impl Connection<'_> {
         self.wire.send(&()).await
     }
 
+    async fn decide(&mut self, claim: &Claim) -> Result<(), VaultError> {
+        self.authorized().await?;
+        let edit = Edit::begin(self.vault).await?;
+        let verdict = promotion::decide(edit, &self.hello.secondary_id, claim).await?;
+        self.wire.send(&verdict).await
+    }
+
     /// A linearizable view, if the secondary may still read it here.
     async fn authorized(&self) -> Result<(Session, State), VaultError> {
         if !self.vault.is_active() {
@@ -214,8 +226,11 @@ impl Connection<'_> {
             .as_ref()
             .filter(|_| state.epochs == welcome.epochs)
             .ok_or_else(|| failed(UNKNOWN))?;
+        let superseded = source.superseded(&self.hello.secondary_id);
+        // An earlier version promotes itself on this flag alone, so it must have no rival.
+        let may_promote = self.hello.has_claims || source.secondaries.len() == 1;
         let mut position = Position {
-            is_final: state.role != Role::Primary,
+            is_final: state.role != Role::Primary && superseded.is_none() && may_promote,
             ..Position::of_primary(&session).await?
         };
         if let Some(mark) = poll.position.mark
@@ -239,6 +254,7 @@ impl Connection<'_> {
             is_copy: commands.is_none(),
             keys,
             is_ahead: false,
+            superseded,
             addresses: self.vault.source_addresses(source),
             time_ms: unix_ms(SystemTime::now()),
         };

@@ -84,6 +84,23 @@ pub(super) struct Source {
     /// The data with which this epoch began.
     pub(super) origin: Point,
     pub(super) secondaries: BTreeMap<String, Registration>,
+    /// The one secondary that this demoted primary has allowed to take over.
+    #[serde(default)]
+    pub(super) successor: Option<String>,
+}
+
+impl Source {
+    /// What to tell the secondary `id` if another one has taken over.
+    pub(super) fn superseded(&self, id: &str) -> Option<String> {
+        let successor = self
+            .successor
+            .as_ref()
+            .filter(|successor| *successor != id)?;
+        Some(format!(
+            "the secondary {successor:?} was promoted in place of this cluster's primary: follow \
+             it with update-primary"
+        ))
+    }
 }
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]

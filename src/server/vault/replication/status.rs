@@ -90,11 +90,14 @@ impl Activity {
         self.wants_copy || state.is_reindexing || state.role == Role::Bootstrapping
     }
 
-    pub(super) fn end_round(&mut self, contact: Contact) {
+    pub(super) fn end_round(&mut self, contact: Contact, superseded: Option<String>) {
         (self.primary, self.retry) = (Some(contact), Retry::default());
-        if self.error.take().is_some() {
-            tracing::info!("DR replication resumed");
+        match &superseded {
+            _ if superseded == self.error => {}
+            Some(error) => tracing::warn!(error, "this DR secondary follows a former primary"),
+            None => tracing::info!("DR replication resumed"),
         }
+        self.error = superseded;
     }
 
     pub(super) fn end_attempt(&mut self, error: Option<VaultError>) {

@@ -6,6 +6,8 @@
 //!                       ◄──    Greeting
 //!   Ask::Enroll         ──►                              once, with an activation token
 //!                       ◄──    null
+//!   Ask::Claim          ──►                              once, before a promotion
+//!                       ◄──    Verdict
 //!   Ask::Poll           ──►                              repeated
 //!                       ◄──    Round, Change…, an empty frame
 //! ```
@@ -43,6 +45,9 @@ pub(super) struct Node {
 pub(super) struct Hello {
     pub(super) secondary_id: String,
     pub(super) node: Node,
+    /// The secondary sends a [`Claim`] before its promotion.
+    #[serde(default)]
+    pub(super) has_claims: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -61,6 +66,9 @@ pub(super) struct Welcome {
     /// The size of a full copy; zero if unknown.
     #[serde(default)]
     pub(super) state_bytes: u64,
+    /// The primary understands a [`Claim`].
+    #[serde(default)]
+    pub(super) has_claims: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -68,7 +76,20 @@ pub(super) enum Ask {
     /// Replaces the activation token's certificate with this one.
     Enroll(Blob),
     Poll(Poll),
+    Claim(Claim),
 }
+
+/// A secondary's request to take over from its demoted primary.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Claim {
+    pub(super) epoch: Option<u64>,
+    pub(super) position: Position,
+    /// It will take over whatever the verdict.
+    pub(super) force: bool,
+}
+
+/// The response to a [`Claim`]; the error is for the operator.
+pub(super) type Verdict = Result<(), String>;
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Poll {
@@ -90,6 +111,9 @@ pub(super) struct Round {
     /// The primary has lost the secondary's position. Nothing else is set, and nothing follows.
     #[serde(default)]
     pub(super) is_ahead: bool,
+    /// Says which other secondary has taken over from this primary.
+    #[serde(default)]
+    pub(super) superseded: Option<String>,
     pub(super) addresses: Vec<String>,
     pub(super) time_ms: u64,
 }

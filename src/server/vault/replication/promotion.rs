@@ -1,0 +1,138 @@
+//! Promotes a secondary. Without `force` the demoted primary must agree, and it agrees once.
+
+use std::time::{Duration, Instant};
+
+use serde_json::json;
+
+use super::access::NOT_SECONDARY;
+use super::activation::{RESPONSE_TIMEOUT, check_descent};
+use super::roles::{bare, become_primary, edit_for, warning};
+use super::state::{Edit, Identity, Position, Role};
+use super::wire::{Ask, Claim, Verdict, within};
+use crate::logical::{bad, object};
+use crate::vault::pipeline::Call;
+use crate::vault::{Response, Vault, VaultError};
+
+/// How long a promotion waits for the demoted primary's last entries.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+const CATCH_UP_INTERVAL: Duration = Duration::from_millis(20);
+/// How long a failover waits for a primary that is probably gone.
+const FAILOVER_TIMEOUT: Duration = Duration::from_millis(500);
+const CATCHING_UP: &str =
+    "replication is still catching up, try again later or provide the \"force\" argument";
+const NOT_DEMOTED: &str =
+    "this secondary has not received a primary's demotion, so promoting it may lose writes";
+
+pub(super) async fn promote(call: Call) -> Result<Response, VaultError> {
+    let force = call.fields().boolean("force")?.unwrap_or(false);
+    let begun = Instant::now();
+    let edit = loop {
+        let edit = edit_for(&call).await?;
+        let is_ready = force || edit.position.is_final || CATCH_UP_TIMEOUT < begun.elapsed();
+        match edit.state.role {
+            Role::Secondary if is_ready => break edit,
+            Role::Secondary => drop(edit),
+            Role::Bootstrapping => {
+                return bad(
+                    "this secondary has no complete copy of the primary yet, so it cannot be promoted",
+                );
+            }
+            _ => return bad(NOT_SECONDARY),
+        }
+        tokio::time::sleep(CATCH_UP_INTERVAL).await;
+    };
+    let verdict = ask(&call.vault, &edit, force).await;
+    if let (Err(reason), false) = (&verdict, force) {
+        // As an error, a 503 would be retried by the router and lose its text.
+        return Ok(Response {
+            status: Some(503),
+            ..bare(json!({"errors": [CATCHING_UP, reason]}))
+        });
+    }
+    let index = match edit.state.source {
+        Some(_) => edit.session.reader.applied_index(),
+        None => edit.position.point.index,
+    };
+    let (lossless, epoch) = (verdict.is_ok(), edit.state.epochs.len() + 1);
+    become_primary(&call, edit).await?;
+    tracing::warn!(last_remote_wal = index, lossless, "promoted to DR primary");
+    let text = match lossless {
+        true => "This cluster is now the DR primary.".to_owned(),
+        false => format!(
+            "This cluster is now the DR primary. It has none of the old primary's writes after index {index}; keep clients away from that cluster."
+        ),
+    };
+    Ok(Response {
+        data: Some(object(
+            json!({"last_remote_wal": index, "lossless": lossless, "epoch": epoch}),
+        )),
+        ..warning(&text)
+    })
+}
+
+/// Whether this cluster may take over and loses nothing. A forced promotion asks too, so that
+/// the primary allows no other.
+async fn ask(vault: &Vault, edit: &Edit<'_>, force: bool) -> Verdict {
+    let by_own_record = || {
+        edit.position
+            .is_final
+            .then_some(())
+            .ok_or(NOT_DEMOTED.to_owned())
+    };
+    let Some(upstream) = &edit.state.upstream else {
+        return match edit.state.source {
+            // A demoted primary is final if it has no secondaries.
+            Some(_) => by_own_record(),
+            None => Err("this secondary has no primary that could agree".to_owned()),
+        };
+    };
+    let asking = async {
+        let identity = Identity::read(&edit.session).await?;
+        let (mut wire, welcome) = vault.connect_to_primary(upstream, &identity).await?;
+        check_descent(&edit.state, &welcome)?;
+        if !welcome.has_claims {
+            let is_same_epoch = welcome.epochs == edit.state.epochs;
+            return Ok(
+                by_own_record().and(is_same_epoch.then_some(()).ok_or(NOT_DEMOTED.to_owned()))
+            );
+        }
+        let claim = Claim {
+            epoch: edit.state.epochs.last().copied(),
+            position: edit.position.clone(),
+            force,
+        };
+        wire.send(&Ask::Claim(claim)).await?;
+        wire.receive::<Verdict>().await
+    };
+    let timeout = match force && !edit.position.is_final {
+        true => FAILOVER_TIMEOUT,
+        false => 2 * RESPONSE_TIMEOUT,
+    };
+    within(timeout, asking).await.unwrap_or_else(|error| {
+        Err(format!(
+            "the demoted primary must agree to this promotion, but cannot be reached: {error}"
+        ))
+    })
+}
+
+/// The primary's decision on the claim of the secondary `id`. It is durable on return.
+pub(super) async fn decide(
+    mut edit: Edit<'_>,
+    id: &str,
+    claim: &Claim,
+) -> Result<Verdict, VaultError> {
+    let is_complete = claim.epoch.as_ref() == edit.state.epochs.last()
+        && (claim.position).has_content_of(&Position::of_primary(&edit.session).await?);
+    let (Role::Secondary, Some(source)) = (edit.state.role, &mut edit.state.source) else {
+        return Ok(Err("the primary has not been demoted".to_owned()));
+    };
+    if let Some(reason) = source.superseded(id) {
+        return Ok(Err(reason));
+    }
+    if is_complete || claim.force {
+        source.successor = Some(id.to_owned());
+        edit.save().await?;
+        tracing::info!(id, "a DR secondary takes over from this cluster");
+    }
+    Ok(is_complete.then_some(()).ok_or(NOT_DEMOTED.to_owned()))
+}
