@@ -23,6 +23,8 @@ from replicas import (
     token_from_shares,
 )
 from test_auto_unseal import static, transit
+from test_ha_only import SharedNode
+from test_migration import migrate, raft
 from waiting import await_that
 
 pytestmark = pytest.mark.beyond_openbao("has no replication")
@@ -292,3 +294,29 @@ def test_secondary_that_missed_an_undone_demotion_is_not_lossless(single, is_up)
     restart(west.nodes[0], east.keys)
     refusal(west, PROMOTE, 503, dr_operation_token=token)
     assert not post(west, PROMOTE, dr_operation_token=token, force=True)["data"]["lossless"]
+
+
+def test_migration_keeps_a_dr_role_only_in_raft_storage(single, tmp_path):
+    east, west = single(), single()
+    replicate(east, west)
+    post(east, "kv/a", v=1)
+    await_sync(east, west)
+    for number, cluster in enumerate((west, east)):
+        source, folder = cluster.nodes[0], tmp_path / f"file{number}"
+        source.stop()
+        stanza = f' "file" {{ path = "{folder}" }}\n'
+        printed = migrate(tmp_path, "storage_destination" + stanza + raft("source", source))
+        shared = SharedNode(f"shared{number}", tmp_path, "storage" + stanza, elects=False)
+        cluster.nodes.append(shared)
+        restart(shared, east.keys)
+        assert read(cluster, "kv/a") == {"v": 1} and status(cluster) == {"mode": "disabled"}
+        post(cluster, "kv/b", v=1)
+        assert "independent cluster" in printed
+        cluster.stop_all()
+        moved = cluster.node("moved")
+        source_stanza = raft("source", source).split("cluster_addr")[0]
+        migrate(tmp_path, source_stanza + raft("destination", moved))
+        restart(moved, east.keys)
+    token, address = token_from_shares(west, east.keys), east.nodes[-1].cluster_address
+    post(west, UPDATE, dr_operation_token=token, update_primary_addrs=[address])
+    await_sync(east, west)

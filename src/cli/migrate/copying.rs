@@ -11,7 +11,7 @@ use super::check_not_empty;
 use super::destination::{Destination, put_mark};
 use super::mark::{Mark, Progress, check_source};
 use super::source::{Content, Source, WRITTEN_TO};
-use super::tally::{Tally, travels};
+use super::tally::{Selection, Tally};
 use crate::cli::snapshot::Meter;
 use crate::http::rfc3339;
 use crate::types::{Operation, Pair};
@@ -23,8 +23,7 @@ const WRITES_MAX: u32 = 32;
 pub(super) struct Migration<'a> {
     source: &'a mut Source,
     destination: &'a Destination,
-    /// The first key to be copied.
-    from: &'a str,
+    pub selection: Selection<'a>,
     /// Writes under way at one time.
     pub writes_max: u32,
     meter: Meter,
@@ -59,7 +58,10 @@ impl<'a> Migration<'a> {
         Self {
             source,
             destination,
-            from,
+            selection: Selection {
+                start: from,
+                has_dr_role: false,
+            },
             writes_max: 1,
             meter: Meter::new(),
         }
@@ -74,7 +76,7 @@ impl<'a> Migration<'a> {
         let id = found.as_ref().map(|mark| mark.id.as_str());
         check_source(self.source.mark().await?.as_ref(), id)?;
         let (content, phase) = (&self.source.content, "reading the source");
-        let tally = Tally::of(content.walk(None), self.from, &self.meter, phase).await?;
+        let tally = Tally::of(content.walk(None), self.selection, &self.meter, phase).await?;
         check_not_empty(tally.entries)?;
         if found.is_none()
             && let Some(copied) = self.look_at_unmarked(tally).await?
@@ -116,7 +118,7 @@ impl<'a> Migration<'a> {
         self.source.check_untouched().await?;
         if let Content::Shared(_) = &self.source.content {
             let (walk, phase) = (self.source.content.walk(None), "reading the source again");
-            let now = Tally::of(walk, self.from, &self.meter, phase).await?;
+            let now = Tally::of(walk, self.selection, &self.meter, phase).await?;
             ensure!(now == tally, WRITTEN_TO);
         }
         Ok(())
@@ -126,7 +128,7 @@ impl<'a> Migration<'a> {
         let content = self.destination.content().await?;
         Tally::of(
             content.walk(None),
-            self.from,
+            self.selection,
             &self.meter,
             "reading the destination",
         )
@@ -160,7 +162,7 @@ impl<'a> Migration<'a> {
                 bail!("storage_destination is the source of another migration");
             };
             let is_same_place = copy.source == self.source.place;
-            let is_same_content = copy.tally == Some(tally) && copy.from == self.from;
+            let is_same_content = copy.tally == Some(tally) && copy.from == self.selection.start;
             if is_same_place && is_same_content {
                 eprintln!(
                     "resuming the copy of {}: {} keys already copied",
@@ -176,7 +178,7 @@ impl<'a> Migration<'a> {
             );
             // What is there and what would be compared are other keys.
             ensure!(
-                copy.from == self.from,
+                copy.from == self.selection.start,
                 "storage_destination is an unfinished copy that was started with -start={:?}: \
                  pass the same -start, or use an empty destination",
                 copy.from
@@ -192,7 +194,7 @@ impl<'a> Migration<'a> {
             id: uuid::Uuid::new_v4().to_string(),
             copy: Some(Progress {
                 source: self.source.place.clone(),
-                from: self.from.to_owned(),
+                from: self.selection.start.to_owned(),
                 tally: Some(tally),
                 copied: 0,
                 copied_bytes: 0,
@@ -221,7 +223,11 @@ impl<'a> Migration<'a> {
             if page.is_empty() {
                 return Ok(());
             }
-            let copied = page.iter().filter(|pair| travels(pair.key(), &copy.from));
+            let selection = Selection {
+                start: &copy.from,
+                has_dr_role: true,
+            };
+            let copied = page.iter().filter(|pair| selection.contains(pair.key()));
             let delete = |pair: &Pair| Operation::Delete {
                 key: pair.key().to_owned(),
             };
@@ -245,7 +251,10 @@ impl<'a> Migration<'a> {
                     is_read = true;
                     break;
                 };
-                let pairs = || page.iter().filter(|pair| travels(pair.key(), self.from));
+                let pairs = || {
+                    page.iter()
+                        .filter(|pair| self.selection.contains(pair.key()))
+                };
                 let (count, bytes) = pairs().fold((0, 0), |(count, bytes), pair| {
                     (count + 1, bytes + pair.content().len() as u64)
                 });

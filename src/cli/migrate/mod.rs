@@ -20,10 +20,14 @@ use clap::Args;
 
 use super::logging;
 use super::signals::{Signals, Wish};
-use crate::config::{LOG_LEVELS, LogFormat, load_migration_with_limits, log_level};
+use crate::config::{
+    LOG_LEVELS, LogFormat, MigrationStorage, load_migration_with_limits, log_level,
+};
+use crate::physical::feed::DR_STATE_PATH;
 use copying::Migration;
 use destination::Destination;
 use source::Source;
+use tally::DR_FOLDER;
 
 /// The command.
 #[derive(Args, Debug)]
@@ -85,8 +89,13 @@ pub(super) async fn run(command: &Migrate) -> anyhow::Result<()> {
     let destination = Destination::open(&config).await;
     let destination = destination.context("storage_destination")?;
     let mut signals = Signals::listen(false)?;
+    let is_raft = |storage: &MigrationStorage| matches!(storage, MigrationStorage::Raft(_));
+    let loses_dr_role =
+        is_raft(&config.source) && !is_raft(&config.destination) && has_dr_role(&source).await?;
     let mut migration = Migration::new(&mut source, &destination, &command.start);
     migration.writes_max = command.max_parallel;
+    // Other storage cannot replicate, and a snapshot's cluster may still be running.
+    migration.selection.has_dr_role = is_raft(&config.source) && is_raft(&config.destination);
     let ended = tokio::select! {
         ended = migration.run() => ended.map(Some),
         () = stopped(&mut signals) => Ok(None),
@@ -99,7 +108,19 @@ pub(super) async fn run(command: &Migrate) -> anyhow::Result<()> {
     };
     unlocked.context("storage_source")?;
     println!("{copied}\nSuccess! All of the keys have been migrated.");
+    if loses_dr_role {
+        println!("{DR_ENDS}");
+    }
     Ok(())
+}
+
+const DR_ENDS: &str = "The source takes part in DR replication, which needs raft storage. The \
+    destination does not: it serves clients as an independent cluster.";
+
+/// For a Raft source, whose keys are sorted.
+async fn has_dr_role(source: &Source) -> anyhow::Result<bool> {
+    let page = source.content.walk(Some(DR_FOLDER)).page().await?;
+    Ok(page.iter().any(|pair| pair.key() == DR_STATE_PATH))
 }
 
 async fn stopped(signals: &mut Signals) {

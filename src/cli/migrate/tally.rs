@@ -25,9 +25,23 @@ const LEFT_BEHIND: [&str; 5] = [
     "core/raft/tls-succession",
 ];
 
-/// Whether an entry is to be copied, where `start` is the first key.
-pub(super) fn travels(key: &str, start: &str) -> bool {
-    start <= key && !LEFT_BEHIND.contains(&key)
+/// A cluster's DR role and credentials.
+pub(super) const DR_FOLDER: &str = "core/dr/";
+
+/// Which entries are copied.
+#[derive(Clone, Copy)]
+pub(super) struct Selection<'a> {
+    /// The first key.
+    pub start: &'a str,
+    pub has_dr_role: bool,
+}
+
+impl Selection<'_> {
+    pub fn contains(self, key: &str) -> bool {
+        self.start <= key
+            && !LEFT_BEHIND.contains(&key)
+            && (self.has_dr_role || !key.starts_with(DR_FOLDER))
+    }
 }
 
 /// Numbers of a set of entries, in any order.
@@ -54,7 +68,7 @@ impl Tally {
     /// The storage's; an entry that no storage takes, by its key.
     pub async fn of(
         mut walk: Walk,
-        start: &str,
+        selection: Selection<'_>,
         meter: &Meter,
         phase: &str,
     ) -> anyhow::Result<Self> {
@@ -64,7 +78,7 @@ impl Tally {
             if page.is_empty() {
                 return Ok(tally);
             }
-            for pair in page.iter().filter(|pair| travels(pair.key(), start)) {
+            for pair in page.iter().filter(|pair| selection.contains(pair.key())) {
                 check_size(pair)?;
                 tally.add(pair);
             }

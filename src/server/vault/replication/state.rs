@@ -39,6 +39,10 @@ impl Role {
         reader: &dyn Reader,
         barrier: &Barrier,
     ) -> Result<Self, VaultError> {
+        if reader.digest().is_none() {
+            // Only Raft storage replicates. Earlier versions migrated the role to other storage.
+            return Ok(Self::Disabled);
+        }
         let state: Option<State> = read_with(reader, barrier, DR_STATE_PATH).await?;
         Ok(state.map_or(Self::Disabled, |state| state.role))
     }
