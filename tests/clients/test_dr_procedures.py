@@ -146,7 +146,7 @@ def assert_paused(secondary, reason):
         assert reason in seen["last_error"], seen
         assert seen["last_start"] == started, "it polled the primary again"
         time.sleep(0.02)
-    assert reason in secondary.nodes[0].log.read_text()
+    secondary.nodes[0].await_warning(reason)
 
 
 def test_secondary_over_its_quota_pauses_until_the_primary_shrinks(single):
@@ -181,6 +181,7 @@ def names(cluster):
 def await_halt(secondary):
     await_that("the halt", lambda: status(secondary)["state"] == "halted")
     assert "reindex" in status(secondary)["last_error"]
+    secondary.nodes[0].await_warning("reindex")
 
 
 def test_secondary_keeps_the_writes_that_a_recovered_primary_lost(fresh_cluster, single):
@@ -272,6 +273,7 @@ def test_demotion_allows_one_promotion(single, force):
     assert '"west" was promoted' in refusal(north, PROMOTE, 503, dr_operation_token=token)
     await_that("the notice", lambda: "update-primary" in status(north)["last_error"])
     assert not status(north)["primary_demoted"] and status(north)["state"] != "stream-wals"
+    east.nodes[0].await_warning("secondary without a primary")
     restart(east.nodes[0], east.keys)
     refusal(north, PROMOTE, 503, dr_operation_token=token)
     post(north, UPDATE, dr_operation_token=token, token=activation(west, "north"))

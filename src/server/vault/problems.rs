@@ -33,6 +33,7 @@ pub fn problems(vault: &Vault) -> Vec<Problem> {
     problems.extend(membership(vault, &problems));
     problems.extend(seal(vault));
     problems.extend(audit(vault));
+    problems.extend(super::replication::problem(vault));
     problems
 }
 

@@ -7,13 +7,14 @@ use std::time::{Instant, SystemTime};
 
 use super::activation::{ADDRESSES_MAX, RESPONSE_TIMEOUT, check_descent};
 use super::failed;
+use super::health::{HALTED, read_standstill};
 use super::keys::Keys;
 use super::retry::{Obstacle, RETRY_INTERVAL};
 use super::scope::{Forecast, point_of};
 use super::state::{
     Edit, Identity, POSITION, Point, Position, State, Upstream, applied, changed, to_json, unix_ms,
 };
-use super::status::{Contact, HALTED};
+use super::status::Contact;
 use super::wire::{Ask, BATCH_BYTES, Poll, Round, Welcome, Wire, bytes_of, within};
 use crate::physical::PhysicalError;
 use crate::physical::feed::{DR_STATE_PATH, FEED_BYTES_MAX};
@@ -28,6 +29,9 @@ pub(in crate::vault) async fn watch(vault: Weak<Vault>) {
         let Some(vault) = vault.upgrade() else { return };
         let activity = &vault.replication.activity;
         let follows = || vault.dr_role().is_secondary() && vault.is_active();
+        if vault.dr_role().is_secondary() {
+            read_standstill(&vault).await;
+        }
         if !follows() {
             lock(activity).reset_upstream();
         } else if lock(activity).retry.is_due() {
@@ -44,6 +48,7 @@ async fn follow(vault: &Vault) -> Result<(), VaultError> {
     let Some(upstream) = state.upstream.clone().filter(|_| !state.is_halted) else {
         return Ok(());
     };
+    lock(activity).standstill = None;
     let obstacle = lock(activity).retry.obstacle;
     if let Some(obstacle) = obstacle {
         obstacle.probe(vault, &session).await?;

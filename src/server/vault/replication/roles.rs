@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
 use super::activation::{ADDRESSES_MAX, Activation, cluster_address};
+use super::health::HALTED;
 use super::keys::{NO_SHARES, has_shares};
 use super::retry::Retry;
 use super::scope::point_of;
@@ -11,7 +12,6 @@ use super::source::CERTIFICATE_BYTES_MAX;
 use super::state::{
     Blob, Edit, Identity, Position, Registration, Role, Source, State, Upstream, changed, unix_ms,
 };
-use super::status::HALTED;
 use crate::barrier::random_bytes;
 use crate::logical::{Shape, bad, data, object};
 use crate::vault::pipeline::Call;

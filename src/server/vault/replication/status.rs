@@ -6,6 +6,7 @@ use std::time::{Duration, Instant, SystemTime};
 use serde_json::{Map, Value, json};
 
 use super::activation::RESPONSE_TIMEOUT;
+use super::health::HALTED;
 use super::retry::{Obstacle, Retry};
 use super::scope::{hash, point_of, replicated_entries};
 use super::state::{Position, Role, Source, State, unix_ms};
@@ -18,25 +19,29 @@ use crate::vault::pipeline::Call;
 use crate::vault::storage::Session;
 use crate::vault::{Response, Vault, VaultError, lock, rfc3339};
 
-pub(super) const HALTED: &str = "DR replication is halted because this secondary holds writes \
-     that its primary has lost: promote it with force to keep them, or discard them with \
-     sys/replication/dr/secondary/reindex";
-
 /// What the active node has seen of the other clusters.
 #[derive(Default)]
 pub(super) struct Activity {
     pub(super) secondaries: BTreeMap<String, Contact>,
     pub(super) primary: Option<Contact>,
     pub(super) started: Option<SystemTime>,
-    /// Why the last attempt to follow the primary failed. A completed round clears it.
-    pub(super) error: Option<String>,
+    /// A completed round clears it.
+    pub(super) failure: Option<Failure>,
     pub(super) retry: Retry,
-    /// The obstacle that `error` describes.
-    reported: Option<Obstacle>,
+    /// Why this secondary makes no attempt to follow a primary. Standbys know it too.
+    pub(super) standstill: Option<&'static str>,
     pub(super) wants_copy: bool,
     pub(super) is_copying: bool,
     pub(super) copies: u64,
     pub(super) mismatches: u64,
+}
+
+/// Why a secondary does not follow its primary.
+pub(super) struct Failure {
+    text: String,
+    pub(super) obstacle: Option<Obstacle>,
+    /// When the first of the consecutive failures happened.
+    pub(super) since: Instant,
 }
 
 /// The last completed round with another cluster.
@@ -82,7 +87,7 @@ impl Contact {
 
 impl Activity {
     pub(super) fn reset_upstream(&mut self) {
-        (self.primary, self.error, self.wants_copy) = (None, None, false);
+        (self.primary, self.failure, self.wants_copy) = (None, None, false);
         self.retry = Retry::default();
     }
 
@@ -92,12 +97,11 @@ impl Activity {
 
     pub(super) fn end_round(&mut self, contact: Contact, superseded: Option<String>) {
         (self.primary, self.retry) = (Some(contact), Retry::default());
-        match &superseded {
-            _ if superseded == self.error => {}
-            Some(error) => tracing::warn!(error, "this DR secondary follows a former primary"),
-            None => tracing::info!("DR replication resumed"),
+        match superseded {
+            Some(text) => self.fail(text, None),
+            None if self.failure.take().is_some() => tracing::info!("DR replication resumed"),
+            None => {}
         }
-        self.error = superseded;
     }
 
     pub(super) fn end_attempt(&mut self, error: Option<VaultError>) {
@@ -111,18 +115,28 @@ impl Activity {
         self.wants_copy |= obstacle == Some(Obstacle::Quota);
         self.retry.obstacle = obstacle;
         self.retry.back_off();
-        let error = match obstacle {
+        let text = match obstacle {
             Some(obstacle) => format!("{}: {error}", obstacle.remedy()),
             None => error.to_string(),
         };
-        if std::mem::replace(&mut self.reported, obstacle) != obstacle || self.error.is_none() {
-            tracing::warn!(error, "DR replication was interrupted; will retry");
+        self.fail(text, obstacle);
+    }
+
+    fn fail(&mut self, text: String, obstacle: Option<Obstacle>) {
+        let last = self.failure.take();
+        if last.as_ref().is_none_or(|last| last.obstacle != obstacle) {
+            tracing::warn!(error = text, "DR replication was interrupted; will retry");
         }
-        self.error = Some(error);
+        let since = last.map_or_else(Instant::now, |last| last.since);
+        self.failure = Some(Failure {
+            text,
+            obstacle,
+            since,
+        });
     }
 
     fn is_streaming(&self) -> bool {
-        self.error.is_none() && self.primary.as_ref().is_some_and(Contact::is_recent)
+        self.failure.is_none() && self.primary.as_ref().is_some_and(Contact::is_recent)
     }
 
     fn of_source(&self, source: &Source, index: u64) -> Value {
@@ -152,13 +166,14 @@ impl Activity {
             None => ("idle", "idle"),
             _ if self.is_copying => ("merkle-sync", "ready"),
             _ if self.is_streaming() => ("stream-wals", "ready"),
-            _ if self.error.is_some() => ("connecting", "transient_failure"),
+            _ if self.failure.is_some() => ("connecting", "transient_failure"),
             _ => ("connecting", "connecting"),
         };
         let addresses = upstream
             .iter()
             .flat_map(|known| known.seeds.iter().chain(&known.addresses));
-        let error = state.is_halted.then_some(HALTED).or(self.error.as_deref());
+        let failure = self.failure.as_ref().map(|failure| failure.text.as_str());
+        let error = state.is_halted.then_some(HALTED).or(failure);
         let primary = self.primary.as_ref().filter(|_| upstream.is_some());
         json!({
             "state": stream,

@@ -1,0 +1,47 @@
+//! What `sys/health` says about a secondary that does not replicate.
+
+use std::time::Duration;
+
+use super::state::State;
+use super::status::Failure;
+use crate::physical::Problem;
+use crate::vault::{Vault, lock};
+
+pub(super) const HALTED: &str = "DR replication is halted because this secondary holds writes \
+     that its primary has lost: promote it with force to keep them, or discard them with \
+     sys/replication/dr/secondary/reindex";
+const NO_PRIMARY: &str = "this cluster is a DR secondary without a primary and serves no \
+     clients: promote it, or give it a primary with sys/replication/dr/secondary/update-primary";
+const INTERRUPTED: &str = "this DR secondary does not replicate: see last_error in \
+     sys/replication/dr/status. If it was revoked or another cluster was promoted, give it a new \
+     activation token with sys/replication/dr/secondary/update-primary";
+/// Longer than an election on the primary.
+const INTERRUPTED_AFTER: Duration = Duration::from_secs(10);
+
+/// Never an outage: the cluster can still be promoted. Only the active node knows why its
+/// attempts fail.
+pub(in crate::vault) fn problem(vault: &Vault) -> Option<Problem> {
+    if !vault.dr_role().is_secondary() {
+        return None;
+    }
+    let activity = lock(&vault.replication.activity);
+    let failure = || match activity.failure.as_ref()? {
+        Failure {
+            obstacle: Some(obstacle),
+            ..
+        } => Some(obstacle.remedy()),
+        failure => (INTERRUPTED_AFTER < failure.since.elapsed()).then_some(INTERRUPTED),
+    };
+    activity.standstill.or_else(failure).map(Problem::warning)
+}
+
+/// Notes whether the stored state keeps this secondary from following a primary.
+pub(super) async fn read_standstill(vault: &Vault) {
+    let state = async { State::read(&vault.session_over(vault.backend.local()).await?).await };
+    let Ok(state) = state.await else { return };
+    lock(&vault.replication.activity).standstill = match state.upstream {
+        _ if state.is_halted => Some(HALTED),
+        None => Some(NO_PRIMARY),
+        Some(_) => None,
+    };
+}
