@@ -69,6 +69,9 @@ def test_only_a_forced_restore_brings_back_retired_recovery_keys(fresh_cluster):
     rekey(cluster)
     archive, retired = save(cluster), cluster.keys
     rekey(cluster)
+    path = "sys/storage/raft/snapshot?dry_run=true"
+    report = cluster.nodes[0].request("POST", path, cluster.root_token, data=without_keys).json()
+    assert report["data"]["secret_shares"] == 2
     for snapshot, force in ((archive, False), (without_keys, True)):
         restore(cluster, snapshot, force)
         restart(cluster.nodes[0], [])
@@ -90,3 +93,17 @@ def test_restore_keeps_the_encryption_count(fresh_cluster, rotates):
     restart(cluster.nodes[0], cluster.keys)
     after = read(cluster, "sys/key-status")
     assert after["term"] == before["term"] and 600 <= before["encryptions"] <= after["encryptions"]
+
+
+def test_revocation_of_batch_tokens_survives_two_restores(fresh_cluster):
+    cluster = form(fresh_cluster(1, formed=False))
+    created = post(cluster, "auth/token/create-orphan", type="batch", policies=["default"])
+    archives = [save(cluster)]
+    post(cluster, "sys/rotate")
+    archives.append(save(cluster))
+    post(cluster, "sys/rotate/root")
+    post(cluster, "sys/rotate", revoke_batch_tokens=True)
+    for archive in archives:
+        restore(cluster, archive)
+        token = created["auth"]["client_token"]
+        assert cluster.nodes[0].read("auth/token/lookup-self", token) == 403

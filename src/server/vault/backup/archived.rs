@@ -175,7 +175,7 @@ pub(in crate::vault) enum PeerKeyringAfter {
 pub(in crate::vault) struct OpeningEntries(BTreeMap<String, StoredValue>);
 
 impl OpeningEntries {
-    fn keep(&mut self, key: String, value: &[u8]) {
+    pub(super) fn keep(&mut self, key: String, value: &[u8]) {
         let is_upgrade = key.starts_with(UPGRADES)
             && key.len() <= KEY_BYTES_MAX
             && value.len() <= UPGRADE_BYTES_MAX

@@ -362,11 +362,16 @@ impl Vault {
         }
         self.may_restore(token, restore_path(force)).await?;
         let held = self.session().await?.unsealed;
-        let (archived, opened) = self
+        let (mut archived, mut opened) = self
             .verified(spooled, &held, force, &Arc::default())
             .await?;
         self.rewrapped_archive_keys(&archived.opening, opened.as_ref())
             .await?;
+        if let Some(opened) = &mut opened {
+            for (key, value) in kept_keys(self, &archived.opening, opened, force).await? {
+                archived.opening.keep(key, &value);
+            }
+        }
         self.dr_state_after_restore(opened.as_ref(), true).await?;
         examined(archived, opened.map(Arc::new)).await
     }

@@ -444,7 +444,11 @@ impl Vault {
             Err(OpenError::WrongRootKey) => {}
             result => return result,
         }
-        match held.newer_root_key(reader).await? {
+        // After a restore, only the shares may lead to the root key of a later snapshot.
+        let stored = reader.value(STORED_ROOT_KEY_PATH).await;
+        let stored = stored.map_err(VaultError::from)?;
+        let by_shares = stored.and_then(|stored| unseal_key.open_root_key(&stored).ok());
+        match held.newer_root_key(reader).await?.or(by_shares) {
             Some(root_key) => Unsealed::open(reader, &root_key, unseal_key, &self.seals()).await,
             None => Err(OpenError::WrongRootKey),
         }
