@@ -68,6 +68,7 @@ def test_rotation_rejects_the_batch_tokens_of_a_former_secondary(single, cut):
     post(east, DR + "primary/" + cut, id="west")
     post(west, DR + "secondary/disable", dr_operation_token=operator)
     forged = reader_token(west)
+    assert read(east, "sys/key-status")["exposed"]
     restart(east.nodes[0], east.keys)
     rekey(east)
     for path in ("sys/rotate", "sys/rotate/root"):
@@ -80,6 +81,9 @@ def test_rotation_rejects_the_batch_tokens_of_a_former_secondary(single, cut):
         await_sync(east, north)
         post(north, REINDEX, (403,), dr_operation_token=batch_token(west))
         post(north, REINDEX, dr_operation_token=batch_token(east))
+        post(east, DR + "primary/revoke-secondary", id="north")
+        post(east, "sys/rotate", revoke_batch_tokens=False)
+        assert reads(east, later) and "exposed" not in read(east, "sys/key-status")
     post(east, "sys/rotate", revoke_batch_tokens=True)
     assert not reads(east, later)
 

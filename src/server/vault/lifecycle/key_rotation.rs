@@ -9,7 +9,7 @@ use std::time::SystemTime;
 
 use serde_json::json;
 
-use crate::barrier::keyring::{BatchTokens, OPERATIONS_MAX, Rotation};
+use crate::barrier::keyring::{OPERATIONS_MAX, Rotation};
 use crate::barrier::{Barrier, KEYRING_PATH, Keyring, ROOT_KEY_PATH, upgrade_path};
 use crate::logical::{Access, Schema, bad, data};
 use crate::membership::GoDuration;
@@ -43,11 +43,13 @@ pub(in crate::vault) fn routes() -> Vec<Route> {
             .access(Access::Sudo)
             .write("encryption-key-rotate", "Rotate the encryption key.")
             .takes(ROTATE_REQUEST)
+            .may_return(Schema::NO_DATA)
             .run(rotate),
         Route::new("rotate/keyring")
             .access(Access::Sudo)
             .write("rotate-keyring", "Rotate the encryption key.")
             .takes(ROTATE_REQUEST)
+            .may_return(Schema::NO_DATA)
             .run(rotate),
         config_route!("rotate/config", "encryption-key-config"),
         config_route!("rotate/keyring/config", "rotate-keyring-config"),
@@ -57,20 +59,26 @@ pub(in crate::vault) fn routes() -> Vec<Route> {
 async fn rotate(call: Call) -> Result<Option<Response>, VaultError> {
     let mut keyring = next_keyring(&call.session).await?;
     let term = keyring.active_term();
-    let is_requested = call.fields().boolean("revoke_batch_tokens")? == Some(true);
-    let revokes = is_requested || keyring.batch_tokens.is_exposed;
+    let requested = call.fields().boolean("revoke_batch_tokens")?;
+    let mut revokes = requested.unwrap_or(keyring.batch_tokens.is_exposed);
+    let mut response = Response::default();
+    match call.vault.require_level(2, "revoking batch tokens") {
+        Err(error) if requested == Some(true) => return Err(error),
+        Err(error) if revokes => {
+            revokes = false;
+            let text = format!("a former DR secondary can still create batch tokens: {error}");
+            response.warnings.push(text);
+        }
+        _ => keyring.batch_tokens.is_exposed = false,
+    }
     if revokes {
-        call.vault.require_level(2, "revoking batch tokens")?;
         // A restore carries over the revocation that it read when it began.
         lock(&call.vault.restore_trace).refuse_if_under_way()?;
-        keyring.batch_tokens = BatchTokens {
-            term_min: term,
-            is_exposed: false,
-        };
+        keyring.batch_tokens.term_min = term;
     }
     let next = Barrier::new(keyring).map_err(decryption_failed)?;
     let batch = replacement(&call.session.unsealed, &next);
-    let committed = call.vault.finish(batch, Response::default()).await?;
+    let committed = call.vault.finish(batch, response).await?;
     Ok(committed.inspect(|_| match revokes {
         false => tracing::info!(term, "rotated the encryption key"),
         true => tracing::warn!(
@@ -230,7 +238,7 @@ async fn count(vault: &Vault, session: &Session) -> Result<(), VaultError> {
 
 const ROTATE_REQUEST: Schema = Schema::new(
     "RotateRequest",
-    "revoke_batch_tokens  boolean  Reject batch tokens that earlier keys made.",
+    "revoke_batch_tokens  boolean  Reject all earlier batch tokens; by default only after a DR secondary was cut off.",
 );
 const CONFIG_REQUEST: Schema = Schema::new(
     "KeyRotationRequest",

@@ -12,7 +12,8 @@ use super::keys::Keys;
 use super::retry::{Obstacle, RETRY_INTERVAL};
 use super::scope::{Forecast, point_of};
 use super::state::{
-    Edit, Identity, POSITION, Point, Position, State, Upstream, applied, changed, to_json, unix_ms,
+    Blob, Edit, Identity, POSITION, Point, Position, State, Upstream, applied, changed, to_json,
+    unix_ms,
 };
 use super::status::Contact;
 use super::wire::{Ask, BATCH_BYTES, Poll, Round, Welcome, Wire, bytes_of, within};
@@ -91,6 +92,10 @@ impl Follower<'_> {
             let mut position = stored.clone();
             position.point.digest = point_of(&session).await?.digest;
             position.mark.take_if(|_| state.is_reindexing);
+            if stored.mark.is_none() && self.welcome.has_claims {
+                // An earlier version may have stored the keyring without its newer fields.
+                position.keys_id = Blob::default();
+            }
             let wants_copy = lock(activity).needs_copy(&state);
             let base = position.point;
             let poll = Poll {

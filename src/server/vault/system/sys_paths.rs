@@ -91,11 +91,15 @@ impl Vault {
 
 async fn key_status(session: &Session) -> Result<Response, VaultError> {
     let barrier = &session.unsealed.barrier;
-    Ok(data_twice(object(json!({
+    let mut status = object(json!({
         "term": barrier.keyring().active_term(),
         "install_time": barrier.keyring().active_install_time(),
         "encryptions": session.encryptions().await?,
-    }))))
+    }));
+    if barrier.keyring().batch_tokens.is_exposed {
+        status.insert("exposed".to_owned(), true.into());
+    }
+    Ok(data_twice(status))
 }
 
 // What the CLI asks before every KV command, and user interfaces. Only what the
@@ -159,7 +163,8 @@ const KEY_STATUS: Schema = Schema::new(
     "KeyStatus",
     "term          integer!  Of the barrier key in use.
      install_time  time!
-     encryptions   integer!",
+     encryptions   integer!
+     exposed       boolean   A former DR secondary holds the key. The next rotation revokes all batch tokens.",
 );
 const HIGH_AVAILABILITY: Schema = Schema::new("HighAvailability", "nodes  [Node]!").with(&[NODE]);
 const VISIBLE_MOUNTS: Schema = Schema::new(
