@@ -247,6 +247,28 @@ def test_rolled_back_primary_cannot_overtake_its_secondary(single, tmp_path, los
     await_sync(east, west)
 
 
+@pytest.mark.parametrize("promotes_ahead", [True, False])
+def test_promoted_secondary_halts_only_one_that_got_further(single, promotes_ahead):
+    east, west, north = single(), single(), single()
+    token = replicate(east, west)
+    follow(east, north, "north")
+    north.stop_all()
+    for name in ("a", "b"):
+        restart(east.nodes[0], east.keys)
+        post(east, f"kv/{name}", v=1)
+        await_sync(east, west)
+    east.stop_all()
+    restart(north.nodes[0], east.keys)
+    promoted, other = (west, north) if promotes_ahead else (north, west)
+    post(promoted, PROMOTE, dr_operation_token=token, force=True)
+    post(promoted, "kv/c", v=1)
+    post(other, UPDATE, dr_operation_token=token, token=activation(promoted))
+    if not promotes_ahead:
+        await_halt(other)
+        post(other, REINDEX, dr_operation_token=token)
+    await_sync(promoted, other)
+
+
 def test_restores_and_restarts_do_not_halt_a_secondary_that_was_away(single):
     east, west, north = single(), single(), single()
     replicate(east, west)

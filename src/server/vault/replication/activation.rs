@@ -54,7 +54,12 @@ impl Activation {
     }
 
     /// Registers this cluster's certificate with the primary and points `edit` at it.
-    pub(super) async fn redeem(self, vault: &Vault, edit: &mut Edit<'_>) -> Result<(), VaultError> {
+    /// Returns whether a promotion separates the primary's data from this cluster's.
+    pub(super) async fn redeem(
+        self,
+        vault: &Vault,
+        edit: &mut Edit<'_>,
+    ) -> Result<bool, VaultError> {
         let own = edit.identity().await?;
         if own.certificate == self.upstream.certificate {
             return bad("the activation token was issued by this cluster");
@@ -82,15 +87,11 @@ impl Activation {
         within(RESPONSE_TIMEOUT, wire.receive::<()>())
             .await
             .map_err(refused)?;
-        // After a promotion, the operator has chosen the new primary's history.
-        edit.position
-            .mark
-            .take_if(|_| edit.state.epochs != welcome.epochs);
         edit.state.cluster_id = welcome.cluster_id;
         edit.state.upstream = Some(self.upstream);
         edit.state.source = None;
         edit.position.is_final = false;
-        Ok(())
+        Ok(edit.state.epochs != welcome.epochs)
     }
 }
 

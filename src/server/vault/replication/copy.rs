@@ -70,14 +70,14 @@ impl<'a> Follower<'a> {
         edit.settle().await?;
         self.check(&edit.state)?;
         let mut state = self.adopted(&edit.state, round);
-        state.is_reindexing = false;
+        state.is_discarding = false;
         if state.role == Role::Bootstrapping {
             state.role = Role::Secondary;
             // They were made with key shares that no longer apply.
             state.operation_tokens.clear();
         }
         let local = self
-            .bookkeeping(&edit, Some(keys), &state, &round.position)
+            .bookkeeping(&edit, Some(keys), &state, (round, &round.position))
             .await?;
         slot.send(Some(result_of(local.operations)));
         Ok(sender.send(None).await.ok().map(|()| edit))

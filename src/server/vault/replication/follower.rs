@@ -8,6 +8,7 @@ use std::time::{Instant, SystemTime};
 use super::activation::{ADDRESSES_MAX, RESPONSE_TIMEOUT, check_descent};
 use super::failed;
 use super::health::{HALTED, read_standstill};
+use super::history;
 use super::keys::Keys;
 use super::retry::{Obstacle, RETRY_INTERVAL};
 use super::scope::{Forecast, point_of};
@@ -46,7 +47,7 @@ async fn follow(vault: &Vault) -> Result<(), VaultError> {
     let activity = &vault.replication.activity;
     let session = vault.session().await?;
     let state = State::read(&session).await?;
-    let Some(upstream) = state.upstream.clone().filter(|_| !state.is_halted) else {
+    let Some(upstream) = state.upstream.clone() else {
         return Ok(());
     };
     lock(activity).standstill = None;
@@ -91,7 +92,7 @@ impl Follower<'_> {
             let stored = Position::read(&session).await?;
             let mut position = stored.clone();
             position.point.digest = point_of(&session).await?.digest;
-            position.mark.take_if(|_| state.is_reindexing);
+            position.mark.take_if(|_| state.is_discarding);
             if stored.mark.is_none() && self.welcome.has_claims {
                 // An earlier version may have stored the keyring without its newer fields.
                 position.keys_id = Blob::default();
@@ -107,7 +108,7 @@ impl Follower<'_> {
             self.wire.send(&Ask::Poll(poll)).await?;
             let round: Round = within(RESPONSE_TIMEOUT, self.wire.receive()).await?;
             let received = Instant::now();
-            if !state.is_reindexing && self.is_ahead(&state, &stored, &round) {
+            if !state.is_discarding && self.is_ahead(&state, &stored, &round) {
                 return Err(self.halt(&stored).await?);
             }
             lock(activity).retry.is_fetching = true;
@@ -142,10 +143,11 @@ impl Follower<'_> {
     async fn halt(&self, held: &Position) -> Result<VaultError, VaultError> {
         let mut edit = Edit::begin(self.vault).await?;
         self.check(&edit.state)?;
-        if edit.position != *held || edit.state.is_reindexing {
+        if edit.position != *held || edit.state.is_discarding {
             return Err(changed());
         }
-        (edit.state.is_halted, edit.position.is_final) = (true, false);
+        edit.state.halt();
+        edit.position.is_final = false;
         edit.save().await?;
         tracing::error!(last_remote_wal = held.point.index, "{HALTED}");
         Ok(failed("this secondary is ahead of its primary"))
@@ -166,7 +168,6 @@ impl Follower<'_> {
         };
         if !(self.vault.is_active()
             && state.role.is_secondary()
-            && !state.is_halted
             && state.upstream.as_ref().is_some_and(is_same))
         {
             return Err(changed());
@@ -251,7 +252,12 @@ impl Follower<'_> {
                 return Err(changed());
             }
             let mut transaction = self
-                .bookkeeping(&edit, keys.take(), &self.adopted(&edit.state, round), &to)
+                .bookkeeping(
+                    &edit,
+                    keys.take(),
+                    &self.adopted(&edit.state, round),
+                    (round, &to),
+                )
                 .await?;
             transaction.operations.extend(operations);
             match self.vault.backend.commit(transaction).await {
@@ -278,7 +284,7 @@ impl Follower<'_> {
         edit: &Edit<'_>,
         keys: Option<&Keys>,
         state: &State,
-        position: &Position,
+        (round, position): (&Round, &Position),
     ) -> Result<Transaction, VaultError> {
         let session = &edit.session;
         let barrier = keys.map(Keys::barrier).transpose()?;
@@ -304,6 +310,9 @@ impl Follower<'_> {
             batch.put(DR_STATE_PATH, &to_json(state));
         }
         batch.put(POSITION, &to_json(position));
+        if let Some(marks) = round.timelines.as_ref().filter(|_| !position.is_partial) {
+            history::replace(&mut batch, marks);
+        }
         let mut transaction = Transaction::default();
         batch.move_into(&mut transaction);
         Ok(transaction)

@@ -40,7 +40,7 @@ pub(super) async fn read_standstill(vault: &Vault) {
     let state = async { State::read(&vault.session_over(vault.backend.local()).await?).await };
     let Ok(state) = state.await else { return };
     lock(&vault.replication.activity).standstill = match state.upstream {
-        _ if state.is_halted => Some(HALTED),
+        _ if state.is_halted() => Some(HALTED),
         None => Some(NO_PRIMARY),
         Some(_) => None,
     };

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::state::{Position, applied, read, to_json};
 use crate::barrier::random_bytes;
 use crate::types::Transaction;
-use crate::vault::storage::Session;
+use crate::vault::storage::{Batch, Session};
 use crate::vault::{Vault, VaultError};
 
 /// The latest mark.
@@ -51,9 +51,7 @@ impl History {
                 ..head
             },
             None => {
-                let marks = last_marks(&session).await?;
-                let kept = &marks[marks.len().saturating_sub(TIMELINES_MAX)..];
-                batch.put(TIMELINES, &to_json(&kept));
+                replace(&mut batch, &last_marks(&session).await?);
                 Mark {
                     timeline: u64::from_le_bytes(*random_bytes()),
                     sequence: 0,
@@ -87,6 +85,35 @@ pub(super) async fn contains(session: &Session, mark: Mark) -> Result<bool, Vaul
     let covers = |last: &Mark| last.timeline == mark.timeline && mark.sequence <= last.sequence;
     let head: Option<Mark> = read(session, HEAD).await?;
     Ok(head.as_ref().is_some_and(covers) || last_marks(session).await?.iter().any(covers))
+}
+
+/// Stores the last marks of ended timelines. The next mark begins a new one.
+pub(super) fn replace(batch: &mut Batch<'_>, marks: &[Mark]) {
+    let kept = &marks[marks.len().saturating_sub(TIMELINES_MAX)..];
+    batch.put(TIMELINES, &to_json(&kept));
+    batch.delete(HEAD);
+}
+
+/// What a secondary with the mark `held` needs in order to judge others after its promotion.
+pub(super) async fn timelines_for(
+    vault: &Vault,
+    held: Option<Mark>,
+    sent: Mark,
+) -> Result<Option<Vec<Mark>>, VaultError> {
+    if held.is_some_and(|held| held.timeline == sent.timeline) {
+        return Ok(None);
+    }
+    read(&vault.session_over(vault.backend.local()).await?, TIMELINES).await
+}
+
+/// The marks whose writes a secondary at `position` has.
+pub(super) async fn inherited(
+    session: &Session,
+    position: &Position,
+) -> Result<Vec<Mark>, VaultError> {
+    let mut marks = last_marks(session).await?;
+    marks.extend(position.mark.filter(|_| !position.is_partial));
+    Ok(marks)
 }
 
 async fn last_marks(session: &Session) -> Result<Vec<Mark>, VaultError> {

@@ -79,7 +79,7 @@ async fn ask(vault: &Vault, edit: &Edit<'_>, force: bool) -> Verdict {
             .then_some(())
             .ok_or(NOT_DEMOTED.to_owned())
     };
-    let Some(upstream) = &edit.state.upstream else {
+    let Some(upstream) = edit.state.primary() else {
         return match edit.state.source {
             // A demoted primary is final if it has no secondaries.
             Some(_) => by_own_record(),

@@ -5,6 +5,7 @@ use zeroize::Zeroizing;
 
 use super::activation::{ADDRESSES_MAX, Activation, cluster_address};
 use super::health::HALTED;
+use super::history;
 use super::keys::{NO_SHARES, has_shares};
 use super::retry::Retry;
 use super::scope::point_of;
@@ -84,7 +85,8 @@ pub(super) async fn become_primary(call: &Call, mut edit: Edit<'_>) -> Result<()
         successor: None,
     });
     edit.state.upstream = None;
-    (edit.state.is_halted, edit.state.is_reindexing) = (false, false);
+    (edit.state.halted, edit.state.is_discarding) = (None, false);
+    edit.marks = Some(history::inherited(&edit.session, &edit.position).await?);
     edit.state.operation_tokens.clear();
     edit.position = Position::default();
     lock(&call.vault.replication.activity).secondaries.clear();
@@ -254,11 +256,13 @@ pub(super) async fn update_primary(call: Call) -> Result<Response, VaultError> {
     let token = Zeroizing::new(call.fields().text("token")?);
     let addresses = call.fields().comma_texts(ADDRESSES)?.unwrap_or_default();
     let mut edit = edit_for(&call).await?;
+    let was_primary = edit.state.source.is_some();
+    let mut stays_halted = edit.state.resume();
     match (token.is_empty(), addresses.len(), &mut edit.state.upstream) {
         (false, 0, _) => {
-            Activation::decode(&token)?
-                .redeem(&call.vault, &mut edit)
-                .await?
+            let activation = Activation::decode(&token)?;
+            // A promoted cluster may have this one's writes, and judges that anew.
+            stays_halted &= !activation.redeem(&call.vault, &mut edit).await?;
         }
         (true, 0, upstream) if call.fields().has("token") => *upstream = None,
         (true, 1..=ADDRESSES_MAX, Some(upstream)) => {
@@ -277,9 +281,10 @@ pub(super) async fn update_primary(call: Call) -> Result<Response, VaultError> {
         }
     }
     let mut response = warning("The primary of this DR secondary was updated.");
-    if edit.state.is_halted {
+    if stays_halted && edit.state.upstream.is_some() {
+        edit.state.halt();
         response.warnings.push(format!("{HALTED}."));
-    } else if !token.is_empty() && edit.position.mark.is_none() {
+    } else if was_primary && !token.is_empty() {
         let text = "This discards any write that the new primary does not have.";
         response.warnings.push(text.to_owned());
     }
@@ -289,10 +294,17 @@ pub(super) async fn update_primary(call: Call) -> Result<Response, VaultError> {
 
 pub(super) async fn reindex(call: Call) -> Result<Response, VaultError> {
     let mut edit = edit_for(&call).await?;
-    (edit.state.is_halted, edit.state.is_reindexing) = (false, true);
-    edit.save().await?;
-    lock(&call.vault.replication.activity).retry = Retry::default();
-    Ok(warning(
-        "This secondary will fetch a full copy of its primary. That discards any write that the primary does not have.",
-    ))
+    let discards = edit.state.resume();
+    if discards {
+        edit.state.is_discarding = true;
+        edit.save().await?;
+    }
+    let mut activity = lock(&call.vault.replication.activity);
+    (activity.wants_copy, activity.retry) = (true, Retry::default());
+    Ok(warning(match discards {
+        true => {
+            "This secondary will fetch a full copy of its primary, and discard the writes that the primary has lost."
+        }
+        false => "This secondary will fetch a full copy of its primary.",
+    }))
 }

@@ -233,17 +233,20 @@ impl Connection<'_> {
             is_final: state.role != Role::Primary && superseded.is_none() && may_promote,
             ..Position::of_primary(&session).await?
         };
+        let is_same_log = poll.epoch.as_ref() == state.epochs.last();
         if let Some(mark) = poll.position.mark
             && !poll.position.has_content_of(&position)
+            && (is_same_log || poll.position.point.digest != source.origin.digest)
             && !history::contains(&session, mark).await?
         {
             return self.report_ahead().await;
         }
-        position.mark = Some(self.mark(&position).await?);
+        let mark = self.mark(&position).await?;
+        position.mark = Some(mark);
+        let held = poll.position.mark.filter(|_| !poll.position.is_partial);
         // The secondary encrypts its position with the same key.
         let is_stored = position != poll.position;
         session.unsealed.barrier.add_encryptions(is_stored.into());
-        let is_same_log = poll.epoch.as_ref() == state.epochs.last();
         let commands = self.missing(poll, is_same_log, source.origin, position.point);
         let keys = match commands.is_none() || position.keys_id != poll.position.keys_id {
             true => Some(Keys::export(&session).await?),
@@ -254,6 +257,7 @@ impl Connection<'_> {
             is_copy: commands.is_none(),
             keys,
             is_ahead: false,
+            timelines: history::timelines_for(self.vault, held, mark).await?,
             superseded,
             addresses: self.vault.source_addresses(source),
             time_ms: unix_ms(SystemTime::now()),

@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use zeroize::Zeroizing;
 
 use super::failed;
-use super::history::{HEAD, Mark, TIMELINES};
+use super::history::{self, HEAD, Mark, TIMELINES};
 use super::keys::Keys;
 use super::scope::point_of;
 use crate::barrier::{Barrier, KEYRING_PATH, Keyring, ROOT_KEY_PATH};
@@ -73,12 +73,13 @@ pub(super) struct State {
     pub(super) upstream: Option<Upstream>,
     /// SHA-256 of each operation token made from key shares.
     pub(super) operation_tokens: Vec<Blob>,
-    /// This secondary holds writes that its primary has lost, and follows it no longer.
+    /// Replaces `upstream` while this secondary holds writes that its primary has lost. A member
+    /// of an earlier version then sees no primary, and does not follow it either.
     #[serde(default)]
-    pub(super) is_halted: bool,
-    /// The operator has asked for a full copy, whatever it discards.
+    pub(super) halted: Option<Upstream>,
+    /// The operator has chosen to discard those writes, and no copy has arrived since.
     #[serde(default)]
-    pub(super) is_reindexing: bool,
+    pub(super) is_discarding: bool,
 }
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -150,6 +151,9 @@ pub(super) struct Position {
     /// Absent if the primary is of an earlier version.
     #[serde(default)]
     pub(super) mark: Option<Mark>,
+    /// Only a part of the round that has this mark is stored.
+    #[serde(default)]
+    pub(super) is_partial: bool,
 }
 
 /// A cluster's certificate and key for replication, in either role.
@@ -218,6 +222,26 @@ impl<'de> Deserialize<'de> for Blob {
 }
 
 impl State {
+    /// The primary, whether or not this secondary follows it.
+    pub(super) fn primary(&self) -> Option<&Upstream> {
+        self.upstream.as_ref().or(self.halted.as_ref())
+    }
+
+    pub(super) fn is_halted(&self) -> bool {
+        self.upstream.is_none() && self.halted.is_some()
+    }
+
+    pub(super) fn halt(&mut self) {
+        self.halted = self.upstream.take();
+    }
+
+    /// Returns whether it was halted.
+    pub(super) fn resume(&mut self) -> bool {
+        let was_halted = self.is_halted();
+        self.upstream = self.upstream.take().or(self.halted.take());
+        was_halted
+    }
+
     pub(super) async fn read(session: &Session) -> Result<Self, VaultError> {
         Ok(read(session, DR_STATE_PATH).await?.unwrap_or_default())
     }
@@ -284,6 +308,8 @@ pub(super) struct Edit<'a> {
     pub(super) position: Position,
     /// A secondary that holds the keys is being cut off. Needs [`Self::save_and_fence`].
     pub(super) exposes_keys: bool,
+    /// Replaces the stored marks.
+    pub(super) marks: Option<Vec<Mark>>,
     _turn: tokio::sync::MutexGuard<'a, ()>,
 }
 
@@ -299,6 +325,7 @@ impl<'a> Edit<'a> {
             position: Position::read(&session).await?,
             session,
             exposes_keys: false,
+            marks: None,
             _turn: turn,
         })
     }
@@ -372,6 +399,9 @@ impl<'a> Edit<'a> {
         } else {
             batch.put(DR_STATE_PATH, &to_json(&self.state));
             batch.put(POSITION, &to_json(&self.position));
+            if let Some(marks) = &self.marks {
+                history::replace(&mut batch, marks);
+            }
         }
         Ok(batch)
     }

@@ -92,7 +92,7 @@ impl Activity {
     }
 
     pub(super) fn needs_copy(&self, state: &State) -> bool {
-        self.wants_copy || state.is_reindexing || state.role == Role::Bootstrapping
+        self.wants_copy || state.is_discarding || state.role == Role::Bootstrapping
     }
 
     pub(super) fn end_round(&mut self, contact: Contact, superseded: Option<String>) {
@@ -160,9 +160,9 @@ impl Activity {
     }
 
     fn of_secondary(&self, state: &State, position: &Position) -> Value {
-        let upstream = state.upstream.as_ref();
+        let upstream = state.primary();
         let (stream, connection) = match upstream {
-            _ if state.is_halted => ("halted", "shutdown"),
+            _ if state.is_halted() => ("halted", "shutdown"),
             None => ("idle", "idle"),
             _ if self.is_copying => ("merkle-sync", "ready"),
             _ if self.is_streaming() => ("stream-wals", "ready"),
@@ -173,7 +173,7 @@ impl Activity {
             .iter()
             .flat_map(|known| known.seeds.iter().chain(&known.addresses));
         let failure = self.failure.as_ref().map(|failure| failure.text.as_str());
-        let error = state.is_halted.then_some(HALTED).or(failure);
+        let error = state.is_halted().then_some(HALTED).or(failure);
         let primary = self.primary.as_ref().filter(|_| upstream.is_some());
         json!({
             "state": stream,

@@ -22,6 +22,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufWriter};
 use zeroize::Zeroizing;
 
 use super::failed;
+use super::history::Mark;
 use super::keys::Keys;
 use super::scope::{is_local, key_of};
 use super::state::{Blob, Point, Position, to_json};
@@ -111,6 +112,9 @@ pub(super) struct Round {
     /// The primary has lost the secondary's position. Nothing else is set, and nothing follows.
     #[serde(default)]
     pub(super) is_ahead: bool,
+    /// The primary's earlier timelines, when the secondary enters a new one.
+    #[serde(default)]
+    pub(super) timelines: Option<Vec<Mark>>,
     /// Says which other secondary has taken over from this primary.
     #[serde(default)]
     pub(super) superseded: Option<String>,
@@ -129,6 +133,7 @@ impl Round {
             keys_id: self.position.keys_id.clone(),
             is_final: false,
             mark: self.position.mark,
+            is_partial: true,
         }
     }
 }
