@@ -294,12 +294,15 @@ def test_demotion_allows_one_promotion(single, force):
     post(east, DEMOTE)
     for secondary in (west, north):
         assert await_sync(east, secondary)["primary_demoted"]
+    east.nodes[0].await_warning("secondary without a primary")
+    refusal(north, PROMOTE, dr_operation_token=token, primary_cluster_addr="no port")
     assert post(west, PROMOTE, dr_operation_token=token, force=force)["data"]["lossless"]
     post(west, "kv/a", v=1)
-    assert '"west" was promoted' in refusal(north, PROMOTE, 503, dr_operation_token=token)
+    assert '"west" has taken over' in refusal(north, PROMOTE, 503, dr_operation_token=token)
     await_that("the notice", lambda: "update-primary" in status(north)["last_error"])
     assert not status(north)["primary_demoted"] and status(north)["state"] != "stream-wals"
-    east.nodes[0].await_warning("secondary without a primary")
+    east.nodes[0].await_warning("has taken over")
+    assert '"west" has taken over' in refusal(east, PROMOTE, 503, dr_operation_token=token)
     restart(east.nodes[0], east.keys)
     refusal(north, PROMOTE, 503, dr_operation_token=token)
     post(north, UPDATE, dr_operation_token=token, token=activation(west, "north"))
@@ -348,3 +351,18 @@ def test_migration_keeps_a_dr_role_only_in_raft_storage(single, tmp_path):
     token, address = token_from_shares(west, east.keys), east.nodes[-1].cluster_address
     post(west, UPDATE, dr_operation_token=token, update_primary_addrs=[address])
     await_sync(east, west)
+
+
+def test_primary_remembers_a_forced_promotion_until_that_cluster_returns(single):
+    east, west, north = single(), single(), single()
+    token = replicate(east, west)
+    follow(east, north, "north")
+    post(west, PROMOTE, dr_operation_token=token, force=True)
+    assert status(east)["successor"] == "west"
+    await_sync(east, north)
+    post(west, DR + "primary/disable")
+    follow(east, west, "again")
+    assert "successor" not in status(east)
+    post(west, PROMOTE, dr_operation_token=token, force=True)
+    post(east, DEMOTE)
+    assert '"again" has taken over' in refusal(north, PROMOTE, 503, dr_operation_token=token)

@@ -136,6 +136,7 @@ impl Vault {
             secondary_id: upstream.secondary_id.clone(),
             node: self.own_node(),
             has_claims: true,
+            raft_id: self.backend.cluster_id(),
         };
         let mut attempts = Vec::new();
         for address in upstream

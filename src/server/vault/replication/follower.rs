@@ -13,8 +13,8 @@ use super::keys::Keys;
 use super::retry::{Obstacle, RETRY_INTERVAL};
 use super::scope::{Forecast, point_of};
 use super::state::{
-    Blob, Edit, Identity, POSITION, Point, Position, State, Upstream, applied, changed, to_json,
-    unix_ms,
+    Blob, Edit, Identity, POSITION, Point, Position, Role, State, Upstream, applied, changed,
+    to_json, unix_ms,
 };
 use super::status::Contact;
 use super::wire::{Ask, BATCH_BYTES, Poll, Round, Welcome, Wire, bytes_of, within};
@@ -31,7 +31,7 @@ pub(in crate::vault) async fn watch(vault: Weak<Vault>) {
         let Some(vault) = vault.upgrade() else { return };
         let activity = &vault.replication.activity;
         let follows = || vault.dr_role().is_secondary() && vault.is_active();
-        if vault.dr_role().is_secondary() {
+        if vault.dr_role() != Role::Disabled {
             read_standstill(&vault).await;
         }
         if !follows() {

@@ -1,8 +1,8 @@
-//! What `sys/health` says about a secondary that does not replicate.
+//! What `sys/health` says about a cluster that does not replicate.
 
 use std::time::Duration;
 
-use super::state::State;
+use super::state::{Role, State};
 use super::status::Failure;
 use crate::physical::Problem;
 use crate::vault::{Vault, lock};
@@ -12,6 +12,9 @@ pub(super) const HALTED: &str = "DR replication is halted because this secondary
      sys/replication/dr/secondary/reindex";
 const NO_PRIMARY: &str = "this cluster is a DR secondary without a primary and serves no \
      clients: promote it, or give it a primary with sys/replication/dr/secondary/update-primary";
+const SUPERSEDED: &str = "a DR secondary has taken over from this cluster; see successor in \
+     sys/replication/dr/status. Demote this cluster and follow that one with update-primary, or \
+     revoke that one if you have discarded it";
 const INTERRUPTED: &str = "this DR secondary does not replicate: see last_error in \
      sys/replication/dr/status. If it was revoked or another cluster was promoted, give it a new \
      activation token with sys/replication/dr/secondary/update-primary";
@@ -21,7 +24,7 @@ const INTERRUPTED_AFTER: Duration = Duration::from_secs(10);
 /// Never an outage: the cluster can still be promoted. Only the active node knows why its
 /// attempts fail.
 pub(in crate::vault) fn problem(vault: &Vault) -> Option<Problem> {
-    if !vault.dr_role().is_secondary() {
+    if vault.dr_role() == Role::Disabled {
         return None;
     }
     let activity = lock(&vault.replication.activity);
@@ -35,13 +38,14 @@ pub(in crate::vault) fn problem(vault: &Vault) -> Option<Problem> {
     activity.standstill.or_else(failure).map(Problem::warning)
 }
 
-/// Notes whether the stored state keeps this secondary from following a primary.
+/// Notes whether the stored state keeps this cluster from replicating.
 pub(super) async fn read_standstill(vault: &Vault) {
     let state = async { State::read(&vault.session_over(vault.backend.local()).await?).await };
     let Ok(state) = state.await else { return };
     lock(&vault.replication.activity).standstill = match state.upstream {
         _ if state.is_halted() => Some(HALTED),
-        None => Some(NO_PRIMARY),
-        Some(_) => None,
+        _ if state.superseded(None).is_some() => Some(SUPERSEDED),
+        None if state.role.is_secondary() => Some(NO_PRIMARY),
+        _ => None,
     };
 }

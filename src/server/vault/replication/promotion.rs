@@ -6,12 +6,12 @@ use serde_json::json;
 
 use super::access::NOT_SECONDARY;
 use super::activation::{RESPONSE_TIMEOUT, check_descent};
-use super::roles::{bare, become_primary, edit_for, warning};
-use super::state::{Edit, Identity, Position, Role};
-use super::wire::{Ask, Claim, Verdict, within};
+use super::roles::{advertised_address, bare, become_primary, edit_for, warning};
+use super::state::{Edit, Identity, Position, Role, Successor, changed};
+use super::wire::{Ask, Claim, Hello, Verdict, within};
 use crate::logical::{bad, object};
 use crate::vault::pipeline::Call;
-use crate::vault::{Response, Vault, VaultError};
+use crate::vault::{Response, Vault, VaultError, lock};
 
 /// How long a promotion waits for the demoted primary's last entries.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -25,6 +25,8 @@ const NOT_DEMOTED: &str =
 
 pub(super) async fn promote(call: Call) -> Result<Response, VaultError> {
     let force = call.fields().boolean("force")?.unwrap_or(false);
+    // Before the primary records the claim.
+    let address = advertised_address(&call)?;
     let begun = Instant::now();
     let edit = loop {
         let edit = edit_for(&call).await?;
@@ -54,14 +56,18 @@ pub(super) async fn promote(call: Call) -> Result<Response, VaultError> {
         None => edit.position.point.index,
     };
     let (lossless, epoch) = (verdict.is_ok(), edit.state.epochs.len() + 1);
-    become_primary(&call, edit).await?;
+    let rival = edit.state.superseded(None);
+    become_primary(&call, edit, address).await?;
     tracing::warn!(last_remote_wal = index, lossless, "promoted to DR primary");
-    let text = match lossless {
+    let mut text = match lossless {
         true => "This cluster is now the DR primary.".to_owned(),
         false => format!(
             "This cluster is now the DR primary. It has none of the old primary's writes after index {index}; keep clients away from that cluster."
         ),
     };
+    if rival.is_some() {
+        text.push_str(" One of its secondaries had taken over, so there may be two primaries.");
+    }
     Ok(Response {
         data: Some(object(
             json!({"last_remote_wal": index, "lossless": lossless, "epoch": epoch}),
@@ -82,7 +88,7 @@ async fn ask(vault: &Vault, edit: &Edit<'_>, force: bool) -> Verdict {
     let Some(upstream) = edit.state.primary() else {
         return match edit.state.source {
             // A demoted primary is final if it has no secondaries.
-            Some(_) => by_own_record(),
+            Some(_) => edit.state.superseded(None).map_or_else(by_own_record, Err),
             None => Err("this secondary has no primary that could agree".to_owned()),
         };
     };
@@ -104,9 +110,10 @@ async fn ask(vault: &Vault, edit: &Edit<'_>, force: bool) -> Verdict {
         wire.send(&Ask::Claim(claim)).await?;
         wire.receive::<Verdict>().await
     };
-    let timeout = match force && !edit.position.is_final {
+    let is_streaming = lock(&vault.replication.activity).is_streaming();
+    let timeout = match force && !edit.position.is_final && !is_streaming {
         true => FAILOVER_TIMEOUT,
-        false => 2 * RESPONSE_TIMEOUT,
+        false => RESPONSE_TIMEOUT,
     };
     within(timeout, asking).await.unwrap_or_else(|error| {
         Err(format!(
@@ -115,24 +122,32 @@ async fn ask(vault: &Vault, edit: &Edit<'_>, force: bool) -> Verdict {
     })
 }
 
-/// The primary's decision on the claim of the secondary `id`. It is durable on return.
+/// The primary's decision on a claim. It is durable on return.
 pub(super) async fn decide(
     mut edit: Edit<'_>,
-    id: &str,
+    from: &Hello,
     claim: &Claim,
 ) -> Result<Verdict, VaultError> {
-    let is_complete = claim.epoch.as_ref() == edit.state.epochs.last()
-        && (claim.position).has_content_of(&Position::of_primary(&edit.session).await?);
-    let (Role::Secondary, Some(source)) = (edit.state.role, &mut edit.state.source) else {
-        return Ok(Err("the primary has not been demoted".to_owned()));
-    };
-    if let Some(reason) = source.superseded(id) {
+    if let Some(reason) = edit.state.superseded(Some(&from.secondary_id)) {
         return Ok(Err(reason));
     }
-    if is_complete || claim.force {
-        source.successor = Some(id.to_owned());
+    let is_complete = claim.epoch.as_ref() == edit.state.epochs.last()
+        && (claim.position).has_content_of(&Position::of_primary(&edit.session).await?);
+    let verdict = match edit.state.role {
+        Role::Secondary if is_complete => Ok(()),
+        Role::Secondary => Err(NOT_DEMOTED.to_owned()),
+        _ => Err("the primary has not been demoted".to_owned()),
+    };
+    if verdict.is_ok() || claim.force {
+        edit.state.source.as_mut().ok_or_else(changed)?.successor = Some(Successor {
+            secondary_id: from.secondary_id.clone(),
+            raft_id: from.raft_id,
+        });
         edit.save().await?;
-        tracing::info!(id, "a DR secondary takes over from this cluster");
+        tracing::warn!(
+            id = from.secondary_id,
+            "a DR secondary takes over from this cluster"
+        );
     }
-    Ok(is_complete.then_some(()).ok_or(NOT_DEMOTED.to_owned()))
+    Ok(verdict)
 }

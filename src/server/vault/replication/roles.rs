@@ -65,11 +65,18 @@ pub(super) fn bare(body: Value) -> Response {
     }
 }
 
-pub(super) async fn become_primary(call: &Call, mut edit: Edit<'_>) -> Result<(), VaultError> {
-    let address = match call.fields().text("primary_cluster_addr")?.as_str() {
-        "" => String::new(),
-        text => cluster_address("primary_cluster_addr", text)?,
-    };
+pub(super) fn advertised_address(call: &Call) -> Result<String, VaultError> {
+    match call.fields().text("primary_cluster_addr")?.as_str() {
+        "" => Ok(String::new()),
+        text => cluster_address("primary_cluster_addr", text),
+    }
+}
+
+pub(super) async fn become_primary(
+    call: &Call,
+    mut edit: Edit<'_>,
+    address: String,
+) -> Result<(), VaultError> {
     edit.identity().await?;
     let origin = point_of(&edit.session).await?;
     edit.state.role = Role::Primary;
@@ -105,7 +112,7 @@ async fn require_shares(call: &Call) -> Result<(), VaultError> {
 pub(super) async fn enable_primary(call: Call) -> Result<Response, VaultError> {
     let mut edit = edit_to_enable(&call).await?;
     edit.state.cluster_id = uuid();
-    become_primary(&call, edit).await?;
+    become_primary(&call, edit, advertised_address(&call)?).await?;
     Ok(warning("This cluster is now a DR primary."))
 }
 
@@ -222,7 +229,9 @@ fn public_key(text: &str) -> Result<Blob, VaultError> {
 pub(super) async fn revoke_secondary(call: Call) -> Result<(), VaultError> {
     let id = call.fields().text("id")?;
     let mut edit = edit_for(&call).await?;
-    let Some(revoked) = source_of(&mut edit.state)?.secondaries.remove(&id) else {
+    let source = source_of(&mut edit.state)?;
+    source.successor.take_if(|known| known.secondary_id == id);
+    let Some(revoked) = source.secondaries.remove(&id) else {
         return bad("id does not name a known secondary");
     };
     edit.exposes_keys = revoked.is_enrolled();

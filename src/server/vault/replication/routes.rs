@@ -189,6 +189,7 @@ const STATUS: Schema = Schema::new(
      last_dr_wal                  integer
      known_secondaries            [string]
      secondaries                  [object]
+     successor                    string    The secondary that has taken over from this cluster.
      connection_state             string
      secondary_id                 string
      known_primary_cluster_addrs  [string]

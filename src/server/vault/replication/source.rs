@@ -194,6 +194,11 @@ impl Connection<'_> {
             certificate,
             expires_ms: None,
         };
+        if let Some(source) = &mut edit.state.source {
+            // A promoted cluster can enroll only after it has given up its own history.
+            let raft_id = self.hello.raft_id;
+            source.successor.take_if(|known| known.raft_id == raft_id);
+        }
         edit.save().await?;
         tracing::info!(id = self.hello.secondary_id, "activated a DR secondary");
         self.wire.send(&()).await
@@ -202,7 +207,7 @@ impl Connection<'_> {
     async fn decide(&mut self, claim: &Claim) -> Result<(), VaultError> {
         self.authorized().await?;
         let edit = Edit::begin(self.vault).await?;
-        let verdict = promotion::decide(edit, &self.hello.secondary_id, claim).await?;
+        let verdict = promotion::decide(edit, &self.hello, claim).await?;
         self.wire.send(&verdict).await
     }
 
@@ -226,7 +231,8 @@ impl Connection<'_> {
             .as_ref()
             .filter(|_| state.epochs == welcome.epochs)
             .ok_or_else(|| failed(UNKNOWN))?;
-        let superseded = source.superseded(&self.hello.secondary_id);
+        let superseded = state.superseded(Some(&self.hello.secondary_id));
+        let superseded = superseded.filter(|_| state.role != Role::Primary);
         // An earlier version promotes itself on this flag alone, so it must have no rival.
         let may_promote = self.hello.has_claims || source.secondaries.len() == 1;
         let mut position = Position {

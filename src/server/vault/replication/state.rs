@@ -89,22 +89,28 @@ pub(super) struct Source {
     /// The data with which this epoch began.
     pub(super) origin: Point,
     pub(super) secondaries: BTreeMap<String, Registration>,
-    /// The one secondary that this demoted primary has allowed to take over.
+    /// The one secondary that has claimed to take over from this cluster.
     #[serde(default)]
-    pub(super) successor: Option<String>,
+    pub(super) successor: Option<Successor>,
 }
 
-impl Source {
-    /// What to tell the secondary `id` if another one has taken over.
-    pub(super) fn superseded(&self, id: &str) -> Option<String> {
-        let successor = self
-            .successor
-            .as_ref()
-            .filter(|successor| *successor != id)?;
-        Some(format!(
-            "the secondary {successor:?} was promoted in place of this cluster's primary: follow \
-             it with update-primary"
-        ))
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct Successor {
+    pub(super) secondary_id: String,
+    /// Its Raft cluster id, by which the primary recognizes it under another registration.
+    pub(super) raft_id: Option<[u8; 16]>,
+}
+
+impl State {
+    /// Says that a secondary other than `asking` has taken over from this cluster.
+    pub(super) fn superseded(&self, asking: Option<&str>) -> Option<String> {
+        let successor = &self.source.as_ref()?.successor.as_ref()?.secondary_id;
+        (Some(successor.as_str()) != asking).then(|| {
+            format!(
+                "the secondary {successor:?} has taken over as the DR primary: follow it with \
+                 update-primary, or repeat its promotion if that failed"
+            )
+        })
     }
 }
 
@@ -381,6 +387,7 @@ impl<'a> Edit<'a> {
             );
         }
         lock(&vault.replication.activity).reset_upstream();
+        lock(&vault.replication.activity).standstill = None;
         vault.expiry.begin_anew();
         // The change is committed. If opening it fails here, the next request does it.
         let _ = vault.session_over(vault.backend.local()).await;

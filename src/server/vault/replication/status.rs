@@ -28,7 +28,7 @@ pub(super) struct Activity {
     /// A completed round clears it.
     pub(super) failure: Option<Failure>,
     pub(super) retry: Retry,
-    /// Why this secondary makes no attempt to follow a primary. Standbys know it too.
+    /// Why the stored state keeps this cluster from replicating. Standbys know it too.
     pub(super) standstill: Option<&'static str>,
     pub(super) wants_copy: bool,
     pub(super) is_copying: bool,
@@ -135,7 +135,7 @@ impl Activity {
         });
     }
 
-    fn is_streaming(&self) -> bool {
+    pub(super) fn is_streaming(&self) -> bool {
         self.failure.is_none() && self.primary.as_ref().is_some_and(Contact::is_recent)
     }
 
@@ -216,6 +216,9 @@ pub(super) async fn status(call: &Call) -> Result<Map<String, Value>, VaultError
     let activity = lock(&vault.replication.activity);
     if let Some(source) = &state.source {
         status.extend(object(activity.of_source(source, point.index)));
+    }
+    if let Some(successor) = state.source.as_ref().and_then(|it| it.successor.as_ref()) {
+        status.insert("successor".to_owned(), json!(successor.secondary_id));
     }
     if state.role.is_secondary() {
         status.extend(object(activity.of_secondary(&state, &position)));

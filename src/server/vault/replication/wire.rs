@@ -49,6 +49,9 @@ pub(super) struct Hello {
     /// The secondary sends a [`Claim`] before its promotion.
     #[serde(default)]
     pub(super) has_claims: bool,
+    /// The secondary's Raft cluster id.
+    #[serde(default)]
+    pub(super) raft_id: Option<[u8; 16]>,
 }
 
 #[derive(Serialize, Deserialize)]
