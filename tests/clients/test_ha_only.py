@@ -445,7 +445,6 @@ def test_nodes_report_a_database_that_their_cluster_cannot_write_to(database, tm
         for statement, text in [
             (edit.format('"cluster":"', '"cluster":"00'), "belongs to another raft cluster"),
             (edit.format('"term":', '"term":999'), "a later leader"),
-            ("DELETE FROM unusable", "restore a backup"),
         ]:
             database.query(statement)
             for node in cluster.nodes:

@@ -199,8 +199,9 @@ pub trait Reader: Send + Sync {
         true
     }
 
-    /// Counts restores: another value means that everything cached above must
-    /// be read anew, keyring included.
+    /// Another value means that the state may have been replaced, by a restore or a database
+    /// rollback: everything cached above must be read anew, keyring included. Raft storage
+    /// counts its restores; the values of shared storage have no order.
     fn restore_epoch(&self) -> u64;
 
     /// The applied index of this picture.

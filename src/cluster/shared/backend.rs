@@ -45,7 +45,7 @@ pub(super) struct Inner {
     alone: watch::Sender<Leadership>,
     leadership: watch::Sender<Leadership>,
     writer: ArcSwapOption<Writer>,
-    remembered: Arc<Remembered>,
+    pub(super) remembered: Arc<Remembered>,
     pub(super) monitor: Monitor,
     autopilot: Mutex<AutopilotConfig>,
     /// Of transactions, in milliseconds.
@@ -228,7 +228,12 @@ impl Inner {
 
 impl Physical for SharedBackend {
     fn confirmed(&self) -> BoxFuture<'_, Result<Arc<dyn Reader>, PhysicalError>> {
-        self.inner.storage.picture()
+        Box::pin(async {
+            let (remembered, before) = (&self.inner.remembered, self.inner.remembered.epoch());
+            let view = self.inner.storage.picture().await?;
+            remembered.note_epoch(before, view.restore_epoch());
+            Ok(view)
+        })
     }
 
     fn local(&self) -> Arc<dyn Reader> {

@@ -5,6 +5,8 @@
 //!
 //! Pure: who may take over is decided here, from values alone.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+
 use serde::{Deserialize, Serialize};
 
 use super::Change;
@@ -15,7 +17,8 @@ pub const FENCE_KEY: &str = "core/raft/fence";
 
 /// No stamp of a write begins with it.
 const QUESTION: char = '?';
-/// Separates a write's stamp from that of the last write that may have changed a policy.
+/// Separates the parts of a step's stamp: its own, that of the write that began its epoch, and
+/// that of the last write that may have changed a policy.
 const INHERITED: char = '.';
 const POLICIES: &str = "sys/policy/";
 
@@ -76,14 +79,28 @@ impl Fence {
         }
     }
 
-    /// The fence of the next write, which makes `changes`. If they touch no policy, its
-    /// stamp also names the last write that may have changed one.
+    /// The fence of the next write in the same epoch, which makes `changes`.
     pub(super) fn after(&self, changes: &[Change<'_>], stamp: String) -> Self {
         let is_policy = |change: &Change<'_>| change.key.starts_with(POLICIES);
-        self.following(match changes.iter().any(is_policy) {
-            true => stamp,
-            false => format!("{stamp}{INHERITED}{}", self.policy_stamp()),
-        })
+        let policy = match changes.iter().any(is_policy) {
+            true => &stamp,
+            false => self.policy_stamp(),
+        };
+        let epoch = self.epoch_stamp();
+        self.following(format!("{stamp}{INHERITED}{epoch}{INHERITED}{policy}"))
+    }
+
+    /// `Reader::restore_epoch` for a view whose fence is `stored`. The states of one epoch
+    /// form a single history: after a rollback, the next write begins another epoch.
+    pub(super) fn epoch(stored: &[u8]) -> u64 {
+        let hasher = BuildHasherDefault::<DefaultHasher>::default();
+        Self::parse(stored).map_or(0, |fence| hasher.hash_one(fence.epoch_stamp()))
+    }
+
+    /// A plain stamp begins an epoch. For an older version's step this is its policy stamp,
+    /// which every seize changes too.
+    fn epoch_stamp(&self) -> &str {
+        self.stamp.split(INHERITED).nth(1).unwrap_or(&self.stamp)
     }
 
     /// `Reader::folder_digest` for a view whose fence is `stored`.
@@ -293,6 +310,26 @@ mod tests {
         assert_eq!(digest(&third.following("a5".into())), Some(0xa5));
         assert_eq!(Fence::folder_digest(&third.to_bytes(), "logical/"), None);
         assert_eq!(Fence::folder_digest(b"", POLICIES), None);
+    }
+
+    #[test]
+    fn epoch_lasts_through_steps_and_ends_with_a_seize() {
+        let epoch = |fence: &Fence| Fence::epoch(&fence.to_bytes());
+        let seize = |stamp: &str| Fence::claimed(None, &claimant("c", 5, "n1"), stamp.into());
+        let policy = Change {
+            key: "sys/policy/a",
+            value: None,
+        };
+        let first = seize("a1").unwrap();
+        let second = first.after(&[policy], "a2".into());
+        let third = second.after(&[], "a3".into());
+        assert_eq!([&second, &third].map(epoch), [epoch(&first); 2]);
+        // The same leader in the same term, with the same sequence numbers.
+        let again = seize("b1").unwrap().after(&[], "b2".into());
+        assert_ne!(epoch(&again), epoch(&second));
+        let older_version = |stamp: &str| epoch(&first.following(stamp.into()));
+        assert_eq!(older_version("a2.a1"), epoch(&first));
+        assert_ne!(older_version("b2.b1"), epoch(&first));
     }
 
     #[test]

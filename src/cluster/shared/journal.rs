@@ -402,7 +402,8 @@ impl Reader for Picture {
     }
 
     fn restore_epoch(&self) -> u64 {
-        0
+        let fence = self.entries.get(FENCE_KEY);
+        fence.map_or(0, |stored| Fence::epoch(stored))
     }
 
     fn applied_index(&self) -> u64 {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
-use super::backend::Inner;
+use super::backend::{Inner, KEYRING_KEY};
 use super::fence::{Claimant, FENCE_KEY, Fence};
 use super::writer::Writer;
 use super::{SharedStorage, stamp};
@@ -183,7 +183,15 @@ impl Inner {
             let present = present.map(Fence::parse).transpose()?;
             Ok(Fence::claimed(present.as_ref(), &claimant, stamp())?.to_bytes())
         };
+        // A restore may be refilling the table, and would fail on a fence that it finds there.
+        let present = self.storage.values(&[FENCE_KEY, KEYRING_KEY]).await?;
+        if !claimant.cluster.is_empty() && present.iter().all(Option::is_none) {
+            let reason = "the storage is empty".to_owned();
+            return Err(PhysicalError::Unavailable { reason });
+        }
         let fence = self.storage.seize(&succession).await?;
+        let remembered = &self.remembered;
+        remembered.note_epoch(remembered.epoch(), Fence::epoch(&fence));
         let fence = Fence::parse(&fence)?;
         assert_eq!(fence.term, term, "a leader writes in its own term");
         Ok(Writer::start(Arc::clone(&self.storage), fence))

@@ -3,6 +3,7 @@
 //! look uninitialised.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -23,6 +24,7 @@ const SPARED_FOR: Duration = Duration::from_secs(1);
 pub(super) struct Remembered {
     values: Mutex<BTreeMap<String, Option<StoredValue>>>,
     failed: Mutex<Option<(Instant, PhysicalError)>>,
+    epoch: AtomicU64,
 }
 
 /// Reads the newest value of each entry, or the one remembered.
@@ -32,6 +34,18 @@ pub(super) struct LocalReader {
 }
 
 impl Remembered {
+    /// The last `Fence::epoch` that this node saw.
+    pub(super) fn epoch(&self) -> u64 {
+        self.epoch.load(Ordering::Relaxed)
+    }
+
+    /// Records the epoch that a read found, unless another read has replaced `before`, the
+    /// epoch known when this one began.
+    pub(super) fn note_epoch(&self, before: u64, found: u64) {
+        let order = Ordering::Relaxed;
+        let _ = self.epoch.compare_exchange(before, found, order, order);
+    }
+
     fn recent_failure(&self) -> Option<PhysicalError> {
         let failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
         let recent = |(at, _): &&(Instant, PhysicalError)| at.elapsed() < SPARED_FOR;
@@ -103,7 +117,7 @@ impl Reader for LocalReader {
     }
 
     fn restore_epoch(&self) -> u64 {
-        0
+        self.remembered.epoch()
     }
 
     fn applied_index(&self) -> u64 {

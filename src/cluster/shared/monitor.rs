@@ -1,4 +1,5 @@
-//! Every node reads the fence once a second, to report storage that it cannot use.
+//! Every node reads the fence once a second, to report storage that it cannot use and to notice
+//! a new epoch without a request.
 
 use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
@@ -63,6 +64,7 @@ struct Last {
 async fn look(inner: &Inner, last: &mut Last) -> Option<Problem> {
     // Read first: a bootstrap writes the fence before the node has a cluster.
     let (own, term) = (inner.claimant(), inner.elected_term());
+    let known_epoch = inner.remembered.epoch();
     let mut values = match inner.storage.values(&[FENCE_KEY, KEYRING_KEY]).await {
         Ok(values) => values,
         Err(error) => {
@@ -78,8 +80,10 @@ async fn look(inner: &Inner, last: &mut Last) -> Option<Problem> {
     };
     last.reached = Instant::now();
     let has_keyring = values.pop().flatten().is_some();
-    let fence = values.pop().flatten().map(|stored| Fence::parse(&stored));
-    let fence = match fence.transpose() {
+    let stored = values.pop().flatten();
+    let epoch = stored.as_deref().map_or(0, Fence::epoch);
+    inner.remembered.note_epoch(known_epoch, epoch);
+    let fence = match stored.as_deref().map(Fence::parse).transpose() {
         Ok(None) if !has_keyring && !own.cluster.is_empty() => return Some(Problem::outage(EMPTY)),
         Ok(fence) => fence,
         Err(error) => return Some(Problem::outage(error.to_string())),

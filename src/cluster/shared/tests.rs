@@ -298,6 +298,19 @@ async fn storage_that_went_back_in_time_is_taken_up_again() {
     writer.commit(append("a", "b")).await.unwrap();
 }
 
+#[tokio::test]
+async fn write_after_one_that_may_have_been_seen_and_lost_begins_an_epoch() {
+    let storage = Shaky::new();
+    let writer = storage.writer(1, "n1").await;
+    let epoch = async || storage.picture().await.unwrap().restore_epoch();
+    let first = epoch().await;
+    writer.commit(append("", "a")).await.unwrap();
+    assert_eq!(epoch().await, first);
+    storage.next(Fate::Lost);
+    writer.commit(append("a", "b")).await.unwrap();
+    assert_ne!(epoch().await, first);
+}
+
 fn alone(storage: &Arc<Journal>, name: &str) -> Arc<SharedBackend> {
     let own = PeerInfo {
         node_id: name.into(),

@@ -12,6 +12,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
+use super::backend::KEYRING_KEY;
 use super::fence::{FENCE_KEY, Fence};
 use super::plan::{Plan, keys_read};
 use super::{SharedStorage, StepError, stamp};
@@ -30,6 +31,8 @@ const BEGIN_WITHIN: Duration = Duration::from_secs(10);
 const TRY_FOR: Duration = Duration::from_secs(5);
 /// Between two tries.
 const PAUSE: Duration = Duration::from_millis(100);
+/// How often an idle writer checks that the storage still has its fence.
+const IDLE_CHECK: Duration = Duration::from_secs(1);
 
 type Answer = Result<Outcome, PhysicalError>;
 
@@ -122,7 +125,12 @@ impl Trouble {
 
 impl Holder {
     async fn run(mut self, mut queue: mpsc::Receiver<Waiting>, holds: oneshot::Sender<()>) {
-        while let Some(first) = queue.recv().await {
+        loop {
+            let first = match tokio::time::timeout(IDLE_CHECK, queue.recv()).await {
+                Ok(Some(first)) => first,
+                Err(_) if !self.has_lost_fence().await => continue,
+                _ => break,
+            };
             let (transactions, answers) = gather(first, &mut queue);
             if self.take_and_tell(&transactions, answers).await {
                 break;
@@ -132,6 +140,43 @@ impl Holder {
         queue.close();
         while let Some(waiting) = queue.recv().await {
             let _ = waiting.answer.send(Err(PhysicalError::NotLeader));
+        }
+    }
+
+    /// Finds a rollback without waiting for a write to fail.
+    async fn has_lost_fence(&self) -> bool {
+        let Ok(values) = self.storage.values(&[FENCE_KEY, KEYRING_KEY]).await else {
+            return false;
+        };
+        let present = values.first().and_then(Option::as_deref);
+        let present = present.and_then(|bytes| Fence::parse(bytes).ok());
+        let is_lost = match &present {
+            Some(it) => *it != self.fence && !self.open.contains(it) && !it.is_question(),
+            // An empty table is being restored.
+            None => values.iter().any(Option::is_some),
+        };
+        if is_lost {
+            self.log_loss(present.as_ref());
+        }
+        is_lost
+    }
+
+    fn log_loss(&self, present: Option<&Fence>) {
+        // Sequence numbers restart with each seize, so they do not order the fences of a term.
+        let is_older = present.is_none_or(|present| {
+            present.cluster == self.fence.cluster
+                && present.term <= self.fence.term
+                && !present.is_question()
+        });
+        if is_older {
+            tracing::error!(
+                acknowledged = self.fence.sequence,
+                "storage is in an older state than was acknowledged: writes are lost. Was a \
+                 backup restored, or a replica promoted that lagged behind? The tokens and key \
+                 shares of that state apply again"
+            );
+        } else {
+            tracing::warn!("another leader is writing to the storage");
         }
     }
 
@@ -182,7 +227,12 @@ impl Holder {
 
     async fn step(&mut self, plan: &Plan<'_>, deadline: Instant) -> Result<(), Trouble> {
         loop {
-            let next = self.fence.after(&plan.changes, stamp());
+            // Readers may have seen an open step that a database failover then lost. This one
+            // would fork that history, so it begins a new epoch.
+            let next = match self.open.is_empty() {
+                true => self.fence.after(&plan.changes, stamp()),
+                false => self.fence.following(stamp()),
+            };
             let (expected, bytes) = (self.fence.to_bytes(), next.to_bytes());
             let error = match self.storage.step(&expected, &bytes, &plan.changes).await {
                 Ok(true) => {
@@ -243,19 +293,7 @@ impl Holder {
             self.settled(present.clone());
             return Ok(());
         }
-        let is_older = present.as_ref().is_none_or(|present| {
-            present.cluster == self.fence.cluster
-                && (present.term, present.sequence) < (self.fence.term, self.fence.sequence)
-        });
-        if is_older {
-            tracing::error!(
-                acknowledged = self.fence.sequence,
-                "storage is in an older state than was acknowledged: writes are lost. Was a \
-                 backup restored, or a replica promoted that lagged behind?"
-            );
-        } else {
-            tracing::warn!("another leader is writing to the storage");
-        }
+        self.log_loss(present.as_ref());
         Err(Trouble::Deposed(match self.open.is_empty() {
             true => PhysicalError::NotLeader,
             false => PhysicalError::OutcomeUnknown {

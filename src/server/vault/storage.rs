@@ -49,6 +49,13 @@ impl Session {
         }
     }
 
+    /// Whether a cached value of `epoch` may serve this view, if the entry that validates it is
+    /// unchanged. The local reader of shared storage takes any: its epoch may lag, and it cannot
+    /// reload while the database is down.
+    pub(super) fn accepts_epoch(&self, epoch: u64) -> bool {
+        epoch == self.reader.restore_epoch() || !self.reader.is_consistent()
+    }
+
     /// The entry as it is stored.
     pub(super) async fn stored(&self, path: &str) -> Result<Option<StoredValue>, VaultError> {
         Ok(self.reader.value(path).await?)

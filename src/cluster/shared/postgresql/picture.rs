@@ -21,6 +21,7 @@ pub(super) struct Picture {
     _permit: Option<OwnedSemaphorePermit>,
     /// Empty where nobody holds the storage: then others may write unseen.
     fence: Vec<u8>,
+    epoch: u64,
     sql: Arc<Statements>,
     seen: Arc<Seen>,
 }
@@ -38,6 +39,7 @@ impl Picture {
             session: Mutex::new(Some(session)),
             _permit: permit,
             fence: Vec::new(),
+            epoch: 0,
             sql,
             seen,
         };
@@ -58,6 +60,7 @@ impl Picture {
             _ => None,
         });
         picture.fence = fence.unwrap_or_default().as_bytes().to_vec();
+        picture.epoch = Fence::epoch(&picture.fence);
         if picture.is_fenced() {
             picture.seen.begin(&picture.fence);
         }
@@ -154,7 +157,7 @@ impl Reader for Picture {
     }
 
     fn restore_epoch(&self) -> u64 {
-        0
+        self.epoch
     }
 
     fn applied_index(&self) -> u64 {

@@ -7,13 +7,13 @@
 use std::time::{Duration, Instant};
 
 use serde_json::json;
-use zeroize::Zeroizing;
 
 use crate::barrier::random_bytes;
 use crate::logical::bad;
 use crate::physical::{Leadership, PhysicalError, RaftRole};
 use crate::vault::cluster::autopilot_paths::{AUTOPILOT, encode};
 use crate::vault::cluster::join_status::JoinFailure;
+use crate::vault::cluster::peer_keyring::first_keyring;
 use crate::vault::lifecycle::active::SERVING_WITHIN;
 use crate::vault::lifecycle::seal_state::Unsealed;
 use crate::vault::policies::Operation;
@@ -82,7 +82,7 @@ impl Vault {
         keys: &Unsealed,
     ) -> Result<(), VaultError> {
         let elects = self.backend.raft_role() == RaftRole::Election;
-        let keyring = Zeroizing::new((self.parts.generate_peer_keyring)());
+        let keyring = first_keyring(self, keys).await?;
         self.backend.start(keyring.to_vec().into()).await?;
         let deadline = Instant::now() + SERVING_WITHIN;
         // What was another's storage brings its own.

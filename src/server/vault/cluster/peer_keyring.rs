@@ -1,10 +1,13 @@
 //! The peers' TLS keyring: every unsealed node uses what storage holds, and the
 //! active one renews it. What is due, `membership::rotation` decides.
 
+mod rollback;
+
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
+use zeroize::Zeroizing;
 
 use crate::barrier::UnsealKey;
 use crate::logical::data;
@@ -26,6 +29,7 @@ pub(in crate::vault) struct PeerKeyringState {
     begun: Instant,
     watch: KeyringWatch,
     used: Option<StoredValue>,
+    live: Option<rollback::Live>,
 }
 
 impl Default for PeerKeyringState {
@@ -34,6 +38,7 @@ impl Default for PeerKeyringState {
             begun: Instant::now(),
             watch: KeyringWatch::default(),
             used: None,
+            live: None,
         }
     }
 }
@@ -58,6 +63,7 @@ pub(in crate::vault) async fn watch(vault: Weak<Vault>) {
         tokio::time::sleep(POLL).await;
         let Some(vault) = vault.upgrade() else { return };
         let Some(unsealed) = vault.unsealed.load_full() else {
+            lock(&vault.peer_keyring).live = None;
             continue;
         };
         if vault.follow_successor(&unsealed).await {
@@ -95,10 +101,16 @@ impl Vault {
         reader: &dyn Reader,
         unsealed: &Unsealed,
     ) -> Result<PeerKeys, VaultError> {
-        if reader.value(PEER_KEYRING).await?.is_none() {
-            return Ok(PeerKeys::from(Vec::new()));
+        let mut keys = match reader.value(PEER_KEYRING).await? {
+            Some(_) => peer_keys(reader, unsealed).await?,
+            None => PeerKeys::from(Vec::new()),
+        };
+        if let Some(live) = &lock(&self.peer_keyring).live
+            && let Some(newer) = live.newer_than(parsed(&keys.keyring).ok().as_ref())
+        {
+            keys.keyring = newer.to_stored();
         }
-        peer_keys(reader, unsealed).await
+        Ok(keys)
     }
 
     /// A keyring that nobody knows: with it a member can still ask the others for
@@ -112,7 +124,9 @@ impl Vault {
 
     async fn follow_peer_keyring(&self, unsealed: &Arc<Unsealed>) -> Result<(), VaultError> {
         let session = Session::new(self.backend.local(), Arc::clone(unsealed));
-        let Some(stored) = stored_keyring(&session).await? else {
+        let stored = stored_keyring(&session).await?;
+        let is_rolled_back = rollback::undo(self, &session, stored.as_ref()).await?;
+        let Some(stored) = stored.filter(|_| !is_rolled_back) else {
             return Ok(());
         };
         if lock(&self.peer_keyring).used.as_ref() != Some(&stored.value) {
@@ -265,6 +279,22 @@ impl Vault {
             Committed::Conflict => Ok(None),
         }
     }
+}
+
+/// The keyring of a cluster that is being bootstrapped. Its term follows that of a lost cluster's
+/// keyring, so that it does not look like a rollback.
+pub(super) async fn first_keyring(
+    vault: &Vault,
+    keys: &Unsealed,
+) -> Result<Zeroizing<Vec<u8>>, VaultError> {
+    let json = Zeroizing::new((vault.parts.generate_peer_keyring)());
+    let stored = vault.backend.local().value(PEER_KEYRING).await?;
+    let former = stored.and_then(|it| parsed(&keys.barrier.decrypt(PEER_KEYRING, &it).ok()?).ok());
+    let Some((mut keyring, former)) = parsed(&json).ok().zip(former) else {
+        return Ok(json);
+    };
+    keyring.term = former.term.saturating_add(1);
+    Ok(keyring.to_stored())
 }
 
 async fn stored_keyring(session: &Session) -> Result<Option<Stored>, VaultError> {

@@ -62,7 +62,7 @@ impl Vault {
     ) -> Option<Arc<Controls>> {
         self.controls.newest.load_full().filter(|held| {
             held.fence == *fence
-                && held.restore_epoch == session.reader.restore_epoch()
+                && session.accepts_epoch(held.restore_epoch)
                 && Arc::ptr_eq(&held.settings, &self.settings.load())
         })
     }

@@ -11,6 +11,7 @@ use crate::types::StoredValue;
 use crate::vault::lifecycle::consent::Consents;
 use crate::vault::lifecycle::farewell::Farewell;
 use crate::vault::lifecycle::key_rotation;
+use crate::vault::lifecycle::replacement;
 use crate::vault::policies::Operation;
 use crate::vault::{Health, LeaderStatus, Vault, VaultError, lock};
 
@@ -36,6 +37,8 @@ pub(in crate::vault) struct ActiveState {
     removed: bool,
     // The term in which storage was told where this node is.
     pub(in crate::vault) advertised: Option<u64>,
+    // The last epoch that `replacement` followed.
+    pub(super) restore_epoch: u64,
     // Sealed, but still replicating what it was sealed for.
     stop_due: bool,
     // The stored membership policy that is in force here.
@@ -110,6 +113,7 @@ impl Vault {
         let reader = self.backend.local();
         match self.fresh(held, reader.as_ref()).await {
             Ok(unsealed) => {
+                replacement::follow(self, &unsealed, reader.restore_epoch());
                 self.follow_autopilot(&unsealed).await;
                 self.follow_labels(&unsealed).await;
                 self.forget_upgrades(&unsealed, reader.as_ref()).await;

@@ -8,6 +8,7 @@ pub(super) mod key_rotation;
 pub(super) mod key_usage;
 pub(super) mod migration;
 pub(super) mod new_shares;
+mod replacement;
 pub(super) mod root_generation;
 pub(super) mod rotation_paths;
 pub(super) mod seal_state;

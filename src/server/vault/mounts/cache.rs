@@ -30,8 +30,7 @@ impl MountTable {
             return Ok(false);
         };
         let stored = session.stored(&fence.storage_path).await?;
-        Ok(self.restore_epoch == session.reader.restore_epoch()
-            && stored.as_ref() == Some(&fence.stored))
+        Ok(session.accepts_epoch(self.restore_epoch) && stored.as_ref() == Some(&fence.stored))
     }
 
     /// The mounts that were added or changed after `earlier`, if that is known.

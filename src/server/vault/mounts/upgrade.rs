@@ -112,7 +112,9 @@ impl Vault {
     ) -> Result<(), VaultError> {
         if let Some(table) = complete {
             let local = self.session_over(self.backend.local()).await?;
-            if table.is_current(&local).await? {
+            if table.restore_epoch == local.reader.restore_epoch()
+                && table.is_current(&local).await?
+            {
                 return Ok(());
             }
         }

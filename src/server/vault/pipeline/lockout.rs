@@ -104,6 +104,13 @@ impl Failures {
     }
 }
 
+impl Logins {
+    /// Resets every count of failed logins. Stored locks stay.
+    pub(in crate::vault) fn forget_failures(&self) {
+        lock(&self.failures.0).clear();
+    }
+}
+
 /// Where the locks of a mount's users are.
 pub(in crate::vault) fn locks_of(mount: &MountEntry) -> String {
     format!("{LOCKED}{}/", mount.accessor())
