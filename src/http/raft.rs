@@ -17,7 +17,7 @@ use super::reply::{Reply, bare, errors};
 use super::request::{Arrival, Call, token};
 use super::router::{Router, to_its_end, wrong_method};
 use super::urlencoded;
-use crate::vault::JoinBody;
+use crate::vault::{self, JoinBody, VaultError};
 
 pub(super) async fn join(router: &Router, call: Call, arrival: &Arrival) -> Reply {
     if !matches!(call.method, Method::PUT | Method::POST) {
@@ -42,7 +42,8 @@ pub(super) async fn join(router: &Router, call: Call, arrival: &Arrival) -> Repl
     }
 }
 
-/// A real server answers 200 with nothing in it. `?force=true` takes a token.
+/// A real server answers 200 with nothing in it. `?force=true` takes a token, or
+/// one key share per request.
 pub(super) async fn bootstrap(router: &Router, call: Call, arrival: &Arrival) -> Reply {
     if !matches!(call.method, Method::PUT | Method::POST) {
         return errors(StatusCode::BAD_REQUEST, &[]);
@@ -53,9 +54,31 @@ pub(super) async fn bootstrap(router: &Router, call: Call, arrival: &Arrival) ->
         Ok(call) => call,
         Err(error) => return refusals::unread(&error),
     };
+    let body = force.then(|| call.object().ok()).flatten();
+    match Fields::new("BootstrapRequest", body.flatten()).string("key") {
+        Ok(key) if key.is_empty() => {}
+        Ok(key) => return bootstrap_with_share(router, Zeroizing::new(key)).await,
+        Err(error) => return refusals::malformed(&error),
+    }
     let (vault, token) = (Arc::clone(&router.vault), token(&call.headers));
     match to_its_end(async move { vault.raft_bootstrap(token, force).await }).await {
         Ok(()) => Reply::new(empty()),
+        Err(error) => refusals::reply(&error, Spelling::Bare),
+    }
+}
+
+async fn bootstrap_with_share(router: &Router, key: Zeroizing<String>) -> Reply {
+    let service = Arc::clone(&router.vault);
+    let given = to_its_end(async move {
+        let vault = service.as_vault().ok_or(VaultError::UnsupportedOperation)?;
+        vault::bootstrap_with_share(vault, &key).await
+    });
+    match given.await {
+        Ok((progress, required)) if progress < required => {
+            let body = json!({"progress": progress, "required": required});
+            bare(StatusCode::ACCEPTED, &body)
+        }
+        Ok(_) => Reply::new(empty()),
         Err(error) => refusals::reply(&error, Spelling::Bare),
     }
 }

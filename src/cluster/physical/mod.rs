@@ -457,6 +457,13 @@ pub trait Backend: Physical {
         })
     }
 
+    /// Deletes `raft/force-bootstrap` from the data directory and returns whether it was there.
+    /// The file authorizes one forced bootstrap.
+    #[doc(hidden)]
+    fn take_bootstrap_permit(&self) -> BoxFuture<'_, Result<bool, PhysicalError>> {
+        Box::pin(async { Ok(false) })
+    }
+
     /// Whether the data directory belongs to a cluster (bootstrapped, or
     /// joined with storage received).
     fn is_member(&self) -> bool;

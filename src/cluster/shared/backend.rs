@@ -267,6 +267,10 @@ impl Backend for SharedBackend {
         }
     }
 
+    fn take_bootstrap_permit(&self) -> BoxFuture<'_, Result<bool, PhysicalError>> {
+        Box::pin(async { self.raft()?.take_bootstrap_permit().await })
+    }
+
     fn is_member(&self) -> bool {
         let raft = self.inner.raft.as_ref();
         raft.is_none_or(|raft| raft.is_member())

@@ -76,6 +76,8 @@ pub use client::{client_address, with_client_address};
 pub use cluster::join_search::{LeaderApi, LeaderApiError, MemberSeal};
 pub use cluster::join_status::JoinFailure;
 #[doc(hidden)]
+pub use cluster::takeover::bootstrap_with_share;
+#[doc(hidden)]
 pub use controls::audit::{AuditDevice, AuditSettings};
 pub use lifecycle::migration::{MIGRATION, refuse_migrating};
 #[doc(hidden)]

@@ -18,7 +18,8 @@ const NO_LEADER: &str = "this node cannot reach an active node: start and unseal
                          lost for good, recover the cluster with `operator recover`";
 const NO_CLUSTER: &str = "this node is in no raft cluster and accepts no writes: run `operator raft \
                           join`, or create the cluster with POST sys/storage/raft/bootstrap. If the \
-                          storage's cluster is lost, add force=true";
+                          storage's cluster is lost, add force=true and send a token, or each key share \
+                          as `key`";
 const REMOVED: &str = "this node was removed from its cluster: to add it again, run `operator raft \
                        join` and unseal it";
 const LAGGING: &str = "this node is far behind the active node, so its reads fail until it has \

@@ -23,6 +23,7 @@ use crate::sync::oneshot;
 use crate::types::{Command, LogIndex, Outcome, Term, Transaction};
 
 use super::handle::{Inner, RaftNode};
+use crate::node::data::permit;
 use crate::node::data::space::{check_voters, takes_room};
 use crate::node::runtime::event::Event;
 use crate::node::status::standing::servers_of;
@@ -307,6 +308,10 @@ impl Inner {
 impl Backend for RaftNode {
     fn is_member(&self) -> bool {
         self.inner().is_member()
+    }
+
+    fn take_bootstrap_permit(&self) -> BoxFuture<'_, Result<bool, PhysicalError>> {
+        Box::pin(permit::take(self.inner()))
     }
 
     fn node_id(&self) -> String {

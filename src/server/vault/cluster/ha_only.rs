@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use crate::barrier::random_bytes;
 use crate::logical::bad;
 use crate::physical::{Leadership, PhysicalError, RaftRole};
 use crate::vault::cluster::autopilot_paths::{AUTOPILOT, encode};
@@ -16,7 +15,6 @@ use crate::vault::cluster::join_status::JoinFailure;
 use crate::vault::cluster::peer_keyring::first_keyring;
 use crate::vault::lifecycle::active::SERVING_WITHIN;
 use crate::vault::lifecycle::seal_state::Unsealed;
-use crate::vault::policies::Operation;
 use crate::vault::storage::{Batch, CLUSTER_INFO, PEER_KEYRING, Session};
 use crate::vault::{JoinBody, JoinTarget, Vault, VaultError, lock, text_field, uuid};
 
@@ -42,36 +40,7 @@ impl Vault {
     /// `BadRequest` when sealed; `Internal` with a real server's texts where
     /// there is a cluster already.
     pub async fn raft_bootstrap(&self, token: Option<&str>, force: bool) -> Result<(), VaultError> {
-        let Some(keys) = self.unsealed.load_full() else {
-            return bad("node must be unsealed to bootstrap");
-        };
-        match self.backend.raft_role() {
-            RaftRole::Storage => return Err(has_state("cluster already has state")),
-            RaftRole::None => return internal("raft backend not in use"),
-            RaftRole::Election => {}
-        }
-        if force {
-            let session = self.session().await?;
-            let path = "sys/storage/raft/bootstrap";
-            self.authorize_endpoint(&session, token, Operation::Update, path)
-                .await?;
-        }
-        let _guard = self.lifecycle.lock().await;
-        if self.backend.cluster_id().is_some() {
-            return Err(has_state("cluster already has state"));
-        }
-        let stored = self.backend.confirmed().await?.value(PEER_KEYRING).await?;
-        if stored.is_some() && !force {
-            return internal(
-                "could not generate TLS keyring during bootstrap: TLS keyring already present",
-            );
-        }
-        if force {
-            self.backend.disown().await?;
-        }
-        let founded = self.backend.bootstrap(*random_bytes()).await;
-        founded.map_err(|error| has_state(&error.to_string()))?;
-        self.finish_bootstrap(&keys).await
+        super::takeover::bootstrap(self, token, force).await
     }
 
     /// A cluster of one that has no peer keyring yet gets one; one whose
@@ -229,13 +198,6 @@ async fn advertised_leader(session: &Session) -> Result<String, VaultError> {
         Some(address) => Ok(address),
         None => internal("unable to read leadership entry"),
     }
-}
-
-/// As a real server words it.
-fn has_state(reason: &str) -> VaultError {
-    VaultError::Internal(format!(
-        "could not bootstrap clustered storage: error bootstrapping cluster: {reason}"
-    ))
 }
 
 fn internal<T>(text: &str) -> Result<T, VaultError> {

@@ -11,3 +11,4 @@ pub(super) mod labels;
 pub(super) mod member_paths;
 pub(super) mod peer_keyring;
 pub(super) mod raft_paths;
+pub(super) mod takeover;

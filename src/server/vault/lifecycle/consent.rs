@@ -26,6 +26,8 @@ pub(in crate::vault) const WRONG_RECOVERY_KEY: &str =
 pub(in crate::vault) struct Consents {
     pub(in crate::vault) rotation: Option<Rotation>,
     pub(in crate::vault) root_generation: Option<RootGeneration>,
+    /// The shares for a forced bootstrap, on a node that is in no cluster.
+    pub(in crate::vault) takeover: Option<Progress>,
 }
 
 /// What shares are given for.

@@ -199,8 +199,10 @@ fn lifecycle() -> Vec<(Endpoint, Route)> {
             Route::new("storage/raft/bootstrap")
                 .access(Unauthenticated)
                 .write("raft-bootstrap", "Bootstrap Raft in HA-only mode.")
-                .query("force  boolean  Replace an existing Raft cluster; needs a token.")
+                .query("force  boolean  Replace an existing Raft cluster; needs a token or key shares.")
+                .takes(BOOTSTRAP_REQUEST)
                 .responds(200, Body::Empty)
+                .responds(202, Json(BOOTSTRAP_PROGRESS))
                 .responds(403, Body::ERRORS),
         ),
     ]
@@ -308,6 +310,15 @@ const JOIN_REQUEST: Schema = Schema::new(
      auto_join_port         integer  Their API port; by default as discovered, or 8200.
      retry                  boolean  Return at once and retry in the background.
      non_voter              boolean  Join as a permanent non-voter.",
+);
+const BOOTSTRAP_REQUEST: Schema = Schema::new(
+    "BootstrapRequest",
+    "key  string  With force, in place of a token: one unseal or recovery key share.",
+);
+const BOOTSTRAP_PROGRESS: Schema = Schema::new(
+    "BootstrapProgress",
+    "progress  integer!  Shares submitted.
+     required  integer!  Shares needed.",
 );
 const INITIALIZED: Schema = Schema::new("Initialized", "initialized  boolean!");
 const INIT_RESPONSE: Schema = Schema::new(

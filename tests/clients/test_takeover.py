@@ -1,0 +1,89 @@
+"""HA-only mode: the Raft volume is lost and the root token was revoked. A takeover needed a
+token, and generating a token needed a leader."""
+
+import contextlib
+import shutil
+
+import pytest
+from conftest import running
+from databases import Postgres
+from released import call
+from servers import Cluster
+from test_auto_unseal import SECRET, configure, fill, initialize, static
+from test_database_rollback import rekey
+from test_ha_only import BOOTSTRAP, SharedNode, in_table
+from waiting import await_that
+
+pytestmark = pytest.mark.beyond_openbao("it has no takeover")
+
+
+@pytest.fixture(scope="module")
+def database():
+    with contextlib.closing(Postgres()) as database:
+        yield database.start()
+
+
+def force(node, token=None, **body):
+    return node.request("POST", f"{BOOTSTRAP}?force=true", token, json=body)
+
+
+@pytest.mark.parametrize("seal", ["shamir", "static"])
+def test_key_holders_replace_a_lost_cluster(database, tmp_path, seal):
+    cluster = Cluster(tmp_path, size=0)
+    node = SharedNode("node", tmp_path, in_table(database, seal))
+    node.listener(disable_unauthed_generate_root_endpoints=False)
+    cluster.nodes = [configure(node, static() if seal == "static" else "")]
+    with running(cluster):
+        if seal == "shamir":
+            fill(cluster.form(3, 2))
+        else:
+            node.start()
+            initialize(cluster)
+        retired = rekey(cluster, 3, 2, "root" if seal == "shamir" else "recovery")
+        call(node, cluster.root_token, "POST", "auth/token/revoke-self")
+        node.kill()
+        shutil.rmtree(node.data)
+        node.data.mkdir()
+        node.start().unseal(cluster.keys[:2])
+
+        assert [force(node, token).status_code for token in (None, cluster.root_token)] == [
+            403,
+            403,
+        ]
+        assert force(node, key="not a share").status_code == 400
+        assert [force(node, key=key).status_code for key in retired[:2]] == [202, 400]
+        for _ in range(2):
+            assert force(node, key=cluster.keys[0]).json() == {"progress": 1, "required": 2}
+        node.await_outage("force=true")
+        assert force(node, key=cluster.keys[1]).status_code == 200
+        node.await_healthy()
+
+        nonce = call(node, None, "PUT", "sys/generate-root/attempt")["nonce"]
+        for key in cluster.keys[:2]:
+            generated = call(node, None, "PUT", "sys/generate-root/update", nonce=nonce, key=key)
+        assert generated["complete"]
+        assert "already has state" in force(node, key=cluster.keys[0]).text
+
+
+def test_without_recovery_shares_only_the_host_administrator_takes_over(database, tmp_path):
+    cluster = Cluster(tmp_path, size=0)
+    outside = in_table(database, "no_shares")
+    cluster.nodes = old, new = [
+        configure(SharedNode(name, tmp_path, outside), static()) for name in ("old", "new")
+    ]
+    with running(cluster):
+        old.start()
+        initialize(cluster, 0, 0)
+        new.start()
+        await_that("it to unseal itself", lambda: new.health() == 429)
+        assert force(new).status_code == 403
+        assert "raft/force-bootstrap" in force(new, key="00" * 32).text
+        call(old, cluster.root_token, "PUT", "kv/secret", **SECRET)
+
+        permit = new.data / "raft" / "force-bootstrap"
+        permit.touch()
+        assert force(new).status_code == 200
+        assert not permit.exists()
+        call(new, cluster.root_token, "PUT", "kv/secret", **SECRET)
+        old.await_outage("belongs to another raft cluster")
+        assert not old.request("PUT", "kv/secret", cluster.root_token, json=SECRET).ok
