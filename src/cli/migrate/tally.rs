@@ -17,10 +17,12 @@ use crate::types::Pair;
 /// Entries of a storage's own life, which the next one has for itself: locks,
 /// and the keys between nodes, which the new cluster draws anew, with what was left for
 /// members that have former ones.
-const LEFT_BEHIND: [&str; 5] = [
+const LEFT_BEHIND: [&str; 7] = [
     "core/lock",
     MARK_KEY,
     FENCE_KEY,
+    "core/raft/lineage",
+    "core/raft/lineage-key",
     "core/raft/tls",
     "core/raft/tls-succession",
 ];

@@ -74,10 +74,8 @@ async fn admit(shared: Arc<Shared>, tcp: TcpStream, handshake: Handshake) {
         let (mut stream, service) = match caller {
             Ok(Caller::Peer(stream, service)) => (stream, service),
             Ok(Caller::Inquirer(stream, keyring)) => {
-                let answered = inquiry::answer(&keyring, shared.own_hello().cluster, stream).await;
-                answered.map_err(|error| error.to_string())?;
-                tracing::info!(%from, "sent the raft TLS keyring to a member that requested it");
-                return Ok(None);
+                let answered = inquiry::answer(&shared, &keyring, stream, &from).await;
+                return answered.map(|()| None).map_err(|error| error.to_string());
             }
             Ok(Caller::Secondary(stream, acceptor)) => {
                 serve_secondary(&shared, stream, acceptor);

@@ -20,6 +20,13 @@
 //! ```text
 //! answers:  zeros (32 B) | what was left
 //! ```
+//!
+//! A member that also missed a rekey, or is sealed, sends a public key in place of the proof. The
+//! vault recognizes it and signs a notice of the current seal for this connection (D-059):
+//!
+//! ```text
+//! answers:  zeros (32 B) | signed notice
+//! ```
 
 use std::io;
 use std::sync::Arc;
@@ -64,6 +71,8 @@ const NO_PROOF: [u8; PROOF_BYTES] = [0; PROOF_BYTES];
 
 /// The longest word to former members that is taken, in bytes.
 const SUCCESSION_BYTES_MAX: usize = 4 << 10;
+/// The longest signed notice, in bytes.
+const NOTICE_BYTES_MAX: u64 = 128 << 10;
 
 /// For one peer to answer.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(5);
@@ -92,18 +101,22 @@ impl Configs {
         server.alpn_protocols = vec![ALPN.to_vec()];
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
-        let mut client = ClientConfig::builder_with_provider(Arc::clone(provider))
-            .with_protocol_versions(&[&rustls::version::TLS13])?
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(Anybody(Arc::clone(provider))))
-            .with_no_client_auth();
-        client.alpn_protocols = vec![ALPN.to_vec()];
-        client.resumption = Resumption::disabled();
         Ok(Self {
             server: Arc::new(server),
-            client: Arc::new(client),
+            client: client_config(provider)?,
         })
     }
+}
+
+fn client_config(provider: &Arc<CryptoProvider>) -> Result<Arc<ClientConfig>, Error> {
+    let mut client = ClientConfig::builder_with_provider(Arc::clone(provider))
+        .with_protocol_versions(&[&rustls::version::TLS13])?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(Anybody(Arc::clone(provider))))
+        .with_no_client_auth();
+    client.alpn_protocols = vec![ALPN.to_vec()];
+    client.resumption = Resumption::disabled();
+    Ok(Arc::new(client))
 }
 
 /// Whether a call that failed may have failed because the two sides do not know
@@ -254,19 +267,46 @@ async fn ask(loaded: &LoadedKeyring, cluster: ClusterId, address: &str) -> io::R
     }))
 }
 
-/// Answers a caller that proves itself. Others have what was left for former
-/// members, or are hung up on.
+/// Requests a notice for `anchor`, which needs no key. Returns the connection's binding and the
+/// unverified response. The caller sets a timeout.
+pub(crate) async fn request_notice(
+    address: &str,
+    anchor: [u8; PROOF_BYTES],
+) -> io::Result<(Channel, Vec<u8>)> {
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let connector = TlsConnector::from(client_config(&provider).map_err(io::Error::other)?);
+    let name = ServerName::try_from("holdfast").map_err(io::Error::other)?;
+    let tcp = connect(address).await.map_err(io::Error::other)?;
+    let mut stream = connector.connect(name, tcp).await?;
+    let channel = channel(stream.get_ref().1)?;
+    stream.write_all(&anchor).await?;
+    stream.flush().await?;
+    stream.read_exact(&mut [0; PROOF_BYTES]).await?;
+    let mut notice = Vec::new();
+    let mut limited = stream.take(NOTICE_BYTES_MAX);
+    limited.read_to_end(&mut notice).await?;
+    Ok((channel, notice))
+}
+
+/// Answers a caller that proves itself. Others have a notice or what was left for
+/// former members, or are hung up on.
 pub(super) async fn answer(
+    shared: &Shared,
     loaded: &LoadedKeyring,
-    cluster: ClusterId,
     mut stream: server::TlsStream<TcpStream>,
+    from: &str,
 ) -> io::Result<()> {
+    let cluster = shared.own_hello().cluster;
     let channel = channel(stream.get_ref().1)?;
     let mut question = [0; PROOF_BYTES];
     stream.read_exact(&mut question).await?;
     let member_key = loaded.keys.member_key.as_ref();
     let proven = member_key.filter(|key| key.is_question(cluster, &channel, &question));
     let Some(member_key) = proven else {
+        if let Some(notice) = shared.handler.key_notice(question, channel).await {
+            stream.write_all(&[&NO_PROOF, &notice[..]].concat()).await?;
+            return stream.shutdown().await;
+        }
         let succession = &loaded.keys.succession;
         if !succession.is_empty() {
             stream
@@ -284,6 +324,7 @@ pub(super) async fn answer(
         .write_all(&member_key.answer(cluster, &channel, &text))
         .await?;
     stream.write_all(&text).await?;
+    tracing::info!(%from, "sent the raft TLS keyring to a member that requested it");
     stream.shutdown().await
 }
 

@@ -41,6 +41,7 @@ mod witness;
 pub use address::{AddressError, check_advertised, check_beside};
 pub use dial::{DialError, PeerStream, Refuser, vouches_for_words};
 pub use hello::{DurableEnd, Goodbye, GreetingError, Hello, MembershipProof, Run};
+pub(crate) use inquiry::request_notice;
 pub(crate) use queue::Rejection;
 pub use snapshot::{
     SinkError, SnapshotId, SnapshotOffer, SnapshotSink, SnapshotSource, SourceError,

@@ -133,18 +133,17 @@ fn note_success(peer: &Peer) {
     let mut status = peer.status();
     status.connected = true;
     status.last_error = None;
-    status.rejection = None;
+    (status.rejection, status.failing_since) = (None, None);
     status.keyring = None;
     status.has_room = None;
 }
 
 fn rejection(error: &DialError) -> Option<Rejection> {
-    match (error, error.goodbye()) {
-        (_, Some((goodbye, Refuser::Peer))) if goodbye.is_lasting() => {
+    match error.goodbye() {
+        Some((goodbye, Refuser::Peer)) if goodbye.is_lasting() => {
             Some(Rejection::Goodbye(goodbye.to_string()))
         }
-        (DialError::Tls { source, .. }, _) if inquiry::names_keys(source) => Some(Rejection::Keys),
-        _ => None,
+        _ => inquiry::is_about_keys(error).then_some(Rejection::Keys),
     }
 }
 
@@ -152,6 +151,7 @@ fn note_failure(peer: &Peer, error: &(dyn std::error::Error + 'static)) {
     let mut status = peer.status();
     status.connected = false;
     status.last_error = Some(chain(error));
+    status.failing_since.get_or_insert_with(Instant::now);
 }
 
 /// An error with its sources, on one line.

@@ -62,6 +62,7 @@ pub(super) struct CallStatus {
     pub(super) last_error: Option<String>,
     /// Set if the last attempt to connect was rejected.
     pub(super) rejection: Option<Rejection>,
+    pub(super) failing_since: Option<tokio::time::Instant>,
     pub(super) keyring: Option<KeyringDigest>,
     pub(super) has_room: Option<bool>,
     pub(super) snapshot: Option<SnapshotProgress>,

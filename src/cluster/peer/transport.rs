@@ -71,6 +71,17 @@ pub trait Handler: Send + Sync + 'static {
         None
     }
 
+    /// The signed notice for a member that knows the public key `anchor`, on the connection
+    /// with this binding.
+    #[doc(hidden)]
+    fn key_notice(
+        &self,
+        _anchor: [u8; 32],
+        _channel: [u8; 32],
+    ) -> BoxFuture<'static, Option<Vec<u8>>> {
+        Box::pin(std::future::ready(None))
+    }
+
     /// Serves a peer that forwards requests; the connection lasts as long as
     /// the future, which is dropped when the transport stops.
     fn forward(&self, _hello: Hello, _stream: PeerStream) -> BoxFuture<'static, ()> {
@@ -375,6 +386,12 @@ impl Transport {
         }
         let mut peers = peers.values();
         peers.find_map(|peer| peer.status().rejection.clone())
+    }
+
+    /// For how long this node has been unable to connect to `id`.
+    pub(crate) fn unreachable_for(&self, id: NodeId) -> Option<Duration> {
+        let since = self.shared.peers.load().get(&id)?.status().failing_since?;
+        Some(since.elapsed())
     }
 
     /// Whether the disk of a node has room for more: this one's as it is

@@ -32,6 +32,11 @@ pub use problem::Problem;
 /// A boxed future, so that the traits stay object safe.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
+/// Signs a notice of the current seal, given a member's anchor and its connection's binding.
+#[doc(hidden)]
+pub type NoticeSource =
+    Arc<dyn Fn([u8; 32], [u8; 32]) -> BoxFuture<'static, Option<Vec<u8>>> + Send + Sync>;
+
 /// The longest key accepted, in bytes.
 pub const KEY_BYTES_MAX: usize = 32 << 10;
 /// The default `max_entry_size`: the largest value accepted, in bytes (ciphertext).
@@ -543,6 +548,21 @@ pub trait Backend: Physical {
     /// answered at their addresses, sealed. Nothing of it is proven.
     fn successions(&self) -> Vec<Vec<u8>> {
         Vec::new()
+    }
+
+    /// Sets what responds to [`Self::request_notice`] on this node's cluster port.
+    #[doc(hidden)]
+    fn serve_notices(&self, _source: NoticeSource) {}
+
+    /// Requests a notice from the cluster port at `address`, even while Raft is stopped. Returns
+    /// the connection's binding and the unverified response. The caller sets a timeout.
+    #[doc(hidden)]
+    fn request_notice(
+        &self,
+        _address: String,
+        _anchor: [u8; 32],
+    ) -> BoxFuture<'_, Option<([u8; 32], Vec<u8>)>> {
+        Box::pin(std::future::ready(None))
     }
 
     /// Suggests cluster addresses (`host:port`) for members that are unreachable

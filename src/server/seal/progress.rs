@@ -69,6 +69,23 @@ impl Progress {
         shamir::combine(&shares).map(Provided::Complete)
     }
 
+    /// Changes the threshold, which must not be 0. Forgets the shares if they reach it.
+    pub(crate) fn set_threshold(&mut self, threshold: usize) {
+        assert!(0 < threshold);
+        self.threshold = threshold;
+        if threshold <= self.count() {
+            self.reset();
+        }
+    }
+
+    /// The secret that the shares held would make if they were enough.
+    pub(crate) fn combined(&self) -> Option<SecretBytes> {
+        match &self.shares[..] {
+            [only] => Some(only.clone()),
+            shares => shamir::combine(shares).ok(),
+        }
+    }
+
     /// Forgets all shares.
     pub fn reset(&mut self) {
         self.shares = Vec::new();

@@ -228,6 +228,9 @@ impl Vault {
         tokio::spawn(mounts::upgrade::watch(Arc::downgrade(&vault)));
         tokio::spawn(replication::watch(Arc::downgrade(&vault)));
         tokio::spawn(leases::expiry::watch(Arc::downgrade(&vault)));
+        let notices = cluster::key_notice::source(Arc::downgrade(&vault));
+        vault.backend.serve_notices(notices);
+        tokio::spawn(lifecycle::absence::watch(Arc::downgrade(&vault)));
         tokio::spawn(problems::watch(Arc::downgrade(&vault)));
         vault
     }

@@ -6,6 +6,7 @@
 use std::sync::Weak;
 use std::time::Duration;
 
+use super::lifecycle::absence;
 use super::{Vault, lock};
 use crate::physical::{Problem, RaftRole};
 
@@ -58,10 +59,20 @@ fn membership(vault: &Vault, known: &[Problem]) -> Option<Problem> {
 
 fn seal(vault: &Vault) -> impl Iterator<Item = Problem> {
     let is_sealed = vault.unsealed.load().is_none();
-    let cause = lock(&vault.seal_state).cause.filter(|_| is_sealed);
+    let causes = {
+        let state = lock(&vault.seal_state);
+        let cause = state.cause.filter(|_| is_sealed && !state.joining);
+        [
+            cause.map(str::to_owned),
+            absence::warning(&state, is_sealed),
+        ]
+    };
     let failure = lock(&vault.auto_seal).warning.clone();
-    let cause = cause.map(Problem::outage).into_iter();
-    cause.chain(failure.map(Problem::warning))
+    causes
+        .into_iter()
+        .chain([failure])
+        .flatten()
+        .map(Problem::warning)
 }
 
 /// Not an outage: only a request can find out that a device works again.

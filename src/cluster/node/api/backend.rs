@@ -1,6 +1,6 @@
 //! The node as the layers above see it: `physical::Physical` and `Backend`.
 
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -9,13 +9,14 @@ use tokio::time::Instant;
 use crate::membership::{
     AutopilotConfig, ClusterHealth, Forecast, KeyringDigest, Labels, PeerKeys,
 };
+use crate::peer::request_notice;
 use crate::physical::bounds::check_bounds;
 use crate::physical::feed::AppliedCommand;
 use crate::physical::measure::Metric;
 use crate::physical::{
     ArchiveSource, ArrivingSnapshot, Backend, BoxFuture, JoinGrant, JoinRequest, Lag, Leadership,
-    MemberWish, Physical, PhysicalError, Problem, RaftStatus, Reader, RepairStatus, RestoreEntries,
-    ServerInfo,
+    MemberWish, NoticeSource, Physical, PhysicalError, Problem, RaftStatus, Reader, RepairStatus,
+    RestoreEntries, ServerInfo,
 };
 use crate::raft::{Role, Status};
 use crate::store::View;
@@ -379,6 +380,20 @@ impl Backend for RaftNode {
 
     fn successions(&self) -> Vec<Vec<u8>> {
         self.inner().successions()
+    }
+
+    fn serve_notices(&self, source: NoticeSource) {
+        let inner = self.inner();
+        let mut slot = inner.forward.lock().unwrap_or_else(PoisonError::into_inner);
+        slot.notices = Some(source);
+    }
+
+    fn request_notice(
+        &self,
+        address: String,
+        anchor: [u8; 32],
+    ) -> BoxFuture<'_, Option<([u8; 32], Vec<u8>)>> {
+        Box::pin(async move { request_notice(&address, anchor).await.ok() })
     }
 
     fn stop(&self) -> BoxFuture<'_, ()> {

@@ -12,6 +12,7 @@ use crate::peer::{
     Goodbye, Handler, Hello, MembershipProof, PeerStream, Refuser, Service, SinkError,
     SnapshotOffer, SnapshotSink, Transport,
 };
+use crate::physical::NoticeSource;
 use crate::raft::message::Message;
 use crate::snapshot::SnapshotInfo;
 use crate::types::{Incarnation, LogIndex, Member, Membership, NodeId, RepairMessage};
@@ -34,6 +35,7 @@ pub(crate) type ForwardSlot = Arc<Mutex<Services>>;
 pub(crate) struct Services {
     pub forward: Option<ForwardHandler>,
     pub link: Option<Arc<dyn Acceptor>>,
+    pub notices: Option<NoticeSource>,
 }
 
 /// What nodes said of themselves, this one included.
@@ -389,6 +391,18 @@ impl Handler for PeerHandler {
     fn link_acceptor(&self) -> Option<Arc<dyn Acceptor>> {
         let services = self.forward.lock().unwrap_or_else(PoisonError::into_inner);
         services.link.clone()
+    }
+
+    fn key_notice(
+        &self,
+        anchor: [u8; 32],
+        channel: [u8; 32],
+    ) -> BoxFuture<'static, Option<Vec<u8>>> {
+        let services = self.forward.lock().unwrap_or_else(PoisonError::into_inner);
+        match &services.notices {
+            Some(source) => source(anchor, channel),
+            None => Box::pin(std::future::ready(None)),
+        }
     }
 
     fn forward(&self, hello: Hello, stream: PeerStream) -> BoxFuture<'static, ()> {

@@ -122,7 +122,14 @@ impl Vault {
         if migrate && self.seals().is_empty() {
             return bad("can't perform a seal migration, no migration seal found");
         }
-        if !migrate && self.unsealed.load().is_none() && self.is_migration_pending().await {
+        // The cluster may have completed the migration while this node was away.
+        let current = lock(&self.seal_state)
+            .absence
+            .seal()
+            .map(SealConfig::is_auto);
+        let is_over = current == Some(false) && self.seals().current.is_none();
+        let is_sealed = self.unsealed.load().is_none();
+        if !migrate && !is_over && is_sealed && self.is_migration_pending().await {
             return bad("migrate option not provided and seal migration is pending");
         }
         Ok(())

@@ -97,7 +97,7 @@ impl Vault {
         result.is_ok()
     }
 
-    fn may_auto_unseal(&self) -> bool {
+    pub(in crate::vault) fn may_auto_unseal(&self) -> bool {
         let is_busy = {
             let state = lock(&self.seal_state);
             state.joining || state.successor.is_some()

@@ -19,6 +19,7 @@ use crate::vault::VaultError;
 use crate::vault::auto_seal::{ArchiveSeal, RECOVERY_CONFIG, RECOVERY_KEY, RECOVERY_KEY_COPY};
 use crate::vault::backup::restore_status::Progress;
 use crate::vault::backup::unsupported::is_read_by_report;
+use crate::vault::cluster::lineage::LINEAGE;
 use crate::vault::storage::{CLUSTER_INFO, PEER_KEYRING, SEAL_CONFIG, SUCCESSION};
 
 /// Without these nobody could ever unseal what was restored.
@@ -30,7 +31,8 @@ const REQUIRED: [&str; 4] = [
 ];
 
 /// What a node reads to open a state, beside the keys after older ones.
-const OPENING: [&str; 9] = [
+const OPENING: [&str; 10] = [
+    LINEAGE,
     RECOVERY_CONFIG,
     RECOVERY_KEY,
     RECOVERY_KEY_COPY,

@@ -16,6 +16,7 @@ use crate::vault::backup::archived::{Archived, PeerKeyringAfter};
 use crate::vault::backup::kept_keys::kept_keys;
 use crate::vault::backup::restore_status::{Progress, RestoreTurn, Restoring};
 use crate::vault::backup::unsupported;
+use crate::vault::cluster::lineage;
 use crate::vault::lifecycle::seal_state::{OpenError, SealConfig, Unsealed};
 use crate::vault::policies::Operation;
 use crate::vault::replication::without_dr_state;
@@ -289,6 +290,8 @@ impl Vault {
         overrides.extend(self.dr_state_after_restore(opened.as_ref(), false).await?);
         // Verifying may have taken minutes, and others may have led meanwhile.
         let session = self.session().await?;
+        let lineage = lineage::after_restore(self, &session, &archived.opening, opened.as_ref());
+        overrides.extend(lineage.await?);
         let peer_keyring = session.value(PEER_KEYRING).await?.unwrap_or_default();
         let (peer_keyring, succession) = match opened {
             Some(opened) => {

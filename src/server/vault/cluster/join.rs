@@ -16,7 +16,7 @@
 //! Its data is set aside when the shares are there, not before: only who has
 //! them can make a node begin anew.
 
-mod rediscovery;
+pub(in crate::vault) mod rediscovery;
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -139,7 +139,7 @@ impl Vault {
     pub async fn start_retry_join(self: &Arc<Self>, targets: Vec<JoinTarget>, non_voter: bool) {
         if !targets.is_empty() {
             lock(&self.join_stanzas).clone_from(&targets);
-            tokio::spawn(rediscovery::watch(Arc::downgrade(self), targets.clone()));
+            tokio::spawn(rediscovery::watch(Arc::downgrade(self)));
             self.spawn_retry_join(targets, non_voter, false);
         }
     }

@@ -12,6 +12,7 @@ use crate::membership::Keyring;
 use crate::membership::challenge::{Claim, SERVER_ID_BYTES_MAX};
 use crate::physical::{JoinRequest, ServerInfo};
 use crate::vault::auto_seal::RECOVERY_KEY;
+use crate::vault::cluster::lineage;
 use crate::vault::lifecycle::seal_state::SealConfig;
 use crate::vault::pipeline::{Call, Route};
 use crate::vault::storage::PEER_KEYRING;
@@ -85,7 +86,10 @@ impl Vault {
     ) -> Result<Response, VaultError> {
         let joiner = self.proven(body)?;
         let (name, incarnation) = (joiner.node_id.clone(), joiner.incarnation);
-        self.session().await?;
+        // Before the admission, so that every member has an anchor on its disk.
+        if let Err(error) = lineage::maintain(self, &self.session().await?).await {
+            tracing::debug!(%error, "failed to store the lineage; will retry");
+        }
         tracing::info!(
             node_id = joiner.node_id,
             address = joiner.cluster_address,

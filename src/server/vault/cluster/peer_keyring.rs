@@ -15,6 +15,7 @@ use crate::membership::rotation::{Phase, Step};
 use crate::membership::{Keyring, KeyringWatch, MemberKey, PeerKeys, Rotation};
 use crate::physical::Reader;
 use crate::types::{LogIndex, Millis, StoredValue};
+use crate::vault::cluster::lineage;
 use crate::vault::lifecycle::seal_state::Unsealed;
 use crate::vault::storage::{
     Batch, Committed, PEER_KEYRING, SUCCESSION, Session, decryption_failed,
@@ -68,6 +69,12 @@ pub(in crate::vault) async fn watch(vault: Weak<Vault>) {
         };
         if vault.follow_successor(&unsealed).await {
             continue;
+        }
+        let session = Session::new(vault.backend.local(), Arc::clone(&unsealed));
+        if 1 < vault.backend.servers().1.len()
+            && let Err(error) = lineage::maintain(&vault, &session).await
+        {
+            tracing::debug!(%error, "failed to store the lineage; will retry");
         }
         if let Err(error) = vault.follow_peer_keyring(&unsealed).await {
             // Another cluster's storage, most likely: the vault is about to seal.

@@ -1,5 +1,6 @@
 //! Init, unseal, key rotation, root generation, and the active state.
 
+pub(super) mod absence;
 pub(super) mod active;
 pub(super) mod consent;
 pub(super) mod farewell;

@@ -20,6 +20,7 @@ use crate::types::StoredValue;
 use crate::vault::auto_seal::{RECOVERY_CONFIG, Seals};
 use crate::vault::cluster::join::HeldJoin;
 use crate::vault::identity::IdentityCache;
+use crate::vault::lifecycle::absence::Absence;
 use crate::vault::lifecycle::consent::Consents;
 use crate::vault::lifecycle::key_usage::KeyUsage;
 use crate::vault::lifecycle::successor::Successor;
@@ -114,6 +115,7 @@ pub(in crate::vault) struct SealState {
     pub(in crate::vault) successor: Option<Successor>,
     /// Why the node is sealed, with the remedy, unless an operator or a restart sealed it.
     pub(in crate::vault) cause: Option<&'static str>,
+    pub(in crate::vault) absence: Absence,
 }
 
 impl SealState {
@@ -343,6 +345,11 @@ impl Vault {
         let unsealed = self.unsealed.load_full();
         let state = lock(&self.seal_state);
         let progress = state.progress.as_ref();
+        // A member that was away takes the current shares or its own, and shows the current ones.
+        let given = progress.map_or(0, Progress::count);
+        let current = state.absence.seal().filter(|_| unsealed.is_none());
+        let current = current.filter(|it| given < usize::from(it.secret_threshold));
+        let config = current.cloned().or(config);
         SealStatus {
             kind,
             initialized,

@@ -156,15 +156,26 @@ impl Vault {
                  offline: unseal it with the keys of that cluster",
             );
         }
+        self.await_storage(guard, unseal_key, None).await
+    }
+
+    /// Takes part with an unseal key that this node's storage does not have yet. Opens the
+    /// storage when it has reached `index`, or without one when the key opens it.
+    pub(super) async fn await_storage(
+        &self,
+        guard: MutexGuard<'_, ()>,
+        unseal_key: UnsealKey,
+        index: Option<u64>,
+    ) -> Result<(), VaultError> {
         let keys = self.keys_to_ask_with(&unseal_key);
         self.backend.start(keys).await?;
         lock(&self.seal_state).joining = true;
         drop(guard);
-        tracing::info!("waiting for the restored storage");
+        tracing::info!("waiting for the current storage");
         let this = self.this.clone();
         let arriving = tokio::spawn(async move {
             match this.upgrade() {
-                Some(vault) => vault.successor_arrives(unseal_key).await,
+                Some(vault) => vault.successor_arrives(unseal_key, index).await,
                 None => Ok(()),
             }
         });
@@ -176,28 +187,39 @@ impl Vault {
         }
     }
 
-    async fn successor_arrives(&self, unseal_key: UnsealKey) -> Result<(), VaultError> {
-        let arrived = self.await_successor(&unseal_key).await;
+    async fn successor_arrives(
+        &self,
+        unseal_key: UnsealKey,
+        index: Option<u64>,
+    ) -> Result<(), VaultError> {
+        let arrived = self.await_successor(&unseal_key, index).await;
         let _guard = self.lifecycle.lock().await;
         // Not given up meanwhile.
-        if !std::mem::take(&mut *lock(&self.seal_state)).joining {
+        if !lock(&self.seal_state).joining {
             return Ok(());
         }
         let opened = match arrived {
             Ok(()) => self.open_joined(unseal_key).await,
             error => error,
         };
+        *lock(&self.seal_state) = SealState::default();
         if let Err(error) = &opened {
-            tracing::warn!(%error, "failed to open the restored storage");
+            tracing::warn!(%error, "failed to open the current storage");
             self.backend.stop().await;
         }
         opened
     }
 
-    async fn await_successor(&self, unseal_key: &UnsealKey) -> Result<(), VaultError> {
+    async fn await_successor(
+        &self,
+        unseal_key: &UnsealKey,
+        index: Option<u64>,
+    ) -> Result<(), VaultError> {
         while lock(&self.seal_state).joining {
-            let stored = self.backend.local().value(STORED_ROOT_KEY_PATH).await?;
-            if stored.is_some_and(|key| unseal_key.open_root_key(&key).is_ok()) {
+            let local = self.backend.local();
+            let stored = local.value(STORED_ROOT_KEY_PATH).await?;
+            let opens = || stored.is_some_and(|key| unseal_key.open_root_key(&key).is_ok());
+            if index.map_or_else(opens, |index| index <= local.applied_index()) {
                 break;
             }
             tokio::time::sleep(STORAGE_POLL).await;
@@ -209,7 +231,10 @@ impl Vault {
     /// been replaced in its turn. Whether there was one. The caller holds the lifecycle
     /// lock.
     pub(in crate::vault) async fn forget_successor(&self) -> bool {
-        let had_one = lock(&self.seal_state).successor.is_some();
+        let had_one = {
+            let state = lock(&self.seal_state);
+            state.successor.is_some() || (state.joining && state.absence.seal().is_some())
+        };
         if had_one {
             *lock(&self.seal_state) = SealState::default();
             self.backend.stop().await;

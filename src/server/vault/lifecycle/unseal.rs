@@ -10,6 +10,7 @@ use crate::logical::bad;
 use crate::membership::PeerKeys;
 use crate::physical::RaftRole;
 use crate::seal::{Progress, Provided};
+use crate::vault::lifecycle::absence::{self, Opens};
 use crate::vault::lifecycle::consent::WRONG_RECOVERY_KEY;
 use crate::vault::lifecycle::seal_state::{OpenError, Unsealed};
 use crate::vault::{SealStatus, UnsealRequest, Vault, VaultError, lock, uuid};
@@ -35,6 +36,7 @@ impl Vault {
             return bad("'key' must be specified in request body as JSON, or 'reset' set to true");
         }
         let share = decode_share(&key)?;
+        absence::refresh_for_unseal(self).await;
         self.check_migrate_option(request.migrate).await?;
         if !self.initialized().await {
             return Err(VaultError::NotInitialized);
@@ -42,7 +44,11 @@ impl Vault {
         if self.unsealed.load().is_none() {
             check_length(&share)?;
         }
-        if self.take_share(share, request.migrate).await? {
+        let taken = self.take_share(share, request.migrate).await;
+        if matches!(taken, Err(VaultError::BadRequest(_))) {
+            absence::note_wrong_shares(self);
+        }
+        if taken? {
             self.wait_until_serving().await;
             if request.migrate {
                 self.maintain_seal().await;
@@ -72,6 +78,12 @@ impl Vault {
             return Ok(false);
         };
         let unseal_key = unseal_key(&combined)?;
+        let is_outdated = lock(&self.seal_state).absence.seal().is_some();
+        if is_outdated && let Opens::Current(index) = absence::opens(self, &unseal_key).await {
+            lock(&self.auto_seal).may_migrate = migrate;
+            absence::catch_up(self, guard, unseal_key, index).await?;
+            return Ok(true);
+        }
         let successor = lock(&self.seal_state).successor.clone();
         if let Some(successor) = successor {
             self.open_successor(guard, unseal_key, &successor).await?;
@@ -101,19 +113,38 @@ impl Vault {
         let config = config.ok_or_else(|| {
             VaultError::Internal("no usable seal configuration in storage".to_owned())
         })?;
-        let threshold = usize::from(config.require_shares()?.secret_threshold);
-        let mut state = lock(&self.seal_state);
-        let progress = match &mut state.progress {
-            Some(progress) if progress.threshold() == threshold => progress,
-            other => other.insert(Progress::new(threshold)),
+        // A member that was away takes its own shares or the current ones, whose thresholds differ.
+        let current = lock(&self.seal_state).absence.seal().cloned();
+        let mut configs = Vec::from_iter(current.into_iter().chain([config]));
+        configs.sort_by_key(|config| config.secret_threshold);
+        let higher = configs.pop().expect("the node's own configuration");
+        let threshold = usize::from(higher.require_shares()?.secret_threshold);
+        let lower = configs.pop().map(|it| usize::from(it.secret_threshold));
+        let early = {
+            let mut state = lock(&self.seal_state);
+            let progress = state
+                .progress
+                .get_or_insert_with(|| Progress::new(threshold));
+            progress.set_threshold(threshold);
+            match progress.provide(share, uuid) {
+                Ok(Provided::Pending) if Some(progress.count()) == lower => progress.combined(),
+                Ok(Provided::Pending) => None,
+                Ok(Provided::Complete(combined)) => return Ok(Some(combined)),
+                Err(error) => {
+                    return bad(format!(
+                        "invalid key: failed to compute combined key: {error}"
+                    ));
+                }
+            }
         };
-        match progress.provide(share, uuid) {
-            Ok(Provided::Pending) => Ok(None),
-            Ok(Provided::Complete(combined)) => Ok(Some(combined)),
-            Err(error) => bad(format!(
-                "invalid key: failed to compute combined key: {error}"
-            )),
+        let Some(key) = early.as_ref().and_then(|it| UnsealKey::from_slice(it).ok()) else {
+            return Ok(None);
+        };
+        if matches!(absence::opens(self, &key).await, Opens::Neither) {
+            return Ok(None);
         }
+        lock(&self.seal_state).progress = None;
+        Ok(early)
     }
 
     /// Opens what this node holds and takes part in the cluster. The caller
@@ -145,6 +176,7 @@ impl Vault {
     pub(in crate::vault) fn opened(&self, unsealed: Unsealed) {
         self.unsealed.store(Some(Arc::new(unsealed)));
         lock(&self.auto_seal).is_sealed_on_request = false;
+        lock(&self.seal_state).absence = absence::Absence::default();
         tracing::info!("vault is unsealed");
     }
 

@@ -43,6 +43,20 @@ async fn node_that_missed_several_rotations_follows() {
     assert_eq!(opened.barrier.keyring().active_term(), 4);
 }
 
+// The member was unsealed with the current shares, and sealed itself when it caught up.
+#[tokio::test]
+async fn node_that_missed_rotations_long_ago_follows_with_its_shares() {
+    let node = unsealed().await;
+    let behind = node.vault.unsealed.load_full().unwrap();
+    rotated(&node, &["rotate", "rotate/root"]).await;
+    let session = node.vault.session().await.unwrap();
+    let mut batch = session.batch();
+    batch.delete(&crate::barrier::upgrade_path(1));
+    node.vault.commit(batch).await.unwrap();
+    let newest = node.backend.local();
+    assert!(node.vault.reopen(&behind, newest.as_ref()).await.is_ok());
+}
+
 #[tokio::test]
 async fn new_shares_are_given_for_the_old_ones() {
     let node = unsealed().await;

@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Backoff;
 use crate::vault::cluster::join_search::{found, told};
-use crate::vault::{JoinTarget, LeaderApi, Vault};
+use crate::vault::{JoinTarget, LeaderApi, Vault, lock};
 
 /// An ordinary election is over sooner.
 const LEADERLESS_MIN: Duration = Duration::from_secs(2);
@@ -20,7 +20,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const ADDRESS_BYTES_MAX: usize = 260;
 
 /// Runs until the vault is dropped.
-pub(super) async fn watch(vault: Weak<Vault>, targets: Vec<JoinTarget>) {
+pub(super) async fn watch(vault: Weak<Vault>) {
     let mut backoff = Backoff::default();
     let mut logged = None;
     loop {
@@ -31,11 +31,7 @@ pub(super) async fn watch(vault: Weak<Vault>, targets: Vec<JoinTarget>) {
             (backoff, logged) = (Backoff::default(), None);
             continue;
         }
-        let api = &vault.parts.leader_api;
-        let lookups = targets.iter().map(|target| cluster_addresses(api, target));
-        let mut addresses = join_all(lookups).await.concat();
-        addresses.sort();
-        addresses.dedup();
+        let addresses = configured_addresses(&vault).await;
         if logged.as_ref() != Some(&addresses) {
             tracing::info!(
                 ?addresses,
@@ -45,6 +41,16 @@ pub(super) async fn watch(vault: Weak<Vault>, targets: Vec<JoinTarget>) {
         }
         vault.backend.suggest_addresses(addresses);
     }
+}
+
+/// The cluster addresses that the `retry_join` targets report.
+pub(in crate::vault) async fn configured_addresses(vault: &Vault) -> Vec<String> {
+    let (api, targets) = (&vault.parts.leader_api, lock(&vault.join_stanzas).clone());
+    let lookups = targets.iter().map(|target| cluster_addresses(api, target));
+    let mut addresses = join_all(lookups).await.concat();
+    addresses.sort();
+    addresses.dedup();
+    addresses
 }
 
 async fn cluster_addresses(api: &Arc<dyn LeaderApi>, target: &JoinTarget) -> Vec<String> {
