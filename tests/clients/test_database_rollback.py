@@ -144,6 +144,17 @@ def test_backup_from_before_rotations_and_a_rekey_keeps_only_the_peer_key(shared
     assert keyring(shared)["active_key_id"] == current
 
 
+def test_count_of_encryptions_is_not_rolled_back(shared):
+    count = lambda: shared.await_active().read("sys/key-status", shared.root_token)["encryptions"]
+    shared.back_up()
+    before = count()
+    # Each token takes several encryptions, and the count is stored in blocks of 256.
+    while count() < before + 300:
+        shared.write("auth/token/create-orphan", policies=["reader"])
+    shared.restore()
+    assert before + 300 <= count()
+
+
 def test_leader_advertises_itself_again(shared):
     """Joining nodes would otherwise find the address of an earlier leader."""
     shared.database.query("UPDATE entries SET value = 'stale' WHERE path = '/core/leader/'")

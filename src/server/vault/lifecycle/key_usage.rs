@@ -53,12 +53,18 @@ impl KeyUsage {
         reader: &dyn Reader,
         barrier: &Barrier,
     ) -> Result<u64, VaultError> {
-        Ok(self.with_own(stored_count(reader, barrier).await?, barrier))
+        Ok(self.with_own(self.highest(reader, barrier).await?, barrier))
     }
 
     /// As [`Self::total`], but lacks other leaders' encryptions until the next reservation.
     pub(in crate::vault) fn estimate(&self, barrier: &Barrier) -> u64 {
         self.with_own(self.stored.load(Relaxed), barrier)
+    }
+
+    /// The stored count, or the higher one that this node knew before a database rollback.
+    async fn highest(&self, reader: &dyn Reader, barrier: &Barrier) -> Result<u64, VaultError> {
+        let stored = stored_count(reader, barrier).await?;
+        Ok(stored.max(self.stored.load(Relaxed)))
     }
 
     fn with_own(&self, stored: u64, barrier: &Barrier) -> u64 {
@@ -78,7 +84,7 @@ impl KeyUsage {
         batch: &mut Batch<'_>,
     ) -> Option<Reservation<'_>> {
         let turn = self.turn.try_lock().ok()?;
-        let stored = stored_count(reader, barrier).await.ok()?;
+        let stored = self.highest(reader, barrier).await.ok()?;
         let reserved = barrier.encryptions().saturating_add(BLOCK);
         let stored = stored.saturating_add(reserved - self.reserved.load(Relaxed));
         batch.put(KEY_USAGE, &stored.to_be_bytes());
