@@ -14,6 +14,7 @@ mod checker;
 mod dr;
 mod nemesis;
 mod observer;
+mod operator;
 mod options;
 mod preset;
 mod recorder;
@@ -45,6 +46,9 @@ type Tasks = JoinSet<anyhow::Result<()>>;
 
 /// Runs `jepsen run`.
 pub async fn run(options: Options) -> anyhow::Result<Verdict> {
+    if options.workload.iter().any(|name| name == "operator") {
+        return operator::run(options).await;
+    }
     Ok(execute(options).await?.0)
 }
 

@@ -85,6 +85,8 @@ pub struct Options {
     /// Writes of 512 KiB before the run, to fill WAL segments.
     #[arg(long, default_value_t = 0)]
     pub large_writes: u64,
+    #[command(flatten)]
+    pub operator: super::operator::Arguments,
 }
 
 /// Where a cluster keeps its data.

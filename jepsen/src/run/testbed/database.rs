@@ -32,6 +32,13 @@ pub struct Database {
 
 impl Database {
     pub(super) fn create(network: &Network, endpoint: usize) -> anyhow::Result<Self> {
+        let mut database = Self::unproxied()?;
+        (database.endpoint, database.proxy) = (endpoint, network.expose(endpoint, database.proxy)?);
+        Ok(database)
+    }
+
+    /// A server that nodes reach directly.
+    pub fn unproxied() -> anyhow::Result<Self> {
         let (directory, address) = (Directory::create(false)?, free_address()?);
         if geteuid().is_root() {
             std::os::unix::fs::chown(directory.path(), Some(NOBODY), Some(NOBODY))?;
@@ -47,24 +54,38 @@ impl Database {
             String::from_utf8_lossy(&output.stderr)
         );
         Ok(Self {
-            endpoint,
+            endpoint: 0,
             owner: tokio::sync::Mutex::default(),
             port: address.port(),
-            proxy: network.expose(endpoint, address)?,
+            proxy: address,
             child: Mutex::default(),
             directory,
         })
+    }
+
+    /// Its connection string.
+    pub fn url(&self) -> String {
+        format!("postgres://jepsen@{}/postgres?sslmode=disable", self.proxy)
+    }
+
+    /// Runs statements in one transaction.
+    pub async fn execute(&self, sql: &str) -> anyhow::Result<()> {
+        let mut psql = tokio::process::Command::from(command("psql", self.directory.path()));
+        let output = psql.args(["-X", "-c", sql, &self.url()]).output().await?;
+        let errors = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "psql: {errors}");
+        Ok(())
     }
 
     /// The nodes' `storage` stanza.
     pub(super) fn stanza(&self) -> String {
         format!(
             r#"storage "postgresql" {{
-  connection_url = "postgres://jepsen@{}/postgres?sslmode=disable"
+  connection_url = "{}"
   max_connect_retries = 0
   max_parallel = 8
 }}"#,
-            self.proxy
+            self.url()
         )
     }
 

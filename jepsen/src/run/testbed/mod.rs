@@ -28,7 +28,7 @@ use crate::client::{Failure, Reply};
 use crate::cluster::Directory;
 use crate::loop_disk::run;
 use crate::process::ServerKind;
-use database::Database;
+pub use database::Database;
 pub use disk::Disk;
 pub use network::{Link, Network};
 pub use node::Node;

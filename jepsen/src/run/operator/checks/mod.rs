@@ -1,0 +1,142 @@
+//! Compares the clusters with the model after a step, and narrows the model down to what they
+//! show.
+
+mod access;
+mod diagnosis;
+mod replication;
+
+use std::collections::BTreeSet;
+use std::time::Instant;
+
+use anyhow::{Context, bail, ensure};
+use serde_json::json;
+
+use super::machine::Host;
+use super::model::State;
+use super::runbook::{CLIENT, Operator};
+use super::step::CLUSTERS;
+use super::violation::Invariant;
+use crate::run::request::Request;
+pub use diagnosis::check_logs;
+pub use replication::reported_role;
+
+/// Checks all five invariants. `write` is a number that no write has used.
+pub async fn check(operator: &mut Operator<'_>, write: u64) -> anyhow::Result<()> {
+    let all = 0..CLUSTERS.len();
+    (all.clone()).for_each(|at| operator.model.expect_replication(at));
+    let mut available = Vec::from_iter(all.clone());
+    available.retain(|&at| operator.cluster(at).has_quorum());
+    // Primaries come first, so that their secondaries have something to catch up with.
+    available.sort_by_key(|&at| operator.model.source(at).is_some());
+    for &at in &available {
+        let mut is_current = true;
+        if operator.cluster(at).is_secondary() {
+            is_current = replication::check_stream(operator, at).await?;
+        } else {
+            check_writes(operator, at, write + at as u64).await?;
+        }
+        replication::check_role(operator, at).await?;
+        access::check_shares(operator, at, is_current).await?;
+        await_nodes(operator, at).await?;
+        access::check_tokens(operator, at).await?;
+        operator.model.clusters[at].confirm();
+    }
+    for at in all {
+        access::check_revoked_secondaries(operator, at).await?;
+        diagnosis::check(operator, at).await?;
+    }
+    Ok(())
+}
+
+/// Writes a secret whose name is `number`.
+pub async fn write(host: &Host, number: u64) -> anyhow::Result<()> {
+    let request = Request::put(format!("kv/{number}"), json!({"number": number}));
+    host.call(request.with_token(CLIENT)).await.map(drop)
+}
+
+/// The cluster holds what it must, and takes a new write unless its disk is full.
+async fn check_writes(operator: &mut Operator<'_>, at: usize, number: u64) -> anyhow::Result<()> {
+    let cluster = operator.cluster(at);
+    let attempt = async || {
+        operator.try_open(at).await?;
+        let host = operator.find_active(at).await?;
+        // A write that is still in flight can only add to what the cluster holds.
+        write(host, number)
+            .await
+            .or_else(|error| match cluster.is_disk_full {
+                true => Ok(()),
+                false => Err(error),
+            })?;
+        list(host).await
+    };
+    let held = operator
+        .eventually("a cluster does not serve", attempt)
+        .await?;
+    let lacks = |writes: &BTreeSet<u64>| {
+        let count = writes.difference(&held).count();
+        (count != 0).then(|| format!("{} lacks {count} of {} writes", CLUSTERS[at], writes.len()))
+    };
+    if let Some(detail) = lacks(&cluster.stored.data.writes) {
+        bail!(Invariant::Durability.broken("acknowledged writes are lost", detail));
+    }
+    if let Some(detail) = lacks(&cluster.promised) {
+        bail!(Invariant::OnePrimary.broken("a lossless promotion loses writes", detail));
+    }
+    operator.model.clusters[at].stored.data.writes = held;
+    Ok(())
+}
+
+async fn list(host: &Host) -> anyhow::Result<BTreeSet<u64>> {
+    let reply = host
+        .send(Request::get("kv/?list=true").with_token(CLIENT))
+        .await?;
+    ensure!(
+        reply.is_success() || reply.is_absent(),
+        "{}: {reply}",
+        host.name
+    );
+    let listing = reply.json();
+    let names = listing["data"]["keys"].as_array().into_iter().flatten();
+    Ok(names.filter_map(|it| it.as_str()?.parse().ok()).collect())
+}
+
+/// Waits until every running member has applied all that its cluster has committed so far.
+async fn await_nodes(operator: &Operator<'_>, at: usize) -> anyhow::Result<()> {
+    let start = Instant::now();
+    let attempt = async || {
+        operator.try_open(at).await?;
+        for host in operator.hosts(at, State::Up) {
+            let outcome = match operator.cluster(at).is_secondary() {
+                true => is_fresher(host, start).await,
+                false => read(host).await,
+            };
+            if outcome.is_err() {
+                let health = host.send(Request::get("sys/health?standbyok=true")).await?;
+                let (status, warnings) = (health.status, &health.json()["warnings"]);
+                outcome.context(format!("health is {status}, with warnings {warnings}"))?;
+            }
+        }
+        Ok(())
+    };
+    operator
+        .eventually("a member does not serve", attempt)
+        .await
+}
+
+async fn read(host: &Host) -> anyhow::Result<()> {
+    let reply = host
+        .send(Request::get("kv/absent").with_token(CLIENT))
+        .await?;
+    ensure!(reply.is_absent(), "{}: {reply}", host.name);
+    Ok(())
+}
+
+/// A secondary serves no reads, but its standbys report the age of their state.
+async fn is_fresher(host: &Host, start: Instant) -> anyhow::Result<()> {
+    let elapsed = start.elapsed().as_millis();
+    let health = host.status("sys/health").await?;
+    let lag = health["standby_lag_ms"].as_u64();
+    let is_fresh = health["standby"] == false || lag.is_some_and(|ms| u128::from(ms) <= elapsed);
+    ensure!(is_fresh, "{} lags by {lag:?} ms", host.name);
+    Ok(())
+}

@@ -1,0 +1,244 @@
+//! When the runbooks allow a step. The server may still refuse an allowed step.
+
+use super::{Model, Role, State};
+use crate::run::operator::step::{Action, Step};
+
+/// A precondition that does not hold.
+#[derive(Clone, Copy, Debug)]
+pub struct Unmet {
+    /// What the step needs.
+    pub need: &'static str,
+    /// A step and cluster that can provide it.
+    pub setup: Option<(Step, usize)>,
+}
+
+/// A precondition on one cluster.
+#[derive(Clone, Copy)]
+enum Need {
+    Cluster,
+    NoCluster,
+    Quorum,
+    AllMembers,
+    Peers,
+    Raft,
+    HaOnly,
+    DatabaseBackup,
+    Shares,
+    AutoSeal,
+    ServiceSeal,
+    KeyService,
+    Outage,
+    Space,
+    FullDisk,
+    Clients,
+    NoRole,
+    Primary,
+    Secondary,
+    AnyRole,
+}
+
+/// What a step needs of its own cluster, in the order in which to provide it.
+fn needs(step: Step) -> &'static [Need] {
+    use Need::*;
+    match step {
+        Step::Init | Step::Rebuild => &[NoCluster],
+        Step::Kill | Step::Stop | Step::Start | Step::Lose => &[],
+        Step::Save | Step::Restore | Step::ForceRestore => &[Raft, Clients, Quorum],
+        Step::BackUpDatabase => &[HaOnly],
+        Step::RestoreDatabase => &[DatabaseBackup, KeyService, Quorum],
+        Step::MigrateStorage => &[KeyService, Space, Quorum],
+        Step::Rekey | Step::RotateKey | Step::RotateRoot | Step::RotatePeerKey => {
+            &[Clients, Quorum]
+        }
+        Step::ChangeAccess | Step::DrToken => &[Clients, Quorum],
+        Step::RotateWrappingKey => &[AutoSeal, KeyService, Space, AllMembers],
+        Step::MigrateSeal => &[Shares, KeyService, Space, AllMembers],
+        Step::KeyServiceDown => &[ServiceSeal, KeyService],
+        Step::KeyServiceUp => &[Outage],
+        Step::RevokeRoot => &[Shares, Clients, Quorum],
+        Step::Join | Step::Rejoin => &[KeyService, Space, Quorum],
+        Step::Remove => &[Peers, Quorum],
+        Step::Replace => &[Peers, KeyService, Space, Quorum],
+        Step::Recover => &[Peers, KeyService],
+        Step::TakeOver => &[HaOnly, KeyService],
+        Step::FillDisk => &[Raft, Space, Quorum],
+        Step::FreeDisk => &[FullDisk],
+        Step::DrEnable | Step::DrAdd => &[NoRole, Raft, Quorum],
+        Step::DrDemote | Step::DrRevoke => &[Primary, Quorum],
+        Step::DrPromote | Step::DrForcePromote | Step::DrRepoint | Step::DrReindex => {
+            &[Secondary, Quorum]
+        }
+        Step::DrDisable => &[AnyRole, Quorum],
+    }
+}
+
+impl Model {
+    /// Fails with the first precondition of an action that does not hold.
+    pub fn allows(&self, action: &Action) -> Result<(), Unmet> {
+        let (step, at) = (action.step, action.cluster);
+        if let Some(need) = self.lacks_for(step) {
+            return forbid(true, need);
+        }
+        if !matches!(step, Step::Init | Step::Rebuild) {
+            self.require(at, Need::Cluster)?;
+        }
+        if let Some(snapshot) = action.snapshot().filter(|_| step != Step::Save) {
+            let is_saved = self.snapshots[snapshot].is_some();
+            require(is_saved, "a snapshot", Step::Save, at)?;
+        }
+        for &need in needs(step) {
+            self.require(at, need)?;
+        }
+        if action.kills {
+            let cluster = &self.clusters[at];
+            let is_lethal = cluster.lacks_key_service() || !cluster.has_quorum();
+            forbid(is_lethal || !is_killable(step), "an active node to kill")?;
+        }
+        self.allows_node(action)?;
+        self.allows_arguments(action)
+    }
+
+    /// What this machine lacks for a step.
+    pub fn lacks_for(&self, step: Step) -> Option<&'static str> {
+        match step {
+            Step::FillDisk | Step::FreeDisk if self.lacks_volumes => Some("root, to mount volumes"),
+            Step::BackUpDatabase
+            | Step::RestoreDatabase
+            | Step::TakeOver
+            | Step::MigrateStorage
+                if self.lacks_postgresql =>
+            {
+                Some("PostgreSQL")
+            }
+            _ => None,
+        }
+    }
+
+    fn require(&self, at: usize, need: Need) -> Result<(), Unmet> {
+        let it = &self.clusters[at];
+        let (seal, role) = (it.stored.seal, it.stored.dr.role);
+        let revival = match it.nodes(State::Stopped).next() {
+            Some(_) => Step::Start,
+            None => Step::KeyServiceUp,
+        };
+        let is_whole = it.nodes(State::Up).count() == it.member_count();
+        let (has_backup, is_down) = (it.database_backup.is_some(), it.is_key_service_down);
+        let (holds, need, setup) = match need {
+            Need::Cluster => (it.exists(), "a cluster", Step::Init),
+            Need::NoCluster => (!it.exists(), "empty nodes", Step::Lose),
+            Need::Quorum => (it.has_quorum(), "a quorum", revival),
+            Need::AllMembers => (is_whole, "every member", revival),
+            Need::Peers => (1 < it.member_count(), "two members", Step::Join),
+            Need::Raft => (it.table.is_none(), "Raft storage", Step::MigrateStorage),
+            Need::HaOnly => (it.table.is_some(), "HA-only mode", Step::MigrateStorage),
+            Need::DatabaseBackup => (has_backup, "a database backup", Step::BackUpDatabase),
+            Need::Shares => (it.stored.data.has_shares(), "key shares", Step::Rekey),
+            Need::AutoSeal => (seal.kind.is_some(), "an auto seal", Step::MigrateSeal),
+            Need::ServiceSeal => (seal.uses_service(), "a key service", Step::MigrateSeal),
+            Need::KeyService => (!is_down, "the key service up", Step::KeyServiceUp),
+            Need::Outage => (is_down, "the key service down", Step::KeyServiceDown),
+            Need::Space => (!it.is_disk_full, "free space", Step::FreeDisk),
+            Need::FullDisk => (it.is_disk_full, "a full disk", Step::FillDisk),
+            Need::Clients => (!it.is_secondary(), "no DR secondary", Step::DrForcePromote),
+            Need::NoRole => (role == Role::Disabled, "no DR role", Step::DrDisable),
+            Need::Primary if it.is_secondary() => (false, "a DR primary", Step::DrForcePromote),
+            Need::Primary => (role == Role::Primary, "a DR primary", Step::DrEnable),
+            Need::Secondary if role == Role::Primary => (false, "a DR secondary", Step::DrDemote),
+            Need::Secondary => (it.is_secondary(), "a DR secondary", Step::DrAdd),
+            Need::AnyRole => (role != Role::Disabled, "a DR role", Step::DrEnable),
+        };
+        require(holds, need, setup, at)
+    }
+
+    fn allows_node(&self, action: &Action) -> Result<(), Unmet> {
+        let (at, node) = (action.cluster, action.node());
+        let cluster = &self.clusters[at];
+        let member = &cluster.members[node];
+        let is = |state| member.state == state;
+        let others_up = cluster.nodes(State::Up).filter(|&it| it != node).count();
+        // The members that are left must be able to elect a leader without this node.
+        let leaves_quorum = |members: usize| {
+            let need = "a quorum without that node";
+            let setup = match cluster.nodes(State::Stopped).next() {
+                Some(_) => Step::Start,
+                None => Step::Join,
+            };
+            require(members < 2 * others_up, need, setup, at)
+        };
+        match action.step {
+            Step::Kill if action.has("all") => forbid(!is(State::Up) && others_up == 0, "a node"),
+            Step::Kill | Step::Stop => require(is(State::Up), "a running node", Step::Start, at),
+            Step::Start if is(State::Stopped) && cluster.must_wipe(node) => {
+                self.require(at, Need::KeyService)?;
+                self.require(at, Need::Space)?;
+                leaves_quorum(cluster.member_count())
+            }
+            Step::Start => require(is(State::Stopped), "a stopped node", Step::Stop, at),
+            Step::Join => require(is(State::Absent), "a spare node", Step::Recover, at),
+            Step::Rejoin => require(is(State::Removed), "a removed node", Step::Remove, at),
+            Step::Remove | Step::Replace | Step::Recover if !member.is_member() => {
+                forbid(true, "a member")
+            }
+            Step::Replace if action.has("in-place") => leaves_quorum(cluster.member_count()),
+            Step::Remove | Step::Replace => leaves_quorum(cluster.member_count() - 1),
+            _ => Ok(()),
+        }
+    }
+
+    fn allows_arguments(&self, action: &Action) -> Result<(), Unmet> {
+        let (at, other) = (action.cluster, action.other());
+        let stored = &self.clusters[at].stored;
+        match action.step {
+            Step::Init => {
+                let is_shamir = action.has("shamir");
+                forbid(is_shamir && action.has("no-shares"), "unseal keys")?;
+                let is_ha_only = action.has("postgresql");
+                forbid(is_ha_only && self.lacks_postgresql, "PostgreSQL")
+            }
+            Step::MigrateSeal => {
+                let kind = stored.seal.kind.unwrap_or("shamir");
+                forbid(action.has(kind), "another seal type")
+            }
+            Step::DrAdd | Step::DrRepoint => {
+                forbid(other == at, "a second cluster")?;
+                for need in [Need::Cluster, Need::Primary, Need::Raft, Need::Quorum] {
+                    self.require(other, need)?;
+                }
+                match stored.seal.kind {
+                    None => self.require(other, Need::Shares),
+                    Some(_) => Ok(()),
+                }
+            }
+            Step::DrRevoke => {
+                forbid(other == at, "a second cluster")?;
+                let is_known = stored.dr.secondaries[other].is_some();
+                require(is_known, "a registered secondary", Step::DrAdd, other)
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Whether the step is one command that the active node acknowledges.
+fn is_killable(step: Step) -> bool {
+    let commands = [
+        Step::Restore,
+        Step::ForceRestore,
+        Step::Rekey,
+        Step::RotateKey,
+        Step::RotateRoot,
+        Step::RotatePeerKey,
+        Step::RevokeRoot,
+        Step::ChangeAccess,
+    ];
+    commands.contains(&step) || Step::DrToken <= step
+}
+
+fn require(holds: bool, need: &'static str, setup: Step, at: usize) -> Result<(), Unmet> {
+    let setup = Some((setup, at));
+    holds.then_some(()).ok_or(Unmet { need, setup })
+}
+
+fn forbid(is_wrong: bool, need: &'static str) -> Result<(), Unmet> {
+    (!is_wrong).then_some(()).ok_or(Unmet { need, setup: None })
+}

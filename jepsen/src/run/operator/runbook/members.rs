@@ -1,0 +1,164 @@
+//! Membership, lost quorum and full disks: docs/operating/membership.md and recovery.md.
+
+use std::fs;
+
+use anyhow::{Context, ensure};
+use serde_json::{Value, json};
+
+use super::Operator;
+use crate::run::operator::model::State;
+use crate::run::operator::step::{Action, Step};
+use crate::run::request::Request;
+
+/// What ballast leaves of a volume.
+const CRUMB_BYTES: u64 = 2 << 20;
+/// What it leaves if tokens are to fill the rest: a little more than the server reserves.
+const TOKEN_ROOM_BYTES: u64 = 24 << 20;
+const TOKEN_BYTES: usize = 32 << 10;
+
+/// A DR secondary serves the configuration only as a write that has this field.
+pub(super) fn list_members() -> Request {
+    Request::put(
+        "sys/storage/raft/configuration",
+        json!({"dr_operation_token": ""}),
+    )
+}
+
+impl Operator<'_> {
+    /// Leaves a cluster's hosts empty and healthy.
+    pub(super) fn clear(&self, at: usize) -> anyhow::Result<()> {
+        self.site.key_services[at].set_down(false);
+        self.site.hosts[at]
+            .iter()
+            .try_for_each(|it| self.wipe(it))?;
+        match self.cluster(at).is_disk_full {
+            true => self.remove_ballast(at),
+            false => Ok(()),
+        }
+    }
+
+    pub(super) async fn remove(&self, action: &Action) -> anyhow::Result<()> {
+        let id = self.site.hosts[action.cluster][action.node()]
+            .node_id
+            .borrow()
+            .clone();
+        let body = json!({"server_id": id});
+        let path = "sys/storage/raft/remove-peer";
+        self.write(action.cluster, path, body).await.map(drop)
+    }
+
+    /// Makes a host ready to join, in the place of a member if the step replaces one.
+    pub(super) async fn prepare_join(&self, action: &Action) -> anyhow::Result<()> {
+        let (at, node) = (action.cluster, action.node());
+        let host = &self.site.hosts[at][node];
+        // The operator needs a token to see that the node has become a voter.
+        self.token(at).await?;
+        if action.has("remove-first") {
+            self.remove(action).await?;
+        }
+        if action.step != Step::Rejoin || self.cluster(at).must_wipe(node) {
+            self.wipe(host)?;
+        }
+        if action.has("new-id") {
+            host.node_id
+                .replace(format!("{}-{}", host.name, self.model.now));
+        }
+        host.is_joining.set(true);
+        Ok(())
+    }
+
+    /// Waits until the voters are exactly the model's members.
+    pub(super) async fn await_voters(&self, at: usize) -> anyhow::Result<()> {
+        let cluster = self.cluster(at);
+        if cluster.member_count() == 1 || !cluster.has_quorum() {
+            return Ok(());
+        }
+        self.eventually("a new node does not become a voter", async || {
+            self.try_open(at).await?;
+            let Ok(token) = self.token(at).await else {
+                // Nobody can list the members, but then none has joined either.
+                return self.find_active(at).await.map(drop);
+            };
+            let request = list_members();
+            let host = self.find_active(at).await?;
+            let config = host.call(request.with_token(&token)).await?["data"]["config"].take();
+            let servers = config["servers"].as_array().context("no servers")?;
+            let votes = |server: &Value| server["voter"] == true;
+            let is_listed = |id: &str| servers.iter().any(|server| server["node_id"] == id);
+            let are_listed = (self.hosts(at, State::Up)).all(|it| is_listed(&it.node_id.borrow()));
+            let is_whole = are_listed && servers.len() == cluster.member_count();
+            ensure!(is_whole && servers.iter().all(votes), "{config}");
+            Ok(())
+        })
+        .await
+    }
+
+    /// Loses every node but one, and gives the survivor a `peers.json`.
+    pub(super) async fn recover(&self, action: &Action) -> anyhow::Result<()> {
+        let hosts = &self.site.hosts[action.cluster];
+        let survivor = &hosts[action.node()];
+        self.kill(survivor);
+        let data = survivor.data().display().to_string();
+        let plan = ["operator", "recover", "-force"];
+        if action.has("apply") {
+            self.cli(&[&plan[..], &["-apply", &data]].concat(), "", None)
+                .await?;
+        } else {
+            let report = ["operator", "recover", "-report", &data];
+            self.cli(&report, "", Some("report")).await?;
+            self.cli(&[&plan[..], &["report"]].concat(), "", Some("peers.json"))
+                .await?;
+            self.note(format!("cp peers.json {data}/raft/"));
+            let file = self.site.directory.path().join("peers.json");
+            fs::copy(file, survivor.data().join("raft/peers.json"))?;
+        }
+        let mut lost = hosts.iter().filter(|host| host.name != survivor.name);
+        lost.try_for_each(|host| self.wipe(host))
+    }
+
+    /// Fills the volumes of all nodes, with a file or with tokens.
+    pub(super) async fn fill_disk(&self, action: &Action) -> anyhow::Result<()> {
+        let at = action.cluster;
+        if action.has("tokens") && self.cluster(at).serves_clients() {
+            let token = self.token(at).await?;
+            self.add_ballast(at, TOKEN_ROOM_BYTES)?;
+            self.note("# create tokens with the role `filler` until that fails");
+            let body = json!({"policies": ["default"], "meta": {"m": "x".repeat(TOKEN_BYTES)}});
+            let request = Request::put("auth/token/create/filler", body).with_token(&token);
+            let host = self.active(at).await?;
+            for _ in 0..TOKEN_ROOM_BYTES as usize / TOKEN_BYTES {
+                if !host.send(request.clone()).await?.is_success() {
+                    break;
+                }
+            }
+            return Ok(());
+        }
+        self.add_ballast(at, CRUMB_BYTES)
+    }
+
+    /// Cleans up while the disk is full, and then enlarges it.
+    pub(super) async fn free_disk(&self, at: usize) -> anyhow::Result<()> {
+        if self.cluster(at).serves_clients() && self.token(at).await.is_ok() {
+            let path = "sys/leases/revoke-prefix/auth/token/create/filler";
+            let revoke = async || self.trigger(at, path).await;
+            self.eventually("clean-up fails on a full disk", revoke)
+                .await?;
+        }
+        self.remove_ballast(at)
+    }
+
+    fn add_ballast(&self, at: usize, left_bytes: u64) -> anyhow::Result<()> {
+        self.note(format!(
+            "# fill the volumes, leaving {} MiB",
+            left_bytes >> 20
+        ));
+        let mut hosts = self.site.hosts[at].iter();
+        hosts.try_for_each(|host| host.volume()?.context("no volume")?.fill(left_bytes))
+    }
+
+    fn remove_ballast(&self, at: usize) -> anyhow::Result<()> {
+        self.note("# free the volumes");
+        let mut hosts = self.site.hosts[at].iter();
+        hosts.try_for_each(|host| host.volume()?.context("no volume")?.free())
+    }
+}

@@ -1,0 +1,197 @@
+//! The operator: the runbooks' commands, and the keys and tokens that they need.
+//!
+//! A step has two parts. [`Operator::begin`] runs the commands that the server may refuse.
+//! The model then changes, and [`Operator::finish`] runs the rest, which must succeed.
+
+mod backup;
+mod keys;
+mod members;
+mod nodes;
+mod replication;
+mod shell;
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+
+use serde_json::json;
+
+use super::machine::{Host, Machine, Site};
+use super::model::{Cluster, Id, Model, Response, State};
+use super::step::{Action, Step};
+use crate::run::request::Request;
+
+/// A token of every cluster that reads and writes `kv/`.
+pub const CLIENT: &str = "client";
+/// A token of every cluster that can read only while its entity may.
+pub const ENTITY: &str = "entity";
+
+pub struct Operator<'a> {
+    pub machine: &'a Machine,
+    pub site: Site,
+    pub model: Model,
+    /// The commands so far, as a person would type them.
+    pub transcript: RefCell<Vec<String>>,
+    /// A threshold of each set of key shares.
+    shares: RefCell<BTreeMap<Id, Vec<String>>>,
+    /// Root and DR operation tokens, the latest last.
+    tokens: RefCell<Vec<String>>,
+    /// A root token that each `revoke-root` step revoked.
+    pub revoked_roots: RefCell<BTreeMap<Id, String>>,
+}
+
+impl<'a> Operator<'a> {
+    pub fn new(machine: &'a Machine) -> anyhow::Result<Self> {
+        Ok(Self {
+            machine,
+            site: machine.site()?,
+            model: machine.model(),
+            transcript: RefCell::default(),
+            shares: RefCell::default(),
+            tokens: RefCell::default(),
+            revoked_roots: RefCell::default(),
+        })
+    }
+
+    pub fn cluster(&self, at: usize) -> &Cluster {
+        &self.model.clusters[at]
+    }
+
+    /// The hosts of a cluster's nodes that are in one state.
+    pub fn hosts(&self, at: usize, state: State) -> impl Iterator<Item = &Host> {
+        let nodes = self.cluster(at).nodes(state);
+        nodes.map(move |node| &self.site.hosts[at][node])
+    }
+
+    /// Runs the first part of a step. Fails with `Refused` if the server declines.
+    pub async fn begin(&self, action: &Action) -> anyhow::Result<Response> {
+        let at = action.cluster;
+        match action.step {
+            Step::Restore | Step::ForceRestore => return self.restore(action).await,
+            Step::DrPromote | Step::DrForcePromote => return self.promote(action).await,
+            Step::Init | Step::Rebuild | Step::Lose => self.clear(at)?,
+            Step::Save => self.save(action).await?,
+            Step::BackUpDatabase | Step::RestoreDatabase => self.copy_table(action).await?,
+            Step::MigrateStorage => self.migrate_storage(at).await?,
+            Step::Rekey => self.rekey(action).await?,
+            Step::RotateKey => self.trigger(at, "sys/rotate").await?,
+            Step::RotateRoot => self.trigger(at, "sys/rotate/root").await?,
+            Step::RotatePeerKey => self.rotate_peer_key(at).await?,
+            Step::RotateWrappingKey | Step::MigrateSeal => {}
+            Step::KeyServiceDown | Step::KeyServiceUp => {
+                let is_down = action.step == Step::KeyServiceDown;
+                self.site.key_services[at].set_down(is_down);
+            }
+            Step::RevokeRoot => self.revoke_root(at).await?,
+            Step::ChangeAccess => self.change_access(action).await?,
+            Step::Kill if action.has("all") => {
+                self.hosts(at, State::Up).for_each(|host| self.kill(host));
+            }
+            Step::Kill | Step::Stop => self.kill(&self.site.hosts[at][action.node()]),
+            Step::Start => {}
+            Step::Join | Step::Rejoin | Step::Replace => self.prepare_join(action).await?,
+            Step::Remove => self.remove(action).await?,
+            Step::Recover => self.recover(action).await?,
+            Step::TakeOver => self.site.hosts[at]
+                .iter()
+                .try_for_each(|it| self.wipe(it))?,
+            Step::FillDisk => self.fill_disk(action).await?,
+            Step::FreeDisk => self.free_disk(at).await?,
+            Step::DrToken => self.create_operation_token(at).await?,
+            Step::DrEnable => {
+                self.trigger(at, "sys/replication/dr/primary/enable")
+                    .await?
+            }
+            Step::DrDemote => {
+                self.trigger(at, "sys/replication/dr/primary/demote")
+                    .await?
+            }
+            Step::DrAdd | Step::DrRepoint => self.activate(action).await?,
+            Step::DrRevoke => self.revoke_secondary(action).await?,
+            Step::DrReindex => {
+                self.trigger(at, "sys/replication/dr/secondary/reindex")
+                    .await?
+            }
+            Step::DrDisable => self.disable_replication(at).await?,
+        }
+        Ok(Response::default())
+    }
+
+    /// Runs the rest of an accepted step, and brings up the nodes that should be running.
+    pub async fn finish(&self, action: &Action, response: Response) -> anyhow::Result<()> {
+        let at = action.cluster;
+        match action.step {
+            Step::Init => self.initialize(action).await?,
+            Step::Rebuild => self.rebuild(action).await?,
+            Step::MigrateStorage | Step::TakeOver => self.bootstrap(action).await?,
+            Step::RotateWrappingKey => self.rotate_wrapping_key(at).await?,
+            Step::MigrateSeal => self.migrate_seal(at).await?,
+            _ => {}
+        }
+        if action.kills && !response.seals {
+            self.kill(self.active(at).await?);
+        }
+        self.open(at).await?;
+        match action.step {
+            Step::Init | Step::Join | Step::Rejoin | Step::Replace | Step::Start => {
+                self.await_voters(at).await
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn initialize(&self, action: &Action) -> anyhow::Result<()> {
+        let (at, host) = (action.cluster, &self.site.hosts[action.cluster][0]);
+        let (shares, threshold) = if action.has("shares") { (3, 2) } else { (0, 0) };
+        let body = match self.cluster(at).stored.seal.kind {
+            None => json!({"secret_shares": shares, "secret_threshold": threshold}),
+            Some(_) => json!({"recovery_shares": shares, "recovery_threshold": threshold}),
+        };
+        self.start(at, 0).await?;
+        let created = self.command(host, Request::put("sys/init", body)).await?;
+        self.keep_shares(&created, threshold);
+        self.keep_token(&created["root_token"])?;
+        self.open_node(at, 0).await?;
+        self.provision(at).await?;
+        (self.hosts(at, State::Up).skip(1)).for_each(|host| host.is_joining.set(true));
+        Ok(())
+    }
+
+    /// Creates the mount, policies and tokens that the checks use.
+    async fn provision(&self, at: usize) -> anyhow::Result<()> {
+        let policy = |paths: &[&str]| {
+            let rule = |path| format!(r#"path "{path}" {{ capabilities = [{CAPABILITIES}] }}"#);
+            json!({"policy": Vec::from_iter(paths.iter().map(rule)).join("\n")})
+        };
+        let dr = [
+            "sys/replication/dr/secondary/*",
+            "sys/storage/raft/*",
+            "sys/step-down",
+        ];
+        let role = json!({"orphan": true, "allowed_entity_aliases": ENTITY});
+        let client = json!({"id": CLIENT, "policies": ["kv"]});
+        let entity = json!({"id": ENTITY, "policies": ["default"], "entity_alias": ENTITY});
+        let (host, token) = (self.active(at).await?, self.token(at).await?);
+        let write = |path: &str, body| host.call(Request::put(path, body).with_token(&token));
+        write("sys/mounts/kv", json!({"type": "kv"})).await?;
+        write("sys/policy/kv", policy(&["kv/*"])).await?;
+        write("sys/policy/dr-operator", policy(&dr)).await?;
+        write("auth/token/roles/walk", role).await?;
+        write("auth/token/roles/filler", json!({"orphan": true})).await?;
+        write("auth/token/create/walk", client).await?;
+        let id = write("auth/token/create/walk", entity).await?["auth"]["entity_id"].take();
+        let path = format!("identity/entity/id/{}", id.as_str().unwrap_or_default());
+        write(&path, json!({"name": ENTITY})).await.map(drop)
+    }
+
+    async fn change_access(&self, action: &Action) -> anyhow::Result<()> {
+        let body = match action.words[0] {
+            "grant" => json!({"policies": ["kv"]}),
+            "withdraw" => json!({"policies": []}),
+            word => json!({"disabled": word == "disable"}),
+        };
+        let path = format!("identity/entity/name/{ENTITY}");
+        self.write(action.cluster, &path, body).await.map(drop)
+    }
+}
+
+const CAPABILITIES: &str = r#""create", "read", "update", "list", "sudo""#;

@@ -1,0 +1,148 @@
+//! Runs commands, tells a refusal from a lost response, and keeps the transcript.
+
+use std::process::Stdio;
+
+use anyhow::{Context, bail, ensure};
+use serde_json::{Value, json};
+use tokio::process::Command;
+
+use super::Operator;
+use crate::run::operator::machine::Host;
+use crate::run::operator::model::State;
+use crate::run::operator::violation::{Invariant, Refused};
+use crate::run::request::Request;
+
+/// Fields whose values the transcript replaces by variables.
+const SECRETS: [&str; 4] = ["key", "nonce", "token", "dr_operation_token"];
+/// How the server says that a failed request may have taken effect.
+const UNKNOWN: [&str; 3] = ["outcome unknown", "may or may not", "forward"];
+
+impl Operator<'_> {
+    /// Adds a line to the transcript, unless it only repeats the last.
+    pub fn note(&self, line: impl Into<String>) {
+        let directory = format!("{}/", self.site.directory.path().display());
+        let mut transcript = self.transcript.borrow_mut();
+        transcript.push(line.into().replace(&directory, ""));
+        transcript.dedup();
+    }
+
+    /// Waits for something that a documented procedure must achieve.
+    pub async fn eventually<T>(
+        &self,
+        claim: &'static str,
+        attempt: impl AsyncFnMut() -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        let timeout = self.machine.timeout;
+        Invariant::Recovery.within(timeout, claim, attempt).await
+    }
+
+    pub async fn active(&self, at: usize) -> anyhow::Result<&Host> {
+        self.eventually("a cluster has no active node", async || {
+            self.find_active(at).await
+        })
+        .await
+    }
+
+    pub async fn find_active(&self, at: usize) -> anyhow::Result<&Host> {
+        for host in self.hosts(at, State::Up) {
+            let leader = host.status("sys/leader").await;
+            if leader.is_ok_and(|leader| leader["is_self"] == true) {
+                return Ok(host);
+            }
+        }
+        bail!("no node is active")
+    }
+
+    /// Sends a write to the active node, with a root or DR operation token.
+    pub async fn write(&self, at: usize, path: &str, body: Value) -> anyhow::Result<Value> {
+        let request = Request::put(path, body).with_token(&self.token(at).await?);
+        self.command(self.active(at).await?, request).await
+    }
+
+    /// As [`Operator::write`], without arguments or a result.
+    pub async fn trigger(&self, at: usize, path: &str) -> anyhow::Result<()> {
+        self.write(at, path, json!({})).await.map(drop)
+    }
+
+    /// Sends a write to one node and records it. Fails with [`Refused`] if the node declines.
+    pub async fn command(&self, host: &Host, request: Request) -> anyhow::Result<Value> {
+        self.note(format!(
+            "holdfast write -address=${} {} {}",
+            host.name,
+            request.path,
+            arguments(&request.body)
+        ));
+        let path = request.path.clone();
+        let reply = host.send(request).await?;
+        let text = format!("{path} on {}: {reply}", host.name);
+        let is_unknown = UNKNOWN.iter().any(|words| reply.says(words));
+        ensure!(!is_unknown, "{text}");
+        ensure!(reply.is_success(), Refused(text));
+        Ok(reply.json())
+    }
+
+    /// Runs `holdfast` in the walk's directory, with its output in `stdout` if that names a
+    /// file. Fails with [`Refused`] unless the exit code is zero.
+    pub async fn cli(
+        &self,
+        arguments: &[&str],
+        token: &str,
+        stdout: Option<&str>,
+    ) -> anyhow::Result<()> {
+        let redirection = stdout.map(|file| format!(" > {file}")).unwrap_or_default();
+        self.note(format!("holdfast {}{redirection}", arguments.join(" ")));
+        let directory = self.site.directory.path();
+        let stdout = match stdout {
+            Some(file) => std::fs::File::create(directory.join(file))?.into(),
+            None => Stdio::null(),
+        };
+        let child = Command::new(std::path::absolute(&self.machine.program)?)
+            .args(arguments)
+            .current_dir(directory)
+            .env("HOLDFAST_TOKEN", token)
+            .stdin(Stdio::null())
+            .stdout(stdout)
+            .stderr(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn();
+        let output = child.context("run holdfast")?.wait_with_output().await?;
+        let errors = String::from_utf8_lossy(&output.stderr);
+        let reason = format!(
+            "{}: {}",
+            output.status,
+            errors.lines().last().unwrap_or_default()
+        );
+        ensure!(output.status.success(), Refused(reason));
+        Ok(())
+    }
+
+    pub fn kill(&self, host: &Host) {
+        self.note(format!("kill -9 ${}_PID", host.name));
+        host.kill();
+    }
+
+    /// Kills a server and empties its data directory, if it has one.
+    pub fn wipe(&self, host: &Host) -> anyhow::Result<()> {
+        if host.data().read_dir()?.next().is_some() {
+            self.kill(host);
+            self.note(format!("rm -r {}/*", host.data().display()));
+        }
+        host.wipe()
+    }
+}
+
+/// A request body as arguments of `holdfast write`.
+fn arguments(body: &[u8]) -> String {
+    let Ok(Value::Object(fields)) = serde_json::from_slice(body) else {
+        return "@SNAPSHOT".to_owned();
+    };
+    let argument = |(name, value): (&String, &Value)| match value {
+        _ if SECRETS.contains(&name.as_str()) => format!("{name}=${}", name.to_uppercase()),
+        Value::Array(items) => format!("{name}={}", items.first().unwrap_or(&json!(""))),
+        _ => format!("{name}={value}"),
+    };
+    match fields.is_empty() {
+        true => "-f".to_owned(),
+        false => Vec::from_iter(fields.iter().map(argument)).join(" "),
+    }
+}

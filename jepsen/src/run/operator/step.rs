@@ -1,0 +1,222 @@
+//! The steps that an operator can take, and their notation: `rekey A verify +kill`.
+
+use std::fmt;
+use std::str::FromStr;
+
+use anyhow::{Context, anyhow, ensure};
+use clap::ValueEnum;
+
+/// The names of the clusters.
+pub const CLUSTERS: [&str; 3] = ["A", "B", "C"];
+/// The numbers of a cluster's nodes.
+pub const NODES: [&str; 3] = ["1", "2", "3"];
+/// The names of the snapshot files.
+pub const SNAPSHOTS: [&str; 2] = ["s1", "s2"];
+const SEALS: [&str; 6] = [
+    "shamir",
+    "static",
+    "transit",
+    "awskms",
+    "gcpckms",
+    "azurekeyvault",
+];
+const KILL: &str = "+kill";
+
+/// A procedure from the runbooks, or an event that an operator must cope with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub enum Step {
+    Init,
+    Save,
+    Restore,
+    ForceRestore,
+    Rebuild,
+    BackUpDatabase,
+    RestoreDatabase,
+    MigrateStorage,
+    Rekey,
+    RotateKey,
+    RotateRoot,
+    RotatePeerKey,
+    RotateWrappingKey,
+    MigrateSeal,
+    KeyServiceDown,
+    KeyServiceUp,
+    RevokeRoot,
+    ChangeAccess,
+    Kill,
+    Stop,
+    Start,
+    Join,
+    Remove,
+    Rejoin,
+    Replace,
+    Recover,
+    TakeOver,
+    Lose,
+    FillDisk,
+    FreeDisk,
+    DrToken,
+    DrEnable,
+    DrAdd,
+    DrDemote,
+    DrPromote,
+    DrForcePromote,
+    DrRepoint,
+    DrRevoke,
+    DrReindex,
+    DrDisable,
+}
+
+impl Step {
+    /// Every step but `init`, which has no predecessor and so forms no pairs.
+    pub fn paired() -> impl Iterator<Item = Self> + Clone {
+        Self::value_variants().iter().copied().skip(1)
+    }
+
+    /// The words that each parameter can take, the simplest first.
+    pub fn parameters(self) -> &'static [&'static [&'static str]] {
+        match self {
+            Self::Init => &[
+                &SEALS,
+                &["shares", "no-shares"],
+                &["raft", "postgresql"],
+                &["one-node", "three-nodes"],
+            ],
+            Self::Save => &[&SNAPSHOTS, &["file", "stdout"]],
+            Self::Restore | Self::ForceRestore | Self::Rebuild => &[&SNAPSHOTS],
+            Self::Rekey => &[&["direct", "verify"], &["1-of-1", "2-of-3"]],
+            Self::MigrateSeal => &[&SEALS],
+            Self::ChangeAccess => &[&["grant", "withdraw", "disable", "enable"]],
+            Self::Kill => &[&["all", "1", "2", "3"]],
+            Self::Stop | Self::Start | Self::Join | Self::Remove | Self::Rejoin => &[&NODES],
+            Self::Replace => &[
+                &NODES,
+                &["remove-first", "in-place"],
+                &["same-id", "new-id"],
+            ],
+            Self::Recover => &[&NODES, &["apply", "redirect"]],
+            Self::FillDisk => &[&["ballast", "tokens"]],
+            Self::DrAdd | Self::DrRepoint | Self::DrRevoke => &[&CLUSTERS],
+            _ => &[],
+        }
+    }
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(self.to_possible_value().ok_or(fmt::Error)?.get_name())
+    }
+}
+
+/// A step with its arguments.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Action {
+    pub step: Step,
+    pub cluster: usize,
+    /// One word for each of [`Step::parameters`].
+    pub words: Vec<&'static str>,
+    /// Whether the active node is killed as soon as the command returns.
+    pub kills: bool,
+}
+
+impl Action {
+    /// The step with its simplest arguments.
+    pub fn new(step: Step, cluster: usize) -> Self {
+        Self {
+            step,
+            cluster,
+            words: step.parameters().iter().map(|words| words[0]).collect(),
+            kills: false,
+        }
+    }
+
+    pub fn has(&self, word: &str) -> bool {
+        self.words.contains(&word)
+    }
+
+    /// The node that it names, or else the first.
+    pub fn node(&self) -> usize {
+        self.position_in(&NODES).unwrap_or(0)
+    }
+
+    /// The snapshot that it names, if any.
+    pub fn snapshot(&self) -> Option<usize> {
+        self.position_in(&SNAPSHOTS)
+    }
+
+    /// The second cluster that it names, or else its own.
+    pub fn other(&self) -> usize {
+        self.position_in(&CLUSTERS).unwrap_or(self.cluster)
+    }
+
+    fn position_in(&self, names: &[&str]) -> Option<usize> {
+        names.iter().position(|name| self.has(name))
+    }
+}
+
+impl fmt::Display for Action {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{} {}", self.step, CLUSTERS[self.cluster])?;
+        let mut words = self.words.iter().chain(self.kills.then_some(&KILL));
+        words.try_for_each(|word| write!(formatter, " {word}"))
+    }
+}
+
+impl FromStr for Action {
+    type Err = anyhow::Error;
+
+    /// Arguments may come in any order. An omitted one takes its simplest value.
+    fn from_str(text: &str) -> anyhow::Result<Self> {
+        let mut words = text.split_whitespace();
+        let name = words.next().unwrap_or_default();
+        let step = Step::from_str(name, false).map_err(|_| anyhow!("unknown step {name:?}"))?;
+        let cluster = words.next();
+        let cluster = CLUSTERS.iter().position(|name| Some(*name) == cluster);
+        let cluster = cluster.with_context(|| format!("{name} needs a cluster: A, B or C"))?;
+        let mut action = Self::new(step, cluster);
+        for word in words {
+            action.kills |= word == KILL;
+            for (chosen, choices) in action.words.iter_mut().zip(step.parameters()) {
+                *chosen = choices.iter().find(|it| **it == word).unwrap_or(chosen);
+            }
+            ensure!(
+                word == KILL || action.has(word),
+                "invalid argument {word:?}: {name} takes {:?}",
+                step.parameters()
+            );
+        }
+        Ok(action)
+    }
+}
+
+/// Reads actions that are separated by semicolons or newlines.
+pub fn parse(text: &str) -> anyhow::Result<Vec<Action>> {
+    let parts = text.split([';', '\n']).filter(|it| !it.trim().is_empty());
+    parts.map(str::parse).collect()
+}
+
+/// The inverse of [`parse`].
+pub fn print(actions: &[Action]) -> String {
+    Vec::from_iter(actions.iter().map(Action::to_string)).join("; ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn notation_fills_in_defaults_and_reads_what_it_prints() {
+        let actions = parse("init B three-nodes transit\ndr-add A C +kill;").unwrap();
+        let text = "init B transit shares raft three-nodes; dr-add A C +kill";
+        assert_eq!(print(&actions), text);
+        assert_eq!(parse(text).unwrap(), actions);
+        assert_eq!((actions[1].cluster, actions[1].other()), (0, 2));
+    }
+
+    #[test]
+    fn invalid_notation_is_refused() {
+        for text in ["reboot A", "rekey", "rekey D", "stop A 4"] {
+            assert!(parse(text).is_err(), "{text}");
+        }
+    }
+}

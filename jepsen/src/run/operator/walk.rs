@@ -1,0 +1,198 @@
+//! One walk: takes steps amid writes, checks after each, and heals the clusters at the end.
+
+use std::cell::Cell;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::bail;
+
+use super::checks;
+use super::machine::Machine;
+use super::model::{Model, State};
+use super::runbook::Operator;
+use super::step::{Action, CLUSTERS, NODES, Step};
+use super::violation::{Invariant, Refused};
+
+const WRITE_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Steps that may discard a write that their cluster acknowledges meanwhile.
+const DISCARDING: [Step; 7] = [
+    Step::Restore,
+    Step::ForceRestore,
+    Step::RestoreDatabase,
+    Step::MigrateStorage,
+    Step::Recover,
+    Step::Lose,
+    Step::DrAdd,
+];
+
+pub struct Walk<'a> {
+    operator: Operator<'a>,
+    /// The actions so far, including refused ones and a last one that failed.
+    pub actions: Vec<Action>,
+    pub is_healing: bool,
+    write_count: Cell<u64>,
+}
+
+impl<'a> Walk<'a> {
+    pub fn new(machine: &'a Machine) -> anyhow::Result<Self> {
+        Ok(Self {
+            operator: Operator::new(machine)?,
+            actions: Vec::new(),
+            is_healing: false,
+            write_count: Cell::new(0),
+        })
+    }
+
+    pub fn model(&self) -> &Model {
+        &self.operator.model
+    }
+
+    /// Takes those of the actions that the model allows.
+    pub async fn replay(&mut self, actions: &[Action]) -> anyhow::Result<()> {
+        for action in actions {
+            match self.model().allows(action) {
+                Ok(()) => drop(self.take(action).await?),
+                Err(unmet) => {
+                    (self.operator).note(format!("\n# skipped {action}: needs {}", unmet.need))
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes one step and checks the invariants. Returns the server's reason if it refused.
+    pub async fn take(&mut self, action: &Action) -> anyhow::Result<Option<Refused>> {
+        self.actions.push(action.clone());
+        self.operator.model.now += 1;
+        (self.operator).note(format!("\n# {}. {action}", self.model().now));
+        let (outcome, mut writes) = self.amid_writes(self.operator.begin(action)).await;
+        if DISCARDING.contains(&action.step) {
+            writes.retain(|(at, _)| *at != action.cluster);
+        }
+        let refusal = match outcome {
+            Ok(response) => {
+                self.operator.model.apply(action, response)?;
+                self.acknowledge(writes);
+                let (outcome, writes) = self
+                    .amid_writes(self.operator.finish(action, response))
+                    .await;
+                outcome.or_else(|error| fail_procedure(error.downcast()?))?;
+                self.acknowledge(writes);
+                None
+            }
+            Err(error) => {
+                let refusal = error.downcast::<Refused>()?;
+                self.operator.note(format!("# refused: {refusal}"));
+                self.acknowledge(writes);
+                self.operator.open(action.cluster).await?;
+                Some(refusal)
+            }
+        };
+        if action.step == Step::MigrateStorage {
+            // A migration may keep or drop the DR role, as long as the cluster stays usable.
+            let role = checks::reported_role(&self.operator, action.cluster).await?;
+            self.operator.model.clusters[action.cluster].stored.dr.role = role;
+        }
+        let write = self.write_count.get();
+        self.write_count.set(write + CLUSTERS.len() as u64);
+        checks::check(&mut self.operator, write).await?;
+        Ok(refusal)
+    }
+
+    /// Follows the runbooks until every cluster serves clients, and restarts all nodes.
+    pub async fn heal(&mut self) -> anyhow::Result<()> {
+        self.is_healing = true;
+        for at in 0..CLUSTERS.len() {
+            let start = |node| Action {
+                words: vec![node],
+                ..Action::new(Step::Start, at)
+            };
+            let repairs = [Step::KeyServiceUp, Step::FreeDisk].map(|step| Action::new(step, at));
+            // A node that must rejoin has to wait for the others to start.
+            for action in repairs
+                .into_iter()
+                .chain(NODES.repeat(2).into_iter().map(start))
+            {
+                if self.model().allows(&action).is_ok() {
+                    self.take(&action).await?.map_or(Ok(()), fail_procedure)?;
+                }
+            }
+        }
+        for at in 0..CLUSTERS.len() {
+            let Some(survivor) = self.operator.cluster(at).nodes(State::Up).next() else {
+                continue;
+            };
+            if !self.operator.cluster(at).has_quorum() {
+                let recover = format!("recover {} {}", CLUSTERS[at], NODES[survivor]);
+                self.take(&recover.parse()?)
+                    .await?
+                    .map_or(Ok(()), fail_procedure)?;
+            }
+            let cluster = self.operator.cluster(at);
+            // A secondary without a complete copy cannot be promoted, but can be disabled.
+            if cluster.is_secondary()
+                && self
+                    .take(&Action::new(Step::DrForcePromote, at))
+                    .await?
+                    .is_some()
+            {
+                let refusal = self.take(&Action::new(Step::DrDisable, at)).await?;
+                refusal.map_or(Ok(()), fail_procedure)?;
+            }
+            self.take(&Action::new(Step::Kill, at)).await?;
+        }
+        checks::check_logs(&self.operator)
+    }
+
+    /// The commands so far.
+    pub fn transcript(&self) -> String {
+        self.operator.transcript.borrow().join("\n") + "\n"
+    }
+
+    pub fn save_logs(&self, directory: &Path) -> anyhow::Result<()> {
+        for host in self.operator.site.hosts.iter().flatten() {
+            let log = host.log();
+            if !log.is_empty() {
+                std::fs::write(directory.join(format!("{}.log", host.name)), log)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs `work` while a client writes through every node that serves. Also returns the
+    /// cluster and number of each acknowledged write.
+    async fn amid_writes<T>(&self, work: impl Future<Output = T>) -> (T, Vec<(usize, u64)>) {
+        let (operator, mut acknowledged) = (&self.operator, Vec::new());
+        let serving = (0..CLUSTERS.len()).filter(|&at| operator.cluster(at).serves_clients());
+        let hosts = |at| operator.hosts(at, State::Up).map(move |host| (at, host));
+        let targets = Vec::from_iter(serving.flat_map(hosts));
+        let client = async {
+            for &(at, host) in targets.iter().cycle() {
+                let number = self.write_count.replace(self.write_count.get() + 1);
+                if checks::write(host, number).await.is_ok() {
+                    acknowledged.push((at, number));
+                }
+                tokio::time::sleep(WRITE_INTERVAL).await;
+            }
+            std::future::pending().await
+        };
+        let outcome = tokio::select! {
+            outcome = work => outcome,
+            outcome = client => outcome,
+        };
+        (outcome, acknowledged)
+    }
+
+    fn acknowledge(&mut self, writes: Vec<(usize, u64)>) {
+        for (at, number) in writes {
+            let data = &mut self.operator.model.clusters[at].stored.data;
+            data.writes.insert(number);
+        }
+    }
+}
+
+/// The server refused a command that the operator cannot do without.
+fn fail_procedure(refusal: Refused) -> anyhow::Result<()> {
+    bail!(Invariant::Recovery.broken("a documented procedure fails", refusal.0))
+}
