@@ -244,6 +244,12 @@ $(TOOLS)/vault/bin/vault:
 dr-bench: server harness
 	$(JEPSEN) dr-bench
 
+## Random walks through the runbooks on up to three clusters, for OPERATOR_SECONDS. Full
+## disks need root. OPERATOR passes options.
+.PHONY: operator
+operator: server harness
+	$(JEPSEN) run --workload operator --seed $(SEED) --time-limit $(or $(OPERATOR_SECONDS),3600) $(OPERATOR)
+
 ## Kubernetes and JWT logins against a real kube-apiserver. Needs micromamba.
 .PHONY: kubernetes
 kubernetes: server $(VENV)/installed $(TOOLS)/kubernetes/bin/kube-apiserver
