@@ -241,6 +241,12 @@ impl Cluster {
         member.missed_restore && (is_auto || 1 < member.missed_key_changes)
     }
 
+    /// Whether the node was away while the seal or its key changed.
+    fn has_old_seal(&self, node: usize) -> bool {
+        let past = self.members[node].past.as_ref();
+        past.is_some_and(|past| past.seal != self.stored.seal)
+    }
+
     /// One of these sets of key shares must unseal the node. It may need its previous ones only
     /// if no peer can tell it about the current ones, or if it missed a restore.
     pub fn shares_for(&self, node: usize) -> Vec<Id> {

@@ -18,7 +18,6 @@ enum Need {
     Cluster,
     NoCluster,
     Quorum,
-    AllMembers,
     Peers,
     Raft,
     HaOnly,
@@ -51,8 +50,8 @@ fn needs(step: Step) -> &'static [Need] {
             &[Clients, Quorum]
         }
         Step::ChangeAccess | Step::DrToken => &[Clients, Quorum],
-        Step::RotateWrappingKey => &[AutoSeal, KeyService, Space, AllMembers],
-        Step::MigrateSeal => &[Shares, KeyService, Space, AllMembers],
+        Step::RotateWrappingKey => &[AutoSeal, KeyService, Space, Quorum],
+        Step::MigrateSeal => &[Shares, KeyService, Space, Quorum],
         Step::KeyServiceDown => &[ServiceSeal, KeyService],
         Step::KeyServiceUp => &[Outage],
         Step::RevokeRoot => &[Shares, Clients, Quorum],
@@ -121,13 +120,13 @@ impl Model {
             Some(_) => Step::Start,
             None => Step::KeyServiceUp,
         };
-        let is_whole = it.nodes(State::Up).count() == it.member_count();
+
         let (has_backup, is_down) = (it.database_backup.is_some(), it.is_key_service_down);
         let (holds, need, setup) = match need {
             Need::Cluster => (it.exists(), "a cluster", Step::Init),
             Need::NoCluster => (!it.exists(), "empty nodes", Step::Lose),
             Need::Quorum => (it.has_quorum(), "a quorum", revival),
-            Need::AllMembers => (is_whole, "every member", revival),
+
             Need::Peers => (1 < it.member_count(), "two members", Step::Join),
             Need::Raft => (it.table.is_none(), "Raft storage", Step::MigrateStorage),
             Need::HaOnly => (it.table.is_some(), "HA-only mode", Step::MigrateStorage),
@@ -172,6 +171,13 @@ impl Model {
                 self.require(at, Need::KeyService)?;
                 self.require(at, Need::Space)?;
                 leaves_quorum(cluster.member_count())
+            }
+            Step::Start if is(State::Stopped) && cluster.has_old_seal(node) => {
+                self.require(at, Need::KeyService)?;
+                let has_peer = cluster
+                    .nodes(State::Up)
+                    .any(|it| cluster.members[it].past.is_none());
+                require(has_peer, "a member with the current seal", Step::Start, at)
             }
             Step::Start => require(is(State::Stopped), "a stopped node", Step::Stop, at),
             Step::Join => require(is(State::Absent), "a spare node", Step::Recover, at),
