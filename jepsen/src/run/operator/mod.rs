@@ -59,6 +59,9 @@ pub struct Arguments {
     /// Run one sequence, such as 'init A static; save A; rekey A; restore A'.
     #[arg(long, value_name = "STEPS")]
     replay: Option<String>,
+    /// Shrink the replayed sequence if it fails.
+    #[arg(long, requires = "replay", conflicts_with = "no_shrink")]
+    shrink: bool,
     /// How long a cluster may take for what it must eventually do.
     #[arg(long, default_value_t = LIVENESS_LIMIT.as_secs(), value_name = "SECONDS")]
     liveness_timeout: u64,
@@ -84,7 +87,7 @@ pub async fn run(options: Options) -> anyhow::Result<Verdict> {
         let timeout = Duration::from_secs(options.operator.liveness_timeout);
         let machine = Machine::probe(server.program, timeout, options.keep).await;
         match sequence {
-            Some(actions) => replay(&machine, &actions, &store).await,
+            Some(actions) => replay(&options, &machine, &actions, &store).await,
             None => Campaign::new(&options, &machine, &store).run().await,
         }
     };
@@ -98,6 +101,7 @@ pub async fn run(options: Options) -> anyhow::Result<Verdict> {
 }
 
 async fn replay(
+    options: &Options,
     machine: &Machine,
     actions: &[step::Action],
     store: &Path,
@@ -112,7 +116,12 @@ async fn replay(
     let Err(error) = outcome else {
         return Ok(Verdict::Valid);
     };
-    println!("{}", error.downcast::<Violation>()?);
+    let mut finding = Finding::new(error.downcast()?, &walk, options.seed, store)?;
+    drop(walk);
+    if options.operator.shrink {
+        finding.shrink(machine).await;
+    }
+    finding.print();
     Ok(Verdict::Invalid)
 }
 
