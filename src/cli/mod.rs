@@ -16,6 +16,7 @@ mod log_file;
 mod logging;
 mod memory;
 mod migrate;
+mod named_file;
 mod node_headers;
 mod node_id;
 mod output;

@@ -239,6 +239,7 @@ impl Server {
             let _ = deregistration.await;
         }
         if let Some(path) = &self.config.pid_file
+            && std::fs::symlink_metadata(path).is_ok_and(|file| file.is_file())
             && let Err(error) = std::fs::remove_file(path)
         {
             tracing::warn!(%error, "failed to remove pid file");

@@ -42,7 +42,7 @@ pub(super) enum SnapshotCommand {
     Load(load::Load),
     /// Verify a snapshot and summarize its contents by key prefix.
     Inspect {
-        /// A snapshot archive or snapshot file.
+        /// A snapshot archive or snapshot file, or - for standard input.
         #[arg(value_name = "FILE")]
         file: PathBuf,
         #[command(flatten)]
@@ -50,7 +50,7 @@ pub(super) enum SnapshotCommand {
     },
     /// Check every checksum and entry of a snapshot.
     Verify {
-        /// A snapshot archive or snapshot file.
+        /// A snapshot archive or snapshot file, or - for standard input.
         #[arg(value_name = "FILE")]
         file: PathBuf,
     },

@@ -7,6 +7,7 @@ use anyhow::Context;
 use zeroize::Zeroizing;
 
 use super::variable;
+use crate::cli::named_file::Output;
 
 /// Empty if there is no readable file; many requests need no token.
 pub fn read() -> Zeroizing<String> {
@@ -19,6 +20,15 @@ pub fn write(token: &str) -> anyhow::Result<PathBuf> {
     let path = path().context("cannot store the token: set HOME, or use -no-store")?;
     let replace = || -> std::io::Result<()> {
         let directory = path.parent().unwrap_or(Path::new("."));
+        // Any other symbolic link is replaced, so that it cannot divert the token.
+        let is_special = |found: std::fs::Metadata| !found.is_file() && !found.is_symlink();
+        if ["/dev", "/dev/fd"].map(Path::new).contains(&directory)
+            || path.symlink_metadata().is_ok_and(is_special)
+        {
+            let output = Output::create(&path)?;
+            output.file().write_all(token.as_bytes())?;
+            return output.finish();
+        }
         let mut file = tempfile::NamedTempFile::new_in(directory)?;
         file.write_all(token.as_bytes())?;
         file.as_file().sync_all()?;

@@ -16,7 +16,7 @@ use crate::cli::client::Connection;
 /// Flags of `load`.
 #[derive(Args, Debug)]
 pub struct Load {
-    /// A snapshot archive of the same cluster.
+    /// A snapshot archive of the same cluster, or - for standard input.
     #[arg(value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]
@@ -32,7 +32,7 @@ const STATUS_PAUSE: Duration = Duration::from_millis(200);
 pub async fn load(load: &Load) -> anyhow::Result<()> {
     let server = load.server.client()?;
     let place = || format!("read {}", load.file.display());
-    let file = File::open(&load.file).with_context(place)?;
+    let file = File::open(super::source::input(&load.file)?.path()).with_context(place)?;
     let length = file.metadata().with_context(place)?.len();
     let meter = Meter::new();
     let body = whole(file, length, meter.clone());

@@ -9,7 +9,13 @@ use indicatif::{HumanBytes, ProgressBar, ProgressFinish, ProgressStyle};
 
 /// Clones share the current phase.
 #[derive(Clone)]
-pub struct Meter(Arc<Mutex<Option<Phase>>>);
+pub struct Meter(Arc<Mutex<Option<Phase>>>, Visibility);
+
+#[derive(Clone, Copy, PartialEq)]
+enum Visibility {
+    Shown,
+    Hidden,
+}
 
 struct Phase {
     bar: ProgressBar,
@@ -25,7 +31,13 @@ impl Meter {
     /// Shows nothing until the first phase starts.
     #[must_use]
     pub fn new() -> Self {
-        Self(Arc::default())
+        Self(Arc::default(), Visibility::Shown)
+    }
+
+    /// Never shows anything.
+    #[must_use]
+    pub fn hidden() -> Self {
+        Self(Arc::default(), Visibility::Hidden)
     }
 
     /// Sets the progress in bytes; a new name starts a new phase.
@@ -35,6 +47,9 @@ impl Meter {
 
     /// Like [`Self::set`], with text after the numbers.
     pub fn tell(&self, name: &str, (done, total): (u64, u64), aside: String) {
+        if self.1 == Visibility::Hidden {
+            return;
+        }
         let mut current = self.lock();
         current.take_if(|phase| phase.bar.prefix() != name);
         let phase = current.get_or_insert_with(|| {

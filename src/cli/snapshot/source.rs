@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use serde_json::{Value, json};
 
+use crate::cli::named_file::Rereadable;
 use crate::disk::open_read_only;
 use crate::snapshot::archive::{ArchiveError, ArchiveReader};
 use crate::snapshot::{SnapshotError, SnapshotInfo, SnapshotReader};
@@ -22,6 +23,7 @@ pub(super) enum Flaw {
 /// A snapshot whose form is known.
 pub(super) struct Source {
     path: PathBuf,
+    input: Rereadable,
     bytes: u64,
     form: Form,
 }
@@ -43,20 +45,22 @@ impl Source {
     /// A [`Flaw`]; or it cannot be read.
     pub fn open(path: &Path) -> anyhow::Result<Self> {
         let place = || format!("read {}", path.display());
-        let mut file = File::open(path).with_context(place)?;
+        let input = input(path)?;
+        let mut file = File::open(input.path()).with_context(place)?;
         let bytes = file.metadata().with_context(place)?.len();
         let mut magic = [0; 8];
         let count = file.read(&mut magic).with_context(place)?;
         let form = if magic[..count].starts_with(SNAPSHOT_MAGIC) {
-            let reader = open_file(path)?;
+            let reader = open_file(&input, path)?;
             Form::File(reader.info().clone())
         } else {
-            let input = BufReader::new(File::open(path).with_context(place)?);
-            let reader = ArchiveReader::verify_unsealed(input).map_err(archive_error)?;
+            let file = BufReader::new(File::open(input.path()).with_context(place)?);
+            let reader = ArchiveReader::verify_unsealed(file).map_err(archive_error)?;
             Form::Archive(reader)
         };
         Ok(Self {
             path: path.to_path_buf(),
+            input,
             bytes,
             form,
         })
@@ -71,7 +75,7 @@ impl Source {
         let place = || format!("read {}", self.path.display());
         match &self.form {
             Form::Archive(reader) => {
-                let input = BufReader::new(File::open(&self.path).with_context(place)?);
+                let input = BufReader::new(File::open(self.input.path()).with_context(place)?);
                 let mut last: Option<String> = None;
                 let entries = reader.entries(input).map_err(archive_error)?;
                 Ok(Box::new(entries.map(move |entry| {
@@ -87,7 +91,7 @@ impl Source {
                 })))
             }
             Form::File(_) => {
-                let records = open_file(&self.path)?;
+                let records = open_file(&self.input, &self.path)?;
                 let entries = records.filter_map(|record| match record {
                     // What a restore has gathered is not the state yet.
                     Ok(record) if record.staged => None,
@@ -203,8 +207,14 @@ impl Source {
     }
 }
 
-fn open_file(path: &Path) -> anyhow::Result<SnapshotReader> {
-    SnapshotReader::open(open_read_only(path)?, path).map_err(snapshot_error)
+/// Opens a snapshot that may arrive through a pipe.
+pub(super) fn input(name: &Path) -> anyhow::Result<Rereadable> {
+    Rereadable::open(name, &[GZIP_MAGIC, SNAPSHOT_MAGIC])
+        .with_context(|| format!("read {}", name.display()))
+}
+
+fn open_file(input: &Rereadable, name: &Path) -> anyhow::Result<SnapshotReader> {
+    SnapshotReader::open(open_read_only(input.path())?, name).map_err(snapshot_error)
 }
 
 fn archive_error(error: ArchiveError) -> anyhow::Error {
@@ -224,6 +234,7 @@ fn snapshot_error(error: SnapshotError) -> anyhow::Error {
     }
 }
 
+const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
 const SNAPSHOT_MAGIC: &[u8] = b"HFSNAP01";
 /// What cannot be known here.
 const SUMS: &str = "valid; authenticity cannot be checked without the unseal keys";

@@ -2,11 +2,11 @@
 //! `bao` sends, with progress, and with a download that is checked against the
 //! length and digest that were told.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::ops::Range;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
@@ -23,15 +23,16 @@ use hyper::{Method, Response, StatusCode};
 use serde_json::Value;
 
 use super::meter::{Meter, bytes};
-use super::upload;
+use super::{source, upload};
 use crate::cli::client::{Client, Connection, Unreachable};
+use crate::cli::named_file::Output;
 use crate::discovery::ClientError;
 use crate::http::{Body, BodyError};
 
 /// Flags of `save`.
 #[derive(Args, Debug)]
 pub struct Save {
-    /// Where to write the archive.
+    /// Where to write the archive: a file, a pipe, a device, or - for standard output.
     #[arg(value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]
@@ -41,7 +42,7 @@ pub struct Save {
 /// Flags of `restore`.
 #[derive(Args, Debug)]
 pub struct Restore {
-    /// A snapshot archive.
+    /// A snapshot archive, or - for standard input.
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// Accept an archive sealed with different keys, such as another cluster's.
@@ -59,13 +60,18 @@ const STATUS_PAUSE: Duration = Duration::from_millis(500);
 /// How long nobody may know of the restore before it is given up.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
-/// Saves a snapshot; the file has its name only when it is whole.
+/// Saves a snapshot. A regular file gets its name only when it is complete.
 ///
 /// # Errors
 /// The server's words, a broken connection, the disk.
 pub async fn save(save: &Save) -> anyhow::Result<()> {
     let server = save.server.client()?;
-    let meter = Meter::new();
+    let place = || format!("save to {}", save.file.display());
+    let output = Output::create(&save.file).with_context(place)?;
+    let meter = match output.is_standard_error() {
+        true => Meter::hidden(),
+        false => Meter::new(),
+    };
     meter.set("waiting for the snapshot", 0, 0);
     let answer = server.ask(Method::GET, "snapshot", nothing(), 0).await?;
     if !answer.status().is_success() {
@@ -75,50 +81,29 @@ pub async fn save(save: &Save) -> anyhow::Result<()> {
     let header = |name: &str| answer.headers().get(name)?.to_str().ok().map(str::to_owned);
     let total = header(CONTENT_LENGTH.as_str()).and_then(|text| text.parse().ok());
     let digest = header("repr-digest");
-    // `/dev/stdout` is nothing that a file could take the place of.
-    let is_special = fs::metadata(&save.file).is_ok_and(|metadata| !metadata.is_file());
-    let partial = match is_special {
-        true => save.file.clone(),
-        false => PathBuf::from(format!("{}.partial", save.file.display())),
-    };
-    let received = receive(answer.into_body(), &partial, total.unwrap_or(0), &meter).await;
+    let received = receive(answer.into_body(), &output, total.unwrap_or(0), &meter).await;
     meter.finish();
-    let whole = received.and_then(|(count, sha256)| {
-        let told = total.is_none_or(|total| total == count);
-        ensure!(told, "the download was interrupted after {count} bytes");
-        let sha256 = format!("sha-256=:{}:", BASE64.encode(sha256));
-        let told = digest.is_none_or(|digest| digest == sha256);
-        ensure!(told, "the snapshot does not match the server's checksum");
-        Ok(count)
-    });
-    if is_special {
-        return whole.map(drop);
+    let (count, sha256) = received.with_context(place)?;
+    let told = total.is_none_or(|total| total == count);
+    ensure!(told, "the download was interrupted after {count} bytes");
+    let sha256 = format!("sha-256=:{}:", BASE64.encode(sha256));
+    let told = digest.is_none_or(|digest| digest == sha256);
+    ensure!(told, "the snapshot does not match the server's checksum");
+    let is_file = matches!(output, Output::Replacement(..));
+    output.finish().with_context(place)?;
+    if is_file {
+        eprintln!("saved {} ({})", save.file.display(), bytes(count));
     }
-    match whole {
-        Ok(count) => {
-            let place = || format!("rename the download to {}", save.file.display());
-            fs::rename(&partial, &save.file).with_context(place)?;
-            eprintln!("saved {} ({})", save.file.display(), bytes(count));
-            Ok(())
-        }
-        Err(error) => {
-            let _ = fs::remove_file(&partial);
-            Err(error)
-        }
-    }
+    Ok(())
 }
 
 async fn receive(
     mut body: Incoming,
-    path: &Path,
+    output: &Output,
     total: u64,
     meter: &Meter,
 ) -> anyhow::Result<(u64, Vec<u8>)> {
-    let place = || format!("write {}", path.display());
-    let mut options = OpenOptions::new();
-    options.write(true).create(true).truncate(true).mode(0o600);
-    let file = options.open(path).with_context(place)?;
-    let mut output = BufWriter::with_capacity(PIECE_BYTES, file);
+    let mut output = BufWriter::with_capacity(PIECE_BYTES, output.file());
     let (mut count, mut sha256) = (0, Digest::new(&SHA256));
     while let Some(frame) = body.frame().await {
         let frame =
@@ -126,18 +111,12 @@ async fn receive(
         let Ok(piece) = frame.into_data() else {
             continue;
         };
-        output.write_all(&piece).with_context(place)?;
+        output.write_all(&piece)?;
         sha256.update(&piece);
         count += piece.len() as u64;
         meter.set("receiving", count, total);
     }
-    let file = output
-        .into_inner()
-        .map_err(io::IntoInnerError::into_error)
-        .with_context(place)?;
-    if file.metadata().is_ok_and(|metadata| metadata.is_file()) {
-        file.sync_all().with_context(place)?;
-    }
+    output.flush()?;
     Ok((count, sha256.finish().as_ref().to_vec()))
 }
 
@@ -149,7 +128,7 @@ async fn receive(
 pub async fn restore(restore: &Restore) -> anyhow::Result<()> {
     let server = restore.server.client()?;
     let place = || format!("read {}", restore.file.display());
-    let file = File::open(&restore.file).with_context(place)?;
+    let file = File::open(source::input(&restore.file)?.path()).with_context(place)?;
     let length = file.metadata().with_context(place)?.len();
     let path = match (restore.force, restore.dry_run) {
         (false, false) => "snapshot",
