@@ -102,7 +102,7 @@ impl Restored {
         reason
     }
 
-    /// Runs the tool and returns its output.
+    /// Runs the tool and returns its plan.
     fn apply(&self) -> String {
         let done = Command::new(env!("CARGO_BIN_EXE_holdfast"))
             .args(["operator", "recover", "-apply"])
@@ -110,7 +110,7 @@ impl Restored {
             .output()
             .unwrap();
         assert!(done.status.success(), "{done:?}");
-        String::from_utf8(done.stdout).unwrap()
+        String::from_utf8(done.stderr).unwrap()
     }
 
     /// Runs the tool, checks that all nodes serve again, and returns its output.

@@ -77,13 +77,10 @@ fn one_survivor_of_three_gets_its_file_and_nothing_is_written_before() {
     let file = path.join("raft/peers.json");
     let planned = holdfast(&["operator", "recover", text(&path)]);
     assert_eq!(planned.code, 0, "{}", &planned.errors);
-    let said = &planned.output;
-    for part in [
-        "lost: n1, n3",
-        "index 9 of term 2",
-        "up to 8",
-        "n2.example:8201",
-    ] {
+    let peers: serde_json::Value = serde_json::from_str(&planned.output).unwrap();
+    assert_eq!(peers[0]["address"], "n2.example:8201");
+    let said = &planned.errors;
+    for part in ["lost: n1, n3", "index 9 of term 2", "up to 8"] {
         assert!(said.contains(part), "{part}: {said}");
     }
     assert!(!said.contains("SSSS"), "no content of entries");
@@ -106,7 +103,7 @@ fn reports_of_other_machines_serve_as_well() {
     let file = folder.path().join("n3.json");
     fs::write(&file, &report.output).unwrap();
     let planned = holdfast(&["operator", "recover", text(&file)]);
-    let said = &planned.output;
+    let said = &planned.errors;
     assert!(said.contains("n3 has the most complete log"), "{said}");
 }
 

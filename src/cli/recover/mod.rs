@@ -10,6 +10,7 @@ mod plan;
 mod report;
 
 use std::collections::BTreeMap;
+use std::io::Write;
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
@@ -17,6 +18,7 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 
 use super::ending::Ending;
+use super::named_file;
 use crate::node::DataDirectory;
 use crate::types::Term;
 use plan::Plan;
@@ -48,9 +50,10 @@ pub(super) const HELP: &str = "\
 First try to bring back enough servers for a quorum: that loses nothing. If they
 are permanently lost:
   1. Stop every surviving server, and make sure that the others never start again.
-  2. On each machine:  holdfast operator recover -report DIR > NAME.json
-  3. On one of them:   holdfast operator recover *.json
-  4. Put the peers.json that it prints into DIR/raft/ of every survivor (or, for
+  2. On each machine:  holdfast operator recover -report DIR > NAME.report
+  3. On one of them:   holdfast operator recover *.report > peers.json
+     The plan goes to standard error; read it.
+  4. Put that peers.json into DIR/raft/ of every survivor (or, for
      directories on this machine: holdfast operator recover -apply DIR...).
   5. Start and unseal all of them: the first leader needs the vote of every voter named,
      so that no survivor's entries are lost. Each server deletes the file after applying it.
@@ -73,12 +76,14 @@ pub(super) fn run(command: &Recover) -> anyhow::Result<Ending> {
             bail!("-report takes exactly one data directory");
         };
         let report = Report::of_directory(directory)?;
-        println!("{}", serde_json::to_string_pretty(&report)?);
+        print(&serde_json::to_string_pretty(&report)?)?;
         return Ok(Ending::Fine);
     }
     let mut reports = Vec::new();
     let mut directories = BTreeMap::new();
-    for survivor in &command.survivors {
+    // In `*.json > peers.json`, the pattern matches the output of an earlier run.
+    let survivors = command.survivors.iter();
+    for survivor in survivors.filter(|path| !named_file::is_standard_output(path)) {
         let read = if survivor.is_dir() {
             Report::of_directory(survivor)
         } else {
@@ -91,7 +96,7 @@ pub(super) fn run(command: &Recover) -> anyhow::Result<Ending> {
         reports.push(report);
     }
     let plan = Plan::of(reports)?;
-    print!("{plan}");
+    eprint!("{plan}");
     let is_needed = !plan.is_quorum() || !plan.rollbacks().is_empty();
     // With every member present none is dropped, so a restore script may always apply.
     ensure!(
@@ -100,14 +105,22 @@ pub(super) fn run(command: &Recover) -> anyhow::Result<Ending> {
          (use -force to recover anyway)"
     );
     let peers = serde_json::to_string_pretty(&plan.peers())?;
-    println!("\nraft/peers.json, the same for every survivor:\n{peers}");
     if command.apply {
         apply(&plan, &directories, &peers)?;
-        println!("Start and unseal every survivor. The lost servers must never run again.");
+        eprintln!("Start and unseal every survivor. The lost servers must never run again.");
     } else {
-        println!("\nNothing was written. See holdfast operator recover -help for what to do.");
+        eprintln!(
+            "No data directory was changed. Put the standard output into raft/peers.json of \
+             every survivor; see holdfast operator recover -help."
+        );
     }
+    print(&peers)?;
     Ok(Ending::Fine)
+}
+
+/// Standard output carries only the JSON document, so that it can be redirected.
+fn print(json: &str) -> anyhow::Result<()> {
+    writeln!(std::io::stdout(), "{json}").context("failed to write to standard output")
 }
 
 /// Prepares the survivors on this machine; `directories` is keyed by `node_id`.
@@ -122,18 +135,18 @@ fn apply(plan: &Plan, directories: &BTreeMap<String, &Path>, peers: &str) -> any
                 "nothing was written: {name} needs the log of {source}. Copy the data directory \
                  of {source} to this machine and name the copy instead of its report"
             ),
-            (None, _) => println!("still to do: run -apply on the data directory of {name}"),
+            (None, _) => eprintln!("still to do: run -apply on the data directory of {name}"),
         }
     }
     for directory in directories.values() {
-        println!("written: {}", write(directory, peers)?.display());
+        eprintln!("written: {}", write(directory, peers)?.display());
     }
     for (diverged, to, from) in copies {
         let name = &diverged.node_id;
         let kept = DataDirectory::lock(to)?
             .reseed(&DataDirectory::lock(from)?, Term(diverged.term))
             .with_context(|| format!("copy the log of {source} to {name}"))?;
-        println!(
+        eprintln!(
             "replaced: the log of {name}; the old one is in {}",
             kept.display()
         );
@@ -147,7 +160,7 @@ fn write(directory: &Path, peers: &str) -> anyhow::Result<PathBuf> {
     let write = || {
         std::fs::create_dir_all(&folder)?;
         let file = std::fs::File::create(&path)?;
-        std::io::Write::write_all(&mut &file, peers.as_bytes())?;
+        (&file).write_all(peers.as_bytes())?;
         // The server must read the file and replace it, and need not run as root.
         let owner = std::fs::metadata(directory.join("wal"))?;
         if file.metadata()?.uid() == 0 && owner.uid() != 0 {
