@@ -259,6 +259,49 @@ pub(super) async fn read(
     Ok(Some((lease, stored)))
 }
 
+/// Makes the lease of a revoked token due by every clock, so that any leader resumes the
+/// revocation at once. `unless_renewed`: `batch` conflicts with a renewal.
+pub(super) async fn put_ended(
+    session: &Session,
+    batch: &mut Batch<'_>,
+    token: &Token,
+    unless_renewed: bool,
+) -> Result<(), VaultError> {
+    #[derive(Serialize)]
+    struct Ended<'a> {
+        lease_id: &'a str,
+        client_token: &'a str,
+        path: &'a str,
+        auth: Holder<'a>,
+        expire_time: Moment,
+        version: u8,
+    }
+    #[derive(Serialize)]
+    struct Holder<'a> {
+        client_token: &'a str,
+    }
+    let (lease_id, client_token) = (token.lease_id(), token.entry.id.as_str());
+    let ended = zeroized_json(&Ended {
+        lease_id: &lease_id,
+        client_token,
+        path: &token.entry.path,
+        auth: Holder { client_token },
+        expire_time: Moment(Some(SystemTime::UNIX_EPOCH)),
+        version: 1,
+    });
+    let path = format!("{LEASES}{lease_id}");
+    if token.entry.num_uses < 0 {
+        if session.value(&path).await?.as_ref() == Some(&ended) {
+            return Ok(());
+        }
+        token.fence(batch);
+    } else if unless_renewed {
+        batch.expect(&path, session.stored(&path).await?.as_deref());
+    }
+    batch.put(&path, &ended);
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

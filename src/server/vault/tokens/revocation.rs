@@ -7,17 +7,21 @@
 //! first one due and does all of it again; each step is fine with having been
 //! done. No step touches a token that a restore brought back meanwhile: all
 //! expect the entries that they read.
+//!
+//! A mark keeps only the fields that removal needs, so it takes little space in the log
+//! however large the token was.
 
 use std::collections::BTreeSet;
 use std::time::SystemTime;
 
+use serde::Serialize;
 use zeroize::Zeroizing;
 
-use super::lease::{self, LEASES, Lease, Moment, Terms};
+use super::lease::{self, LEASES};
 use super::lookup::{ACCESSOR_REQUEST, TOKEN_LOOKUP};
 use super::{
-    ACCESSOR_PREFIX, Batch, PARENT_PREFIX, REVOKED, Session, Token, TokenEntry, Vault, VaultError,
-    find, find_uncached, is_for_others, name_of, present_salt, salted,
+    ACCESSOR_PREFIX, Batch, PARENT_PREFIX, REVOKED, Session, Token, Vault, VaultError, find,
+    find_uncached, is_for_others, name_of, present_salt, salted, zeroized_json,
 };
 use crate::logical::{Body, Response, Schema, bad};
 use crate::vault::mounts::mount_paths::{bounded_count, keys_below};
@@ -170,10 +174,15 @@ impl Vault {
                         if !is_marked {
                             put_mark(&mut batch, &token);
                         }
-                    } else if if_due && self.has_time_left(&session, &token).await? {
+                    } else if if_due && !is_marked && self.has_time_left(&session, &token).await? {
                         continue;
-                    } else if !is_marked || self.has_time_left(&session, &token).await? {
-                        self.put_end(&session, &mut batch, &token, if_due).await?;
+                    } else {
+                        if !is_marked {
+                            put_mark(&mut batch, &token);
+                        }
+                        // Unless a request revokes it, a renewal saves the token. Otherwise
+                        // a client that renews all the time could not be stopped.
+                        lease::put_ended(&session, &mut batch, &token, if_due).await?;
                     }
                 }
                 marked.push(name.clone());
@@ -190,44 +199,12 @@ impl Vault {
         Ok(lifetime.is_some_and(|lifetime| lifetime.lasts(self.clock.now())))
     }
 
-    /// The token is refused from when `batch` takes effect, and its lease is due.
-    /// `if_due`: not if it is renewed meanwhile. Otherwise that changes nothing, or
-    /// whoever renews it all the time could not be stopped.
-    pub(super) async fn put_end(
-        &self,
-        session: &Session,
-        batch: &mut Batch<'_>,
-        token: &Token,
-        if_due: bool,
-    ) -> Result<(), VaultError> {
-        let now = self.clock.now();
-        put_mark(batch, token);
-        let found = lease::read(session, token).await?;
-        let (mut lease, stored) = match found {
-            Some((lease, stored)) => (lease, Some(stored)),
-            // The first root token has none.
-            None => {
-                let terms = Terms::of(&token.entry);
-                let lease = Lease::new(&token.entry, &token.name, terms, now, Some(now));
-                (lease, None)
-            }
-        };
-        let already_due = lease.expire_time.0.is_some_and(|end| end < now);
-        if if_due {
-            batch.expect(&format!("{LEASES}{}", token.lease_id()), stored.as_deref());
-        }
-        if !if_due || !already_due {
-            lease.expire_time = Moment(Some(now));
-            lease.put(batch);
-        }
-        Ok(())
-    }
-
     /// What is left of tokens that are refused already; of how many it went.
     async fn remove(&self, names: &[String]) -> Result<usize, VaultError> {
         for _ in 0..TRIES {
             let session = self.session().await?;
             let mut batch = session.batch();
+            batch.begin_removal();
             let mut count = 0;
             for name in names {
                 if batch.is_large() {
@@ -260,6 +237,7 @@ impl Vault {
             let (some, later) = rest.split_at(bounded_count(rest));
             rest = later;
             let mut batch = session.batch();
+            batch.begin_removal();
             batch.expect(&token.id_path(), token.stored.as_deref());
             some.iter().for_each(|key| batch.delete(key));
             self.commit(batch).await?;
@@ -286,6 +264,7 @@ impl Vault {
         for _ in 0..TRIES {
             let session = self.session().await?;
             let mut batch = session.batch();
+            batch.begin_removal();
             let mut count = 0;
             for name in names {
                 if batch.is_large() {
@@ -314,12 +293,35 @@ impl Vault {
 
 /// The token is refused once `batch` takes effect.
 fn put_mark(batch: &mut Batch<'_>, token: &Token) {
-    let entry = TokenEntry {
+    let entry = &token.entry;
+    let mark = Mark {
+        kind: entry.kind,
+        id: entry.id.as_str(),
+        accessor: &entry.accessor,
+        parent: entry.parent.as_str(),
+        path: &entry.path,
         num_uses: REVOKED,
-        ..TokenEntry::clone(&token.entry)
+        creation_time: entry.creation_time,
+        namespace_id: &entry.namespace_id,
+        cubbyhole_id: &entry.cubbyhole_id,
     };
     token.fence(batch);
-    batch.put(&token.id_path(), &entry.to_json());
+    batch.put(&token.id_path(), &zeroized_json(&mark));
+}
+
+/// The fields of a token entry that name its other entries.
+#[derive(Serialize)]
+struct Mark<'a> {
+    #[serde(rename = "type")]
+    kind: u8,
+    id: &'a str,
+    accessor: &'a str,
+    parent: &'a str,
+    path: &'a str,
+    num_uses: i64,
+    creation_time: i64,
+    namespace_id: &'a str,
+    cubbyhole_id: &'a str,
 }
 
 /// The token in the body, even if it is refused here: another server may accept it.

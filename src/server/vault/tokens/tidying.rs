@@ -57,6 +57,7 @@ impl Vault {
             let mut batch = session.batch();
             batch.expect(&id_path(&token), None);
             batch.delete(&key);
+            batch.begin_removal();
             self.commit(batch).await?;
             count += 1;
         }

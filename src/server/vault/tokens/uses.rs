@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use super::{REVOKED, Token, TokenEntry, find_named};
+use super::{REVOKED, Token, TokenEntry, find_named, lease};
 use crate::physical::PhysicalError;
 use crate::vault::storage::{Committed, Session};
 use crate::vault::{Request, Vault, VaultError};
@@ -103,8 +103,11 @@ impl Vault {
             let mut entry = TokenEntry::clone(&token.entry);
             let mut batch = session.batch();
             if entry.num_uses == 1 {
-                self.put_end(&session, &mut batch, &token, false).await?;
+                // The request that spends this use still needs the token's policies.
                 entry.num_uses = REVOKED;
+                token.fence(&mut batch);
+                batch.put(&token.id_path(), &entry.to_json());
+                lease::put_ended(&session, &mut batch, &token, false).await?;
             } else {
                 entry.num_uses -= 1;
                 batch.expect(&token.id_path(), token.stored.as_deref());
