@@ -16,6 +16,7 @@ use crate::sync::oneshot::Receiver;
 use crate::types::{Member, MembershipChange, Millis, NodeId};
 
 use super::handle::Inner;
+use crate::node::runtime::changes::LIVE_WITHIN;
 use crate::node::runtime::event::{Event, EventSender, ProposalResult, refusal};
 
 impl Inner {
@@ -24,7 +25,25 @@ impl Inner {
     /// or because this leader is, is given time to speak.
     pub(crate) async fn admit(&self, joiner: JoinRequest) -> Result<(), PhysicalError> {
         let events = self.leading()?;
+        self.await_verdict_on_address(&joiner).await;
         until_made(|| events.admit(joiner.clone())).await
+    }
+
+    /// A member at the joiner's address may have died a moment ago. Waits until it answers
+    /// again or counts as silent.
+    async fn await_verdict_on_address(&self, joiner: &JoinRequest) {
+        let contact = || {
+            let (status, now) = self.status.newest();
+            let holders = status.membership.members.iter().filter(|(_, member)| {
+                member.address == joiner.cluster_address && member.name != joiner.node_id
+            });
+            let contacts = holders.filter_map(|(id, _)| status.peers.get(id)?.last_contact);
+            contacts.max().filter(|at| now.0 < at.0 + LIVE_WITHIN.0)
+        };
+        let (first, deadline) = (contact(), Instant::now() + CHANGE_WAIT);
+        while first.is_some() && contact() == first && Instant::now() < deadline {
+            tokio::time::sleep(CHANGE_PAUSE).await;
+        }
     }
 
     /// Removes a member; the leader hands over first, and whoever leads then

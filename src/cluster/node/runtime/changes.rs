@@ -46,7 +46,7 @@ pub(crate) fn told(status: &Status, changes: &[MembershipChange]) -> String {
 ///
 /// # Errors
 /// `NotLeader`; `Refused`, naming who is in the way; `Busy` while a member of
-/// the same name may still show that it lives.
+/// the same name or address may still show that it lives.
 pub(crate) fn admission(
     now: Millis,
     status: &Status,
@@ -65,17 +65,24 @@ pub(crate) fn admission(
     if let Err(error) = check_beside(&joiner.cluster_address, others) {
         return refused(error.to_string());
     }
-    if let Some((_, other)) = members
-        .iter()
-        .find(|(other, member)| **other != id && member.address == joiner.cluster_address)
-    {
-        return refused(format!(
-            "address {} already belongs to node {:?}: remove that node first",
-            joiner.cluster_address, other.name
-        ));
-    }
-    let answered = status.peers.get(&id).and_then(|peer| peer.last_contact);
+    let contact = |id| status.peers.get(&id).and_then(|peer| peer.last_contact);
     let is_recent = |at: Millis| now.0.saturating_sub(at.0) < LIVE_WITHIN.0;
+    for (other, member) in members {
+        if *other == id || member.address != joiner.cluster_address {
+            continue;
+        }
+        if status.leader == Some(*other) || contact(*other).is_some_and(is_recent) {
+            return refused(format!(
+                "address {} already belongs to node {:?}, which is responding: use another \
+                 cluster_addr, or remove that node first",
+                joiner.cluster_address, member.name
+            ));
+        }
+        if contact(*other).is_none() && is_recent(watched_since(now, memory, *other)) {
+            return Err(PhysicalError::Busy);
+        }
+    }
+    let answered = contact(id);
     match members.get(&id) {
         Some(present) if present.name != joiner.node_id => refused(format!(
             "node id {:?} and existing node id {:?} map to the same raft id: choose another \
@@ -169,7 +176,7 @@ pub(crate) fn roomier_voter(
 }
 
 /// A member heard of within this time is live.
-const LIVE_WITHIN: Millis = Millis(5000);
+pub(crate) const LIVE_WITHIN: Millis = Millis(5000);
 
 #[cfg(test)]
 mod tests {
@@ -398,9 +405,17 @@ mod tests {
     }
 
     #[test]
-    fn address_of_another_member_is_refused() {
-        let error = admit(60_000, &joiner("n3", "b:1", 3)).unwrap_err();
+    fn address_of_another_member_is_refused_until_that_member_is_silent() {
+        let taker = joiner("n3", "b:1", 3);
+        let error = admit(2000, &taker).unwrap_err();
         assert!(error.to_string().contains("\"n2\""), "{error}");
+        let unheard = admit_beside(&two(None), 4999, &taker);
+        assert!(matches!(unheard, Err(PhysicalError::Busy)));
+        assert!(admit(60_000, &taker).is_ok());
+        assert!(
+            admit(60_000, &joiner("n3", "a:1", 3)).is_err(),
+            "the leader"
+        );
     }
 
     #[test]

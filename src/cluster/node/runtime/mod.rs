@@ -9,5 +9,6 @@ pub(super) mod event;
 pub(super) mod failure;
 pub(super) mod ports;
 pub(super) mod raft_thread;
+mod replacements;
 pub(super) mod threads;
 pub(super) mod wal_thread;

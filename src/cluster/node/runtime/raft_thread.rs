@@ -26,6 +26,7 @@ use super::changes::{admission, moved_addresses, objection, roomier_voter, told}
 use super::clock::Clock;
 use super::event::{Change, Event, Proposal, ProposalReply, ReadReply, Wish};
 use super::ports::RuntimePorts;
+use super::replacements::Replacements;
 use crate::node::data::identity::node_number;
 use crate::node::driver::{Driver, Requests};
 use crate::node::peering::belonging::Belonging;
@@ -54,6 +55,7 @@ pub(crate) struct Policy {
     pub recorded: Labels,
     pub memory: Stability,
     pub losses: Losses,
+    pub replacements: Replacements,
     pub next_look: Millis,
     pub next_hand_over: Millis,
     /// Since when another voter has room, and this leader has none.
@@ -316,6 +318,8 @@ impl RaftThread {
                     if admitted.is_ok() {
                         let id = node_number(&joiner.node_id);
                         self.policy.memory.note_joining(now, id);
+                        let address = &joiner.cluster_address;
+                        self.policy.replacements.note(now, &status, id, address);
                     }
                     admitted.map(|change| vec![change])
                 }
@@ -367,6 +371,11 @@ impl RaftThread {
         self.policy.next_look = Millis(now.0 + LOOK_INTERVAL.0);
         let status = self.driver.status();
         let step = self.observe_members(now, &status);
+        if let Some(replaced) = self.policy.replacements.removal(now, &status)
+            && self.is_made(now, vec![replaced])
+        {
+            return;
+        }
         let Policy { config, memory, .. } = &self.policy;
         let removal = match self.policy.is_off {
             true => None,

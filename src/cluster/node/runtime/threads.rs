@@ -25,6 +25,7 @@ use super::event::{Event, EventSender};
 use super::failure::Failure;
 use super::ports::{Pending, RuntimePorts};
 use super::raft_thread::{Policy, Progress, RaftThread};
+use super::replacements::Replacements;
 use super::wal_thread::{WalThread, chain};
 use crate::node::driver::Driver;
 use crate::node::options::{SnapshotThresholds, Timings};
@@ -248,6 +249,7 @@ fn raft_thread(
             recorded: foundation.labels.clone(),
             memory: Stability::default(),
             losses: Losses::default(),
+            replacements: Replacements::default(),
             next_look: Millis(0),
             next_hand_over: Millis(0),
             in_the_way_since: None,

@@ -18,6 +18,9 @@ pub mod ports;
 #[path = "../../../../src/cluster/node/runtime/changes.rs"]
 pub mod changes;
 
+#[path = "../../../../src/cluster/node/runtime/replacements.rs"]
+pub mod replacements;
+
 #[path = "../../../../src/cluster/node/runtime/raft_thread.rs"]
 pub mod raft_thread;
 
