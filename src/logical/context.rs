@@ -46,6 +46,9 @@ pub trait Storage: Send + Sync {
     fn put(&self, key: &str, value: &[u8]);
     /// Deletes an entry if it exists.
     fn delete(&self, key: &str);
+    /// Lets full storage accept these writes although they grow it a little. Only for writes
+    /// that mark something as deleted, which a client cannot repeat.
+    fn begin_removal(&self) {}
 }
 
 /// A mount's effective lease durations.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use holdfast::disk::{Disk, MemoryDisk};
 use holdfast::node::{Finding, RaftNode, ScrubOptions};
 use holdfast::physical::{Backend, Physical, PhysicalError};
-use holdfast::types::{Operation, Outcome, Transaction};
+use holdfast::types::{Operation, Outcome, Precondition, Transaction};
 
 use crate::cluster::{Cluster, Home, Shape, confirmed, eventually, put};
 
@@ -62,6 +62,7 @@ async fn full_disk_refuses_growth_until_there_is_room() {
         Outcome::Applied
     );
     assert_eq!(confirmed(&node, "key-0").await, None);
+    assert!(node.problems()[0].text.contains("enlarge the disk"));
 
     // An election on full disks.
     let term = node.leadership().borrow().term;
@@ -182,6 +183,145 @@ async fn deleting_gives_room_back_to_the_disk() {
         .commit(all)
         .await
         .expect("deletes");
+    cluster.write("more", "y").await;
+}
+
+fn expecting(key: &str, value: &str) -> Precondition {
+    Precondition {
+        key: key.into(),
+        expected: Some(value.into()),
+    }
+}
+
+/// Replaces `bytes` bytes under `key` with one byte less.
+fn shortening(key: &str, bytes: usize) -> Transaction {
+    Transaction {
+        preconditions: vec![expecting(key, &"x".repeat(bytes))],
+        operations: vec![Operation::Put {
+            key: key.into(),
+            value: vec![b'x'; bytes - 1],
+        }],
+    }
+}
+
+/// Each delete logged the value that it expected, so the log needed as much space again.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn conditional_deletes_fit_the_reserve_of_a_full_disk() {
+    let cluster = Cluster::of(1, small_segments(8192)).await;
+    let (node, value) = (cluster.members[0].node(), "x".repeat(50_000));
+    let keys: Vec<String> = (0..60).map(|number| format!("key-{number}")).collect();
+    for key in &keys {
+        cluster.write(key, &value).await;
+    }
+    crowd(&cluster, &[0], 0).await;
+    let deleting = |keys: &[String]| Transaction {
+        preconditions: keys.iter().map(|key| expecting(key, &value)).collect(),
+        operations: Vec::from_iter(
+            keys.iter()
+                .map(|key| Operation::Delete { key: key.clone() }),
+        ),
+    };
+    let outcome = node.commit(deleting(&keys[..20])).await;
+    assert_eq!(outcome.expect("deletes"), Outcome::Applied);
+    let outcome = node.commit(deleting(&keys[19..40])).await;
+    let key = keys[19].clone();
+    assert_eq!(
+        outcome.expect("conflicts"),
+        Outcome::PreconditionFailed { key }
+    );
+    assert!(confirmed(node, &keys[20]).await.is_some());
+    for keys in keys[20..].chunks(20) {
+        let outcome = node.commit(deleting(keys)).await;
+        assert_eq!(outcome.expect("deletes"), Outcome::Applied);
+    }
+    cluster.write("more", "y").await;
+}
+
+/// The leader checks large preconditions itself, and must count writes that are in flight.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_of_several_racing_clean_ups_wins() {
+    let cluster = Cluster::of(3, in_memory()).await;
+    cluster.write("a", &"x".repeat(10_000)).await;
+    for bytes in (9_970..=10_000).rev() {
+        let node = cluster.members[cluster.leader().await].node();
+        let racing = (0..4).map(|_| node.commit(shortening("a", bytes)));
+        let outcomes = futures_util::future::join_all(racing).await;
+        let won = outcomes
+            .iter()
+            .filter(|it| matches!(it, Ok(Outcome::Applied)));
+        let has_failed = outcomes.iter().any(Result::is_err);
+        assert!(
+            matches!((won.count(), has_failed), (1, _) | (0, true)),
+            "{outcomes:?}"
+        );
+    }
+}
+
+/// The disk held two large snapshots, and had no space for a third, smaller one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn older_snapshot_makes_way_for_the_next() {
+    let mut cluster = Cluster::of(1, small_segments(8192)).await;
+    let keys = (0..100).map(|number| format!("key-{number}"));
+    for key in keys.clone() {
+        cluster.write(&key, &"x".repeat(50_000)).await;
+    }
+    cluster.down(0).await;
+    cluster.members[0].options.snapshot.entries = 2;
+    cluster.members[0].options.trailing_entries = 0;
+    cluster.restart(0).await;
+    eventually("two snapshots have replaced the log", async || {
+        cluster.write("a", "1").await;
+        let names = disk_of(&cluster, 0).list("/memory/wal".as_ref());
+        let names = names.expect("lists");
+        names.iter().filter(|name| name.ends_with(".wal")).count() == 1
+    })
+    .await;
+    cluster.down(0).await;
+    cluster.members[0].options.snapshot.entries = 8192;
+    cluster.restart(0).await;
+    crowd(&cluster, &[0], 2).await;
+    let some = Transaction {
+        operations: keys.take(50).map(|key| Operation::Delete { key }).collect(),
+        ..Transaction::default()
+    };
+    let node = cluster.members[0].node();
+    node.commit(some).await.expect("deletes");
+    cluster.write("more", "y").await;
+    cluster.down(0).await;
+    cluster.restart(0).await;
+    cluster.leader().await;
+    let node = cluster.members[0].node();
+    assert_eq!(confirmed(node, "key-49").await, None);
+    assert!(confirmed(node, "key-50").await.is_some());
+}
+
+/// Deleting an entity rewrites its whole bucket. Such writes outran compaction and took the
+/// space that the next snapshot needed, after which nothing could be written.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clean_up_that_logs_more_than_the_free_space_waits_for_compaction() {
+    let cluster = Cluster::of(1, small_segments(8192)).await;
+    let (node, disk) = (cluster.members[0].node(), disk_of(&cluster, 0));
+    let count = 20;
+    for number in 0..count {
+        let key = format!("key-{number}");
+        cluster.write(&key, &"x".repeat(100_000)).await;
+    }
+    // Space for two snapshots and a few segments, as on a disk that writes have filled.
+    disk.set_capacity(u64::MAX);
+    let used = u64::MAX - disk.free_bytes("/".as_ref()).expect("measures");
+    disk.set_capacity(used + 4_500_000);
+    eventually("growth is refused", async || {
+        delete(node, "none").await.is_err()
+    })
+    .await;
+    for step in 0..70 {
+        let outcome = node.commit(shortening("key-0", 100_000 - step)).await;
+        assert_eq!(outcome.expect("shrinks"), Outcome::Applied);
+    }
+    for number in 0..count {
+        let key = format!("key-{number}");
+        delete(node, &key).await.expect("deletes");
+    }
     cluster.write("more", "y").await;
 }
 

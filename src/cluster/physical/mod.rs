@@ -88,7 +88,7 @@ pub enum PhysicalError {
     /// still accepted.
     #[error(
         "storage is nearly full: {free} bytes are free on disk, writes are accepted again from {needed}; \
-         deletes are still accepted"
+         deletes are still accepted while the log has space. Delete data or enlarge the disk"
     )]
     DiskFull {
         /// Bytes free, when last measured.
@@ -99,7 +99,7 @@ pub enum PhysicalError {
     /// The same of other voters, without whom there is no majority.
     #[error(
         "storage is nearly full on {}, and the other voters that respond are not a majority; \
-         deletes are still accepted",
+         deletes are still accepted. Delete data or enlarge those disks",
         names.join(", ")
     )]
     VotersFull {
@@ -108,7 +108,10 @@ pub enum PhysicalError {
     },
     /// The state would exceed its quota of memory: certainly not done. What
     /// does not grow it is still accepted.
-    #[error("storage quota exceeded: {bytes} bytes of keys and values, max: {max} bytes")]
+    #[error(
+        "storage quota exceeded: {bytes} bytes of keys and values, max: {max} bytes. Delete data or \
+         raise memory_quota_bytes"
+    )]
     MemoryFull {
         /// Bytes there would be.
         bytes: u64,
@@ -284,6 +287,16 @@ pub trait Physical: Send + Sync + 'static {
         _transaction: Transaction,
     ) -> BoxFuture<'_, Result<Outcome, PhysicalError>> {
         Box::pin(std::future::ready(Err(PhysicalError::NotLeader)))
+    }
+
+    /// As [`Self::commit_removal`], with the condition of [`Self::commit_in`].
+    #[doc(hidden)]
+    fn commit_removal_in(
+        &self,
+        term: Term,
+        transaction: Transaction,
+    ) -> BoxFuture<'_, Result<Outcome, PhysicalError>> {
+        self.commit_in(term, transaction)
     }
 }
 

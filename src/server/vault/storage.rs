@@ -281,7 +281,7 @@ impl Vault {
         let leases = self.expiry.leases_in(&batch.transaction);
         let reservation = batch.count_encryptions(self.backend.as_ref()).await;
         let outcome = match (batch.tentative, batch.is_removal) {
-            (Some(view), _) => view.commit(self, batch.transaction).await,
+            (Some(view), is_removal) => view.commit(self, batch.transaction, is_removal).await,
             (None, true) => self.backend.commit_removal(batch.transaction).await,
             (None, false) => self.backend.commit(batch.transaction).await,
         };

@@ -54,7 +54,7 @@ impl Config {
     }
 }
 
-#[derive(PartialEq, Message)]
+#[derive(Clone, PartialEq, Message)]
 pub(super) struct VersionMetadata {
     #[prost(message, optional, tag = "1")]
     pub created_time: Option<Time>,

@@ -234,6 +234,7 @@ pub(super) async fn change(cx: Context, change: Change) -> Result<(), VaultError
         let Some(version) = secret.metadata.versions.get_mut(&number) else {
             continue;
         };
+        let before = version.clone();
         match change {
             _ if version.destroyed => continue,
             Change::Destroy => {
@@ -251,9 +252,12 @@ pub(super) async fn change(cx: Context, change: Change) -> Result<(), VaultError
                 version.explicit_deletion_time = version.deletion_time;
             }
         }
-        is_changed = true;
+        is_changed |= secret.metadata.versions[&number] != before;
     }
     if is_changed {
+        if change != Change::Undelete {
+            cx.storage().begin_removal();
+        }
         store.save(&secret);
     }
     Ok(())

@@ -26,7 +26,7 @@ use crate::types::{Command, LogIndex, Outcome, Term, Transaction};
 use super::handle::{Inner, RaftNode};
 use crate::node::data::permit;
 use crate::node::data::space::{check_voters, takes_room};
-use crate::node::runtime::event::Event;
+use crate::node::runtime::event::{Event, ProposalResult};
 use crate::node::status::standing::servers_of;
 
 impl Physical for RaftNode {
@@ -52,7 +52,16 @@ impl Physical for RaftNode {
         transaction: Transaction,
     ) -> BoxFuture<'_, Result<Outcome, PhysicalError>> {
         let inner = self.inner();
-        Box::pin(async move { inner.counted(inner.propose(None, transaction)).await })
+        Box::pin(async move { inner.remove_anyway(None, transaction).await })
+    }
+
+    fn commit_removal_in(
+        &self,
+        term: Term,
+        transaction: Transaction,
+    ) -> BoxFuture<'_, Result<Outcome, PhysicalError>> {
+        let inner = self.inner();
+        Box::pin(async move { inner.remove_anyway(Some(term), transaction).await })
     }
 
     fn tentative(&self) -> BoxFuture<'_, Option<Arc<dyn Reader>>> {
@@ -139,16 +148,28 @@ impl Inner {
         transaction: Transaction,
     ) -> Result<Outcome, PhysicalError> {
         let _reservation = self.space.admit(&transaction, &self.board)?;
-        if let Err(error) = self.check_room_of_voters()
+        let voters = self.check_room_of_voters();
+        let is_short = voters.is_err() || self.space.is_low();
+        if let Err(error) = voters
             && takes_room(&transaction, &self.board.newest())
         {
             self.space.note_refusal();
             return Err(error);
         }
-        self.propose(term, transaction).await
+        self.propose_admitted(term, transaction, is_short).await
     }
 
-    fn check_room_of_voters(&self) -> Result<(), PhysicalError> {
+    async fn remove_anyway(
+        &self,
+        term: Option<Term>,
+        transaction: Transaction,
+    ) -> Result<Outcome, PhysicalError> {
+        let is_short = self.space.is_low() || self.check_room_of_voters().is_err();
+        self.counted(self.propose_admitted(term, transaction, is_short))
+            .await
+    }
+
+    pub(crate) fn check_room_of_voters(&self) -> Result<(), PhysicalError> {
         let running = self.running.load();
         let Some(network) = running.as_ref().and_then(|it| it.network.as_ref()) else {
             return Ok(());
@@ -157,7 +178,7 @@ impl Inner {
         check_voters(&status.membership, |id| network.transport.has_room(id))
     }
 
-    async fn propose(
+    pub(super) async fn propose(
         &self,
         term: Option<Term>,
         transaction: Transaction,
@@ -167,6 +188,13 @@ impl Inner {
         let (proposal, answer) = self.running()?.events.proposal(term, &command)?;
         drop(command);
         let _outstanding = self.running()?.writes.submit(proposal);
+        self.await_outcome(answer).await
+    }
+
+    pub(super) async fn await_outcome(
+        &self,
+        answer: oneshot::Receiver<ProposalResult>,
+    ) -> Result<Outcome, PhysicalError> {
         match tokio::time::timeout(COMMIT_WAIT, answer).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => {
@@ -178,6 +206,9 @@ impl Inner {
                     ),
                 })
             }
+            Err(_) if self.tally.log_lacks_space() => Err(PhysicalError::OutcomeUnknown {
+                reason: "the write is waiting for disk space: free some or enlarge the disk".into(),
+            }),
             Err(_) => Err(PhysicalError::OutcomeUnknown {
                 reason: format!("not committed within {} s", COMMIT_WAIT.as_secs()),
             }),

@@ -2,6 +2,7 @@
 
 pub(super) mod backend;
 pub(super) mod batching;
+mod cleanup;
 pub(super) mod handle;
 pub(super) mod members;
 pub(super) mod restore;

@@ -10,6 +10,7 @@ use crate::store::View;
 use crate::types::{Command, LogIndex, Transaction};
 use crate::wal::WalReader;
 
+use super::space::Space;
 use crate::node::runtime::event::{Event, EventSender};
 use crate::node::snapshotting::snapshots::Snapshots;
 
@@ -22,6 +23,8 @@ pub(crate) struct Compaction {
     trailing_bytes: u64,
     /// No snapshot is asked for before.
     next_snapshot: Instant,
+    /// After a failure, the older snapshot is kept until then.
+    next_give_up: Instant,
     /// The last empty entry: when it was proposed, behind which position, and the
     /// pause after it.
     advanced: Option<(Instant, LogIndex, Duration)>,
@@ -40,6 +43,7 @@ impl Compaction {
             events,
             trailing_bytes,
             next_snapshot: Instant::now(),
+            next_give_up: Instant::now(),
             advanced: None,
         }
     }
@@ -70,29 +74,68 @@ impl Compaction {
 
     /// On a disk that is nearly full: keeps no trailing entries, and has snapshots
     /// taken as long as they fit and make a segment or a larger one superfluous.
-    pub fn make_room(&mut self, state: &View, free_bytes: u64) {
+    /// Also limits clean-up to the space that the next snapshot does not need.
+    pub fn make_room(&mut self, state: &View, space: &Space) {
         let floor = self.snapshots.purge_floor();
         self.events.send(Event::Compact(floor));
-        if Instant::now() < self.next_snapshot || self.snapshots.is_writing() {
-            return;
-        }
         let files = self.snapshots.newest_first();
         let header = state.header();
         let count = header.entry_count + header.staged_count;
         let bytes = file_bytes_max(count, state.bytes() + state.staged_bytes());
+        // The log takes space a segment at a time, and prepares the next one ahead.
+        let (free, margin) = (space.free_bytes(), 2 * space.segment_bytes());
+        if self.snapshots.is_writing() {
+            let available = free.saturating_add(self.snapshots.directory().allotted_bytes());
+            return space.set_allowance(available.saturating_sub(bytes + margin));
+        }
         let has_shrunk = files.iter().any(|file| bytes + bytes / 8 < file.bytes);
         let frees_segment = self.log.last_beyond(0).is_some_and(|last| floor < last);
         // Nothing goes before there are two.
         let needed = if files.is_empty() { 2 * bytes } else { bytes };
-        if free_bytes < needed || !(has_shrunk || frees_segment) {
+        let fallback = files.get(1).filter(|_| self.next_give_up <= Instant::now());
+        let available = free.saturating_add(fallback.map_or(0, |file| file.bytes));
+        let Some(spare) = available.checked_sub(needed) else {
+            // Only more deletes can make a snapshot fit.
+            return space.set_allowance(u64::MAX);
+        };
+        if !(has_shrunk || frees_segment) {
+            let least = space.segment_bytes() / 4;
+            return space.set_allowance(spare.saturating_sub(margin).max(least));
+        }
+        space.set_allowance(spare.saturating_sub(margin));
+        if Instant::now() < self.next_snapshot {
             return;
         }
         let covered = files.first().map(|file| file.meta.index);
         if Some(state.applied_index()) <= covered {
             return self.advance(state.applied_index());
         }
+        if free < needed.saturating_add(space.segment_bytes()) {
+            self.give_up_fallback();
+        }
         self.next_snapshot = Instant::now() + PAUSE;
         self.events.send(Event::TakeSnapshot);
+    }
+
+    /// Deletes the older of two snapshots, so that the next snapshot or the log can use its
+    /// space. Reads the newer one first, because it becomes the only copy of the purged log.
+    pub fn give_up_fallback(&mut self) {
+        let files = self.snapshots.newest_first();
+        let [newest, _, ..] = files.as_slice() else {
+            return;
+        };
+        if Instant::now() < self.next_give_up {
+            return;
+        }
+        let directory = self.snapshots.directory();
+        let removed = directory.verify(newest).and_then(|()| directory.prune(1));
+        match removed.and_then(|()| directory.give_up_used()) {
+            Ok(()) => tracing::info!("deleted the older snapshot to make space on the disk"),
+            Err(error) => {
+                tracing::warn!(%error, "failed to delete the older snapshot; will retry");
+                self.next_give_up = Instant::now() + RETRY;
+            }
+        }
     }
 
     /// Proposes an empty entry: an older snapshot goes only for one of a new position,
@@ -119,3 +162,5 @@ impl Compaction {
 
 /// Between two requests for a snapshot, and at first between two empty entries.
 const PAUSE: Duration = Duration::from_secs(2);
+/// Between two attempts to delete the older snapshot.
+const RETRY: Duration = Duration::from_secs(60);

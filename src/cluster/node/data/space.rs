@@ -32,6 +32,10 @@ pub(crate) struct Space {
     memory_bytes_max: Option<u64>,
     /// By how much the transactions on their way will grow it.
     reserved_bytes: AtomicU64,
+    /// Log bytes that clean-up may write before it must wait for compaction.
+    allowance: AtomicU64,
+    /// Orders clean-up while space is short.
+    pub cleanup_turn: tokio::sync::RwLock<()>,
 }
 
 /// A transaction's part of the quota, as long as somebody waits for it.
@@ -57,7 +61,36 @@ impl Space {
             segment_bytes,
             memory_bytes_max,
             reserved_bytes: AtomicU64::new(0),
+            allowance: AtomicU64::new(u64::MAX),
+            cleanup_turn: tokio::sync::RwLock::default(),
         }
+    }
+
+    /// Whether growth is refused for lack of disk space.
+    pub fn is_low(&self) -> bool {
+        self.is_low.load(Ordering::Relaxed)
+    }
+
+    /// Whether a state of this size leaves too little of the memory quota for ordinary writes.
+    pub fn is_at_quota(&self, state_bytes: u64) -> bool {
+        self.memory_bytes_max.is_some_and(|max| {
+            let margin = (max / 100).max(FIRST_BYTES).min(max / 4);
+            max - margin < state_bytes
+        })
+    }
+
+    /// Sets how much clean-up may log until the next measurement.
+    pub fn set_allowance(&self, bytes: u64) {
+        self.allowance.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Charges a write to the allowance, unless that is used up.
+    pub fn spend_allowance(&self, bytes: u64) -> bool {
+        let spend = |left: u64| (0 < left).then(|| left.saturating_sub(bytes));
+        let spent = self
+            .allowance
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend);
+        spent.is_ok()
     }
 
     /// Set while there is too little room on the disk.
@@ -171,7 +204,8 @@ impl Space {
         }
     }
 
-    fn disk_full(&self, state_bytes: u64) -> PhysicalError {
+    /// The refusal of a write for lack of disk space.
+    pub fn disk_full(&self, state_bytes: u64) -> PhysicalError {
         PhysicalError::DiskFull {
             free: self.free_bytes(),
             needed: self.needed(state_bytes, true),

@@ -13,7 +13,7 @@ use tokio::sync::mpsc::UnboundedSender;
 
 use super::sizing;
 use crate::disk::Disk;
-use crate::snapshot::{SnapshotScrub, SnapshotScrubbed};
+use crate::snapshot::{SnapshotInfo, SnapshotScrub, SnapshotScrubbed};
 use crate::sync::queue::{Nothing, Receiver};
 use crate::sync::{Mutex, MutexGuard};
 use crate::types::{LogIndex, Term};
@@ -25,6 +25,7 @@ use crate::node::options::ScrubOptions;
 use crate::node::runtime::board::Board;
 use crate::node::runtime::wal_thread::chain;
 use crate::node::snapshotting::replacing::Replacing;
+use crate::node::status::tally::Tally;
 
 /// Stored bytes that are not what was written.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -139,6 +140,7 @@ pub(crate) struct Upkeep {
     pub directory: PathBuf,
     pub board: Arc<Board>,
     pub space: Arc<Space>,
+    pub tally: Arc<Tally>,
     pub scrub: Arc<ScrubBoard>,
     pub options: ScrubOptions,
     pub log: WalScrub,
@@ -181,14 +183,21 @@ impl Upkeep {
         let bytes = state.bytes() + state.staged_bytes();
         self.compaction
             .grow_segments(sizing::for_state(self.space.segment_bytes(), bytes));
-        // On a small volume, compact before the log alone makes the node refuse writes.
-        if !is_low && !self.compaction.log_exceeds(self.space.free_bytes() / 4) {
+        // On a small volume, compact before the log or deleted data makes the node refuse writes.
+        let slack = self.space.free_bytes() / 4;
+        let is_oversized = |file: &SnapshotInfo| (2 * bytes).saturating_add(slack) < file.bytes;
+        let has_shrunk = snapshots.all().iter().any(is_oversized);
+        if !is_low && !has_shrunk && !self.compaction.log_exceeds(slack) {
+            self.space.set_allowance(u64::MAX);
             return self.compaction.bound_log();
         }
         if let Err(error) = snapshots.give_up_used() {
             tracing::warn!(%error, "failed to remove an obsolete file");
         }
-        self.compaction.make_room(&state, self.space.free_bytes());
+        self.compaction.make_room(&state, &self.space);
+        if self.tally.log_lacks_space() {
+            self.compaction.give_up_fallback();
+        }
     }
 
     /// Reads as much as an interval allows; whether a round ended.

@@ -26,6 +26,8 @@ use crate::store::View;
 pub(crate) enum Event {
     /// Replicate a command.
     Propose(Proposal),
+    /// Replicate a command only as the entry after this index; otherwise answer `Busy`.
+    ProposeAfter(LogIndex, Proposal),
     /// Confirm a read.
     Read(ReadReply),
     /// Reply with a view once this committed index is applied.
@@ -109,7 +111,9 @@ impl Event {
     /// Answers the caller of an event that the Raft thread will not handle.
     pub fn refuse(self, error: &PhysicalError) {
         match self {
-            Self::Propose(Proposal { reply, .. }) | Self::Change(Change { reply, .. }) => {
+            Self::Propose(Proposal { reply, .. })
+            | Self::ProposeAfter(_, Proposal { reply, .. })
+            | Self::Change(Change { reply, .. }) => {
                 reply.finish(Err(error.clone()));
             }
             Self::Read(reply) | Self::AwaitApplied(_, reply) => {
@@ -285,6 +289,20 @@ impl EventSender {
         let (outcome, receiver) = oneshot::channel();
         let event = Event::proposal(command, term, None, outcome, Some(permit));
         Ok((event, receiver))
+    }
+
+    /// Proposes `command` as the entry that directly follows `index`, in `term`.
+    pub fn propose_after(
+        &self,
+        index: LogIndex,
+        term: Term,
+        command: &Command,
+    ) -> Result<oneshot::Receiver<ProposalResult>, PhysicalError> {
+        let (Event::Propose(proposal), outcome) = self.proposal(Some(term), command)? else {
+            unreachable!("`proposal` makes a proposal");
+        };
+        self.send_or_stopped(Event::ProposeAfter(index, proposal))?;
+        Ok(outcome)
     }
 
     /// Queues all requests in one step, or refuses them if the Raft thread has ended.

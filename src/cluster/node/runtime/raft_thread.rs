@@ -71,6 +71,8 @@ pub(crate) struct Progress {
     asked: Vec<(NodeId, RepairAsk)>,
     /// Changes of this batch that somebody may be in the way of.
     changes: Vec<Change>,
+    /// Proposals of this batch that must directly follow an index.
+    positioned: Vec<(LogIndex, Proposal)>,
     /// Last position the core was told of.
     applied: LogIndex,
     /// The restore that this node conducts, perhaps from an earlier term on.
@@ -131,6 +133,7 @@ impl RaftThread {
         self.tell_applied();
         self.begin_reads();
         self.driver.step(now, &mut self.ports);
+        self.propose_positioned(now);
         self.change_judged(now);
         // After the messages: a late tick must not depose a leader that spoke.
         if now >= self.driver.next_deadline() {
@@ -154,6 +157,7 @@ impl RaftThread {
     fn handle(&mut self, event: Event) {
         let input = match event {
             Event::Propose(proposal) => return self.propose(proposal),
+            Event::ProposeAfter(index, it) => return self.progress.positioned.push((index, it)),
             Event::AwaitApplied(index, reply) => {
                 let id = self.ports.pending.add_round(vec![reply]);
                 return self.ports.read_ready(id, index);
@@ -221,6 +225,18 @@ impl RaftThread {
         match term {
             Some(_) => self.driver.push_first(Input::Propose { id, payload }),
             None => self.driver.push(Input::Propose { id, payload }),
+        }
+    }
+
+    /// Runs while no input is queued, so nothing can be appended between check and proposal.
+    fn propose_positioned(&mut self, now: Millis) {
+        for (index, proposal) in std::mem::take(&mut self.progress.positioned) {
+            if self.driver.status().last_index == index {
+                self.propose(proposal);
+                self.driver.step(now, &mut self.ports);
+            } else {
+                proposal.reply.finish(Err(PhysicalError::Busy));
+            }
         }
     }
 

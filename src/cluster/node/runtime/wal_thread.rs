@@ -204,9 +204,14 @@ impl WalThread {
                 false => self.wal.append(&group.writes).map(|()| then(Ok(()))),
             };
             match written {
-                Ok(()) => self.begun = end,
+                Ok(()) => {
+                    self.begun = end;
+                    self.tally.set_log_lacks_space(false);
+                }
                 Err(WalError::NoRoom { done, source }) => {
-                    tracing::error!(%source, "log writes are waiting for free disk space");
+                    if !self.tally.set_log_lacks_space(true) {
+                        tracing::error!(%source, "log writes are waiting for free disk space");
+                    }
                     let durable = group.writes.drain(..done);
                     self.begun = durable.fold(self.begun, |end, write| end_after(end, &write));
                     self.durable.set(self.begun);

@@ -485,6 +485,7 @@ impl Inner {
             directory: self.directory.clone(),
             board: Arc::clone(&self.board),
             space: Arc::clone(&self.space),
+            tally: Arc::clone(&self.tally),
             scrub: Arc::clone(&self.scrub),
             options: self.options.scrub,
             log: WalScrub::new(&recovery.wal.reader()),

@@ -1,5 +1,6 @@
 //! What a node has counted and timed since its process began.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use crate::physical::PhysicalError;
@@ -14,9 +15,20 @@ pub(crate) struct Tally {
     refusals: Series,
     pub log_writes: Series,
     pub snapshot_writes: Series,
+    log_lacks_space: AtomicBool,
 }
 
 impl Tally {
+    /// Whether a WAL write is waiting for disk space.
+    pub fn log_lacks_space(&self) -> bool {
+        self.log_lacks_space.load(Ordering::Relaxed)
+    }
+
+    /// Returns the previous value.
+    pub fn set_log_lacks_space(&self, lacks: bool) -> bool {
+        self.log_lacks_space.swap(lacks, Ordering::Relaxed)
+    }
+
     /// A write that began then came to this.
     pub fn note_commit(&self, begun: Instant, outcome: &Result<Outcome, PhysicalError>) {
         match outcome {

@@ -218,6 +218,7 @@ impl Vault {
             let mut batch = session.batch();
             batch.expect(&mount.storage_path, Some(&mount.stored));
             some.iter().for_each(|key| batch.delete(key));
+            batch.begin_removal();
             // A conflict means that somebody else is deleting it, or that a
             // restore brought it back: the last step notices.
             self.commit(batch).await?;

@@ -1,5 +1,6 @@
 //! Runs a backend's handler on its own mount's storage and commits what it wrote.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
@@ -11,7 +12,7 @@ use crate::logical::{
     Storage, bad,
 };
 use crate::physical::PhysicalError;
-use crate::types::Transaction;
+use crate::types::{Operation, Transaction};
 use crate::vault::client::client_address;
 use crate::vault::mounts::{MountEntry, StoredMount};
 use crate::vault::storage::{Batch, Committed, Session};
@@ -24,6 +25,7 @@ pub(in crate::vault) struct MountStorage {
     prefix: String,
     backend_uuid: String,
     pending: Mutex<Transaction>,
+    is_removal: AtomicBool,
 }
 
 impl MountStorage {
@@ -42,6 +44,7 @@ impl MountStorage {
             prefix,
             backend_uuid: backend_uuid.to_owned(),
             pending: Mutex::default(),
+            is_removal: AtomicBool::new(false),
         })
     }
 
@@ -52,6 +55,28 @@ impl MountStorage {
     /// Moves the pending writes into `batch`.
     pub(in crate::vault) fn drain_into(&self, batch: &mut Batch<'_>) {
         batch.take_from(&mut lock(&self.pending));
+        if self.is_removal.load(Ordering::Relaxed) {
+            batch.begin_removal();
+        }
+    }
+
+    /// The keys of the pending writes, if all of them are deletes.
+    fn only_deletes(&self) -> Option<Vec<String>> {
+        let pending = lock(&self.pending);
+        let keys = pending.operations.iter().map(|operation| match operation {
+            Operation::Delete { key } => Some(key.clone()),
+            Operation::Put { .. } => None,
+        });
+        keys.collect()
+    }
+
+    async fn has_none_of(&self, keys: &[String]) -> Result<bool, VaultError> {
+        for key in keys {
+            if self.session.stored(key).await?.is_some() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     fn record(&self, write: impl FnOnce(&mut Batch<'_>)) {
@@ -103,6 +128,10 @@ impl Storage for MountStorage {
 
     fn delete(&self, key: &str) {
         self.record(|batch| batch.delete(&self.path(key)));
+    }
+
+    fn begin_removal(&self) {
+        self.is_removal.store(true, Ordering::Relaxed);
     }
 }
 
@@ -202,21 +231,21 @@ impl Call {
         if lock(&storage.pending).operations.is_empty() {
             return Ok(response.into());
         }
+        let deleted = storage.only_deletes();
         let batch = self.batch(storage)?;
         response
             .warnings
             .extend(batch.warnings(self.vault.entry_bytes_max()));
-        Ok(
-            match self
-                .vault
-                .commit_queued(batch)
-                .await
-                .map_err(failed_to_write)?
-            {
-                Committed::Applied => response.into(),
-                Committed::Conflict => Reply::Retry,
-            },
-        )
+        match (self.vault.commit_queued(batch).await, deleted) {
+            (Ok(Committed::Applied), _) => Ok(response.into()),
+            (Ok(Committed::Conflict), _) => Ok(Reply::Retry),
+            // A full disk refuses a write that frees nothing, but this one has nothing to do.
+            (
+                Err(PhysicalError::DiskFull { .. } | PhysicalError::VotersFull { .. }),
+                Some(keys),
+            ) if storage.has_none_of(&keys).await? => Ok(response.into()),
+            (Err(error), _) => Err(failed_to_write(error)),
+        }
     }
 }
 

@@ -29,8 +29,17 @@ impl Tentative {
         &self,
         vault: &Vault,
         transaction: Transaction,
+        is_removal: bool,
     ) -> Result<Outcome, PhysicalError> {
-        let outcome = vault.backend.commit_in(self.term, transaction).await;
+        let outcome = match is_removal {
+            true => {
+                vault
+                    .backend
+                    .commit_removal_in(self.term, transaction)
+                    .await
+            }
+            false => vault.backend.commit_in(self.term, transaction).await,
+        };
         if matches!(outcome, Ok(_) | Err(PhysicalError::OutcomeUnknown { .. })) {
             self.is_settled.store(true, Ordering::Relaxed);
         }
