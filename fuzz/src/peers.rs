@@ -22,7 +22,9 @@ pub fn peers(bytes: &[u8]) {
     assert!(!forced.voters.is_empty());
     assert!(forced.members.contains_key(&node_number("n1")));
     for (id, member) in &forced.members {
-        assert!(NAMES.contains(&member.name.as_str()));
+        // Only a renamed member has an incarnation that the log does not give.
+        let is_known = NAMES.contains(&member.name.as_str());
+        assert_eq!(is_known, member.incarnation.0 == 0);
         assert_eq!(forced.learners.contains(id), member.non_voter);
         assert_eq!(forced.voters.contains(id), !member.non_voter);
         let (host, port) = member.address.rsplit_once(':').expect("host:port");

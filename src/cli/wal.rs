@@ -115,7 +115,7 @@ fn repair(directory: &DataDirectory, path: &std::path::Path) -> anyhow::Result<E
 fn look(directory: &DataDirectory, see: &mut dyn FnMut(&Seen<'_>)) -> anyhow::Result<Survey> {
     let (disk, dir) = (&**directory.disk(), directory.wal());
     let found = owner(disk, &dir).context("failed to read log")?;
-    let expected = match (found, directory.owner()) {
+    let expected = match (found, directory.log_owner()) {
         // The cluster is only in the log itself: any, but one.
         (Some(found), Some((node, incarnation))) => Some(Identity {
             node,

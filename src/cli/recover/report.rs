@@ -78,15 +78,16 @@ impl Report {
                  the recovery"
             );
         }
-        let Some((node, incarnation)) = directory.owner() else {
+        let Some(((node, incarnation), log_owner)) = directory.owner().zip(directory.log_owner())
+        else {
             bail!("node.json is missing: cannot identify the node that owns this directory");
         };
         let (disk, wal) = (&**directory.disk(), directory.wal());
         let expected = owner(disk, &wal)
             .context("failed to read log")?
             .map(|found| Identity {
-                node,
-                incarnation,
+                node: log_owner.0,
+                incarnation: log_owner.1,
                 ..found
             });
         let newest = directory

@@ -27,6 +27,7 @@ pub fn forced_membership(
         member_since: LogIndex(0),
         removed_at: None,
         founding: false,
+        former: None,
     };
     Ok(forced(&disk, Path::new("/"), &identity, log)?.map(|forced| forced.membership))
 }

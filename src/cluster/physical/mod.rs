@@ -605,6 +605,12 @@ pub trait Backend: Physical {
         Vec::new()
     }
 
+    /// Why `raft/peers.json` was unusable when it was last read, with the remedy.
+    #[doc(hidden)]
+    fn peers_file_error(&self) -> Option<String> {
+        None
+    }
+
     /// The cluster's identity, when it has one.
     fn cluster_id(&self) -> Option<[u8; 16]>;
 

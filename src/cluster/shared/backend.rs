@@ -393,6 +393,10 @@ impl Backend for SharedBackend {
         raft.map_or_else(RaftStatus::default, |raft| raft.status())
     }
 
+    fn peers_file_error(&self) -> Option<String> {
+        self.inner.raft.as_ref()?.peers_file_error()
+    }
+
     fn metrics(&self) -> Vec<Metric> {
         let raft = self.inner.raft.as_ref();
         let mut metrics = raft.map_or_else(Vec::new, |raft| raft.metrics());

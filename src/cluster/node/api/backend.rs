@@ -473,6 +473,10 @@ impl Backend for RaftNode {
         self.inner().problems()
     }
 
+    fn peers_file_error(&self) -> Option<String> {
+        self.inner().facts_mut().peers_file_error.clone()
+    }
+
     fn cluster_id(&self) -> Option<[u8; 16]> {
         self.inner().cluster().map(|cluster| cluster.0)
     }

@@ -46,6 +46,7 @@ use crate::node::startup::anew::finish_setting_aside;
 use crate::node::startup::founding::clear_unfinished;
 use crate::node::startup::lifecycle::{Lifecycle, refused};
 use crate::node::startup::recovery::{Recovery, recover};
+use crate::node::startup::{renaming, survivors};
 use crate::node::status::opening::OpeningBoard;
 use crate::node::status::standing::StatusBoard;
 use crate::node::status::tally::Tally;
@@ -94,11 +95,15 @@ pub(crate) struct Inner {
 }
 
 /// What is known of the directory.
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 pub(crate) struct Facts {
     pub(crate) cluster: Option<ClusterId>,
     /// Storage of a cluster is here, in the log or in a snapshot.
     pub(crate) has_storage: bool,
+    /// When it was opened, the directory was one of `ha_storage`.
+    pub(crate) holds_only_elections: bool,
+    /// Why `raft/peers.json` was unusable when it was last read.
+    pub(crate) peers_file_error: Option<String>,
 }
 
 impl Facts {
@@ -107,13 +112,16 @@ impl Facts {
         Self {
             cluster: Some(cluster),
             has_storage: true,
+            ..Self::default()
         }
     }
 
-    fn of(recovery: &Recovery) -> Self {
+    fn of(recovery: &Recovery, identity: &DirectoryIdentity, store: &Store) -> Self {
         Self {
             cluster: Some(recovery.cluster),
             has_storage: recovery.has_storage(),
+            holds_only_elections: recovery.holds_only_elections(identity, store),
+            ..Self::default()
         }
     }
 }
@@ -163,7 +171,7 @@ fn claim(options: &NodeOptions, former: Option<&Inner>) -> Result<Claimed, NodeE
         .map_err(NodeError::Locked)?;
     finish_reseed(&*disk, &directory).map_err(NodeError::Directory)?;
     // Recovery runbooks write `raft/peers.json` without creating the folder.
-    disk.create_dir_all(&directory.join(crate::node::startup::survivors::FOLDER))
+    disk.create_dir_all(&directory.join(survivors::FOLDER))
         .map_err(NodeError::Directory)?;
     Ok((disk, directory, lock.into()))
 }
@@ -197,7 +205,8 @@ fn read_directory(
     let wal = &sizing::initial(options.wal);
     let error = match recover(disk, wal_path, identity, wal, snapshots, store, board) {
         Ok(recovery) => {
-            let facts = recovery.as_ref().map_or_else(Facts::default, Facts::of);
+            let of = |recovery| Facts::of(recovery, identity, store);
+            let facts = recovery.as_ref().map_or_else(Facts::default, of);
             return Ok((recovery, facts));
         }
         Err(error) => error,
@@ -252,6 +261,13 @@ impl RaftNode {
         Ok(Arc::new(Self {
             inner: ArcSwap::from_pointee(Inner::open(options, None, board)?),
         }))
+    }
+
+    /// Whether the directory was that of an `ha_storage` member when it was opened.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn holds_only_elections(&self) -> bool {
+        self.inner().facts_mut().holds_only_elections
     }
 
     /// The present life.
@@ -371,8 +387,7 @@ impl Inner {
         let (disk, directory, lock) = claim(&options, former)?;
         finish_setting_aside(disk.as_ref(), &directory)?;
         clear_unfinished(disk.as_ref(), &directory)?;
-        let identity =
-            DirectoryIdentity::open_or_create(disk.as_ref(), &directory, &options.node_id)?;
+        let identity = renaming::open_identity(&*disk, &directory, &options.node_id)?;
         let tally = former.map_or_else(Arc::default, |former| Arc::clone(&former.tally));
         let snapshots = open_snapshots(&disk, &directory, &tally)?;
         let wal_path = directory.join(WAL_FOLDER);
@@ -380,7 +395,10 @@ impl Inner {
         let read = read_directory(
             &disk, &wal_path, &identity, &options, &snapshots, &mut store, board,
         );
-        let (recovery, facts) = read?;
+        let (recovery, mut facts) = read?;
+        let log = recovery.as_ref();
+        let identity = renaming::resolve(&*disk, &directory, identity, &options.node_id, log)?;
+        facts.peers_file_error = survivors::check(&*disk, &directory, &identity, log);
         if let Some(cluster) = facts.cluster {
             snapshots.set_cluster(cluster);
         }
@@ -454,12 +472,12 @@ impl Inner {
     }
 
     pub(crate) fn is_member(&self) -> bool {
-        let has_storage = self.facts().has_storage || self.board.applied().0 > 0;
+        let has_storage = self.facts_mut().has_storage || self.board.applied().0 > 0;
         has_storage && !self.is_founding.load(Ordering::Relaxed)
     }
 
     pub(crate) fn cluster(&self) -> Option<ClusterId> {
-        self.facts().cluster
+        self.facts_mut().cluster
     }
 
     pub(crate) fn set_tls_keyring(&self, keys: PeerKeys) -> Result<(), PhysicalError> {
@@ -496,10 +514,6 @@ impl Inner {
             .as_ref()
             .and_then(|running| running.network.as_ref());
         network.map_or_else(Vec::new, |network| network.transport.successions())
-    }
-
-    fn facts(&self) -> Facts {
-        *self.facts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn facts_mut(&self) -> std::sync::MutexGuard<'_, Facts> {

@@ -103,6 +103,13 @@ impl DataDirectory {
         Some((owner.id, owner.incarnation))
     }
 
+    /// The identity that its WAL must carry; differs from [`Self::owner`] after a rename.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn log_owner(&self) -> Option<(NodeId, Incarnation)> {
+        self.owner.as_ref().map(DirectoryIdentity::log_owner)
+    }
+
     /// Position of the committed membership that excludes it, if it knows one.
     #[must_use]
     pub fn removed_at(&self) -> Option<LogIndex> {

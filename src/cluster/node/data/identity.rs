@@ -10,6 +10,8 @@
 //! that a committed membership (at that log position) excludes it. `founding` is
 //! there while a cluster is founded from an archive. The cluster's identity is
 //! not repeated here: the log carries it.
+//!
+//! A directory that `raft/peers.json` has renamed has version 3 and `former`.
 
 use std::path::Path;
 
@@ -37,6 +39,17 @@ pub(crate) struct DirectoryIdentity {
     pub removed_at: Option<LogIndex>,
     /// What is in it was never finished, and counts for nothing.
     pub founding: bool,
+    /// Set if the directory was renamed.
+    pub former: Option<Former>,
+}
+
+/// What a renamed directory was before.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Former {
+    /// Its previous `node_id`.
+    pub node_id: String,
+    /// The number and incarnation in the WAL's headers, which a rename does not rewrite.
+    log_owner: (u64, u64),
 }
 
 /// A directory that cannot be used under this name.
@@ -45,7 +58,8 @@ pub enum IdentityError {
     /// It belongs to another node.
     #[error(
         "data directory belongs to node {found:?}, but node_id is {configured:?}: \
-         configure the former name, or use an empty directory"
+         configure the former name, or use an empty directory. To rename the node, stop the \
+         cluster and name the new node_id in raft/peers.json (docs/operating/recovery.md)"
     )]
     OtherNode {
         /// Named in `node.json`.
@@ -78,6 +92,12 @@ pub fn node_number(name: &str) -> NodeId {
     NodeId(u64::from_le_bytes(first))
 }
 
+/// The incarnation of a directory that is renamed to `name`. It follows from the name, so
+/// that all survivors derive the same membership from their `raft/peers.json`.
+pub(crate) fn renamed_incarnation(name: &str) -> Incarnation {
+    Incarnation(node_number(&format!("renamed to {name}")).0)
+}
+
 #[derive(Serialize, Deserialize)]
 struct Stored {
     version: u32,
@@ -91,13 +111,48 @@ struct Stored {
     removed_at: Option<u64>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     founding: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    former: Option<Former>,
 }
 
 /// Version 1 had no starts: it counts as never started.
 const VERSION: u32 = 2;
+/// Only for renamed directories, which older releases cannot open.
+const RENAMED_VERSION: u32 = 3;
 pub(crate) const FILE_NAME: &str = "node.json";
 
 impl DirectoryIdentity {
+    /// The identity that the directory's WAL must carry.
+    pub fn log_owner(&self) -> (NodeId, Incarnation) {
+        match &self.former {
+            Some(former) => (NodeId(former.log_owner.0), Incarnation(former.log_owner.1)),
+            None => (self.id, self.incarnation),
+        }
+    }
+
+    /// This directory as a new member called `name`. Writes nothing.
+    pub fn renamed(&self, name: &str) -> Self {
+        let (node, incarnation) = self.log_owner();
+        Self {
+            name: name.to_owned(),
+            id: node_number(name),
+            incarnation: renamed_incarnation(name),
+            former: Some(Former {
+                node_id: self.name.clone(),
+                log_owner: (node.0, incarnation.0),
+            }),
+            ..self.clone()
+        }
+    }
+
+    /// Replaces `node.json` durably.
+    ///
+    /// # Errors
+    /// The disk failed.
+    pub fn store(&self, disk: &dyn Disk, directory: &Path) -> Result<(), IdentityError> {
+        write(disk, directory, self)
+    }
+
     /// Reads `node.json`; `None`: there is none.
     ///
     /// # Errors
@@ -132,6 +187,7 @@ impl DirectoryIdentity {
                 member_since: LogIndex(0),
                 removed_at: None,
                 founding: false,
+                former: None,
             }
         };
         if identity.name != configured {
@@ -167,6 +223,7 @@ impl DirectoryIdentity {
             member_since: LogIndex(0),
             removed_at: None,
             founding: false,
+            former: None,
         };
         write(disk, directory, &identity)?;
         Ok(identity)
@@ -246,9 +303,10 @@ fn read(disk: &dyn Disk, path: &Path) -> Result<DirectoryIdentity, IdentityError
     file.read_at(0, &mut bytes)?;
     let stored: Stored =
         serde_json::from_slice(&bytes).map_err(|error| malformed(error.to_string()))?;
-    if stored.version == 0 || VERSION < stored.version {
+    let newest = stored.former.as_ref().map_or(VERSION, |_| RENAMED_VERSION);
+    if stored.version == 0 || newest < stored.version {
         return Err(malformed(format!(
-            "unsupported version {}: expected 1 to {VERSION}",
+            "unsupported version {}: expected 1 to {newest}",
             stored.version
         )));
     }
@@ -268,6 +326,7 @@ fn read(disk: &dyn Disk, path: &Path) -> Result<DirectoryIdentity, IdentityError
         member_since: LogIndex(stored.member_since),
         removed_at: stored.removed_at.map(LogIndex),
         founding: stored.founding,
+        former: stored.former,
     })
 }
 
@@ -277,13 +336,17 @@ fn write(
     identity: &DirectoryIdentity,
 ) -> Result<(), IdentityError> {
     let stored = Stored {
-        version: VERSION,
+        version: identity
+            .former
+            .as_ref()
+            .map_or(VERSION, |_| RENAMED_VERSION),
         node_id: identity.name.clone(),
         incarnation: format!("{:016x}", identity.incarnation.0),
         starts: identity.run.number,
         member_since: identity.member_since.0,
         removed_at: identity.removed_at.map(|index| index.0),
         founding: identity.founding,
+        former: identity.former.clone(),
     };
     let bytes = serde_json::to_vec(&stored).expect("a struct of strings serialises");
     replace_file(disk, directory, FILE_NAME, &bytes)?;

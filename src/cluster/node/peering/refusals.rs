@@ -133,6 +133,7 @@ mod tests {
             member_since: LogIndex(0),
             removed_at: None,
             founding: false,
+            former: None,
         };
         let durable = Arc::new(OwnDurableEnd::default());
         durable.set(end(3, 40));

@@ -77,7 +77,7 @@ pub(crate) fn examine(
 ) -> Result<Patient, NodeError> {
     let salvage = salvage(&**disk, directory, None).map_err(unrepairable)?;
     let owner = salvage.identity();
-    if owner.node != identity.id || owner.incarnation != identity.incarnation {
+    if (owner.node, owner.incarnation) != identity.log_owner() {
         return Err(NodeError::ForeignLog {
             directory: directory.display().to_string(),
         });

@@ -23,6 +23,7 @@ use crate::types::{ClusterId, Incarnation, LogIndex, Member, Membership, NodeId}
 use crate::wal::{Damage, Identity, Wal, WalScrub};
 
 use super::recovery::{Recovery, recover};
+use super::renaming;
 use super::survivors::{self, SurvivorsError};
 use crate::node::api::batching::Batcher;
 use crate::node::api::handle::{Facts, Inner, Network, Running};
@@ -199,7 +200,7 @@ impl Inner {
                     if let Err(error) = self.follow_survivors(&mut patient) {
                         let recovery = None;
                         *lifecycle = Lifecycle::Stopped { store, recovery };
-                        return Err(refused(&error));
+                        return Err(error);
                     }
                     return self.start_repair(lifecycle, tls, store, *patient);
                 }
@@ -381,10 +382,10 @@ impl Inner {
     }
 
     /// A repair asks those that an operator says are left, if he says so.
-    fn follow_survivors(&self, patient: &mut Patient) -> Result<(), SurvivorsError> {
+    fn follow_survivors(&self, patient: &mut Patient) -> Result<(), PhysicalError> {
         let (disk, identity) = (&*self.disk, &self.identity);
-        let named = survivors::named(disk, &self.directory, identity, &patient.known)?;
-        if let Some(named) = named {
+        let named = survivors::named(disk, &self.directory, identity, &patient.known);
+        if let Some(named) = self.note_peers_file(named)? {
             self.witness_file.reset();
             patient.follow(identity.id, named);
         }
@@ -398,7 +399,18 @@ impl Inner {
         (store, mut recovery): (Box<Store>, Box<Recovery>),
     ) -> Result<(Box<Store>, Box<Recovery>), PhysicalError> {
         let recovered = &recovery.recovered;
-        match survivors::forced(&self.disk, &self.directory, &self.identity, recovered) {
+        let forced = survivors::forced(&self.disk, &self.directory, &self.identity, recovered);
+        let forced = self.note_peers_file(forced).and_then(|forced| {
+            renaming::commit(
+                &*self.disk,
+                &self.directory,
+                &self.identity,
+                forced.is_some(),
+            )
+            .map_err(|error| refused(&error))?;
+            Ok(forced)
+        });
+        match forced {
             Ok(forced) => {
                 if forced.is_some() {
                     // Safe although a directory may have been rolled back: the first
@@ -413,9 +425,15 @@ impl Inner {
                     store,
                     recovery: Some(recovery),
                 };
-                Err(refused(&error))
+                Err(error)
             }
         }
+    }
+
+    fn note_peers_file<T>(&self, read: Result<T, SurvivorsError>) -> Result<T, PhysicalError> {
+        let read = read.map_err(|error| survivors::explain(&error, &self.directory));
+        self.facts_mut().peers_file_error = read.as_ref().err().cloned();
+        read.map_err(|reason| PhysicalError::Refused { reason })
     }
 
     fn transport_options(&self) -> TransportOptions {
@@ -626,6 +644,7 @@ impl Inner {
         *self.facts_mut() = Facts {
             cluster: Some(cluster),
             has_storage: founded,
+            ..Facts::default()
         };
         self.snapshots.set_cluster(cluster);
         Ok(())

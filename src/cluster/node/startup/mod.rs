@@ -4,5 +4,6 @@ pub(super) mod anew;
 pub(super) mod founding;
 pub(super) mod lifecycle;
 pub(super) mod recovery;
+pub(super) mod renaming;
 pub(super) mod replaying;
 pub(super) mod survivors;

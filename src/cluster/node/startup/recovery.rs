@@ -16,7 +16,8 @@ use crate::raft::Recovered;
 use crate::snapshot::SnapshotInfo;
 use crate::store::Store;
 use crate::types::{
-    ClusterId, Entry, HardState, Incarnation, LogIndex, LogWrite, NodeId, SnapshotMeta, Term,
+    ClusterId, Entry, EntryPayload, HardState, Incarnation, LogIndex, LogWrite, NodeId,
+    SnapshotMeta, Term,
 };
 use crate::wal::{Opened, Reading, Verdict, Wal, WalError, WalOptions, owner};
 
@@ -44,6 +45,23 @@ impl Recovery {
     /// Whether anything of a cluster has arrived here.
     pub fn has_storage(&self) -> bool {
         !self.recovered.entries.is_empty() || self.recovered.snapshot.is_some()
+    }
+
+    /// Whether this member has taken part in a cluster that stores nothing in Raft. An
+    /// interrupted init stays in term 2, and a joiner gets the data before its own membership.
+    pub fn holds_only_elections(&self, identity: &DirectoryIdentity, store: &Store) -> bool {
+        let state = store.view();
+        let (mut term, mut membership) = (state.applied_term(), state.membership());
+        let entries = self.recovered.entries.iter();
+        for entry in entries.skip_while(|entry| entry.index <= state.applied_index()) {
+            term = entry.term;
+            match &entry.payload {
+                EntryPayload::Command(_) => return false,
+                EntryPayload::Membership(newer) => membership = newer,
+                EntryPayload::Noop => {}
+            }
+        }
+        state.is_empty() && Term(2) < term && membership.members.contains_key(&identity.id)
     }
 }
 
@@ -118,7 +136,7 @@ pub(crate) fn recover(
 }
 
 fn own(identity: &DirectoryIdentity) -> (NodeId, Incarnation) {
-    (identity.id, identity.incarnation)
+    identity.log_owner()
 }
 
 fn foreign(directory: &Path) -> NodeError {

@@ -23,9 +23,12 @@ use serde::{Deserialize, Serialize};
 use crate::disk::{Disk, DiskError};
 use crate::peer::{AddressError, check_advertised};
 use crate::raft::Recovered;
-use crate::types::{EntryPayload, LogIndex, Member, Membership, Term};
+use crate::types::{EntryPayload, Incarnation, LogIndex, Member, Membership, Term};
 
-use crate::node::data::identity::{DirectoryIdentity, node_number, replace_file};
+use super::recovery::Recovery;
+use crate::node::data::identity::{
+    DirectoryIdentity, node_number, renamed_incarnation, replace_file,
+};
 use crate::node::runtime::wal_thread::chain;
 
 /// Folder and names within the data directory.
@@ -66,7 +69,17 @@ struct Stored {
     version: u32,
     /// The term when it was first read.
     term: u64,
-    peers: Vec<Survivor>,
+    peers: Vec<Listed>,
+}
+
+/// An entry of the file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Listed {
+    #[serde(flatten)]
+    server: Survivor,
+    /// The `node_id` that a renamed directory had.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    previous_id: Option<String>,
 }
 
 /// Why `peers.json` is not followed. The node does not start with it: it must
@@ -84,7 +97,8 @@ pub enum SurvivorsError {
     /// A server that the log does not name.
     #[error(
         "raft/peers.json names {0:?}, which is not a member in this node's log: name only \
-         members of the lost cluster, and let other servers join afterwards"
+         members of the lost cluster, and let other servers join afterwards. For a renamed \
+         member, add \"previous_id\" with its former node_id"
     )]
     Unknown(String),
     /// One server twice.
@@ -152,6 +166,15 @@ pub(crate) fn forced(
         ?membership,
         "recovering from raft/peers.json: entries held only by unlisted servers are lost"
     );
+    let known = known_members(recovered);
+    for Member { name, .. } in membership.members.values() {
+        if !known.contains_key(name.as_str()) {
+            tracing::warn!(
+                node_id = name,
+                "raft/peers.json gives a member this new name"
+            );
+        }
+    }
     Ok(Some(Forced {
         membership: Arc::new(membership),
         since: committed(recovered),
@@ -177,6 +200,40 @@ pub(crate) fn named(
         Some((stored, _)) => membership(&stored.peers, identity, known).map(Some),
         None => Ok(None),
     }
+}
+
+/// Where an operator puts the file.
+pub(crate) fn operators_file(directory: &Path) -> PathBuf {
+    directory.join(FOLDER).join(OPERATORS_FILE)
+}
+
+/// Whether an operator's file is present or still being applied.
+pub(crate) fn has_file(disk: &dyn Disk, directory: &Path) -> Result<bool, DiskError> {
+    Ok(disk.exists(&operators_file(directory))?
+        || disk.exists(&directory.join(FOLDER).join(OWN_FILE))?)
+}
+
+/// Reports at startup why unsealing would refuse the file, before anyone enters keys.
+pub(crate) fn check(
+    disk: &dyn Disk,
+    directory: &Path,
+    identity: &DirectoryIdentity,
+    recovery: Option<&Recovery>,
+) -> Option<String> {
+    let error = named(disk, directory, identity, &recovery?.recovered).err()?;
+    let text = explain(&error, directory);
+    tracing::error!("{text}");
+    Some(text)
+}
+
+/// The error with its remedy.
+pub(crate) fn explain(error: &SurvivorsError, directory: &Path) -> String {
+    format!(
+        "{}. Correct {}, or delete it to keep the current membership, then unseal again. \
+         `holdfast operator recover` prints a valid file",
+        chain(error),
+        operators_file(directory).display()
+    )
 }
 
 /// What an operator says, and whether it was not taken over before.
@@ -231,25 +288,25 @@ fn is_said(recovered: &Recovered, stored: &Stored) -> bool {
 /// The membership that the file means: its directories are those that the log
 /// named last.
 fn membership(
-    peers: &[Survivor],
+    peers: &[Listed],
     identity: &DirectoryIdentity,
     recovered: &Recovered,
 ) -> Result<Membership, SurvivorsError> {
     let known = known_members(recovered);
     let mut membership = Membership::default();
-    for peer in peers {
-        let Some(member) = known.get(peer.id.as_str()) else {
-            return Err(SurvivorsError::Unknown(peer.id.clone()));
-        };
+    for listed in peers {
+        let peer = &listed.server;
+        let incarnation = incarnation_of(listed, peers, identity, &known)?;
         check_advertised(&peer.address).map_err(|source| SurvivorsError::Address {
             id: peer.id.clone(),
             source,
         })?;
         let id = node_number(&peer.id);
         let member = Member {
+            name: peer.id.clone(),
             address: peer.address.clone(),
+            incarnation,
             non_voter: peer.non_voter,
-            ..(*member).clone()
         };
         if membership.members.insert(id, member).is_some() {
             return Err(SurvivorsError::Twice(peer.id.clone()));
@@ -265,9 +322,58 @@ fn membership(
     let own = membership.members.get(&identity.id);
     match own.map(|member| member.incarnation == identity.incarnation) {
         Some(true) => Ok(membership),
+        Some(false) if identity.former.is_some() => Err(contradiction(format!(
+            "the node_id {:?} has belonged to another data directory: choose one that the \
+             cluster has never used",
+            identity.name
+        ))),
         Some(false) => Err(SurvivorsError::FormerLife(identity.name.clone())),
         None => Err(SurvivorsError::NotThisNode(identity.name.clone())),
     }
+}
+
+/// The directory that an entry means. A name that the log does not know is a mistake unless
+/// something shows that it is a member's new name.
+fn incarnation_of(
+    listed: &Listed,
+    all: &[Listed],
+    identity: &DirectoryIdentity,
+    known: &BTreeMap<&str, &Member>,
+) -> Result<Incarnation, SurvivorsError> {
+    let Survivor { id, address, .. } = &listed.server;
+    if let Some(member) = known.get(id.as_str()) {
+        return Ok(member.incarnation);
+    }
+    let is_listed = |name: &str| all.iter().any(|other| other.server.id == name);
+    let own_former = identity.former.as_ref();
+    let own_former = own_former.filter(|_| !known.contains_key(identity.name.as_str()));
+    let own_previous = own_former.filter(|_| *id == identity.name);
+    let own_previous = own_previous.map(|former| &former.node_id);
+    for previous in own_previous.into_iter().chain(&listed.previous_id) {
+        let claims = all
+            .iter()
+            .filter(|it| it.previous_id.as_ref() == Some(previous));
+        if is_listed(previous) || 1 < claims.count() {
+            return Err(contradiction(format!(
+                "the directory of {previous:?} is listed under two names, one of them {id:?}"
+            )));
+        }
+    }
+    let is_renamed = own_former.is_some()
+        || match &listed.previous_id {
+            Some(previous) => known.contains_key(previous.as_str()),
+            None => known
+                .values()
+                .any(|member| member.address == *address && !is_listed(&member.name)),
+        };
+    match is_renamed {
+        true => Ok(renamed_incarnation(id)),
+        false => Err(SurvivorsError::Unknown(id.clone())),
+    }
+}
+
+fn contradiction(reason: String) -> SurvivorsError {
+    malformed(&Path::new(FOLDER).join(OPERATORS_FILE), reason)
 }
 
 /// Everybody the log names, as it named them last.

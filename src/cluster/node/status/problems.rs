@@ -19,14 +19,26 @@ const REPAIRING: &str = "this node is repairing its corrupt log from the other m
 const STALE_KEYS: &str = "the other members refuse this node's raft TLS keys. It requests the \
                           current keys from them; if this persists, remove it from the cluster and \
                           join it again with an empty data directory";
+const DISK_LOW: &str = "this node's disk is nearly full, so it accepts only deletes and revocations: \
+                        delete data or enlarge the disk";
+const DISK_FULL: &str = "this node's disk is full, and its log has no space even for deletes: free \
+                         some space or enlarge the disk";
+const VOTERS_LOW: &str = "the disks of other voters are nearly full, so the cluster accepts only \
+                          deletes and revocations: delete data or enlarge those disks";
+const AT_QUOTA: &str = "the stored data has reached the memory quota, so writes that add data fail: \
+                        delete data or raise memory_quota_bytes";
+/// The reason may quote the file, so only the log and the unseal response give it.
+const PEERS_FILE: &str = "raft/peers.json is invalid, so this node cannot be unsealed: correct or \
+                          delete the file and unseal again. The log has the reason";
 
 impl Inner {
     pub(crate) fn problems(&self) -> Vec<Problem> {
         let repair = self.repair.newest().map(|_| Problem::outage(REPAIRING));
-        [repair, self.rejection(), self.one_way_link()]
-            .into_iter()
-            .flatten()
-            .collect()
+        let is_invalid = self.facts_mut().peers_file_error.is_some();
+        let peers_file = is_invalid.then(|| Problem::outage(PEERS_FILE));
+        let (rejection, link) = (self.rejection(), self.one_way_link());
+        let all = [repair, rejection, link, peers_file, self.lack_of_space()];
+        all.into_iter().flatten().collect()
     }
 
     fn one_way_link(&self) -> Option<Problem> {
@@ -36,6 +48,24 @@ impl Inner {
         let transport = &running.as_ref()?.network.as_ref()?.transport;
         let is_stuck = UNREACHABLE_MAX <= transport.unreachable_for(status.leader?)?;
         (is_stuck && silence < SILENCE_MS_MAX).then(|| Problem::outage(ONE_WAY))
+    }
+
+    /// Never an outage: the node serves reads, and the deletes that end the condition.
+    fn lack_of_space(&self) -> Option<Problem> {
+        self.running.load().as_ref()?;
+        let state = self.board.newest();
+        let text = if self.tally.log_lacks_space() {
+            DISK_FULL
+        } else if self.space.is_low() {
+            DISK_LOW
+        } else if self.check_room_of_voters().is_err() {
+            VOTERS_LOW
+        } else if self.space.is_at_quota(state.bytes() + state.staged_bytes()) {
+            AT_QUOTA
+        } else {
+            return None;
+        };
+        Some(Problem::warning(text))
     }
 
     fn rejection(&self) -> Option<Problem> {

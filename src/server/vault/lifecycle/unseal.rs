@@ -157,7 +157,11 @@ impl Vault {
         if has_raft && peer_keys.keyring.is_empty() && self.backend.is_member() {
             return self.open_without_keyring(unsealed).await;
         }
-        self.backend.start(peer_keys).await?;
+        let started = self.backend.start(peer_keys).await;
+        started.map_err(|error| match self.backend.peers_file_error() {
+            Some(text) => VaultError::BadRequest(text),
+            None => error.into(),
+        })?;
         self.opened(unsealed);
         Ok(())
     }

@@ -5,13 +5,13 @@
 
 use serde_json::{Map, Value};
 
-use super::Survivor;
+use super::{Listed, Survivor};
 
-const KEYS: [&str; 3] = ["id", "address", "non_voter"];
+const KEYS: [&str; 4] = ["id", "address", "non_voter", "previous_id"];
 const EXAMPLE: &str = r#"[{"id": "node1", "address": "host:8201", "non_voter": false}]"#;
 
 /// The servers that the file lists, or what is wrong with it.
-pub(super) fn parse(bytes: &[u8]) -> Result<Vec<Survivor>, String> {
+pub(super) fn parse(bytes: &[u8]) -> Result<Vec<Listed>, String> {
     let text = decode(bytes).ok_or("the file is neither valid UTF-8 nor UTF-16")?;
     let text = text.trim_start_matches('\u{feff}');
     let mut values = serde_json::Deserializer::from_str(text).into_iter();
@@ -42,7 +42,7 @@ fn decode(bytes: &[u8]) -> Option<String> {
     String::from_utf16(&units.collect::<Option<Vec<_>>>()?).ok()
 }
 
-fn server(fields: &Map<String, Value>) -> Result<Survivor, String> {
+fn server(fields: &Map<String, Value>) -> Result<Listed, String> {
     for key in fields.keys() {
         if !KEYS.iter().any(|known| known.eq_ignore_ascii_case(key)) {
             tracing::warn!(key, known = ?KEYS, "ignoring unknown key in raft/peers.json");
@@ -61,10 +61,15 @@ fn server(fields: &Map<String, Value>) -> Result<Survivor, String> {
         _ => address,
     };
     let non_voter = field(fields, "non_voter")?.map_or(Some(false), Value::as_bool);
-    Ok(Survivor {
+    let server = Survivor {
         id,
         address: address.to_owned(),
         non_voter: non_voter.ok_or("`non_voter` must be true or false, without quotes")?,
+    };
+    let previous_id = field(fields, "previous_id")?.map(|_| text("previous_id"));
+    Ok(Listed {
+        server,
+        previous_id: previous_id.transpose()?.map(str::to_owned),
     })
 }
 
@@ -86,10 +91,15 @@ mod tests {
 
     #[test]
     fn every_spelling_is_read_in_every_encoding() {
-        let expected = Ok(vec![Survivor {
+        let server = Survivor {
             id: "né".into(),
             address: "a:1".into(),
             non_voter: false,
+        };
+        let previous_id = None;
+        let expected = Ok(vec![Listed {
+            server,
+            previous_id,
         }]);
         for text in [
             r#"[{"ID":"né","Address":"a:1","NON_VOTER":false}]"#,
@@ -103,7 +113,7 @@ mod tests {
             }
         }
         let peers = parse(br#"[{"id":"n","address":"a:1","Non_Voter":true}]"#);
-        assert!(peers.expect("valid")[0].non_voter);
+        assert!(peers.expect("valid")[0].server.non_voter);
     }
 
     #[test]

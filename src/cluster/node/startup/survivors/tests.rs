@@ -16,6 +16,7 @@ fn identity(name: &str) -> DirectoryIdentity {
         member_since: LogIndex(0),
         removed_at: None,
         founding: false,
+        former: None,
     }
 }
 
