@@ -12,6 +12,7 @@ mod dev;
 mod diagnose;
 mod ending;
 mod flag;
+mod foreign;
 mod log_file;
 mod logging;
 mod memory;

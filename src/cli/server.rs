@@ -18,7 +18,7 @@ use super::descriptors::connection_slots;
 use super::logging::{self, LogLevel};
 use super::signals::{Signals, Wish};
 use super::storage::Opened;
-use super::{ServerFlags, memory, node_headers, storage, version};
+use super::{ServerFlags, foreign, memory, node_headers, storage, version};
 use crate::config::{self, Config, Extras, FullListener, LogFormat, RetryJoin};
 use crate::discovery::AskedBy;
 use crate::http::forward;
@@ -133,6 +133,7 @@ impl Server {
     /// # Errors
     /// See [`run`].
     pub async fn start(mut config: Config, extras: Extras) -> anyhow::Result<Self> {
+        foreign::check_server(&config)?;
         extras.size_limits.enforce();
         if config.has_raft {
             choose_cluster_listener(&mut config);

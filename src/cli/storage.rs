@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 
-use super::node_id;
+use super::{foreign, node_id};
 use crate::config::{
     AutopilotInitial, Config, PostgresqlConfig, SharedStorageConfig, StorageConfig,
 };
@@ -116,10 +116,13 @@ async fn open_postgresql(_: &PostgresqlConfig) -> anyhow::Result<Arc<dyn SharedS
 
 async fn open_node(config: &Config, board: &Arc<OpeningBoard>) -> anyhow::Result<Arc<RaftNode>> {
     let (options, board) = (node_options(config)?, Arc::clone(board));
-    tokio::task::spawn_blocking(move || RaftNode::open_watched(options, &board))
+    let node = tokio::task::spawn_blocking(move || RaftNode::open_watched(options, &board))
         .await
         .context("failed to open storage")?
-        .context("failed to open storage")
+        .context("failed to open storage")?;
+    let path = config.storage.path.as_deref();
+    foreign::check_node(&node, path, config.shared.is_some()).await?;
+    Ok(node)
 }
 
 fn node_options(config: &Config) -> anyhow::Result<NodeOptions> {

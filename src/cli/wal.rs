@@ -42,6 +42,7 @@ pub(super) struct Directory {
 /// No data directory, a running server, a failing disk.
 pub(super) fn run(command: &WalCommand) -> anyhow::Result<Ending> {
     let (WalCommand::Dump(at) | WalCommand::Verify(at) | WalCommand::Repair(at)) = command;
+    super::foreign::check_data_directory(&at.path)?;
     let directory = DataDirectory::lock(&at.path)?;
     match command {
         WalCommand::Dump(_) => dump(&directory),

@@ -169,6 +169,9 @@ fn configuration(report: &mut Report, config: &Config) {
         "valid; storage is {}",
         super::storage::name(config)
     ));
+    if let Err(foreign) = super::foreign::check_server(config) {
+        report.fail(foreign.finding(), foreign.remedy());
+    }
     for warning in &config.warnings {
         report.warn(warning, "correct or remove the setting");
     }

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::mark::{MARK_KEY, Mark};
 use super::source::Content;
-use crate::cli::storage;
+use crate::cli::{foreign, storage};
 use crate::config::{HostPort, MigrationConfig, MigrationStorage, StorageConfig};
 use crate::node::{NodeOptions, RaftNode};
 use crate::peer::tls::generate_keyring;
@@ -173,6 +173,7 @@ async fn open_raft(raft: &StorageConfig, address: &HostPort) -> anyhow::Result<A
     options.path.clone_from(&raft.path);
     options.wal.append = raft.wal_io;
     let node = tokio::task::spawn_blocking(move || RaftNode::open(options)).await??;
+    foreign::check_node(&node, raft.path.as_deref(), false).await?;
     if node.cluster_id().is_none() {
         node.bootstrap(uuid::Uuid::new_v4().into_bytes()).await?;
         return Ok(node);

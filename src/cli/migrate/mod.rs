@@ -79,6 +79,7 @@ pub(super) async fn run(command: &Migrate) -> anyhow::Result<()> {
     let environment = |name: &str| std::env::var(name).ok();
     let (config, limits) = load_migration_with_limits(&command.config, &environment)?;
     limits.enforce();
+    super::foreign::check_migration(&config)?;
     let source = Source::open(&config.source).await;
     let mut source = source.context("storage_source")?;
     if command.reset {

@@ -1,6 +1,7 @@
 //! What one survivor's directory says: everything a plan needs, nothing that
 //! is secret.
 
+use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -8,6 +9,7 @@ use anyhow::{Context, anyhow, bail};
 use serde::{Deserialize, Serialize};
 
 use super::history::{History, PeerRecord};
+use crate::cli::{foreign, named_file};
 use crate::codec::decode_payload;
 use crate::node::DataDirectory;
 use crate::types::{EntryPayload, LogIndex, Membership, SnapshotMeta, Term};
@@ -71,6 +73,7 @@ pub(super) struct Known {
 impl Report {
     /// Of a stopped server on this machine.
     pub(super) fn of_directory(path: &Path) -> anyhow::Result<Self> {
+        foreign::check_data_directory(path)?;
         let directory = DataDirectory::lock(path)?;
         if let Some(index) = directory.removed_at() {
             bail!(
@@ -141,11 +144,12 @@ impl Report {
 
     /// Printed on another machine.
     pub(super) fn of_file(path: &Path) -> anyhow::Result<Self> {
-        let length = std::fs::metadata(path)?.len();
-        if FILE_BYTES_MAX < length {
-            bail!("the file has {length} bytes; the limit for a report is {FILE_BYTES_MAX}");
+        let mut bytes = Vec::new();
+        let mut file = named_file::open(path)?.take(FILE_BYTES_MAX + 1);
+        if FILE_BYTES_MAX < file.read_to_end(&mut bytes)? as u64 {
+            bail!("the file exceeds the limit for a report, {FILE_BYTES_MAX} bytes");
         }
-        let report: Self = serde_json::from_slice(&std::fs::read(path)?)
+        let report: Self = serde_json::from_slice(&bytes)
             .context("expected a data directory or a file written by -report")?;
         if report.version != VERSION {
             bail!("unsupported version {}: expected {VERSION}", report.version);
