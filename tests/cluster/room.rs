@@ -237,6 +237,31 @@ async fn conditional_deletes_fit_the_reserve_of_a_full_disk() {
     cluster.write("more", "y").await;
 }
 
+/// The log held only deleted data, but not even an empty snapshot fitted to replace it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn compaction_follows_clean_up_on_a_disk_without_a_free_byte() {
+    let cluster = Cluster::of(1, small_segments(8192)).await;
+    let (node, disk) = (cluster.members[0].node(), disk_of(&cluster, 0));
+    let keys = (0..60).map(|number| format!("key-{number}"));
+    for key in keys.clone() {
+        cluster.write(&key, &"x".repeat(50_000)).await;
+    }
+    let reserve = "/memory/compaction.reserve".as_ref();
+    eventually("it has a reserve", async || {
+        disk.exists(reserve).expect("looks")
+    })
+    .await;
+    crowd(&cluster, &[0], 0).await;
+    disk.set_capacity(u64::MAX);
+    disk.set_capacity(u64::MAX - disk.free_bytes("/".as_ref()).expect("measures"));
+    let all = Transaction {
+        operations: keys.map(|key| Operation::Delete { key }).collect(),
+        ..Transaction::default()
+    };
+    node.commit(all).await.expect("deletes");
+    cluster.write("more", "y").await;
+}
+
 /// The leader checks large preconditions itself, and must count writes that are in flight.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_of_several_racing_clean_ups_wins() {
@@ -277,6 +302,8 @@ async fn older_snapshot_makes_way_for_the_next() {
     })
     .await;
     cluster.down(0).await;
+    // A pruned file that was kept for reuse would provide the space.
+    let _ = disk_of(&cluster, 0).remove("/memory/snapshots/used.tmp".as_ref());
     cluster.members[0].options.snapshot.entries = 8192;
     cluster.restart(0).await;
     crowd(&cluster, &[0], 2).await;

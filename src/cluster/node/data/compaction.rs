@@ -10,6 +10,7 @@ use crate::store::View;
 use crate::types::{Command, LogIndex, Transaction};
 use crate::wal::WalReader;
 
+use super::reserve::Reserve;
 use super::space::Space;
 use crate::node::runtime::event::{Event, EventSender};
 use crate::node::snapshotting::snapshots::Snapshots;
@@ -19,6 +20,7 @@ pub(crate) struct Compaction {
     log: WalReader,
     snapshots: Arc<Snapshots>,
     events: EventSender,
+    pub reserve: Reserve,
     /// Of the log, beyond which no trailing entries are kept.
     trailing_bytes: u64,
     /// No snapshot is asked for before.
@@ -35,12 +37,14 @@ impl Compaction {
         log: WalReader,
         snapshots: Arc<Snapshots>,
         events: EventSender,
+        reserve: Reserve,
         trailing_bytes: u64,
     ) -> Self {
         Self {
             log,
             snapshots,
             events,
+            reserve,
             trailing_bytes,
             next_snapshot: Instant::now(),
             next_give_up: Instant::now(),
@@ -93,7 +97,8 @@ impl Compaction {
         // Nothing goes before there are two.
         let needed = if files.is_empty() { 2 * bytes } else { bytes };
         let fallback = files.get(1).filter(|_| self.next_give_up <= Instant::now());
-        let available = free.saturating_add(fallback.map_or(0, |file| file.bytes));
+        let reserved = self.reserve.held_bytes();
+        let available = free.saturating_add(fallback.map_or(0, |file| file.bytes) + reserved);
         let Some(spare) = available.checked_sub(needed) else {
             // Only more deletes can make a snapshot fit.
             return space.set_allowance(u64::MAX);
@@ -112,6 +117,9 @@ impl Compaction {
         }
         if free < needed.saturating_add(space.segment_bytes()) {
             self.give_up_fallback();
+        }
+        if spare < 2 * reserved {
+            self.reserve.release();
         }
         self.next_snapshot = Instant::now() + PAUSE;
         self.events.send(Event::TakeSnapshot);

@@ -4,6 +4,7 @@ pub(super) mod compaction;
 pub(super) mod directory;
 pub(super) mod identity;
 pub(super) mod permit;
+pub(super) mod reserve;
 pub(super) mod sizing;
 pub(super) mod space;
 pub(super) mod upkeep;

@@ -180,6 +180,9 @@ impl Upkeep {
         }
         let needed = state.bytes().saturating_sub(snapshots.allotted_bytes());
         let is_low = self.space.look(&*self.disk, &self.directory, needed);
+        if !is_low {
+            self.compaction.reserve.keep(self.space.free_bytes());
+        }
         let bytes = state.bytes() + state.staged_bytes();
         self.compaction
             .grow_segments(sizing::for_state(self.space.segment_bytes(), bytes));

@@ -29,6 +29,7 @@ use crate::node::api::batching::Batcher;
 use crate::node::api::handle::{Facts, Inner, Network, Running};
 use crate::node::data::compaction::Compaction;
 use crate::node::data::identity::node_number;
+use crate::node::data::reserve::Reserve;
 use crate::node::data::upkeep::Upkeep;
 use crate::node::options::Timings;
 use crate::node::peering::belonging::OwnDirectory;
@@ -517,6 +518,11 @@ impl Inner {
                 recovery.wal.reader(),
                 Arc::clone(&self.snapshots),
                 foundation.events.clone(),
+                Reserve::new(
+                    Arc::clone(&self.disk),
+                    &self.directory,
+                    self.space.segment_bytes(),
+                ),
                 self.options.trailing_bytes,
             ),
             flaws: foundation.flaws.clone(),
