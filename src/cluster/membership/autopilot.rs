@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use crate::raft::{PeerStatus, Role, Status};
-use crate::types::{Incarnation, LogIndex, MembershipChange, Millis, NodeId, RepairAsk};
+use crate::types::{Incarnation, LogIndex, MembershipChange, Millis, NodeId, RepairAsk, Term};
 
 use super::forecast::forecast;
 use super::label::Label;
@@ -44,6 +44,8 @@ pub struct Repairing {
 /// count anew.
 #[derive(Clone, Debug, Default)]
 pub struct Stability {
+    /// The term in which `members` was observed.
+    term: Term,
     members: BTreeMap<NodeId, Health>,
     repairing: BTreeMap<NodeId, Repairing>,
     labels: BTreeMap<NodeId, Label>,
@@ -140,6 +142,10 @@ impl Stability {
         if status.role != Role::Leader || !status.ready {
             self.members.clear();
             return;
+        }
+        // A leader can be deposed and elected again between two calls.
+        if std::mem::replace(&mut self.term, status.term) != status.term {
+            self.members.clear();
         }
         let known = &status.membership.members;
         self.members.retain(|id, _| known.contains_key(id));
@@ -314,7 +320,7 @@ mod tests {
     use super::*;
     use crate::membership::GoDuration;
     use crate::membership::policy::{Step, judge};
-    use crate::types::{Member, Membership, Term};
+    use crate::types::{Member, Membership};
 
     const LEADER: NodeId = NodeId(1);
     const LEARNER: NodeId = NodeId(2);
@@ -387,6 +393,19 @@ mod tests {
         memory.note_joining(Millis(dead_after), LEARNER);
         memory.observe(Millis(dead_after), &config, &silent, silent.leader);
         assert!(!memory.is_dead(Millis(dead_after + 1), &config, LEARNER));
+    }
+
+    // A leader lost and regained its office between two looks. It counted the silence of
+    // its earlier term, and gave a member's name away before that member could have answered.
+    #[test]
+    fn reelected_leader_counts_silence_anew() {
+        let (mut memory, config) = (Stability::default(), AutopilotConfig::default());
+        let dead_after = Millis(config.dead_server_last_contact_threshold.as_milliseconds());
+        let mut silent = leading(0, 0);
+        memory.observe(Millis(0), &config, &silent, silent.leader);
+        silent.term = Term(5);
+        memory.observe(dead_after, &config, &silent, silent.leader);
+        assert!(!memory.is_dead(dead_after, &config, LEARNER));
     }
 
     #[test]
