@@ -89,6 +89,26 @@ async fn removed_follower_knows_it_and_the_rest_goes_on() {
     assert!(still.is_leader && still.term == term, "{still:?}");
 }
 
+// A repeated removal found the member gone from the leader's log, and reported success
+// although the first one had not committed and could still be lost.
+#[tokio::test(flavor = "multi_thread")]
+async fn repeated_removal_does_not_succeed_before_the_first_commits() {
+    let mut cluster = Cluster::of(3, Shape::default()).await;
+    let followers = cluster.followers().await;
+    let leader = Arc::clone(cluster.members[cluster.leader().await].node());
+    cluster.down(followers[0]).await;
+    let name = cluster.members[followers[1]].name.clone();
+    let (node, removed) = (Arc::clone(&leader), name.clone());
+    let first = tokio::spawn(async move { node.remove(removed, true).await });
+    eventually("the removal is in the log", async || {
+        first.is_finished() || leader.forecast(&name, MemberWish::Remove).is_err()
+    })
+    .await;
+    let repeated = leader.remove(name, true).await;
+    first.abort();
+    assert!(repeated.is_err(), "the remaining voters have no quorum");
+}
+
 // Each alone leaves a quorum; both together would not.
 #[tokio::test(flavor = "multi_thread")]
 async fn removals_at_once_never_cost_the_quorum() {

@@ -49,10 +49,24 @@ impl Inner {
     /// Removes a member; the leader hands over first, and whoever leads then
     /// is to be asked again: `NotLeader`.
     pub(crate) async fn remove(&self, node_id: &str, force: bool) -> Result<(), PhysicalError> {
-        let events = self.leading()?;
-        let (status, _) = self.status.newest();
-        let Ok(id) = member_named(&status, node_id) else {
-            return Ok(());
+        let deadline = Instant::now() + CHANGE_WAIT;
+        let (events, id) = loop {
+            let events = self.leading()?;
+            let (status, _) = self.status.newest();
+            if let Ok(id) = member_named(&status, node_id) {
+                break (events, id);
+            }
+            // An earlier removal that is only in the log can still be lost.
+            let mut committed = status.committed_membership.members.values();
+            if !committed.any(|member| member.name == node_id) {
+                return Ok(());
+            }
+            if deadline < Instant::now() {
+                return Err(PhysicalError::OutcomeUnknown {
+                    reason: "the membership change was not committed in time".into(),
+                });
+            }
+            tokio::time::sleep(CHANGE_PAUSE).await;
         };
         if id == self.identity.id {
             self.hand_over_to(None).await?;

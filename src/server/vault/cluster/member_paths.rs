@@ -91,10 +91,12 @@ impl Vault {
             Ok(forecast) => forecast,
             // It is gone, as asked: nothing to complain about.
             Err(PhysicalError::UnknownServer { .. }) if wish == MemberWish::Remove => {
-                return Ok(match ask.dry_run {
-                    true => nothing_to_do(),
-                    false => Response::default(),
-                });
+                if ask.dry_run {
+                    return Ok(nothing_to_do());
+                }
+                // Waits for an earlier removal to commit.
+                self.backend.remove(ask.server_id, ask.force).await?;
+                return Ok(Response::default());
             }
             Err(error) => return Err(error.into()),
         };
