@@ -162,14 +162,7 @@ fn exit_code_without_failure(tally: &Tally, lenient: bool) -> ExitCode {
     }
     let never = tally.never();
     if !never.is_empty() && !lenient {
-        println!(
-            "never seen: {}",
-            never
-                .iter()
-                .map(ToString::to_string)
-                .collect::<Vec<_>>()
-                .join("; ")
-        );
+        println!("never seen: {}", never.join("; "));
         return ExitCode::from(NOT_COVERED);
     }
     ExitCode::SUCCESS
@@ -177,8 +170,8 @@ fn exit_code_without_failure(tally: &Tally, lenient: bool) -> ExitCode {
 
 fn report(tally: &Tally, elapsed: Duration) {
     println!("{:>12}  {:>10}  mark", "count", "first seed");
-    for (mark, (count, first)) in &tally.marks {
-        let first = if *count > 0 {
+    for (mark, (count, first)) in tally.rows() {
+        let first = if count > 0 {
             first.to_string()
         } else {
             "never".into()

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use holdfast::sim::{Act, Mark, Plan};
+use holdfast::sim::{Act, Mark, PathMark, Plan};
 use jepsen::simulation::{Campaign, judge};
 
 /// Seeds of the slice: as many as a few seconds allow without optimisation;
@@ -52,6 +52,16 @@ fn slice_of_seeds_holds() {
     ];
     for mark in often {
         assert!(tally.marks[&mark].0 > 0, "never seen: {mark}");
+    }
+    for mark in [
+        PathMark::TentativeCommitted,
+        PathMark::TentativeWaited,
+        PathMark::TentativeRefused,
+        PathMark::TentativeConfirmed,
+        PathMark::BatchOfWrites,
+        PathMark::BatchOfReads,
+    ] {
+        assert!(tally.path_marks[&mark].0 > 0, "never seen: {mark}");
     }
 }
 

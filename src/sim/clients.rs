@@ -2,15 +2,15 @@
 //! never used twice, and the history of what they were told.
 
 use std::ops::Range;
-use std::sync::Arc;
 
-use crate::node::manual::{Answer, Ticket};
+use crate::raft::Role;
 use crate::store::View;
-use crate::types::{Command, LogIndex, Operation, Outcome, Precondition, Transaction};
+use crate::types::{Command, Operation, Outcome, Precondition, Transaction};
 
 use super::coverage::Mark;
 use super::dice::Dice;
 use super::options::Load;
+use super::requests::{Pace, Request};
 use super::server::CLUSTER;
 use super::world::{Event, Step, World};
 
@@ -74,13 +74,7 @@ struct Session {
 pub(super) struct Ask {
     session: usize,
     operation: usize,
-    waits: Waits,
-}
-
-enum Waits {
-    Write(Ticket<Outcome>),
-    /// With the position that had been shown to somebody before it was asked.
-    Read(Ticket<Arc<View>>, LogIndex),
+    request: Request,
 }
 
 /// A client's patience ends.
@@ -90,7 +84,7 @@ pub(super) struct GaveUp {
 }
 
 /// What became of an operation.
-enum Fate {
+pub(super) enum Fate {
     Done(ClientAction),
     Refused,
     Unknown,
@@ -220,17 +214,35 @@ impl Clients {
 
 impl World {
     /// A client asks for something, at the leader mostly.
+    ///
+    /// Sometimes all idle clients ask at once, so that their requests form a batch.
     pub fn request(&mut self, dice: &mut Dice) {
-        let session = dice.index(self.clients.sessions.len());
-        if self.clients.sessions[session].open.is_some() {
-            return;
-        }
+        let first = dice.index(self.clients.sessions.len());
         let astray = dice.percent(self.plan.options.load.astray);
         let anybody = dice.index(self.servers.len());
         let seat = self.leader().filter(|_| !astray).unwrap_or(anybody);
-        let key = dice.below(self.plan.options.load.keys);
-        let action = self.draw_action(session, key, dice);
-        self.ask(session, seat, key, action);
+        let deposed = self.deposed_leader().filter(|_| dice.percent(50));
+        let seat = deposed.unwrap_or(seat);
+        let sessions = match dice.percent(BURST_PERCENT) {
+            true => 0..self.clients.sessions.len(),
+            false => first..first + 1,
+        };
+        for session in sessions {
+            if self.clients.sessions[session].open.is_none() {
+                let key = dice.below(self.plan.options.load.keys);
+                let action = self.draw_action(session, key, dice);
+                self.ask(session, seat, key, action, Pace::draw(dice));
+            }
+        }
+    }
+
+    /// A server that does not know yet that another one leads.
+    fn deposed_leader(&self) -> Option<usize> {
+        let leader = self.leader()?;
+        (0..self.servers.len()).find(|&seat| {
+            let node = self.servers[seat].node.as_ref();
+            seat != leader && node.is_some_and(|node| node.status().role == Role::Leader)
+        })
     }
 
     fn draw_action(&mut self, session: usize, key: u64, dice: &mut Dice) -> ClientAction {
@@ -248,21 +260,22 @@ impl World {
         }
     }
 
-    /// Whether it was asked at all: the server is awake.
-    fn ask(&mut self, session: usize, seat: usize, key: u64, action: ClientAction) -> bool {
+    /// Whether it was asked at all. A tentative request also waits for a paused server.
+    fn ask(
+        &mut self,
+        session: usize,
+        seat: usize,
+        key: u64,
+        action: ClientAction,
+        pace: Pace,
+    ) -> bool {
         let server = &self.servers[seat];
-        if !server.is_awake(self.now) || server.cluster != CLUSTER {
+        let is_reached = server.is_awake(self.now) || server.is_running() && pace.is_tentative;
+        if !is_reached || server.cluster != CLUSTER {
             return false;
         }
-        let Some(node) = &self.servers[seat].node else {
+        let Some(request) = self.begin_request(seat, key, action, pace) else {
             return false;
-        };
-        let waits = match action {
-            ClientAction::Read(_) => Waits::Read(node.read(), self.history.shown()),
-            ClientAction::Write(value) => Waits::Write(node.propose(&command(key, None, value))),
-            ClientAction::Cas { from, to, .. } => {
-                Waits::Write(node.propose(&command(key, Some(from), to)))
-            }
         };
         let operation = self.clients.call(session, key, action);
         self.story.tell(self.now, || {
@@ -272,7 +285,7 @@ impl World {
         self.servers[seat].asks.push(Ask {
             session,
             operation,
-            waits,
+            request,
         });
         if !self.is_calm {
             // Those who ask a calm cluster wait for as long as it may take.
@@ -290,29 +303,20 @@ impl World {
     /// # Errors
     /// A read that goes back.
     pub fn poll(&mut self, seat: usize) -> Step {
-        let mut index = 0;
-        while index < self.servers[seat].asks.len() {
-            let ask = &mut self.servers[seat].asks[index];
-            let key = self.clients.operations[ask.operation].map_or(0, |known| known.key);
-            let asked = self.clients.operations[ask.operation].map(|known| known.action);
-            let Some((fate, seen)) = ask.waits.poll(key, asked) else {
-                index += 1;
-                continue;
-            };
-            let ask = self.servers[seat].asks.swap_remove(index);
-            if let (Waits::Read(_, before), Some(seen)) = (&ask.waits, seen) {
-                let life = self.servers[seat].life();
-                self.check(seat, |history| history.shows(life, *before, seen))?;
+        for mut ask in std::mem::take(&mut self.servers[seat].asks) {
+            match self.continue_request(seat, &mut ask.request)? {
+                Some(fate) => self.answered(seat, &ask, fate),
+                None => self.servers[seat].asks.push(ask),
             }
-            self.answered(seat, &ask, fate);
         }
+        self.send_batch_if_due(seat);
         Ok(())
     }
 
     fn answered(&mut self, seat: usize, ask: &Ask, fate: Fate) {
         let is_open = self.clients.sessions[ask.session].open == Some(ask.operation);
         if is_open {
-            let is_read = matches!(ask.waits, Waits::Read(..));
+            let is_read = matches!(ask.request.action, ClientAction::Read(_));
             self.note_answer(seat, is_read, &fate);
             self.story.tell(self.now, || {
                 let (session, number) = (ask.session, ask.operation);
@@ -385,7 +389,7 @@ impl World {
         });
         self.clients.processes += 1;
         let session = self.clients.sessions.len() - 1;
-        self.ask(session, seat, key, action)
+        self.ask(session, seat, key, action, Pace::DIRECT)
             .then(|| self.clients.operations.len() - 1)
     }
 
@@ -401,6 +405,7 @@ impl World {
     pub fn drop_process(&mut self, seat: usize, node: crate::node::manual::ManualNode) -> Step {
         // What was answered before it ended did arrive.
         self.poll(seat)?;
+        self.lose_batch(seat);
         drop(node);
         self.poll(seat)?;
         self.servers[seat].asks.clear();
@@ -408,35 +413,8 @@ impl World {
     }
 }
 
-impl Waits {
-    /// What became of it, and the position that a read shows.
-    fn poll(&mut self, key: u64, asked: Option<ClientAction>) -> Option<(Fate, Option<LogIndex>)> {
-        match self {
-            Self::Write(ticket) => {
-                let fate = match ticket.poll()? {
-                    Answer::Done(outcome) => write_fate(asked, &outcome),
-                    Answer::Refused => Fate::Refused,
-                    Answer::Unknown => Fate::Unknown,
-                };
-                Some((fate, None))
-            }
-            Self::Read(ticket, _) => Some(match ticket.poll()? {
-                Answer::Done(view) => {
-                    let value = value_of(&view, key);
-                    let read = ClientAction::Read(Some(value));
-                    (Fate::Done(read), Some(view.applied_index()))
-                }
-                Answer::Refused | Answer::Unknown => (Fate::Refused, None),
-            }),
-        }
-    }
-}
-
-fn write_fate(asked: Option<ClientAction>, outcome: &Outcome) -> Fate {
-    let Some(action) = asked else {
-        return Fate::Unknown;
-    };
-    match (action, outcome) {
+pub(super) fn write_fate(asked: ClientAction, outcome: &Outcome) -> Fate {
+    match (asked, outcome) {
         (ClientAction::Cas { from, to, .. }, Outcome::PreconditionFailed { .. }) => {
             let succeeded = false;
             Fate::Done(ClientAction::Cas {
@@ -458,7 +436,7 @@ pub(super) fn value_bytes(value: u64) -> Vec<u8> {
     format!("{value:0>40}").into_bytes()
 }
 
-fn value_of(view: &View, key: u64) -> ClientValue {
+pub(super) fn value_of(view: &View, key: u64) -> ClientValue {
     number_at(view, &key_name(key))
 }
 
@@ -468,7 +446,7 @@ pub(super) fn number_at(view: &View, path: &str) -> Option<u64> {
 }
 
 /// A write as the layers above would propose it.
-fn command(key: u64, expected: Option<ClientValue>, value: ClientValue) -> Command {
+pub(super) fn command(key: u64, expected: Option<ClientValue>, value: ClientValue) -> Command {
     let key = key_name(key);
     let preconditions = expected.map(|expected| Precondition {
         key: key.clone(),
@@ -486,3 +464,5 @@ fn command(key: u64, expected: Option<ClientValue>, value: ClientValue) -> Comma
         operations: vec![operation],
     })
 }
+
+const BURST_PERCENT: u64 = 15;

@@ -4,17 +4,17 @@
 use std::fmt;
 
 macro_rules! marks {
-    ($($name:ident: $text:literal,)*) => {
-        /// Something a campaign must have seen.
+    ($(#[$attribute:meta])* enum $kind:ident; $($name:ident: $text:literal,)*) => {
+        $(#[$attribute])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        pub enum Mark { $(#[doc = $text] $name,)* }
+        pub enum $kind { $(#[doc = $text] $name,)* }
 
-        impl Mark {
+        impl $kind {
             /// All of them, in order.
             pub const ALL: &'static [Self] = &[$(Self::$name,)*];
         }
 
-        impl fmt::Display for Mark {
+        impl fmt::Display for $kind {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str(match self { $(Self::$name => $text,)* })
             }
@@ -23,6 +23,8 @@ macro_rules! marks {
 }
 
 marks! {
+    /// Something a campaign must have seen.
+    enum Mark;
     WriteDone: "write acknowledged",
     WriteRefused: "write refused",
     WriteUnknown: "write with unknown outcome",
@@ -129,13 +131,31 @@ marks! {
     Quiet: "quiescent cluster kept its term (L6)",
 }
 
+marks! {
+    /// Something that a campaign must have seen of tentative and batched requests.
+    #[doc(hidden)]
+    #[non_exhaustive]
+    enum PathMark;
+    TentativeCommitted: "tentative write committed in its view's term",
+    TentativeWaited: "tentative view waited for the commit index to be applied",
+    TentativeStale: "tentative view was stale",
+    TentativeRefused: "tentative write refused",
+    TentativeOutlived: "tentative write reached its leader in a later term of office",
+    TentativeConfirmed: "tentative result without a commit confirmed by ReadIndex",
+    TentativeDiscarded: "tentative result without a commit discarded in a later term",
+    NoTentativeView: "write to a leader that had no tentative view",
+    BatchOfWrites: "batch with several writes",
+    BatchOfReads: "batch with several reads",
+    BatchLost: "process ended while it held a batch",
+}
+
 /// How often each mark was hit.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Coverage([u64; Mark::ALL.len()]);
+pub struct Coverage([u64; Mark::ALL.len()], [u64; PathMark::ALL.len()]);
 
 impl Default for Coverage {
     fn default() -> Self {
-        Self([0; Mark::ALL.len()])
+        Self([0; Mark::ALL.len()], [0; PathMark::ALL.len()])
     }
 }
 
@@ -144,9 +164,20 @@ impl Coverage {
         self.0[mark as usize] += 1;
     }
 
+    pub(super) fn hit_path(&mut self, mark: PathMark) {
+        self.1[mark as usize] += 1;
+    }
+
     /// How often that happened.
     #[must_use]
     pub fn count(&self, mark: Mark) -> u64 {
         self.0[mark as usize]
+    }
+
+    /// How often that happened.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn count_path(&self, mark: PathMark) -> u64 {
+        self.1[mark as usize]
     }
 }

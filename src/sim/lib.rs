@@ -35,6 +35,7 @@ mod network;
 mod streams;
 
 mod clients;
+mod requests;
 
 mod troubles;
 
@@ -58,7 +59,7 @@ mod run;
 
 pub use agenda::Moment;
 pub use clients::{ClientAction, ClientOperation, ClientValue};
-pub use coverage::{Coverage, Mark};
+pub use coverage::{Coverage, Mark, PathMark};
 pub use dice::Dice;
 pub use options::{
     ClockWeather, DiskWeather, FaultRates, LinkWeather, Load, NodeSettings, Options,

@@ -27,6 +27,7 @@ use super::clock::Clock;
 use super::history::Life;
 use super::joins::{Admission, Joining};
 use super::options::NodeSettings;
+use super::requests::Held;
 use super::world::Event;
 
 /// The cluster that all is about.
@@ -106,6 +107,8 @@ pub(super) struct Server {
     /// As its process last knew it.
     pub membership: Arc<Membership>,
     pub asks: Vec<Ask>,
+    /// The requests of `asks` that have not reached the Raft thread yet.
+    pub held: Held,
     /// It asks to be let in.
     pub joining: Option<Joining>,
     /// Its directory has a log, though perhaps nothing in it.
@@ -173,6 +176,7 @@ impl Server {
             shunned: BTreeSet::new(),
             membership: Arc::default(),
             asks: Vec::new(),
+            held: Held::default(),
             joining: None,
             is_prepared: false,
             is_granted: false,

@@ -58,6 +58,8 @@ pub(super) enum Event {
     Ends(Trouble),
     /// A process starts.
     Start { seat: usize },
+    /// The handlers of requests continue, and a batch that is due is sent.
+    Serve { seat: usize, run: u64 },
     /// A client loses patience.
     GiveUp(GaveUp),
     /// A restore goes on.
@@ -216,6 +218,7 @@ impl World {
                 self.give_up(gave_up);
                 Ok(())
             }
+            Event::Serve { seat, .. } => self.poll(seat),
             Event::Restore { seat, .. } => self.restore_goes_on(seat),
             Event::Join(event) => self.join_goes_on(event),
             Event::RepairRound { seat, .. } => self.repair_round(seat),
@@ -288,6 +291,7 @@ impl Event {
             | Self::SnapshotEnds { seat, run }
             | Self::Forget { seat, run }
             | Self::PowerFails { seat, run }
+            | Self::Serve { seat, run }
             | Self::Restore { seat, run }
             | Self::RepairRound { seat, run }
             | Self::Notice { seat, run, .. }

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use holdfast::sim::{Failure, Mark, Plan};
+use holdfast::sim::{Failure, Mark, PathMark, Plan};
 
 use super::judge::judge;
 
@@ -43,6 +43,8 @@ pub struct Tally {
     pub operations: u64,
     /// Of each mark: how often it was hit, and the first seed that did.
     pub marks: BTreeMap<Mark, (u64, u64)>,
+    /// The same for tentative and batched requests.
+    pub path_marks: BTreeMap<PathMark, (u64, u64)>,
     /// Failing seeds, ascending.
     pub failed: Vec<Failed>,
     /// Seeds without a verdict on linearizability, and why.
@@ -89,13 +91,19 @@ impl Tally {
         self.steps += outcome.steps;
         self.commits += outcome.commits;
         self.operations += outcome.history.len() as u64;
-        for mark in Mark::ALL {
-            let count = outcome.coverage.count(*mark);
-            let entry = self.marks.entry(*mark).or_insert((0, u64::MAX));
+        let add = |entry: &mut (u64, u64), count| {
             entry.0 += count;
             if count > 0 {
                 entry.1 = entry.1.min(seed);
             }
+        };
+        for &mark in Mark::ALL {
+            let entry = self.marks.entry(mark).or_insert((0, u64::MAX));
+            add(entry, outcome.coverage.count(mark));
+        }
+        for &mark in PathMark::ALL {
+            let entry = self.path_marks.entry(mark).or_insert((0, u64::MAX));
+            add(entry, outcome.coverage.count_path(mark));
         }
         if let Some(reason) = judged.undecided {
             self.undecided.push((seed, reason));
@@ -105,10 +113,16 @@ impl Tally {
         }
     }
 
+    /// The name, count and first seed of every mark of either kind.
+    pub fn rows(&self) -> impl Iterator<Item = (String, (u64, u64))> {
+        let marks = self.marks.iter().map(|it| (it.0.to_string(), *it.1));
+        marks.chain(self.path_marks.iter().map(|it| (it.0.to_string(), *it.1)))
+    }
+
     /// What no run ever came to.
     #[must_use]
-    pub fn never(&self) -> Vec<Mark> {
-        let never = self.marks.iter().filter(|(_, hits)| hits.0 == 0);
-        never.map(|(mark, _)| *mark).collect()
+    pub fn never(&self) -> Vec<String> {
+        let never = self.rows().filter(|(_, hits)| hits.0 == 0);
+        never.map(|(mark, _)| mark).collect()
     }
 }

@@ -7,6 +7,7 @@
 
 mod joining;
 mod repair;
+mod writes;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -58,6 +59,7 @@ use crate::node::status::standing::StatusBoard;
 pub use crate::node::runtime::event::ConductedRestore;
 pub use joining::{Admission, Admitted, remember_join};
 pub use repair::ManualRepair;
+pub use writes::{Batch, TentativeView};
 
 /// What a node is opened with.
 pub struct ManualOptions {

@@ -111,20 +111,16 @@ impl Inner {
         }
     }
 
-    /// Waits until the commit index is applied, because a follower may already have served
-    /// a read at that index.
     async fn tentative_view(&self) -> Option<Arc<View>> {
-        let (term, commit_index) = (**self.board.leader_position.load())?;
-        let mut view = self.board.newest();
-        if view.applied_index() < commit_index {
+        let applied = |index| async move {
             let _permit = self.readers.try_acquire().ok()?;
             let (reply, applied) = oneshot::channel();
-            let event = Event::AwaitApplied(commit_index, reply);
+            let event = Event::AwaitApplied(index, reply);
             self.running().ok()?.events.send(event);
             let applied = tokio::time::timeout(READ_WAIT, applied).await;
-            view = applied.ok()?.ok()?.ok()?;
-        }
-        (view.applied_term() == term).then_some(view)
+            applied.ok()?.ok()?.ok()
+        };
+        self.board.tentative(applied).await
     }
 
     pub(crate) async fn commit(&self, transaction: Transaction) -> Result<Outcome, PhysicalError> {

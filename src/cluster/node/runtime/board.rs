@@ -91,6 +91,20 @@ impl Board {
         self.newest.load_full()
     }
 
+    /// A leader's view at its commit index, without ReadIndex. Waits for `applied` to give
+    /// that index, because a follower may already have served a read there.
+    pub async fn tentative<F>(&self, applied: impl FnOnce(LogIndex) -> F) -> Option<Arc<View>>
+    where
+        F: Future<Output = Option<Arc<View>>>,
+    {
+        let (term, commit_index) = (**self.leader_position.load())?;
+        let mut view = self.newest();
+        if view.applied_index() < commit_index {
+            view = applied(commit_index).await?;
+        }
+        (view.applied_term() == term).then_some(view)
+    }
+
     /// Replaces the picture; gives back the old one, whose last owner pays for
     /// freeing what only it held.
     pub fn publish(&self, view: Arc<View>) -> Arc<View> {

@@ -1,0 +1,78 @@
+//! Tentative views and batches of requests, without a runtime or a clock.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+use super::{ManualNode, Ticket};
+use crate::node::runtime::event::Event;
+use crate::store::View;
+use crate::sync::oneshot;
+use crate::types::{Command, Outcome, Term};
+
+/// Requests that wait to be queued for the Raft thread together. The caller decides when,
+/// as the server's batcher does. Dropping it leaves their outcome unknown.
+#[derive(Default)]
+pub struct Batch(Vec<Event>);
+
+/// Someone waiting for a leader's view at its commit index.
+pub struct TentativeView(Pin<Box<dyn Future<Output = Option<Arc<View>>>>>);
+
+impl ManualNode {
+    /// Asks for a view without ReadIndex, once it is polled.
+    pub fn tentative(&self) -> TentativeView {
+        let (board, events) = (Arc::clone(&self.board), self.events.clone());
+        let applied = |index| async move {
+            let (reply, applied) = oneshot::channel();
+            events.send(Event::AwaitApplied(index, reply));
+            applied.await.ok()?.ok()
+        };
+        TentativeView(Box::pin(async move { board.tentative(applied).await }))
+    }
+
+    /// Adds a proposal to a batch. With a `term`, it may be appended only in that term.
+    pub fn propose_with(
+        &self,
+        batch: &mut Batch,
+        term: Option<Term>,
+        command: &Command,
+    ) -> Ticket<Outcome> {
+        Ticket::from(self.events.proposal(term, command).map(|(event, outcome)| {
+            batch.0.push(event);
+            outcome
+        }))
+    }
+
+    /// Adds a linearizable read to a batch.
+    pub fn read_with(&self, batch: &mut Batch) -> Ticket<Arc<View>> {
+        let (reply, view) = oneshot::channel();
+        batch.0.push(Event::Read(reply));
+        Ticket::from(Ok(view))
+    }
+
+    /// Queues a batch for the Raft thread.
+    pub fn submit(&self, batch: Batch) {
+        self.events.send_requests(batch.0);
+    }
+}
+
+impl Batch {
+    /// How many reads it holds.
+    pub fn reads(&self) -> usize {
+        let reads = self.0.iter().filter(|it| matches!(it, Event::Read(_)));
+        reads.count()
+    }
+
+    /// How many proposals it holds.
+    pub fn writes(&self) -> usize {
+        self.0.len() - self.reads()
+    }
+}
+
+impl TentativeView {
+    /// The view, or `None` if the node has none to offer. Do not poll again after that.
+    pub fn poll(&mut self) -> Poll<Option<Arc<View>>> {
+        let mut context = Context::from_waker(Waker::noop());
+        self.0.as_mut().poll(&mut context)
+    }
+}

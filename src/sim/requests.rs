@@ -1,0 +1,307 @@
+//! What a server does between a client's request and its Raft thread.
+//!
+//! Most writes run as those to a secrets engine do: the handler takes a tentative view,
+//! decides on it, and commits in that view's term. If it has nothing to commit, ReadIndex
+//! confirms the view afterwards. Every request then waits in the server's batch.
+//!
+//! A view that was confirmed either way must hold all that any node knew to be committed
+//! when the request began.
+
+use std::sync::Arc;
+use std::task::Poll;
+
+use crate::node::manual::{Answer, Batch, ManualNode, TentativeView, Ticket};
+use crate::store::View;
+use crate::types::{Command, LogIndex, Outcome, Term};
+
+use super::agenda::Moment;
+use super::clients::{ClientAction, Fate, command, value_of, write_fate};
+use super::coverage::PathMark;
+use super::dice::Dice;
+use super::world::{Event, Failure, World};
+
+/// The server's limit on how long its batcher holds a request.
+const HOLD_MAX_MICROSECONDS: u64 = 4000;
+
+/// One request at one server.
+pub(super) struct Request {
+    pub action: ClientAction,
+    key: u64,
+    pace: Pace,
+    /// The index that its view must have reached.
+    floor: LogIndex,
+    stage: Stage,
+}
+
+/// The route and the delays of one request.
+#[derive(Clone, Copy)]
+pub(super) struct Pace {
+    pub is_tentative: bool,
+    handler_microseconds: u64,
+    hold_microseconds: u64,
+}
+
+enum Stage {
+    Reading(Ticket<Arc<View>>),
+    /// With whether it has had to wait.
+    Viewing(TentativeView, bool),
+    /// The handler runs until that moment.
+    Handling(Arc<View>, Moment),
+    /// With the tentative view, if there was one, and whether its term had already ended.
+    Committing(Ticket<Outcome>, Option<(Arc<View>, bool)>),
+    /// With the result that stands if the tentative view was current.
+    Confirming(Ticket<Arc<View>>, Arc<View>, ClientAction),
+}
+
+/// A server's batch, and the tentative view that it gave out last.
+#[derive(Default)]
+pub(super) struct Held {
+    batch: Batch,
+    due: Option<Moment>,
+    last_view: Option<Arc<View>>,
+}
+
+impl Pace {
+    /// For a request that must succeed.
+    pub const DIRECT: Self = Self {
+        is_tentative: false,
+        handler_microseconds: 0,
+        hold_microseconds: 0,
+    };
+
+    pub fn draw(dice: &mut Dice) -> Self {
+        // A starved handler can outlast an election.
+        let handler_max = if dice.percent(4) { 1_500_000 } else { 500 };
+        Self {
+            is_tentative: dice.percent(75),
+            handler_microseconds: dice.below(handler_max),
+            hold_microseconds: dice.below(2) * dice.below(HOLD_MAX_MICROSECONDS),
+        }
+    }
+}
+
+impl World {
+    /// `None` if the server has no node.
+    pub fn begin_request(
+        &mut self,
+        seat: usize,
+        key: u64,
+        action: ClientAction,
+        pace: Pace,
+    ) -> Option<Request> {
+        let tentative = self.servers[seat].node.as_ref()?.tentative();
+        let mut floor = self.history.highest_commit();
+        let stage = match write_of(key, action) {
+            None => {
+                floor = self.history.shown();
+                Stage::Reading(self.hold(seat, pace, ManualNode::read_with)?)
+            }
+            Some(_) if pace.is_tentative => Stage::Viewing(tentative, false),
+            Some(write) => Stage::Committing(self.propose(seat, pace, None, &write)?, None),
+        };
+        let mut request = Request {
+            action,
+            key,
+            pace,
+            floor,
+            stage,
+        };
+        // On a paused server, this is a handler that resumes before the Raft thread does.
+        if matches!(request.stage, Stage::Viewing(..)) {
+            self.run_handler(seat, &mut request)?;
+        }
+        Some(request)
+    }
+
+    /// Takes the request's next step, if it can. Returns its fate once there is one.
+    ///
+    /// # Errors
+    /// A stale view was confirmed, or a write was committed in another term than its view's.
+    pub fn continue_request(
+        &mut self,
+        seat: usize,
+        request: &mut Request,
+    ) -> Result<Option<Fate>, Failure> {
+        let (view, fate) = match &mut request.stage {
+            Stage::Reading(ticket) => match ticket.poll() {
+                Some(Answer::Done(view)) => {
+                    let read = ClientAction::Read(Some(value_of(&view, request.key)));
+                    (view, Fate::Done(read))
+                }
+                answer => return Ok(answer.map(|_| Fate::Refused)),
+            },
+            Stage::Committing(ticket, tentative) => match (ticket.poll(), tentative.clone()) {
+                (None, _) => return Ok(None),
+                (Some(Answer::Unknown), _) => return Ok(Some(Fate::Unknown)),
+                (Some(Answer::Refused), tentative) => {
+                    self.hit_if(tentative.is_some(), PathMark::TentativeRefused);
+                    return Ok(Some(Fate::Refused));
+                }
+                (Some(Answer::Done(outcome)), None) => {
+                    return Ok(Some(write_fate(request.action, &outcome)));
+                }
+                (Some(Answer::Done(_)), Some((view, true))) => return Err(wrong_term(&view)),
+                (Some(Answer::Done(outcome)), Some((view, false))) => {
+                    self.coverage.hit_path(PathMark::TentativeCommitted);
+                    (view, write_fate(request.action, &outcome))
+                }
+            },
+            Stage::Confirming(ticket, view, result) => match ticket.poll() {
+                Some(Answer::Done(current)) if current.applied_term() == view.applied_term() => {
+                    self.coverage.hit_path(PathMark::TentativeConfirmed);
+                    (Arc::clone(view), Fate::Done(*result))
+                }
+                answer => {
+                    let is_discarded = matches!(answer, Some(Answer::Done(_)));
+                    self.hit_if(is_discarded, PathMark::TentativeDiscarded);
+                    return Ok(answer.map(|_| Fate::Refused));
+                }
+            },
+            Stage::Viewing(..) | Stage::Handling(..) => {
+                let is_alive = self.run_handler(seat, request).is_some();
+                return Ok((!is_alive).then_some(Fate::Refused));
+            }
+        };
+        let (life, seen) = (self.servers[seat].life(), view.applied_index());
+        self.check(seat, |history| history.shows(life, request.floor, seen))?;
+        Ok(Some(fate))
+    }
+
+    /// Continues a tentative write up to its proposal. `None` if it ends before that.
+    fn run_handler(&mut self, seat: usize, request: &mut Request) -> Option<()> {
+        let (write, pace) = (write_of(request.key, request.action)?, request.pace);
+        // A slow handler must not disturb the checks of an idle cluster.
+        let node = self.servers[seat].node.as_ref().filter(|_| !self.is_calm)?;
+        request.stage = match &mut request.stage {
+            Stage::Viewing(pending, has_waited) => match pending.poll() {
+                Poll::Pending => {
+                    if !std::mem::replace(has_waited, true) {
+                        self.coverage.hit_path(PathMark::TentativeWaited);
+                        self.request_turn(seat);
+                    }
+                    return Some(());
+                }
+                Poll::Ready(None) => {
+                    self.hit_if(self.leader() == Some(seat), PathMark::NoTentativeView);
+                    Stage::Committing(self.propose(seat, pace, None, &write)?, None)
+                }
+                Poll::Ready(Some(view)) => {
+                    let is_stale = view.applied_index() < request.floor;
+                    self.hit_if(is_stale, PathMark::TentativeStale);
+                    // A re-elected leader's first handler has been stalled since its last term.
+                    let last = self.servers[seat].held.last_view.replace(Arc::clone(&view));
+                    let stalled = last.filter(|it| it.applied_term() < view.applied_term());
+                    let until = self.now.plus(pace.handler_microseconds);
+                    self.serve_at(seat, until);
+                    Stage::Handling(stalled.unwrap_or(view), until)
+                }
+            },
+            Stage::Handling(view, until) if *until <= self.now => {
+                let (view, status) = (Arc::clone(view), node.status());
+                if let Some(result) = result_without_commit(request, &view) {
+                    Stage::Confirming(self.hold(seat, pace, ManualNode::read_with)?, view, result)
+                } else {
+                    let term = view.applied_term();
+                    let has_ended = term < status.term;
+                    let leads_again = has_ended && self.leader() == Some(seat);
+                    self.hit_if(leads_again, PathMark::TentativeOutlived);
+                    let ticket = self.propose(seat, pace, Some(term), &write)?;
+                    Stage::Committing(ticket, Some((view, has_ended)))
+                }
+            }
+            _ => return Some(()),
+        };
+        Some(())
+    }
+
+    fn propose(
+        &mut self,
+        seat: usize,
+        pace: Pace,
+        term: Option<Term>,
+        write: &Command,
+    ) -> Option<Ticket<Outcome>> {
+        self.hold(seat, pace, |node, batch| {
+            node.propose_with(batch, term, write)
+        })
+    }
+
+    /// Adds to the server's batch. The first request decides when the batch is sent.
+    fn hold<T>(
+        &mut self,
+        seat: usize,
+        pace: Pace,
+        add: impl FnOnce(&ManualNode, &mut Batch) -> T,
+    ) -> Option<T> {
+        let server = &mut self.servers[seat];
+        let ticket = add(server.node.as_ref()?, &mut server.held.batch);
+        if server.held.due.is_none() {
+            let due = self.now.plus(pace.hold_microseconds);
+            server.held.due = Some(due);
+            self.serve_at(seat, due);
+        }
+        Some(ticket)
+    }
+
+    fn serve_at(&mut self, seat: usize, at: Moment) {
+        let run = self.servers[seat].run;
+        self.agenda.add(at, Event::Serve { seat, run });
+    }
+
+    pub fn send_batch_if_due(&mut self, seat: usize) {
+        let server = &mut self.servers[seat];
+        let is_due = server.held.due.is_some_and(|due| due <= self.now);
+        let Some(node) = server.node.as_ref().filter(|_| is_due) else {
+            return;
+        };
+        let batch = std::mem::take(&mut server.held.batch);
+        server.held.due = None;
+        let (reads, writes) = (batch.reads(), batch.writes());
+        node.submit(batch);
+        self.hit_if(1 < reads, PathMark::BatchOfReads);
+        self.hit_if(1 < writes, PathMark::BatchOfWrites);
+        self.request_turn(seat);
+    }
+
+    /// The server's process has ended.
+    pub fn lose_batch(&mut self, seat: usize) {
+        let held = std::mem::take(&mut self.servers[seat].held);
+        self.hit_if(held.due.is_some(), PathMark::BatchLost);
+    }
+
+    fn hit_if(&mut self, is_hit: bool, mark: PathMark) {
+        if is_hit {
+            self.coverage.hit_path(mark);
+        }
+    }
+}
+
+fn write_of(key: u64, action: ClientAction) -> Option<Command> {
+    match action {
+        ClientAction::Read(_) => None,
+        ClientAction::Write(value) => Some(command(key, None, value)),
+        ClientAction::Cas { from, to, .. } => Some(command(key, Some(from), to)),
+    }
+}
+
+/// A check-and-set that fails on the view, or a delete of what the view does not hold.
+fn result_without_commit(request: &Request, view: &View) -> Option<ClientAction> {
+    let (value, succeeded) = (value_of(view, request.key), false);
+    match request.action {
+        ClientAction::Cas { from, to, .. } if from != value => Some(ClientAction::Cas {
+            from,
+            to,
+            succeeded,
+        }),
+        ClientAction::Write(None) if value.is_none() => Some(request.action),
+        _ => None,
+    }
+}
+
+fn wrong_term(view: &View) -> Failure {
+    let term = view.applied_term();
+    Failure {
+        kind: "TentativeTerm".to_owned(),
+        details: format!("a write on a view of {term:?} was committed in a later term"),
+    }
+}
