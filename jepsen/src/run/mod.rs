@@ -31,7 +31,7 @@ use std::time::{Duration, Instant, SystemTime};
 use anyhow::{Context, anyhow, ensure};
 use fastrand::Rng;
 use jepsen::store::{Manifest, Recording, Verdict};
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
 
 use nemesis::Schedule;
@@ -186,6 +186,10 @@ impl Run {
                 .spawn(observer::observe(Arc::clone(&self.bed), node));
         }
         self.services.spawn(show_progress(Arc::clone(&self.bed)));
+        if self.bed.options.every_mode {
+            let recorder = Arc::clone(&self.bed.recorder);
+            self.services.spawn(stop_at_violation(recorder));
+        }
         let outcome = self.exercise().await;
         if let Some(stuck) = outcome
             .as_ref()
@@ -238,6 +242,19 @@ impl Run {
 async fn join(tasks: &mut Tasks) -> anyhow::Result<()> {
     while let Some(outcome) = tasks.join_next().await {
         outcome??;
+    }
+    Ok(())
+}
+
+/// Checks the history as it grows, so that a run of open length reports most bugs before
+/// its last fault. Each check costs more than the one before, so there are only a few.
+async fn stop_at_violation(recorder: Arc<Recorder>) -> anyhow::Result<()> {
+    for seconds in [15, 15, 20, 25, 25, 50, 100] {
+        sleep(Duration::from_secs(seconds)).await;
+        let recorder = Arc::clone(&recorder);
+        let results = spawn_blocking(move || checker::check(&recorder.so_far())).await?;
+        let is_invalid = results.verdict == Verdict::Invalid;
+        ensure!(!is_invalid, "a checker found a violation");
     }
     Ok(())
 }

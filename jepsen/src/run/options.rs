@@ -3,13 +3,14 @@
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
-use clap::builder::RangedU64ValueParser;
+use clap::builder::{ArgPredicate, RangedU64ValueParser};
 use clap::{Parser, ValueEnum};
 
 /// Arguments of `jepsen run`.
 #[derive(Clone, Debug, Parser)]
 pub struct Options {
-    /// Workloads: register, set, cas, cas-kv2, tokens, secret-ids, snapshot, membership.
+    /// Workloads: register, set, cas, cas-kv2, kv2, tokens, token-trees, limited-writes,
+    /// secret-ids, identity, snapshot, membership, removals.
     /// Default: all of them. Or `dr` alone, which runs two clusters under kills and partitions.
     /// `snapshot` restores only alone or with `membership`.
     #[arg(long, value_delimiter = ',')]
@@ -22,6 +23,16 @@ pub struct Options {
     /// Seed of the workloads and the fault schedule.
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
+    /// Continue past the time limit until each mode of each nemesis has fired. This is the
+    /// default without --time-limit and --rounds.
+    // Declared before those two, because clap would take their defaults for arguments.
+    #[arg(
+        long,
+        default_value = "true",
+        default_value_if("time_limit", ArgPredicate::IsPresent, "false"),
+        default_value_if("rounds", ArgPredicate::IsPresent, "false")
+    )]
+    pub every_mode: bool,
     /// Seconds of load and faults, without setup, healing and analysis.
     #[arg(long, default_value_t = 60, value_name = "SECONDS")]
     pub time_limit: u32,
@@ -119,4 +130,18 @@ impl Options {
 
 fn count(range: RangeInclusive<u64>) -> RangedU64ValueParser<usize> {
     RangedU64ValueParser::new().range(range)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_mode_is_the_default_unless_the_length_is_given() {
+        let every_mode = |line: &str| Options::parse_from(line.split(' ')).every_mode;
+        assert!(every_mode("run --seed 2"));
+        assert!(!every_mode("run --time-limit 60"));
+        assert!(!every_mode("run --rounds 1"));
+        assert!(every_mode("run --time-limit 5 --every-mode"));
+    }
 }

@@ -300,6 +300,7 @@ fn serial(nemeses: &str, rounds: u32, writers: usize, rate: u32) -> Options {
         nodes: 3,
         non_voters: Some(0),
         overlap: 1,
+        every_mode: false,
         time_limit: 0,
         rounds,
         rate: rate as usize,

@@ -1,6 +1,6 @@
 //! Collects the history on one clock, and limits the rate at which it grows.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -15,8 +15,8 @@ pub struct Recorder {
     origin: Instant,
     last_time: AtomicU64,
     recording: Mutex<Recording>,
-    /// Process numbers with an open operation.
-    busy: Mutex<BTreeSet<u64>>,
+    /// The open operations, by process number.
+    busy: Mutex<BTreeMap<u64, Op>>,
     /// Time that one operation takes from the rate limit.
     cost: Micros,
     /// When the operations begun so far are within the rate limit.
@@ -52,20 +52,39 @@ impl Recorder {
     pub fn open(&self, op: &mut Op) {
         let mut busy = lock(&self.busy);
         op.process = (0..)
-            .zip(&*busy)
+            .zip(busy.keys())
             .take_while(|(free, taken)| free == *taken)
             .count() as u64;
-        busy.insert(op.process);
         op.start = self.now();
+        busy.insert(op.process, op.clone());
         self.paid_at
             .fetch_max(op.start.saturating_sub(BURST), SeqCst);
         self.paid_at.fetch_add(self.cost, SeqCst);
     }
 
+    /// Notes the argument of an open operation.
+    pub fn amend(&self, op: &Op) {
+        if let Some(open) = lock(&self.busy).get_mut(&op.process) {
+            open.value = op.value.clone();
+        }
+    }
+
     /// Adds a completed operation to the history.
     pub fn close(&self, op: Op) {
-        lock(&self.busy).remove(&op.process);
+        let mut busy = lock(&self.busy);
+        busy.remove(&op.process);
         self.recording().history.push(op);
+    }
+
+    /// The recording as it would be if the run were interrupted now.
+    pub fn so_far(&self) -> Recording {
+        let busy = lock(&self.busy);
+        let (mut recording, end) = (self.recording().clone(), self.now());
+        let open = busy.values().map(|op| Op { end, ..op.clone() });
+        recording.history.extend(open);
+        drop(busy);
+        recording.sort();
+        recording
     }
 
     /// Records misbehavior that no client operation shows.

@@ -18,6 +18,9 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// Long enough for the server to give up first and claim an outcome.
 const PATIENT_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// The error of a write that [`Invocation::deny`] completed.
+pub const DENIED: &str = "denied";
+
 /// A request to a path below `/v1/`.
 #[derive(Clone)]
 pub struct Request {
@@ -45,6 +48,13 @@ impl Request {
 
     pub fn put(path: impl Into<String>, body: Value) -> Self {
         Self::upload(path, body.to_string().into())
+    }
+
+    pub fn patch(path: impl Into<String>, body: Value) -> Self {
+        Self {
+            method: Method::PATCH,
+            ..Self::put(path, body)
+        }
     }
 
     pub fn upload(path: impl Into<String>, body: Bytes) -> Self {
@@ -116,6 +126,7 @@ impl<'a> Invocation<'a> {
     /// Records the argument of a write.
     pub fn with(mut self, value: impl Into<Value>) -> Self {
         self.op.value = value.into();
+        self.bed.recorder.amend(&self.op);
         self
     }
 
@@ -160,6 +171,17 @@ impl<'a> Invocation<'a> {
             self.succeed(value.clone());
             value
         })
+    }
+
+    /// What the last response says about the operation.
+    pub fn outcome(&self) -> Outcome {
+        self.op.outcome
+    }
+
+    /// Completes a write whose token was denied, as the workload expects at some point.
+    pub fn deny(mut self) {
+        self.op.outcome = Outcome::Fail;
+        self.op.error = Some(DENIED.to_owned());
     }
 
     /// Completes the operation with a result, whatever the status was.

@@ -11,6 +11,7 @@ use super::{Checker, finding};
 const SUCCESSES_MIN: usize = 20;
 /// A function that was tried this often must have succeeded once.
 const ATTEMPTS_MAX: usize = 10;
+const LONGER: &str = "raise --time-limit or --rate";
 
 pub struct Coverage;
 
@@ -33,7 +34,8 @@ impl Checker for Coverage {
         let mut gaps = Vec::new();
         for name in &manifest.nemeses {
             if !modes.contains(name) && !faults.iter().any(|fault| fault.nemesis == *name) {
-                gaps.push(format!("nemesis {name} never fired"));
+                let remedy = remedy(&manifest.arguments);
+                gaps.push(format!("nemesis {name} never fired ({remedy})"));
             }
         }
         for name in &manifest.workloads {
@@ -49,11 +51,17 @@ impl Checker for Coverage {
             }
             let successes: usize = functions.values().map(|counts| counts.1).sum();
             if successes < SUCCESSES_MIN {
-                gaps.push(format!("only {successes} {name} operations succeeded"));
+                gaps.push(format!(
+                    "only {successes} {name} operations succeeded ({LONGER})"
+                ));
             }
             functions
                 .retain(|_, (attempts, successes)| ATTEMPTS_MAX <= *attempts && *successes == 0);
-            gaps.extend(functions.keys().map(|f| format!("no {name} {f} succeeded")));
+            gaps.extend(
+                functions
+                    .keys()
+                    .map(|f| format!("no {name} {f} succeeded ({LONGER})")),
+            );
         }
         if !gaps.is_empty() {
             return Err(finding(Verdict::Insufficient, gaps.join("; ")));
@@ -66,5 +74,15 @@ impl Checker for Coverage {
             modes.len(),
             healed / 1_000_000
         )))
+    }
+}
+
+/// What makes a nemesis fire, given the arguments of a run in which it did not.
+fn remedy(arguments: &[String]) -> &'static str {
+    let has = |flag| arguments.iter().any(|it| it.starts_with(flag));
+    let has_no_rounds = arguments.windows(2).any(|it| it == ["--rounds", "0"]);
+    match has_no_rounds || has("--time-limit") && !has("--rounds") && !has("--every-mode") {
+        true => "add --rounds 1 or --every-mode",
+        false => "every attempt was skipped: use --overlap 1, or leave it out of --nemesis",
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use jepsen::store::{Finding, Membership, Micros, Op, Outcome, Recording, Role, Sample};
 use serde::Deserialize;
 
-use super::{Checker, violation};
+use super::{Checker, REFUSED, violation};
 use crate::run::nemesis::NO_QUORUM;
 
 /// An indeterminate change is assumed to take effect within this time or never. Otherwise a
@@ -17,11 +17,10 @@ pub struct MembershipRules;
 impl Checker for MembershipRules {
     fn check(&self, recording: &Recording) -> Result<Option<String>, Finding> {
         let (mut reads, mut changes) = (Vec::new(), Changes::default());
-        for op in recording
-            .history
-            .iter()
-            .filter(|op| op.workload == "membership")
-        {
+        let is_selected = |op: &&Op| {
+            op.workload == "membership" || op.workload == "removals" && op.value != REFUSED
+        };
+        for op in recording.history.iter().filter(is_selected) {
             if op.f == "join-without-key" && op.value == "accepted" {
                 return violation("a node joined without the unseal key", &[op]);
             } else if op.f == "configuration" && op.is_ok() {

@@ -8,16 +8,25 @@ mod coverage;
 mod credentials;
 mod dr;
 mod health;
+pub mod identity;
+pub mod kv2;
+mod limited_writes;
 mod linearizable;
 mod membership;
+mod model;
+mod removals;
 mod set;
 mod snapshot;
 #[cfg(test)]
 mod tests;
+pub mod token_trees;
 
 use std::collections::BTreeMap;
 
 use jepsen::store::{Finding, Op, Recording, Results, Verdict};
+
+/// The result of a call that the server rejected for a reason that its checker models.
+pub const REFUSED: &str = "refused";
 
 /// A property of a run.
 trait Checker {
@@ -25,11 +34,16 @@ trait Checker {
     fn check(&self, recording: &Recording) -> Result<Option<String>, Finding>;
 }
 
-const CHECKERS: [(&str, &dyn Checker); 8] = [
+const CHECKERS: [(&str, &dyn Checker); 13] = [
     ("dr", &dr::Dr),
     ("linearizable", &linearizable::Linearizable),
     ("set", &set::Set),
     ("credentials", &credentials::Credentials),
+    ("kv2", &kv2::Kv2),
+    ("token-trees", &token_trees::TokenTrees),
+    ("limited-writes", &limited_writes::LimitedWrites),
+    ("identity", &identity::Identity),
+    ("removals", &removals::Removals),
     ("snapshot", &snapshot::Snapshot),
     ("membership", &membership::MembershipRules),
     ("health", &health::Health),

@@ -15,7 +15,7 @@ impl Checker for Set {
     }
 }
 
-fn check_folder(ops: &[&Op]) -> Result<(), Finding> {
+pub(super) fn check_folder(ops: &[&Op]) -> Result<(), Finding> {
     let adds = ops.iter().filter(|op| op.f == "add");
     let adds: BTreeMap<_, &Op> = adds.map(|&add| (add.value.as_str(), add)).collect();
     let lists: Vec<&Op> = ops

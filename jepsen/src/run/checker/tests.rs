@@ -1,5 +1,7 @@
 //! Each rule is tested with a legal history and the smallest change that breaks it.
 
+mod episodes;
+
 use jepsen::linearizability::{self, Budget, read};
 use jepsen::store::{Fault, Incident, Role, Sample};
 use serde_json::json;
@@ -27,6 +29,14 @@ fn recording(workload: &str, text: &str) -> Recording {
     recording
         .history
         .extend(text.split(';').zip(0..).map(parse));
+    // The value of a call repeats its function.
+    for op in recording
+        .history
+        .iter_mut()
+        .filter(|op| op.value.is_object())
+    {
+        op.value["f"] = json!(op.f);
+    }
     recording.manifest.nodes = vec!["n1".to_owned(), "n2".to_owned()];
     recording.manifest.healed = Some(1000);
     recording.sort();
@@ -226,10 +236,15 @@ fn weak_run_is_insufficient_unless_it_found_a_violation() {
     let mut run = recording("set", "1 2 ok add 'a'");
     run.manifest.nemeses.push("kill".to_owned());
     run.manifest.workloads.push("set".to_owned());
+    run.manifest.arguments.push("--time-limit=5".to_owned());
     let results = check(&run);
     assert_eq!(results.verdict, Verdict::Insufficient);
-    let gaps = "nemesis kill never fired; only 1 set operations succeeded";
+    let gaps = "nemesis kill never fired (add --rounds 1 or --every-mode); \
+                only 1 set operations succeeded (raise --time-limit or --rate)";
     assert_eq!(results.checkers["coverage"].summary, gaps);
+    run.manifest.arguments.push("--every-mode".to_owned());
+    let summary = &check(&run).checkers["coverage"].summary;
+    assert!(summary.contains("use --overlap 1"), "{summary}");
     run.incidents.push(Incident {
         message: "panicked".to_owned(),
         ..Incident::default()

@@ -1,6 +1,6 @@
 //! Steps a node's wall clock by up to an hour, once or back and forth.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use async_trait::async_trait;
@@ -9,8 +9,11 @@ use tokio::time::sleep;
 use super::{Nemesis, Skipped, Turn};
 use crate::loop_disk::run;
 use crate::run::Options;
-use crate::run::request::Request;
+use crate::run::request::{Invocation, Request};
 use crate::run::testbed::{Equipment, Testbed};
+
+/// Well below the minute after which the server accepts a step.
+const BRIEF: Duration = Duration::from_secs(20);
 
 pub struct Clock;
 
@@ -37,6 +40,11 @@ impl Nemesis for Clock {
             }
             Ok(())
         };
+        // Token expiry ignores a brief step, unless the process first reads its clock during it.
+        let step = Invocation::begin(bed, node, "clock", "step", "");
+        let pid = bed.nodes[node].process().pid();
+        let lookup = bed.send(node, Request::get("auth/token/lookup-self")).await;
+        let (has_read_clock, began) = (lookup.is_ok_and(|it| it.is_success()), Instant::now());
         clock.set_offset(offset)?;
         let outcome = match skew(bed, node).await {
             // A statically linked server ignores the library.
@@ -45,6 +53,9 @@ impl Nemesis for Clock {
             _ => turn.hold(&[node]).await,
         };
         clock.set_offset(0)?;
+        if has_read_clock && pid == bed.nodes[node].process().pid() && began.elapsed() < BRIEF {
+            step.succeed("ignored");
+        }
         outcome
     }
 }

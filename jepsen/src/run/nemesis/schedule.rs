@@ -2,7 +2,7 @@
 //!
 //! `--overlap` lanes each alternate between a fault and a quiet period. They draw from one
 //! shuffled deck rather than roll dice, so even a short run sees every nemesis, and a longer
-//! one every mode.
+//! one every mode. With `--every-mode`, each mode is a card of its own.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -20,11 +20,13 @@ use crate::run::{Options, Tasks};
 const PORTABLE: [&str; 4] = ["kill", "pause", "partition", "delay"];
 /// `--rounds` gives up on an entry after this many skips in a row.
 const SKIPS_MAX: u32 = 100;
+/// These modes show bugs that no other does, so `--every-mode` begins with them.
+const FIRST: [&str; 3] = ["stale-leader", "mid-commit", "reset"];
 
 /// The selected nemeses, and how often each has fired.
 pub struct Schedule(Mutex<Vec<Entry>>);
 
-/// One item of `--nemesis`.
+/// One item of `--nemesis`, or one of its modes.
 struct Entry {
     /// `NAME` or `NAME:MODE`.
     label: String,
@@ -67,6 +69,11 @@ impl Schedule {
         entries
             .iter_mut()
             .for_each(|entry| rng.shuffle(&mut entry.modes[1..]));
+        if options.every_mode {
+            let mut ranked = Vec::from_iter(entries.iter().flat_map(Entry::split));
+            ranked.sort_by_key(|(rank, _)| *rank);
+            entries = ranked.into_iter().map(|(_, entry)| entry).collect();
+        }
         Ok(Self(Mutex::new(entries)))
     }
 
@@ -104,7 +111,8 @@ impl Schedule {
     ) -> anyhow::Result<()> {
         sleep(Duration::from_millis(rng.u64(1000..2000))).await;
         loop {
-            let quota = (deadline <= Instant::now()).then_some(bed.options.rounds);
+            let rounds = bed.options.rounds.max(bed.options.every_mode.into());
+            let quota = (deadline <= Instant::now()).then_some(rounds);
             let Some((index, name, nemesis, mode)) = self.draw(quota) else {
                 sleep_until(deadline.into()).await;
                 return Ok(());
@@ -174,6 +182,22 @@ impl Entry {
         })
     }
 
+    /// An entry for each mode, with its rank in the deck. The ranks spread a nemesis's modes
+    /// evenly, so that the faults that exclude each other do not all come at the end.
+    fn split(&self) -> impl Iterator<Item = (usize, Self)> {
+        self.modes.iter().enumerate().map(|(position, &mode)| {
+            let entry = Self {
+                label: format!("{}:{mode}", self.name),
+                modes: vec![mode],
+                ..*self
+            };
+            match FIRST.contains(&mode) {
+                true => (0, entry),
+                false => (1 + 100 * position / self.modes.len(), entry),
+            }
+        })
+    }
+
     /// Passes through its modes, in arbitrary units. Repeated skips count too, so that an
     /// impossible fault cannot starve the others.
     fn progress(&self) -> usize {
@@ -191,5 +215,40 @@ impl Entry {
         if !self.skips_in_a_row.is_multiple_of(4) {
             self.modes.sort_by_key(|it| *it != mode);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    /// The faults of a run whose time limit has passed. Every other turn is skipped.
+    fn faults_past_the_limit(arguments: &str) -> Vec<String> {
+        let options = Options::parse_from(arguments.split(' '));
+        let server = Server {
+            program: "holdfast".into(),
+            version: "Holdfast".to_owned(),
+        };
+        let schedule = Schedule::select(&options, &server).unwrap();
+        let (mut fired, mut is_skipped) = (Vec::new(), true);
+        while let Some((index, name, _, mode)) = schedule.draw(Some(1)) {
+            lock(&schedule.0)[index].finish_turn(mode, is_skipped);
+            fired.extend((!is_skipped).then(|| format!("{name}:{mode}")));
+            is_skipped = !is_skipped;
+        }
+        fired
+    }
+
+    #[test]
+    fn default_run_fires_every_mode_and_rounds_only_every_nemesis() {
+        let fired = faults_past_the_limit("run --nemesis kill,partition");
+        assert_eq!(fired.len(), 5 + 10, "{fired:?}");
+        for mode in FIRST {
+            assert!(fired[..3].contains(&format!("partition:{mode}")));
+        }
+        let fired = faults_past_the_limit("run --nemesis kill,partition --rounds 1");
+        assert_eq!(fired.len(), 2, "{fired:?}");
     }
 }

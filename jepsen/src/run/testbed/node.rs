@@ -158,11 +158,14 @@ impl Node {
 
     pub(super) async fn send(&self, request: Request) -> Result<Reply, Failure> {
         let mut message = http::Request::builder()
-            .method(request.method)
+            .method(&request.method)
             .uri(format!("/v1/{}", request.path))
             .header("host", "localhost");
         if let Some(token) = request.token.filter(|token| !token.is_empty()) {
             message = message.header("x-vault-token", token);
+        }
+        if request.method == http::Method::PATCH {
+            message = message.header("content-type", "application/merge-patch+json");
         }
         if request.is_wrapped {
             message = message.header("x-vault-wrap-ttl", "24h");

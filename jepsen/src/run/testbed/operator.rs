@@ -236,7 +236,7 @@ impl Testbed {
             .collect();
         match TURN.fetch_add(1, Relaxed).checked_rem(responsive.len()) {
             Some(turn) => responsive[turn],
-            None => self.leader().unwrap_or(0),
+            None => self.leader().unwrap_or(usize::from(subject == 0)),
         }
     }
 

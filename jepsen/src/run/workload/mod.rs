@@ -2,10 +2,16 @@
 //! and list it in [`catalogue`].
 
 mod cas;
+mod episodes;
+mod identity;
+mod kv2;
+mod limited_writes;
 mod membership;
 mod register;
+mod removals;
 mod set;
 mod snapshot;
+mod token_trees;
 mod tokens;
 
 use std::sync::Arc;
@@ -20,9 +26,11 @@ use futures_util::future::try_join_all;
 use super::request::Invocation;
 use super::testbed::{Equipment, Server, Testbed, eventually};
 use super::{Options, Tasks};
+use episodes::Episodes;
 
 /// Keeps clients from spinning on a node that refuses connections.
 const BACKOFF: Duration = Duration::from_millis(100);
+const SOLO_CLIENTS: usize = 4;
 
 /// A kind of client traffic. All clients of a workload share one instance.
 #[async_trait]
@@ -33,6 +41,15 @@ trait Workload: Send + Sync {
     /// Creates mounts and policies, before any fault.
     async fn set_up(&self, _bed: &Testbed) -> anyhow::Result<()> {
         Ok(())
+    }
+
+    /// Creates its first objects through one client, after `set_up` and before any fault.
+    async fn warm_up(&self, _client: &mut Client) {}
+
+    /// How many steps a few clients take before the other workloads start. Any write to a
+    /// policy or an identity empties some caches, which would hide that they go stale.
+    fn solo_steps(&self) -> usize {
+        0
     }
 
     /// Issues a few operations. A failed operation is history, not an error.
@@ -62,13 +79,21 @@ fn catalogue(options: &Options) -> Vec<Named> {
         ("set", Arc::new(set::Set::default())),
         ("cas", Arc::new(cas::Cas::new(cas::Api::Policy, keys))),
         ("cas-kv2", Arc::new(cas::Cas::new(cas::Api::Kv2, keys))),
+        ("kv2", Episodes::<kv2::Secret>::shared()),
         ("tokens", Arc::new(tokens::Tokens::new(tokens::TOKENS))),
+        ("token-trees", Episodes::<token_trees::Tree>::shared()),
+        (
+            "limited-writes",
+            Episodes::<limited_writes::Writer>::shared(),
+        ),
         (
             "secret-ids",
             Arc::new(tokens::Tokens::new(tokens::SECRET_IDS)),
         ),
+        ("identity", Episodes::<identity::Team>::shared()),
         ("snapshot", Arc::new(snapshot::Snapshot::new(restores))),
         ("membership", Arc::new(membership::Membership)),
+        ("removals", Arc::new(removals::Removals::default())),
     ]
 }
 
@@ -76,7 +101,16 @@ fn catalogue(options: &Options) -> Vec<Named> {
 fn obstacle(name: &str, options: &Options, server: &Server) -> Option<&'static str> {
     match name {
         "snapshot" if options.is_ha_only() => Some("HA-only mode has no snapshots"),
-        "membership" if !server.is_holdfast() => Some("it needs a Holdfast server"),
+        "membership" | "removals" if !server.is_holdfast() => Some("it needs a Holdfast server"),
+        // Removing one of an even number of voters never costs a quorum that exists.
+        "removals" if options.voters() < 3 || options.voters().is_multiple_of(2) => {
+            Some("it needs an odd number of voters, at least three")
+        }
+        "kv2" | "token-trees" | "limited-writes" | "identity" | "removals"
+            if options.old_server.is_some() =>
+        {
+            Some("the old server may lack what it checks")
+        }
         "cas-kv2" | "secret-ids" if options.old_server.is_some() => {
             Some("the old server lacks the backend")
         }
@@ -128,12 +162,22 @@ impl Workloads {
             .for_each(|(_, workload)| workload.equip(equipment));
     }
 
-    pub async fn set_up(&self, bed: &Testbed) -> anyhow::Result<()> {
+    pub async fn set_up(&self, bed: &Arc<Testbed>) -> anyhow::Result<()> {
         for (name, workload) in &self.selected {
             workload
                 .set_up(bed)
                 .await
                 .with_context(|| format!("set up workload {name}"))?;
+            let mut rng = Rng::with_seed(bed.options.seed);
+            let mut writer = |home| Client::new(bed, name, home, READER_SLOT + 1, rng.fork());
+            workload.warm_up(&mut writer(0)).await;
+            let solo = async |mut client| {
+                for _ in 0..workload.solo_steps() {
+                    workload.step(&mut client).await?;
+                }
+                anyhow::Ok(())
+            };
+            try_join_all(bed.all().take(SOLO_CLIENTS).map(writer).map(solo)).await?;
         }
         bed.converge().await
     }

@@ -83,6 +83,10 @@ impl Workload for Tokens {
         Ok(())
     }
 
+    fn solo_steps(&self) -> usize {
+        2 * self.kinds.len()
+    }
+
     async fn step(&self, client: &mut Client) -> anyhow::Result<()> {
         if client.is_reader() {
             match self.pick(&mut client.rng) {
