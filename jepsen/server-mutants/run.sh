@@ -11,19 +11,29 @@ shift
 mkdir -p $work/tree
 rm -rf $work/tree/{docs,src,jepsen}
 cp -r Cargo.toml Cargo.lock docs src jepsen $work/tree
+if [[ ! -d $work/tree/target && -d target/release/deps ]]; then
+    mkdir -p $work/tree/target/release
+    tar -c --format=posix -C target/release --exclude='*holdfast*' --exclude='*jepsen*' \
+        .fingerprint build deps | tar -x -C $work/tree/target/release
+fi
 
 for name; do
     patch=$patches/$name.patch
     git apply --directory $work/tree "$patch"
     (cd $work/tree && cargo build --quiet --locked --release --config "$config" \
-        --target-dir target --bin holdfast)
+        --target-dir target --workspace --bin holdfast)
     git apply --directory $work/tree --reverse "$patch"
 
-    read -ra arguments < <(sed -n 's/^# run: //p' "$patch")
+    # Without arguments, a default run has two minutes.
+    limit=120 arguments=()
+    if grep -q '^# run: ' "$patch"; then
+        limit=0
+        read -ra arguments < <(sed -n 's/^# run: /--time-limit 30 --rate 500 /p' "$patch")
+    fi
     rm -rf "${work:?}/$name"
     begin=$SECONDS code=0
-    "$jepsen" run --server $work/tree/target/release/holdfast --store "$work/$name" \
-        --time-limit 30 --rate 500 "${arguments[@]}" > "$work/$name.log" 2>&1 || code=$?
+    timeout --foreground $limit "$jepsen" run --server $work/tree/target/release/holdfast \
+        --store "$work/$name" "${arguments[@]}" > "$work/$name.log" 2>&1 || code=$?
     if ((code == 1)); then
         echo "$name: caught in $((SECONDS - begin)) s: $(grep -m 1 ^Invalid "$work/$name.log")"
     else
