@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import subprocess
 import time
 
 import pytest
@@ -22,6 +23,7 @@ from replicas import (
     status,
     token_from_shares,
 )
+from servers import Bao, program_of
 from test_auto_unseal import static, transit
 from test_ha_only import SharedNode
 from test_migration import migrate, raft
@@ -71,8 +73,11 @@ def test_rotation_rejects_the_batch_tokens_of_a_former_secondary(single, cut):
     assert read(east, "sys/key-status")["exposed"]
     restart(east.nodes[0], east.keys)
     rekey(east)
-    for path in ("sys/rotate", "sys/rotate/root"):
-        post(east, path)
+    command = [program_of("holdfast"), "operator", "rotate"]
+    environment = Bao(east.nodes[0], east.root_token).environment
+    done = subprocess.run(command, env=environment, capture_output=True, check=True, timeout=60)
+    assert b"are revoked" in done.stderr
+    post(east, "sys/rotate/root")
     assert not reads(east, forged)
     later = reader_token(east)
     post(east, "sys/rotate")

@@ -161,7 +161,15 @@ pub(super) fn numbered(label: &str, keys: &Value) -> String {
 
 fn key_status(call: &Call, heading: &str) -> Outcome {
     let defaults = json!({"term": 0, "install_time": "", "encryptions": 0});
-    let key = project(&call.get("sys/key-status")?["data"], defaults);
+    let status = &call.get("sys/key-status")?["data"];
+    if status["exposed"] == true {
+        eprintln!(
+            "A former DR secondary holds this key. `operator rotate` will revoke all batch tokens."
+        );
+    } else if status.get("batch_token_term_min") == Some(&status["term"]) {
+        eprintln!("Batch tokens from before this key are revoked, including DR operation tokens.");
+    }
+    let key = project(status, defaults);
     let rows = [
         ("Key Term", "term"),
         ("Install Time", "install_time"),

@@ -96,7 +96,14 @@ async fn key_status(session: &Session) -> Result<Response, VaultError> {
         "install_time": barrier.keyring().active_install_time(),
         "encryptions": session.encryptions().await?,
     }));
-    if barrier.keyring().batch_tokens.is_exposed {
+    let batch_tokens = barrier.keyring().batch_tokens;
+    if 0 < batch_tokens.term_min {
+        status.insert(
+            "batch_token_term_min".to_owned(),
+            batch_tokens.term_min.into(),
+        );
+    }
+    if batch_tokens.is_exposed {
         status.insert("exposed".to_owned(), true.into());
     }
     Ok(data_twice(status))
@@ -164,7 +171,8 @@ const KEY_STATUS: Schema = Schema::new(
     "term          integer!  Of the barrier key in use.
      install_time  time!
      encryptions   integer!
-     exposed       boolean   A former DR secondary holds the key. The next rotation revokes all batch tokens.",
+     exposed       boolean   A former DR secondary holds the key. The next rotation revokes all batch tokens.
+     batch_token_term_min  integer  Batch tokens of earlier terms are revoked.",
 );
 const HIGH_AVAILABILITY: Schema = Schema::new("HighAvailability", "nodes  [Node]!").with(&[NODE]);
 const VISIBLE_MOUNTS: Schema = Schema::new(
