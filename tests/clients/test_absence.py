@@ -1,5 +1,8 @@
 """A member returns after the cluster's keys changed without it."""
 
+import json
+import time
+
 import pytest
 import replicas
 from released import call
@@ -184,3 +187,37 @@ def test_primarys_shares_unseal_a_member_that_missed_dr_activation(with_absentee
     replicas.replicate(primary, secondary)
     submit(away.start(), primary.keys[:3]).raise_for_status()
     await_that("it to be a secondary", lambda: away.health() == 472)
+
+
+def test_lost_node_does_not_seal_a_member_of_the_recovered_cluster(fresh_cluster):
+    cluster = fresh_cluster(size=3, formed=False, keyring_rotation_period='"2s"')
+    lost, first, second = (configure(node, static()) for node in cluster.nodes)
+    lost.start()
+    initialize(cluster)
+    for node in (first, second):
+        call(node.start(), None, "POST", JOIN, leader_api_addr=lost.address, non_voter=True)
+    cluster.await_everywhere("kv/secret", SECRET)
+    for node in (first, second):
+        node.kill()
+    rekey(cluster, 2, 2, "recovery")
+    for _ in range(2):
+        rotate_peer_key(cluster)
+    for _ in range(100):
+        write(cluster, "kv/lost", v=1)
+    lost.kill()
+    peers = [{"id": node.name, "address": node.cluster_address} for node in (first, second)]
+    for node in (first, second):
+        node.retry_join(leader_api_addr=lost.address)
+        (node.data / "raft" / "peers.json").write_text(json.dumps(peers))
+        node.start()
+    write(cluster, "kv/recovered", v=1)
+    second.kill()
+    lost.start()
+    # Long enough for a node without a leader to ask the addresses in retry_join.
+    deadline = time.monotonic() + 25
+    while time.monotonic() < deadline:
+        assert not first.seal_status()["sealed"]
+        time.sleep(0.5)
+    lost.kill()
+    second.start()
+    cluster.await_everywhere("kv/recovered", {"v": 1})

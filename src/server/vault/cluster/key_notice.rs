@@ -31,6 +31,9 @@ const STRAGGLERS_WITHIN: Duration = Duration::from_millis(250);
 pub(in crate::vault) struct KeyNotice {
     /// The applied index that it describes.
     pub(in crate::vault) index: u64,
+    /// The member that signs, and the index of its membership.
+    node_id: String,
+    membership_index: u64,
     pub(in crate::vault) seal: SealConfig,
     /// Under an auto seal, the recovery key as it is stored.
     pub(in crate::vault) wrapped_key: Option<Vec<u8>>,
@@ -44,13 +47,15 @@ pub(in crate::vault) struct KeyNotice {
 }
 
 impl KeyNotice {
-    async fn of(session: &Session) -> Option<Self> {
+    async fn of(vault: &Vault, session: &Session) -> Option<Self> {
         let reader = session.reader.as_ref();
         let seal = SealConfig::read(reader).await.ok()??;
         let wrapped_key = session.stored(RECOVERY_KEY).await.ok()?;
         let keyring = peer_keyring(session).await?;
         Some(Self {
             index: reader.applied_index(),
+            node_id: vault.backend.node_id(),
+            membership_index: vault.backend.servers().0,
             wrapped_key: wrapped_key.filter(|_| seal.is_auto()).map(|it| it.to_vec()),
             seal,
             key_check: key_check(&session.unsealed.unseal_key),
@@ -95,7 +100,7 @@ async fn sign(vault: Weak<Vault>, anchor: PublicKey, channel: [u8; 32]) -> Optio
     let vault = vault.upgrade()?;
     let session = vault.session_over(vault.backend.local()).await.ok()?;
     let lineage = Lineage::read(&vault, &session).await.ok()??;
-    let json = serde_json::to_vec(&KeyNotice::of(&session).await?).ok()?;
+    let json = serde_json::to_vec(&KeyNotice::of(&vault, &session).await?).ok()?;
     lineage.sign(&anchor, &channel, &json)
 }
 
@@ -103,9 +108,16 @@ async fn sign(vault: Weak<Vault>, anchor: PublicKey, channel: [u8; 32]) -> Optio
 pub(in crate::vault) async fn request(vault: &Vault, hints: Vec<String>) -> Option<KeyNotice> {
     let cluster = vault.backend.cluster_id()?;
     let anchor = lineage::anchor(vault.backend.local().as_ref()).await?;
-    let servers = vault.backend.servers().1.into_iter();
-    let mut requests: FuturesUnordered<_> = servers
-        .map(|server| server.address)
+    let (membership_index, servers) = vault.backend.servers();
+    // A node that `peers.json` left out may be further along a history that was abandoned.
+    let is_member = |notice: &KeyNotice| {
+        membership_index < notice.membership_index
+            || servers
+                .iter()
+                .any(|server| server.node_id == notice.node_id)
+    };
+    let mut requests: FuturesUnordered<_> = (servers.iter())
+        .map(|server| server.address.clone())
         .chain(hints)
         .filter(|address| *address != vault.options.cluster_address)
         .map(|address| vault.backend.request_notice(address, anchor))
@@ -116,7 +128,7 @@ pub(in crate::vault) async fn request(vault: &Vault, hints: Vec<String>) -> Opti
             let json = lineage::verify(cluster, &anchor, &channel, &signed)?;
             serde_json::from_slice::<KeyNotice>(json).ok()
         });
-        if let Some(notice) = notice.filter(|notice| notice.seal.is_sound()) {
+        if let Some(notice) = notice.filter(|notice| notice.seal.is_sound() && is_member(notice)) {
             deadline = deadline.min(Instant::now() + STRAGGLERS_WITHIN);
             notices.push(notice);
         }
