@@ -286,7 +286,8 @@ def test_leader_that_alone_loses_the_database_hands_over(shared, relayed, silent
         [third] = [other for other in others if other is not new]
         assert put(third, token, "cut/off", "after").status_code == 204
         if not silently:
-            node.await_outage("cannot read its storage (postgresql: ")
+            node.await_outage("cannot read its storage")
+            assert "postgresql" not in str(node.seal_status()["warnings"])
     await_that("it to serve again", lambda: value_at(node, token, "cut/off") == "after")
     node.await_healthy()
     let_it_lead()

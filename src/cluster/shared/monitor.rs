@@ -15,6 +15,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// A database failover or an election is normally over sooner.
 const OUTAGE_AFTER: Duration = Duration::from_secs(10);
 
+const UNREADABLE: &str = "this node cannot read its storage: check the database and the connection \
+                          to it. The log has the reason, and service resumes automatically";
 const EMPTY: &str = "the storage is empty, but this node belongs to a cluster: restore a backup, or \
                      correct the storage stanza. To start over, empty every node's raft directory";
 const NOT_SEIZED: &str = "the elected leader has not taken over the storage: check that the \
@@ -69,11 +71,16 @@ async fn look(inner: &Inner, last: &mut Last) -> Option<Problem> {
         Ok(values) => values,
         Err(error) => {
             last.seized = Instant::now();
+            // The error can name users and addresses, and warnings need no token.
+            if inner
+                .monitor
+                .problem()
+                .is_none_or(|known| known.text != UNREADABLE)
+            {
+                tracing::warn!(%error, "failed to read the storage");
+            }
             return Some(Problem {
-                text: format!(
-                    "this node cannot read its storage ({error}): check the database and the \
-                     connection to it. Service resumes automatically"
-                ),
+                text: UNREADABLE.to_owned(),
                 is_outage: OUTAGE_AFTER <= last.reached.elapsed(),
             });
         }

@@ -17,8 +17,8 @@ const ONE_WAY: &str = "this node hears the active node but cannot connect to it:
 const REPAIRING: &str = "this node is repairing its corrupt log from the other members: make sure \
                          that they are running and unsealed";
 const STALE_KEYS: &str = "the other members refuse this node's raft TLS keys. It requests the \
-                          current keys from them; if this persists, remove it from the cluster and \
-                          join it again with an empty data directory";
+                          current keys from them. If this persists while they serve without it, \
+                          remove it and join it again with an empty data directory";
 const DISK_LOW: &str = "this node's disk is nearly full, so it accepts only deletes and revocations: \
                         delete data or enlarge the disk";
 const DISK_FULL: &str = "this node's disk is full, and its log has no space even for deletes: free \
@@ -77,8 +77,8 @@ impl Inner {
         Some(Problem::warning(match transport.rejection()? {
             Rejection::Keys => STALE_KEYS.to_owned(),
             Rejection::Goodbye(reason) => format!(
-                "the other members refuse this node ({reason}): check its data directory, or join \
-                 it again with an empty one"
+                "the other members refuse this node ({reason}): check its data directory. If they \
+                 serve without it, join it again with an empty one"
             ),
         }))
     }

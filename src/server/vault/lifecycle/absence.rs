@@ -29,10 +29,9 @@ const NEEDS_SHARES: &str = "the cluster's keys changed while this node was away:
                             current key shares";
 const CATCHING_UP: &str = "this node missed a change of the cluster's keys and unseals when it has \
                            caught up: if this persists, check that the cluster has an active node";
-const WRONG_SHARES: &str = "the last key shares did not open this node's storage. If the cluster was \
-                            rekeyed or restored while the node was away, unseal another member \
-                            first, or use the previous shares here. Without them, join it again \
-                            with an empty data directory";
+const WRONG_SHARES: &str = "the last key shares did not open this node's storage: check them. If the \
+                            cluster was rekeyed or restored while the node was away, unseal another \
+                            member first, or use the previous shares here";
 
 /// What a member knows about the changes that it missed.
 #[derive(Default)]
