@@ -1,6 +1,7 @@
 """HA-only mode: a database backup is restored under running servers."""
 
 import contextlib
+import time
 
 import pytest
 from conftest import running
@@ -172,3 +173,20 @@ def test_nodes_write_nothing_while_a_restore_has_emptied_the_table(shared):
         node.await_outage("restore a backup")
     shared.database.query("INSERT INTO entries TABLE backup")
     shared.await_everywhere("kv/secret", SECRET)
+
+
+def test_restore_that_builds_its_index_slowly_is_reported_and_keeps_the_peer_key(shared):
+    """As with pg_restore, the rows are readable long before the table accepts upserts."""
+    shared.back_up()
+    current, active = rotate_peer_key(shared), shared.await_active()
+    constraints = "SELECT conname FROM pg_constraint WHERE conrelid = 'entries'::regclass"
+    (name,) = shared.database.query(f"{constraints} AND contype = 'p'")
+    shared.database.query(f"ALTER TABLE entries DROP CONSTRAINT {name}")
+    shared.restore()
+    try:
+        active.await_warning("refuses this node's writes")
+        time.sleep(2)
+    finally:
+        shared.database.query(f"ALTER TABLE entries ADD CONSTRAINT {name} PRIMARY KEY (path, key)")
+    await_that("the current peer key", lambda: keyring(shared)["active_key_id"] == current)
+    active.await_healthy()

@@ -250,6 +250,7 @@ impl Physical for SharedBackend {
             let writer = writer.ok_or(PhysicalError::NotLeader)?;
             let begun = Instant::now();
             let outcome = writer.commit(transaction).await;
+            self.inner.monitor.note_write(&outcome);
             match outcome {
                 Ok(_) => self.inner.writes.note_since(begun),
                 Err(_) => self.inner.failures.note(1.0),

@@ -10,11 +10,16 @@ use super::backend::{Inner, KEYRING_KEY};
 use super::fence::{FENCE_KEY, Fence};
 use super::stamp;
 use crate::physical::{PhysicalError, Problem};
+use crate::types::Outcome;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A database failover or an election is normally over sooner.
 const OUTAGE_AFTER: Duration = Duration::from_secs(10);
+/// Only a write can show that the database accepts writes again.
+const FAILURE_KEPT_FOR: Duration = Duration::from_secs(60);
 
+const UNWRITABLE: &str = "the database refuses this node's writes: check its free space, the role's \
+                          privileges and the table's primary key. The log has the reason";
 const UNREADABLE: &str = "this node cannot read its storage: check the database and the connection \
                           to it. The log has the reason, and service resumes automatically";
 const EMPTY: &str = "the storage is empty, but this node belongs to a cluster: restore a backup, or \
@@ -28,16 +33,36 @@ const SUPERSEDED: &str = "a later leader than this node knows has written to the
 
 /// The result of the last look at the storage.
 #[derive(Default)]
-pub(super) struct Monitor(Mutex<Option<Problem>>);
+pub(super) struct Monitor {
+    problem: Mutex<Option<Problem>>,
+    /// The first and the last of the writes that have failed in a row.
+    failing: Mutex<Option<(Instant, Instant)>>,
+}
 
 impl Monitor {
     pub(super) fn problem(&self) -> Option<Problem> {
-        self.lock().clone()
+        lock(&self.problem).clone().or_else(|| {
+            let (first, last) = (*lock(&self.failing))?;
+            let is_failing = OUTAGE_AFTER <= last - first && last.elapsed() < FAILURE_KEPT_FOR;
+            is_failing.then(|| Problem::warning(UNWRITABLE))
+        })
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<Problem>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn note_write(&self, outcome: &Result<Outcome, PhysicalError>) {
+        let (mut failing, now) = (lock(&self.failing), Instant::now());
+        match outcome {
+            Ok(Outcome::Applied) => *failing = None,
+            Ok(_) | Err(PhysicalError::NotLeader | PhysicalError::Busy) => {}
+            Err(_) => {
+                let recent = failing.filter(|(_, last)| last.elapsed() < FAILURE_KEPT_FOR);
+                *failing = Some((recent.map_or(now, |(first, _)| first), now));
+            }
+        }
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Runs until the backend is dropped.
@@ -50,7 +75,7 @@ pub(super) async fn watch(backend: Weak<Inner>) {
     };
     while let Some(inner) = backend.upgrade() {
         let problem = look(&inner, &mut last).await;
-        *inner.monitor.lock() = problem;
+        *lock(&inner.monitor.problem) = problem;
         drop(inner);
         tokio::time::sleep(INTERVAL).await;
     }

@@ -226,6 +226,7 @@ impl Vault {
         }
         let committed = self.commit(batch).await?;
         if committed == Committed::Applied {
+            rollback::note_stored(self, &next);
             let newest = next.newest().map_or("", |key| key.id.as_str());
             tracing::info!(
                 key = newest,

@@ -9,8 +9,8 @@ use crate::physical::RaftRole;
 use crate::vault::storage::{Committed, PEER_KEYRING, Session};
 use crate::vault::{Vault, VaultError, lock};
 
-/// How long a standby waits for the active node to store the keyring again. An active node that
-/// started after the rollback knows only the stored one.
+/// How long a node that hears from no leader waits for the keyring to be stored again. An active
+/// node that started after the rollback knows only the stored one.
 const KEPT_FOR: Duration = Duration::from_secs(10);
 
 /// The newest keyring that this member has used in HA-only mode.
@@ -27,6 +27,13 @@ impl Live {
     }
 }
 
+/// Called when this node has stored `keyring`, which a rollback may remove before the next poll.
+pub(super) fn note_stored(vault: &Vault, keyring: &Keyring) {
+    if let Some(live) = &mut lock(&vault.peer_keyring).live {
+        live.keyring = keyring.clone();
+    }
+}
+
 /// Returns whether the node ignores `stored` because it was rolled back. The active node
 /// replaces it.
 pub(super) async fn undo(
@@ -36,10 +43,13 @@ pub(super) async fn undo(
 ) -> Result<bool, VaultError> {
     let keyring = stored.map(|stored| &stored.keyring);
     let is_member = vault.backend.raft_role() == RaftRole::Election && vault.has_joined();
+    let has_leader = vault.silence().is_none_or(|silence| silence < KEPT_FOR / 2);
     let json = {
         let state = &mut lock(&vault.peer_keyring).live;
         let kept = state.as_mut().filter(|_| is_member).and_then(|live| {
             let json = live.newer_than(keyring)?.to_stored();
+            // A restore can refuse writes for long, while it builds the table's index.
+            live.rolled_back_at.take_if(|_| has_leader);
             // An empty table is being restored: the wait has not begun.
             let since = keyring.map(|_| *live.rolled_back_at.get_or_insert_with(Instant::now));
             since
