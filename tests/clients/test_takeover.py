@@ -44,7 +44,11 @@ def test_key_holders_replace_a_lost_cluster(database, tmp_path, seal):
         node.kill()
         shutil.rmtree(node.data)
         node.data.mkdir()
-        node.start().unseal(cluster.keys[:2])
+        permit = node.start().data / "raft" / "force-bootstrap"
+        if seal == "shamir":
+            permit.touch()
+            assert force(node).status_code == 400 and not permit.exists()
+        node.unseal(cluster.keys[:2])
 
         assert [force(node, token).status_code for token in (None, cluster.root_token)] == [
             403,
@@ -55,7 +59,8 @@ def test_key_holders_replace_a_lost_cluster(database, tmp_path, seal):
         for _ in range(2):
             assert force(node, key=cluster.keys[0]).json() == {"progress": 1, "required": 2}
         node.await_outage("force=true")
-        assert force(node, key=cluster.keys[1]).status_code == 200
+        permit.touch()
+        assert force(node, key=cluster.keys[1]).status_code == 200 and not permit.exists()
         node.await_healthy()
 
         nonce = call(node, None, "PUT", "sys/generate-root/attempt")["nonce"]

@@ -113,6 +113,8 @@ impl Vault {
         let unseal_key = session.unsealed.unseal_key.clone();
         drop(session);
         self.hold_challenge(named.into(), non_voter, false).await?;
+        // The cluster is alive.
+        super::takeover::take_permit(self).await?;
         let joined = self.finish_join(unseal_key).await;
         lock(&self.seal_state).forget_join();
         joined

@@ -26,8 +26,9 @@ pub(super) async fn bootstrap(
     token: Option<&str>,
     force: bool,
 ) -> Result<(), VaultError> {
+    let has_permit = force && take_permit(vault).await?;
     check_mode(vault)?;
-    if force && vault.backend.take_bootstrap_permit().await? {
+    if has_permit {
         tracing::warn!("forcing a bootstrap, authorized by raft/force-bootstrap");
     } else if force {
         let session = vault.session().await?;
@@ -76,6 +77,13 @@ pub async fn bootstrap_with_share(vault: &Vault, key: &str) -> Result<(usize, us
     Ok((required, required))
 }
 
+/// Deletes `raft/force-bootstrap`, and returns whether it existed. A file that stayed would
+/// authorize any client later.
+pub(super) async fn take_permit(vault: &Vault) -> Result<bool, VaultError> {
+    let elects = vault.backend.raft_role() == RaftRole::Election;
+    Ok(elects && vault.backend.take_bootstrap_permit().await?)
+}
+
 fn check_mode(vault: &Vault) -> Result<(), VaultError> {
     if vault.unsealed.load().is_none() {
         return sealed();
@@ -100,6 +108,7 @@ async fn create_cluster(vault: &Vault, force: bool) -> Result<(), VaultError> {
         let text = "could not generate TLS keyring during bootstrap: TLS keyring already present";
         return Err(VaultError::Internal(text.to_owned()));
     }
+    take_permit(vault).await?;
     if force {
         vault.backend.disown().await?;
     }
