@@ -103,7 +103,9 @@ impl<E: Episode> Workload for Episodes<E> {
     }
 
     async fn step(&self, client: &mut Client) -> anyhow::Result<()> {
-        let turn = (!client.is_reader()).then(|| self.writers.try_acquire().ok());
+        // Most writers are stuck on a deposed leader, so the other nodes' readers step in.
+        let is_contested = client.deposed().is_some_and(|node| node != client.home);
+        let turn = (is_contested || !client.is_reader()).then(|| self.writers.try_acquire().ok());
         let turn = turn.flatten();
         if turn.is_none() {
             let Some(episode) = self.pick(&mut client.rng) else {
@@ -114,7 +116,7 @@ impl<E: Episode> Workload for Episodes<E> {
             episode.probe(client, client.home, rng).await;
             return Ok(());
         }
-        let Some((episode, step)) = self.resume_or_begin(client).await else {
+        let Some((episode, step)) = self.resume_or_begin(client, is_contested).await else {
             drop(turn);
             tokio::time::sleep(BACKOFF).await;
             return Ok(());
@@ -123,7 +125,7 @@ impl<E: Episode> Workload for Episodes<E> {
         client.is_patient |= client.rng.u8(..4) != 0;
         // Each probe fills a node's caches, and then repeats to find them stale.
         let probes = [client.target(), client.target()].map(|node| (node, client.rng.fork()));
-        if client.rng.bool() {
+        if !is_contested && client.rng.bool() {
             let (node, rng) = probes[0].clone();
             episode.probe(client, node, rng).await;
         }
@@ -172,10 +174,15 @@ impl<E: Episode> Episodes<E> {
         })
     }
 
-    async fn resume_or_begin(&self, client: &mut Client) -> Option<(Arc<E>, usize)> {
+    /// While two leaders are in office, it prefers a new episode, which the old one lacks.
+    async fn resume_or_begin(
+        &self,
+        client: &mut Client,
+        is_contested: bool,
+    ) -> Option<(Arc<E>, usize)> {
         // Most steps follow each other closely, but some episodes wait through several faults.
         let depth = client.rng.u32(..).trailing_ones() as usize;
-        let is_short = lock(&self.lists).waiting.len() < WAITING;
+        let is_short = is_contested || lock(&self.lists).waiting.len() < WAITING;
         let (episode, step) = match self.beginners.try_acquire().ok().filter(|_| is_short) {
             Some(_turn) => (self.begin(client).await?, 0),
             None => {
@@ -225,10 +232,12 @@ impl Client {
     /// A node for the next request. Often it is a leader that has been replaced and does
     /// not know it yet, because that node runs writes on a stale view.
     pub(super) fn target(&mut self) -> usize {
-        let deposed = self.bed.all().find(|&node| self.is_deposed(node));
-        deposed
-            .filter(|_| self.rng.bool())
-            .unwrap_or_else(|| self.any_node())
+        let deposed = self.deposed().filter(|_| self.rng.bool());
+        deposed.unwrap_or_else(|| self.any_node())
+    }
+
+    fn deposed(&self) -> Option<usize> {
+        self.bed.all().find(|&node| self.is_deposed(node))
     }
 
     fn is_deposed(&self, node: usize) -> bool {

@@ -37,6 +37,8 @@ pub struct Secret {
 impl Episode for Secret {
     type Setting = ();
 
+    const SOLO_STEPS: usize = 50;
+
     async fn set_up(bed: &Testbed) -> anyhow::Result<()> {
         let mount = json!({"type": "kv", "options": {"version": "2"}});
         bed.provision(Request::put(format!("sys/mounts/{MOUNT}"), mount))
@@ -84,7 +86,7 @@ impl Episode for Secret {
     }
 
     async fn probe(&self, client: &Client, node: usize, mut rng: Rng) {
-        let call = match rng.u8(..6) {
+        let call = match rng.u8(..7) {
             0 => Call::Get { version: 0 },
             1 => Call::Get {
                 version: self.draw_version(&mut rng),
