@@ -2,6 +2,7 @@
 old addresses."""
 
 import json
+import shutil
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
@@ -147,6 +148,22 @@ def test_survivors_agree_on_new_names(fresh_cluster):
         for node in cluster.nodes:
             rename(node, node.name + "-again"), node.move()
         listed = [entry(node) for node in cluster.nodes]
+    rename(third, second.name.removesuffix("-again"))
+    peers_file(third).write_text(json.dumps([entry(third)]))
+    assert "has belonged to another data directory" in refusal_at_startup(third)
+
+
+def test_renamed_directory_can_begin_a_new_log(fresh_cluster):
+    cluster = fresh_cluster(size=1)
+    [node] = cluster.nodes
+    node.kill()
+    rename(node, "moved")
+    peers_file(node).write_text(json.dumps([entry(node)]))
+    start(cluster)
+    with_secret(cluster).stop_all()
+    for folder in ("wal", "snapshots"):
+        shutil.rmtree(node.data / folder)
+    with_secret(cluster.form())
 
 
 def newcomer_at(cluster, member, name, listens_there):

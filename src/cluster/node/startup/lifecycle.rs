@@ -627,10 +627,11 @@ impl Inner {
         cluster: ClusterId,
         founder: Option<Membership>,
     ) -> Result<(), PhysicalError> {
+        let (node, incarnation) = self.identity.log_owner();
         let identity = Identity {
             cluster,
-            node: self.identity.id,
-            incarnation: self.identity.incarnation,
+            node,
+            incarnation,
         };
         let (disk, path, options) = (
             Arc::clone(&self.disk),

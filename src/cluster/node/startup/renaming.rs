@@ -54,6 +54,12 @@ pub(crate) fn resolve(
             "its log is missing or corrupt. Start it under its former name first",
         ));
     };
+    // Incarnations do not show this if that member got its name by a rename too.
+    if survivors::known_members(&recovery.recovered).contains_key(configured) {
+        return Err(refused(
+            "that node_id has belonged to another data directory. Choose one that the cluster has never used",
+        ));
+    }
     let renamed = stored.renamed(configured);
     match survivors::named(disk, directory, &renamed, &recovery.recovered) {
         Ok(Some(_)) => Ok(renamed),

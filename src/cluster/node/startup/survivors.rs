@@ -377,7 +377,7 @@ fn contradiction(reason: String) -> SurvivorsError {
 }
 
 /// Everybody the log names, as it named them last.
-fn known_members(recovered: &Recovered) -> BTreeMap<&str, &Member> {
+pub(super) fn known_members(recovered: &Recovered) -> BTreeMap<&str, &Member> {
     let snapshot = recovered.snapshot.as_ref().map(|meta| &meta.membership);
     let entries = recovered
         .entries
