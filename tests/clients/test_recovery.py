@@ -166,6 +166,21 @@ def test_renamed_directory_can_begin_a_new_log(fresh_cluster):
     with_secret(cluster.form())
 
 
+def test_recover_finishes_a_rename_whose_election_never_happened(fresh_cluster):
+    cluster = with_secret(fresh_cluster(size=2))
+    cluster.stop_all()
+    lost, node = cluster.nodes
+    rename(node, "moved")
+    peers_file(node).write_text(json.dumps([entry(lost), entry(node)]))
+    try_to_unseal(cluster, node.start())
+    node.kill()
+    command = [program_of("holdfast"), "operator", "recover", node.data]
+    peers_file(node).write_bytes(subprocess.run(command, check=True, capture_output=True).stdout)
+    cluster.nodes = [node]
+    start(cluster)
+    cluster.await_everywhere("kv/kept", {"v": "1"})
+
+
 def newcomer_at(cluster, member, name, listens_there):
     node = cluster.node(name)
     before = node.cluster_address if listens_there else f"https://{node.cluster_address}"

@@ -56,7 +56,7 @@ impl Plan {
         }
         let names: BTreeSet<&str> = survivors.iter().map(|one| one.node_id.as_str()).collect();
         ensure!(names.len() == survivors.len(), "a survivor is named twice");
-        let members = first.members.clone();
+        let members = renamed(first.members.clone(), &survivors);
         for survivor in &survivors {
             let known = members
                 .iter()
@@ -175,6 +175,23 @@ impl Plan {
         let mut names = self.survivors.iter().map(|one| &one.node_id);
         names.any(|name| *name == known.node_id)
     }
+}
+
+/// `members` under the names that their directories have taken since.
+fn renamed(mut members: Vec<Known>, survivors: &[Report]) -> Vec<Known> {
+    for member in &mut members {
+        let was_it = |one: &&Report| {
+            let previous = one.previous.as_ref();
+            previous.is_some_and(|it| {
+                it.node_id == member.node_id && it.incarnation == member.incarnation
+            })
+        };
+        if let Some(survivor) = survivors.iter().find(was_it) {
+            member.node_id.clone_from(&survivor.node_id);
+            member.incarnation.clone_from(&survivor.incarnation);
+        }
+    }
+    members
 }
 
 impl fmt::Display for Plan {

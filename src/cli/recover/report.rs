@@ -53,6 +53,9 @@ pub(super) struct Report {
     /// An outline of its log.
     #[serde(default)]
     pub history: History,
+    /// The member that it was, if its log does not record its rename yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub previous: Option<Known>,
 }
 
 /// A member, as a log knows it.
@@ -135,6 +138,7 @@ impl Report {
             commit_index: commit.0,
             membership_index: membership_index.0,
             is_left_out: *membership_index < newest.0,
+            previous: previous(&directory, membership).filter(|_| naming_it.is_none()),
             members: known(membership),
             starts: Some(directory.starts()),
             peers_seen: peers_seen(&directory),
@@ -223,6 +227,14 @@ impl Log {
     }
 }
 
+fn previous(directory: &DataDirectory, membership: &Membership) -> Option<Known> {
+    let (name, (first_id, _)) = directory.former_name().zip(directory.log_owner())?;
+    // After two renames that did not commit, the log may still have the first name.
+    let first = membership.members.get(&first_id).map(|it| it.name.as_str());
+    let find = |name: &str| known(membership).into_iter().find(|it| it.node_id == name);
+    find(name).or_else(|| find(first?))
+}
+
 fn peers_seen(directory: &DataDirectory) -> Vec<PeerRecord> {
     let records = directory.peers_seen().into_values().map(|seen| PeerRecord {
         incarnation: format!("{:016x}", seen.incarnation.0),
@@ -275,6 +287,7 @@ impl Report {
             starts: None,
             peers_seen: Vec::new(),
             history: History::default(),
+            previous: None,
         }
     }
 }

@@ -110,6 +110,13 @@ impl DataDirectory {
         self.owner.as_ref().map(DirectoryIdentity::log_owner)
     }
 
+    /// Its `node_id` before the last rename.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn former_name(&self) -> Option<&str> {
+        Some(&self.owner.as_ref()?.former.as_ref()?.node_id)
+    }
+
     /// Position of the committed membership that excludes it, if it knows one.
     #[must_use]
     pub fn removed_at(&self) -> Option<LogIndex> {
