@@ -2,7 +2,7 @@
 
 import pytest
 from replicas import accepts, form, leader, post, read, rekey, restart, restore, save, with_seal
-from test_auto_unseal import disabled, static
+from test_auto_unseal import await_rewrap, disabled, key_named, static
 from waiting import await_that
 
 pytestmark = pytest.mark.beyond_openbao("these tests start OpenBao themselves")
@@ -107,3 +107,21 @@ def test_revocation_of_batch_tokens_survives_two_restores(fresh_cluster):
         restore(cluster, archive)
         token = created["auth"]["client_token"]
         assert cluster.nodes[0].read("auth/token/lookup-self", token) == 403
+
+
+@pytest.mark.parametrize("change", ["wrapping key", "seal"])
+def test_restore_does_not_bring_back_a_retired_seal(fresh_cluster, change):
+    cluster = form(fresh_cluster(1, formed=False), static())
+    node, archive = cluster.nodes[0], save(cluster)
+    if change == "seal":
+        migrate(cluster, disabled(static()))
+        restart(node, cluster.keys)
+        restore(cluster, archive, force=True)
+        restart(with_seal(node, ""), cluster.keys)
+    else:
+        both = static("second", previous_key_id="first", previous_key=key_named("first"))
+        restart(with_seal(node, both), [])
+        await_rewrap(node)
+        restore(cluster, archive)
+        restart(with_seal(node, static("second")), [])
+    assert accepts(cluster, cluster.keys)

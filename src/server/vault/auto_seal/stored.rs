@@ -27,7 +27,7 @@ pub(in crate::vault) const RECOVERY_KEY_COPY: &str = "core/recovery-key-copy";
 /// A stored root key, and the configured seal that decrypted it.
 pub(in crate::vault) struct Unwrapped {
     pub(in crate::vault) root_key: RootKey,
-    pub(in crate::vault) seal: Wrapper,
+    pub(super) seal: Wrapper,
     pub(super) is_disabled: bool,
 }
 

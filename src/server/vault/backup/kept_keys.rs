@@ -1,4 +1,4 @@
-//! What a restore of the cluster's own snapshot must not roll back: the recovery keys, the
+//! What a restore must not roll back: the seal and its wrapping key, the recovery keys, the
 //! revocation of batch tokens, and the count of encryptions.
 
 use std::time::SystemTime;
@@ -37,20 +37,24 @@ pub(super) async fn kept_keys(
         && (!force || archived_shares.secret_threshold == 0)
         && !held.unseal_key.matches(restored.unseal_key.as_bytes());
     let keyring = is_own.then(|| with_revocation(live, archived)).flatten();
-    let mut entries = Vec::new();
-    if keeps_shares || keyring.is_some() {
+    let (is_auto, is_changed) = (archived_shares.is_auto(), keeps_shares || keyring.is_some());
+    if is_changed {
         // Under the live root key, so that every standby opens it.
         let keyring = (keyring.as_ref().unwrap_or(archived)).with_root_key(live.root_key().clone());
         restored.barrier = Barrier::new(keyring).map_err(decryption_failed)?;
-        let mut shares = archived_shares;
-        if keeps_shares {
-            (restored.unseal_key, shares) = (held.unseal_key.clone(), live_shares);
-        }
-        let seal = match vault.seals().unwrap_root_key(archive).await {
-            Ok(unwrapped) => unwrapped.map(|unwrapped| unwrapped.seal),
-            // The archive's wrapping key is retired, or its service failed just now.
-            Err(error) => Some(vault.seal_in_use(&session).await?.ok_or(error)?),
-        };
+    }
+    let mut shares = archived_shares;
+    if keeps_shares {
+        (restored.unseal_key, shares) = (held.unseal_key.clone(), live_shares);
+    }
+    // The operator may retire the archive's seal or wrapping key next, or has already.
+    let seal = match is_auto {
+        true => vault.seal_in_use(&session).await?,
+        false => None,
+    };
+    let mut entries = Vec::new();
+    // Without shares, only the archive's own seal can open it on a Shamir cluster.
+    if (is_auto || is_changed) && (seal.is_some() || 0 < shares.secret_threshold) {
         let (keyring, mut batch) = (restored.barrier.keyring(), Batch::new(&restored.barrier));
         put_seal_under(
             seal.as_ref(),

@@ -281,9 +281,7 @@ impl Vault {
     ) -> Result<RestoreEntries, VaultError> {
         let held = self.session().await?.unsealed;
         let (archived, mut opened) = self.verified(spooled, &held, force, progress).await?;
-        let mut overrides = self
-            .rewrapped_archive_keys(&archived.opening, opened.as_ref())
-            .await?;
+        let mut overrides = Vec::new();
         if let Some(opened) = &mut opened {
             overrides.extend(kept_keys(self, &archived.opening, opened, force).await?);
         }
@@ -367,8 +365,6 @@ impl Vault {
         let held = self.session().await?.unsealed;
         let (mut archived, mut opened) = self
             .verified(spooled, &held, force, &Arc::default())
-            .await?;
-        self.rewrapped_archive_keys(&archived.opening, opened.as_ref())
             .await?;
         if let Some(opened) = &mut opened {
             for (key, value) in kept_keys(self, &archived.opening, opened, force).await? {
