@@ -119,12 +119,12 @@ impl<'a> Walk<'a> {
                 }
             }
         }
-        for at in 0..CLUSTERS.len() {
+        for (at, name) in CLUSTERS.iter().enumerate() {
             let Some(survivor) = self.operator.cluster(at).nodes(State::Up).next() else {
                 continue;
             };
             if !self.operator.cluster(at).has_quorum() {
-                let recover = format!("recover {} {}", CLUSTERS[at], NODES[survivor]);
+                let recover = format!("recover {name} {}", NODES[survivor]);
                 self.take(&recover.parse()?)
                     .await?
                     .map_or(Ok(()), fail_procedure)?;
