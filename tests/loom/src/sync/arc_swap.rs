@@ -28,9 +28,10 @@ impl<T> ArcSwap<T> {
         Arc::clone(&self.slots()[slot])
     }
 
-    /// What it points to.
-    pub fn load(&self) -> Arc<T> {
-        self.load_full()
+    /// Dereferences to the `Arc`, as `arc_swap::Guard` does.
+    #[allow(clippy::redundant_allocation)]
+    pub fn load(&self) -> Box<Arc<T>> {
+        Box::new(self.load_full())
     }
 
     /// Points to something else.
