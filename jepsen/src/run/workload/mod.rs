@@ -31,6 +31,8 @@ use episodes::Episodes;
 /// Keeps clients from spinning on a node that refuses connections.
 const BACKOFF: Duration = Duration::from_millis(100);
 const SOLO_CLIENTS: usize = 4;
+/// Solo steps take seconds, which a shorter run cannot spare.
+const SOLO_TIME_LIMIT_MIN: u32 = 60;
 
 /// A kind of client traffic. All clients of a workload share one instance.
 #[async_trait]
@@ -172,7 +174,8 @@ impl Workloads {
             let mut writer = |home| Client::new(bed, name, home, READER_SLOT + 1, rng.fork());
             workload.warm_up(&mut writer(0)).await;
             let solo = async |mut client| {
-                for _ in 0..workload.solo_steps() {
+                let is_short = bed.options.time_limit < SOLO_TIME_LIMIT_MIN;
+                for _ in (0..workload.solo_steps()).filter(|_| !is_short) {
                     workload.step(&mut client).await?;
                 }
                 anyhow::Ok(())
