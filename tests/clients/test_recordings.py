@@ -127,6 +127,8 @@ class Replay:
                 self.cluster.await_voters(3)
             case "await removal" if KIND == "holdfast":
                 await_that(f"{node.name} to know it", lambda: node.health() == 530)
+            case "await challenge":
+                await_that("the join challenge", lambda: node.seal_status()["initialized"])
             case "await active":
                 self.cluster.await_active()
             case "await voters":
