@@ -171,7 +171,10 @@ impl Workloads {
                 .await
                 .with_context(|| format!("set up workload {name}"))?;
             let mut rng = Rng::with_seed(bed.options.seed);
-            let mut writer = |home| Client::new(bed, name, home, READER_SLOT + 1, rng.fork());
+            let mut writer = |home| Client {
+                is_solo: true,
+                ..Client::new(bed, name, home, READER_SLOT + 1, rng.fork())
+            };
             workload.warm_up(&mut writer(0)).await;
             let solo = async |mut client| {
                 let is_short = bed.options.time_limit < SOLO_TIME_LIMIT_MIN;
@@ -241,6 +244,8 @@ struct Client {
     slot: usize,
     /// Whether this step waits for the server's own verdict on its requests.
     is_patient: bool,
+    /// Whether it runs before the other workloads and the faults, which wait for it.
+    is_solo: bool,
     rng: Rng,
 }
 
@@ -252,6 +257,7 @@ impl Client {
             home,
             slot,
             is_patient: true,
+            is_solo: false,
             rng,
         }
     }

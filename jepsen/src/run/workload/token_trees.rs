@@ -54,6 +54,9 @@ struct Token {
 impl Episode for Tree {
     type Setting = Arc<AtomicBool>;
 
+    /// A busy cluster completes too few revocations to hit their narrow races.
+    const SOLO_STEPS: usize = 30;
+
     async fn set_up(bed: &Testbed) -> anyhow::Result<Self::Setting> {
         let policy = format!(
             r#"path "{SECRET}" {{ capabilities = ["read", "update"] }}
@@ -83,7 +86,7 @@ impl Episode for Tree {
             let call = Call::Create {
                 token: tree.numbers.next() as usize,
                 parent: lock(&tree.tokens).keys().last().copied(),
-                lifetime: (generation == timed).then_some(Lifetime {
+                lifetime: (generation == timed && !client.is_solo).then_some(Lifetime {
                     ttl: TTL.as_secs(),
                     max_ttl,
                 }),
@@ -103,13 +106,16 @@ impl Episode for Tree {
             return Progress::More;
         }
         let token = self.draw_token(&mut client.rng, true);
-        let first = match client.rng.u8(..8) {
-            0..4 => Call::RevokeTree { token },
-            4 | 5 => Call::RevokeOrphan { token },
-            _ => Call::Renew { token },
+        let (first, rivals_only_create) = match client.rng.u8(..if client.is_solo { 2 } else { 8 })
+        {
+            0 | 1 => (Call::RevokeTree { token }, true),
+            2 | 3 => (Call::RevokeTree { token }, false),
+            4 | 5 => (Call::RevokeOrphan { token }, false),
+            _ => (Call::Renew { token }, false),
         };
-        let is_interrupted = self.race(client, first, token).await != Outcome::Ok;
-        let has_ended = lock(&self.tokens).values().all(|it| it.was_denied);
+        let outcome = self.race(client, first, token, rivals_only_create).await;
+        let is_interrupted = outcome != Outcome::Ok;
+        let has_ended = self.valid_tokens().is_empty();
         match is_interrupted && !matches!(first, Call::Renew { .. }) {
             true => Progress::InDoubt,
             false => Progress::after(&[], has_ended || step + 1 == STEPS),
@@ -142,23 +148,38 @@ impl Episode for Tree {
 }
 
 impl Tree {
-    fn draw_token(&self, rng: &mut Rng, prefers_valid: bool) -> usize {
-        let tokens = lock(&self.tokens);
-        let valid = tokens.iter().filter(|it| prefers_valid && !it.1.was_denied);
-        let valid = rng.choice(Vec::from_iter(valid.map(|it| it.0)));
-        *valid
-            .or(rng.choice(tokens.keys()))
-            .expect("a tree has a root")
+    /// The tokens that are not known to have ended, by themselves or with an ancestor.
+    fn valid_tokens(&self) -> Vec<usize> {
+        let (tokens, mut valid) = (lock(&self.tokens), Vec::new());
+        for (&number, token) in tokens.iter().filter(|it| !it.1.was_denied) {
+            let spares = |parent| valid.contains(&parent) || tokens[&parent].frees_children;
+            if token.parent.is_none_or(spares) {
+                valid.push(number);
+            }
+        }
+        valid
     }
 
-    /// Keeps two other requests in flight for as long as `first` takes, mostly about the same
+    fn draw_token(&self, rng: &mut Rng, prefers_valid: bool) -> usize {
+        let valid = rng.choice(self.valid_tokens()).filter(|_| prefers_valid);
+        let any = rng.choice(lock(&self.tokens).keys()).copied();
+        valid.or(any).expect("a tree has a root")
+    }
+
+    /// Keeps three other requests in flight for as long as `first` takes, mostly about the same
     /// token. Then looks up the newest tokens, which may have escaped a revocation.
-    async fn race(&self, client: &mut Client, first: Call, subject: usize) -> Outcome {
-        let [main, one, other] = [(); 3].map(|()| (client.target(), client.rng.fork()));
+    async fn race(
+        &self,
+        client: &mut Client,
+        first: Call,
+        subject: usize,
+        only_create: bool,
+    ) -> Outcome {
+        let [main, rivals @ ..] = [(); 4].map(|()| (client.target(), client.rng.fork()));
         let (client, is_over) = (&*client, AtomicBool::new(false));
         let rival = async |(node, mut rng): (usize, Rng)| {
             for _ in (0..RIVAL_CALLS_MAX).take_while(|_| !is_over.load(SeqCst)) {
-                let call = self.draw_rival(&mut rng, subject);
+                let call = self.draw_rival(&mut rng, subject, only_create);
                 self.call(client, node, call, rng.fork()).await;
             }
         };
@@ -168,20 +189,20 @@ impl Tree {
             is_over.store(true, SeqCst);
             outcome
         };
-        let (outcome, (), ()) = tokio::join!(perform, rival(one), rival(other));
-        let newest = Vec::from_iter(lock(&self.tokens).keys().rev().take(2).copied());
+        let (outcome, _) = tokio::join!(perform, join_all(rivals.map(rival)));
+        let newest = Vec::from_iter(lock(&self.tokens).keys().rev().take(3).copied());
         let tokens = newest.into_iter().chain([subject]);
         let look_up = |token| self.call(client, client.home, Call::LookUp { token }, rng.fork());
         join_all(tokens.map(look_up)).await;
         outcome
     }
 
-    fn draw_rival(&self, rng: &mut Rng, subject: usize) -> Call {
+    fn draw_rival(&self, rng: &mut Rng, subject: usize, only_create: bool) -> Call {
         let token = match rng.u8(..3) {
-            0 => self.draw_token(rng, true),
+            0 if !only_create => self.draw_token(rng, true),
             _ => subject,
         };
-        match rng.u8(..16) {
+        match rng.u8(..if only_create { 10 } else { 16 }) {
             0..10 => Call::Create {
                 token: self.numbers.next() as usize,
                 parent: Some(token),
