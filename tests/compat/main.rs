@@ -1,6 +1,6 @@
-//! The public Rust API of the released commit 95290b9 still compiles.
+//! The public Rust API of each released commit still compiles.
 //!
-//! `testdata/api.rs.in` was generated from that commit's rustdoc JSON. It names every
+//! Each `api.rs.in` was generated from that commit's rustdoc JSON. It names every
 //! public path, types every function, constant and field, matches structs and enums
 //! exhaustively, and implements every trait. If it stops compiling, so may a user's
 //! program: change the library, not that file.
@@ -21,4 +21,21 @@ macro_rules! fields {
     ($($field:ident: $type:ty),*) => {{ $(let _: &mut [$type] = std::slice::from_mut($field);)* }};
 }
 
-include!("testdata/api.rs.in");
+/// Compiles if the future can move between threads.
+fn send<F: Future + Send>(future: F) -> F {
+    future
+}
+
+/// An argument whose type has no public path.
+fn any<T>() -> T {
+    unreachable!("these functions are only compiled")
+}
+
+mod commit_95290b9 {
+    include!("testdata/95290b9/api.rs.in");
+}
+
+mod commit_e4c60fc {
+    use super::{any, send};
+    include!("testdata/e4c60fc/api.rs.in");
+}
