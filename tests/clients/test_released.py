@@ -1,64 +1,130 @@
-"""The released version's data still opens, and its flags and routes still exist.
-tests/compat/record.py recorded the fixtures from the released binary."""
+"""Each release's data still opens, and its flags and routes still exist.
+tests/compat/record.py recorded the fixtures from the released binaries."""
 
+import contextlib
 import json
+import shutil
 import subprocess
 
 import pytest
+import released
+import replicas
 from conftest import running
-from released import FIXTURES, call, check, file_cluster, help_of, probe, raft_cluster
+from databases import Postgres
+from released import FIRST, FIXTURES, RELEASES, SEAL, SECOND, call, help_of, probe
 from waiting import await_that
 
 pytestmark = pytest.mark.beyond_openbao("these are Holdfast's own formats")
+DIRECTORIES = [(FIRST, "raft"), (FIRST, "file")]
+DIRECTORIES += [(SECOND, name) for name in ("auto-seal", "file", "postgresql", "dr")]
 
 
-@pytest.mark.parametrize("name, make", [("raft", raft_cluster), ("file", file_cluster)])
-def test_data_directories_open_whole(name, make, tmp_path):
-    access = json.loads((FIXTURES / f"{name}.json").read_text())
-    with running(make(tmp_path)) as cluster:
-        subprocess.run(["tar", "-xof", FIXTURES / f"{name}.tar.xz", "-C", tmp_path], check=True)
-        for node in cluster.nodes:
-            node.start()
-        for node in cluster.nodes:
+def access_to(release, name):
+    return json.loads((FIXTURES / release / f"{name}.json").read_text())
+
+
+@contextlib.contextmanager
+def unpacked(release, name, folder):
+    """Yields the stopped clusters of a fixture, a DR primary first, and their credentials."""
+    with contextlib.ExitStack() as stack:
+        if name == "postgresql":
+            database = stack.enter_context(contextlib.closing(Postgres())).start()
+        make = {
+            "raft": lambda: [released.raft_cluster(folder)],
+            "file": lambda: [released.file_cluster(folder)],
+            "auto-seal": lambda: [released.auto_seal_cluster(folder)],
+            "postgresql": lambda: [released.postgresql_cluster(folder, database)],
+            "dr": lambda: released.dr_pair(folder),
+        }
+        clusters = [stack.enter_context(running(cluster)) for cluster in make[name]()]
+        archive = FIXTURES / release / f"{name}.tar.xz"
+        subprocess.run(["tar", "-xof", archive, "-C", folder], check=True)
+        if name == "postgresql":
+            database.query(f"\\i {shutil.copy(folder / 'database.sql', database.directory)}")
+        yield clusters, access_to(release, name)
+
+
+def start(cluster, access):
+    for node in cluster.nodes:
+        node.start()
+    for node in cluster.nodes:
+        if not node.seal_status()["recovery_seal"]:
             for key in access["keys"][:2]:
                 call(node, None, "PUT", "sys/unseal", key=key)
-        cluster.root_token = access["root"]
-        call(cluster.await_active(), access["root"], "PUT", "kv/new", a=1)
-        cluster.await_everywhere("kv/new", {"a": 1})
-        for node in cluster.nodes:
-            check(node, access["root"], access["filled"])
-        if name == "raft":
-            cluster.await_voters(3)
+    cluster.root_token = access["root"]
 
 
-def test_archive_restores_whole(fresh_cluster):
-    access = json.loads((FIXTURES / "raft.json").read_text())
-    cluster = fresh_cluster(size=1)
-    node, archive = cluster.nodes[0], (FIXTURES / "archive.snap").read_bytes()
-    path = "sys/storage/raft/snapshot-force"
-    node.request("POST", path, cluster.root_token, data=archive).raise_for_status()
-    await_that("the node to seal", lambda: node.seal_status()["sealed"])
-    node.unseal(access["keys"][:2])
-    check(cluster.await_active(), access["root"], access["filled"])
+def check(cluster, access):
+    """The cluster takes writes, and every node serves all that the release stored."""
+    root = cluster.root_token = access["root"]
+    call(cluster.await_active(), root, "PUT", "kv/new", a=1)
+    cluster.await_everywhere("kv/new", {"a": 1})
+    for node in cluster.nodes:
+        released.check(node, root, access["filled"])
+        if "features" in access:
+            released.check_features(node, root, access["features"])
+    if "features" in access:
+        call(node, root, "POST", "versions/undelete/a/b", versions=[2, 3])
+        assert node.read("versions/data/a/b?version=2", root) == 404
+        assert node.read("versions/data/a/b?version=3", root)["data"] == {"number": 3}
+    assert replicas.accepts(cluster, access["keys"])
 
 
-def test_flags_still_parse():
-    values = {"--format=": "json"}
-    for line in (FIXTURES / "flags.txt").read_text().splitlines():
-        words = [word + values.get(word, "1") * word.endswith("=") for word in line.split()]
-        help_of(words)
-        help_of([word.removeprefix("-") for word in words])
+@pytest.mark.parametrize("release, name", DIRECTORIES)
+def test_data_directories_open_whole(release, name, tmp_path):
+    with unpacked(release, name, tmp_path) as (clusters, access):
+        for cluster in clusters:
+            start(cluster, access)
+        if name == "dr":
+            # The secondary catches up and takes over, so that its data can be read.
+            replicas.await_sync(*clusters)
+            replicas.post(clusters[0], replicas.DR + "primary/demote")
+            body = {"dr_operation_token": access["operation_token"]}
+            promoted = replicas.post(cluster, replicas.DR + "secondary/promote", **body)
+            assert promoted["data"]["lossless"]
+        check(cluster, access)
+        if name != "file":
+            cluster.await_voters(len(cluster.nodes))
+
+
+@pytest.mark.parametrize(
+    "release, name, seal", [(FIRST, "raft", ""), (SECOND, "auto-seal", SEAL)], ids=RELEASES
+)
+def test_archive_restores_whole(release, name, seal, fresh_cluster):
+    access = access_to(release, name)
+    cluster = replicas.form(fresh_cluster(size=1, formed=False), seal)
+    node = cluster.nodes[0]
+    replicas.restore(cluster, (FIXTURES / release / "archive.snap").read_bytes(), force=True)
+    if not seal:
+        await_that("the node to seal", lambda: node.seal_status()["sealed"])
+        node.unseal(access["keys"][:2])
+    await_that("the restored data", lambda: node.read("kv/pad", access["root"]) == {"a": 1})
+    check(cluster, access)
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_flags_still_parse(release):
+    def spelled(word, turn):
+        """Each turn uses the next of the flag's recorded values."""
+        flag, equals, listed = word.partition("=")
+        values = (listed or {"--format": "json"}.get(flag, "1")).split("|")
+        return flag + (equals and equals + values[turn % len(values)])
+
+    for line in (FIXTURES / release / "flags.txt").read_text().splitlines():
+        for turn in range(max(2, *(word.count("|") + 1 for word in line.split()))):
+            words = [spelled(word, turn) for word in line.split()]
+            # Odd turns use Go's single dash.
+            help_of([word.replace("--", "-", turn % 2) for word in words])
     with pytest.raises(AssertionError, match="no-such-flag"):
         help_of(["server", "--no-such-flag"])
 
 
-def test_routes_still_answer(fresh_cluster):
-    cluster = fresh_cluster(size=1, formed=False).form(1, 1)
-    cluster.mount_kv()
-    call(cluster.nodes[0], cluster.root_token, "POST", "sys/auth/userpass", type="userpass")
-    recorded = [line.split() for line in (FIXTURES / "routes.txt").read_text().splitlines()]
-    assert recorded
-    for verb, path, status in recorded:
+@pytest.mark.parametrize("release", RELEASES)
+def test_routes_still_answer(release, fresh_cluster):
+    cluster = released.with_every_backend(fresh_cluster(size=1, formed=False), release)
+    lines = (FIXTURES / release / "routes.txt").read_text().splitlines()
+    assert lines
+    for verb, path, status in map(str.split, lines):
         # Correcting a 500 for an empty request to a 400 breaks no client.
         allowed = ("400", "500") if status == "500" else (status,)
         assert probe(cluster, verb, path) in allowed, f"{verb} {path}"

@@ -1,35 +1,52 @@
-"""Records testdata/ from the released binary. Never run it with a newer one.
+"""Records testdata/COMMIT from that release's binary. Never run it with another one.
 
-    HOLDFAST_PROGRAM=<released binary> PYTHONPATH=tests/clients python tests/compat/record.py
+    HOLDFAST_PROGRAM=<binary> PYTHONPATH=tests/clients python tests/compat/record.py COMMIT
 
 The unseal keys and tokens that it stores protect nothing but these fixtures.
 """
 
+import contextlib
 import json
 import pathlib
 import re
+import sys
 import tarfile
 import tempfile
+from typing import Any
 
-from conftest import running
-from released import FIXTURES, call, file_cluster, fill, help_of, probe, raft_cluster
+import conftest
+import released
+import replicas
+from databases import Postgres
+from released import CENTURY, FIRST, FIXTURES, call, fill, fill_features, help_of, probe
 from servers import Cluster
 from waiting import await_that
 
+RELEASE = sys.argv[1]
+OUTPUT = FIXTURES / RELEASE
 
-def pack(cluster: Cluster, name: str, filled: dict[str, dict[str, str]]) -> None:
+
+def running(cluster: Cluster) -> contextlib.AbstractContextManager[Cluster]:
+    return conftest.running(cluster if RELEASE == FIRST else released.allowing_audit(cluster))
+
+
+def pack(folder: pathlib.Path, name: str, cluster: Cluster, **access: Any) -> None:
     cluster.stop_all()
-    with tarfile.open(FIXTURES / f"{name}.tar.xz", "w:xz", preset=1) as archive:
-        for node in cluster.nodes:
-            archive.add(node.data, f"{node.name}/data")
-    access = {"keys": cluster.keys, "root": cluster.root_token, "filled": filled}
-    (FIXTURES / f"{name}.json").write_text(json.dumps(access, indent=1) + "\n")
+    with tarfile.open(OUTPUT / f"{name}.tar.xz", "w:xz", preset=1) as archive:
+        for path in sorted([*folder.rglob("data"), *folder.glob("*.sql")]):
+            archive.add(path, path.relative_to(folder))
+    access = {"keys": cluster.keys, "root": cluster.root_token, **access}
+    (OUTPUT / f"{name}.json").write_text(json.dumps(access, indent=1) + "\n")
 
 
-def record_raft(cluster: Cluster) -> None:
-    cluster.form(3, 2).mount_kv()
-    active, root = cluster.await_active(), cluster.root_token
-    filled = {"early": fill(active, root, "early")}
+def contents(cluster: Cluster) -> dict[str, Any]:
+    node, root = cluster.await_active(), cluster.root_token
+    access = {"filled": {"early": fill(node, root, "early")}}
+    return access if RELEASE == FIRST else access | {"features": fill_features(node, root)}
+
+
+def pack_raft(folder: pathlib.Path, name: str, cluster: Cluster) -> None:
+    access, active, root = contents(cluster), cluster.await_active(), cluster.root_token
 
     def snapshots() -> list[list[pathlib.Path]]:
         return [list(node.data.rglob("*.snap")) for node in cluster.nodes]
@@ -38,56 +55,109 @@ def record_raft(cluster: Cluster) -> None:
     assert not any(snapshots())
     await_that("snapshots", lambda: call(active, root, "PUT", "kv/pad", a=1) or all(snapshots()))
     before = snapshots()
-    filled["late"] = fill(active, root, "late")
-    saved = active.request("GET", "sys/storage/raft/snapshot", root)
-    saved.raise_for_status()
-    (FIXTURES / "archive.snap").write_bytes(saved.content)
-    pack(cluster, "raft", filled)
+    access["filled"]["late"] = fill(active, root, "late")
+    (OUTPUT / "archive.snap").write_bytes(replicas.save(cluster))
+    pack(folder, name, cluster, **access)
     assert snapshots() == before
 
 
-def record_file(cluster: Cluster) -> None:
+def record_raft(folder: pathlib.Path) -> None:
+    with running(released.raft_cluster(folder)) as cluster:
+        cluster.form(3, 2).mount_kv()
+        pack_raft(folder, "raft", cluster)
+
+
+def record_auto_seal(folder: pathlib.Path) -> None:
+    with running(released.auto_seal_cluster(folder)) as cluster:
+        first, *others = cluster.nodes
+        made = call(first.start(), None, "PUT", "sys/init", recovery_shares=3, recovery_threshold=2)
+        cluster.root_token, cluster.keys = made["root_token"], made["recovery_keys_base64"]
+        cluster.mount_kv()
+        cluster.add(others, threshold=0)
+        pack_raft(folder, "auto-seal", cluster)
+
+
+def start_shared(cluster: Cluster) -> dict[str, Any]:
     node = cluster.nodes[0].start()
     cluster.initialise(3, 2)
     node.unseal(cluster.keys[:2])
     cluster.mount_kv()
-    pack(cluster, "file", {"early": fill(node, cluster.root_token, "early")})
+    return contents(cluster)
 
 
-def record_routes(cluster: Cluster) -> None:
-    cluster.form(1, 1).mount_kv()
-    node, root = cluster.nodes[0], cluster.root_token
-    call(node, root, "POST", "sys/auth/userpass", type="userpass")
-    lines = []
-    for path, item in call(node, root, "GET", "sys/internal/specs/openapi")["paths"].items():
-        for verb in ("post", "patch", "get", "head", "delete"):
-            if verb in item:
-                parameters = item[verb].get("parameters", [])
-                lists = any(p["name"] == "list" and p.get("required") for p in parameters)
-                method = "LIST" if lists else verb.upper()
-                lines.append(f"{method} {path} {probe(cluster, method, path)}\n")
-    (FIXTURES / "routes.txt").write_text("".join(lines))
+def record_file(folder: pathlib.Path) -> None:
+    with running(released.file_cluster(folder)) as cluster:
+        pack(folder, "file", cluster, **start_shared(cluster))
+
+
+def record_postgresql(folder: pathlib.Path) -> None:
+    with (
+        contextlib.closing(Postgres()) as database,
+        running(released.postgresql_cluster(folder, database.start())) as cluster,
+    ):
+        access = start_shared(cluster)
+        cluster.stop_all()
+        url = database.url.partition("?")[0] + "?sslmode=disable"
+        database._run("pg_dump", url, "--inserts", "--no-owner", "--file", "dump")
+        # Comments, settings and psql commands depend on the version of pg_dump.
+        dump = re.sub(r"(?m)^(--|SET |\\).*\n", "", (database.directory / "dump").read_text())
+        (folder / "database.sql").write_text(dump)
+        pack(folder, "postgresql", cluster, **access)
+
+
+def record_dr(folder: pathlib.Path) -> None:
+    """The secondary is stopped before the primary writes "late"."""
+    east, west = released.dr_pair(folder)
+    with running(east), running(west):
+        east.form(3, 2).mount_kv()
+        replicas.replicate(east, west.form(1, 1))
+        access = contents(east)
+        body = {"type": "batch", "policies": ["dr"], "ttl": CENTURY}
+        token = replicas.post(east, "auth/token/create-orphan", **body)["auth"]["client_token"]
+        replicas.await_sync(east, west)
+        west.stop_all()
+        access["filled"]["late"] = fill(east.nodes[0], east.root_token, "late")
+        pack(folder, "dr", east, operation_token=token, **access)
+
+
+def record_routes(folder: pathlib.Path) -> None:
+    with conftest.running(Cluster(folder, size=1)) as cluster:
+        node, lines = released.with_every_backend(cluster, RELEASE).nodes[0], []
+        document = call(node, cluster.root_token, "GET", "sys/internal/specs/openapi")
+        for path, item in document["paths"].items():
+            for verb in ("post", "patch", "get", "head", "delete"):
+                if verb in item:
+                    parameters = item[verb].get("parameters", [])
+                    lists = any(p["name"] == "list" and p.get("required") for p in parameters)
+                    method = "LIST" if lists else verb.upper()
+                    lines.append(f"{method} {path} {probe(cluster, method, path)}\n")
+    (OUTPUT / "routes.txt").write_text("".join(lines))
 
 
 def flags(command: list[str]) -> str:
-    text = help_of(command)
-    found = re.findall(r"^ {2,6}(?:-\w, )?(--[\w-]+)( <)?", text, re.MULTILINE)
-    names = [name + "=" * bool(value) for name, value in found if name != "--help"]
+    """A line per command. `=` follows a flag that takes a value, then any example values."""
+    text, names = help_of(command), []
+    for short, name, value, rest in re.findall(
+        r"(?m)^ {2,6}(?:(-\w), )?(--[\w-]+)(?: <(\S+)>)?(.*)", text
+    ):
+        listed = re.search(r"\[possible values: (.*?)\]", rest)
+        suffix = "=" + listed[1].replace(", ", "|") if listed else "=" * bool(value)
+        suffix += "a=b" * ("=" in value)
+        names += [flag + suffix for flag in (name, short) if flag and name != "--help"]
     if command == ["server"]:  # hidden from the help
-        names += ["--dev-root-token-id=", "--dev-no-store-token", "--exit-with-parent="]
+        hidden = ["--dev-root-token-id=", "--dev-no-store-token", "--exit-with-parent="]
+        names += [name for name in hidden if name not in names]
     children = re.findall(
         r"^  (\w\S*)", text.partition("Commands:")[2].split("\n\n")[0], re.MULTILINE
     )
     below = "".join(flags([*command, child]) for child in children if child != "help")
-    return below or " ".join(command + names) + "\n"
+    return (" ".join(command + names) + "\n") * bool(names or not below) + below
 
 
 if __name__ == "__main__":
-    (FIXTURES / "flags.txt").write_text(flags([]))
-    for make, record in (
-        (raft_cluster, record_raft),
-        (file_cluster, record_file),
-        (lambda folder: Cluster(folder, size=1), record_routes),
-    ):
-        with tempfile.TemporaryDirectory() as folder, running(make(pathlib.Path(folder))) as made:
-            record(made)
+    OUTPUT.mkdir(exist_ok=True)
+    (OUTPUT / "flags.txt").write_text(flags([]))
+    later = (record_auto_seal, record_dr, record_postgresql)
+    for record in (record_file, record_routes, *([record_raft] if RELEASE == FIRST else later)):
+        with tempfile.TemporaryDirectory() as temporary:
+            record(pathlib.Path(temporary))
