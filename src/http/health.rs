@@ -2,6 +2,8 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use holdfast_cluster::physical::Problem;
+use holdfast_server::vault::{self, Health};
 use hyper::{Method, StatusCode};
 use serde::Serialize;
 
@@ -9,8 +11,6 @@ use super::reply::{Reply, bare, errors};
 use super::request::Call;
 use super::router::{Router, wrong_method};
 use super::urlencoded;
-use crate::physical::Problem;
-use crate::vault::{self, Health};
 
 pub(super) async fn serve(router: &Router, call: Call) -> Reply {
     let health = router.vault.health().await;

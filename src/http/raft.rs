@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use holdfast_server::vault::{self, JoinBody, VaultError};
 use hyper::{Method, StatusCode};
 use serde_json::json;
 use zeroize::Zeroizing;
@@ -17,7 +18,6 @@ use super::reply::{Reply, bare, errors};
 use super::request::{Arrival, Call, token};
 use super::router::{Router, to_its_end, wrong_method};
 use super::urlencoded;
-use crate::vault::{self, JoinBody, VaultError};
 
 pub(super) async fn join(router: &Router, call: Call, arrival: &Arrival) -> Reply {
     if !matches!(call.method, Method::PUT | Method::POST) {

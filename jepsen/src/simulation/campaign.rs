@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use holdfast::sim::{Failure, Mark, PathMark, Plan};
+use holdfast_sim::{Failure, Mark, PathMark, Plan};
 
 use super::judge::judge;
 
