@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use holdfast::sim::{Act, Mark, PathMark, Plan};
+use holdfast_sim::{Act, Mark, PathMark, Plan};
 use jepsen::simulation::{Campaign, judge};
 
 /// Seeds of the slice: as many as a few seconds allow without optimisation;
