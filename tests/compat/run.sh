@@ -1,23 +1,26 @@
 #!/usr/bin/env bash
-# Checks this tree against the released commit. Usage: run.sh [STEP...] (default: all)
+# Checks this tree against each released commit. Usage: run.sh [STEP...] (default: all)
 #
 #   build    build the released server from git
 #   callers  compile the released jepsen and fuzz crates against this tree's library
-#   upgrade  upgrade a running cluster node by node under load
+#   upgrade  upgrade running clusters from the released server, and downgrade them again
 #
-# HOLDFAST_RELEASED  a released binary to use instead of building one
-# HOLDFAST_PROGRAM   this tree's binary (default: the release build in CARGO_TARGET_DIR)
-# COMPAT_DIR         scratch directory (default: compat in CARGO_TARGET_DIR)
+# HOLDFAST_RELEASED_<commit>  that release's binary, to use instead of building one
+# HOLDFAST_RELEASED           the same as HOLDFAST_RELEASED_95290b9
+# HOLDFAST_PROGRAM            this tree's binary (default: the release build in CARGO_TARGET_DIR)
+# COMPAT_DIR                  scratch directory (default: compat in CARGO_TARGET_DIR)
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
-commit=95290b919b034f34a5762cdd756d8f207aa09d0f
+commits=(95290b919b034f34a5762cdd756d8f207aa09d0f e4c60fc9c7c1308b6d909c7be94be7516589591d)
+: "${HOLDFAST_RELEASED_95290b9:=${HOLDFAST_RELEASED:-}}"
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 scratch=$(realpath -m "${COMPAT_DIR:-$target/compat}")
 
 extract() { # directory [path...]
     mkdir -p "$1"
-    git archive "$commit" "${@:2}" | tar -x -C "$1"
+    # Fresh times make Cargo rebuild what the other release left in the target directory.
+    git archive "$commit" "${@:2}" | tar -x --touch -C "$1"
 }
 
 # Cargo cannot tell two checkouts apart in one target directory, so the released
@@ -29,39 +32,52 @@ scratch_cargo() { # directory argument...
             .fingerprint build deps | tar -x -C "$scratch/target/release"
     fi
     # This tree's profile, so that they are reused. The released server need not be fast.
-    { sed -n '/^\[profile.release/,/^$/p' Cargo.toml | sed 's/^\[profile.release\]$/&\ndebug = false/'
-        echo 'holdfast.opt-level = 0'; } > "$scratch/profile.toml"
-    (cd "$1" && cargo "${@:2}" --release --config "$scratch/profile.toml" --target-dir "$scratch/target")
+    sed -n '/^\[profile.release/,/^$/p' Cargo.toml | sed 's/^\[profile.release\]$/&\ndebug = false/' \
+        > "$scratch/profile.toml"
+    sed -n 's/^name = "\(holdfast.*\)"/profile.release.package.\1.opt-level = 0/p' "$1/Cargo.lock" \
+        > "$scratch/unoptimized.toml"
+    (cd "$1" && cargo "${@:2}" --release --config "$scratch/profile.toml" \
+        --config "$scratch/unoptimized.toml" --target-dir "$scratch/target")
 }
 
 build() {
-    [[ -z ${HOLDFAST_RELEASED:-} ]] || return 0
-    extract "$scratch/released"
-    scratch_cargo "$scratch/released" build --locked --features postgresql --bin holdfast
+    local given=HOLDFAST_RELEASED_$release
+    [[ -z ${!given:-} && ! -x $scratch/$release/holdfast ]] || return 0
+    extract "$scratch/$release"
+    scratch_cargo "$scratch/$release" build --locked --features postgresql --bin holdfast
+    cp "$scratch/target/release/holdfast" "$scratch/$release"
 }
 
 callers() {
-    local tree=$scratch/callers
+    local tree=$scratch/callers-$release
     extract "$tree" jepsen fuzz
     # Type-checking does not need libFuzzer's C++ runtime.
-    sed -i -e "s|path = \"..\"|path = \"$PWD\"|" -e '/^\[workspace\]/d' \
+    sed -i -e "s|path = \"\.\.|path = \"$PWD|" -e '/^\[workspace\]/d' \
         -e 's|^libfuzzer-sys = \(.*\)|libfuzzer-sys = { version = \1, default-features = false }|' \
         "$tree"/{jepsen,fuzz}/Cargo.toml
     printf '[workspace]\nmembers = ["jepsen", "fuzz"]\nresolver = "3"\n' > "$tree/Cargo.toml"
+    # What the released crates inherit from their workspace.
+    git show "$commit:Cargo.toml" | awk '/^\[/ { copy = /^\[workspace\./ } copy' |
+        sed "s|path = \"src/|path = \"$PWD/src/|" >> "$tree/Cargo.toml"
     cp Cargo.lock "$tree"
     scratch_cargo "$tree" check --workspace --all-targets
 }
 
 upgrade() {
-    HOLDFAST_RELEASED=${HOLDFAST_RELEASED:-$scratch/target/release/holdfast} \
+    local given=HOLDFAST_RELEASED_$release
+    HOLDFAST_RELEASED=${!given:-$scratch/$release/holdfast} \
     HOLDFAST_PROGRAM=${HOLDFAST_PROGRAM:-$target/release/holdfast} \
-    PYTHONPATH=tests/clients pytest -c tests/clients/pytest.ini tests/compat/test_upgrade.py
+    PYTHONPATH=tests/clients pytest -c tests/clients/pytest.ini tests/compat/test_upgrade.py \
+        -k "$release"
 }
 
 (($#)) || set -- build callers upgrade
 for step; do
-    case $step in
-        build | callers | upgrade) echo "=== compat: $step"; "$step" ;;
-        *) echo "unknown step $step: expected build, callers or upgrade" >&2; exit 2 ;;
-    esac
+    [[ $step =~ ^(build|callers|upgrade)$ ]] ||
+        { echo "unknown step $step: expected build, callers or upgrade" >&2; exit 2; }
+    for commit in "${commits[@]}"; do
+        release=${commit:0:7}
+        echo "=== compat: $step $release"
+        "$step"
+    done
 done

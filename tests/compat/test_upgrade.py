@@ -1,12 +1,29 @@
-"""A rolling upgrade from the released binary, under load. Started by run.sh."""
+"""Upgrades from each released binary, and downgrades to it. run.sh starts these tests once
+per release, with that release's binary in HOLDFAST_RELEASED."""
 
 import concurrent.futures
 import itertools
+import json
 import os
+import subprocess
 import threading
 
+import pytest
+import replicas
 import requests
-from released import call, check, fill
+import test_released
+from conftest import running
+from released import (
+    FIRST,
+    RELEASES,
+    SECOND,
+    allowing_audit,
+    call,
+    check,
+    check_features,
+    fill,
+    fill_features,
+)
 from servers import Cluster, program_of
 from test_fail_closed import rule
 from test_identity import BROAD, Admin, deny_own
@@ -36,15 +53,19 @@ def lead(cluster, node):
     await_that(f"{node.name} to lead", transferred)
 
 
-def test_rolling_upgrade_loses_nothing(tmp_path, monkeypatch, request):
+@pytest.mark.parametrize("release", RELEASES)
+def test_rolling_upgrade_loses_nothing(release, tmp_path, monkeypatch, request):
     current, released = program_of("holdfast"), os.environ["HOLDFAST_RELEASED"]
     assert not os.path.samefile(current, released)
     cluster = Cluster(tmp_path, snapshot_threshold=50, trailing_logs=10)
     request.addfinalizer(cluster.remove_data)
+    if release != FIRST:
+        allowing_audit(cluster)
     monkeypatch.setenv("HOLDFAST_PROGRAM", released)
     cluster.form(1, 1).mount_kv()
     root, stop = cluster.root_token, threading.Event()
     filled = {"early": fill(cluster.await_active(), root, "early")}
+    features = release != FIRST and fill_features(cluster.await_active(), root)
     written = {node: [] for node in cluster.nodes}
 
     def await_writes(count):
@@ -79,11 +100,14 @@ def test_rolling_upgrade_loses_nothing(tmp_path, monkeypatch, request):
     for node in cluster.nodes:
         lead(cluster, node)
         check(node, root, filled)
+        if features:
+            check_features(node, root, features)
         for key in itertools.chain(*written.values()):
             assert call(node, root, "GET", key)["data"] == {"key": key}
 
 
-def test_identity_waits_for_all_members_and_restricts_old_tokens(tmp_path, monkeypatch, request):
+@pytest.mark.parametrize("release", [FIRST])
+def test_identity_waits_for_all_and_restricts_old_tokens(release, tmp_path, monkeypatch, request):
     current, cluster = program_of("holdfast"), Cluster(tmp_path)
     request.addfinalizer(cluster.remove_data)
     monkeypatch.setenv("HOLDFAST_PROGRAM", os.environ["HOLDFAST_RELEASED"])
@@ -120,3 +144,112 @@ def test_identity_waits_for_all_members_and_restricts_old_tokens(tmp_path, monke
     for token in (late, batch):
         assert not admin.may_read(token, "a")
         assert admin.send("GET", "sys/mounts", token).ok == (token == late)
+
+
+@pytest.fixture
+def use(monkeypatch):
+    """Selects the binary, "old" or "new", that nodes start with from now on."""
+    programs = {"old": os.environ["HOLDFAST_RELEASED"], "new": program_of("holdfast")}
+    return lambda which: monkeypatch.setenv("HOLDFAST_PROGRAM", programs[which])
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_autopilot_replaces_old_nodes_and_then_level_2_applies(release, tmp_path, use):
+    quick = '{ server_stabilization_time = "1s" }'
+    with running(Cluster(tmp_path, autopilot=quick)) as cluster:
+        use("old")
+        cluster.form(1, 1).mount_kv()
+        old, root = list(cluster.nodes), cluster.root_token
+        filled = {"early": fill(cluster.await_active(), root, "early")}
+
+        def await_status(status):
+            def found():
+                state = replicas.read(cluster, "sys/storage/raft/autopilot/state")
+                return state["upgrade_info"]["status"] == status
+
+            await_that(status, found)
+
+        use("new")
+        cluster.join([cluster.node("new1")], 1)
+        await_status("await-new-voters")
+        assert not cluster.servers()["new1"]["voter"]
+        cluster.join([cluster.node("new2"), cluster.node("new3")], 1)
+        await_status("await-server-removal")
+        voters = {name for name, server in cluster.servers().items() if server["voter"]}
+        assert voters == {"new1", "new2", "new3"}
+        for node in old:
+            assert node.name in replicas.refusal(cluster, "sys/rotate/config", interval="48h")
+            replicas.post(cluster, "sys/storage/raft/remove-peer", server_id=node.name)
+            node.kill()
+        call(cluster.await_active(), root, "POST", "sys/rotate/config", interval="48h")
+        check(cluster.await_active(), root, filled)
+
+
+@pytest.mark.parametrize("release, name", test_released.DIRECTORIES)
+def test_downgrade_opens_what_the_new_version_wrote(release, name, tmp_path, use):
+    with test_released.unpacked(release, name, tmp_path) as (clusters, access):
+        primary = clusters[0]
+        for which in ("new", "old", "new"):
+            use(which)
+            for cluster in clusters:
+                test_released.start(cluster, access)
+            node, root = primary.await_active(), access["root"]
+            check(node, root, access["filled"])
+            if "features" in access:
+                check_features(node, root, access["features"])
+            call(node, root, "POST", "sys/rotate")
+            turn = f"turn{len(access['filled'])}"
+            access["filled"][turn] = fill(node, root, turn)
+            for secondary in clusters[1:]:
+                replicas.await_sync(primary, secondary)
+            for cluster in clusters:
+                for node in cluster.nodes:
+                    node.stop()
+
+
+@pytest.mark.parametrize("release", [SECOND])
+def test_downgrade_revives_batch_tokens_and_refuses_a_renamed_node(release, tmp_path, use):
+    with running(Cluster(tmp_path, size=1)) as cluster:
+        node = cluster.form(1, 1).nodes[0]
+        token = replicas.batch_token(cluster)
+        replicas.post(cluster, "sys/rotate", revoke_batch_tokens=True)
+        assert node.read("auth/token/lookup-self", token) == 403
+        use("old")
+        replicas.restart(node, cluster.keys)
+        assert cluster.await_active().read("auth/token/lookup-self", token)["type"] == "batch"
+
+        node.stop()
+        node.config.write_text(node.config.read_text().replace('"node1"', '"renamed"'))
+        (node.data / "raft").mkdir(exist_ok=True)
+        peers = [{"id": "renamed", "address": node.cluster_address}]
+        (node.data / "raft" / "peers.json").write_text(json.dumps(peers))
+        use("new")
+        node.start().unseal(cluster.keys)
+        assert list(cluster.servers()) == ["renamed"]
+        node.stop()
+        command = [os.environ["HOLDFAST_RELEASED"], "server", f"-config={node.config}"]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+        assert done.returncode != 0 and "version 3" in done.stderr
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_rolling_downgrade_and_restore_of_a_new_snapshot(release, tmp_path, use):
+    with running(Cluster(tmp_path)) as cluster:
+        root = cluster.form(1, 1).root_token
+        cluster.mount_kv()
+        filled = {"early": fill(cluster.await_active(), root, "early")}
+        login = call(cluster.nodes[0], None, "POST", "auth/userpass/login/early", password="test")
+        archive = replicas.save(cluster)
+        use("old")
+        for node in cluster.nodes:
+            node.stop()
+            node.start().unseal(cluster.keys)
+            lead(cluster, node)
+            filled[node.name] = fill(node, root, node.name)
+        check(node, root, filled)
+        # The first release refuses a token that has an entity.
+        secret = node.read("kv/early/0", login["auth"]["client_token"])
+        assert (secret == 403) == (release == FIRST)
+        replicas.restore(cluster, archive)
+        cluster.await_everywhere("kv/node1/0", 404)
+        check(node, root, {"early": filled["early"]})
