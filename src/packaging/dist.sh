@@ -37,7 +37,7 @@ strip -o "$usr/bin/holdfast" "$binary"
 "$binary" completions fish > "$usr/share/fish/vendor_completions.d/holdfast.fish"
 cp holdfast.service "$usr/lib/systemd/system"
 cp holdfast.hcl monitoring/{alerts.yml,dashboard.json} kubernetes/values.yaml "$usr/share/holdfast"
-cp -r ../../{README.md,DESIGN.md,docs} "$doc"
+cp -r ../../{*.md,docs} "$doc"
 cp ../../LICENSE "$doc/copyright"
 chmod -R u=rwX,go=rX "$root"
 
