@@ -7,6 +7,7 @@ mod argument;
 mod backends;
 mod entrance;
 mod files;
+mod guide;
 mod imports;
 mod lengths;
 mod manual;
