@@ -1,4 +1,4 @@
-//! Verifies a leader's certificate: by an authority, or by being, byte for
+//! Verifies a server's certificate: by an authority, or by being, byte for
 //! byte, a certificate that the operator named as one.
 //!
 //! `openssl req -x509` marks what it makes as an authority, and such
@@ -8,12 +8,13 @@
 
 use std::sync::Arc;
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use holdfast_tls::{Policy, Presented};
+use rustls::client::danger::ServerCertVerifier as _;
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::CryptoProvider;
 use rustls::server::ParsedCertificate;
-use rustls::{DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
-use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{Error, RootCertStore};
+use rustls_pki_types::CertificateDer;
 
 use super::tls::TlsSetupError;
 
@@ -38,53 +39,19 @@ impl NamedOrIssued {
     }
 }
 
-impl ServerCertVerifier for NamedOrIssued {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        let issued = self.issued.verify_server_cert(
-            end_entity,
+impl Policy for NamedOrIssued {
+    fn check(&self, presented: &Presented<'_>) -> Result<(), Error> {
+        let Presented {
+            certificate,
             intermediates,
-            server_name,
-            ocsp_response,
+            name,
             now,
-        );
-        let is_named = self.named.iter().any(|named| named == end_entity);
-        match issued {
-            Err(_) if is_named => {
-                verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
-                Ok(ServerCertVerified::assertion())
+        } = *presented;
+        match (self.issued).verify_server_cert(certificate, intermediates, name, &[], now) {
+            Err(_) if self.named.iter().any(|named| named == certificate) => {
+                verify_server_name(&ParsedCertificate::try_from(certificate)?, name)
             }
-            verdict => verdict,
+            verdict => verdict.map(drop),
         }
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let issued = &self.issued;
-        issued.verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let issued = &self.issued;
-        issued.verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.issued.supported_verify_schemes()
     }
 }

@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use holdfast_tls::Verifier;
 use rustls::{ClientConfig, RootCertStore};
 use rustls_native_certs::load_certs_from_paths;
 use rustls_pki_types::pem::PemObject as _;
@@ -59,7 +60,7 @@ pub(super) fn configure(
         .with_safe_default_protocol_versions()
         .map_err(TlsSetupError::Configuration)?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verifier));
+        .with_custom_certificate_verifier(Verifier::new(verifier));
     let mut config = match &target.client_identity {
         None => builder.with_no_client_auth(),
         Some(identity) => {

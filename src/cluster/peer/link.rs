@@ -7,7 +7,9 @@ use std::io;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use holdfast_tls::{Pinned, Verifier};
 use rustls::client::Resumption;
+use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::server::NoServerSessionStorage;
 use rustls::{ClientConfig, ServerConfig};
 use rustls_pki_types::{PrivateKeyDer, ServerName};
@@ -17,7 +19,6 @@ use zeroize::Zeroizing;
 
 pub use super::address::check_advertised;
 pub use super::dial::PeerStream;
-use super::tls::PinnedCertificates;
 
 pub(super) const ALPN: &[u8] = b"holdfast-dr/1";
 const NAME: &str = "holdfast-dr";
@@ -51,12 +52,11 @@ impl Trust {
 
     /// Connects to `host:port`. If the server rejects the certificate, the first read fails.
     pub async fn dial(&self, address: &str) -> io::Result<PeerStream> {
-        let pins = self.pins();
-        let mut config = ClientConfig::builder_with_provider(Arc::clone(&pins.provider))
+        let mut config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(io::Error::other)?
             .dangerous()
-            .with_custom_certificate_verifier(pins)
+            .with_custom_certificate_verifier(self.pins())
             .with_client_auth_cert(vec![self.certificate.clone().into()], self.key())
             .map_err(io::Error::other)?;
         config.alpn_protocols = vec![ALPN.to_vec()];
@@ -71,11 +71,10 @@ impl Trust {
     }
 
     pub(super) async fn accept(&self, begun: StartHandshake<TcpStream>) -> io::Result<PeerStream> {
-        let pins = self.pins();
-        let mut config = ServerConfig::builder_with_provider(Arc::clone(&pins.provider))
+        let mut config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(io::Error::other)?
-            .with_client_cert_verifier(pins)
+            .with_client_cert_verifier(self.pins())
             .with_single_cert(vec![self.certificate.clone().into()], self.key())
             .map_err(io::Error::other)?;
         config.alpn_protocols = vec![ALPN.to_vec()];
@@ -88,10 +87,7 @@ impl Trust {
         PrivateKeyDer::Pkcs8(self.private_key.to_vec().into())
     }
 
-    fn pins(&self) -> Arc<PinnedCertificates> {
-        Arc::new(PinnedCertificates {
-            certificates: self.pinned.clone(),
-            provider: Arc::new(rustls::crypto::aws_lc_rs::default_provider()),
-        })
+    fn pins(&self) -> Arc<Verifier<Pinned>> {
+        Verifier::for_peers(Pinned(self.pinned.clone()))
     }
 }

@@ -9,18 +9,13 @@
 use std::sync::Arc;
 
 use aws_lc_rs::signature::{ECDSA_P521_SHA512_ASN1_SIGNING, EcdsaKeyPair};
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use holdfast_tls::{Pinned, Verifier};
 use rustls::client::{ResolvesClientCert, Resumption};
 use rustls::crypto::aws_lc_rs::sign::any_ecdsa_type;
-use rustls::crypto::{CryptoProvider, verify_tls13_signature};
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, ServerConfig,
-    SignatureScheme,
-};
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
+use rustls::{ClientConfig, Error, ServerConfig, SignatureScheme};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName};
 use tokio::sync::watch;
 use zeroize::Zeroizing;
 
@@ -114,7 +109,7 @@ pub(super) struct LoadedKeyring {
     pub(super) server_name: ServerName<'static>,
     /// For peers with another keyring.
     pub(super) inquiry: inquiry::Configs,
-    pins: Arc<PinnedCertificates>,
+    pins: Arc<Verifier<Pinned>>,
     active: Vec<u8>,
 }
 
@@ -125,7 +120,7 @@ impl LoadedKeyring {
 
     /// Whether whoever shows this certificate belongs to the cluster.
     pub(super) fn accepts(&self, certificate: &[u8]) -> bool {
-        self.pins.contain(certificate)
+        self.pins.policy.find(certificate).is_ok()
     }
 
     /// Whether this is the certificate that peers are called with.
@@ -209,16 +204,14 @@ fn load(keyring: &Keyring, keys_of: PeerKeys) -> Result<LoadedKeyring, TlsError>
         .ok_or(KeyringError::NoActiveKey)?;
     let server_name =
         ServerName::try_from(keyring.active_key_id.clone()).map_err(|_| TlsError::ServerName)?;
-    let pins = Arc::new(PinnedCertificates {
-        certificates: keyring.keys.iter().map(|k| k.certificate.clone()).collect(),
-        provider: Arc::clone(&provider),
-    });
+    let certificates = keyring.keys.iter().map(|key| key.certificate.clone());
+    let pins = Verifier::for_peers(Pinned(certificates.collect()));
 
     let client = |service: Service| {
         let mut config = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::<PinnedCertificates>::clone(&pins))
+            .with_custom_certificate_verifier(pins.clone())
             .with_client_cert_resolver(Arc::new(ActiveKey(Arc::clone(&active))));
         config.alpn_protocols = names(service).collect();
         config.resumption = Resumption::disabled();
@@ -229,7 +222,7 @@ fn load(keyring: &Keyring, keys_of: PeerKeys) -> Result<LoadedKeyring, TlsError>
     let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(TlsError::Configuration)?
-        .with_client_cert_verifier(Arc::<PinnedCertificates>::clone(&pins))
+        .with_client_cert_verifier(pins.clone())
         .with_cert_resolver(Arc::new(KeyByName {
             keys,
             active: Arc::clone(&active),
@@ -282,114 +275,6 @@ fn certified(key: &KeyringKey) -> Result<CertifiedKey, TlsError> {
             source,
         })?;
     Ok(certified)
-}
-
-/// Accepts exactly the keyring's certificates, from either side.
-#[derive(Debug)]
-pub(super) struct PinnedCertificates {
-    pub(super) certificates: Vec<Vec<u8>>,
-    pub(super) provider: Arc<CryptoProvider>,
-}
-
-impl PinnedCertificates {
-    fn contain(&self, certificate: &[u8]) -> bool {
-        let mut pinned = self.certificates.iter();
-        pinned.any(|pinned| pinned.as_slice() == certificate)
-    }
-
-    fn check(&self, presented: &CertificateDer<'_>) -> Result<(), Error> {
-        if self.contain(presented.as_ref()) {
-            Ok(())
-        } else {
-            Err(CertificateError::ApplicationVerificationFailure.into())
-        }
-    }
-
-    fn check_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls13_signature(message, certificate, signature, algorithms)
-    }
-}
-
-pub(super) const NO_TLS12: &str = "peer connections require TLS 1.3";
-
-impl ServerCertVerifier for PinnedCertificates {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        _now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        self.check(end_entity)?;
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _message: &[u8],
-        _cert: &CertificateDer<'_>,
-        _dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        Err(Error::General(NO_TLS12.to_owned()))
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.check_signature(message, cert, dss)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        vec![SignatureScheme::ECDSA_NISTP521_SHA512]
-    }
-}
-
-impl ClientCertVerifier for PinnedCertificates {
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &[]
-    }
-
-    fn verify_client_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _now: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
-        self.check(end_entity)?;
-        Ok(ClientCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _message: &[u8],
-        _cert: &CertificateDer<'_>,
-        _dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        Err(Error::General(NO_TLS12.to_owned()))
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.check_signature(message, cert, dss)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        vec![SignatureScheme::ECDSA_NISTP521_SHA512]
-    }
 }
 
 /// The server's choice: the key the client named, else the active one (the

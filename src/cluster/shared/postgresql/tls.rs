@@ -3,16 +3,15 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use holdfast_tls::{Policy, Presented, Signed, Verifier, algorithms};
 use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::CryptoProvider;
+use rustls::client::danger::ServerCertVerifier as _;
+use rustls::crypto::{CryptoProvider, verify_tls13_signature_with_raw_key};
 use rustls::server::ParsedCertificate;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
-};
+use rustls::{CertificateError, ClientConfig, Error, RootCertStore};
 use rustls_pki_types::pem::PemObject as _;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::address::{Check, Tls};
 use super::certificate;
@@ -31,7 +30,7 @@ pub(super) fn configure(tls: &Tls) -> Result<ClientConfig, String> {
         .with_protocol_versions(&versions)
         .map_err(|error| error.to_string())?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Verifier::new(tls, provider)?));
+        .with_custom_certificate_verifier(Verifier::new(SslMode::new(tls, provider)?));
     let mut config = match &tls.identity {
         Some((chain, key)) => builder.with_client_cert_resolver(Arc::new(identity(chain, key)?)),
         None => builder.with_no_client_auth(),
@@ -70,16 +69,15 @@ fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String
 }
 
 #[derive(Debug)]
-struct Verifier {
+struct SslMode {
     check: Check,
     /// Of `sslrootcert`: a server may show one of these itself, as self-signed
     /// ones do.
     named: Vec<CertificateDer<'static>>,
     issuers: Option<Arc<WebPkiServerVerifier>>,
-    provider: Arc<CryptoProvider>,
 }
 
-impl Verifier {
+impl SslMode {
     fn new(tls: &Tls, provider: Arc<CryptoProvider>) -> Result<Self, String> {
         let mut roots = RootCertStore::empty();
         let named = match &tls.roots {
@@ -106,89 +104,64 @@ impl Verifier {
             check: tls.check,
             named,
             issuers,
-            provider,
         })
     }
 }
 
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
+impl Policy for SslMode {
+    fn check(&self, presented: &Presented<'_>) -> Result<(), Error> {
+        let Presented {
+            certificate,
+            intermediates,
+            name,
+            now,
+        } = *presented;
         if self.check == Check::Nothing {
-            return Ok(ServerCertVerified::assertion());
+            return Ok(());
         }
-        if self.named.iter().any(|named| named == end_entity) {
+        if self.named.iter().any(|named| named == certificate) {
             if self.check == Check::Name {
-                let parsed = ParsedCertificate::try_from(end_entity)?;
-                rustls::client::verify_server_name(&parsed, server_name)?;
+                let parsed = ParsedCertificate::try_from(certificate)?;
+                rustls::client::verify_server_name(&parsed, name)?;
             }
-            return Ok(ServerCertVerified::assertion());
+            return Ok(());
         }
-        if let Some(leaf) = certificate::version_1(end_entity) {
+        if let Some(leaf) = certificate::version_1(certificate) {
             if self.check == Check::Name {
                 let reason = "verify-full needs a subjectAltName, which X.509 v1 cannot carry";
                 return Err(Error::General(reason.to_owned()));
             }
-            let algorithms = self.provider.signature_verification_algorithms.all;
-            certificate::verify_issuer(&leaf, &self.named, algorithms, now)?;
-            return Ok(ServerCertVerified::assertion());
+            certificate::verify_issuer(&leaf, &self.named, algorithms().all, now)?;
+            return Ok(());
         }
         let unknown = Error::InvalidCertificate(CertificateError::UnknownIssuer);
         let issuers = self.issuers.as_ref().ok_or(unknown)?;
-        let verified =
-            issuers.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
-        match verified {
+        match issuers.verify_server_cert(certificate, intermediates, name, &[], now) {
             // Names are looked at last: all else was right.
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            )) if self.check == Check::Issuer => Ok(ServerCertVerified::assertion()),
-            verified => verified,
+            )) if self.check == Check::Issuer => Ok(()),
+            verified => verified.map(drop),
         }
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        if let Some(leaf) = certificate::version_1(certificate) {
-            let is_valid = algorithms.mapping.iter().any(|(scheme, algorithms)| {
-                *scheme == signature.scheme
-                    && certificate::has_signed(&leaf, message, signature.signature(), algorithms)
-            });
-            return is_valid
-                .then(HandshakeSignatureValid::assertion)
-                .ok_or(CertificateError::BadSignature.into());
-        }
-        rustls::crypto::verify_tls12_signature(message, certificate, signature, algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        if let Some(leaf) = certificate::version_1(certificate) {
+    fn check_legacy_signature(&self, signed: &Signed<'_>) -> Option<Result<(), Error>> {
+        let leaf = certificate::version_1(signed.certificate)?;
+        let (message, signature) = (signed.message, signed.signature);
+        if signed.is_tls13 {
             let key = leaf.public_key().raw.into();
-            return rustls::crypto::verify_tls13_signature_with_raw_key(
-                message, &key, signature, algorithms,
-            );
+            let verified =
+                verify_tls13_signature_with_raw_key(message, &key, signature, &algorithms());
+            return Some(verified.map(drop));
         }
-        rustls::crypto::verify_tls13_signature(message, certificate, signature, algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        algorithms.supported_schemes()
+        let is_valid = algorithms().mapping.iter().any(|(scheme, algorithms)| {
+            *scheme == signature.scheme
+                && certificate::has_signed(&leaf, message, signature.signature(), algorithms)
+        });
+        Some(
+            is_valid
+                .then_some(())
+                .ok_or(CertificateError::BadSignature.into()),
+        )
     }
 }
