@@ -3,10 +3,11 @@
 
 use std::sync::Arc;
 
+use holdfast_cloud::outbound::chain;
 use serde_json::{Map, Value};
 
 use crate::discovery::{
-    self, AutoJoin, ClientError, Environment, FindError, Host, JoinStanza, LeaderClient, chain,
+    self, AutoJoin, ClientError, Environment, FindError, Host, JoinStanza, LeaderClient,
 };
 use crate::http::forward::{Dial, Stream};
 use crate::node::RaftNode;

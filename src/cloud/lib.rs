@@ -2,6 +2,9 @@
 
 use holdfast_formats::duration;
 
+#[doc(hidden)]
+pub mod outbound;
+
 pub mod discovery;
 
 pub mod depot;

@@ -97,6 +97,12 @@ def test_untrusted_certificate_names_cause_and_remedy(root, tls, tmp_path):
     assert "no files" in root.error("read", f"-ca-path={tmp_path}", "kv/a", BAO_CACERT="")
     (tmp_path / "ca.pem").write_text(tls.certificate.read_text())
     root.run("status", f"-ca-path={tmp_path}", BAO_CACERT="")
+    # An empty file must not select the system's roots.
+    (empty := tmp_path / "empty.pem").touch()
+    assert "-ca-cert contains no certificate" in root.error("read", f"-ca-cert={empty}", "kv/a")
+    identity = [f"-client-cert={empty}", f"-client-key={empty}"]
+    for flags in (identity, [*identity, "-tls-skip-verify"]):
+        assert "-client-cert contains no certificate" in root.error("read", *flags, "kv/a")
 
 
 def test_missing_token_names_cause_and_remedy(anonymous):

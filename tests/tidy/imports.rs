@@ -17,7 +17,8 @@ const TABLE: &[(&str, &[&str])] = &[
     ("wal", &["types", "sync", "codec", "disk"]),
     ("snapshot", &["types", "sync", "codec", "disk"]),
     ("peer", &["types", "codec", "raft::message", "membership"]),
-    ("discovery", &["duration", "timestamp"]),
+    ("outbound", &[]),
+    ("discovery", &["duration", "timestamp", "outbound"]),
     (
         "node",
         &[
@@ -37,12 +38,12 @@ const TABLE: &[(&str, &[&str])] = &[
         ],
     ),
     ("logical", &["duration", "physical"]),
-    ("builtin", &["logical", "auth", "discovery", "timestamp"]),
+    ("builtin", &["logical", "auth", "outbound", "timestamp"]),
     ("seal", &["types", "codec"]),
     ("barrier", &["types", "codec"]),
     // One TLS for every server that is asked.
-    ("depot", &["discovery"]),
-    ("kms", &["discovery"]),
+    ("depot", &["discovery", "outbound"]),
+    ("kms", &["discovery", "outbound"]),
     // The policy's settings and pictures are part of what storage is asked.
     ("physical", &["types", "node", "membership"]),
     ("shared", &["types", "physical", "membership"]),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
-use holdfast_cloud::discovery::{JoinStanza, JoinTarget, Origin, chain, exchange};
+use holdfast_cloud::outbound::{Origin, Pem, Tls, Trust, chain, exchange};
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, LOCATION};
 use serde_json::Value;
 use tokio::sync::Semaphore;
@@ -73,12 +73,11 @@ impl Client<'_> {
         url: &str,
         body: Option<&Value>,
     ) -> Result<http::Response<Vec<u8>>, String> {
-        let target = JoinTarget::new(&JoinStanza {
-            leader_api_addr: url.to_owned(),
-            leader_ca_cert: self.ca_pem.to_owned(),
-            ..JoinStanza::default()
-        });
-        let target = target.map_err(|_| "not an http or https URL")?;
+        let mut tls = Tls::default();
+        if !self.ca_pem.is_empty() {
+            tls.trust = Trust::Authorities(Pem::new("the CA bundle", self.ca_pem));
+        }
+        let remote = tls.at(Origin::parse(url).ok_or("not an http or https URL")?);
         let mut request = match body {
             Some(_) => http::Request::post(url).header(CONTENT_TYPE, "application/json"),
             None => http::Request::get(url),
@@ -90,9 +89,9 @@ impl Client<'_> {
             .header(ACCEPT, "application/json, */*")
             .body(body.map(Value::to_string).unwrap_or_default().into())
             .map_err(|_| "the bearer token is not a valid header value")?;
-        let _permit = connections(target.origin()).acquire_owned().await;
-        let response = exchange(&target, request, RESPONSE_BYTES_MAX).await;
-        response.map_err(|error| chain(&error).replace("leader_ca_cert", "the CA bundle"))
+        let _permit = connections(remote.origin()).acquire_owned().await;
+        let response = exchange(&remote, request, RESPONSE_BYTES_MAX).await;
+        response.map_err(|error| chain(&error))
     }
 }
 

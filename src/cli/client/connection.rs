@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::Args;
+use holdfast_cloud::outbound::{Pem, Trust};
 use zeroize::Zeroizing;
 
 use super::{Client, token_file};
@@ -51,11 +52,13 @@ impl Connection {
             let value = flag.clone().or_else(|| variable(name));
             value.filter(|value| !value.is_empty())
         };
-        let file = |flag, name, label| match setting(flag, name) {
-            Some(path) => {
-                fs::read_to_string(&path).with_context(|| format!("{label}: read {path}"))
-            }
-            None => Ok(String::new()),
+        let file = |flag, name, label| {
+            let read = |path| {
+                let text =
+                    fs::read_to_string(&path).with_context(|| format!("{label}: read {path}"));
+                text.map(|text| Pem::new(label, text))
+            };
+            setting(flag, name).map(read).transpose()
         };
         let switch = |flag, name| {
             let value = setting(flag, name).map_or(Ok(false), |text| switch_value(&text));
@@ -63,24 +66,29 @@ impl Connection {
         };
         let address = setting(&self.address, "ADDR");
         let mut client = Client::new(address.as_deref().unwrap_or("https://127.0.0.1:8200"))?;
-        let tls = &mut client.endpoint.tls;
-        tls.leader_ca_cert = match (
-            setting(&self.ca_cert, "CACERT"),
+        let authorities = match (
+            file(&self.ca_cert, "CACERT", "-ca-cert")?,
             setting(&self.ca_path, "CAPATH"),
         ) {
-            (Some(_), _) => file(&self.ca_cert, "CACERT", "-ca-cert")?,
-            (None, Some(path)) => concatenate(&path).with_context(|| format!("-ca-path {path}"))?,
-            (None, None) => variable("CACERT_BYTES").unwrap_or_default(),
+            (Some(pem), _) => Some(pem),
+            (None, Some(path)) => {
+                Some(concatenate(&path).with_context(|| format!("-ca-path {path}"))?)
+            }
+            (None, None) => variable("CACERT_BYTES").map(|text| Pem::new("BAO_CACERT_BYTES", text)),
         };
-        tls.leader_client_cert = file(&self.client_cert, "CLIENT_CERT", "-client-cert")?;
-        tls.leader_client_key = file(&self.client_key, "CLIENT_KEY", "-client-key")?.into();
+        let certificates = file(&self.client_cert, "CLIENT_CERT", "-client-cert")?;
+        let key = file(&self.client_key, "CLIENT_KEY", "-client-key")?;
         ensure!(
-            tls.leader_client_cert.is_empty() == tls.leader_client_key.is_empty(),
+            certificates.is_some() == key.is_some(),
             "-client-cert and -client-key must be given together"
         );
-        tls.leader_tls_servername =
-            setting(&self.tls_server_name, "TLS_SERVER_NAME").unwrap_or_default();
-        client.endpoint.skips_verification = switch(&self.tls_skip_verify, "SKIP_VERIFY")?;
+        let tls = &mut client.endpoint.tls;
+        tls.identity = certificates.zip(key);
+        tls.server_name = setting(&self.tls_server_name, "TLS_SERVER_NAME");
+        tls.trust = match switch(&self.tls_skip_verify, "SKIP_VERIFY")? {
+            true => Trust::Unverified,
+            false => authorities.map_or(Trust::System, Trust::Authorities),
+        };
         client.follows_redirects = !switch(&self.disable_redirects, "DISABLE_REDIRECTS")?;
         if let Some(text) = variable("CLIENT_TIMEOUT") {
             let timeout = duration(&text).context("BAO_CLIENT_TIMEOUT")?;
@@ -109,7 +117,7 @@ pub(in crate::cli) fn variable(suffix: &str) -> Option<String> {
         .find(|value| !value.is_empty())
 }
 
-fn concatenate(directory: &str) -> anyhow::Result<String> {
+fn concatenate(directory: &str) -> anyhow::Result<Pem> {
     let mut pem = String::new();
     for entry in fs::read_dir(directory)? {
         let path = entry?.path();
@@ -118,7 +126,6 @@ fn concatenate(directory: &str) -> anyhow::Result<String> {
             pem.push('\n');
         }
     }
-    // An empty text would select the system's roots.
     ensure!(!pem.is_empty(), "the directory contains no files");
-    Ok(pem)
+    Ok(Pem::new("-ca-path", pem))
 }

@@ -2,11 +2,11 @@
 
 use std::fmt;
 
+use holdfast_cloud::outbound::{ClientError, chain};
 use http::StatusCode;
 use rustls::CertificateError;
 
 use super::{Client, Reply};
-use crate::discovery::{ClientError, chain};
 
 /// No response arrived.
 #[derive(Debug, thiserror::Error)]
@@ -26,10 +26,7 @@ const USE_HTTPS: &str = "if the server uses TLS, start the address with https://
 
 impl fmt::Display for Unreachable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The shared dialer names its settings as `retry_join` does.
-        let cause = chain(&self.0)
-            .replace("leader_ca_cert", "-ca-cert")
-            .replace("leader_client_", "-client-");
+        let cause = chain(&self.0);
         let remedy = match &self.0 {
             ClientError::TlsSetup { .. } => "check the certificate and key files",
             ClientError::Tls { source, .. } => {

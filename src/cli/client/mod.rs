@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
 use bytes::Bytes;
+use holdfast_cloud::outbound::read_body;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, LOCATION};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full};
@@ -20,7 +21,6 @@ use hyper::body::Incoming;
 use serde_json::Value;
 use zeroize::Zeroizing;
 
-use crate::discovery::read_body;
 use crate::http::Body;
 pub(super) use connection::{Connection, variable};
 pub(super) use failure::{Refused, Unreachable, one_line};

@@ -1,34 +1,25 @@
 //! Connects to a server over TCP, TLS or a Unix socket and sends one request.
 
 use std::fmt;
-use std::sync::Arc;
 
 use anyhow::{Context, ensure};
-use http::header::{HOST, USER_AGENT};
-use http::{HeaderValue, Request, Response, Uri};
+use holdfast_cloud::outbound::{Origin, Tls, dial, send_over};
+use http::{Request, Response, Uri};
 use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{self, WebPkiSupportedAlgorithms};
-use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
-use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use tokio::net::UnixStream;
 
 use super::Unreachable;
-use crate::discovery::{ClientError, JoinStanza, JoinTarget, Origin, Stream, dial};
 use crate::http::Body;
 
 /// Where a server is and how to verify it.
 #[derive(Clone)]
 pub(super) struct Endpoint {
     origin: Origin,
+    pub tls: Tls,
     /// The path of the address, for a server behind a reverse proxy.
     prefix: String,
     /// If set, it replaces `origin` as the destination.
     socket: Option<String>,
-    /// Only the name and the PEM texts are used.
-    pub tls: JoinStanza,
-    pub skips_verification: bool,
 }
 
 impl Endpoint {
@@ -43,10 +34,9 @@ impl Endpoint {
         let prefix = uri.path().trim_end_matches('/').trim_end_matches("/v1");
         Ok(Self {
             origin,
+            tls: Tls::default(),
             prefix: prefix.to_owned(),
             socket: socket.map(str::to_owned),
-            tls: JoinStanza::default(),
-            skips_verification: false,
         })
     }
 
@@ -72,79 +62,16 @@ impl Endpoint {
     }
 
     /// Returns at the response head.
-    pub async fn send(&self, mut request: Request<Body>) -> anyhow::Result<Response<Incoming>> {
-        let agent = HeaderValue::from_static(concat!("holdfast/", env!("CARGO_PKG_VERSION")));
-        let host = HeaderValue::try_from(self.origin.host_header())?;
-        request.headers_mut().entry(HOST).or_insert(host);
-        request.headers_mut().entry(USER_AGENT).or_insert(agent);
-        let stream = TokioIo::new(self.connect().await?);
-        let exchange = async {
-            let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
-            tokio::spawn(connection);
-            sender.send_request(request).await
-        };
-        let origin = self.origin.clone();
-        let failed = |source| Unreachable(ClientError::Http { origin, source });
-        Ok(exchange.await.map_err(failed)?)
-    }
-
-    async fn connect(&self) -> anyhow::Result<Box<dyn Stream>> {
-        if let Some(path) = &self.socket {
-            let stream = tokio::net::UnixStream::connect(path).await;
-            return Ok(Box::new(stream.map_err(|error| {
+    pub async fn send(&self, request: Request<Body>) -> anyhow::Result<Response<Incoming>> {
+        let remote = self.tls.clone().at(self.origin.clone());
+        let stream = match &self.socket {
+            None => dial(&remote).await.map_err(Unreachable)?,
+            Some(path) => Box::new(UnixStream::connect(path).await.map_err(|error| {
                 anyhow::anyhow!("connect to {self}: {error}; check -address or BAO_ADDR")
-            })?));
-        }
-        if self.skips_verification && self.origin.secure {
-            return self.connect_unverified().await;
-        }
-        let target = JoinTarget::new(&JoinStanza {
-            leader_api_addr: self.origin.to_string(),
-            ..self.tls.clone()
-        })?;
-        Ok(dial(&target).await.map_err(Unreachable)?)
-    }
-
-    /// Kept out of the shared dialer so that no server setting can turn verification off.
-    async fn connect_unverified(&self) -> anyhow::Result<Box<dyn Stream>> {
-        let provider = Arc::new(crypto::aws_lc_rs::default_provider());
-        let verifier = AnyCertificate(provider.signature_verification_algorithms);
-        let builder = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()?
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(verifier));
-        let config = match self.tls.leader_client_cert.as_bytes() {
-            [] => builder.with_no_client_auth(),
-            pem => {
-                let chain = CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>();
-                let key = PrivateKeyDer::from_pem_slice(self.tls.leader_client_key.as_bytes());
-                builder.with_client_auth_cert(
-                    chain
-                        .ok()
-                        .context("-client-cert is not a PEM certificate")?,
-                    key.ok().context("-client-key is not a PEM private key")?,
-                )?
-            }
+            })?),
         };
-        let name = ServerName::try_from(match self.tls.leader_tls_servername.as_str() {
-            "" => self.origin.host.clone(),
-            name => name.to_owned(),
-        })?;
-        let origin = self.origin.clone();
-        let plain = JoinTarget::of(Origin {
-            secure: false,
-            ..origin.clone()
-        });
-        let tcp = dial(&plain).await.map_err(|error| match error {
-            ClientError::Connect { source, .. } => {
-                let origin = origin.clone();
-                Unreachable(ClientError::Connect { origin, source })
-            }
-            other => Unreachable(other),
-        })?;
-        let handshake = tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, tcp);
-        let failed = |source| Unreachable(ClientError::Tls { origin, source });
-        Ok(Box::new(handshake.await.map_err(failed)?))
+        let response = send_over(stream, &self.origin, request).await;
+        Ok(response.map_err(Unreachable)?)
     }
 }
 
@@ -154,45 +81,6 @@ impl fmt::Display for Endpoint {
             Some(path) => write!(f, "unix://{path}"),
             None => write!(f, "{}", self.origin),
         }
-    }
-}
-
-/// The verifier of `-tls-skip-verify`. It still checks the handshake's signatures.
-#[derive(Debug)]
-struct AnyCertificate(WebPkiSupportedAlgorithms);
-
-impl ServerCertVerifier for AnyCertificate {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        crypto::verify_tls12_signature(message, certificate, signature, &self.0)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        crypto::verify_tls13_signature(message, certificate, signature, &self.0)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_schemes()
     }
 }
 

@@ -16,6 +16,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use clap::Args;
 use futures_util::stream;
+use holdfast_cloud::outbound::ClientError;
 use http_body_util::{BodyExt, Empty, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::header::CONTENT_LENGTH;
@@ -26,7 +27,6 @@ use super::meter::{Meter, bytes};
 use super::{source, upload};
 use crate::cli::client::{Client, Connection, Unreachable};
 use crate::cli::named_file::Output;
-use crate::discovery::ClientError;
 use crate::http::{Body, BodyError};
 
 /// Flags of `save`.

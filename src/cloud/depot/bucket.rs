@@ -13,7 +13,7 @@ use tokio_util::io::{StreamReader, SyncIoBridge};
 use tokio_util::sync::CancellationToken;
 
 use super::{DepotError, Parcel, Stoppable};
-use crate::discovery::Transport;
+use crate::outbound::Transport;
 
 /// A folder in a bucket.
 pub struct Bucket {

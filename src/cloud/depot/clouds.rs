@@ -16,7 +16,8 @@ use zeroize::Zeroizing;
 use super::bucket::Bucket;
 use super::destination::endpoint;
 use super::{AwsS3, AzureBlob, DepotError, Destination, GoogleGcs, Place};
-use crate::discovery::{Environment, Origin, Transport, aws};
+use crate::discovery::aws;
+use crate::outbound::{Environment, Origin, Transport};
 
 /// Secrets by the names that the API gives them.
 #[derive(Clone, Default, PartialEq, Eq)]

@@ -4,7 +4,7 @@
 use object_store::azure::authority_hosts;
 use serde::{Deserialize, Serialize};
 
-use crate::discovery::target::Origin;
+use crate::outbound::Origin;
 
 /// A folder or bucket, and how names in it begin.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,7 +7,7 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _};
 
 use super::*;
-use crate::discovery::Transport;
+use crate::outbound::Transport;
 
 fn bucket(store: &Arc<InMemory>) -> Depot {
     let store = Arc::clone(store) as Arc<dyn ObjectStore>;

@@ -15,8 +15,7 @@ use object_store::aws::{
 use object_store::client::{HttpRequestBody, HttpService as _};
 use zeroize::Zeroizing;
 
-use super::target::read_bounded;
-use super::{Environment, Transport};
+use crate::outbound::{Environment, Transport, read_bounded};
 
 /// Selects the first configured source. Keys already set in `builder` win.
 /// Reads the profile files, but makes no request.

@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
 use super::auto_join::service::{Service, encoded};
-use super::target::read_bounded;
 use super::{Environment, FindError};
+use crate::outbound::{Pem, Trust, read_bounded};
 
 /// Sets labels on a pod and keeps its other labels. `namespace` defaults to that of
 /// the service account.
@@ -51,7 +51,8 @@ impl Pods {
             read_bounded(&path)
                 .map_err(|error| FindError::Unprepared(format!("read {}: {error}", path.display())))
         };
-        let api = Service::at("the Kubernetes API", &url)?.trusting(read("ca.crt")?);
+        let mut api = Service::at("the Kubernetes API", &url)?;
+        api.remote.tls.trust = Trust::Authorities(Pem::new("ca.crt", read("ca.crt")?));
         let token = Zeroizing::new(read("token")?);
         let bearer = Zeroizing::new(format!("Bearer {}", token.trim()));
         let mut bearer = HeaderValue::from_str(&bearer).map_err(|_| {

@@ -2,13 +2,12 @@
 //! request, checked.
 
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use http::Uri;
 use zeroize::Zeroizing;
 
-/// The largest certificate or key file read, in bytes.
-const PEM_BYTES_MAX: u64 = 1 << 20;
+pub use crate::outbound::{Origin, Remote as JoinTarget};
+use crate::outbound::{Pem, Tls, Trust};
 
 /// A stanza as a person wrote it. Where text and file are both given, the text
 /// counts.
@@ -36,32 +35,6 @@ impl fmt::Debug for JoinStanza {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "retry_join {}", self.leader_api_addr)
     }
-}
-
-/// A leader that can be asked.
-#[derive(Clone)]
-pub struct JoinTarget {
-    pub(super) origin: Origin,
-    pub(super) server_name: Option<String>,
-    pub(super) ca_pem: Option<String>,
-    pub(super) client_identity: Option<ClientIdentity>,
-}
-
-#[derive(Clone)]
-pub(super) struct ClientIdentity {
-    pub(super) certificates_pem: String,
-    pub(super) key_pem: Zeroizing<String>,
-}
-
-/// Scheme, host and port of an API address.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Origin {
-    /// HTTPS rather than HTTP.
-    pub secure: bool,
-    /// Name or IP address, lower case, without brackets.
-    pub host: String,
-    /// TCP port.
-    pub port: u16,
 }
 
 /// A stanza that cannot be used.
@@ -94,153 +67,44 @@ impl JoinTarget {
     /// See [`TargetError`].
     pub fn new(stanza: &JoinStanza) -> Result<Self, TargetError> {
         let origin = Origin::parse(&stanza.leader_api_addr).ok_or(TargetError::Address)?;
-        let ca_pem = text_or_file(
-            "leader_ca_cert_file",
-            &stanza.leader_ca_cert,
-            &stanza.leader_ca_cert_file,
+        let authorities = text_or_file(
+            ("leader_ca_cert", &stanza.leader_ca_cert),
+            ("leader_ca_cert_file", &stanza.leader_ca_cert_file),
         )?;
         let certificates = text_or_file(
-            "leader_client_cert_file",
-            &stanza.leader_client_cert,
-            &stanza.leader_client_cert_file,
+            ("leader_client_cert", &stanza.leader_client_cert),
+            ("leader_client_cert_file", &stanza.leader_client_cert_file),
         )?;
         let key = text_or_file(
-            "leader_client_key_file",
-            &stanza.leader_client_key,
-            &stanza.leader_client_key_file,
+            ("leader_client_key", &stanza.leader_client_key),
+            ("leader_client_key_file", &stanza.leader_client_key_file),
         )?;
-        let client_identity = match (certificates, key.map(Zeroizing::new)) {
-            (Some(certificates_pem), Some(key_pem)) => Some(ClientIdentity {
-                certificates_pem,
-                key_pem,
-            }),
-            (None, None) => None,
-            _ => return Err(TargetError::ClientIdentity),
-        };
+        if certificates.is_some() != key.is_some() {
+            return Err(TargetError::ClientIdentity);
+        }
         let server_name = Some(stanza.leader_tls_servername.clone());
-        Ok(Self {
-            origin,
+        let tls = Tls {
             server_name: server_name.filter(|name| !name.is_empty()),
-            ca_pem,
-            client_identity,
-        })
-    }
-
-    /// A server that is verified as any other of the web.
-    #[doc(hidden)]
-    pub fn of(origin: Origin) -> Self {
-        Self {
-            origin,
-            server_name: None,
-            ca_pem: None,
-            client_identity: None,
-        }
-    }
-
-    /// Where it is.
-    #[must_use]
-    pub fn origin(&self) -> &Origin {
-        &self.origin
-    }
-}
-
-impl fmt::Debug for JoinTarget {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.origin)
-    }
-}
-
-impl Origin {
-    /// Parses an API address; a path is ignored, a missing port is the
-    /// scheme's. `None` when it is no `http` or `https` URL with a host.
-    #[must_use]
-    pub fn parse(address: &str) -> Option<Self> {
-        let uri: Uri = address.trim().parse().ok()?;
-        let secure = match uri.scheme_str()? {
-            "https" => true,
-            "http" => false,
-            _ => return None,
+            trust: authorities.map_or(Trust::System, Trust::Authorities),
+            identity: certificates.zip(key),
         };
-        let authority = uri.authority()?;
-        if authority.as_str().contains('@') {
-            return None;
-        }
-        let host = authority.host().to_ascii_lowercase();
-        let bare = host.strip_prefix('[').and_then(|h| h.strip_suffix(']'));
-        let host = bare.unwrap_or(&host).to_owned();
-        if host.is_empty() || host.contains(['[', ']']) {
-            return None;
-        }
-        // `Authority::port` treats an invalid port as an absent one.
-        let port = match authority.as_str().strip_prefix(authority.host())? {
-            "" if secure => 443,
-            "" => 80,
-            rest => rest.strip_prefix(':')?.parse().ok()?,
-        };
-        Some(Self { secure, host, port })
-    }
-
-    /// `host:port`, as a URL and a resolver take it.
-    #[must_use]
-    pub fn authority(&self) -> String {
-        if self.host.contains(':') {
-            format!("[{}]:{}", self.host, self.port)
-        } else {
-            format!("{}:{}", self.host, self.port)
-        }
-    }
-}
-
-impl Origin {
-    /// As the `Host` header has it: without the scheme's own port. What signs
-    /// requests signs this, too.
-    #[must_use]
-    pub fn host_header(&self) -> String {
-        let authority = self.authority();
-        let implied = if self.secure { ":443" } else { ":80" };
-        let short = authority.strip_suffix(implied).map(str::to_owned);
-        short.unwrap_or(authority)
-    }
-}
-
-impl fmt::Display for Origin {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let scheme = if self.secure { "https" } else { "http" };
-        write!(f, "{scheme}://{}", self.authority())
+        Ok(tls.at(origin))
     }
 }
 
 fn text_or_file(
-    field: &'static str,
-    text: &str,
-    file: &str,
-) -> Result<Option<String>, TargetError> {
+    (setting, text): (&'static str, &str),
+    (field, file): (&'static str, &str),
+) -> Result<Option<Pem>, TargetError> {
     if !text.is_empty() {
-        return Ok(Some(text.to_owned()));
+        return Ok(Some(Pem::new(setting, text)));
     }
-    if file.is_empty() {
-        return Ok(None);
-    }
-    let path = Path::new(file);
-    read_bounded(path)
-        .map(Some)
-        .map_err(|source| TargetError::File {
-            field,
-            path: path.to_owned(),
-            source,
-        })
-}
-
-/// Reads a small text file.
-pub(super) fn read_bounded(path: &Path) -> std::io::Result<String> {
-    use std::io::Read as _;
-    let mut text = String::new();
-    let file = std::fs::File::open(path)?;
-    let read = file.take(PEM_BYTES_MAX + 1).read_to_string(&mut text)?;
-    if PEM_BYTES_MAX < read as u64 {
-        return Err(std::io::Error::other("the file is too large"));
-    }
-    Ok(text)
+    let read = (!file.is_empty()).then(|| Pem::read(setting, file));
+    read.transpose().map_err(|source| TargetError::File {
+        field,
+        path: file.into(),
+        source,
+    })
 }
 
 #[cfg(test)]
@@ -248,40 +112,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_normalised() {
-        for (address, expected) in [
-            (
-                "https://Vault-0.Example:8200",
-                "https://vault-0.example:8200",
-            ),
-            ("https://vault-0/", "https://vault-0:443"),
-            ("http://127.0.0.1", "http://127.0.0.1:80"),
-            (
-                "https://[2001:DB8::1]:8200/v1",
-                "https://[2001:db8::1]:8200",
-            ),
-        ] {
-            let origin = Origin::parse(address).expect(address);
-            assert_eq!(origin.to_string(), expected);
-        }
-        for address in [
-            "",
-            "vault:8200",
-            "ftp://vault",
-            "https://",
-            "https://u:p@vault",
-            "https://vault:",
-            "https://vault:82000",
-            "https://vault:82OO",
-            "https://[::1]8200",
-            "https://a[b:1]",
-        ] {
-            assert_eq!(Origin::parse(address), None, "{address}");
-        }
-    }
-
-    #[test]
     fn text_counts_before_the_file_and_files_are_read() {
+        let authorities = |target: JoinTarget| match target.tls.trust {
+            Trust::Authorities(pem) => pem.text.to_string(),
+            _ => panic!("the stanza's authority is not trusted"),
+        };
         let folder = tempfile::tempdir().expect("temporary folder");
         let file = folder.path().join("ca.pem");
         std::fs::write(&file, "from the file").expect("writes");
@@ -291,10 +126,10 @@ mod tests {
             ..JoinStanza::default()
         };
         let target = JoinTarget::new(&stanza).expect("usable");
-        assert_eq!(target.ca_pem.as_deref(), Some("from the file"));
+        assert_eq!(authorities(target), "from the file");
         stanza.leader_ca_cert = "from the text".to_owned();
         let target = JoinTarget::new(&stanza).expect("usable");
-        assert_eq!(target.ca_pem.as_deref(), Some("from the text"));
+        assert_eq!(authorities(target), "from the text");
     }
 
     #[test]

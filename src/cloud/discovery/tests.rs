@@ -243,23 +243,3 @@ async fn certificate_of_the_leader_is_verified() {
     };
     assert_eq!(source.to_string(), "leader_ca_cert contains no certificate");
 }
-
-#[tokio::test]
-async fn addresses_that_refuse_or_drop_packets_do_not_hide_the_next() {
-    let bound = || {
-        let socket = tokio::net::TcpSocket::new_v4().unwrap();
-        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
-        socket
-    };
-    let (refusing, full, open) = (
-        bound(),
-        bound().listen(0).unwrap(),
-        bound().listen(8).unwrap(),
-    );
-    let addresses =
-        [refusing.local_addr(), full.local_addr(), open.local_addr()].map(Result::unwrap);
-    // Linux drops SYNs while the accept queue is full.
-    let _queued = tokio::net::TcpStream::connect(addresses[1]).await.unwrap();
-    let tcp = exchange::connect_any(addresses.into_iter()).await.unwrap();
-    assert_eq!(tcp.peer_addr().unwrap(), addresses[2]);
-}

@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
 use super::{Encrypted, Error, KeyService, Parameters, UNEXPECTED, decode, send, text};
-use crate::discovery::Environment;
 use crate::discovery::auto_join::azure::{Client, managed_identity, metadata_url};
 use crate::discovery::auto_join::service::{Service, bearer, encoded};
+use crate::outbound::Environment;
 
 struct KeyVault {
     api: Service,

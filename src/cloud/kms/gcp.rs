@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
 use super::{Encrypted, Error, KeyService, Parameters, decode, send, text};
-use crate::discovery::Environment;
 use crate::discovery::auto_join::gce::credentials::{Credentials, Metadata};
 use crate::discovery::auto_join::service::{Service, encoded};
+use crate::outbound::Environment;
 
 const ENDPOINT: &str = "https://cloudkms.googleapis.com";
 const SCOPE: &str = "https://www.googleapis.com/auth/cloudkms";

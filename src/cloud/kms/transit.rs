@@ -10,11 +10,17 @@ use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
 use super::{Encrypted, Error, KeyService, Parameters, UNEXPECTED, decode, send, text};
+use crate::discovery::FindError;
 use crate::discovery::auto_join::service::{Service, encoded};
-use crate::discovery::{FindError, JoinStanza, JoinTarget, TargetError};
+use crate::outbound::{Pem, Trust};
+
+const FILES: [&str; 3] = ["tls_ca_cert", "tls_client_cert", "tls_client_key"];
 
 struct Transit {
-    server: JoinStanza,
+    address: String,
+    server_name: Option<String>,
+    /// The paths that [`FILES`] hold.
+    files: [String; 3],
     headers: HeaderMap,
     mount: String,
     key: String,
@@ -39,14 +45,9 @@ pub fn open(parameters: &Parameters) -> Result<Box<dyn KeyService>, Error> {
     let mount = parameters.required("mount_path")?;
     let mount: Vec<_> = mount.trim_matches('/').split('/').map(encoded).collect();
     let transit = Transit {
-        server: JoinStanza {
-            leader_api_addr: parameters.required("address")?,
-            leader_tls_servername: optional("tls_server_name"),
-            leader_ca_cert_file: optional("tls_ca_cert"),
-            leader_client_cert_file: optional("tls_client_cert"),
-            leader_client_key_file: optional("tls_client_key"),
-            ..JoinStanza::default()
-        },
+        address: parameters.required("address")?,
+        server_name: Some(optional("tls_server_name")).filter(|name| !name.is_empty()),
+        files: FILES.map(optional),
         renews: headers.contains_key("x-vault-token") && optional("disable_renewal") != "true",
         headers,
         mount: mount.join("/"),
@@ -60,12 +61,22 @@ pub fn open(parameters: &Parameters) -> Result<Box<dyn KeyService>, Error> {
 impl Transit {
     /// Reads the certificate files each time, so that renewed ones take effect.
     fn api(&self) -> Result<Service, FindError> {
-        let api = Service::at("the transit server", &self.server.leader_api_addr)?;
-        let target = JoinTarget::new(&self.server).map_err(|error| match error {
-            TargetError::File { path, source, .. } => format!("read {}: {source}", path.display()),
-            _ => "tls_client_cert and tls_client_key must be set together".to_owned(),
-        });
-        Ok(api.with_target(target.map_err(FindError::Unprepared)?))
+        let mut api = Service::at("the transit server", &self.address)?;
+        let read = |file: usize| {
+            let path = &self.files[file];
+            let pem = (!path.is_empty()).then(|| Pem::read(FILES[file], path));
+            (pem.transpose())
+                .map_err(|error| FindError::Unprepared(format!("read {path}: {error}")))
+        };
+        let (authorities, certificates, key) = (read(0)?, read(1)?, read(2)?);
+        if certificates.is_some() != key.is_some() {
+            let reason = "tls_client_cert and tls_client_key must be set together";
+            return Err(FindError::Unprepared(reason.to_owned()));
+        }
+        api.remote.tls.server_name.clone_from(&self.server_name);
+        api.remote.tls.trust = authorities.map_or(Trust::System, Trust::Authorities);
+        api.remote.tls.identity = certificates.zip(key);
+        Ok(api)
     }
 
     async fn put(&self, path: &str, body: Value) -> Result<Value, FindError> {

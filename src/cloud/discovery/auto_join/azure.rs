@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 use super::service::{Service, bearer, encoded, form};
 use super::syntax::Keys;
 use super::{AskedBy, AutoJoinError, Environment, FindError, Host, Provider, required};
-use crate::discovery::target::read_bounded;
+use crate::outbound::read_bounded;
 
 struct Azure {
     subscription: String,

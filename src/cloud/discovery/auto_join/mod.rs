@@ -11,7 +11,6 @@
 pub(crate) mod aws;
 pub(crate) mod azure;
 mod dns;
-mod environment;
 mod error;
 pub(crate) mod gce;
 mod k8s;
@@ -25,7 +24,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
-pub use environment::Environment;
+pub use crate::outbound::Environment;
 pub use error::{AutoJoinError, FindError};
 use syntax::Keys;
 

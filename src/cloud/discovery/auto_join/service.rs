@@ -9,10 +9,8 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use zeroize::Zeroizing;
 
-use super::super::client::ClientError;
-use super::super::exchange::exchange;
-use super::super::target::{JoinTarget, Origin};
 use super::FindError;
+use crate::outbound::{ClientError, Origin, Remote, exchange};
 
 /// The largest answer read, in bytes: a page of some hundred servers.
 const BODY_BYTES_MAX: usize = 8 << 20;
@@ -20,7 +18,7 @@ const BODY_BYTES_MAX: usize = 8 << 20;
 /// One API.
 pub(crate) struct Service {
     what: &'static str,
-    target: JoinTarget,
+    pub remote: Remote,
     /// Before each path; without a slash at its end.
     base: String,
 }
@@ -37,7 +35,7 @@ impl Service {
         let uri: http::Uri = url.trim().parse().map_err(|_| malformed())?;
         Ok(Self {
             what,
-            target: JoinTarget::of(origin),
+            remote: Remote::of(origin),
             base: uri.path().trim_end_matches('/').to_owned(),
         })
     }
@@ -57,20 +55,9 @@ impl Service {
         Ok((service, path))
     }
 
-    /// Trusts only this authority (PEM).
-    pub fn trusting(mut self, ca_pem: String) -> Self {
-        self.target.ca_pem = Some(ca_pem);
-        self
-    }
-
-    /// Uses the TLS settings of `target`.
-    pub fn with_target(self, target: JoinTarget) -> Self {
-        Self { target, ..self }
-    }
-
     /// The URL of the API's root path.
     pub fn url(&self) -> String {
-        format!("{}{}/", self.target.origin(), self.base)
+        format!("{}{}/", self.remote.origin(), self.base)
     }
 
     /// Path and query of a URL of this API, below its own path; `None` if it is
@@ -79,7 +66,7 @@ impl Service {
         let uri: http::Uri = url.parse().ok()?;
         let path = uri.path_and_query()?.as_str();
         let path = path.strip_prefix(self.base.as_str())?;
-        (Origin::parse(url)? == *self.target.origin()).then(|| path.to_owned())
+        (Origin::parse(url)? == *self.remote.origin()).then(|| path.to_owned())
     }
 
     /// Sends a request whose URI is a path below the API's own.
@@ -95,12 +82,12 @@ impl Service {
         let path = format!("{}{}", self.base, head.uri);
         head.uri = path.parse().map_err(|_| {
             unreachable(ClientError::Shape {
-                origin: self.target.origin().clone(),
+                origin: self.remote.origin().clone(),
                 what: "path of the request",
             })
         })?;
         let request = Request::from_parts(head, body);
-        let answer = exchange(&self.target, request, BODY_BYTES_MAX).await;
+        let answer = exchange(&self.remote, request, BODY_BYTES_MAX).await;
         answer.map_err(unreachable)
     }
 

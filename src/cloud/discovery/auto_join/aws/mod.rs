@@ -14,7 +14,8 @@ use zeroize::Zeroizing;
 use super::service::{Service, form};
 use super::syntax::Keys;
 use super::{AskedBy, AutoJoinError, Environment, FindError, Host, Provider, required};
-use crate::discovery::{Transport, aws};
+use crate::discovery::aws;
+use crate::outbound::Transport;
 
 struct Aws {
     account: Account,

@@ -20,7 +20,7 @@ use zeroize::{ZeroizeOnDrop, Zeroizing};
 
 use super::super::service::{Service, bearer, form};
 use super::super::{Environment, FindError};
-use crate::discovery::target::read_bounded;
+use crate::outbound::read_bounded;
 
 /// Who asks.
 pub(crate) enum Credentials {

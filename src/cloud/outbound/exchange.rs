@@ -1,5 +1,4 @@
-//! The outbound HTTP client, used for joins, cloud APIs, object stores and the
-//! CLI. Each request has its own connection, and redirects are not followed.
+//! Connects to a server and sends one request.
 
 use std::io;
 use std::net::SocketAddr;
@@ -16,10 +15,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::client::ClientError;
 use super::proxy::Proxy;
-use super::target::{JoinTarget, Origin};
-use super::{BoxError, Environment, body, tls};
+use super::{BoxError, ClientError, Environment, Origin, Remote, Trust, body, tls};
 
 /// Name resolution, TCP and TLS.
 const CONNECT_LIMIT: Duration = Duration::from_secs(5);
@@ -32,15 +29,14 @@ const REQUEST_LIMIT: Duration = Duration::from_secs(30);
 
 /// Sends one request, whose URI is a path, over a connection of its own; reads
 /// at most `body_bytes_max` of the answer.
-#[doc(hidden)]
 pub async fn exchange(
-    target: &JoinTarget,
+    remote: &Remote,
     request: Request<Bytes>,
     body_bytes_max: usize,
 ) -> Result<Response<Vec<u8>>, ClientError> {
-    let origin = &target.origin;
+    let origin = &remote.origin;
     let exchange = async {
-        let (head, body) = send(target, request.map(Full::new)).await?.into_parts();
+        let (head, body) = send(remote, request.map(Full::new)).await?.into_parts();
         let bytes = body::read(body, body_bytes_max).await;
         let bytes = bytes.map_err(|source| ClientError::Body {
             origin: origin.clone(),
@@ -65,18 +61,23 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 ///
 /// # Errors
 /// `Resolve`, `Connect`, `TlsSetup`, `Tls`, `TimedOut`.
-pub async fn dial(target: &JoinTarget) -> Result<Box<dyn Stream>, ClientError> {
-    let origin = &target.origin;
+pub async fn dial(remote: &Remote) -> Result<Box<dyn Stream>, ClientError> {
+    let origin = &remote.origin;
     let connecting = async {
         let failed = |source| ClientError::Connect {
             origin: origin.clone(),
             source,
         };
-        let stream = match Proxy::select(origin, &Environment::of_process()).map_err(failed)? {
+        // A proxy could read an unverified connection.
+        let proxy = match remote.tls.trust {
+            Trust::Unverified => None,
+            _ => Proxy::select(origin, &Environment::of_process()).map_err(failed)?,
+        };
+        let stream = match proxy {
             Some(proxy) => proxy.tunnel(origin).await.map_err(failed)?,
             None => connect(origin).await?,
         };
-        secure(target, stream).await
+        secure(remote, stream).await
     };
     timeout(CONNECT_LIMIT, connecting)
         .await
@@ -99,9 +100,7 @@ pub(super) async fn connect(origin: &Origin) -> Result<Box<dyn Stream>, ClientEr
 }
 
 /// Overlaps attempts, so an address that drops packets does not use up the timeout.
-pub(super) async fn connect_any(
-    mut addresses: impl Iterator<Item = SocketAddr>,
-) -> io::Result<TcpStream> {
+async fn connect_any(mut addresses: impl Iterator<Item = SocketAddr>) -> io::Result<TcpStream> {
     let mut attempts = FuturesUnordered::new();
     let mut last = io::Error::other("the name has no addresses");
     loop {
@@ -115,20 +114,20 @@ pub(super) async fn connect_any(
     }
 }
 
-/// Performs the TLS handshake if the target is `https`.
+/// Performs the TLS handshake if the remote is `https`.
 pub(super) async fn secure(
-    target: &JoinTarget,
+    remote: &Remote,
     stream: Box<dyn Stream>,
 ) -> Result<Box<dyn Stream>, ClientError> {
-    if !target.origin.secure {
+    if !remote.origin.secure {
         return Ok(stream);
     }
-    let origin = || target.origin.clone();
+    let origin = || remote.origin.clone();
     let failed = |source| ClientError::Tls {
         origin: origin(),
         source,
     };
-    let owned = target.clone();
+    let owned = remote.clone();
     let (config, name) = tokio::task::spawn_blocking(move || tls::configure(&owned))
         .await
         .map_err(|error| failed(error.into()))?
@@ -140,17 +139,28 @@ pub(super) async fn secure(
     Ok(Box::new(handshake.await.map_err(failed)?))
 }
 
-/// Sends a request to `target`, using only the path and query of its URI, and
+/// Sends a request to `remote`, using only the path and query of its URI, and
 /// returns at the response head. The caller bounds the wait and the body.
-#[doc(hidden)]
 pub async fn send<B>(
-    target: &JoinTarget,
+    remote: &Remote,
+    request: Request<B>,
+) -> Result<Response<Incoming>, ClientError>
+where
+    B: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+{
+    send_over(dial(remote).await?, &remote.origin, request).await
+}
+
+/// As [`send`], over a connection that the caller made.
+pub async fn send_over<B>(
+    stream: Box<dyn Stream>,
+    origin: &Origin,
     mut request: Request<B>,
 ) -> Result<Response<Incoming>, ClientError>
 where
     B: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
 {
-    let origin = target.origin.clone();
+    let origin = origin.clone();
     let Ok(host) = HeaderValue::from_str(&origin.host_header()) else {
         let what = "host of the request";
         return Err(ClientError::Shape { origin, what });
@@ -160,11 +170,11 @@ where
     request.headers_mut().entry(USER_AGENT).or_insert(agent);
     let path = request.uri().path_and_query().cloned();
     *request.uri_mut() = path.map(Uri::from).unwrap_or_default();
-    let response = send_on(dial(target).await?, request).await;
+    let response = send_verbatim(stream, request).await;
     response.map_err(|source| ClientError::Http { origin, source })
 }
 
-pub(super) async fn send_on<B>(
+pub(super) async fn send_verbatim<B>(
     stream: Box<dyn Stream>,
     request: Request<B>,
 ) -> hyper::Result<Response<Incoming>>
@@ -176,4 +186,27 @@ where
     // The task ends when the response is read or dropped.
     tokio::spawn(connection.with_upgrades());
     sender.send_request(request).await
+}
+
+#[cfg(test)]
+mod tests {
+    #[tokio::test]
+    async fn addresses_that_refuse_or_drop_packets_do_not_hide_the_next() {
+        let bound = || {
+            let socket = tokio::net::TcpSocket::new_v4().unwrap();
+            socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+            socket
+        };
+        let (refusing, full, open) = (
+            bound(),
+            bound().listen(0).unwrap(),
+            bound().listen(8).unwrap(),
+        );
+        let addresses =
+            [refusing.local_addr(), full.local_addr(), open.local_addr()].map(Result::unwrap);
+        // Linux drops SYNs while the accept queue is full.
+        let _queued = tokio::net::TcpStream::connect(addresses[1]).await.unwrap();
+        let tcp = super::connect_any(addresses.into_iter()).await.unwrap();
+        assert_eq!(tcp.peer_addr().unwrap(), addresses[2]);
+    }
 }

@@ -9,11 +9,11 @@ use http::header::{HOST, HeaderValue, PROXY_AUTHORIZATION};
 use hyper_util::client::proxy::matcher::Matcher;
 use hyper_util::rt::TokioIo;
 
-use super::exchange::{Stream, connect, secure, send_on};
-use super::{Environment, JoinTarget, Origin};
+use super::exchange::{Stream, connect, secure, send_verbatim};
+use super::{Environment, Origin, Remote};
 
 pub(super) struct Proxy {
-    target: JoinTarget,
+    remote: Remote,
     authorization: Option<HeaderValue>,
 }
 
@@ -50,7 +50,7 @@ impl Proxy {
             return Ok(None);
         };
         Ok(Some(Self {
-            target: JoinTarget::of(Origin::parse(&proxy.uri().to_string()).ok_or_else(invalid)?),
+            remote: Remote::of(Origin::parse(&proxy.uri().to_string()).ok_or_else(invalid)?),
             authorization: proxy.basic_auth().cloned(),
         }))
     }
@@ -62,14 +62,14 @@ impl Proxy {
     }
 
     async fn open(self, origin: &Origin) -> Result<Box<dyn Stream>, super::BoxError> {
-        let tcp = connect(&self.target.origin).await?;
-        let stream = secure(&self.target, tcp).await?;
+        let tcp = connect(&self.remote.origin).await?;
+        let stream = secure(&self.remote, tcp).await?;
         let mut request = Request::connect(origin.authority()).header(HOST, origin.authority());
         if let Some(authorization) = self.authorization {
             request = request.header(PROXY_AUTHORIZATION, authorization);
         }
         let request = request.body(String::new())?;
-        let response = send_on(stream, request).await?;
+        let response = send_verbatim(stream, request).await?;
         if !response.status().is_success() {
             return Err(format!("the proxy returned {}", response.status()).into());
         }

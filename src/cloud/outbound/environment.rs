@@ -17,19 +17,19 @@ impl Environment {
 
     /// These variables and no others.
     #[cfg(test)]
-    pub(in crate::discovery) fn of(variables: &[(&str, &str)]) -> Self {
+    pub(crate) fn of(variables: &[(&str, &str)]) -> Self {
         let owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
         let variables: std::collections::BTreeMap<_, _> = variables.iter().map(owned).collect();
         Self(Arc::new(move |name| variables.get(name).cloned()))
     }
 
     /// A variable that is set and not empty.
-    pub(in crate::discovery) fn get(&self, name: &str) -> Option<String> {
+    pub(crate) fn get(&self, name: &str) -> Option<String> {
         (self.0)(name).filter(|value| !value.is_empty())
     }
 
     /// The first of these, or a default.
-    pub(in crate::discovery) fn first(&self, names: &[&str], default: &str) -> String {
+    pub(crate) fn first(&self, names: &[&str], default: &str) -> String {
         let found = names.iter().find_map(|name| self.get(name));
         found.unwrap_or_else(|| default.to_owned())
     }

@@ -18,7 +18,7 @@ use object_store::client::{
 };
 use tokio::time::timeout;
 
-use super::{ClientError, JoinTarget, Origin, chain, read_body, send};
+use super::{ClientError, Origin, Remote, chain, read_body, send};
 
 /// Makes clients that share one memory of what went wrong.
 #[derive(Clone, Debug, Default)]
@@ -38,7 +38,7 @@ const BUFFERED_BYTES_MAX: usize = 64 << 10;
 
 impl Transport {
     /// A transport for credential endpoints that shares this one's last error.
-    pub(super) fn for_credentials(&self) -> Self {
+    pub(crate) fn for_credentials(&self) -> Self {
         Self {
             allow_http: true,
             is_buffered: true,
@@ -68,8 +68,8 @@ impl Transport {
         if !origin.secure && !self.allow_http {
             return refuse(format!("refusing to contact {origin} without TLS"));
         }
-        let target = JoinTarget::of(origin.clone());
-        let (kind, reason) = match timeout(REQUEST_LIMIT, send(&target, request)).await {
+        let remote = Remote::of(origin.clone());
+        let (kind, reason) = match timeout(REQUEST_LIMIT, send(&remote, request)).await {
             Ok(Ok(response)) => return Ok(response),
             Ok(Err(error @ ClientError::Http { .. })) => {
                 (HttpErrorKind::Interrupted, chain(&error))

@@ -18,7 +18,6 @@ pub enum BodyError {
 }
 
 /// Reads the whole body, at most `bytes_max`.
-#[doc(hidden)]
 pub async fn read(mut body: Incoming, bytes_max: usize) -> Result<Vec<u8>, BodyError> {
     if (bytes_max as u64) < body.size_hint().lower() {
         return Err(BodyError::TooLarge { bytes_max });

@@ -1,19 +1,20 @@
-//! TLS towards a leader's API port: an ordinary client, unlike the pinned TLS
+//! TLS towards an HTTP server: an ordinary client, unlike the pinned TLS
 //! between peers.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use holdfast_tls::Verifier;
+use holdfast_tls::{AnyCertificate, Verifier};
+use rustls::client::danger::ServerCertVerifier;
 use rustls::{ClientConfig, RootCertStore};
 use rustls_native_certs::load_certs_from_paths;
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 
 use super::self_signed::NamedOrIssued;
-use super::target::{JoinTarget, read_bounded};
+use super::{Remote, Trust, read_bounded};
 
-/// TLS that cannot be set up for a target.
+/// TLS that cannot be set up for a server.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsSetupError {
     /// Not PEM, or PEM of something else.
@@ -44,31 +45,34 @@ pub enum TlsSetupError {
     Configuration(#[source] rustls::Error),
 }
 
-/// Configuration and expected name for an `https` target. Without a CA of its
-/// own a target is verified against the system roots. Blocks on file reads.
+/// The configuration and the expected name for an `https` server. Blocks on file reads.
 pub(super) fn configure(
-    target: &JoinTarget,
+    remote: &Remote,
 ) -> Result<(Arc<ClientConfig>, ServerName<'static>), TlsSetupError> {
-    let mut roots = RootCertStore::empty();
-    let named = match &target.ca_pem {
-        Some(pem) => add(&mut roots, "leader_ca_cert", pem)?,
-        None => add_system_roots(&mut roots)?,
-    };
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let verifier = NamedOrIssued::new(named, roots, Arc::clone(&provider))?;
+    let mut roots = RootCertStore::empty();
+    let named = match &remote.tls.trust {
+        Trust::System => Some(add_system_roots(&mut roots)?),
+        Trust::Authorities(pem) => Some(add(&mut roots, pem.setting, &pem.text)?),
+        Trust::Unverified => None,
+    };
+    let verifier: Arc<dyn ServerCertVerifier> = match named {
+        Some(named) => Verifier::new(NamedOrIssued::new(named, roots, Arc::clone(&provider))?),
+        None => Verifier::new(AnyCertificate),
+    };
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(TlsSetupError::Configuration)?
         .dangerous()
-        .with_custom_certificate_verifier(Verifier::new(verifier));
-    let mut config = match &target.client_identity {
+        .with_custom_certificate_verifier(verifier);
+    let mut config = match &remote.tls.identity {
         None => builder.with_no_client_auth(),
-        Some(identity) => {
-            let chain = certificates("leader_client_cert", &identity.certificates_pem)?;
-            let key = PrivateKeyDer::from_pem_slice(identity.key_pem.as_bytes()).map_err(|_| {
+        Some((chain, key)) => {
+            let chain = certificates(chain.setting, &chain.text)?;
+            let key = PrivateKeyDer::from_pem_slice(key.text.as_bytes()).map_err(|_| {
                 // The library's word might quote the key.
                 TlsSetupError::Pem {
-                    what: "leader_client_key",
+                    what: key.setting,
                     reason: "not a private key".to_owned(),
                 }
             })?;
@@ -78,7 +82,11 @@ pub(super) fn configure(
         }
     };
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
-    let name = target.server_name.as_ref().unwrap_or(&target.origin.host);
+    let name = remote
+        .tls
+        .server_name
+        .as_ref()
+        .unwrap_or(&remote.origin.host);
     let server_name =
         ServerName::try_from(name.clone()).map_err(|_| TlsSetupError::ServerName(name.clone()))?;
     Ok((Arc::new(config), server_name))
