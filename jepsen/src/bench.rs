@@ -5,23 +5,19 @@
 //! it never judges.
 
 use std::fmt::Write as _;
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use clap::Args;
-use tokio::task::JoinSet;
+use serde_json::json;
 
 use crate::Verdict;
-use crate::api;
-use crate::client::Client;
-use crate::cluster::{Cluster, ClusterArguments, MOUNT};
-use crate::ledger::Outcome;
-use crate::load::padded;
+use crate::load::{Access, End, Plan, Report, SHARED_KEYS, Target};
 use crate::process::ServerKind;
+use crate::run::request::Request;
+use crate::run::testbed::{ACTIVE, ClusterArguments, LIVENESS_LIMIT, STANDBY, Testbed};
 use crate::statistics::Durations;
 
 /// Arguments of `jepsen bench`.
@@ -53,27 +49,17 @@ pub struct BenchArguments {
     openbao: Option<PathBuf>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Operation {
-    Write,
-    Read,
-}
-
-/// Sum of all slices of one workload on one server.
-#[derive(Default)]
-struct Measurement {
-    latencies: Vec<Duration>,
-    failures: usize,
-    elapsed: Duration,
-}
-
 struct Contestant {
     kind: ServerKind,
-    cluster: Cluster,
+    bed: Arc<Testbed>,
 }
 
-/// Keys that are read; written before the first slice.
-const KEY_COUNT: usize = 1000;
+impl Contestant {
+    async fn load(&self, plan: Plan) -> anyhow::Result<Report> {
+        let target = Target::of(&self.bed, [self.bed.active().await?])?;
+        Ok(target.load(plan).await)
+    }
+}
 
 /// Runs `jepsen bench`. An incomplete run is reported and still valid: numbers
 /// of one machine must not decide over a build.
@@ -93,6 +79,13 @@ pub async fn run(arguments: BenchArguments) -> anyhow::Result<Verdict> {
 }
 
 async fn compare(arguments: &BenchArguments) -> anyhow::Result<String> {
+    let fill = Plan {
+        clients: 1,
+        rate: None,
+        end: End::Requests(SHARED_KEYS as u64),
+        access: Access::Write,
+        value_bytes: arguments.value_bytes,
+    };
     let mut contestants = Vec::new();
     for (kind, program) in [
         (ServerKind::Holdfast, &arguments.holdfast),
@@ -104,22 +97,31 @@ async fn compare(arguments: &BenchArguments) -> anyhow::Result<String> {
             performance_multiplier: None,
             keep: false,
         };
-        let cluster = Cluster::form(&cluster_arguments)
-            .await
-            .with_context(|| format!("form a cluster of {}", kind.name()))?;
-        fill(&cluster, arguments.value_bytes).await?;
-        contestants.push(Contestant { kind, cluster });
+        let bed = cluster_arguments.form(3).await;
+        let bed = bed.with_context(|| format!("form a cluster of {}", kind.name()))?;
+        let contestant = Contestant { kind, bed };
+        let filled = contestant.load(fill).await?.history;
+        let error = filled.iter().find_map(|op| op.error.as_ref());
+        ensure!(error.is_none(), "fill the keys: {error:?}");
+        contestants.push(contestant);
     }
     let mut report = heading(arguments);
-    for operation in [Operation::Write, Operation::Read] {
+    let end = End::After(Duration::from_secs(arguments.seconds));
+    for access in [Access::Write, Access::Read] {
         for &clients in &arguments.clients {
-            let measured = measure(arguments, &contestants, operation, clients).await?;
-            row(&mut report, operation, clients, &measured);
+            let plan = Plan {
+                clients,
+                end,
+                access,
+                ..fill
+            };
+            let measured = measure(&contestants, plan, arguments.slices).await?;
+            row(&mut report, access, clients, &measured);
         }
     }
     memory(&mut report, &contestants);
-    for contestant in &mut contestants {
-        let recoveries = recovery(&mut contestant.cluster, arguments.kills).await?;
+    for contestant in &contestants {
+        let recoveries = recovery(&contestant.bed, arguments.kills).await?;
         let name = contestant.kind.name();
         writeln!(
             report,
@@ -143,127 +145,35 @@ fn heading(arguments: &BenchArguments) -> String {
 
 /// One measurement for each contestant, in their order.
 async fn measure(
-    arguments: &BenchArguments,
     contestants: &[Contestant],
-    operation: Operation,
-    clients: usize,
-) -> anyhow::Result<Vec<Measurement>> {
-    let mut measured: Vec<Measurement> = Vec::new();
-    measured.resize_with(contestants.len(), Measurement::default);
-    for slice in 0..arguments.slices {
+    plan: Plan,
+    slices: u32,
+) -> anyhow::Result<Vec<Report>> {
+    let mut measured: Vec<_> = contestants.iter().map(|_| Report::default()).collect();
+    for slice in 0..slices {
         let mut order: Vec<usize> = (0..contestants.len()).collect();
         // Who goes first alternates: the second meets a warmer machine.
         if slice % 2 == 1 {
             order.reverse();
         }
         for position in order {
-            let cluster = &contestants[position].cluster;
-            let leader = cluster.node(cluster.leader().await?).address();
-            let limit = Duration::from_secs(arguments.seconds);
-            let bytes = arguments.value_bytes;
-            let token = cluster.token();
-            let part = slice_of(operation, leader, token, clients, bytes, limit).await?;
-            measured[position].absorb(part);
+            let part = contestants[position].load(plan).await?;
+            measured[position].history.extend(part.history);
+            measured[position].elapsed += part.elapsed;
         }
     }
     Ok(measured)
 }
 
-async fn slice_of(
-    operation: Operation,
-    address: SocketAddr,
-    token: &str,
-    clients: usize,
-    value_bytes: usize,
-    limit: Duration,
-) -> anyhow::Result<Measurement> {
-    let stop = Arc::new(AtomicBool::new(false));
-    let mut workers = JoinSet::new();
-    let begin = Instant::now();
-    for number in 0..clients {
-        let mut client = Client::new(address, Some(token), Duration::from_secs(10));
-        let stop = Arc::clone(&stop);
-        workers.spawn(async move {
-            let mut part = Measurement::default();
-            for request in number * 7.. {
-                if stop.load(Ordering::Relaxed) {
-                    break;
-                }
-                let path = path_of(request % KEY_COUNT);
-                let begin = Instant::now();
-                let succeeded = match operation {
-                    Operation::Write => {
-                        let value = padded(&request.to_string(), value_bytes);
-                        api::write(&mut client, &path, &value).await == Outcome::Ok
-                    }
-                    Operation::Read => matches!(api::read(&mut client, &path).await, Ok(Some(_))),
-                };
-                if succeeded {
-                    part.latencies.push(begin.elapsed());
-                } else {
-                    part.failures += 1;
-                    // A refusing server must not turn into a busy loop.
-                    tokio::time::sleep(Duration::from_millis(10)).await;
-                }
-            }
-            part
-        });
-    }
-    tokio::time::sleep(limit).await;
-    stop.store(true, Ordering::Relaxed);
-    let mut whole = Measurement::default();
-    while let Some(part) = workers.join_next().await {
-        whole.absorb(part.context("a bench client")?);
-    }
-    whole.elapsed = begin.elapsed();
-    Ok(whole)
-}
-
-impl Measurement {
-    fn absorb(&mut self, part: Measurement) {
-        self.latencies.extend(part.latencies);
-        self.failures += part.failures;
-        self.elapsed += part.elapsed;
-    }
-
-    fn rate(&self) -> f64 {
-        self.latencies.len() as f64 / self.elapsed.as_secs_f64().max(f64::MIN_POSITIVE)
-    }
-}
-
-async fn fill(cluster: &Cluster, value_bytes: usize) -> anyhow::Result<()> {
-    let leader = cluster.node(cluster.leader().await?).address();
-    let mut client = api::administrator(leader, Some(cluster.token()));
-    for number in 0..KEY_COUNT {
-        let value = padded(&number.to_string(), value_bytes);
-        let outcome = api::write(&mut client, &path_of(number), &value).await;
-        if outcome != Outcome::Ok {
-            anyhow::bail!("fill key {number}: {outcome:?}");
-        }
-    }
-    Ok(())
-}
-
-fn path_of(number: usize) -> String {
-    format!("/v1/{MOUNT}/bench-{number}")
-}
-
-fn row(report: &mut String, operation: Operation, clients: usize, measured: &[Measurement]) {
-    let _ = write!(report, "| {operation:?} | {clients} ");
+fn row(report: &mut String, access: Access, clients: usize, measured: &[Report]) {
+    let _ = write!(report, "| {access:?} | {clients} ");
     for measurement in measured {
-        let latencies = Durations::new(measurement.latencies.clone());
-        let milliseconds = |fraction| latencies.quantile(fraction).as_secs_f64() * 1000.0;
-        let failures = match measurement.failures {
+        let failures = match measurement.history.len() - measurement.successes().count() {
             0 => String::new(),
             count => format!(" ({count} failed)"),
         };
-        let _ = write!(
-            report,
-            "| {:.0}{failures} | {:.2} | {:.2} ",
-            measurement.rate(),
-            milliseconds(0.5),
-            milliseconds(0.99)
-        );
+        let (rate, [p50, p99]) = (measurement.rate(), measurement.latency());
+        let _ = write!(report, "| {rate:.0}{failures} | {p50:.2} | {p99:.2} ");
     }
     let ratio = match measured {
         [ours, theirs] if 0.0 < theirs.rate() => format!("{:.1}", ours.rate() / theirs.rate()),
@@ -275,8 +185,8 @@ fn row(report: &mut String, operation: Operation, clients: usize, measured: &[Me
 fn memory(report: &mut String, contestants: &[Contestant]) {
     report.push('\n');
     for contestant in contestants {
-        let resident: Vec<String> = (0..contestant.cluster.addresses().len())
-            .filter_map(|position| contestant.cluster.node(position).resident_kib())
+        let resident: Vec<String> = (contestant.bed.nodes.iter())
+            .filter_map(|node| node.process().resident_kib())
             .map(|kib| format!("{} MiB", kib / 1024))
             .collect();
         let name = contestant.kind.name();
@@ -288,34 +198,35 @@ fn memory(report: &mut String, contestants: &[Contestant]) {
     }
 }
 
-async fn recovery(cluster: &mut Cluster, kills: u32) -> anyhow::Result<String> {
+async fn recovery(bed: &Testbed, kills: u32) -> anyhow::Result<String> {
     let mut recoveries = Vec::new();
     for _ in 0..kills {
-        cluster.await_caught_up().await?;
-        let leader = cluster.leader().await?;
-        recoveries.push(kill_and_measure(cluster, leader).await?);
-        cluster.restart(leader).await?;
+        bed.catch_up().await?;
+        let leader = bed.active().await?;
+        recoveries.push(kill_and_measure(bed, leader).await?);
+        bed.restart(leader, &[ACTIVE, STANDBY]).await?;
     }
     Ok(Durations::new(recoveries).summary())
 }
 
 /// Time from the kill to the first write that any survivor acknowledges.
-async fn kill_and_measure(cluster: &mut Cluster, victim: usize) -> anyhow::Result<Duration> {
-    let mut survivors = cluster.addresses();
-    survivors.remove(victim);
+async fn kill_and_measure(bed: &Testbed, victim: usize) -> anyhow::Result<Duration> {
     let killed = Instant::now();
-    cluster.node_mut(victim).kill();
-    let path = &format!("/v1/{MOUNT}/probe");
-    let probes = survivors.into_iter().map(|address| {
-        let mut client = Client::new(address, Some(cluster.token()), Duration::from_secs(1));
+    bed.nodes[victim].process().kill();
+    let probe = || Request::put("kv/probe", json!({"value": "probe"}));
+    let probes = bed.all().filter(|&node| node != victim).map(|node| {
         Box::pin(async move {
-            while api::write(&mut client, path, "probe").await != Outcome::Ok {
+            while !bed
+                .send(node, probe())
+                .await
+                .is_ok_and(|reply| reply.is_success())
+            {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         })
     });
     let first = futures_util::future::select_all(probes);
-    tokio::time::timeout(Duration::from_secs(90), first)
+    tokio::time::timeout(LIVENESS_LIMIT, first)
         .await
         .context("no write succeeded after the kill")?;
     Ok(killed.elapsed())
@@ -325,10 +236,14 @@ async fn kill_and_measure(cluster: &mut Cluster, victim: usize) -> anyhow::Resul
 mod tests {
     use super::*;
 
-    fn measurement(operations: usize) -> Measurement {
-        Measurement {
-            latencies: vec![Duration::from_millis(2); operations],
-            failures: 0,
+    fn measurement(operations: usize) -> Report {
+        let op = jepsen::store::Op {
+            value: "v".into(),
+            end: 2000,
+            ..Default::default()
+        };
+        Report {
+            history: vec![op; operations],
             elapsed: Duration::from_secs(1),
         }
     }
@@ -337,7 +252,7 @@ mod tests {
     fn row_has_rates_quantiles_and_ratio() {
         let mut report = String::new();
         let measured = [measurement(300), measurement(100)];
-        row(&mut report, Operation::Write, 16, &measured);
+        row(&mut report, Access::Write, 16, &measured);
         let expected = "| Write | 16 | 300 | 2.00 | 2.00 | 100 | 2.00 | 2.00 | 3.0 |\n";
         assert_eq!(report, expected);
     }

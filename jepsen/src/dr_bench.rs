@@ -1,20 +1,19 @@
 //! `jepsen dr-bench`: replication lag, the primary's extra CPU time, and promotion time, with
 //! two three-node clusters on this machine.
 
-use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use clap::Args;
-use http::Method;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use crate::client::Client;
-use crate::cluster::{Cluster, ClusterArguments, MOUNT, await_some};
-use crate::load::{Load, Plan};
+use crate::Verdict;
+use crate::load::{Access, End, Plan, Target};
+use crate::run::dr::{Pair, leader};
+use crate::run::request::Request;
+use crate::run::testbed::{ClusterArguments, Testbed};
 use crate::statistics::Durations;
-use crate::{Verdict, api};
 
 const DR: &str = "sys/replication/dr";
 const LIMIT: Duration = Duration::from_secs(30);
@@ -31,47 +30,54 @@ pub struct Arguments {
     seconds: u64,
 }
 
+/// The active node of a cluster, and the root token that it accepts.
+struct Active<'a> {
+    bed: &'a Testbed,
+    node: usize,
+    token: &'a str,
+}
+
 /// Prints the measurements beside their goals. Missing a goal is not a failure.
 pub async fn run(arguments: Arguments) -> anyhow::Result<Verdict> {
-    let form = || Cluster::form(&arguments.cluster);
+    let form = || arguments.cluster.form(3);
     let (east, west) = tokio::try_join!(form(), form())?;
-    let (token, phase) = (east.token(), Duration::from_secs(arguments.seconds));
-    let addresses = [
-        east.addresses()[east.leader().await?],
-        west.addresses()[west.leader().await?],
-    ];
-    let [mut primary, mut secondary] =
-        addresses.map(|address| api::administrator(address, Some(token)));
-
-    let (peak, _) = measure(&east, addresses[0], None, phase).await?;
+    let phase = Duration::from_secs(arguments.seconds);
+    let (peak, _) = measure(&east, None, phase).await?;
     let half = Some((peak / 2).max(1));
-    let before = measure(&east, addresses[0], half, phase).await?;
-    let operation = enable(
-        &mut primary,
-        &mut api::administrator(addresses[1], Some(west.token())),
-    )
-    .await?;
+    let before = measure(&east, half, phase).await?;
+
+    let pair = Pair::connect(&east, &west).await?;
+    let token = pair.root_token();
+    let primary = Active {
+        bed: &east,
+        node: east.active().await?,
+        token,
+    };
+    let secondary = Active {
+        bed: &west,
+        node: leader(&west).await?,
+        token,
+    };
     // Sampling the lag costs the primary CPU time, so it has a phase of its own.
-    let with_dr = measure(&east, addresses[0], half, phase).await?;
+    let with_dr = measure(&east, half, phase).await?;
     let ((lag_rate, _), lags) = tokio::try_join!(
-        measure(&east, addresses[0], half, phase),
-        sample_lag(&mut primary, &mut secondary, phase)
+        measure(&east, half, phase),
+        sample_lag(&primary, &secondary, phase)
     )?;
 
-    post(&mut primary, &format!("{DR}/primary/demote"), json!({})).await?;
+    let operation = json!({"dr_operation_token": pair.operation_token});
+    let request = |path| Request::put(format!("{DR}/{path}"), operation.clone());
+    primary.call(request("primary/demote")).await?;
     let begun = Instant::now();
-    post(
-        &mut secondary,
-        &format!("{DR}/secondary/promote"),
-        operation.clone(),
-    )
-    .await?;
-    post(&mut secondary, &format!("{MOUNT}/first"), json!({"a": 1})).await?;
+    secondary.call(request("secondary/promote")).await?;
+    secondary
+        .call(Request::put("kv/first", json!({"a": 1})))
+        .await?;
     let promotion = begun.elapsed();
 
     // A second baseline shows how much the machine drifts.
-    post(&mut primary, &format!("{DR}/secondary/disable"), operation).await?;
-    let after = measure(&east, addresses[0], half, phase).await?;
+    primary.call(request("secondary/disable")).await?;
+    let after = measure(&east, half, phase).await?;
     println!("peak without DR: {peak} writes/s");
     for (name, (rate, cpu)) in [("before", before), ("with", with_dr), ("after", after)] {
         println!("{name} DR: {rate} writes/s, {cpu:.1?} of primary CPU per write (three nodes)");
@@ -87,68 +93,34 @@ pub async fn run(arguments: Arguments) -> anyhow::Result<Verdict> {
     Ok(Verdict::Valid)
 }
 
-/// Returns a request body with an operation token.
-async fn enable(primary: &mut Client, secondary: &mut Client) -> anyhow::Result<Value> {
-    let policy = r#"path "sys/replication/dr/secondary/*" { capabilities = ["update"] }"#;
-    post(primary, "sys/policy/dr", json!({"policy": policy})).await?;
-    let created = post(
-        primary,
-        "auth/token/create-orphan",
-        json!({"type": "batch", "policies": ["dr"]}),
-    )
-    .await?;
-    post(primary, &format!("{DR}/primary/enable"), json!({})).await?;
-    let issued = post(
-        primary,
-        &format!("{DR}/primary/secondary-token"),
-        json!({"id": "west"}),
-    )
-    .await?;
-    post(
-        secondary,
-        &format!("{DR}/secondary/enable"),
-        json!({"token": issued["wrap_info"]["token"]}),
-    )
-    .await?;
-    await_some("the first copy", LIMIT, async || {
-        ensure!(0 < index(secondary, "last_remote_wal").await?, "not yet");
-        Ok(())
-    })
-    .await?;
-    Ok(json!({"dr_operation_token": created["auth"]["client_token"]}))
-}
-
 /// Writes per second, and the cluster's CPU time per write.
 async fn measure(
-    cluster: &Cluster,
-    leader: SocketAddr,
+    bed: &Testbed,
     rate: Option<u32>,
     phase: Duration,
 ) -> anyhow::Result<(u32, Duration)> {
     let plan = Plan {
         clients: 64,
         rate,
-        count: None,
+        end: End::After(phase),
+        access: Access::Grow,
         value_bytes: 256,
-        mount: MOUNT.to_owned(),
-        prefix: "dr".to_owned(),
     };
-    let ticks = cpu_ticks(cluster)?;
-    let load = Load::start(&[leader], cluster.token(), &plan);
-    sleep(phase).await;
-    let report = load.stop().await?;
-    let cpu = TICK * (cpu_ticks(cluster)? - ticks);
-    let writes = u32::try_from(report.ledger.counts().ok)?;
+    let target = Target::of(bed, [bed.active().await?])?;
+    let ticks = cpu_ticks(bed)?;
+    let report = target.load(plan).await;
+    let cpu = TICK * (cpu_ticks(bed)? - ticks);
+    let writes = u32::try_from(report.successes().count())?;
     Ok((
-        (f64::from(writes) / report.elapsed.as_secs_f64()) as u32,
+        report.rate() as u32,
         cpu.checked_div(writes).context("no write succeeded")?,
     ))
 }
 
-fn cpu_ticks(cluster: &Cluster) -> anyhow::Result<u32> {
+fn cpu_ticks(bed: &Testbed) -> anyhow::Result<u32> {
     let mut ticks = 0;
-    for node in 0..cluster.addresses().len() {
-        let pid = cluster.node(node).pid().context("a node has exited")?;
+    for node in &bed.nodes {
+        let pid = node.process().pid().context("a node has exited")?;
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
         let (_, fields) = stat.rsplit_once(") ").context("malformed stat file")?;
         // utime and stime
@@ -162,17 +134,17 @@ fn cpu_ticks(cluster: &Cluster) -> anyhow::Result<u32> {
 /// The time from asking the primary for its index until the secondary reports it. New samples
 /// begin while earlier ones wait, so a stall counts in proportion to its length.
 async fn sample_lag(
-    primary: &mut Client,
-    secondary: &mut Client,
+    primary: &Active<'_>,
+    secondary: &Active<'_>,
     phase: Duration,
 ) -> anyhow::Result<Durations> {
     let (begun, mut waiting, mut lags) = (Instant::now(), Vec::new(), Vec::new());
     while begun.elapsed() < phase || !waiting.is_empty() {
         ensure!(begun.elapsed() < phase + LIMIT, "the secondary is stuck");
         if begun.elapsed() < phase {
-            waiting.push((Instant::now(), index(primary, "last_wal").await?));
+            waiting.push((Instant::now(), primary.index("last_wal").await?));
         }
-        let reached = index(secondary, "last_remote_wal").await?;
+        let reached = secondary.index("last_remote_wal").await?;
         lags.extend(
             waiting
                 .extract_if(.., |(_, index)| *index <= reached)
@@ -183,23 +155,15 @@ async fn sample_lag(
     Ok(Durations::new(lags))
 }
 
-async fn index(client: &mut Client, field: &str) -> anyhow::Result<u64> {
-    let reply = client
-        .send(Method::GET, &format!("/v1/{DR}/status"), None)
-        .await?;
-    reply.json()["data"][field]
-        .as_u64()
-        .with_context(|| format!("no {field} in {reply}"))
-}
+impl Active<'_> {
+    async fn call(&self, request: Request) -> anyhow::Result<Value> {
+        self.bed
+            .call(self.node, request.with_token(self.token))
+            .await
+    }
 
-async fn post(client: &mut Client, path: &str, body: Value) -> anyhow::Result<Value> {
-    let reply = client
-        .send(
-            Method::POST,
-            &format!("/v1/{path}"),
-            Some(body.to_string().into()),
-        )
-        .await?;
-    ensure!(reply.is_success(), "{path}: {reply}");
-    Ok(reply.json())
+    async fn index(&self, field: &str) -> anyhow::Result<u64> {
+        let status = self.call(Request::get(format!("{DR}/status"))).await?;
+        (status["data"][field].as_u64()).with_context(|| format!("no {field} in {status}"))
+    }
 }

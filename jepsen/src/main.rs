@@ -6,18 +6,15 @@
 //! 4 a seed was undecided (`sim`);
 //! 255 the harness itself could not do its work, which is not a verdict.
 
-mod api;
 mod bench;
 mod check;
 mod client;
-mod cluster;
+mod directory;
 mod dr_bench;
-mod ledger;
 mod load;
 mod loop_disk;
 mod model;
 mod mutants;
-mod network;
 mod process;
 mod run;
 mod scenario;

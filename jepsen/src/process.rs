@@ -5,7 +5,6 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use clap::ValueEnum;
@@ -71,7 +70,7 @@ impl ServerKind {
 }
 
 impl Process {
-    /// Lays out a node's directory and configuration; starts nothing.
+    /// Lays out a node's directory; starts nothing.
     ///
     /// # Errors
     /// The file system, or no free port.
@@ -79,7 +78,6 @@ impl Process {
         name: &str,
         program: &Path,
         parent: &Path,
-        multiplier: Option<u32>,
         placement: Placement,
     ) -> anyhow::Result<Process> {
         let directory = parent.join(name);
@@ -87,17 +85,10 @@ impl Process {
         for folder in [&directory, &data] {
             fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))?;
         }
-        let (namespace, address, cluster_address) = match placement.network {
-            Some((namespace, address)) => (
-                Some(namespace),
-                SocketAddr::from((address, 8200)),
-                SocketAddr::from((address, 8201)),
-            ),
-            None => (None, free_address()?, free_address()?),
+        let (namespace, address) = match placement.network {
+            Some((namespace, address)) => (Some(namespace), SocketAddr::from((address, 8200))),
+            None => (None, free_address()?),
         };
-        let configuration = configuration(name, &data, address, cluster_address, multiplier);
-        let path = directory.join("config.hcl");
-        fs::write(&path, configuration).with_context(|| format!("write {}", path.display()))?;
         Ok(Process {
             name: name.to_owned(),
             program: program.to_owned(),
@@ -217,69 +208,6 @@ impl Process {
         }
     }
 
-    /// Asks the process to end (SIGTERM) and waits for it.
-    ///
-    /// # Errors
-    /// It is still alive after `limit`; then it has been killed.
-    pub async fn stop(&mut self, limit: Duration) -> anyhow::Result<()> {
-        let Some(child) = &mut self.child else {
-            return Ok(());
-        };
-        let pid = Pid::from_child(child);
-        kill_process(pid, Signal::TERM).with_context(|| format!("signal {}", self.name))?;
-        let deadline = Instant::now() + limit;
-        loop {
-            if child.try_wait().context("wait for the process")?.is_some() {
-                self.child = None;
-                return Ok(());
-            }
-            if deadline <= Instant::now() {
-                self.kill();
-                bail!("{} did not stop within {limit:?}", self.name);
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    }
-
-    /// Fails if the process ended by itself.
-    ///
-    /// # Errors
-    /// It did; the error carries the end of its log.
-    pub fn check_alive(&mut self) -> anyhow::Result<()> {
-        let Some(child) = &mut self.child else {
-            bail!("{} is not running", self.name);
-        };
-        match child.try_wait().context("check the process status")? {
-            None => Ok(()),
-            Some(status) => bail!(
-                "{} exited unexpectedly ({status}); its log ends:\n{}",
-                self.name,
-                self.log_tail(20)
-            ),
-        }
-    }
-
-    /// Waits until the process ends by itself; its exit code, if it has one.
-    ///
-    /// # Errors
-    /// It lives on after `limit`.
-    pub async fn await_exit(&mut self, limit: Duration) -> anyhow::Result<Option<i32>> {
-        let Some(child) = &mut self.child else {
-            bail!("{} is not running", self.name);
-        };
-        let deadline = Instant::now() + limit;
-        loop {
-            if let Some(status) = child.try_wait().context("check the process status")? {
-                self.child = None;
-                return Ok(status.code());
-            }
-            if deadline <= Instant::now() {
-                bail!("{} is still running after {limit:?}", self.name);
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    }
-
     /// Resident memory in KiB, if the process is running.
     pub fn resident_kib(&self) -> Option<u64> {
         memory_kib(self.child.as_ref()?.id(), "VmRSS:")
@@ -324,34 +252,6 @@ impl Drop for Process {
     fn drop(&mut self) {
         self.kill();
     }
-}
-
-fn configuration(
-    name: &str,
-    data: &Path,
-    address: SocketAddr,
-    cluster_address: SocketAddr,
-    multiplier: Option<u32>,
-) -> String {
-    let settings = multiplier.map_or(String::new(), |it| {
-        format!("  performance_multiplier = {it}\n")
-    });
-    format!(
-        r#"storage "raft" {{
-  path = "{data}"
-  node_id = "{name}"
-{settings}}}
-listener "tcp" {{
-  address = "{address}"
-  cluster_address = "{cluster_address}"
-  tls_disable = true
-}}
-api_addr = "http://{address}"
-cluster_addr = "https://{cluster_address}"
-disable_mlock = true
-"#,
-        data = data.display(),
-    )
 }
 
 /// Ports below the range from which Linux takes those of outgoing connections,

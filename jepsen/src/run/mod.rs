@@ -10,16 +10,16 @@
 //!
 //! Checkers see only the store, so `jepsen analyze` reaches the same verdict later.
 
-mod checker;
-mod dr;
+pub mod checker;
+pub mod dr;
 mod nemesis;
 mod observer;
 mod operator;
 mod options;
 mod preset;
-mod recorder;
-mod request;
-mod testbed;
+pub mod recorder;
+pub mod request;
+pub mod testbed;
 mod workload;
 
 use std::fs;
@@ -30,7 +30,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, anyhow, ensure};
 use fastrand::Rng;
-use jepsen::store::{Manifest, Recording, Verdict};
+use jepsen::store::{Manifest, Op, Recording, Verdict};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
 
@@ -298,15 +298,7 @@ fn judge(recording: &Recording, store: &Path) -> anyhow::Result<Verdict> {
             format!("{:?}", finding.verdict),
             finding.summary
         );
-        for op in &finding.witness {
-            let (start, end) = (op.start as f64 / 1e6, op.end as f64 / 1e6);
-            let error = op.error.as_deref().unwrap_or_default();
-            let request = format!("{} {} {} {}", op.node, op.f, op.key, op.value);
-            println!(
-                "    {start:.6}..{end:.6} {request}: {:?} {error}",
-                op.outcome
-            );
-        }
+        print_witness(&finding.witness);
     }
     let write = |name: &str, text: String| {
         let path = store.join(name);
@@ -316,4 +308,17 @@ fn judge(recording: &Recording, store: &Path) -> anyhow::Result<Verdict> {
     write("index.html", jepsen::report::render(recording, &results))?;
     println!("{:?}: {}", results.verdict, store.display());
     Ok(results.verdict)
+}
+
+/// Prints the operations that prove a violation.
+pub fn print_witness(witness: &[Op]) {
+    for op in witness {
+        let (start, end) = (op.start as f64 / 1e6, op.end as f64 / 1e6);
+        let error = op.error.as_deref().unwrap_or_default();
+        let request = format!("{} {} {} {}", op.node, op.f, op.key, op.value);
+        println!(
+            "    {start:.6}..{end:.6} {request}: {:?} {error}",
+            op.outcome
+        );
+    }
 }

@@ -84,6 +84,9 @@ pub struct Options {
     /// The servers' `trailing_logs`. Default: half of the snapshot threshold.
     #[arg(long)]
     pub trailing_logs: Option<u32>,
+    /// Leaves those two settings and autopilot's at the servers' defaults.
+    #[arg(skip)]
+    pub uses_server_defaults: bool,
     /// The servers' `performance_multiplier`; 0 selects their default.
     #[arg(long, default_value_t = 1)]
     pub performance_multiplier: u32,

@@ -6,8 +6,8 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand};
 use jepsen::store::{Fault, Recording, Verdict};
 
+use super::testbed::ClusterArguments;
 use super::{Options, execute};
-use crate::cluster::ClusterArguments;
 use crate::process::ServerKind;
 use crate::statistics::Durations;
 

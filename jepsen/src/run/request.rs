@@ -86,11 +86,12 @@ impl Request {
         }
     }
 
+    pub fn timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+
     pub fn patient(self) -> Self {
-        Self {
-            timeout: PATIENT_TIMEOUT,
-            ..self
-        }
+        self.timeout(PATIENT_TIMEOUT)
     }
 }
 
@@ -145,11 +146,7 @@ impl<'a> Invocation<'a> {
         };
         let response = self.bed.send(self.node, request).await;
         self.op.end = self.bed.recorder.now();
-        self.op.outcome = outcome(&response, self.bed.server.is_holdfast());
-        self.op.error = match &response {
-            Ok(reply) => (!reply.is_success()).then(|| reply.to_string()),
-            Err(failure) => Some(failure.to_string()),
-        };
+        classify(&mut self.op, &response, self.bed.server.is_holdfast());
         response.ok()
     }
 
@@ -202,6 +199,15 @@ impl Drop for Invocation<'_> {
     }
 }
 
+/// Sets an operation's outcome and error from its response.
+pub fn classify(op: &mut Op, response: &Result<Reply, Failure>, is_holdfast: bool) {
+    op.outcome = outcome(response, is_holdfast);
+    op.error = match response {
+        Ok(reply) => (!reply.is_success()).then(|| reply.to_string()),
+        Err(failure) => Some(failure.to_string()),
+    };
+}
+
 /// Holdfast promises that some 5xx responses mean "not executed", and the checkers hold it
 /// to that. OpenBao makes no such promise: it responds 307 to a write that it has already
 /// forwarded, and 400 when it loses leadership during a commit.
@@ -217,5 +223,34 @@ fn outcome(response: &Result<Reply, Failure>, is_holdfast: bool) -> Outcome {
             500 if reply.says("[\"local node not active") => Outcome::Fail,
             _ => Outcome::Info,
         },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_promise_of_no_effect_is_a_failure() {
+        use Outcome::{Fail, Info};
+        let reply = |status| {
+            Ok(Reply {
+                status,
+                body: Bytes::new(),
+            })
+        };
+        for (response, holdfast, openbao) in [
+            (reply(200), Outcome::Ok, Outcome::Ok),
+            (reply(204), Outcome::Ok, Outcome::Ok),
+            (reply(307), Fail, Info),
+            (reply(400), Fail, Info),
+            (reply(500), Info, Info),
+            (reply(503), Fail, Info),
+            (Err(Failure::Unknown("timeout".into())), Info, Info),
+            (Err(Failure::NotSent("refused".into())), Fail, Fail),
+        ] {
+            assert_eq!(outcome(&response, true), holdfast, "{response:?}");
+            assert_eq!(outcome(&response, false), openbao, "{response:?}");
+        }
     }
 }

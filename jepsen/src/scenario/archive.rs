@@ -11,10 +11,11 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use holdfast::snapshot::archive::{ArchiveReader, ArchiveWriter};
 use holdfast::types::Pair;
+use rustix::process::Signal;
+use tokio::time::timeout;
 
 use crate::Verdict;
-use crate::cluster::{Cluster, ClusterArguments};
-use crate::process::Placement;
+use crate::run::testbed::{ACTIVE, ClusterArguments, STANDBY, Testbed};
 
 /// Arguments of `jepsen archive`.
 #[derive(Args)]
@@ -35,6 +36,7 @@ pub struct ArchiveArguments {
     extra_max: u64,
 }
 
+const STOP_LIMIT: Duration = Duration::from_secs(60);
 const SAMPLE_PAUSE: Duration = Duration::from_millis(20);
 /// Sorts between what every archive has.
 const PREFIX: &str = "jepsen/archive/";
@@ -44,31 +46,32 @@ const PREFIX: &str = "jepsen/archive/";
 /// # Errors
 /// The cluster could not be formed; a command failed.
 pub async fn run(arguments: ArchiveArguments) -> anyhow::Result<Verdict> {
-    let placements = vec![Placement::default(); arguments.nodes];
-    let mut cluster = Cluster::form_at(&arguments.cluster, placements).await?;
-    let folder = cluster.directory().to_owned();
+    let bed = arguments.cluster.form(arguments.nodes).await?;
+    let folder = bed.directory.path();
     let (small, large) = (folder.join("small.snap"), folder.join("large.snap"));
-    measured(&cluster, "save", &[], &small).await?;
+    measured(&bed, "save", &[], &small).await?;
     let count = arguments.megabytes * 1_000_000 / (arguments.value_bytes + KEY_BYTES) as u64;
     grow(&small, &large, count, arguments.value_bytes)?;
     let bytes = fs::metadata(&large).context("measure the archive")?.len();
     println!("archive of {} MB, {count} entries", bytes / 1_000_000);
 
-    let restored = measured(&cluster, "restore", &["-force"], &large).await?;
+    let restored = measured(&bed, "restore", &["-force"], &large).await?;
     fs::remove_file(&large).context("remove the archive")?;
-    let leader = cluster.leader().await?;
+    let leader = bed.active().await?;
     // What a node needs that has only loaded the state is the state.
-    let node = cluster.node_mut(leader);
-    node.stop(Duration::from_secs(60)).await?;
+    let stopped = bed.nodes[leader].stop(Signal::TERM);
+    timeout(STOP_LIMIT, stopped)
+        .await
+        .context("stop the node")??;
     let begin = Instant::now();
-    cluster.restart(leader).await?;
+    bed.restart(leader, &[ACTIVE, STANDBY]).await?;
     println!(
         "restarted and unsealed in {:.1} s",
         begin.elapsed().as_secs_f64()
     );
-    let leader = cluster.leader().await?;
-    let state = megabytes(&cluster, leader)?;
-    let saved = measured(&cluster, "save", &[], &large).await?;
+    let leader = bed.active().await?;
+    let state = megabytes(&bed, leader)?;
+    let saved = measured(&bed, "save", &[], &large).await?;
     check(&large, count, arguments.value_bytes)?;
 
     println!("the state takes {state} MB");
@@ -99,20 +102,19 @@ struct Run {
 
 /// Runs `operator raft snapshot …` against the active node and watches both.
 async fn measured(
-    cluster: &Cluster,
+    bed: &Testbed,
     command: &str,
     flags: &[&str],
     file: &Path,
 ) -> anyhow::Result<Run> {
-    let leader = cluster.leader().await?;
-    let node = cluster.node(leader);
+    let leader = bed.active().await?;
     let begin = Instant::now();
-    let mut child = Command::new(node.program())
+    let mut child = Command::new(&bed.server.program)
         .args(["operator", "raft", "snapshot", command])
         .args(flags)
         .arg(file)
-        .env("BAO_ADDR", format!("http://{}", node.address()))
-        .env("BAO_TOKEN", cluster.token())
+        .env("BAO_ADDR", bed.nodes[leader].url())
+        .env("BAO_TOKEN", &bed.credentials()?.root_token)
         .spawn()
         .context("start the client")?;
     let mut run = Run {
@@ -121,7 +123,7 @@ async fn measured(
         client_peak: 0,
     };
     loop {
-        run.peak = run.peak.max(megabytes(cluster, leader)?);
+        run.peak = run.peak.max(megabytes(bed, leader)?);
         // Gone a moment before it is waited for.
         let client = crate::process::anonymous_kib(child.id()).unwrap_or(0);
         run.client_peak = run.client_peak.max(client / 1000);
@@ -134,8 +136,8 @@ async fn measured(
     }
 }
 
-fn megabytes(cluster: &Cluster, position: usize) -> anyhow::Result<u64> {
-    let node = cluster.node(position);
+fn megabytes(bed: &Testbed, position: usize) -> anyhow::Result<u64> {
+    let node = bed.nodes[position].process();
     let kib = node.anonymous_kib().context("the node is not running")?;
     Ok(kib * 1024 / 1_000_000)
 }

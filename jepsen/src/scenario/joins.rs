@@ -2,17 +2,15 @@
 //! cut off, and while its leader dies; then they are removed, and join again
 //! over what they have. In namespaces.
 
-use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, ensure};
 use clap::Args;
+use futures_util::future::try_join_all;
 
-use crate::cluster::{Cluster, ClusterArguments, await_health, await_some, start_listening};
-use crate::network::Network;
-use crate::process::Process;
-use crate::{Verdict, api};
+use crate::Verdict;
+use crate::run::testbed::{ACTIVE, ClusterArguments, STANDBY, Testbed, Wiring, within};
 
 /// Arguments of `jepsen joins`.
 #[derive(Args)]
@@ -25,7 +23,7 @@ pub struct JoinsArguments {
 }
 
 const MEMBERS: usize = 3;
-const JOINERS: usize = 2;
+const JOINERS: Range<usize> = MEMBERS..MEMBERS + 2;
 const LIMIT: Duration = Duration::from_secs(60);
 /// Long enough for another leader.
 const TROUBLE: Duration = Duration::from_secs(4);
@@ -46,22 +44,9 @@ enum Trouble {
 /// # Errors
 /// No root; or a node did not get where it has to get.
 pub async fn run(arguments: JoinsArguments) -> anyhow::Result<Verdict> {
-    // Before the cluster: processes end before their namespaces go.
-    let network = Network::create(MEMBERS + JOINERS)?;
-    let placements = (0..MEMBERS).map(|node| network.placement(node)).collect();
-    let mut cluster = Cluster::form_at(&arguments.cluster, placements).await?;
-    let mut joiners = Vec::new();
-    for number in 0..JOINERS {
-        let mut joiner = Process::prepare(
-            &format!("j{}", number + 1),
-            cluster.node(0).program(),
-            cluster.directory(),
-            None,
-            network.placement(MEMBERS + number),
-        )?;
-        start_listening(&mut joiner).await?;
-        joiners.push(joiner);
-    }
+    let bed = arguments.cluster.prepare(JOINERS.end, Wiring::Namespaces)?;
+    bed.form_first(MEMBERS).await?;
+    try_join_all(JOINERS.map(|joiner| bed.start(joiner))).await?;
     for round in 1..=arguments.rounds {
         for trouble in [
             Trouble::LeaderCutOff,
@@ -69,120 +54,76 @@ pub async fn run(arguments: JoinsArguments) -> anyhow::Result<Verdict> {
             Trouble::LeaderKilled,
         ] {
             let since = Instant::now();
-            if let Err(error) = join_in(trouble, &mut cluster, &network, &mut joiners).await {
+            if let Err(error) = join_in(trouble, &bed).await {
                 println!("VIOLATION {trouble:?} {round}: {error:#}");
-                for joiner in &joiners {
-                    println!("{} logs:\n{}", joiner.name(), joiner.log_tail(15));
+                for joiner in &bed.nodes[JOINERS] {
+                    println!("{} logs:\n{}", joiner.name, joiner.process().log_tail(15));
                 }
                 return Ok(Verdict::Invalid);
             }
             let seconds = since.elapsed().as_secs_f64();
             println!("{trouble:?} {round}: both are members, once each; {seconds:.1} s");
-            remove(&cluster, &mut joiners).await?;
+            for joiner in JOINERS {
+                bed.change("remove-peer", joiner).await?;
+                bed.await_removed(joiner).await?;
+            }
         }
     }
     Ok(Verdict::Valid)
 }
 
-async fn join_in(
-    trouble: Trouble,
-    cluster: &mut Cluster,
-    network: &Network,
-    joiners: &mut [Process],
-) -> anyhow::Result<()> {
-    let leader = cluster.leader().await?;
+async fn join_in(trouble: Trouble, bed: &Testbed) -> anyhow::Result<()> {
+    let network = bed.namespaces.as_ref().context("no namespaces")?;
+    let leader = bed.active().await?;
     let follower = (leader + 1) % MEMBERS;
-    let targets = [leader, follower].map(|node| cluster.node(node).address());
-    let addresses: Vec<SocketAddr> = joiners.iter().map(Process::address).collect();
-    let shares = cluster.shares().to_vec();
+    let mut contacts = [follower; 2];
     match trouble {
         Trouble::LeaderCutOff => {
             for other in (0..MEMBERS).filter(|other| *other != leader) {
                 network.cut_both(leader, other)?;
             }
+            // This joiner cannot join before the leader is back.
+            contacts[0] = leader;
         }
-        Trouble::JoinerCutOff => network.cut_both(leader, MEMBERS)?,
+        Trouble::JoinerCutOff => network.cut_both(leader, JOINERS.start)?,
         Trouble::LeaderKilled => {
-            for address in &addresses {
-                api::join(*address, targets[1]).await?;
+            for joiner in JOINERS {
+                bed.request_join(joiner, follower).await?;
             }
-            cluster.node_mut(leader).kill();
+            bed.nodes[leader].process().kill();
         }
     }
-    // The one that is told of the leader cannot join before it is back.
-    let told = match trouble {
-        Trouble::LeaderCutOff => targets,
-        _ => [targets[1]; JOINERS],
-    };
-    let joined = async {
-        tokio::try_join!(
-            join(addresses[0], told[0], &shares),
-            join(addresses[1], told[1], &shares),
-        )
-    };
+    let joined = try_join_all(JOINERS.zip(contacts).map(async |(joiner, via)| {
+        let what = format!("{} to join", bed.nodes[joiner].name);
+        within(LIMIT, &what, || bed.try_join(joiner, via)).await
+    }));
     let healed = async {
         tokio::time::sleep(TROUBLE).await;
         network.heal()?;
         match trouble {
-            Trouble::LeaderKilled => cluster.restart(leader).await,
+            Trouble::LeaderKilled => bed.restart(leader, &[ACTIVE, STANDBY]).await,
             _ => Ok(()),
         }
     };
     tokio::try_join!(joined, healed)?;
-    for joiner in joiners.iter_mut() {
-        await_health(joiner, &[429, 200]).await?;
+    for joiner in &bed.nodes[JOINERS] {
+        joiner.await_health(&[ACTIVE, STANDBY]).await?;
     }
-    check(cluster, &addresses).await
-}
-
-/// Tells a node to join, and gives it the shares, until it serves.
-async fn join(address: SocketAddr, target: SocketAddr, shares: &[String]) -> anyhow::Result<()> {
-    await_some(&format!("{address} to join"), LIMIT, async || {
-        if matches!(api::health(address).await, Some(200 | 429)) {
-            return Ok(());
-        }
-        api::join(address, target).await?;
-        api::unseal(address, shares).await?;
-        match api::health(address).await {
-            Some(200 | 429) => Ok(()),
-            other => bail!("health {other:?} after the last share"),
-        }
-    })
-    .await
+    check(bed).await
 }
 
 /// All nodes come to name the same voters, everybody once.
-async fn check(cluster: &Cluster, joiners: &[SocketAddr]) -> anyhow::Result<()> {
-    let mut nodes = cluster.addresses();
-    nodes.extend(joiners);
-    for address in &nodes {
-        let what = format!("{address} to name {} voters", nodes.len());
-        let voters = await_some(&what, LIMIT, async || {
-            let voters = api::voters(*address, cluster.token()).await?;
-            if voters.len() < nodes.len() {
-                bail!("it names {voters:?}");
-            }
+async fn check(bed: &Testbed) -> anyhow::Result<()> {
+    let names: Vec<_> = bed.nodes.iter().map(|node| node.name.clone()).collect();
+    for (node, name) in names.iter().enumerate() {
+        let what = format!("{name} to name {} voters", names.len());
+        let voters = within(LIMIT, &what, || async {
+            let voters = bed.read_membership(node).await.context("no quorum")?.voters;
+            ensure!(names.len() <= voters.len(), "it names {voters:?}");
             Ok(voters)
         })
         .await?;
-        let once: BTreeSet<&String> = voters.iter().collect();
-        if once.len() != nodes.len() || voters.len() != nodes.len() {
-            bail!("{address} names {voters:?}");
-        }
-    }
-    Ok(())
-}
-
-async fn remove(cluster: &Cluster, joiners: &mut [Process]) -> anyhow::Result<()> {
-    for joiner in joiners {
-        await_some("the removal", LIMIT, async || {
-            let leader = cluster.leader().await?;
-            let address = cluster.node(leader).address();
-            api::remove_peer(address, cluster.token(), joiner.name()).await
-        })
-        .await?;
-        let known = await_health(joiner, &[530]).await;
-        known.with_context(|| format!("{} does not know that it is removed", joiner.name()))?;
+        ensure!(voters == names, "{name} names {voters:?}");
     }
     Ok(())
 }

@@ -65,6 +65,11 @@ pub fn check(recording: &Recording) -> Results {
     results
 }
 
+/// Checks only that the registers are linearizable.
+pub fn check_registers(recording: &Recording) -> Result<(), Finding> {
+    linearizable::Linearizable.check(recording).map(drop)
+}
+
 fn finding(verdict: Verdict, summary: String) -> Finding {
     Finding {
         verdict,

@@ -23,7 +23,7 @@ use super::Options;
 use super::recorder::Recorder;
 use super::request::{Invocation, Request};
 use super::testbed::{Equipment, Server, Stuck, Testbed, eventually};
-use pair::Pair;
+pub use pair::{Pair, leader};
 
 /// Runs until the time limit; `None` if `interrupted` comes first.
 pub async fn run(

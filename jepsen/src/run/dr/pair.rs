@@ -5,9 +5,8 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use serde_json::{Value, json};
 
-use crate::api::{self, Credentials};
 use crate::run::request::Request;
-use crate::run::testbed::{Testbed, eventually};
+use crate::run::testbed::{Credentials, Testbed, eventually};
 
 /// Added to a node's position to name it in the other cluster's network.
 pub const FOREIGN: usize = 100;
@@ -16,12 +15,17 @@ pub struct Pair<'a> {
     pub primary: &'a Testbed,
     pub secondary: &'a Testbed,
     credentials: &'a Credentials,
-    operation_token: Value,
+    pub operation_token: Value,
 }
 
 impl<'a> Pair<'a> {
     pub async fn form(primary: &'a Testbed, secondary: &'a Testbed) -> anyhow::Result<Self> {
         tokio::try_join!(primary.form(), secondary.form())?;
+        Self::connect(primary, secondary).await
+    }
+
+    /// Enables replication between two formed clusters, and waits for the first copy.
+    pub async fn connect(primary: &'a Testbed, secondary: &'a Testbed) -> anyhow::Result<Self> {
         let policy = r#"path "sys/replication/dr/secondary/*" { capabilities = ["update"] }"#;
         primary
             .provision(Request::put("sys/policy/dr", json!({"policy": policy})))
@@ -71,7 +75,7 @@ impl<'a> Pair<'a> {
         let node = &bed.nodes[node];
         eventually(&format!("{} to unseal", node.name), || async {
             node.check_exit()?;
-            api::unseal(node.address, &self.credentials.shares).await
+            node.unseal(&self.credentials.shares).await
         })
         .await
     }
@@ -119,14 +123,10 @@ impl<'a> Pair<'a> {
         eventually("the secondary to catch up", || async {
             for (bed, is_secondary) in [(self.primary, false), (self.secondary, true)] {
                 for node in &bed.nodes {
-                    node.check_exit()?;
-                    let health = api::health(node.address).await;
+                    let health = node.health().await?;
                     ensure!(
-                        matches!(
-                            (health, is_secondary),
-                            (Some(200 | 429), false) | (Some(472), true)
-                        ),
-                        "{} has health status {health:?}",
+                        matches!((health, is_secondary), (200 | 429, false) | (472, true)),
+                        "{} has health status {health}",
                         node.name
                     );
                 }

@@ -11,7 +11,7 @@ use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 
 use super::{Network, eventually};
-use crate::cluster::Directory;
+use crate::directory::Directory;
 use crate::process::free_address;
 use crate::run::recorder::lock;
 

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
-use crate::cluster::Directory;
+use crate::directory::Directory;
 use crate::loop_disk::{Frozen, LoopDisk};
 
 /// The images are sparse.

@@ -3,14 +3,17 @@
 //! A testbed has no global state, so a workload may create a second one with another name
 //! prefix and the same recorder. Dropping it removes its processes, mounts and files.
 
+mod arguments;
 mod clock;
 mod database;
 mod disk;
+mod namespaces;
 mod network;
 mod node;
 mod operator;
 
 use std::fs;
+use std::net::SocketAddr;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -23,15 +26,16 @@ use serde_json::Value;
 use super::Options;
 use super::recorder::Recorder;
 use super::request::Request;
-use crate::api::Credentials;
 use crate::client::{Failure, Reply};
-use crate::cluster::Directory;
+use crate::directory::Directory;
 use crate::loop_disk::run;
 use crate::process::ServerKind;
+pub use arguments::ClusterArguments;
 pub use database::Database;
 pub use disk::Disk;
+use namespaces::Namespaces;
 pub use network::{Link, Network};
-pub use node::Node;
+pub use node::{ACTIVE, Node, REMOVED, STANDBY};
 
 /// How long the cluster may take for anything that it must eventually do.
 pub const LIVENESS_LIMIT: Duration = Duration::from_secs(90);
@@ -46,12 +50,22 @@ pub struct Testbed {
     /// Voters, then non-voters, then the spare if there is one.
     pub nodes: Vec<Node>,
     pub network: Network,
+    wiring: Wiring,
+    // Declared after the nodes, so their processes end first.
+    pub namespaces: Option<Namespaces>,
     pub database: Option<Database>,
     credentials: OnceLock<Credentials>,
     /// Held while the set of intact voters must not change, or by the task that changes it.
     voters: tokio::sync::Mutex<()>,
     // Declared last, so it is removed after the processes and mounts in it.
-    _directory: Directory,
+    pub directory: Directory,
+}
+
+/// The result of `sys/init`.
+pub struct Credentials {
+    /// As many key shares as the threshold requires.
+    pub shares: Vec<String>,
+    pub root_token: String,
 }
 
 /// What the selected workloads and nemeses need beyond plain processes.
@@ -63,6 +77,19 @@ pub struct Equipment {
     pub disks: bool,
     /// An adjustable wall clock per node.
     pub clocks: bool,
+    pub wiring: Wiring,
+}
+
+/// How the nodes reach each other.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub enum Wiring {
+    /// Through the proxies of a [`Network`], which can impair the cluster ports.
+    #[default]
+    Proxied,
+    /// On loopback, without the cost of a proxy.
+    Direct,
+    /// In [`Namespaces`], which can cut the API ports too. Needs root.
+    Namespaces,
 }
 
 /// The program under test.
@@ -112,13 +139,20 @@ impl Testbed {
             .clocks
             .then(|| clock::compile(parent))
             .transpose()?;
+        let (count, wiring) = (
+            options.nodes + usize::from(equipment.spare),
+            equipment.wiring,
+        );
+        let namespaces = (wiring == Wiring::Namespaces).then(|| Namespaces::create(count));
+        let namespaces = namespaces.transpose()?;
         let mut nodes = Vec::new();
-        for position in 0..options.nodes + usize::from(equipment.spare) {
+        for position in 0..count {
             let name = format!("{prefix}{}", position + 1);
             let old = options.old_server.as_ref().filter(|_| position % 2 == 0);
             let has_disk = equipment.disks && position < options.nodes;
             let disk = has_disk.then(|| Disk::create(parent, &name)).transpose()?;
-            let mut node = Node::new(name, old.unwrap_or(&server.program), parent, disk)?;
+            let network = namespaces.as_ref().map(|it| it.placement(position));
+            let mut node = Node::new(name, old.unwrap_or(&server.program), parent, disk, network)?;
             if let Some(library) = &library {
                 let clock = clock::Clock::attach(library, &mut node.process())?;
                 node.clock = Some(clock);
@@ -136,9 +170,11 @@ impl Testbed {
             recorder,
             nodes,
             network,
+            wiring,
+            namespaces,
             credentials: OnceLock::new(),
             voters: tokio::sync::Mutex::default(),
-            _directory: directory,
+            directory,
         };
         bed.all().try_for_each(|node| bed.assign_address(node))?;
         Ok(Arc::new(bed))
@@ -168,21 +204,21 @@ impl Testbed {
     }
 
     /// Sends a request without recording it.
-    pub async fn send(&self, node: usize, mut request: Request) -> Result<Reply, Failure> {
-        let root = || Some(self.credentials.get()?.root_token.clone());
-        request.token = request.token.or_else(root);
-        self.nodes[node].send(request).await
+    pub async fn send(&self, node: usize, request: Request) -> Result<Reply, Failure> {
+        self.nodes[node].send(self.authorized(request)).await
     }
 
     /// Sends an administrative request that must succeed, and returns its body.
     pub async fn call(&self, node: usize, request: Request) -> anyhow::Result<Value> {
-        let place = format!("{} on {}", request.path, self.nodes[node].name);
-        let reply = self
-            .send(node, request.patient())
+        self.nodes[node]
+            .call(self.authorized(request).patient())
             .await
-            .context(place.clone())?;
-        ensure!(reply.is_success(), "{place}: {reply}");
-        Ok(reply.json())
+    }
+
+    fn authorized(&self, mut request: Request) -> Request {
+        let root = || Some(self.credentials.get()?.root_token.clone());
+        request.token = request.token.or_else(root);
+        request
     }
 
     /// Repeats a setup request, such as a mount, until it has taken effect.
@@ -203,8 +239,32 @@ impl Testbed {
 
     /// Gives a node a new cluster address from its next start on.
     pub fn assign_address(&self, position: usize) -> anyhow::Result<()> {
-        let (node, options) = (&self.nodes[position], &self.options);
-        let advertised = self.network.expose(position, node.cluster_address)?;
+        let node = &self.nodes[position];
+        let advertised = match self.wiring {
+            Wiring::Proxied => self.network.expose(position, node.cluster_address)?,
+            Wiring::Direct | Wiring::Namespaces => node.cluster_address,
+        };
+        self.configure(node, advertised)
+    }
+
+    /// Prepares a second server with a node's name, on other ports and a copy of its data.
+    pub fn copy_of(&self, position: usize, folder: &str) -> anyhow::Result<Node> {
+        let (original, parent) = (&self.nodes[position], self.directory.path().join(folder));
+        let copy = Node::new(
+            original.name.clone(),
+            &self.server.program,
+            &parent,
+            None,
+            None,
+        )?;
+        self.configure(&copy, copy.cluster_address)?;
+        let [from, to] = [original, &copy].map(|node| node.process().data_directory());
+        run("cp", &["-aT".as_ref(), from.as_ref(), to.as_ref()])?;
+        Ok(copy)
+    }
+
+    fn configure(&self, node: &Node, advertised: SocketAddr) -> anyhow::Result<()> {
+        let options = &self.options;
         let (name, api, cluster) = (&node.name, node.address, node.cluster_address);
         let data = node.process().data_directory();
         let stanza = match &self.database {
@@ -214,7 +274,10 @@ impl Testbed {
         let threshold = options.snapshot_threshold;
         let trailing = options.trailing_logs.unwrap_or(threshold / 2);
         let multiplier = Some(options.performance_multiplier).filter(|&it| it != 0);
+        let compaction = |count: u32| (!options.uses_server_defaults).then(|| count.to_string());
         let settings = [
+            ("snapshot_threshold", compaction(threshold)),
+            ("trailing_logs", compaction(trailing)),
             (
                 "performance_multiplier",
                 multiplier.map(|it| it.to_string()),
@@ -229,8 +292,6 @@ impl Testbed {
             r#"{stanza} "raft" {{
   path = {data:?}
   node_id = "{name}"
-  snapshot_threshold = {threshold}
-  trailing_logs = {trailing}
 {settings}}}
 listener "tcp" {{
   address = "{api}"
@@ -262,16 +323,28 @@ disable_mlock = true
 
 /// Repeats `attempt` until it succeeds. Fails with [`Stuck`] after [`LIVENESS_LIMIT`], or at
 /// once if an attempt does.
-pub async fn eventually<T, F>(what: &str, mut attempt: impl FnMut() -> F) -> anyhow::Result<T>
+pub async fn eventually<T, F>(what: &str, attempt: impl FnMut() -> F) -> anyhow::Result<T>
 where
     F: Future<Output = anyhow::Result<T>>,
 {
-    let deadline = Instant::now() + LIVENESS_LIMIT;
+    within(LIVENESS_LIMIT, what, attempt).await
+}
+
+/// As [`eventually`], with another time limit.
+pub async fn within<T, F>(
+    limit: Duration,
+    what: &str,
+    mut attempt: impl FnMut() -> F,
+) -> anyhow::Result<T>
+where
+    F: Future<Output = anyhow::Result<T>>,
+{
+    let deadline = Instant::now() + limit;
     loop {
         match attempt().await {
             Err(error) if !error.is::<Stuck>() => ensure!(
                 Instant::now() < deadline,
-                Stuck(format!("waited {LIVENESS_LIMIT:?} for {what}: {error:#}"))
+                Stuck(format!("waited {limit:?} for {what}: {error:#}"))
             ),
             outcome => return outcome,
         }

@@ -1,7 +1,7 @@
 //! One server: its process, its connections, and what the harness last saw of it.
 
 use std::fs;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Mutex, MutexGuard};
@@ -11,6 +11,7 @@ use anyhow::{Context, ensure};
 use http_body_util::Full;
 use jepsen::store::Role;
 use rustix::process::Signal;
+use serde_json::{Value, json};
 
 use super::clock::Clock;
 use super::{Disk, Stuck, eventually};
@@ -22,12 +23,21 @@ use crate::run::request::Request;
 /// A node counts as responsive for this long after a successful operation.
 const RESPONSIVE_FOR: Duration = Duration::from_millis(300);
 
+/// An init or an unseal may wait for an election.
+pub(super) const LIFECYCLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+// Status codes of `sys/health`.
+pub const ACTIVE: u16 = 200;
+pub const STANDBY: u16 = 429;
+pub const UNINITIALIZED: u16 = 501;
+pub const REMOVED: u16 = 530;
+
 /// A member of the testbed, running or not.
 pub struct Node {
     pub name: String,
     /// Where its API listens.
     pub address: SocketAddr,
-    /// Where its cluster port listens. Peers reach it through the proxy.
+    /// Where its cluster port listens. Peers may reach it through a proxy.
     pub(super) cluster_address: SocketAddr,
     /// Held by the one task that may stop, start or reconfigure it.
     pub owner: tokio::sync::Mutex<()>,
@@ -47,19 +57,20 @@ impl Node {
         program: &Path,
         parent: &Path,
         disk: Option<Disk>,
+        network: Option<(String, Ipv4Addr)>,
     ) -> anyhow::Result<Self> {
         let data = disk
             .as_ref()
             .map(|disk| disk.file_system.path().join("data"));
-        let placement = Placement {
-            data,
-            network: None,
+        let cluster_address = match &network {
+            Some((_, host)) => SocketAddr::from((*host, 8201)),
+            None => free_address()?,
         };
-        let process = Process::prepare(&name, program, parent, None, placement)?;
+        let process = Process::prepare(&name, program, parent, Placement { data, network })?;
         Ok(Self {
             name,
             address: process.address(),
-            cluster_address: free_address()?,
+            cluster_address,
             owner: tokio::sync::Mutex::default(),
             process: Mutex::new(process),
             disk,
@@ -126,6 +137,51 @@ impl Node {
         let data = self.process().data_directory();
         let emptied = fs::remove_dir_all(&data).and_then(|()| fs::create_dir(&data));
         emptied.with_context(|| format!("empty {}", data.display()))
+    }
+
+    /// The status code of `sys/health`. Fails while the node opens its storage.
+    pub async fn health(&self) -> anyhow::Result<u16> {
+        self.check_exit()?;
+        let request = Request::get("sys/health").timeout(Duration::from_secs(2));
+        let reply = self.send(request).await.context("it does not respond")?;
+        ensure!(
+            reply.json()["opening"].is_null(),
+            "it is opening its storage"
+        );
+        Ok(reply.status)
+    }
+
+    /// Waits until the node responds, in whatever state.
+    pub async fn await_listening(&self) -> anyhow::Result<u16> {
+        eventually(&format!("{} to start", self.name), || self.health()).await
+    }
+
+    /// Waits for one of these status codes of `sys/health`.
+    pub async fn await_health(&self, wanted: &[u16]) -> anyhow::Result<()> {
+        let what = format!("{} to report health status {wanted:?}", self.name);
+        eventually(&what, || async {
+            let status = self.health().await?;
+            ensure!(wanted.contains(&status), "health status {status}");
+            Ok(())
+        })
+        .await
+    }
+
+    /// Submits key shares. The node may still be joining when this returns.
+    pub async fn unseal(&self, shares: &[String]) -> anyhow::Result<()> {
+        for share in shares {
+            let request = Request::put("sys/unseal", json!({"key": share}));
+            self.call(request.timeout(LIFECYCLE_TIMEOUT)).await?;
+        }
+        Ok(())
+    }
+
+    /// Sends a request that must succeed, and returns its body.
+    pub(super) async fn call(&self, request: Request) -> anyhow::Result<Value> {
+        let place = format!("{} on {}", request.path, self.name);
+        let reply = self.send(request).await.context(place.clone())?;
+        ensure!(reply.is_success(), "{place}: {reply}");
+        Ok(reply.json())
     }
 
     /// The role that the observer last saw, and since when.

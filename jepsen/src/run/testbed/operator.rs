@@ -12,40 +12,49 @@ use jepsen::store::Membership;
 use serde_json::{Value, json};
 use tokio::sync::MutexGuard;
 
-use super::{Stuck, Testbed, eventually};
-use crate::api;
+use super::node::{ACTIVE, LIFECYCLE_TIMEOUT, REMOVED, STANDBY, UNINITIALIZED};
+use super::{Credentials, Stuck, Testbed, eventually};
 use crate::client::Reply;
 use crate::run::request::{Invocation, Request};
-
-// Status codes of `sys/health`.
-const ACTIVE: u16 = 200;
-const STANDBY: u16 = 429;
-const UNINITIALIZED: u16 = 501;
-const REMOVED: u16 = 530;
 
 impl Testbed {
     /// Starts the nodes, joins them and mounts KV version 1 at `kv/`.
     pub async fn form(&self) -> anyhow::Result<()> {
+        self.form_first(self.nodes.len()).await
+    }
+
+    /// As [`Testbed::form`], with only the first `count` nodes.
+    pub async fn form_first(&self, count: usize) -> anyhow::Result<()> {
         if let Some(database) = &self.database {
             database.start().await?;
         }
         self.start(0).await?;
-        let credentials = api::initialise(self.nodes[0].address).await?;
+        let init = Request::put(
+            "sys/init",
+            json!({"secret_shares": 1, "secret_threshold": 1}),
+        );
+        let mut keys = self.nodes[0].call(init.timeout(LIFECYCLE_TIMEOUT)).await?;
+        let credentials = Credentials {
+            shares: serde_json::from_value(keys["keys_base64"].take())?,
+            root_token: serde_json::from_value(keys["root_token"].take())?,
+        };
         self.credentials.get_or_init(|| credentials);
         self.revive(0).await?;
-        let autopilot = json!({
-            "server_stabilization_time": "1s",
-            "last_contact_threshold": "3s",
-            "disable_upgrade_migration": true,
-        });
-        self.provision(Request::put(
-            "sys/storage/raft/autopilot/configuration",
-            autopilot,
-        ))
-        .await?;
+        if !self.options.uses_server_defaults {
+            let autopilot = json!({
+                "server_stabilization_time": "1s",
+                "last_contact_threshold": "3s",
+                "disable_upgrade_migration": true,
+            });
+            self.provision(Request::put(
+                "sys/storage/raft/autopilot/configuration",
+                autopilot,
+            ))
+            .await?;
+        }
         self.provision(Request::put("sys/mounts/kv", json!({"type": "kv"})))
             .await?;
-        try_join_all(self.all().skip(1).map(|node| self.join(node))).await?;
+        try_join_all((1..count).map(|node| self.join(node))).await?;
         for number in 0..self.options.large_writes {
             let body = json!({"value": "x".repeat(512 << 10)});
             self.provision(Request::put(format!("kv/large/{}", number % 8), body))
@@ -62,8 +71,7 @@ impl Testbed {
             process.start()?;
             self.network.register(position, process.pid());
         }
-        eventually(&format!("{} to start", node.name), || self.health(position)).await?;
-        Ok(())
+        node.await_listening().await.map(drop)
     }
 
     /// Starts and unseals a member.
@@ -87,6 +95,21 @@ impl Testbed {
         .await
     }
 
+    /// Starts a node and unseals it until its health status is one of `wanted`. Unlike
+    /// [`Testbed::revive`], it never joins.
+    pub async fn restart(&self, node: usize, wanted: &[u16]) -> anyhow::Result<()> {
+        self.start(node).await?;
+        eventually(&format!("{} to unseal", self.nodes[node].name), || async {
+            let status = self.health(node).await?;
+            if !wanted.contains(&status) {
+                self.unseal(node).await?;
+                bail!("health status {status}");
+            }
+            Ok(())
+        })
+        .await
+    }
+
     /// Revives nodes concurrently, because unsealing may wait for a quorum.
     pub async fn revive_all(&self, nodes: &[usize]) -> anyhow::Result<()> {
         try_join_all(nodes.iter().map(|&node| self.revive(node)))
@@ -104,33 +127,40 @@ impl Testbed {
             "join-non-voter"
         };
         let op = Invocation::begin(self, node, "membership", f, name);
-        eventually(&format!("{name} to join"), || self.try_join(node)).await?;
+        eventually(&format!("{name} to join"), || {
+            self.try_join(node, self.contact(node))
+        })
+        .await?;
         op.succeed(Value::Null);
         if self.is_voter(node) {
-            eventually(&format!("autopilot to promote {name}"), || async {
-                let membership = self.read_membership(self.contact(node)).await;
-                let voters = membership.context("no quorum")?.voters;
-                ensure!(voters.contains(name), "the voters are {voters:?}");
-                Ok(())
-            })
-            .await?;
+            self.await_promotion(node).await?;
         }
         Ok(())
     }
 
-    async fn try_join(&self, node: usize) -> anyhow::Result<()> {
-        let mut body = json!({"non_voter": !self.is_voter(node)});
-        let join = |body| self.call(node, Request::put("sys/storage/raft/join", body));
+    /// Waits until a node is a voter.
+    pub async fn await_promotion(&self, node: usize) -> anyhow::Result<()> {
+        let name = &self.nodes[node].name;
+        eventually(&format!("autopilot to promote {name}"), || async {
+            let membership = self.read_membership(self.contact(node)).await;
+            let voters = membership.context("no quorum")?.voters;
+            ensure!(voters.contains(name), "the voters are {voters:?}");
+            Ok(())
+        })
+        .await
+    }
+
+    /// Makes one attempt to join a node through the node `via` and unseal it.
+    pub async fn try_join(&self, node: usize, via: usize) -> anyhow::Result<()> {
         if self.options.is_ha_only() {
             // The node finds the leader's address in the database, behind the barrier.
             self.unseal(node).await?;
             if self.read_membership(node).await.is_none() {
-                join(body).await?;
+                self.request_join(node, via).await?;
             }
         } else if !matches!(self.health(node).await?, ACTIVE | STANDBY) {
-            body["leader_api_addr"] = self.nodes[self.contact(node)].url().into();
             // A refusal may only mean that an earlier attempt is still in progress.
-            let joined = join(body).await;
+            let joined = self.request_join(node, via).await;
             self.unseal(node)
                 .await
                 .with_context(|| format!("join: {joined:?}"))?;
@@ -139,6 +169,19 @@ impl Testbed {
             .await
             .map(drop)
             .context("it does not serve reads")
+    }
+
+    /// Tells a node to join through the node `via`, which HA-only mode ignores.
+    pub async fn request_join(&self, node: usize, via: usize) -> anyhow::Result<()> {
+        let mut body = json!({"non_voter": !self.is_voter(node)});
+        if !self.options.is_ha_only() {
+            body["leader_api_addr"] = self.nodes[via].url().into();
+        }
+        let reply = self
+            .call(node, Request::put("sys/storage/raft/join", body))
+            .await?;
+        ensure!(reply["joined"] == true, "join: {reply}");
+        Ok(())
     }
 
     /// Sends `remove-peer`, `promote` or `demote` until the cluster acknowledges it.
@@ -165,13 +208,42 @@ impl Testbed {
 
     /// Waits until a removed node has noticed its removal.
     pub async fn await_removed(&self, node: usize) -> anyhow::Result<()> {
-        let what = format!("{} to notice its removal", self.nodes[node].name);
-        eventually(&what, || async {
-            let status = self.health(node).await?;
-            ensure!(status == REMOVED, "health status {status}");
-            Ok(())
+        self.nodes[node].await_health(&[REMOVED]).await
+    }
+
+    /// Waits until a node reports that it is active. Unlike [`Testbed::leader`], this needs
+    /// no observer.
+    pub async fn active(&self) -> anyhow::Result<usize> {
+        eventually("an active node", || async {
+            for node in self.all() {
+                match self.health(node).await {
+                    Ok(ACTIVE) => return Ok(node),
+                    Err(error) if error.is::<Stuck>() => return Err(error),
+                    _ => {}
+                }
+            }
+            bail!("no node is active")
         })
         .await
+    }
+
+    /// Waits until every node has applied what the leader has committed now.
+    pub async fn catch_up(&self) -> anyhow::Result<()> {
+        let index = async |node, field: &str| {
+            let status = self.call(node, Request::get("sys/leader")).await?;
+            anyhow::Ok(status[field].as_u64().unwrap_or(0))
+        };
+        let committed = index(self.active().await?, "raft_committed_index").await?;
+        for node in self.all() {
+            let what = format!("{} to apply {committed}", self.nodes[node].name);
+            eventually(&what, || async {
+                let applied = index(node, "raft_applied_index").await?;
+                ensure!(committed <= applied, "it has applied {applied}");
+                Ok(())
+            })
+            .await?;
+        }
+        Ok(())
     }
 
     /// Reads the committed configuration through a node.
@@ -241,15 +313,12 @@ impl Testbed {
     }
 
     async fn health(&self, node: usize) -> anyhow::Result<u16> {
-        self.nodes[node].check_exit()?;
-        api::health(self.nodes[node].address)
-            .await
-            .context("it does not respond")
+        self.nodes[node].health().await
     }
 
-    async fn unseal(&self, node: usize) -> anyhow::Result<()> {
-        let credentials = self.credentials.get().context("not initialized")?;
-        api::unseal(self.nodes[node].address, &credentials.shares).await
+    /// Submits the key shares once.
+    pub async fn unseal(&self, node: usize) -> anyhow::Result<()> {
+        self.nodes[node].unseal(&self.credentials()?.shares).await
     }
 }
 

@@ -43,7 +43,7 @@ impl Host {
             data: Some(root.join("data")),
             network: None,
         };
-        let mut process = Process::prepare(&name, &machine.program, parent, None, placement)?;
+        let mut process = Process::prepare(&name, &machine.program, parent, placement)?;
         for (variable, value) in key_service.environment() {
             process.set_variable(variable, value.into());
         }

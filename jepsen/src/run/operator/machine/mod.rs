@@ -12,7 +12,7 @@ use anyhow::Context;
 
 use super::model::{Id, Model};
 use super::step::{CLUSTERS, NODES};
-use crate::cluster::Directory;
+use crate::directory::Directory;
 use crate::run::testbed::Database;
 pub use host::Host;
 pub use key_service::KeyService;

@@ -6,15 +6,13 @@
 //! which is moved behind it, and established connections look it up for every
 //! packet because early demultiplexing is off.
 
+use std::ffi::OsStr;
 use std::net::Ipv4Addr;
-use std::process::Command;
 
-use anyhow::{Context, bail};
-
-use crate::process::Placement;
+use crate::loop_disk::run;
 
 /// The namespaces of a run; dropping it removes them.
-pub struct Network {
+pub struct Namespaces {
     tag: String,
     subnet: [u8; 3],
     count: usize,
@@ -26,15 +24,15 @@ const HARNESS: u8 = 254;
 const CUT_PRIORITY: &str = "10";
 const LOCAL_PRIORITY: &str = "100";
 
-impl Network {
+impl Namespaces {
     /// Makes namespaces for this many nodes.
     ///
     /// # Errors
     /// No root, no `ip`, or names left by a run of the same process id.
-    pub fn create(count: usize) -> anyhow::Result<Network> {
+    pub fn create(count: usize) -> anyhow::Result<Self> {
         let pid = std::process::id();
         // Names of interfaces hold 15 characters.
-        let network = Network {
+        let network = Self {
             tag: format!("hf{pid}"),
             subnet: [10, 64 + (pid >> 8) as u8 % 64, pid as u8],
             count,
@@ -50,20 +48,9 @@ impl Network {
         Ok(network)
     }
 
-    /// Where a node runs.
-    pub fn placement(&self, node: usize) -> Placement {
-        Placement {
-            network: Some((self.namespace(node), self.address(node))),
-            ..Placement::default()
-        }
-    }
-
-    /// Drops every packet from one node to another, until healed.
-    ///
-    /// # Errors
-    /// Of `ip`.
-    pub fn cut(&self, from: usize, to: usize) -> anyhow::Result<()> {
-        self.rule("add", from, to)
+    /// A node's namespace, and its address there.
+    pub fn placement(&self, node: usize) -> (String, Ipv4Addr) {
+        (self.namespace(node), self.address(node))
     }
 
     /// Drops every packet between two nodes.
@@ -71,8 +58,8 @@ impl Network {
     /// # Errors
     /// Of `ip`.
     pub fn cut_both(&self, one: usize, other: usize) -> anyhow::Result<()> {
-        self.cut(one, other)?;
-        self.cut(other, one)
+        self.rule("add", one, other)?;
+        self.rule("add", other, one)
     }
 
     /// Lets everything through again.
@@ -156,7 +143,7 @@ impl Network {
     }
 }
 
-impl Drop for Network {
+impl Drop for Namespaces {
     fn drop(&mut self) {
         // What was never made, or left with its namespace, is no loss.
         for node in 0..self.count {
@@ -168,13 +155,6 @@ impl Drop for Network {
 }
 
 fn ip(arguments: &[&str]) -> anyhow::Result<()> {
-    let output = Command::new("ip")
-        .args(arguments)
-        .output()
-        .context("run ip")?;
-    if !output.status.success() {
-        let errors = String::from_utf8_lossy(&output.stderr);
-        bail!("ip {}: {}", arguments.join(" "), errors.trim());
-    }
-    Ok(())
+    let arguments: Vec<_> = arguments.iter().map(OsStr::new).collect();
+    run("ip", &arguments).map(drop)
 }
