@@ -5,3 +5,5 @@ pub mod hcl;
 pub mod duration;
 
 pub mod timestamp;
+
+pub mod error;

@@ -230,6 +230,7 @@ fn forbidden(file: &TextFile) -> Vec<String> {
             file.path == *where_ && (path == what || path.starts_with(&format!("{what}::")))
         };
         inside(module)
+            || inside(&"error::chain")
             || allowed.iter().any(inside)
             || EXCEPTIONS.iter().any(|exception| excepted(&exception))
     };

@@ -16,17 +16,10 @@ pub use body::read as read_body;
 pub use environment::Environment;
 pub use error::ClientError;
 pub use exchange::{Stream, dial, exchange, send, send_over};
+pub use holdfast_formats::error::chain;
 pub use origin::Origin;
 pub(crate) use remote::read_bounded;
 pub use remote::{Pem, Remote, Tls, Trust};
 pub(crate) use transport::Transport;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
-
-/// An error and its causes on one line.
-pub fn chain(error: &dyn std::error::Error) -> String {
-    match error.source() {
-        Some(cause) => format!("{error}: {}", chain(cause)),
-        None => error.to_string(),
-    }
-}

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use holdfast_formats::error::chain;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::watch;
 
@@ -49,7 +50,7 @@ use crate::node::runtime::board::Board;
 use crate::node::runtime::event::{Event, EventSender};
 use crate::node::runtime::failure::Failure;
 use crate::node::runtime::threads::{Foundation, Parts};
-use crate::node::runtime::wal_thread::{WalGroup, chain};
+use crate::node::runtime::wal_thread::WalGroup;
 use crate::node::snapshotting::snapshots::Snapshots;
 use crate::node::snapshotting::stream::{Incoming, Outgoing};
 use crate::node::startup::recovery::recover;

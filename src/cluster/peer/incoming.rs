@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use holdfast_formats::error::chain;
 use tokio::io::BufReader;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
@@ -20,7 +21,6 @@ use super::hello::{Goodbye, GreetingError, Hello, Printable, decode_goodbye, sen
 use super::inquiry;
 use super::lines::Line;
 use super::link::Acceptor;
-use super::outgoing::chain;
 use super::pong::Pong;
 use super::shared::Shared;
 use super::snapshot_receive;

@@ -9,10 +9,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+use holdfast_formats::error::chain;
 use tokio::time::sleep;
 
 use super::inquiry;
-use super::outgoing::chain;
 use super::shared::Shared;
 use super::tls::Service;
 use crate::types::NodeId;

@@ -10,6 +10,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use holdfast_formats::error::chain;
 use tokio::io::{AsyncWrite, AsyncWriteExt, BufWriter, ReadHalf};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
@@ -152,18 +153,6 @@ fn note_failure(peer: &Peer, error: &(dyn std::error::Error + 'static)) {
     status.connected = false;
     status.last_error = Some(chain(error));
     status.failing_since.get_or_insert_with(Instant::now);
-}
-
-/// An error with its sources, on one line.
-pub(super) fn chain(error: &(dyn std::error::Error + 'static)) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        text.push_str(": ");
-        text.push_str(&cause.to_string());
-        source = cause.source();
-    }
-    text
 }
 
 /// As [`converse`], until peers are called with another key and a connection by

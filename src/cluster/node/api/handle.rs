@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use holdfast_formats::error::chain;
 use tokio::sync::{Mutex as AsyncMutex, Semaphore, watch};
 use tokio::task::AbortHandle;
 
@@ -40,7 +41,6 @@ use crate::node::runtime::board::Board;
 use crate::node::runtime::clock::Clock;
 use crate::node::runtime::event::EventSender;
 use crate::node::runtime::failure::Failure;
-use crate::node::runtime::wal_thread::chain;
 use crate::node::snapshotting::snapshots::Snapshots;
 use crate::node::startup::anew::finish_setting_aside;
 use crate::node::startup::founding::clear_unfinished;

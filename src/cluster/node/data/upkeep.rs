@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use holdfast_formats::error::chain;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::sizing;
@@ -23,7 +24,6 @@ use super::compaction::Compaction;
 use super::space::Space;
 use crate::node::options::ScrubOptions;
 use crate::node::runtime::board::Board;
-use crate::node::runtime::wal_thread::chain;
 use crate::node::snapshotting::replacing::Replacing;
 use crate::node::status::tally::Tally;
 

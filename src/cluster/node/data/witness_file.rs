@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use holdfast_formats::error::chain;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
@@ -22,7 +23,6 @@ use crate::peer::{DurableEnd, Run, Seen, Witness};
 use crate::types::{Incarnation, LogIndex, NodeId, Term};
 
 use super::identity::replace_file;
-use crate::node::runtime::wal_thread::chain;
 
 /// The file and what it was read into.
 pub(crate) struct WitnessFile {

@@ -12,6 +12,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use holdfast_formats::error::chain;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::{Instant, sleep};
 
@@ -23,7 +24,6 @@ use crate::wal::{Damage, Position, rehearse};
 use crate::node::api::handle::{Inner, Running};
 use crate::node::data::upkeep::Finding;
 use crate::node::runtime::event::Event;
-use crate::node::runtime::wal_thread::chain;
 
 impl Inner {
     /// Mends the log whenever a flaw is found in it, until the node stops.

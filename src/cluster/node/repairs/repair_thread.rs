@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use holdfast_formats::error::chain;
+
 use crate::disk::Disk;
 use crate::raft::Recovered;
 use crate::snapshot::{SnapshotError, SnapshotInfo};
@@ -24,7 +26,6 @@ use crate::node::data::identity::DirectoryIdentity;
 use crate::node::error::NodeError;
 use crate::node::peering::peers::Peers;
 use crate::node::runtime::event::Event;
-use crate::node::runtime::wal_thread::chain;
 use crate::node::snapshotting::snapshots::Snapshots;
 
 /// A directory whose damage can be repaired.

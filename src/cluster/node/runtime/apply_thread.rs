@@ -5,6 +5,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use holdfast_formats::error::chain;
+
 use crate::physical::feed::DR_STATE_PATH;
 use crate::raft::Recovered;
 use crate::store::{Store, View};
@@ -14,7 +16,6 @@ use crate::types::{Entry, EntryPayload, LogIndex, Outcome, SnapshotMeta};
 use super::board::Board;
 use super::event::{DueWaiters, Event, EventSender, ProposalReply, ReadReply};
 use super::failure::Failure;
-use super::wal_thread::chain;
 use crate::node::options::SnapshotThresholds;
 use crate::node::snapshotting::snapshots::Snapshots;
 

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use holdfast_formats::error::chain;
 use tokio::sync::mpsc::UnboundedSender;
 
 use crate::physical::PhysicalError;
@@ -21,7 +22,7 @@ use super::board::Board;
 use super::commit_notices::CommitNotices;
 use super::event::{DueWaiters, ProposalReply, ReadReply, Waiter, refusal};
 use super::failure::Failure;
-use super::wal_thread::{WalCommand, chain};
+use super::wal_thread::WalCommand;
 use crate::node::driver::{self, Unread};
 use crate::node::peering::peers::Peers;
 use crate::node::snapshotting::snapshots::Snapshots;

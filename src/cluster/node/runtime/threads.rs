@@ -3,6 +3,7 @@
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
+use holdfast_formats::error::chain;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
 
@@ -26,7 +27,7 @@ use super::failure::Failure;
 use super::ports::{Pending, RuntimePorts};
 use super::raft_thread::{Policy, Progress, RaftThread};
 use super::replacements::Replacements;
-use super::wal_thread::{WalThread, chain};
+use super::wal_thread::WalThread;
 use crate::node::driver::Driver;
 use crate::node::options::{SnapshotThresholds, Timings};
 use crate::node::peering::belonging::{Belonging, OwnDirectory};

@@ -12,6 +12,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use holdfast_formats::error::chain;
+
 use crate::peer::{DurableEnd, OwnDurableEnd};
 use crate::sync::queue::{Nothing, Receiver};
 use crate::types::{LogIndex, LogWrite, Mark};
@@ -274,18 +276,6 @@ fn end_after(mut end: DurableEnd, write: &LogWrite) -> DurableEnd {
         end.index = last.index;
     }
     end
-}
-
-/// An error and its causes on one line.
-pub(crate) fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        text.push_str(": ");
-        text.push_str(&cause.to_string());
-        source = cause.source();
-    }
-    text
 }
 
 /// How long to wait for room before another try.

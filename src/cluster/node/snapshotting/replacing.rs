@@ -5,12 +5,13 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use holdfast_formats::error::chain;
+
 use crate::snapshot::{SnapshotDirectory, SnapshotError, SnapshotInfo};
 use crate::types::LogIndex;
 
 use crate::node::data::upkeep::{Finding, ScrubBoard};
 use crate::node::runtime::event::{Event, EventSender};
-use crate::node::runtime::wal_thread::chain;
 
 /// Replaces one snapshot after the other.
 pub(crate) struct Replacing {

@@ -4,13 +4,14 @@
 use std::collections::BTreeMap;
 use std::sync::PoisonError;
 
+use holdfast_formats::error::chain;
+
 use crate::snapshot::{LogWrites, SnapshotDirectory, SnapshotError, SnapshotInfo, StagedSnapshot};
 use crate::store::{RestoreError, Store, View};
 use crate::sync::atomic::{AtomicBool, Ordering};
 use crate::sync::{Mutex, MutexGuard};
 use crate::types::{ClusterId, LogIndex, SnapshotMeta, Term};
 
-use crate::node::runtime::wal_thread::chain;
 use crate::node::startup::replaying::restore_all;
 
 /// Snapshots kept: the newest, and one to fall back to.

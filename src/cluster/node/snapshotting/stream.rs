@@ -3,6 +3,8 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use holdfast_formats::error::chain;
+
 use crate::peer::{
     SinkError, SnapshotId, SnapshotOffer, SnapshotSink, SnapshotSource, SourceError,
 };
@@ -10,7 +12,6 @@ use crate::snapshot::{SnapshotBytes, SnapshotDirectory, SnapshotInfo, SnapshotRe
 use crate::types::SnapshotMeta;
 
 use super::snapshots::Snapshots;
-use crate::node::runtime::wal_thread::chain;
 
 /// A snapshot being sent; opened at the first read, and readable from then on
 /// even when it is pruned.

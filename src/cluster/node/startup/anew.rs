@@ -16,6 +16,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use holdfast_formats::error::chain;
+
 use crate::disk::{Disk, DiskResult};
 use crate::physical::{Leadership, PhysicalError};
 
@@ -26,7 +28,6 @@ use crate::node::data::directory::{SNAPSHOT_FOLDER, WAL_FOLDER};
 use crate::node::data::identity::{self, DirectoryIdentity};
 use crate::node::data::witness_file;
 use crate::node::error::NodeError;
-use crate::node::runtime::wal_thread::chain;
 use crate::node::status::opening::OpeningBoard;
 
 /// Where former lives are kept.

@@ -9,6 +9,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use holdfast_formats::error::chain;
+
 use crate::disk::{Disk, DiskResult};
 use crate::physical::{PhysicalError, RestoreEntries};
 use crate::types::Transaction;
@@ -18,7 +20,6 @@ use crate::node::data::directory::{SNAPSHOT_FOLDER, WAL_FOLDER};
 use crate::node::data::identity::{self, DirectoryIdentity};
 use crate::node::data::witness_file;
 use crate::node::error::NodeError;
-use crate::node::runtime::wal_thread::chain;
 
 impl RaftNode {
     /// To be run to its end: given up half-way, the node is out of service until

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use holdfast_formats::error::chain;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::watch;
 
@@ -38,7 +39,6 @@ use crate::node::peering::refusals::Refusals;
 use crate::node::repairs::repair_thread::{Ending, Patient, RepairThread, examine, is_damage};
 use crate::node::runtime::event::{Event, EventSender};
 use crate::node::runtime::threads::{Foundation, Threads, config, durable_end};
-use crate::node::runtime::wal_thread::chain;
 use crate::node::snapshotting::replacing::Replacing;
 use crate::node::snapshotting::stream::Incoming;
 use crate::node::status::opening::OpeningBoard;

@@ -11,6 +11,8 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
+use holdfast_formats::error::chain;
+
 use crate::disk::Disk;
 use crate::raft::Recovered;
 use crate::snapshot::SnapshotInfo;
@@ -25,7 +27,6 @@ use super::replaying::apply_all;
 use super::survivors::Forced;
 use crate::node::data::identity::DirectoryIdentity;
 use crate::node::error::NodeError;
-use crate::node::runtime::wal_thread::chain;
 use crate::node::snapshotting::snapshots::Snapshots;
 use crate::node::status::opening::{OpeningBoard, OpeningPhase};
 

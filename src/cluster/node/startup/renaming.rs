@@ -7,11 +7,12 @@
 
 use std::path::Path;
 
+use holdfast_formats::error::chain;
+
 use super::recovery::Recovery;
 use super::survivors::{self, SurvivorsError};
 use crate::disk::Disk;
 use crate::node::data::identity::{DirectoryIdentity, IdentityError};
-use crate::node::runtime::wal_thread::chain;
 
 /// Opens the directory's identity under the name that it has now, which differs from
 /// `configured` only if an operator's file may rename it.

@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use holdfast_formats::error::chain;
 use serde::{Deserialize, Serialize};
 
 use crate::disk::{Disk, DiskError};
@@ -29,7 +30,6 @@ use super::recovery::Recovery;
 use crate::node::data::identity::{
     DirectoryIdentity, node_number, renamed_incarnation, replace_file,
 };
-use crate::node::runtime::wal_thread::chain;
 
 /// Folder and names within the data directory.
 pub(crate) const FOLDER: &str = "raft";

@@ -26,6 +26,7 @@ use deadpool_postgres::{
     TimeoutType, Timeouts,
 };
 use futures_util::future::join3;
+use holdfast_formats::error::chain;
 use tokio::sync::Semaphore;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Row, SimpleQueryMessage};
@@ -483,13 +484,7 @@ impl From<Trouble> for PhysicalError {
             let (message, code) = (said.message(), said.code().code());
             return unavailable(&format!("{message} (SQLSTATE {code})"));
         }
-        let mut text = error.to_string();
-        let mut cause = std::error::Error::source(&error);
-        while let Some(deeper) = cause {
-            text = format!("{text}: {deeper}");
-            cause = deeper.source();
-        }
-        unavailable(&text)
+        unavailable(&chain(&error))
     }
 }
 
