@@ -154,12 +154,13 @@ export! { holdfast_server:
     },
     vault { AcceptedSnapshot, AutoJoinTarget, AutoSealStatus, COMPATIBLE_VERSION, Health,
         InitRequest, InitResponse, JoinBody, JoinFailure, JoinTarget, LeaderApi, LeaderApiError,
-        LeaderStatus, MIGRATION, MemberSeal, Method, PemFiles, PreparedSnapshot, Request, Response,
-        Scratch, ScratchError, SealStatus, Shape, SnapshotSource, UnsealRequest, Vault, VaultError,
-        VaultOptions, VaultParts, refuse_migrating, wrap_ttl, #[doc(hidden)] AuditDevice,
-        #[doc(hidden)] AuditSettings, #[doc(hidden)] Endpoint, #[doc(hidden)] Exchange,
-        #[doc(hidden)] Seals, #[doc(hidden)] Settings, #[doc(hidden)] UserLockout,
-        #[doc(hidden)] Wrapper, #[doc(hidden)] client_address, #[doc(hidden)] with_client_address },
+        LeaderStatus, MIGRATION, MemberSeal, Method, PemFiles, PreparedSnapshot, Request,
+        RequestContext, Response, Scratch, ScratchError, SealStatus, Shape, SnapshotSource,
+        UnsealRequest, Vault, VaultError, VaultOptions, VaultParts, refuse_migrating, wrap_ttl,
+        #[doc(hidden)] AuditDevice, #[doc(hidden)] AuditSettings, #[doc(hidden)] Endpoint,
+        #[doc(hidden)] Exchange, #[doc(hidden)] Seals, #[doc(hidden)] Settings,
+        #[doc(hidden)] UserLockout, #[doc(hidden)] Wrapper, #[doc(hidden)] client_address,
+        #[doc(hidden)] with_client_address },
 }
 
 /// The public part of [`holdfast_sim`].

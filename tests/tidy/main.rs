@@ -12,6 +12,7 @@ mod imports;
 mod lengths;
 mod manual;
 mod names;
+mod owners;
 mod reachable;
 mod source;
 mod specification;

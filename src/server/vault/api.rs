@@ -215,6 +215,6 @@ impl AutoJoinTarget {
 
 impl std::fmt::Debug for JoinTarget {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&super::cluster::join_status::shown(&self.leader_api_addr))
+        f.write_str(&super::printable::shown(&self.leader_api_addr))
     }
 }

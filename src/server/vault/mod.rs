@@ -1,94 +1,77 @@
-//! What a request means: init, unseal, who is active, mounts, tokens, KV.
-//! `http` parses; this decides; `barrier` encrypts; `physical` keeps.
-//!
-//! The life of a [`Vault`]:
+//! The server: [`Vault`] constructs the owners of its state, which `docs/internals/owners.md` lists.
 //!
 //! ```text
-//! uninitialised ──init──► sealed ──shares──► unsealed: standby ◄──► active
+//! uninitialized ──init──► sealed ──shares──► unsealed: standby ◄──► active
 //!       │                   ▲  ▲                          │
 //!       └──join: challenge──┘  └── seal, foreign restore ─┘
 //! ```
 //!
-//! A sealed node takes no part in raft (D-010): unsealing starts the backend,
-//! sealing stops it. Active is whoever leads.
-//!
-//! Invariants: key material is held only inside `seal_state::Unsealed` and
-//! the shares given so far; every answer to a client is computed from one
-//! confirmed picture of storage, whose keyring was checked against the one
-//! held. What it must never do: trust the clock for order, or log a secret.
+//! A sealed node takes no part in Raft (D-010). The leader is the active node. Every response is
+//! computed from one view of storage, whose keyring was checked against the one in memory.
 
 mod api;
 mod auto_seal;
 mod backup;
-mod client;
-mod cluster;
-mod compression;
+mod call;
+mod clock;
 mod controls;
+mod events;
 mod identity;
-mod leases;
-mod lifecycle;
-mod metrics;
+mod join;
+mod members;
 mod mounts;
 mod pipeline;
 mod policies;
-mod problems;
+mod printable;
 mod replication;
+mod seal;
+mod service;
 mod settings;
 mod storage;
 mod system;
+mod tasks;
 mod tokens;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use arc_swap::{ArcSwap, ArcSwapOption};
 use serde_json::{Map, Value};
 
-use crate::barrier;
 use crate::logical::object;
-use crate::membership::timestamp::Timestamp;
-use crate::membership::{self, AutopilotConfig, ChallengeKey};
-use crate::physical::Backend;
-use crate::physical::measure::Series;
-use backup::loaded_snapshot::SnapshotSlot;
-use backup::restore_status::RestoreTrace;
-use cluster::join::JOINS_MAX;
-use cluster::join_leader::Rate;
-use cluster::join_status::JoinTrace;
-use cluster::peer_keyring::PeerKeyringState;
-use leases::clock::Clock;
-use leases::expiry::Expiry;
-use lifecycle::active::ActiveState;
-use lifecycle::consent::Consents;
-use lifecycle::seal_state::{SealState, Unsealed};
-use pipeline::{Logins, WriteQueues};
-use tokens::UseLocks;
-
 pub use crate::logical::{Method, Request, Response, Shape, VaultError};
+use crate::membership::timestamp::Timestamp;
+use crate::physical::{Backend, PhysicalError};
+use crate::vault::backup::Backups;
+use crate::vault::controls::Controls;
+use crate::vault::events::Subscriber;
+use crate::vault::join::Joiner;
+use crate::vault::members::Members;
+use crate::vault::pipeline::{Owners, Pipeline};
+use crate::vault::replication::Replication;
+use crate::vault::seal::Seal;
+use crate::vault::storage::{Hooks, Storage};
+use crate::vault::tasks::{Tasks, Wake, When};
+use crate::vault::tokens::Tokens;
+use crate::{barrier, membership};
 pub use api::*;
-pub use auto_seal::AutoSealStatus;
 #[doc(hidden)]
 pub use auto_seal::{Seals, Wrapper};
-pub use backup::scratch::{Scratch, ScratchError};
-pub use backup::snapshots::{AcceptedSnapshot, PreparedSnapshot, SnapshotSource};
+pub use backup::{AcceptedSnapshot, PreparedSnapshot, Scratch, ScratchError, SnapshotSource};
+
+pub use join::{JoinFailure, LeaderApi, LeaderApiError, MemberSeal};
+pub use pipeline::RequestContext;
 #[doc(hidden)]
-pub use client::{client_address, with_client_address};
-pub use cluster::join_search::{LeaderApi, LeaderApiError, MemberSeal};
-pub use cluster::join_status::JoinFailure;
+pub use pipeline::{Endpoint, Exchange};
+pub use seal::{AutoSealStatus, MIGRATION, refuse_migrating};
 #[doc(hidden)]
-pub use cluster::takeover::bootstrap_with_share;
+pub use service::ambient::{client_address, with_client_address};
 #[doc(hidden)]
-pub use controls::audit::{AuditDevice, AuditSettings};
-pub use lifecycle::migration::{MIGRATION, refuse_migrating};
+pub use service::{bootstrap_with_share, problems::problems};
 #[doc(hidden)]
-pub use pipeline::Exchange;
-#[doc(hidden)]
-pub use problems::problems;
-#[doc(hidden)]
-pub use settings::{Settings, UserLockout};
-#[doc(hidden)]
-pub use system::Endpoint;
-pub use system::wrapping::wrap_ttl;
+pub use settings::{AuditDevice, AuditSettings, Settings, UserLockout};
+pub use tokens::wrapping::wrap_ttl;
+
+type Result<T, E = VaultError> = std::result::Result<T, E>;
 
 /// The OpenBao version whose API is answered: clients gate features on it.
 pub const COMPATIBLE_VERSION: &str = "2.7.2";
@@ -130,47 +113,16 @@ pub struct VaultParts {
 
 /// One node's vault.
 pub struct Vault {
-    backend: Arc<dyn Backend>,
-    options: VaultOptions,
-    parts: VaultParts,
-    this: Weak<Self>,
-    // Taken by whatever seals, unseals, initialises or joins; never by reads.
-    lifecycle: tokio::sync::Mutex<()>,
-    // Held by the one `init` under way, before it takes the lock above.
-    init_turn: tokio::sync::Mutex<()>,
-    seal_state: Mutex<SealState>,
-    auto_seal: Mutex<auto_seal::AutoSealState>,
-    // Taken before `lifecycle`.
-    auto_seal_turn: tokio::sync::Mutex<()>,
-    unsealed: ArcSwapOption<Unsealed>,
-    active_state: Mutex<ActiveState>,
-    challenge_key: ChallengeKey,
-    join_trace: Mutex<JoinTrace>,
-    // What the configuration says of the cluster to join.
-    join_stanzas: Mutex<Vec<JoinTarget>>,
-    joins: tokio::sync::Semaphore,
-    challenge_rate: Mutex<Rate>,
-    restore_trace: Arc<Mutex<RestoreTrace>>,
-    loaded_snapshot: SnapshotSlot,
-    // For how long members have not been heard of, while this node leads.
-    member_silence: Series,
-    peer_keyring: Mutex<PeerKeyringState>,
-    consents: Mutex<Consents>,
-    // Held while the stored policy is read and put in force.
-    autopilot_turn: tokio::sync::Mutex<()>,
-    // The configuration file's policy, until storage holds one.
-    autopilot_initial: AutopilotConfig,
-    // What tokens live by.
-    clock: Clock,
-    // What ends by itself, while this node is active.
-    expiry: Expiry,
-    use_locks: UseLocks,
-    tidy_turn: tokio::sync::Mutex<()>,
-    logins: Logins,
-    controls: controls::ControlCache,
-    write_queues: WriteQueues,
-    replication: replication::Replication,
-    settings: ArcSwap<Settings>,
+    tasks: Tasks,
+    storage: Arc<Storage>,
+    controls: Arc<Controls>,
+    tokens: Arc<Tokens>,
+    members: Arc<Members>,
+    joiner: Arc<Joiner>,
+    seal: Arc<Seal>,
+    replication: Arc<Replication>,
+    backups: Arc<Backups>,
+    pipeline: Arc<Pipeline>,
 }
 
 impl Vault {
@@ -182,63 +134,76 @@ impl Vault {
         options: VaultOptions,
         parts: VaultParts,
     ) -> Arc<Self> {
-        let autopilot_initial = backend.autopilot();
-        let active_state = ActiveState::of(&backend.leadership().borrow());
-        let vault = Arc::new_cyclic(|this| Self {
-            autopilot_initial,
-            backend,
-            options: options.completed(),
-            parts,
-            this: Weak::clone(this),
-            lifecycle: tokio::sync::Mutex::default(),
-            init_turn: tokio::sync::Mutex::default(),
-            seal_state: Mutex::default(),
-            auto_seal: Mutex::default(),
-            auto_seal_turn: tokio::sync::Mutex::default(),
-            unsealed: ArcSwapOption::empty(),
-            active_state: Mutex::new(active_state),
-            challenge_key: ChallengeKey::new(*barrier::random_bytes()),
-            join_trace: Mutex::default(),
-            join_stanzas: Mutex::default(),
-            joins: tokio::sync::Semaphore::new(JOINS_MAX),
-            challenge_rate: Mutex::default(),
-            restore_trace: Arc::default(),
-            loaded_snapshot: SnapshotSlot::default(),
-            member_silence: Series::default(),
-            peer_keyring: Mutex::default(),
-            consents: Mutex::default(),
-            autopilot_turn: tokio::sync::Mutex::default(),
-            clock: Clock::default(),
-            expiry: Expiry::default(),
-            use_locks: UseLocks::default(),
-            tidy_turn: tokio::sync::Mutex::default(),
-            logins: Logins::default(),
-            controls: controls::ControlCache::default(),
-            write_queues: WriteQueues::default(),
-            replication: replication::Replication::default(),
-            settings: ArcSwap::default(),
+        let (storage, clock) = (Storage::new(backend, options.completed()), Arc::default());
+        let members = Members::new(&storage, parts.generate_peer_keyring);
+        let joiner = Joiner::new(&storage, parts.leader_api);
+        let seal = Seal::new(&storage, &members, &joiner, &clock);
+        let replication = Replication::new(&storage, &seal, &clock);
+        let backups = Backups::new(&storage, &seal, &replication, parts.scratch);
+        let (controls, tokens) = (Controls::new(&storage), Tokens::new(&storage, &clock));
+        let owners = Owners {
+            controls: controls.clone(),
+            tokens: tokens.clone(),
+            members: members.clone(),
+            seal: seal.clone(),
+            replication: replication.clone(),
+            backups: backups.clone(),
+        };
+        let vault = Arc::new(Self {
+            tasks: Tasks::new(storage.clone()),
+            pipeline: Pipeline::new(&storage, owners),
+            storage,
+            controls,
+            tokens,
+            members,
+            joiner,
+            seal,
+            replication,
+            backups,
         });
-        tokio::spawn(lifecycle::active::watch(
-            Arc::downgrade(&vault),
-            vault.backend.leadership(),
-        ));
-        tokio::spawn(cluster::peer_keyring::watch(Arc::downgrade(&vault)));
-        tokio::spawn(backup::auto_snapshots::watch(Arc::downgrade(&vault)));
-        tokio::spawn(backup::unsupported::watch(Arc::downgrade(&vault)));
-        tokio::spawn(mounts::upgrade::watch(Arc::downgrade(&vault)));
-        tokio::spawn(replication::watch(Arc::downgrade(&vault)));
-        tokio::spawn(leases::expiry::watch(Arc::downgrade(&vault)));
-        let notices = cluster::key_notice::source(Arc::downgrade(&vault));
-        vault.backend.serve_notices(notices);
-        tokio::spawn(lifecycle::absence::watch(Arc::downgrade(&vault)));
-        tokio::spawn(problems::watch(Arc::downgrade(&vault)));
+        vault.start();
+        service::problems::start(&vault);
         vault
+    }
+
+    /// Subscribes every owner to the lifecycle events, and starts its tasks.
+    fn start(&self) {
+        let tasks = &self.tasks;
+        let subscribers: [Arc<dyn Subscriber>; 8] = [
+            self.controls.clone(),
+            self.tokens.clone(),
+            self.members.clone(),
+            self.joiner.clone(),
+            self.seal.clone(),
+            self.replication.clone(),
+            self.backups.clone(),
+            self.pipeline.clone(),
+        ];
+        self.storage.connect(Hooks {
+            keyring: Arc::<Seal>::downgrade(&self.seal),
+            leases: self.tokens.lease_watcher(),
+            subscribers: subscribers.iter().map(Arc::downgrade).collect(),
+        });
+        let task = ("lifecycle events", When::Always, Wake::OnLeadership);
+        tasks.spawn(task, &self.storage, |storage, ()| {
+            storage.observe();
+            Box::pin(async { Ok(()) })
+        });
+        mounts::upgrade::start(&self.storage, tasks);
+        self.controls.start(tasks);
+        self.tokens.start(tasks);
+        self.members.start(tasks);
+        self.joiner.start(tasks);
+        self.seal.start(tasks);
+        self.replication.start(tasks);
+        self.backups.start(tasks);
+        self.pipeline.start(tasks);
     }
 
     /// What it was told about its node.
     #[must_use]
     pub fn options(&self) -> &VaultOptions {
-        &self.options
+        self.storage.options()
     }
 }
 
@@ -305,6 +270,38 @@ fn hex_after(prefix: &str, bytes: &[u8]) -> String {
 
 fn text_field<'a>(body: &'a Map<String, Value>, name: &str) -> &'a str {
     body.get(name).and_then(Value::as_str).unwrap_or_default()
+}
+
+/// Whether the request was certainly not executed, so that another node may try it.
+fn is_for_others(error: &VaultError) -> bool {
+    matches!(
+        error,
+        VaultError::Standby
+            | VaultError::NoActiveNode
+            | VaultError::Physical(PhysicalError::NotLeader | PhysicalError::Unavailable { .. })
+    )
+}
+
+fn as_url(cluster_address: &str) -> String {
+    if cluster_address.is_empty() {
+        return String::new();
+    }
+    format!("https://{cluster_address}")
+}
+
+fn random_hex() -> String {
+    hex::encode(*barrier::random_bytes::<4>())
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    let outcome = tokio::task::spawn_blocking(work).await;
+    outcome.map_err(|error| VaultError::Internal(error.to_string()))?
+}
+
+fn internal<T>(text: &str) -> Result<T> {
+    Err(VaultError::Internal(text.to_owned()))
 }
 
 #[cfg(test)]

@@ -1,10 +1,9 @@
 //! Server-wide limits from the configuration file.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use super::Vault;
+use serde::{Deserialize, Serialize};
 
 /// Limits that apply wherever a mount does not set its own. `None` selects
 /// OpenBao's default.
@@ -18,7 +17,31 @@ pub struct Settings {
     pub disable_user_lockout: bool,
     /// The size limit that storage enforces; used to warn before it is reached.
     pub max_entry_size: Option<usize>,
-    pub audit: super::AuditSettings,
+    pub audit: AuditSettings,
+}
+
+/// What the configuration file says about auditing.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AuditSettings {
+    pub devices: Vec<AuditDevice>,
+    pub allow_api_creation: bool,
+    pub allow_prefix: bool,
+}
+
+/// A device's definition. It serializes as `sys/audit` lists it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AuditDevice {
+    /// Ends in `/`.
+    pub path: String,
+    #[serde(rename = "type")]
+    pub kind: String,
+    pub description: String,
+    pub options: Option<BTreeMap<String, String>>,
+    pub local: bool,
+    /// Empty unless the device is stored.
+    #[serde(skip_serializing)]
+    pub uuid: String,
 }
 
 /// One `user_lockout` stanza.
@@ -34,11 +57,11 @@ pub struct UserLockout {
 const LEASE_TTL: Duration = Duration::from_secs(768 * 3600);
 
 impl Settings {
-    pub(super) fn max_lease_seconds(&self) -> u64 {
+    pub(crate) fn max_lease_seconds(&self) -> u64 {
         lease_seconds(self.max_lease_ttl)
     }
 
-    pub(super) fn default_lease_seconds(&self) -> u64 {
+    pub(crate) fn default_lease_seconds(&self) -> u64 {
         lease_seconds(self.default_lease_ttl).min(self.max_lease_seconds())
     }
 }
@@ -49,16 +72,4 @@ fn lease_seconds(ttl: Option<Duration>) -> u64 {
         .unwrap_or(LEASE_TTL)
         .as_secs()
         .max(1)
-}
-
-impl Vault {
-    pub(super) fn settings(&self) -> Arc<Settings> {
-        self.settings.load_full()
-    }
-
-    /// Applies `settings` to every later request.
-    #[doc(hidden)]
-    pub fn configure(&self, settings: Settings) {
-        self.settings.store(Arc::new(settings));
-    }
 }

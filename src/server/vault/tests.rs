@@ -10,6 +10,7 @@ mod join_pace;
 mod lifecycle;
 mod loaded_snapshot;
 mod openbao;
+mod owners;
 mod peer_keyring;
 mod policies;
 mod raft;
@@ -22,7 +23,7 @@ mod tokens;
 mod userpass;
 mod wrapping;
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -50,7 +51,7 @@ impl Directory {
     fn vault_at(&self, address: &str) -> Option<Arc<Vault>> {
         let vaults: Vec<_> = lock(&self.0).iter().filter_map(Weak::upgrade).collect();
         let mut vaults = vaults.into_iter();
-        vaults.find(|vault| vault.options.api_address == address)
+        vaults.find(|vault| vault.options().api_address == address)
     }
 }
 

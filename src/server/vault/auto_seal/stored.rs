@@ -11,32 +11,26 @@ use crate::barrier::{
     UnsealKey,
 };
 use crate::physical::Reader;
-use crate::vault::lifecycle::init::put_seal;
-use crate::vault::lifecycle::seal_state::SealConfig;
-use crate::vault::storage::{Batch, SEAL_CONFIG, Session, decryption_failed};
-use crate::vault::{Vault, VaultError};
+use crate::vault::storage::seal_config::{RECOVERY_CONFIG, SealConfig};
+use crate::vault::storage::{Batch, SEAL_CONFIG, decryption_failed};
+use crate::vault::{Result, VaultError};
 
-/// The number of recovery shares and their threshold: plain JSON.
-pub(in crate::vault) const RECOVERY_CONFIG: &str = "core/recovery-config";
 /// The recovery key, encrypted by the seal.
-pub(in crate::vault) const RECOVERY_KEY: &str = "core/recovery-key";
+pub(crate) const RECOVERY_KEY: &str = "core/recovery-key";
 /// Inside the barrier: the SHA-256 of [`RECOVERY_KEY`], then the key. Standbys read it
 /// without the key service. The digest invalidates it if OpenBao replaces the key.
-pub(in crate::vault) const RECOVERY_KEY_COPY: &str = "core/recovery-key-copy";
+pub(crate) const RECOVERY_KEY_COPY: &str = "core/recovery-key-copy";
 
 /// A stored root key, and the configured seal that decrypted it.
-pub(in crate::vault) struct Unwrapped {
-    pub(in crate::vault) root_key: RootKey,
-    pub(super) seal: Wrapper,
-    pub(super) is_disabled: bool,
+pub(crate) struct Unwrapped {
+    pub(crate) root_key: RootKey,
+    pub(crate) seal: Wrapper,
+    pub(crate) is_disabled: bool,
 }
 
 impl Seals {
     /// Decrypts the root key in `reader`; `None` if that storage has no auto seal.
-    pub(in crate::vault) async fn unwrap_root_key(
-        &self,
-        reader: &dyn Reader,
-    ) -> Result<Option<Unwrapped>, VaultError> {
+    pub(crate) async fn unwrap_root_key(&self, reader: &dyn Reader) -> Result<Option<Unwrapped>> {
         let Some(config) = SealConfig::read(reader).await?.filter(SealConfig::is_auto) else {
             return Ok(None);
         };
@@ -69,10 +63,10 @@ impl Seals {
     }
 
     /// Decrypts the recovery key in `reader`; `None` if that storage has no auto seal.
-    pub(in crate::vault) async fn unwrap_recovery_key(
+    pub(crate) async fn unwrap_recovery_key(
         &self,
         reader: &dyn Reader,
-    ) -> Result<Option<UnsealKey>, VaultError> {
+    ) -> Result<Option<UnsealKey>> {
         match self.unwrap_root_key(reader).await? {
             Some(unwrapped) => unwrapped.recovery_key(reader).await.map(Some),
             None => Ok(None),
@@ -80,11 +74,11 @@ impl Seals {
     }
 
     /// As [`Self::unwrap_recovery_key`], but prefers the copy inside the barrier.
-    pub(in crate::vault) async fn recovery_key(
+    pub(crate) async fn recovery_key(
         &self,
         reader: &dyn Reader,
         barrier: &Barrier,
-    ) -> Result<Option<UnsealKey>, VaultError> {
+    ) -> Result<Option<UnsealKey>> {
         match copied_recovery_key(reader, barrier).await? {
             Some(key) => Ok(Some(key)),
             None => self.unwrap_recovery_key(reader).await,
@@ -93,7 +87,7 @@ impl Seals {
 }
 
 impl Unwrapped {
-    pub(super) async fn recovery_key(&self, reader: &dyn Reader) -> Result<UnsealKey, VaultError> {
+    pub(crate) async fn recovery_key(&self, reader: &dyn Reader) -> Result<UnsealKey> {
         let key = match reader.value(RECOVERY_KEY).await? {
             Some(blob) => UnsealKey::from_slice(&self.seal.open(&blob).await?),
             // OpenBao stores none with zero recovery shares. Every node derives the same one.
@@ -106,10 +100,10 @@ impl Unwrapped {
     }
 }
 
-pub(super) async fn copied_recovery_key(
+pub(crate) async fn copied_recovery_key(
     reader: &dyn Reader,
     barrier: &Barrier,
-) -> Result<Option<UnsealKey>, VaultError> {
+) -> Result<Option<UnsealKey>> {
     let blob = reader.value(RECOVERY_KEY).await?;
     let copy = reader.value(RECOVERY_KEY_COPY).await?;
     Ok(blob.zip(copy).and_then(|(blob, copy)| {
@@ -120,13 +114,13 @@ pub(super) async fn copied_recovery_key(
 
 /// Writes every entry that opens `keyring` under `seal` (`None`: Shamir), and deletes those
 /// of the other kind of seal. Only the share counts of `shares` are used.
-pub(in crate::vault) async fn put_seal_under(
+pub(crate) async fn put_seal_under(
     seal: Option<&Wrapper>,
     batch: &mut Batch<'_>,
     keyring: &Keyring,
     key: &UnsealKey,
     shares: &SealConfig,
-) -> Result<(), VaultError> {
+) -> Result<()> {
     let shares = SealConfig::shamir(shares.secret_shares, shares.secret_threshold);
     let Some(seal) = seal else {
         put_seal(batch, keyring, key, &shares);
@@ -149,12 +143,12 @@ pub(in crate::vault) async fn put_seal_under(
     put_wrapped_keys(seal, batch, keyring.root_key(), key).await
 }
 
-pub(super) async fn put_wrapped_keys(
+pub(crate) async fn put_wrapped_keys(
     seal: &Wrapper,
     batch: &mut Batch<'_>,
     root_key: &RootKey,
     recovery_key: &UnsealKey,
-) -> Result<(), VaultError> {
+) -> Result<()> {
     let blob = seal.seal(encode_root_key(root_key).as_bytes()).await?;
     batch.put_plain(STORED_ROOT_KEY_PATH, blob);
     let blob = seal.seal(recovery_key.as_bytes()).await?;
@@ -164,17 +158,15 @@ pub(super) async fn put_wrapped_keys(
     Ok(())
 }
 
-impl Vault {
-    /// The auto seal that protects storage, which is the old one until a migration
-    /// commits; `None` for Shamir.
-    pub(in crate::vault) async fn seal_in_use(
-        &self,
-        session: &Session,
-    ) -> Result<Option<Wrapper>, VaultError> {
-        let unwrapped = self
-            .seals()
-            .unwrap_root_key(session.reader.as_ref())
-            .await?;
-        Ok(unwrapped.map(|unwrapped| unwrapped.seal))
-    }
+/// The keys of a cluster, each under the one that opens it.
+fn put_seal(batch: &mut Batch<'_>, keyring: &Keyring, unseal_key: &UnsealKey, config: &SealConfig) {
+    let json = serde_json::to_vec(config).expect("plain fields always encode");
+    batch.put_plain(SEAL_CONFIG, json);
+    batch.put_plain(
+        STORED_ROOT_KEY_PATH,
+        unseal_key.seal_root_key(keyring.root_key()),
+    );
+    batch.put_plain(KEYRING_PATH, keyring.seal());
+    batch.put(ROOT_KEY_PATH, &keyring.root_key_entry());
+    batch.put(UNSEAL_KEY_PATH, unseal_key.as_bytes());
 }

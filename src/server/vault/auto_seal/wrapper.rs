@@ -11,7 +11,8 @@ use zeroize::Zeroizing;
 use super::static_key;
 use crate::barrier::envelope::EntryKey;
 use crate::barrier::{KEY_BYTES, random_bytes};
-use crate::kms::{self, Encrypted, KeyService, Parameters};
+use crate::kms;
+use crate::kms::{Encrypted, KeyService, Parameters};
 use crate::vault::VaultError;
 
 /// For one operation, including the request for credentials.
@@ -22,7 +23,7 @@ const BLOB_BYTES_MAX: usize = 16 << 10;
 /// A configured `seal` stanza.
 #[derive(Clone)]
 pub struct Wrapper {
-    pub(in crate::vault) kind: &'static str,
+    pub(crate) kind: &'static str,
     layout: Layout,
     service: Arc<dyn KeyService>,
 }
@@ -66,21 +67,18 @@ impl Wrapper {
         Ok(blob)
     }
 
-    pub(in crate::vault) async fn open(
-        &self,
-        blob: &[u8],
-    ) -> Result<Zeroizing<Vec<u8>>, VaultError> {
+    pub(crate) async fn open(&self, blob: &[u8]) -> Result<Zeroizing<Vec<u8>>, VaultError> {
         self.call("decrypt", self.decrypt(blob)).await
     }
 
     /// Whether the service still encrypts with the key version of `blob`.
-    pub(super) async fn is_latest(&self, blob: &[u8]) -> Result<bool, VaultError> {
+    pub(crate) async fn is_latest(&self, blob: &[u8]) -> Result<bool, VaultError> {
         let probe = self.service.encrypt(&[0; KEY_BYTES]);
         let latest = self.call("encrypt", probe).await?.key_id;
         Ok(BlobInfo::decode(blob).is_ok_and(|blob| blob.key_info.key_id == latest))
     }
 
-    pub(super) async fn renew(&self) -> Result<Option<Duration>, VaultError> {
+    pub(crate) async fn renew(&self) -> Result<Option<Duration>, VaultError> {
         self.call("renew its token", self.service.renew()).await
     }
 

@@ -6,7 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io::{self, Seek};
+use std::io;
+use std::io::Seek;
 use std::sync::Arc;
 
 use crate::barrier::{
@@ -15,12 +16,13 @@ use crate::barrier::{
 use crate::physical::{BoxFuture, KEY_BYTES_MAX, PhysicalError, Reader, RestoreEntries};
 use crate::snapshot::archive::{ArchiveError, ArchiveReader};
 use crate::types::{Pair, StoredValue};
-use crate::vault::VaultError;
-use crate::vault::auto_seal::{ArchiveSeal, RECOVERY_CONFIG, RECOVERY_KEY, RECOVERY_KEY_COPY};
-use crate::vault::backup::restore_status::Progress;
-use crate::vault::backup::unsupported::is_read_by_report;
-use crate::vault::cluster::lineage::LINEAGE;
+use crate::vault::auto_seal::{ArchiveSeal, RECOVERY_KEY, RECOVERY_KEY_COPY};
+use crate::vault::members::lineage::LINEAGE;
+use crate::vault::storage::restore_status::Progress;
+use crate::vault::storage::seal_config::RECOVERY_CONFIG;
 use crate::vault::storage::{CLUSTER_INFO, PEER_KEYRING, SEAL_CONFIG, SUCCESSION};
+use crate::vault::system::unsupported::is_read_by_report;
+use crate::vault::{Result, VaultError};
 
 /// Without these nobody could ever unseal what was restored.
 const REQUIRED: [&str; 4] = [
@@ -54,13 +56,13 @@ const METADATA_BYTES_MAX: usize = 64 << 20;
 const ENTRY_OVERHEAD_BYTES: usize = 128;
 
 /// An archive that may be restored.
-pub(in crate::vault) struct Archived {
-    pub(in crate::vault) archive: ArchiveReader,
-    pub(in crate::vault) opening: OpeningEntries,
+pub(crate) struct Archived {
+    pub(crate) archive: ArchiveReader,
+    pub(crate) opening: OpeningEntries,
     /// What a dry run needs to list unsupported features; `None` if it is too large.
-    pub(in crate::vault) metadata: Option<OpeningEntries>,
+    pub(crate) metadata: Option<OpeningEntries>,
     /// Of all keys and values.
-    pub(in crate::vault) bytes: u64,
+    pub(crate) bytes: u64,
     file: File,
 }
 
@@ -71,11 +73,11 @@ impl Archived {
     /// `BadRequest` for an archive sealed with another key than `sealed_with`,
     /// where that is told, or one nobody could unseal; `Internal` for a file that
     /// is no archive.
-    pub(in crate::vault) fn verify(
+    pub(crate) fn verify(
         file: File,
         sealed_with: Option<&ArchiveSeal>,
         progress: &Arc<Progress>,
-    ) -> Result<Self, VaultError> {
+    ) -> Result<Self> {
         let mut input = &file;
         progress.expect(2 * file.metadata().map_err(unreadable)?.len());
         input.rewind().map_err(unreadable)?;
@@ -123,12 +125,12 @@ impl Archived {
     ///
     /// # Errors
     /// The file cannot be read again.
-    pub(in crate::vault) fn into_entries(
+    pub(crate) fn into_entries(
         self,
         peer_keyring: PeerKeyringAfter,
         mut succession: Option<Vec<u8>>,
         progress: &Arc<Progress>,
-    ) -> Result<RestoreEntries, VaultError> {
+    ) -> Result<RestoreEntries> {
         let mut input = self.file;
         progress.expect(input.metadata().map_err(unreadable)?.len());
         input.rewind().map_err(unreadable)?;
@@ -159,7 +161,7 @@ impl Archived {
 }
 
 /// Which peer keyring there is after a restore.
-pub(in crate::vault) enum PeerKeyringAfter {
+pub(crate) enum PeerKeyringAfter {
     /// Nobody here could read another.
     OfArchive,
     /// As stored, encrypted for the restored state. Like the membership that is
@@ -174,7 +176,7 @@ pub(in crate::vault) enum PeerKeyringAfter {
 
 /// The few entries of an archive that open the others.
 #[derive(Clone, Default)]
-pub(in crate::vault) struct OpeningEntries(BTreeMap<String, StoredValue>);
+pub(crate) struct OpeningEntries(BTreeMap<String, StoredValue>);
 
 impl OpeningEntries {
     pub(super) fn keep(&mut self, key: String, value: &[u8]) {
@@ -189,12 +191,12 @@ impl OpeningEntries {
     }
 
     /// As it is stored.
-    pub(in crate::vault) fn seal_config(&self) -> &[u8] {
+    pub(crate) fn seal_config(&self) -> &[u8] {
         self.stored(SEAL_CONFIG)
     }
 
     /// The root key as it is stored: encrypted under the unseal key.
-    pub(in crate::vault) fn sealed_root_key(&self) -> &[u8] {
+    pub(crate) fn sealed_root_key(&self) -> &[u8] {
         self.stored(STORED_ROOT_KEY_PATH)
     }
 

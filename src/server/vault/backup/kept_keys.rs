@@ -3,26 +3,26 @@
 
 use std::time::SystemTime;
 
+use super::Backups;
 use crate::barrier::keyring::BatchTokens;
 use crate::barrier::{Barrier, Keyring};
 use crate::physical::Reader;
 use crate::vault::auto_seal::put_seal_under;
-use crate::vault::lifecycle::key_usage::{BLOCK, KEY_USAGE};
-use crate::vault::lifecycle::rotation_paths::read_seal_config;
-use crate::vault::lifecycle::seal_state::{SealConfig, Unsealed};
-use crate::vault::replication::Role;
-use crate::vault::storage::{Batch, SEAL_CONFIG, Session, decryption_failed, malformed};
-use crate::vault::{Vault, VaultError, rfc3339};
+use crate::vault::storage::dr::Role;
+use crate::vault::storage::key_usage::{BLOCK, KEY_USAGE};
+use crate::vault::storage::seal_config::{SealConfig, read_seal_config};
+use crate::vault::storage::{Batch, SEAL_CONFIG, Session, Unsealed, decryption_failed, malformed};
+use crate::vault::{Result, rfc3339};
 
 /// Entries that replace the archive's. `restored` holds the archive's keys, and receives the
 /// ones that the cluster will have.
 pub(super) async fn kept_keys(
-    vault: &Vault,
+    backups: &Backups,
     archive: &dyn Reader,
     restored: &mut Unsealed,
     force: bool,
-) -> Result<Vec<(String, Vec<u8>)>, VaultError> {
-    let session = vault.session().await?;
+) -> Result<Vec<(String, Vec<u8>)>> {
+    let session = backups.storage.session().await?;
     let held = &session.unsealed;
     let (live, archived) = (held.barrier.keyring(), restored.barrier.keyring());
     let is_own = live.shares_key_with(archived, 1);
@@ -49,7 +49,7 @@ pub(super) async fn kept_keys(
     }
     // The operator may retire the archive's seal or wrapping key next, or has already.
     let seal = match is_auto {
-        true => vault.seal_in_use(&session).await?,
+        true => backups.seal.seal_in_use(&session).await?,
         false => None,
     };
     let mut entries = Vec::new();
@@ -91,10 +91,7 @@ fn with_revocation(live: &Keyring, archived: &Keyring) -> Option<Keyring> {
 }
 
 /// How often the key that the restore makes active has been used by now.
-async fn usage(
-    session: &Session,
-    restored: &Barrier,
-) -> Result<Option<(String, Vec<u8>)>, VaultError> {
+async fn usage(session: &Session, restored: &Barrier) -> Result<Option<(String, Vec<u8>)>> {
     let (live, term) = (
         session.unsealed.barrier.keyring(),
         restored.keyring().active_term(),

@@ -1,11 +1,103 @@
 //! Saving and restoring snapshots, scheduled snapshots, and the loaded snapshot.
 
-pub(super) mod archived;
+mod archived;
 pub(super) mod auto_snapshots;
-pub(super) mod founding;
+mod founding;
 mod kept_keys;
 pub(super) mod loaded_snapshot;
-pub(super) mod restore_status;
-pub(super) mod scratch;
-pub(super) mod snapshots;
-pub(super) mod unsupported;
+mod scratch;
+mod snapshots;
+pub(super) mod status;
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+
+use crate::physical::Backend;
+use crate::vault::Result;
+use crate::vault::events::{Event, Subscriber};
+use crate::vault::replication::Replication;
+use crate::vault::seal::Seal;
+use crate::vault::storage::{Session, Storage};
+use crate::vault::system::unsupported;
+use crate::vault::tasks::{TICK, Tasks, Wake, When};
+use loaded_snapshot::SnapshotSlot;
+pub use scratch::{Scratch, ScratchError};
+pub use snapshots::{AcceptedSnapshot, PreparedSnapshot, SnapshotSource};
+
+pub(super) type Call = crate::vault::call::Call<Arc<Backups>>;
+pub(super) type Route = crate::logical::Route<Call>;
+
+pub(super) struct Backups {
+    this: Weak<Self>,
+    storage: Arc<Storage>,
+    backend: Arc<dyn Backend>,
+    seal: Arc<Seal>,
+    replication: Arc<Replication>,
+    scratch: Arc<Scratch>,
+    loaded_snapshot: SnapshotSlot,
+    /// The log does not list this state's unsupported features yet.
+    is_report_due: AtomicBool,
+}
+
+impl Subscriber for Backups {
+    fn on_event(&self, event: Event) {
+        if matches!(event, Event::Unsealed | Event::StateReplaced) {
+            self.is_report_due.store(true, Ordering::SeqCst);
+        }
+        if matches!(
+            event,
+            Event::Sealed | Event::SteppedDown | Event::StateReplaced
+        ) {
+            self.loaded_snapshot.clear();
+        }
+    }
+}
+
+impl Backups {
+    pub(super) fn new(
+        storage: &Arc<Storage>,
+        seal: &Arc<Seal>,
+        replication: &Arc<Replication>,
+        scratch: Arc<Scratch>,
+    ) -> Arc<Self> {
+        Arc::new_cyclic(|this| Self {
+            this: Weak::clone(this),
+            storage: Arc::clone(storage),
+            backend: Arc::clone(storage.backend()),
+            seal: Arc::clone(seal),
+            replication: Arc::clone(replication),
+            scratch,
+            loaded_snapshot: SnapshotSlot::default(),
+            is_report_due: AtomicBool::new(false),
+        })
+    }
+
+    pub(super) fn start(self: &Arc<Self>, tasks: &Tasks) {
+        let task = ("snapshot schedules", When::Active, Wake::Every(2 * TICK));
+        tasks.spawn(task, self, |backups, last| {
+            Box::pin(backups.follow_schedules(last))
+        });
+        let task = ("loaded snapshot", When::Active, Wake::Every(TICK));
+        tasks.spawn(task, self, |backups, ()| {
+            backups.loaded_snapshot.tend(&backups.scratch);
+            Box::pin(async { Ok(()) })
+        });
+        let task = ("unsupported features", When::Unsealed, Wake::Every(TICK));
+        tasks.spawn(task, self, |backups, ()| Box::pin(backups.report_if_due()));
+    }
+
+    async fn report_if_due(&self) -> Result<()> {
+        if !self.is_report_due.swap(false, Ordering::SeqCst) {
+            return Ok(());
+        }
+        let logged = async { unsupported::log(&self.storage.session().await?).await };
+        logged
+            .await
+            .inspect_err(|_| self.is_report_due.store(true, Ordering::SeqCst))
+    }
+
+    /// The data of the loaded snapshot `id`.
+    pub(super) fn loaded(&self, id: &str) -> Result<Arc<Session>> {
+        self.loaded_snapshot.ready(id)
+    }
+}

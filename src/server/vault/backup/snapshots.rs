@@ -2,30 +2,27 @@
 //! keep a wrong file from costing the cluster its state.
 
 use std::fs::File;
-use std::io::{self, Write};
+use std::io;
+use std::io::Write;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use serde_json::{Map, Value, json};
+use serde_json::json;
 
+use super::archived::{Archived, PeerKeyringAfter};
+use super::kept_keys::kept_keys;
+use super::{Backups, unsupported};
 use crate::logical::data;
 use crate::physical::{ArchiveSource, EntryIterator, RestoreEntries};
 use crate::snapshot::archive::{ArchiveMeta, ArchiveServer, ArchiveWriter};
 use crate::vault::auto_seal::{ArchiveSeal, Seals};
-use crate::vault::backup::archived::{Archived, PeerKeyringAfter};
-use crate::vault::backup::kept_keys::kept_keys;
-use crate::vault::backup::restore_status::{Progress, RestoreTurn, Restoring};
-use crate::vault::backup::unsupported;
-use crate::vault::cluster::lineage;
-use crate::vault::lifecycle::seal_state::{OpenError, SealConfig, Unsealed};
-use crate::vault::policies::Operation;
+use crate::vault::members::lineage;
 use crate::vault::replication::without_dr_state;
-use crate::vault::storage::{PEER_KEYRING, SUCCESSION, Session};
-use crate::vault::{Response, Vault, VaultError, lock, object};
-
-const SNAPSHOT: &str = "sys/storage/raft/snapshot";
-const SNAPSHOT_FORCE: &str = "sys/storage/raft/snapshot-force";
-pub(in crate::vault) const SNAPSHOT_LOAD: &str = "sys/storage/raft/snapshot-load";
+use crate::vault::seal::OpenError;
+use crate::vault::storage::restore_status::{Progress, RestoreTurn, Restoring};
+use crate::vault::storage::seal_config::SealConfig;
+use crate::vault::storage::{PEER_KEYRING, SUCCESSION, Session, Unsealed};
+use crate::vault::{Response, Result, VaultError, blocking, object};
 
 /// An archive waiting to be written. Holds a picture of the state, cheaply.
 pub struct SnapshotSource {
@@ -35,12 +32,12 @@ pub struct SnapshotSource {
 
 impl SnapshotSource {
     /// Of this picture, sealed with this key.
-    pub(in crate::vault) fn new(source: ArchiveSource, seal: ArchiveSeal) -> Self {
+    pub(crate) fn new(source: ArchiveSource, seal: ArchiveSeal) -> Self {
         Self { source, seal }
     }
 
     #[cfg(test)]
-    pub(in crate::vault) fn of_nothing() -> Self {
+    pub(crate) fn of_nothing() -> Self {
         Self {
             source: ArchiveSource {
                 index: 1,
@@ -110,70 +107,27 @@ impl PreparedSnapshot {
     }
 }
 
-impl Vault {
-    /// `GET sys/storage/raft/snapshot`, by any unsealed node.
-    ///
-    /// # Errors
-    /// `Sealed`, `PermissionDenied`, `Unavailable` without a quorum.
-    pub async fn snapshot_save(&self, token: Option<&str>) -> Result<SnapshotSource, VaultError> {
-        let session = self.session().await?;
-        self.authorize_endpoint(&session, token, Operation::Read, SNAPSHOT)
-            .await?;
-        self.needs_raft_storage()?;
+impl Backups {
+    pub(crate) async fn save(&self, session: &Session) -> Result<SnapshotSource> {
+        self.storage.needs_raft_storage()?;
         let source = self.backend.archive_source().await?;
         Ok(SnapshotSource {
             source,
-            seal: self.archive_seal(&session).await?,
+            seal: self.seal.archive_seal(session).await?,
         })
     }
 
-    /// `POST sys/storage/raft/snapshot` and `…-force` with the archive spooled
-    /// to a file. Returns when the state is replaced on this node; an archive
-    /// of another cluster leaves it sealed, waiting for that cluster's shares.
-    ///
-    /// # Errors
-    /// As its two steps.
-    pub async fn snapshot_restore(
-        &self,
-        token: Option<&str>,
-        spooled: File,
-        force: bool,
-    ) -> Result<(), VaultError> {
-        let accepted = self.snapshot_accept(token, spooled, force).await?;
-        self.snapshot_apply(accepted).await
-    }
-
-    /// The first step: verifies the archive and changes nothing.
-    ///
-    /// # Errors
-    /// `Standby` on a node that is not active; `BadRequest` for an archive
-    /// sealed with other keys (unless `force`) or one nobody could unseal, and
-    /// while another restore is under way; `Internal` for a file that is no
-    /// archive. On a node without a cluster as [`Self::may_found`].
-    pub async fn snapshot_accept(
-        &self,
-        token: Option<&str>,
-        spooled: File,
-        force: bool,
-    ) -> Result<AcceptedSnapshot, VaultError> {
-        if self.unsealed.load().is_none() {
-            return self.accept_to_found(spooled, force).await;
-        }
-        self.may_restore(token, restore_path(force)).await?;
+    pub(crate) async fn accept(&self, spooled: File, force: bool) -> Result<AcceptedSnapshot> {
         let restoring = Restoring {
             force,
             founds: false,
         };
-        let turn = RestoreTurn::take(&self.restore_trace, restoring)?;
+        let turn = self.storage.begin_restore(restoring)?;
         let entries = self.entries_to_restore(spooled, force, &turn.progress);
         accepted(entries.await, turn)
     }
 
-    /// The second step: replaces the state.
-    ///
-    /// # Errors
-    /// Of storage.
-    pub async fn snapshot_apply(&self, accepted: AcceptedSnapshot) -> Result<(), VaultError> {
+    pub(crate) async fn apply(&self, accepted: AcceptedSnapshot) -> Result<()> {
         let AcceptedSnapshot { entries, turn } = accepted;
         tracing::info!("restoring a snapshot");
         turn.replace();
@@ -190,18 +144,10 @@ impl Vault {
         tracing::info!("snapshot restored");
         // Another keyring is noticed now rather than by the next request, and so is
         // what the cluster is called.
-        if let Some(held) = self.unsealed.load_full() {
-            let reader = self.backend.local();
-            match self.fresh(held, reader.as_ref()).await {
-                Ok(unsealed) => {
-                    self.follow_cluster_info(&Session::new(reader, unsealed))
-                        .await
-                }
-                Err(VaultError::Sealed) => {}
-                Err(error) => return Err(error),
-            }
+        match self.seal.follow_storage().await {
+            Ok(_) | Err(VaultError::Sealed) => Ok(()),
+            Err(error) => Err(error),
         }
-        Ok(())
     }
 }
 
@@ -213,10 +159,10 @@ pub struct AcceptedSnapshot {
 }
 
 /// Unless there is a reason against it, which ends the turn.
-pub(in crate::vault) fn accepted(
-    entries: Result<RestoreEntries, VaultError>,
+pub(crate) fn accepted(
+    entries: Result<RestoreEntries>,
     turn: RestoreTurn,
-) -> Result<AcceptedSnapshot, VaultError> {
+) -> Result<AcceptedSnapshot> {
     match entries {
         Ok(entries) => Ok(AcceptedSnapshot { entries, turn }),
         Err(error) => {
@@ -226,69 +172,28 @@ pub(in crate::vault) fn accepted(
     }
 }
 
-impl Vault {
-    /// Whether an archive may be sent, asked before it takes room: by whoever may
-    /// restore it, or (`loads`) load it. A node without a cluster takes one from
-    /// anybody: it founds one.
-    ///
-    /// # Errors
-    /// As of the restore, and as [`Self::may_load_snapshot`].
-    pub async fn may_send_archive(
-        &self,
-        token: Option<&str>,
-        loads: bool,
-    ) -> Result<(), VaultError> {
-        let session = match self.session().await {
-            Err(VaultError::Sealed) if !loads => return self.may_found().await,
-            session => session?,
-        };
-        let ways: &[&str] = match loads {
-            true => &[SNAPSHOT_LOAD],
-            false => &[SNAPSHOT, SNAPSHOT_FORCE],
-        };
-        self.authorize_any_endpoint(&session, token, Operation::Update, ways)
-            .await?;
-        match loads {
-            // Not after gigabytes were sent.
-            false => self.needs_raft_storage(),
-            true => self.may_load_snapshot(),
-        }
-    }
-
-    /// Whether the holder of a token may do with an archive what `path` stands for.
-    pub(in crate::vault) async fn may_restore(
-        &self,
-        token: Option<&str>,
-        path: &str,
-    ) -> Result<(), VaultError> {
-        if self.unsealed.load().is_none() {
-            return Err(VaultError::Sealed);
-        }
-        if !self.is_active() {
-            return Err(VaultError::Standby);
-        }
-        let session = self.session().await?;
-        self.authorize_endpoint(&session, token, Operation::Update, path)
-            .await?;
-        self.needs_raft_storage()
-    }
-
+impl Backups {
     async fn entries_to_restore(
         &self,
         spooled: File,
         force: bool,
         progress: &Arc<Progress>,
-    ) -> Result<RestoreEntries, VaultError> {
-        let held = self.session().await?.unsealed;
+    ) -> Result<RestoreEntries> {
+        let held = self.storage.session().await?.unsealed;
         let (archived, mut opened) = self.verified(spooled, &held, force, progress).await?;
         let mut overrides = Vec::new();
         if let Some(opened) = &mut opened {
             overrides.extend(kept_keys(self, &archived.opening, opened, force).await?);
         }
-        overrides.extend(self.dr_state_after_restore(opened.as_ref(), false).await?);
+        overrides.extend(
+            self.replication
+                .dr_state_after_restore(opened.as_ref(), false)
+                .await?,
+        );
         // Verifying may have taken minutes, and others may have led meanwhile.
-        let session = self.session().await?;
-        let lineage = lineage::after_restore(self, &session, &archived.opening, opened.as_ref());
+        let session = self.storage.session().await?;
+        let lineage =
+            lineage::after_restore(&self.storage, &session, &archived.opening, opened.as_ref());
         overrides.extend(lineage.await?);
         let peer_keyring = session.value(PEER_KEYRING).await?.unwrap_or_default();
         let (peer_keyring, succession) = match opened {
@@ -304,7 +209,11 @@ impl Vault {
                 (PeerKeyringAfter::Present(peer_keyring), succession)
             }
             None => {
-                let succession = self.succession(&session, &archived.opening);
+                let succession = self.seal.succession(
+                    &session,
+                    archived.opening.sealed_root_key(),
+                    archived.opening.seal_config(),
+                );
                 (PeerKeyringAfter::OfArchive, succession)
             }
         };
@@ -324,17 +233,21 @@ impl Vault {
         held: &Arc<Unsealed>,
         force: bool,
         progress: &Arc<Progress>,
-    ) -> Result<(Archived, Option<Unsealed>), VaultError> {
+    ) -> Result<(Archived, Option<Unsealed>)> {
         let sealed_with = match force {
             true => None,
-            false => Some(self.archive_seal(&self.session().await?).await?),
+            false => Some(
+                self.seal
+                    .archive_seal(&self.storage.session().await?)
+                    .await?,
+            ),
         };
-        let archived = verified_archive(spooled, sealed_with, &self.seals(), progress).await?;
+        let archived = verified_archive(spooled, sealed_with, &self.seal.seals(), progress).await?;
         if SealConfig::parse(archived.opening.seal_config()).is_some_and(|it| it.is_auto()) {
-            self.require_upgraded_cluster("auto-unseal")?;
+            self.storage.require_upgraded_cluster("auto-unseal")?;
         }
         self.backend.check_room_to_restore(archived.bytes)?;
-        match self.reopen_or_unwrap(held, &archived.opening).await {
+        match self.seal.reopen_or_unwrap(held, &archived.opening).await {
             Ok(opened) => Ok((archived, Some(opened))),
             Err(OpenError::WrongRootKey) => Ok((archived, None)),
             // It would neither open nor seal the node.
@@ -344,25 +257,8 @@ impl Vault {
         }
     }
 
-    /// The same with `dry_run`: what is in the archive and what restoring it
-    /// would do. Nothing is changed.
-    ///
-    /// # Errors
-    /// As [`Self::snapshot_restore`]; the answer of the restore would be the
-    /// same.
-    pub async fn snapshot_examine(
-        &self,
-        token: Option<&str>,
-        spooled: File,
-        force: bool,
-    ) -> Result<Response, VaultError> {
-        if self.unsealed.load().is_none() {
-            self.needs_no_cluster().await?;
-            let archived = self.archive_to_found(spooled, &Arc::default()).await?;
-            return examined(archived, None).await;
-        }
-        self.may_restore(token, restore_path(force)).await?;
-        let held = self.session().await?.unsealed;
+    pub(crate) async fn examine(&self, spooled: File, force: bool) -> Result<Response> {
+        let held = self.storage.session().await?.unsealed;
         let (mut archived, mut opened) = self
             .verified(spooled, &held, force, &Arc::default())
             .await?;
@@ -371,30 +267,18 @@ impl Vault {
                 archived.opening.keep(key, &value);
             }
         }
-        self.dr_state_after_restore(opened.as_ref(), true).await?;
+        self.replication
+            .dr_state_after_restore(opened.as_ref(), true)
+            .await?;
         examined(archived, opened.map(Arc::new)).await
-    }
-
-    /// `GET sys/storage/raft/restore/status`: the last restore on this node.
-    pub(in crate::vault) fn restore_status(&self) -> Map<String, Value> {
-        let mut told = lock(&self.restore_trace).json();
-        told.insert("node_id".to_owned(), self.backend.node_id().into());
-        told
-    }
-}
-
-fn restore_path(force: bool) -> &'static str {
-    match force {
-        true => SNAPSHOT_FORCE,
-        false => SNAPSHOT,
     }
 }
 
 /// What a dry run tells. `opened`: the keys that this node would hold.
-async fn examined(
+pub(super) async fn examined(
     archived: Archived,
     opened: Option<Arc<Unsealed>>,
-) -> Result<Response, VaultError> {
+) -> Result<Response> {
     let unsupported = match archived.metadata.zip(opened.clone()) {
         Some((entries, unsealed)) => {
             let reader = Arc::new(entries);
@@ -426,12 +310,12 @@ async fn examined(
 }
 
 /// Everything that can be told before the state is opened.
-pub(in crate::vault) async fn verified_archive(
+pub(crate) async fn verified_archive(
     spooled: File,
     sealed_with: Option<ArchiveSeal>,
     seals: &Seals,
     progress: &Arc<Progress>,
-) -> Result<Archived, VaultError> {
+) -> Result<Archived> {
     let progress = Arc::clone(progress);
     let verify = move || Archived::verify(spooled, sealed_with.as_ref(), &progress);
     let archived = blocking(verify).await?;
@@ -440,7 +324,7 @@ pub(in crate::vault) async fn verified_archive(
 }
 
 /// Refuses an archive whose type of seal this node is not configured with.
-fn check_seal(config: &[u8], seals: &Seals) -> Result<(), VaultError> {
+fn check_seal(config: &[u8], seals: &Seals) -> Result<()> {
     let refuse = |why: &str| {
         let text = format!("refused to restore: Holdfast could not unseal the snapshot: {why}");
         Err(VaultError::BadRequest(text))
@@ -453,13 +337,6 @@ fn check_seal(config: &[u8], seals: &Seals) -> Result<(), VaultError> {
         )),
         None => refuse("its seal configuration is invalid"),
     }
-}
-
-pub(in crate::vault) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, VaultError> + Send + 'static,
-) -> Result<T, VaultError> {
-    let outcome = tokio::task::spawn_blocking(work).await;
-    outcome.map_err(|error| VaultError::Internal(error.to_string()))?
 }
 
 #[cfg(test)]

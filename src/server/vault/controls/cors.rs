@@ -4,10 +4,9 @@ use hyper::header::HeaderName;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::{change, put};
+use super::{Call, Controls, Route, change, put};
 use crate::logical::{Access, Schema, bad, data, object};
-use crate::vault::pipeline::{Call, Route};
-use crate::vault::{Response, Vault, VaultError};
+use crate::vault::{Response, Result, VaultError};
 
 pub(super) const CONFIG: &str = "sys/config/cors";
 const STANDARD_HEADERS: [&str; 10] = [
@@ -32,15 +31,14 @@ pub struct Cors {
     pub allow_credentials: bool,
 }
 
-impl Vault {
+impl Controls {
     /// The settings, if CORS is enabled and this node is unsealed. Needs no quorum.
-    #[doc(hidden)]
-    pub async fn cors(&self) -> Result<Option<Cors>, VaultError> {
-        let session = match self.session_over(self.backend.local()).await {
+    pub(crate) async fn cors(&self) -> Result<Option<Cors>> {
+        let session = match self.storage.local_session().await {
             Err(VaultError::Sealed) => return Ok(None),
             session => session?,
         };
-        let cors = &self.controls(&session).await?.cors;
+        let cors = &self.of(&session).await?.cors;
         Ok((cors.enabled == Some(1)).then(|| cors.clone()))
     }
 }
@@ -60,8 +58,8 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn show(call: Call) -> Result<Response, VaultError> {
-    let cors = &call.vault.controls(&call.session).await?.cors;
+async fn show(call: Call) -> Result<Response> {
+    let cors = &call.owner.of(&call.session).await?.cors;
     Ok(data(object(match cors.enabled {
         Some(1) => json!({
             "enabled": true,
@@ -73,7 +71,7 @@ async fn show(call: Call) -> Result<Response, VaultError> {
     })))
 }
 
-async fn enable(call: Call) -> Result<Option<Response>, VaultError> {
+async fn enable(call: Call) -> Result<Option<Response>> {
     let fields = call.fields();
     let origins = fields.comma_texts("allowed_origins")?.unwrap_or_default();
     if origins.is_empty() || 1 < origins.len() && origins.iter().any(|origin| origin == "*") {
@@ -96,7 +94,7 @@ async fn enable(call: Call) -> Result<Option<Response>, VaultError> {
     change(&call, |batch| put(batch, CONFIG, &stored)).await
 }
 
-async fn disable(call: Call) -> Result<Option<Response>, VaultError> {
+async fn disable(call: Call) -> Result<Option<Response>> {
     change(&call, |batch| batch.delete(CONFIG)).await
 }
 

@@ -3,38 +3,60 @@
 //! Every change to them also rewrites `core/audit`, so one lookup in a request's own
 //! view validates the cached copy of all three.
 
-pub(super) mod audit;
-pub(super) mod cors;
-pub(super) mod quotas;
+pub(crate) mod audit;
+pub(crate) mod cors;
+pub(crate) mod quotas;
 
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
 use serde::de::DeserializeOwned;
+use tokio::sync::Notify;
 
-use super::pipeline::{Call, Route};
-use super::storage::{AUDIT, Batch, Session, malformed};
-use super::{Response, Settings, Vault, VaultError};
+use crate::physical::Problem;
 use crate::types::StoredValue;
+use crate::vault::events::{Event, Subscriber};
+use crate::vault::storage::{AUDIT, Batch, Session, Storage, malformed};
+use crate::vault::tasks::{TICK, Tasks, Wake, When};
+use crate::vault::{Response, Result, Settings};
+
+type Call = crate::vault::call::Call<Arc<Controls>>;
+type Route = crate::logical::Route<Call>;
+
+const AUDIT_FAILING: &str = "no audit device accepted the last record, so requests fail: repair a \
+                             device. The log has the reason";
 
 /// The controls in one view of storage.
-pub(super) struct Controls {
+pub(crate) struct Loaded {
     fence: Option<StoredValue>,
     restore_epoch: u64,
     applied_index: u64,
     settings: Arc<Settings>,
-    pub(super) audit: audit::Broker,
-    pub(super) quotas: quotas::Quotas,
+    pub(crate) audit: audit::Broker,
+    pub(crate) quotas: quotas::Quotas,
     cors: cors::Cors,
 }
 
-#[derive(Default)]
-pub(super) struct ControlCache {
-    pub(super) newest: ArcSwapOption<Controls>,
+/// The cached controls, with their open audit devices and rate-limit counters.
+pub(crate) struct Controls {
+    storage: Arc<Storage>,
+    newest: ArcSwapOption<Loaded>,
     loading: tokio::sync::Mutex<()>,
+    is_outdated: Arc<Notify>,
 }
 
-pub(super) fn routes() -> Vec<Route> {
+impl Subscriber for Controls {
+    fn on_event(&self, event: Event) {
+        match event {
+            Event::Sealed => self.newest.store(None),
+            // Reloading replaces the keys, and keeps the counters of unchanged quotas.
+            Event::StateReplaced => self.is_outdated.notify_one(),
+            _ => {}
+        }
+    }
+}
+
+pub(crate) fn routes() -> Vec<Route> {
     [
         audit::routes(),
         audit::header_routes(),
@@ -46,44 +68,79 @@ pub(super) fn routes() -> Vec<Route> {
     .collect()
 }
 
-impl Vault {
-    pub(super) async fn controls(&self, session: &Session) -> Result<Arc<Controls>, VaultError> {
-        let fence = session.stored(AUDIT).await?;
-        match self.cached_controls(session, &fence) {
-            Some(held) => Ok(held),
-            None => Box::pin(self.load_controls(session, fence)).await,
-        }
-    }
-
-    fn cached_controls(
-        &self,
-        session: &Session,
-        fence: &Option<StoredValue>,
-    ) -> Option<Arc<Controls>> {
-        self.controls.newest.load_full().filter(|held| {
-            held.fence == *fence
-                && session.accepts_epoch(held.restore_epoch)
-                && Arc::ptr_eq(&held.settings, &self.settings.load())
+impl Controls {
+    pub(crate) fn new(storage: &Arc<Storage>) -> Arc<Self> {
+        Arc::new(Self {
+            storage: Arc::clone(storage),
+            newest: ArcSwapOption::empty(),
+            loading: tokio::sync::Mutex::default(),
+            is_outdated: Arc::default(),
         })
     }
 
-    async fn load_controls(
-        &self,
-        session: &Session,
-        fence: Option<StoredValue>,
-    ) -> Result<Arc<Controls>, VaultError> {
-        let _turn = self.controls.loading.lock().await;
-        if let Some(held) = self.cached_controls(session, &fence) {
+    pub(crate) fn start(self: &Arc<Self>, tasks: &Tasks) {
+        let wake = Wake::OnSignal(Arc::clone(&self.is_outdated), 10 * TICK);
+        tasks.spawn(
+            ("request controls", When::Unsealed, wake),
+            self,
+            |controls, ()| Box::pin(controls.follow_replacement()),
+        );
+    }
+
+    async fn follow_replacement(&self) -> Result<()> {
+        let epoch = self.storage.backend().local().restore_epoch();
+        if self.cached_satisfy(|held| held.restore_epoch != epoch) {
+            self.of(&self.storage.session().await?).await?;
+        }
+        Ok(())
+    }
+
+    fn cached_satisfy(&self, test: impl FnOnce(&Loaded) -> bool) -> bool {
+        self.newest.load().as_deref().is_some_and(test)
+    }
+
+    /// Whether a device is enabled, as far as this node knows without reading storage.
+    pub(crate) fn audits(&self) -> bool {
+        self.cached_satisfy(|held| held.audit.is_enabled())
+            || !self.storage.settings().audit.devices.is_empty()
+    }
+
+    /// Not an outage: only a request can find out that a device works again.
+    pub(crate) fn problem(&self) -> Option<Problem> {
+        let is_failing = self.cached_satisfy(|held| held.audit.is_failing());
+        is_failing.then(|| Problem::warning(AUDIT_FAILING))
+    }
+
+    /// The controls in the view of `session`.
+    pub(crate) async fn of(&self, session: &Session) -> Result<Arc<Loaded>> {
+        let fence = session.stored(AUDIT).await?;
+        match self.cached(session, &fence) {
+            Some(held) => Ok(held),
+            None => Box::pin(self.load(session, fence)).await,
+        }
+    }
+
+    fn cached(&self, session: &Session, fence: &Option<StoredValue>) -> Option<Arc<Loaded>> {
+        self.newest.load_full().filter(|held| {
+            held.fence == *fence
+                && session.accepts_epoch(held.restore_epoch)
+                && Arc::ptr_eq(&held.settings, &self.storage.settings())
+        })
+    }
+
+    async fn load(&self, session: &Session, fence: Option<StoredValue>) -> Result<Arc<Loaded>> {
+        let _turn = self.loading.lock().await;
+        if let Some(held) = self.cached(session, &fence) {
             return Ok(held);
         }
-        let (held, settings) = (self.controls.newest.load_full(), self.settings());
+        let (held, settings) = (self.newest.load_full(), self.storage.settings());
         // A reload of the configuration reopens every device.
         let open = held
             .as_ref()
             .filter(|held| Arc::ptr_eq(&held.settings, &settings))
             .map(|held| &held.audit);
         let counted = held.as_ref().map(|held| &held.quotas);
-        let loaded = Arc::new(Controls {
+        let loaded = Arc::new(Loaded {
             fence,
             restore_epoch: session.reader.restore_epoch(),
             applied_index: session.reader.applied_index(),
@@ -95,13 +152,17 @@ impl Vault {
         if held.is_none_or(|held| {
             held.applied_index <= loaded.applied_index || held.restore_epoch != loaded.restore_epoch
         }) {
-            self.controls.newest.store(Some(Arc::clone(&loaded)));
+            self.newest.store(Some(Arc::clone(&loaded)));
+        }
+        // The node may have sealed during the load.
+        if self.storage.is_sealed() {
+            self.newest.store(None);
         }
         Ok(loaded)
     }
 }
 
-async fn read<T: DeserializeOwned>(session: &Session, path: &str) -> Result<Option<T>, VaultError> {
+async fn read<T: DeserializeOwned>(session: &Session, path: &str) -> Result<Option<T>> {
     let json = session.decompressed(path).await?;
     json.map(|json| serde_json::from_slice(&json).map_err(|_| malformed(path)))
         .transpose()
@@ -112,7 +173,7 @@ fn put(batch: &mut Batch<'_>, path: &str, value: &serde_json::Value) {
 }
 
 /// Makes `batch` invalidate every node's cache, and conflict with every other change.
-async fn fence(session: &Session, batch: &mut Batch<'_>) -> Result<(), VaultError> {
+async fn fence(session: &Session, batch: &mut Batch<'_>) -> Result<()> {
     batch.expect(AUDIT, session.stored(AUDIT).await?.as_deref());
     match session.value(AUDIT).await? {
         Some(table) => batch.put(AUDIT, &table),
@@ -122,12 +183,9 @@ async fn fence(session: &Session, batch: &mut Batch<'_>) -> Result<(), VaultErro
 }
 
 /// Commits a change to the controls; `None` asks for a retry.
-async fn change(
-    call: &Call,
-    write: impl FnOnce(&mut Batch<'_>),
-) -> Result<Option<Response>, VaultError> {
+async fn change(call: &Call, write: impl FnOnce(&mut Batch<'_>)) -> Result<Option<Response>> {
     let mut batch = call.session.batch();
     fence(&call.session, &mut batch).await?;
     write(&mut batch);
-    call.vault.finish(batch, Response::default()).await
+    call.storage.finish(batch, Response::default()).await
 }

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::Call;
 use super::table::{Record, Table};
 use crate::logical::{VaultError, bad};
+use crate::vault::Result;
 use crate::vault::mounts::{MountEntry, MountTable};
-use crate::vault::pipeline::Call;
 
 const NAME_BYTES_MAX: usize = 4096;
 const POLICIES_BYTES_MAX: usize = 128 << 10;
@@ -18,7 +19,7 @@ pub(super) struct Input<'a> {
 
 impl Input<'_> {
     /// A path parameter, or else the field of that name.
-    pub(super) fn text(&self, field: &str) -> Result<String, VaultError> {
+    pub(super) fn text(&self, field: &str) -> Result<String> {
         let text = match self.call.param(field) {
             "" => self.call.fields().text(field)?,
             text => text.to_owned(),
@@ -26,7 +27,7 @@ impl Input<'_> {
         check_name(&text).map(|()| text)
     }
 
-    pub(super) fn set(&self, field: &str) -> Result<Option<BTreeSet<String>>, VaultError> {
+    pub(super) fn set(&self, field: &str) -> Result<Option<BTreeSet<String>>> {
         Ok(self
             .call
             .fields()
@@ -34,16 +35,13 @@ impl Input<'_> {
             .map(BTreeSet::from_iter))
     }
 
-    pub(super) fn pairs(
-        &self,
-        field: &str,
-    ) -> Result<Option<BTreeMap<String, String>>, VaultError> {
+    pub(super) fn pairs(&self, field: &str) -> Result<Option<BTreeMap<String, String>>> {
         let pairs = self.call.fields().pairs(field)?.unwrap_or_default();
         check_metadata_size(&pairs)?;
         Ok(self.call.fields().has(field).then_some(pairs))
     }
 
-    pub(super) fn mount(&self, accessor: &str) -> Result<&MountEntry, VaultError> {
+    pub(super) fn mount(&self, accessor: &str) -> Result<&MountEntry> {
         self.mounts
             .with_accessor(accessor)
             .map(|mount| &mount.entry)
@@ -63,7 +61,7 @@ impl Input<'_> {
         &self,
         table: &Table<T>,
         unknown_id: &str,
-    ) -> Result<Option<T>, VaultError> {
+    ) -> Result<Option<T>> {
         let (id, named) = (self.text("id")?, table.named(&self.text("name")?));
         if id.is_empty() {
             return Ok(named.as_deref().cloned());
@@ -88,7 +86,7 @@ impl Input<'_> {
         name: &mut String,
         policies: &mut Vec<String>,
         metadata: &mut BTreeMap<String, String>,
-    ) -> Result<(), VaultError> {
+    ) -> Result<()> {
         let given = self.text("name")?;
         // Policies refer to the stored spelling, so only a write by id changes it.
         if !given.is_empty() && (is_new || !self.text("id")?.is_empty()) {
@@ -122,7 +120,7 @@ impl Input<'_> {
 }
 
 /// Bad input to which OpenBao responds with status 500.
-pub(super) fn rejected<T>(text: impl Into<String>) -> Result<T, VaultError> {
+pub(super) fn rejected<T>(text: impl Into<String>) -> Result<T> {
     Err(VaultError::Internal(text.into()))
 }
 
@@ -130,14 +128,14 @@ pub(super) fn is_local(mount: &MountEntry) -> bool {
     mount.info().get("local") == Some(&true.into())
 }
 
-pub(super) fn check_name(name: &str) -> Result<(), VaultError> {
+pub(super) fn check_name(name: &str) -> Result<()> {
     match name.len() <= NAME_BYTES_MAX {
         true => Ok(()),
         false => bad(format!("a name or id exceeds {NAME_BYTES_MAX} bytes")),
     }
 }
 
-pub(super) fn check_metadata_size(pairs: &BTreeMap<String, String>) -> Result<(), VaultError> {
+pub(super) fn check_metadata_size(pairs: &BTreeMap<String, String>) -> Result<()> {
     let fits =
         |(key, value): (&String, &String)| (1..=128).contains(&key.len()) && value.len() <= 512;
     match pairs.len() <= 64 && pairs.iter().all(fits) {

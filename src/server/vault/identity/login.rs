@@ -6,48 +6,46 @@ use super::records::{Alias, EXTERNAL, Entity, Time};
 use super::table::Index;
 use super::{Edit, Identity, IdentityStore, input};
 use crate::logical::{Grant, bad};
+use crate::vault::Result;
 use crate::vault::mounts::MountEntry;
-use crate::vault::storage::{Batch, Session};
-use crate::vault::{Vault, VaultError};
+use crate::vault::storage::{Batch, Session, Storage};
 
-impl Vault {
-    /// The identity of a login. Adds to `batch` only what has changed since the last one.
-    pub(in crate::vault) async fn identity_of_grant(
-        &self,
-        session: &Session,
-        mount: &MountEntry,
-        grant: &Grant,
-        batch: &mut Batch<'_>,
-    ) -> Result<Identity, VaultError> {
-        // Version 0.1.0 serves userpass, and refuses every token that has an entity.
-        if mount.is_auth_method_of_0_1()
-            && grant.alias_custom_metadata.is_empty()
-            && self.require_upgraded_cluster("identity").is_err()
-        {
-            return IdentityStore::read(session)
-                .await?
-                .of_login(mount, &grant.name);
-        }
-        let mut edit = Edit::begin(session).await?;
-        let id = edit.ensure_alias(mount, grant)?;
-        edit.set_external_groups(mount.accessor(), &id, &grant.group_aliases);
-        let identity = edit.store.of_login(mount, &grant.name)?;
-        edit.write(batch)?;
-        Ok(identity)
+/// The identity of a login. Adds to `batch` only what has changed since the last one.
+pub(crate) async fn identity_of_grant(
+    storage: &Storage,
+    session: &Session,
+    mount: &MountEntry,
+    grant: &Grant,
+    batch: &mut Batch<'_>,
+) -> Result<Identity> {
+    // Version 0.1.0 serves userpass, and refuses every token that has an entity.
+    if mount.is_auth_method_of_0_1()
+        && grant.alias_custom_metadata.is_empty()
+        && storage.require_upgraded_cluster("identity").is_err()
+    {
+        return IdentityStore::read(session)
+            .await?
+            .of_login(mount, &grant.name);
     }
+    let mut edit = Edit::begin(session).await?;
+    let id = edit.ensure_alias(mount, grant)?;
+    edit.set_external_groups(mount.accessor(), &id, &grant.group_aliases);
+    let identity = edit.store.of_login(mount, &grant.name)?;
+    edit.write(batch)?;
+    Ok(identity)
 }
 
 impl IdentityStore {
     /// Keeps the `names` that are group aliases of a mount. A lease stores only these, so
     /// that a renewal cannot join a group whose alias is newer than the login.
-    pub(in crate::vault) fn retain_group_aliases(&self, accessor: &str, names: &mut Vec<String>) {
+    pub(crate) fn retain_group_aliases(&self, accessor: &str, names: &mut Vec<String>) {
         names.retain(|name| self.groups.alias_named(accessor, name).is_some());
     }
 }
 
 impl Edit {
     /// Applies the group aliases of a lease again, and drops those that no longer exist.
-    pub(in crate::vault) fn renew_groups(
+    pub(crate) fn renew_groups(
         &mut self,
         entity_id: &str,
         accessor: &str,
@@ -60,16 +58,12 @@ impl Edit {
     }
 
     /// The entity with its groups after the changes so far, if it may act.
-    pub(in crate::vault) fn identity(&self, entity_id: &str) -> Option<Identity> {
+    pub(crate) fn identity(&self, entity_id: &str) -> Option<Identity> {
         self.store.of_entity(entity_id).ok()
     }
 
     /// The identity of a token that is created with `entity_alias`.
-    pub(in crate::vault) fn token_alias(
-        &mut self,
-        mount: &MountEntry,
-        name: &str,
-    ) -> Result<Identity, VaultError> {
+    pub(crate) fn token_alias(&mut self, mount: &MountEntry, name: &str) -> Result<Identity> {
         let grant = Grant {
             name: name.to_owned(),
             ..Grant::default()
@@ -79,7 +73,7 @@ impl Edit {
     }
 
     /// Returns the id of the alias's entity.
-    fn ensure_alias(&mut self, mount: &MountEntry, grant: &Grant) -> Result<String, VaultError> {
+    fn ensure_alias(&mut self, mount: &MountEntry, grant: &Grant) -> Result<String> {
         let (name, metadata) = (grant.name.as_str(), &grant.alias_metadata);
         if name.is_empty() {
             return bad("missing name in alias");

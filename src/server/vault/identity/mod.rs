@@ -17,14 +17,18 @@ mod table;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::VaultError;
-use super::mounts::MountEntry;
+use crate::vault::mounts::MountEntry;
+use crate::vault::{Result, VaultError};
 pub(super) use edit::Edit;
+pub(super) use login::identity_of_grant;
 use records::{Alias, Entity, Group, MfaEnforcement};
-pub(super) use routes::{ROUTES, canonicalize};
+pub(super) use routes::{canonicalize, routes};
 pub(super) use selectors::Selected;
-pub(super) use store::{IdentityCache, IdentityStore};
+pub(super) use store::IdentityStore;
 use table::{Index, folded};
+
+type Call = crate::vault::call::Call<()>;
+type Route = crate::logical::Route<Call>;
 
 /// An entity with its direct and inherited groups.
 #[derive(Clone)]
@@ -61,7 +65,7 @@ impl IdentityStore {
     ///
     /// # Errors
     /// `Forbidden` if the entity is deleted or disabled.
-    pub(super) fn of_entity(&self, id: &str) -> Result<Identity, VaultError> {
+    pub(super) fn of_entity(&self, id: &str) -> Result<Identity> {
         let deleted = VaultError::Forbidden("permission denied: the token's entity does not exist");
         self.with_groups(Subject::Entity(self.entity(id).ok_or(deleted)?))
     }
@@ -78,7 +82,7 @@ impl IdentityStore {
     ///
     /// # Errors
     /// `Forbidden` if its entity is disabled or a login MFA enforcement covers it.
-    pub(super) fn of_login(&self, mount: &MountEntry, name: &str) -> Result<Identity, VaultError> {
+    pub(super) fn of_login(&self, mount: &MountEntry, name: &str) -> Result<Identity> {
         let identity = self.of_alias(mount.accessor(), name)?;
         let covers = |rule: &MfaEnforcement| {
             rule.mount_accessors
@@ -99,7 +103,7 @@ impl IdentityStore {
         Ok(identity)
     }
 
-    fn of_alias(&self, accessor: &str, name: &str) -> Result<Identity, VaultError> {
+    fn of_alias(&self, accessor: &str, name: &str) -> Result<Identity> {
         let unsaved = || {
             let alias = Alias {
                 mount_accessor: accessor.to_owned(),
@@ -118,7 +122,7 @@ impl IdentityStore {
     }
 
     /// The identity of a login at an unknown mount, perhaps under an unknown name.
-    pub(super) fn of_lost_login(&self, name: Option<&str>) -> Result<Identity, VaultError> {
+    pub(super) fn of_lost_login(&self, name: Option<&str>) -> Result<Identity> {
         let name = name.map(folded);
         let candidates = name
             .iter()
@@ -127,7 +131,7 @@ impl IdentityStore {
         self.with_groups(Subject::Lost { name, candidates })
     }
 
-    fn with_groups(&self, subject: Subject) -> Result<Identity, VaultError> {
+    fn with_groups(&self, subject: Subject) -> Result<Identity> {
         let mut identity = Identity {
             subject,
             groups: Vec::new(),

@@ -175,7 +175,7 @@ pub(super) fn read_alias<T: Shown>(input: &Input<'_>, edit: &mut Edit) -> Outcom
 }
 
 pub(super) fn list_names<T: Shown>(input: &Input<'_>, edit: &mut Edit) -> Outcome {
-    let (table, page) = (T::table(&edit.store), input.call.page());
+    let (table, page) = (T::table(&edit.store), &input.call.page);
     let names = table.keys_from(Index::Spelling, &page.from);
     let names: Vec<_> = names.take(page.limit).collect();
     match table.is_empty() {
@@ -185,14 +185,14 @@ pub(super) fn list_names<T: Shown>(input: &Input<'_>, edit: &mut Edit) -> Outcom
 }
 
 pub(super) fn list_ids<T: Shown>(input: &Input<'_>, edit: &mut Edit) -> Outcome {
-    let page = input.call.page();
+    let page = &input.call.page;
     let records = T::table(&edit.store).records_from(&page.from);
     let info = records.map(|record| (record.id().to_owned(), record.summary(input)));
     with_key_info(info.take(page.limit).collect())
 }
 
 pub(super) fn list_aliases<T: Shown>(input: &Input<'_>, edit: &mut Edit) -> Outcome {
-    let (table, page) = (T::table(&edit.store), input.call.page());
+    let (table, page) = (T::table(&edit.store), &input.call.page);
     let ids = table.keys_from(Index::AliasId, &page.from);
     let info = ids.filter_map(|id| Some((id.to_owned(), table.alias(id)?.1.summary(input))));
     with_key_info(info.take(page.limit).collect())

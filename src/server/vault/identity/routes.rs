@@ -1,22 +1,20 @@
 //! The routes of `identity/`.
 
-use std::sync::LazyLock;
-
 use serde_json::Value;
 
 use super::input::Input;
 use super::records::{Entity, Group};
 use super::table::folded;
-use super::{Edit, IdentityStore, aliases, entities, groups, reads};
-use crate::logical::{Matched, Method, Name, Response, Schema, VaultError, bad, data, object};
+use super::{Call, Edit, IdentityStore, Route, aliases, entities, groups, reads};
+use crate::logical::{Matched, Method, Name, Response, Schema, bad, data, object};
+use crate::vault::Result;
 use crate::vault::mounts::MountTable;
-use crate::vault::pipeline::{Call, Route};
 use crate::vault::storage::Session;
 
 /// The `data` of a response, if it has a body.
-pub(super) type Outcome = Result<Option<Value>, VaultError>;
+pub(super) type Outcome = Result<Option<Value>>;
 
-pub(in crate::vault) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
+pub(crate) fn routes() -> Vec<Route> {
     let unsupported = vec![
         refused("mfa/{*path}", "login MFA"),
         refused("oidc/{*path}", "the OIDC provider or identity tokens"),
@@ -31,7 +29,7 @@ pub(in crate::vault) static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
     .into_iter()
     .flatten()
     .collect()
-});
+}
 
 const NOT_EMPTY: Name = Name {
     canonical: |name| (!name.is_empty()).then(|| name.to_owned()),
@@ -40,10 +38,10 @@ const NOT_EMPTY: Name = Name {
 
 /// Names ignore case but keep their spelling. The canonical name for the ACL is therefore
 /// the stored one, or the lowercase one if there is no such record.
-pub(in crate::vault) async fn canonicalize(
+pub(crate) async fn canonicalize<C>(
     session: &Session,
-    matched: &mut Matched<'static, Call>,
-) -> Result<(), VaultError> {
+    matched: &mut Matched<'static, C>,
+) -> Result<()> {
     if let Some(folder) = matched.route.pattern.strip_suffix("{*name}")
         && let Some(params) = &matched.params
     {
@@ -61,7 +59,7 @@ pub(in crate::vault) async fn canonicalize(
 async fn serve(
     call: Call,
     handler: fn(&Input<'_>, &mut Edit) -> Outcome,
-) -> Result<Option<Response>, VaultError> {
+) -> Result<Option<Response>> {
     let mut edit = Edit::begin(&call.session).await?;
     let mounts = MountTable::read(&call.session).await?;
     let body = handler(
@@ -77,12 +75,12 @@ async fn serve(
     if batch.is_empty() {
         return Ok(Some(response));
     }
-    call.vault.require_upgraded_cluster("identity")?;
+    call.storage.require_upgraded_cluster("identity")?;
     if call.request.method == Method::Delete {
         batch.begin_removal();
     }
     Ok(call
-        .vault
+        .storage
         .finish(batch, response)
         .await?
         .filter(|_| !is_partial))

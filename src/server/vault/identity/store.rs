@@ -16,7 +16,7 @@ use super::table::Table;
 use crate::types::StoredValue;
 use crate::vault::mounts::MountTable;
 use crate::vault::storage::{Session, malformed};
-use crate::vault::{VaultError, lock};
+use crate::vault::{Result, lock};
 
 pub(super) const VERSIONS: &str = "core/identity-versions";
 const MFA_ENFORCEMENTS: &str = "sys/login-mfa/enforcement/";
@@ -32,7 +32,7 @@ pub(super) struct Versions {
 
 /// The entities, groups and login MFA enforcements of the root namespace.
 #[derive(Clone, Default)]
-pub(in crate::vault) struct IdentityStore {
+pub(crate) struct IdentityStore {
     pub(super) entities: Table<Entity>,
     pub(super) groups: Table<Group>,
     pub(super) enforcements: Arc<[MfaEnforcement]>,
@@ -48,15 +48,18 @@ pub(in crate::vault) struct IdentityStore {
 }
 
 #[derive(Default)]
-pub(in crate::vault) struct IdentityCache {
+pub(crate) struct IdentityCache {
     /// The most recently built store comes first.
     recent: Mutex<VecDeque<Arc<IdentityStore>>>,
     building: tokio::sync::Mutex<()>,
 }
 
 impl IdentityStore {
-    pub(in crate::vault) async fn read(session: &Session) -> Result<Arc<Self>, VaultError> {
-        let (cache, epoch) = (&session.unsealed.identities, session.reader.restore_epoch());
+    pub(crate) async fn read(session: &Session) -> Result<Arc<Self>> {
+        let (cache, epoch) = (
+            &session.cache::<IdentityCache>(),
+            session.reader.restore_epoch(),
+        );
         let stored = session.stored(VERSIONS).await?;
         let cached = |must_be_current: bool| {
             let recent = lock(&cache.recent);
@@ -103,7 +106,7 @@ impl IdentityStore {
         Ok(store)
     }
 
-    async fn load(session: &Session) -> Result<Self, VaultError> {
+    async fn load(session: &Session) -> Result<Self> {
         let mut enforcements = Vec::new();
         for name in session.reader.list(MFA_ENFORCEMENTS).await? {
             let path = format!("{MFA_ENFORCEMENTS}{name}");
@@ -132,7 +135,7 @@ impl IdentityStore {
         Ok(store)
     }
 
-    async fn refresh(&mut self, session: &Session, slot: Slot) -> Result<(), VaultError> {
+    async fn refresh(&mut self, session: &Session, slot: Slot) -> Result<()> {
         let after = Arc::new(
             slot.read(session, self.prefix.as_deref().unwrap_or_default())
                 .await?,
@@ -165,7 +168,7 @@ impl IdentityStore {
         Ok(())
     }
 
-    fn decode<T: Message + Default>(&self, slot: Slot, id: &str) -> Result<Option<T>, VaultError> {
+    fn decode<T: Message + Default>(&self, slot: Slot, id: &str) -> Result<Option<T>> {
         let bytes = self.buckets.get(&slot).and_then(|items| items.get(id));
         bytes
             .map(|bytes| T::decode(&bytes[..]).map_err(|_| malformed(&slot.key())))

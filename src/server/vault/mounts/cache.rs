@@ -3,13 +3,12 @@
 use std::sync::{Arc, Mutex};
 
 use super::changes::Changes;
-use super::{MountEntry, MountTable, StoredMount, Table, legacy_tables};
-use crate::vault::backup::unsupported;
+use super::{MountEntry, MountTable, StoredMount, Table, legacy_tables, unserved};
 use crate::vault::storage::{Session, malformed};
-use crate::vault::{VaultError, lock};
+use crate::vault::{Result, lock};
 
 #[derive(Default)]
-pub(in crate::vault) struct MountCache {
+pub(crate) struct MountCache {
     newest: Mutex<Option<Arc<MountTable>>>,
     /// Held while a request reads every mount, so that concurrent ones reuse its result.
     loading: tokio::sync::Mutex<()>,
@@ -17,15 +16,15 @@ pub(in crate::vault) struct MountCache {
 
 impl MountTable {
     /// The tables in the session's view.
-    pub(in crate::vault) async fn read(session: &Session) -> Result<Arc<Self>, VaultError> {
-        let held = lock(&session.unsealed.mounts.newest).clone();
+    pub(crate) async fn read(session: &Session) -> Result<Arc<Self>> {
+        let held = lock(&session.cache::<MountCache>().newest).clone();
         match held {
             Some(held) if held.is_current(session).await? => Ok(held),
             _ => Box::pin(Self::reread(session)).await,
         }
     }
 
-    pub(super) async fn is_current(&self, session: &Session) -> Result<bool, VaultError> {
+    pub(super) async fn is_current(&self, session: &Session) -> Result<bool> {
         let Some(fence) = self.at("sys/").filter(|_| !self.is_legacy) else {
             return Ok(false);
         };
@@ -41,13 +40,13 @@ impl MountTable {
             .then(|| mounts.collect())
     }
 
-    async fn reread(session: &Session) -> Result<Arc<Self>, VaultError> {
+    async fn reread(session: &Session) -> Result<Arc<Self>> {
         if let Some(table) = Self::update(session).await? {
             return Ok(table);
         }
         // An inconsistent view's table is not cached, so other requests gain nothing by waiting.
         let _turn = match session.reader.is_consistent() {
-            true => Some(session.unsealed.mounts.loading.lock().await),
+            true => Some(session.cache::<MountCache>().loading.lock().await),
             false => None,
         };
         match Self::update(session).await? {
@@ -58,8 +57,8 @@ impl MountTable {
 
     /// Rereads the mounts that differ between the cached tables and the view, which may be
     /// the older of the two. `None` if it is not known which those are.
-    async fn update(session: &Session) -> Result<Option<Arc<Self>>, VaultError> {
-        let Some(held) = lock(&session.unsealed.mounts.newest).clone() else {
+    async fn update(session: &Session) -> Result<Option<Arc<Self>>> {
+        let Some(held) = lock(&session.cache::<MountCache>().newest).clone() else {
             return Ok(None);
         };
         if held.is_current(session).await? {
@@ -98,12 +97,12 @@ impl MountTable {
         }))
     }
 
-    async fn load(session: &Session) -> Result<Self, VaultError> {
+    async fn load(session: &Session) -> Result<Self> {
         let restore_epoch = session.reader.restore_epoch();
-        let held = lock(&session.unsealed.mounts.newest).clone();
+        let held = lock(&session.cache::<MountCache>().newest).clone();
         let mut tables = Self {
             restore_epoch,
-            namespaces: unsupported::namespaces(session).await?.into(),
+            namespaces: unserved::namespaces(session).await?.into(),
             ..Self::default()
         };
         for table in Table::ALL {
@@ -139,7 +138,7 @@ impl MountTable {
         table: Table,
         path: &str,
         known: Option<&Self>,
-    ) -> Result<(), VaultError> {
+    ) -> Result<()> {
         let Some(stored) = session.stored(path).await? else {
             return Ok(());
         };
@@ -186,7 +185,7 @@ impl MountTable {
     fn keep(self, session: &Session) -> Arc<Self> {
         let tables = Arc::new(self);
         if session.reader.is_consistent() {
-            *lock(&session.unsealed.mounts.newest) = Some(Arc::clone(&tables));
+            *lock(&session.cache::<MountCache>().newest) = Some(Arc::clone(&tables));
         }
         tables
     }

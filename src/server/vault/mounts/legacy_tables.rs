@@ -7,15 +7,12 @@
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use crate::vault::mounts::{MountEntry, Table};
-use crate::vault::storage::{Committed, Session, malformed};
-use crate::vault::{Vault, VaultError};
+use super::{MountEntry, Table};
+use crate::vault::Result;
+use crate::vault::storage::{Committed, Session, Storage, malformed};
 
 /// The entries of the single-entry table at `path`. Audit tables have this form too.
-pub(in crate::vault) async fn entries(
-    session: &Session,
-    path: &str,
-) -> Result<Vec<Map<String, Value>>, VaultError> {
+pub(crate) async fn entries(session: &Session, path: &str) -> Result<Vec<Map<String, Value>>> {
     #[derive(Deserialize)]
     struct Stored {
         entries: Option<Vec<Map<String, Value>>>,
@@ -27,10 +24,7 @@ pub(in crate::vault) async fn entries(
     Ok(table.entries.unwrap_or_default())
 }
 
-pub(in crate::vault) async fn mounts(
-    session: &Session,
-    table: Table,
-) -> Result<Vec<MountEntry>, VaultError> {
+pub(crate) async fn mounts(session: &Session, table: Table) -> Result<Vec<MountEntry>> {
     let path = table.legacy_path();
     let mount = |fields| MountEntry::of(table, fields).ok_or_else(|| malformed(path));
     entries(session, path)
@@ -40,39 +34,34 @@ pub(in crate::vault) async fn mounts(
         .collect()
 }
 
-impl Vault {
-    /// Converts the legacy tables that `session` shows. It stops at a conflict, so the
-    /// caller reads the tables again.
-    pub(in crate::vault) async fn convert_legacy_tables(
-        &self,
-        session: &Session,
-    ) -> Result<(), VaultError> {
-        for table in Table::ALL {
-            let path = table.legacy_path();
-            let Some(stored) = session.stored(path).await? else {
-                continue;
-            };
-            let mut batch = session.batch();
-            let mounts = mounts(session, table).await?;
-            for name in session.reader.list(table.prefix()).await? {
-                if mounts.iter().all(|mount| mount.uuid() != name) {
-                    batch.delete(&format!("{}{name}", table.prefix()));
-                }
+/// Converts the legacy tables that `session` shows. It stops at a conflict, so the
+/// caller reads the tables again.
+pub(crate) async fn convert_legacy_tables(storage: &Storage, session: &Session) -> Result<()> {
+    for table in Table::ALL {
+        let path = table.legacy_path();
+        let Some(stored) = session.stored(path).await? else {
+            continue;
+        };
+        let mut batch = session.batch();
+        let mounts = mounts(session, table).await?;
+        for name in session.reader.list(table.prefix()).await? {
+            if mounts.iter().all(|mount| mount.uuid() != name) {
+                batch.delete(&format!("{}{name}", table.prefix()));
             }
-            for mount in mounts {
-                if batch.is_large() {
-                    batch.expect(path, Some(&stored));
-                    if self.commit(batch).await? == Committed::Conflict {
-                        return Ok(());
-                    }
-                    batch = session.batch();
-                }
-                batch.put(&mount.storage_path(), &mount.to_json());
-            }
-            batch.expect(path, Some(&stored));
-            batch.delete(path);
-            self.commit(batch).await?;
         }
-        Ok(())
+        for mount in mounts {
+            if batch.is_large() {
+                batch.expect(path, Some(&stored));
+                if storage.commit(batch).await? == Committed::Conflict {
+                    return Ok(());
+                }
+                batch = session.batch();
+            }
+            batch.put(&mount.storage_path(), &mount.to_json());
+        }
+        batch.expect(path, Some(&stored));
+        batch.delete(path);
+        storage.commit(batch).await?;
     }
+    Ok(())
 }

@@ -11,11 +11,12 @@
 
 mod cache;
 mod changes;
-pub(super) mod legacy_tables;
-pub(super) mod mount_paths;
-pub(super) mod mount_settings;
-pub(super) mod remount;
-pub(super) mod upgrade;
+pub(crate) mod legacy_tables;
+mod listing;
+pub(crate) mod mount_settings;
+mod mount_storage;
+pub(crate) mod unserved;
+pub(crate) mod upgrade;
 
 use std::fmt;
 use std::ops::Bound;
@@ -24,18 +25,17 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use serde_json::{Map, Value, json};
 
-use super::lifecycle::init::random_hex;
-use super::storage::{Batch, Session, malformed};
-use super::{Settings, VaultError, object, text_field, uuid};
 use crate::builtin::REGISTRY;
 use crate::logical::{AuthMethod, Backend, Class};
 use crate::types::StoredValue;
-pub(super) use cache::MountCache;
+use crate::vault::storage::{Batch, Session, malformed};
+use crate::vault::{Result, Settings, VaultError, object, random_hex, text_field, uuid};
 use changes::Changes;
+pub(crate) use mount_storage::MountStorage;
 
 /// Which table an entry is in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Table {
+pub(crate) enum Table {
     Secret,
     LocalSecret,
     Auth,
@@ -43,19 +43,19 @@ pub(super) enum Table {
 }
 
 impl Table {
-    pub(super) const ALL: [Self; 4] =
+    pub(crate) const ALL: [Self; 4] =
         [Self::Secret, Self::LocalSecret, Self::Auth, Self::LocalAuth];
 
-    pub(super) fn is_auth(self) -> bool {
+    pub(crate) fn is_auth(self) -> bool {
         matches!(self, Self::Auth | Self::LocalAuth)
     }
 
     /// Where Vault stores the whole table.
-    pub(super) fn legacy_path(self) -> &'static str {
+    pub(crate) fn legacy_path(self) -> &'static str {
         self.prefix().trim_end_matches('/')
     }
 
-    pub(super) fn prefix(self) -> &'static str {
+    pub(crate) fn prefix(self) -> &'static str {
         match self {
             Self::Secret => "core/mounts/",
             Self::LocalSecret => "core/local-mounts/",
@@ -67,13 +67,13 @@ impl Table {
 
 /// One mount.
 #[derive(Clone)]
-pub(super) struct MountEntry {
-    pub(super) table: Table,
+pub(crate) struct MountEntry {
+    pub(crate) table: Table,
     fields: Map<String, Value>,
 }
 
 impl MountEntry {
-    pub(super) fn new(table: Table, path: &str, kind: &str, description: &str) -> Self {
+    pub(crate) fn new(table: Table, path: &str, kind: &str, description: &str) -> Self {
         let (name, accessor) = match table {
             Table::Auth | Table::LocalAuth => ("auth", format!("auth_{kind}_{}", random_hex())),
             _ => ("mounts", format!("{kind}_{}", random_hex())),
@@ -98,64 +98,64 @@ impl MountEntry {
         }
     }
 
-    pub(super) fn of(table: Table, fields: Map<String, Value>) -> Option<Self> {
+    pub(crate) fn of(table: Table, fields: Map<String, Value>) -> Option<Self> {
         let entry = Self { table, fields };
         let sound = entry.path().ends_with('/') && !entry.uuid().is_empty();
         sound.then_some(entry)
     }
 
     #[must_use]
-    pub(super) fn with(mut self, field: &str, value: Value) -> Self {
+    pub(crate) fn with(mut self, field: &str, value: Value) -> Self {
         self.fields.insert(field.to_owned(), value);
         self
     }
 
-    pub(super) fn to_json(&self) -> Vec<u8> {
+    pub(crate) fn to_json(&self) -> Vec<u8> {
         let mut json = serde_json::to_vec(&self.fields).expect("JSON values always encode");
         json.push(b'\n');
         json
     }
 
     /// Ends in `/`.
-    pub(super) fn path(&self) -> &str {
+    pub(crate) fn path(&self) -> &str {
         text_field(&self.fields, "path")
     }
 
     /// As requests name it.
-    pub(super) fn api_path(&self) -> String {
+    pub(crate) fn api_path(&self) -> String {
         match self.table {
             Table::Auth | Table::LocalAuth => format!("auth/{}", self.path()),
             Table::Secret | Table::LocalSecret => self.path().to_owned(),
         }
     }
 
-    pub(super) fn kind(&self) -> &str {
+    pub(crate) fn kind(&self) -> &str {
         text_field(&self.fields, "type")
     }
 
-    pub(super) fn accessor(&self) -> &str {
+    pub(crate) fn accessor(&self) -> &str {
         text_field(&self.fields, "accessor")
     }
 
-    pub(super) fn uuid(&self) -> &str {
+    pub(crate) fn uuid(&self) -> &str {
         text_field(&self.fields, "uuid")
     }
 
     /// Mounts from before Vault 0.10 have none until they are upgraded.
-    pub(super) fn backend_uuid(&self) -> &str {
+    pub(crate) fn backend_uuid(&self) -> &str {
         text_field(&self.fields, "backend_aware_uuid")
     }
 
-    pub(super) fn description(&self) -> &str {
+    pub(crate) fn description(&self) -> &str {
         text_field(&self.fields, "description")
     }
 
-    pub(super) fn options(&self) -> Value {
+    pub(crate) fn options(&self) -> Value {
         self.fields.get("options").cloned().unwrap_or(Value::Null)
     }
 
     /// The backend that serves this mount, unless the server itself does.
-    pub(super) fn backend(&self) -> Option<&'static Backend> {
+    pub(crate) fn backend(&self) -> Option<&'static Backend> {
         let version = self
             .fields
             .get("options")
@@ -167,8 +167,20 @@ impl MountEntry {
         )
     }
 
-    /// The same, if it is an auth method.
-    pub(super) fn auth_method(&self) -> Option<&'static AuthMethod> {
+    /// Whether a backend or the server itself serves it.
+    pub(crate) fn is_served(&self) -> bool {
+        self.backend().is_some()
+            || ["system", "identity", "token", "cubbyhole"].contains(&self.kind())
+    }
+
+    /// Where the lockouts of its users are: OpenBao's folder, then Vault's.
+    pub(crate) fn lockout_folders(&self) -> [String; 2] {
+        ["", "root/"]
+            .map(|namespace| format!("core/login/lockedUsers/{namespace}{}/", self.accessor()))
+    }
+
+    /// The backend, if it is an auth method.
+    pub(crate) fn auth_method(&self) -> Option<&'static AuthMethod> {
         match &self.backend()?.class {
             Class::Auth(method) => Some(method),
             Class::Secrets(_) => None,
@@ -176,12 +188,12 @@ impl MountEntry {
     }
 
     /// Whether this is the one auth method that version 0.1.0 serves.
-    pub(super) fn is_auth_method_of_0_1(&self) -> bool {
+    pub(crate) fn is_auth_method_of_0_1(&self) -> bool {
         self.kind() == "userpass"
     }
 
     /// Each token has its own entries in this mount.
-    pub(super) fn is_per_token(&self) -> bool {
+    pub(crate) fn is_per_token(&self) -> bool {
         self.kind() == "cubbyhole"
     }
 
@@ -191,16 +203,16 @@ impl MountEntry {
     }
 
     /// Being removed: nothing may be read or written there.
-    pub(super) fn is_tainted(&self) -> bool {
+    pub(crate) fn is_tainted(&self) -> bool {
         self.fields.get("tainted") == Some(&Value::Bool(true))
     }
 
-    pub(super) fn storage_path(&self) -> String {
+    pub(crate) fn storage_path(&self) -> String {
         format!("{}{}", self.table.prefix(), self.uuid())
     }
 
     /// Where its data is.
-    pub(super) fn data_prefix(&self) -> String {
+    pub(crate) fn data_prefix(&self) -> String {
         if self.kind() == "token" {
             return "sys/token/".to_owned();
         }
@@ -211,7 +223,7 @@ impl MountEntry {
         format!("{kind}/{}/", self.uuid())
     }
 
-    pub(super) fn default_lease_seconds(&self, server: &Settings) -> u64 {
+    pub(crate) fn default_lease_seconds(&self, server: &Settings) -> u64 {
         match self.setting_seconds("default_lease_ttl") {
             0 => server
                 .default_lease_seconds()
@@ -220,7 +232,7 @@ impl MountEntry {
         }
     }
 
-    pub(super) fn max_lease_seconds(&self, server: &Settings) -> u64 {
+    pub(crate) fn max_lease_seconds(&self, server: &Settings) -> u64 {
         match self.setting_seconds("max_lease_ttl") {
             0 => server.max_lease_seconds(),
             seconds => seconds,
@@ -228,25 +240,25 @@ impl MountEntry {
     }
 
     /// Everything that is set of it, as it is stored.
-    pub(super) fn settings(&self) -> Map<String, Value> {
+    pub(crate) fn settings(&self) -> Map<String, Value> {
         let config = self.fields.get("config").and_then(Value::as_object);
         config.cloned().unwrap_or_default()
     }
 
-    pub(super) fn setting(&self, name: &str) -> Option<&Value> {
+    pub(crate) fn setting(&self, name: &str) -> Option<&Value> {
         self.fields
             .get("config")
             .and_then(|config| config.get(name))
     }
 
     // Stored in nanoseconds.
-    pub(super) fn setting_seconds(&self, name: &str) -> u64 {
+    pub(crate) fn setting_seconds(&self, name: &str) -> u64 {
         let nanoseconds = self.setting(name).and_then(Value::as_u64);
         nanoseconds.unwrap_or(0) / 1_000_000_000
     }
 
     /// As `sys/mounts` shows it.
-    pub(super) fn info(&self) -> Map<String, Value> {
+    pub(crate) fn info(&self) -> Map<String, Value> {
         let flag = |name: &str| self.fields.get(name).and_then(Value::as_bool);
         let mut info = object(json!({
             "accessor": self.accessor(),
@@ -282,15 +294,15 @@ impl fmt::Debug for MountEntry {
 
 /// An entry and the bytes it was read from, for preconditions.
 #[derive(Clone, Debug)]
-pub(super) struct StoredMount {
-    pub(super) entry: MountEntry,
-    pub(super) storage_path: String,
-    pub(super) stored: StoredValue,
+pub(crate) struct StoredMount {
+    pub(crate) entry: MountEntry,
+    pub(crate) storage_path: String,
+    pub(crate) stored: StoredValue,
 }
 
 /// All tables at one moment. A clone shares its structure with the original.
 #[derive(Clone, Default)]
-pub(super) struct MountTable {
+pub(crate) struct MountTable {
     /// By API path.
     mounts: OrdMap<String, Arc<StoredMount>>,
     /// By storage path.
@@ -304,28 +316,28 @@ pub(super) struct MountTable {
     /// Paths of restored namespaces, which are not served.
     namespaces: Arc<[String]>,
     /// Some table is still in Vault's form and must be converted before a change.
-    pub(super) is_legacy: bool,
+    pub(crate) is_legacy: bool,
 }
 
 impl MountTable {
-    pub(super) fn secrets(&self) -> impl Iterator<Item = &Arc<StoredMount>> {
+    pub(crate) fn secrets(&self) -> impl Iterator<Item = &Arc<StoredMount>> {
         self.all().filter(|mount| !mount.entry.table.is_auth())
     }
 
-    pub(super) fn auths(&self) -> impl Iterator<Item = &Arc<StoredMount>> {
+    pub(crate) fn auths(&self) -> impl Iterator<Item = &Arc<StoredMount>> {
         self.all().filter(|mount| mount.entry.table.is_auth())
     }
 
-    pub(super) fn all(&self) -> impl Iterator<Item = &Arc<StoredMount>> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Arc<StoredMount>> {
         self.mounts.values()
     }
 
     /// The mount at exactly this path (as requests name it, ending in `/`).
-    pub(super) fn at(&self, path: &str) -> Option<&Arc<StoredMount>> {
+    pub(crate) fn at(&self, path: &str) -> Option<&Arc<StoredMount>> {
         self.mounts.get(path)
     }
 
-    pub(super) fn with_accessor(&self, accessor: &str) -> Option<&Arc<StoredMount>> {
+    pub(crate) fn with_accessor(&self, accessor: &str) -> Option<&Arc<StoredMount>> {
         let first = (accessor.to_owned(), String::new());
         let (_, path) = self.accessors.range(first..).next()?;
         self.at(path)
@@ -334,7 +346,7 @@ impl MountTable {
 
     /// The mount that serves `path`, and the rest of the path below it. A mount's own
     /// path matches with and without its last slash.
-    pub(super) fn route<'p>(&self, path: &'p str) -> Option<(&Arc<StoredMount>, &'p str)> {
+    pub(crate) fn route<'p>(&self, path: &'p str) -> Option<(&Arc<StoredMount>, &'p str)> {
         let folder = format!("{path}/");
         let ends = folder.rmatch_indices('/').map(|(slash, _)| slash + 1);
         ends.filter(|end| *end <= self.path_bytes_max)
@@ -347,7 +359,7 @@ impl MountTable {
     }
 
     /// The error for a path that no mount serves.
-    pub(super) fn no_route(&self, path: &str) -> VaultError {
+    pub(crate) fn no_route(&self, path: &str) -> VaultError {
         match self
             .namespaces
             .iter()
@@ -363,7 +375,7 @@ impl MountTable {
     }
 
     /// A mount that another at `path` (ending in `/`) would hide or be hidden by.
-    pub(super) fn conflict(&self, path: &str) -> Option<&MountEntry> {
+    pub(crate) fn conflict(&self, path: &str) -> Option<&MountEntry> {
         let mut folders = path.match_indices('/').map(|(slash, _)| &path[..=slash]);
         let above = folders.find_map(|folder| self.at(folder));
         let from = (Bound::Included(path), Bound::Unbounded);
@@ -374,12 +386,12 @@ impl MountTable {
 
     /// Makes `batch`, which writes or deletes the mount stored at `changed`, conflict with
     /// every other change of the tables.
-    pub(super) fn fence(
+    pub(crate) fn fence(
         &self,
         session: &Session,
         batch: &mut Batch<'_>,
         changed: &str,
-    ) -> Result<(), VaultError> {
+    ) -> Result<()> {
         let system = self.at("sys/").ok_or_else(|| malformed("core/mounts"))?;
         let barrier = &session.unsealed.barrier;
         let fence = barrier.encrypt(&system.storage_path, &system.entry.to_json());
@@ -390,7 +402,7 @@ impl MountTable {
     }
 }
 
-pub(super) fn find_backend(is_auth: bool, kind: &str, version: &str) -> Option<&'static Backend> {
+pub(crate) fn find_backend(is_auth: bool, kind: &str, version: &str) -> Option<&'static Backend> {
     REGISTRY.iter().find(|backend| {
         matches!(backend.class, Class::Auth(_)) == is_auth
             && backend.types.contains(&kind)

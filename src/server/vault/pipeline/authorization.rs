@@ -5,14 +5,15 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
-use super::Target;
+use super::Pipeline;
 use super::host::storage_prefix;
+use super::routing::Target;
 use crate::logical::{Access, bad, is_scan};
 use crate::vault::policies::{Acl, Ask, Operation};
-use crate::vault::replication::{self, Admission};
+use crate::vault::replication::Admission;
 use crate::vault::storage::Session;
 use crate::vault::tokens::{Token, Visitor};
-use crate::vault::{Method, Request, Vault, VaultError};
+use crate::vault::{Method, Request, Result, VaultError, replication};
 
 const NEEDS_RECOVER: &str = "permission denied: the policy constrains this path's parameters, so \
                              recovering it needs the recover capability";
@@ -26,20 +27,22 @@ pub(super) struct Permit {
     pub(super) creates: Option<String>,
 }
 
-impl Vault {
+impl Pipeline {
     pub(super) async fn authorize(
         &self,
         session: &Session,
         target: &Target,
         request: &Request,
         visitor: &mut Visitor,
-    ) -> Result<Permit, VaultError> {
+    ) -> Result<Permit> {
         let with_batch_token = match session.unsealed.dr_role.is_secondary() {
             false => None,
-            true => match Box::pin(replication::admit(session, target, request)).await? {
-                Admission::Granted => return Ok(Permit::default()),
-                Admission::As(request) => Some(request),
-            },
+            true => {
+                match Box::pin(replication::admit(session, target.system_route(), request)).await? {
+                    Admission::Granted => return Ok(Permit::default()),
+                    Admission::As(request) => Some(request),
+                }
+            }
         };
         let request = with_batch_token.as_deref().unwrap_or(request);
         let access = target.access(request.method);
@@ -49,7 +52,8 @@ impl Vault {
             Access::OptionalToken => request.token.is_some() || request.wrap_ttl.is_some(),
             Access::WrappingToken if request.method != Method::Update => true,
             Access::WrappingToken => {
-                let (_, is_own) = Box::pin(self.wrapping_token(session, request)).await?;
+                let (_, is_own) =
+                    Box::pin(self.owners.tokens.wrapping_token(session, request)).await?;
                 !is_own
             }
             Access::Login(_) | Access::Unauthenticated => false,
@@ -57,8 +61,12 @@ impl Vault {
         if !needs_token {
             return Ok(Permit::default());
         }
-        let token = self.identify(session, request, visitor).await?;
-        let acl = self.acl(session, &token.entry).await?;
+        let token = self
+            .owners
+            .tokens
+            .identify(session, request, visitor)
+            .await?;
+        let acl = token.entry.acl(session).await?;
         if !acl.is_root() && request.path.split('/').any(|segment| segment == ".") {
             return bad("relative paths not supported");
         }
@@ -78,23 +86,10 @@ impl Vault {
             creates,
         })
     }
-
-    /// Checks that a token is valid without spending a use, so that the HTTP layer
-    /// can reject a request before it buffers a large body.
-    #[doc(hidden)]
-    pub async fn check_token(&self, token: Option<&str>) -> Result<(), VaultError> {
-        let session = self.session().await?;
-        self.presented(&session, token).await.map(drop)
-    }
 }
 
 /// Checks both spellings of the path. Returns the page size for a list; 0 is unlimited.
-fn check_request(
-    acl: &Acl,
-    target: &Target,
-    request: &Request,
-    creates: bool,
-) -> Result<u64, VaultError> {
+fn check_request(acl: &Acl, target: &Target, request: &Request, creates: bool) -> Result<u64> {
     let path = request.path.as_str();
     if matches!(request.method, Method::Update | Method::Patch) && path.ends_with('/') {
         return bad("cannot write to a path ending in '/'");
@@ -148,7 +143,7 @@ fn check_request(
     }
 }
 
-fn check(acl: &Acl, ask: &Ask<'_>, access: Access) -> Result<u64, VaultError> {
+fn check(acl: &Acl, ask: &Ask<'_>, access: Access) -> Result<u64> {
     let verdict = acl.judge(ask);
     match verdict.is_allowed && (verdict.has_sudo || access != Access::Sudo) {
         true => Ok(verdict.page_max),

@@ -4,14 +4,16 @@
 use serde_json::Value;
 use zeroize::Zeroizing;
 
+use super::context::RequestContext;
+use super::routing::Target;
 use super::trail::Trail;
-use super::{Exchange, Target};
+use super::{Exchange, Pipeline};
 use crate::logical::Access;
 use crate::physical::RaftRole;
 use crate::vault::policies::Operation;
 use crate::vault::storage::Session;
 use crate::vault::tokens::Visitor;
-use crate::vault::{Endpoint, Method, Request, Response, Vault, VaultError, lock};
+use crate::vault::{Endpoint, Method, Request, Response, VaultError, lock};
 
 const UNCOUNTABLE: &str =
     "permission denied: only the active node accepts a limited-use token for this path";
@@ -68,28 +70,19 @@ fn target_of(path: &str) -> Result<Target, VaultError> {
     Ok(target)
 }
 
-impl Vault {
-    /// Admits a request to an [`Endpoint`].
-    pub(in crate::vault) async fn authorize_endpoint(
+impl Pipeline {
+    /// Admits a request to an [`Endpoint`]. A request to one of `paths` needs access to that path;
+    /// an upload needs any of them.
+    pub(crate) async fn authorize_endpoint(
         &self,
-        session: &Session,
-        token: Option<&str>,
-        operation: Operation,
-        path: &str,
-    ) -> Result<(), VaultError> {
-        self.authorize_any_endpoint(session, token, operation, &[path])
-            .await
-    }
-
-    /// A request to one of `paths` needs access to that path; an upload needs any of them.
-    pub(in crate::vault) async fn authorize_any_endpoint(
-        &self,
+        context: &RequestContext,
         session: &Session,
         token: Option<&str>,
         operation: Operation,
         paths: &[&str],
     ) -> Result<(), VaultError> {
-        let exchange = Exchange::current().unwrap_or_default();
+        let exchange = context.exchange.clone().unwrap_or_default();
+        let session = &session.clone().for_client(&context.client);
         let sent = match exchange.path.as_str() {
             "" => paths[0],
             path => path,
@@ -114,7 +107,9 @@ impl Vault {
                 return Ok(());
             }
             let (request, target) = (exchange.request(method, sent, token), target_of(sent)?);
-            trail.admit(self, session, &target, &request).await?;
+            trail
+                .admit(&self.owners.controls, context, session, &target, &request)
+                .await?;
             let mut verdict = Err(VaultError::NotAllowed);
             for &path in paths {
                 if matches!(verdict, Err(VaultError::NotAllowed)) {
@@ -142,35 +137,42 @@ impl Vault {
     }
 
     /// Audits the current request, which was denied before it reached the pipeline.
-    #[doc(hidden)]
-    pub async fn audit_denial(&self, method: Method, token: Option<&str>) {
-        if let Some(exchange) = Exchange::current() {
+    pub(crate) async fn audit_denial(
+        &self,
+        context: &RequestContext,
+        method: Method,
+        token: Option<&str>,
+    ) {
+        if let Some(exchange) = &context.exchange {
             let request = exchange.request(method, &exchange.path, token);
-            self.audit_refusal(&request, &VaultError::PermissionDenied)
+            self.audit_refusal(context, &request, &VaultError::PermissionDenied)
                 .await;
         }
     }
 
     /// The request has failed already, so a failure to audit it changes nothing.
-    pub(super) async fn audit_refusal(&self, request: &Request, error: &VaultError) {
+    pub(super) async fn audit_refusal(
+        &self,
+        context: &RequestContext,
+        request: &Request,
+        error: &VaultError,
+    ) {
         // An anonymous client must not cause database queries unless auditing is on.
-        let is_off = self
-            .controls
-            .newest
-            .load()
-            .as_ref()
-            .is_none_or(|held| !held.audit.is_enabled());
-        if is_off
-            && self.backend.raft_role() != RaftRole::Storage
-            && self.settings().audit.devices.is_empty()
+        if self.storage.backend().raft_role() != RaftRole::Storage && !self.owners.controls.audits()
         {
             return;
         }
         let logged = async {
-            let session = self.session_over(self.backend.local()).await?;
+            let session = self
+                .storage
+                .local_session()
+                .await?
+                .for_client(&context.client);
             let target = Target::find(&session, &request.path).await?;
             let mut trail = Trail::default();
-            trail.admit(self, &session, &target, request).await?;
+            trail
+                .admit(&self.owners.controls, context, &session, &target, request)
+                .await?;
             trail
                 .log_request(&session, &target, request, &Visitor::default(), Some(error))
                 .await?;

@@ -4,14 +4,13 @@ use std::collections::BTreeSet;
 
 use serde_json::json;
 
-use super::lockout::lock_folders;
 use super::{Call, Route};
 use crate::logical::{Schema, data, object};
 use crate::vault::mounts::MountTable;
-use crate::vault::mounts::mount_paths::keys_below;
-use crate::vault::{Response, VaultError};
+use crate::vault::storage::keys_below;
+use crate::vault::{Response, Result, VaultError};
 
-pub(in crate::vault) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::new("locked-users")
             .read("locked-users-list", "List the users who are locked out.")
@@ -24,7 +23,7 @@ pub(in crate::vault) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn list(call: Call) -> Result<Response, VaultError> {
+async fn list(call: Call) -> Result<Response> {
     let wanted = call
         .request
         .query
@@ -37,11 +36,12 @@ async fn list(call: Call) -> Result<Response, VaultError> {
             continue;
         }
         let mut names = BTreeSet::new();
-        for folder in lock_folders(&mount.entry) {
+        for folder in mount.entry.lockout_folders() {
             for key in keys_below(&call.session, folder.clone()).await? {
                 let name = &key[folder.len()..];
                 match call
-                    .vault
+                    .owner
+                    .pipeline
                     .refuse_locked_out(&call.session, mount, name)
                     .await
                 {
@@ -71,14 +71,19 @@ async fn list(call: Call) -> Result<Response, VaultError> {
     )))
 }
 
-async fn unlock(call: Call) -> Result<(), VaultError> {
+async fn unlock(call: Call) -> Result<()> {
     let table = MountTable::read(&call.session).await?;
     let mount = table
         .auths()
         .find(|mount| mount.entry.accessor() == call.param("mount_accessor"));
     match (mount, call.param("alias_identifier")) {
         (_, "") => Err(VaultError::UnsupportedPath),
-        (Some(mount), name) => call.vault.forget_failures(&call.session, mount, name).await,
+        (Some(mount), name) => {
+            call.owner
+                .pipeline
+                .forget_failures(&call.session, mount, name)
+                .await
+        }
         (None, _) => Ok(()),
     }
 }

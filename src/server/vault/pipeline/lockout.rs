@@ -11,13 +11,13 @@ use std::time::{Duration, Instant, SystemTime};
 
 use serde_json::Value;
 
-use super::Logins;
+use super::Pipeline;
+use super::login::Logins;
 use crate::logical::Credential;
 use crate::vault::mounts::{MountEntry, StoredMount};
 use crate::vault::storage::Session;
-use crate::vault::{Settings, Vault, VaultError, lock};
+use crate::vault::{Result, Settings, VaultError, lock};
 
-const LOCKED: &str = "core/login/lockedUsers/";
 /// So many names are counted; beyond it, the longest silent ones are forgotten.
 const COUNTED_MAX: usize = 10_000;
 
@@ -106,22 +106,9 @@ impl Failures {
 
 impl Logins {
     /// Resets every count of failed logins. Stored locks stay.
-    pub(in crate::vault) fn forget_failures(&self) {
+    pub(super) fn forget_failures(&self) {
         lock(&self.failures.0).clear();
     }
-}
-
-/// Where the locks of a mount's users are.
-pub(in crate::vault) fn locks_of(mount: &MountEntry) -> String {
-    format!("{LOCKED}{}/", mount.accessor())
-}
-
-/// OpenBao's folder, and Vault's, which includes the namespace.
-pub(super) fn lock_folders(mount: &MountEntry) -> [String; 2] {
-    [
-        locks_of(mount),
-        format!("{LOCKED}root/{}/", mount.accessor()),
-    ]
 }
 
 /// An entry that cannot be read locks its user until an operator unlocks it.
@@ -130,11 +117,11 @@ async fn has_stored_lock(
     mount: &MountEntry,
     name: &str,
     rules: &Rules,
-) -> Result<bool, VaultError> {
+) -> Result<bool> {
     let now = SystemTime::now()
         .duration_since(SystemTime::UNIX_EPOCH)
         .unwrap_or_default();
-    for folder in lock_folders(mount) {
+    for folder in mount.lockout_folders() {
         let since = match session.decompressed(&format!("{folder}{name}")).await {
             Ok(None) => continue,
             Ok(Some(json)) => serde_json::from_slice(&json).ok().map(Duration::from_secs),
@@ -152,14 +139,14 @@ fn key(mount: &StoredMount, name: &str) -> (String, String) {
     (mount.entry.accessor().to_owned(), name.to_owned())
 }
 
-impl Vault {
+impl Pipeline {
     pub(super) async fn refuse_locked_out(
         &self,
         session: &Session,
         mount: &StoredMount,
         name: &str,
-    ) -> Result<(), VaultError> {
-        let Some(rules) = Rules::of(&mount.entry, &self.settings()) else {
+    ) -> Result<()> {
+        let Some(rules) = Rules::of(&mount.entry, &self.storage.settings()) else {
             return Ok(());
         };
         let Logins { failures, .. } = &self.logins;
@@ -177,8 +164,8 @@ impl Vault {
         credential: Credential,
         name: &str,
         is_known: bool,
-    ) -> Result<(), VaultError> {
-        let Some(rules) = Rules::of(&mount.entry, &self.settings()) else {
+    ) -> Result<()> {
+        let Some(rules) = Rules::of(&mount.entry, &self.storage.settings()) else {
             return Ok(());
         };
         if !self.logins.failures.note(key(mount, name), &rules) || !is_known {
@@ -193,8 +180,9 @@ impl Vault {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         let now = format!("{}\n", now.unwrap_or_default().as_secs());
         let mut batch = session.batch();
-        batch.put(&format!("{}{name}", locks_of(&mount.entry)), now.as_bytes());
-        self.commit(batch).await?;
+        let [folder, _] = mount.entry.lockout_folders();
+        batch.put(&(folder + name), now.as_bytes());
+        self.storage.commit(batch).await?;
         Ok(())
     }
 
@@ -204,16 +192,16 @@ impl Vault {
         session: &Session,
         mount: &StoredMount,
         name: &str,
-    ) -> Result<(), VaultError> {
+    ) -> Result<()> {
         lock(&self.logins.failures.0).remove(&key(mount, name));
         let mut batch = session.batch();
-        for folder in lock_folders(&mount.entry) {
+        for folder in mount.entry.lockout_folders() {
             if session.stored(&format!("{folder}{name}")).await?.is_some() {
                 batch.delete(&format!("{folder}{name}"));
             }
         }
         if !batch.is_empty() {
-            self.commit(batch).await?;
+            self.storage.commit(batch).await?;
         }
         Ok(())
     }

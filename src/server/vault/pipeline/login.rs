@@ -1,16 +1,16 @@
 //! What the server does around an auth method's login: admission, lockout and the token.
 
-mod repeat;
 mod tidy;
 
 use std::sync::Arc;
 
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
+use super::Call;
 use super::lockout::Failures;
-use super::{Call, MountStorage};
 use crate::logical::{BoxFuture, Credential, Reply, bad};
-use crate::vault::VaultError;
+use crate::vault::mounts::MountStorage;
+use crate::vault::{Result, VaultError};
 
 /// Checking a password takes a core for a tenth of a second, and needs no token.
 const RUNNING_MAX: usize = 2;
@@ -18,7 +18,7 @@ const WAITING_MAX: usize = 64;
 const NAME_BYTES_MAX: usize = 4096;
 
 /// The active node's state for logins.
-pub(in crate::vault) struct Logins {
+pub(super) struct Logins {
     running: Semaphore,
     waiting: Semaphore,
     pub(super) failures: Failures,
@@ -38,7 +38,7 @@ impl Default for Logins {
 
 impl Logins {
     /// Waits until another password login may run.
-    pub(super) async fn admit(&self) -> Result<SemaphorePermit<'_>, VaultError> {
+    pub(super) async fn admit(&self) -> Result<SemaphorePermit<'_>> {
         const TOO_MANY: VaultError = VaultError::TooMany("too many concurrent logins: try again");
         let _place = self.waiting.try_acquire().map_err(|_| TOO_MANY)?;
         self.running.acquire().await.map_err(|_| TOO_MANY)
@@ -50,9 +50,9 @@ pub(super) async fn run(
     call: &Call,
     credential: Credential,
     storage: &MountStorage,
-    handler: BoxFuture<Result<Reply, VaultError>>,
-) -> Result<Reply, VaultError> {
-    let (vault, session, mount) = (&call.vault, &call.session, call.mount()?);
+    handler: BoxFuture<Result<Reply>>,
+) -> Result<Reply> {
+    let (pipeline, session, mount) = (&call.owner.pipeline, &call.session, call.mount()?);
     let name = match credential {
         Credential::Password(param) => call.param(param).to_owned(),
         Credential::Secret(field) => match call.fields().text(field)?.trim() {
@@ -64,25 +64,32 @@ pub(super) async fn run(
     };
     let name = Some(name.as_str()).filter(|name| !name.is_empty());
     if let Some(name) = name {
-        vault.refuse_locked_out(session, mount, name).await?;
+        pipeline.refuse_locked_out(session, mount, name).await?;
     }
     match handler.await? {
         Reply::Login(grant) => {
             if let Some(name) = name {
-                vault.forget_failures(session, mount, name).await?;
+                pipeline.forget_failures(session, mount, name).await?;
             }
             let rest = call
+                .owner
                 .target
                 .matched
                 .as_ref()
                 .map_or("", |matched| &matched.canonical);
             let path = mount.entry.api_path() + rest;
-            let issued = vault.token_of_login(session, mount, &path, *grant, call.batch(storage)?);
+            let issued = pipeline.owners.tokens.token_of_login(
+                session,
+                mount,
+                &path,
+                *grant,
+                call.batch(storage)?,
+            );
             issued.await.map(Reply::from)
         }
         Reply::InvalidCredentials { is_known, message } => {
             if let Some(name) = name {
-                vault
+                pipeline
                     .note_failure(session, mount, credential, name, is_known)
                     .await?;
             }

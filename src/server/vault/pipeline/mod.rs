@@ -3,140 +3,145 @@
 //! authorize, audit the request, run the handler and commit, then page, wrap and audit the
 //! response.
 //!
-//! An attempt sees one linearizable view, or a [`Tentative`] one that is confirmed later.
+//! An attempt sees one linearizable view, or a tentative one that is confirmed later.
 //! After a conflict the whole attempt is repeated, authorization included, but a token's use
 //! is counted once. A commit with an unknown outcome is never repeated.
 
 mod authorization;
-mod contention;
+mod context;
+mod documentation;
 mod endpoint;
-mod exchange;
+mod endpoint_routes;
 mod host;
-mod listing;
-pub(super) mod locked_users;
+mod locked_users;
 mod lockout;
 mod login;
+mod recovery;
+mod routes;
 mod routing;
-mod tentative;
 mod trail;
 
 use std::sync::Arc;
 
-use super::backup::loaded_snapshot::{is_about_snapshot, serve_from_snapshot};
-use super::mounts::StoredMount;
-use super::policies::Acl;
-use super::storage::Session;
-use super::system;
-use super::tokens::{Token, Visitor, is_for_others};
-use super::{Method, Request, Response, Vault, VaultError};
-use crate::logical::{
-    self, Access, Context, Credential, Fields, Handler, Page, Params, Reply, bad, is_scan,
-};
+use serde_json::Value;
+
+use crate::logical::{Access, Context, Credential, Handler, Page, Reply, bad, is_scan};
 use crate::physical::PhysicalError;
+use crate::vault::backup::Backups;
+use crate::vault::controls::Controls;
+use crate::vault::events::{Event, Subscriber};
+use crate::vault::members::Members;
+use crate::vault::mounts::StoredMount;
+use crate::vault::replication::Replication;
+use crate::vault::seal::Seal;
+use crate::vault::storage::{ATTEMPTS_MAX, Session, Storage};
+use crate::vault::tokens::{Tokens, Visitor};
+use crate::vault::{Method, Request, Response, Result, VaultError, is_for_others};
 use authorization::Permit;
-pub(super) use contention::WriteQueues;
-pub use exchange::Exchange;
-pub(super) use host::{MountStorage, hosted};
-pub(super) use listing::FolderCache;
-pub(super) use lockout::locks_of;
-pub(super) use login::Logins;
-pub(super) use routing::{Target, routes_of};
-pub(super) use tentative::Tentative;
+pub use context::{Exchange, RequestContext};
+pub use endpoint_routes::Endpoint;
+use login::Logins;
+use recovery::{is_about_snapshot, serve_from_snapshot};
+use routing::Target;
 use trail::Trail;
 
-/// A queued writer needs two attempts; this bounds what unrelated changes can cause.
-pub(super) const ATTEMPTS_MAX: usize = 100;
+type Call = crate::vault::call::Call<Dispatch>;
+type Route = crate::logical::Route<Call>;
 
-/// A route of the server itself, or a backend's route behind [`hosted`].
-pub(super) type Route = logical::Route<Call>;
+/// Takes each request through its steps, and lends the owners to the route handlers.
+pub(super) struct Pipeline {
+    storage: Arc<Storage>,
+    owners: Owners,
+    logins: Logins,
+}
 
-/// One authorized attempt at a request. Only the pipeline constructs it.
-pub(super) struct Call {
-    pub(super) vault: Arc<Vault>,
-    pub(super) session: Arc<Session>,
-    pub(super) request: Arc<Request>,
+/// The owners that have routes.
+pub(super) struct Owners {
+    pub(super) controls: Arc<Controls>,
+    pub(super) tokens: Arc<Tokens>,
+    pub(super) members: Arc<Members>,
+    pub(super) seal: Arc<Seal>,
+    pub(super) replication: Arc<Replication>,
+    pub(super) backups: Arc<Backups>,
+}
+
+/// What the pipeline has found out about an attempt.
+struct Dispatch {
+    pipeline: Arc<Pipeline>,
     target: Target,
-    params: Params,
-    page: Page,
     permit: Permit,
-    /// Replaces the route's handler after [`Reply::Suspend`].
-    resumed: Option<Handler<Context>>,
 }
 
 impl Call {
-    /// The canonical value of a parameter in the route's pattern.
-    pub(super) fn param(&self, name: &str) -> &str {
-        self.params.get(name)
-    }
-
-    pub(super) fn fields(&self) -> Fields<'_> {
-        Fields::of(self.request.body.as_ref())
-    }
-
-    pub(super) fn token(&self) -> Result<&Token, VaultError> {
-        self.permit
-            .token
-            .as_ref()
-            .ok_or(VaultError::PermissionDenied)
-    }
-
-    /// The caller's ACL; empty without a token.
-    pub(super) fn acl(&self) -> &Acl {
-        &self.permit.acl
-    }
-
-    pub(super) fn target(&self) -> &Target {
-        &self.target
-    }
-
-    fn mount(&self) -> Result<&Arc<StoredMount>, VaultError> {
-        self.target
-            .mount
-            .as_ref()
-            .ok_or(VaultError::UnsupportedPath)
+    fn mount(&self) -> Result<&Arc<StoredMount>> {
+        let mount = self.owner.target.mount.as_ref();
+        mount.ok_or(VaultError::UnsupportedPath)
     }
 }
 
-impl Vault {
-    /// Serves one logical request.
-    ///
-    /// # Errors
-    /// See [`VaultError`]. `Standby` asks the caller to forward; a request
-    /// that was forwarded already gets `NoActiveNode` instead.
-    pub async fn handle(&self, request: Request) -> Result<Response, VaultError> {
-        if self.unsealed.load().is_none() {
-            return Box::pin(self.founding_status(&request))
+impl Subscriber for Pipeline {
+    fn on_event(&self, event: Event) {
+        if matches!(event, Event::Sealed | Event::StateReplaced) {
+            self.logins.forget_failures();
+        }
+    }
+}
+
+impl Pipeline {
+    pub(super) fn new(storage: &Arc<Storage>, owners: Owners) -> Arc<Self> {
+        Arc::new(Self {
+            storage: Arc::clone(storage),
+            owners,
+            logins: Logins::default(),
+        })
+    }
+
+    pub(super) async fn handle(
+        self: &Arc<Self>,
+        request: Request,
+        mut context: RequestContext,
+    ) -> Result<Response> {
+        if self.storage.is_sealed() {
+            return Box::pin(self.owners.backups.founding_status(&request))
                 .await
                 .ok_or(VaultError::Sealed);
         }
         let is_read = matches!(request.method, Method::Read | Method::List | Method::Help);
         if !is_read || request.wrap_ttl.is_some() || is_about_snapshot(&request) {
-            self.refuse_on_standby(&request)?;
+            self.storage.refuse_on_standby(&request)?;
         }
         let (request, mut trail) = (Arc::new(request), Trail::default());
-        let result = contention::scope(self.serve(Arc::clone(&request), &mut trail)).await;
+        context.client.turn = (!is_read).then(Arc::default);
+        let result = self.serve(&request, &context, &mut trail).await;
+        context.client.turn.as_deref().inspect(|turn| turn.leave());
         if let Err(error @ VaultError::BadRequest(_)) = &result
             && !trail.is_admitted()
         {
-            Box::pin(self.audit_refusal(&request, error)).await;
+            Box::pin(self.audit_refusal(&context, &request, error)).await;
         }
         trail.log_response(&result).await.and(result)
     }
 
     async fn serve(
-        &self,
-        request: Arc<Request>,
+        self: &Arc<Self>,
+        request: &Arc<Request>,
+        context: &RequestContext,
         trail: &mut Trail,
-    ) -> Result<Response, VaultError> {
+    ) -> Result<Response> {
         let (mut visitor, mut login_turn) = (Visitor::default(), None);
         let mut suspended: Option<(Option<String>, Handler<Context>)> = None;
         for _ in 0..ATTEMPTS_MAX {
-            self.write_queues.wait_for_turn().await;
+            if let Some(turn) = &context.client.turn {
+                turn.wait().await;
+            }
             let (session, target) = self
-                .resolve(&request)
+                .resolve(request)
                 .await
                 .map_err(|error| visitor.failure(error))?;
-            trail.admit(self, &session, &target, &request).await?;
+            let session = session.for_client(&context.client);
+            trail
+                .admit(&self.owners.controls, context, &session, &target, request)
+                .await?;
             let access = target.access(request.method);
             if matches!(access, Access::Login(Credential::Password(_))) && login_turn.is_none() {
                 // The view may be stale after the wait.
@@ -153,30 +158,31 @@ impl Vault {
             let resumed = suspended.as_ref().map(|(_, handler)| Arc::clone(handler));
             let tentative = session.tentative.clone();
             let mut reply = self
-                .attempt(session, target, &request, &mut visitor, trail, resumed)
+                .attempt(session, target, request, &mut visitor, trail, resumed)
                 .await;
             if let Some(view) = tentative {
-                reply = view.confirm(self, reply).await;
+                reply = view.confirm(&self.storage, reply).await;
             }
             let mut response = match reply.map_err(|error| visitor.failure(error))? {
                 Reply::Response(response) => response,
                 Reply::Suspend(work) => {
-                    contention::leave_queue();
+                    context.client.turn.as_deref().inspect(|turn| turn.leave());
                     suspended = Some((mount, work.0.await?));
                     continue;
                 }
                 _ => continue,
             };
             if request.method == Method::List {
-                listing::take_page(&mut response, &Page::of(&request, visitor.page_max)?);
+                take_page(&mut response, &Page::of(request, visitor.page_max)?);
             }
             return match request
                 .wrap_ttl
                 .filter(|_| access != Access::Unauthenticated)
             {
                 Some(ttl) => {
-                    let wrapped = Box::pin(self.wrap(&request, &visitor, response, ttl)).await;
-                    wrapped.map_err(|error| reply_lost(&request, error))
+                    let wrapped =
+                        Box::pin(self.owners.tokens.wrap(request, &visitor, response, ttl)).await;
+                    wrapped.map_err(|error| reply_lost(request, error))
                 }
                 None => Ok(response),
             };
@@ -185,25 +191,25 @@ impl Vault {
     }
 
     async fn attempt(
-        &self,
+        self: &Arc<Self>,
         session: Session,
         target: Target,
         request: &Arc<Request>,
         visitor: &mut Visitor,
         trail: &mut Trail,
         resumed: Option<Handler<Context>>,
-    ) -> Result<Reply, VaultError> {
+    ) -> Result<Reply> {
         let mut permit = self.authorize(&session, &target, request, visitor).await;
         if let (Err(_), Some(view)) = (&permit, &session.tentative) {
             // The audit log must not record a denial that the current policies would not make.
-            permit = view.confirm(self, permit).await;
+            permit = view.confirm(&self.storage, permit).await;
         }
         trail
             .log_request(&session, &target, request, visitor, permit.as_ref().err())
             .await?;
         let permit = permit?;
         if request.method == Method::Help {
-            return system::help(self, &target, &request.path).map(Reply::from);
+            return documentation::help(&self.storage, &target, &request.path).map(Reply::from);
         }
         let is_from_snapshot = is_about_snapshot(request);
         if is_from_snapshot && !target.is_recoverable() {
@@ -218,25 +224,20 @@ impl Vault {
                 Method::List => Page::of(request, visitor.page_max)?,
                 _ => Page::ALL,
             },
-            vault: self.this.upgrade().ok_or(VaultError::Sealed)?,
+            owner: Dispatch {
+                pipeline: Arc::clone(self),
+                target,
+                permit,
+            },
+            storage: Arc::clone(&self.storage),
             session: Arc::new(session),
             request: Arc::clone(request),
-            target,
             params,
-            permit,
             resumed,
         };
         match is_from_snapshot {
             true => Box::pin(serve_from_snapshot(call, route)).await,
             false => route.handler(request.method)?(call).await,
-        }
-    }
-
-    pub(super) fn refuse_on_standby(&self, request: &Request) -> Result<(), VaultError> {
-        match (self.is_active(), request.forwarded) {
-            (true, _) => Ok(()),
-            (false, false) => Err(VaultError::Standby),
-            (false, true) => Err(VaultError::NoActiveNode),
         }
     }
 }
@@ -250,5 +251,29 @@ fn reply_lost(request: &Request, error: VaultError) -> VaultError {
             "the operation succeeded, but its response was lost: {error}"
         )),
         false => error,
+    }
+}
+
+/// Cuts a list response down to `page`, for the handlers that return every name.
+fn take_page(response: &mut Response, page: &Page) {
+    let Some(data) = response.data.as_mut() else {
+        return;
+    };
+    let mut dropped = Vec::new();
+    // Policies are listed under two names.
+    for field in ["keys", "policies"] {
+        if let Some(Value::Array(names)) = data.get_mut(field) {
+            if !page.from.is_empty() {
+                let is_before =
+                    |name: &mut Value| name.as_str().is_some_and(|name| *name < *page.from);
+                dropped.extend(names.extract_if(.., is_before));
+            }
+            dropped.extend(names.drain(page.limit.min(names.len())..));
+        }
+    }
+    if let Some(Value::Object(details)) = data.get_mut("key_info") {
+        for name in dropped.iter().filter_map(Value::as_str) {
+            details.remove(name);
+        }
     }
 }

@@ -2,14 +2,15 @@
 
 use std::sync::{Arc, LazyLock};
 
-use super::{Call, MountStorage, Route, hosted};
+use super::host::hosted;
+use super::recovery::is_about_snapshot;
+use super::{Call, Pipeline, Route, routes};
 use crate::builtin::REGISTRY;
-use crate::logical::{Access, Backend, Matched, Params, find_route};
+use crate::logical::{Access, Backend, Class, Matched, Params, find_route};
 use crate::physical::reserve::first_view;
-use crate::vault::backup::unsupported;
-use crate::vault::mounts::{MountEntry, MountTable, StoredMount};
+use crate::vault::mounts::{MountEntry, MountStorage, MountTable, StoredMount, unserved};
 use crate::vault::storage::Session;
-use crate::vault::{Method, Request, Vault, VaultError, identity, system};
+use crate::vault::{Method, Request, Result, VaultError, identity};
 
 /// The routes of each backend, in the order of [`REGISTRY`].
 static BACKEND_ROUTES: LazyLock<Vec<Vec<Route>>> = LazyLock::new(|| {
@@ -18,9 +19,9 @@ static BACKEND_ROUTES: LazyLock<Vec<Vec<Route>>> = LazyLock::new(|| {
 });
 
 /// The routes of a mount, relative to it; `None` if Holdfast does not serve its type.
-pub(in crate::vault) fn routes_of(mount: &MountEntry) -> Option<&'static [Route]> {
+pub(super) fn routes_of(mount: &MountEntry) -> Option<&'static [Route]> {
     let Some(backend) = mount.backend() else {
-        return system::routes_of(mount.kind());
+        return routes::of_server(mount.kind());
     };
     let index = REGISTRY
         .iter()
@@ -29,18 +30,18 @@ pub(in crate::vault) fn routes_of(mount: &MountEntry) -> Option<&'static [Route]
 }
 
 /// What a path leads to. Whether it leads anywhere is disclosed only after authorization.
-pub(in crate::vault) struct Target {
+pub(super) struct Target {
     /// `None` for `sys/`, which works without the mount table, and for unmounted paths.
-    pub(in crate::vault) mount: Option<Arc<StoredMount>>,
+    pub(super) mount: Option<Arc<StoredMount>>,
     /// The part of the path that names the mount.
-    pub(in crate::vault) prefix: String,
-    pub(in crate::vault) matched: Option<Matched<'static, Call>>,
+    pub(super) prefix: String,
+    pub(super) matched: Option<Matched<'static, Call>>,
     routes: Option<&'static [Route]>,
     table: Option<Arc<MountTable>>,
 }
 
 impl Target {
-    pub(in crate::vault) async fn find(session: &Session, path: &str) -> Result<Self, VaultError> {
+    pub(super) async fn find(session: &Session, path: &str) -> Result<Self> {
         if let Some(target) = Self::system(path) {
             return Ok(target);
         }
@@ -63,7 +64,7 @@ impl Target {
 
     pub(super) fn system(path: &str) -> Option<Self> {
         let rest = path.strip_prefix("sys/")?;
-        Some(Self::within(system::routes_of("system"), path, rest))
+        Some(Self::within(routes::of_server("system"), path, rest))
     }
 
     fn within(routes: Option<&'static [Route]>, path: &str, rest: &str) -> Self {
@@ -85,6 +86,12 @@ impl Target {
         }
     }
 
+    /// The route of `sys/` that the path names exactly.
+    pub(super) fn system_route(&self) -> Option<&'static Route> {
+        let matched = self.matched.as_ref().filter(|it| !it.has_extra_slash)?;
+        (self.prefix == "sys/").then_some(matched.route)
+    }
+
     pub(super) fn is_recoverable(&self) -> bool {
         self.matched
             .as_ref()
@@ -92,13 +99,13 @@ impl Target {
     }
 
     /// The key, within the mount, of the entry that the path names.
-    pub(in crate::vault) fn storage_key(&self) -> Option<String> {
+    pub(super) fn storage_key(&self) -> Option<String> {
         let matched = self.matched.as_ref()?;
         Some(matched.route.storage_key?(matched.params.as_ref()?))
     }
 
     /// The same, also where the key depends on storage.
-    pub(super) async fn locate(&self, session: &Session) -> Result<Option<String>, VaultError> {
+    pub(super) async fn locate(&self, session: &Session) -> Result<Option<String>> {
         if let Some((mount, matched)) = self.mount.as_ref().zip(self.matched.as_ref())
             && let Some((locate, params)) = matched.route.locate.zip(matched.params.as_ref())
         {
@@ -109,18 +116,15 @@ impl Target {
     }
 
     /// All routes of the mount, or the reason why `path` has none.
-    pub(in crate::vault) fn routes(&self, path: &str) -> Result<&'static [Route], VaultError> {
+    pub(super) fn routes(&self, path: &str) -> Result<&'static [Route]> {
         self.routes.ok_or_else(|| match (&self.mount, &self.table) {
-            (Some(mount), _) => unsupported::refusal(&mount.entry),
+            (Some(mount), _) => unserved::refusal(&mount.entry),
             (None, Some(table)) => table.no_route(path),
             (None, None) => VaultError::UnsupportedPath,
         })
     }
 
-    pub(in crate::vault) fn route(
-        &self,
-        path: &str,
-    ) -> Result<(&'static Route, Params), VaultError> {
+    pub(super) fn route(&self, path: &str) -> Result<(&'static Route, Params)> {
         self.routes(path)?;
         let found = self
             .matched
@@ -130,33 +134,53 @@ impl Target {
     }
 }
 
-impl Vault {
+impl Pipeline {
     /// The view for one attempt, and the request's target in it.
-    pub(super) async fn resolve(&self, request: &Request) -> Result<(Session, Target), VaultError> {
+    pub(super) async fn resolve(&self, request: &Request) -> Result<(Session, Target)> {
         let check_node = |target: &Target| match &target.matched {
-            Some(matched) if matched.route.reads_on_active => self.refuse_on_standby(request),
+            Some(matched) if matched.route.reads_on_active => {
+                self.storage.refuse_on_standby(request)
+            }
             _ => Ok(()),
         };
         if let Some(target) = Target::system(&request.path) {
             check_node(&target)?;
             // An unauthenticated handler applies its rate limit before it asks for a quorum.
             let session = match target.access(request.method) {
-                Access::Unauthenticated => self.session_over(self.backend.local()).await?,
-                _ => first_view(self.session()).await?,
+                Access::Unauthenticated => self.storage.local_session().await?,
+                _ => first_view(self.storage.session()).await?,
             };
             return Ok((session, target));
         }
         if let Some(resolved) = self.resolve_tentatively(request).await {
             return Ok(resolved);
         }
-        let session = first_view(self.session()).await?;
+        let session = first_view(self.storage.session()).await?;
         let target = Target::find(&session, &request.path).await?;
         check_node(&target)?;
         if let Some(mount) = &target.mount
-            && unsupported::is_public(&mount.entry, &request.path[target.prefix.len()..])
+            && unserved::is_public(&mount.entry, &request.path[target.prefix.len()..])
         {
             target.routes(&request.path)?;
         }
         Ok((session, target))
+    }
+
+    /// A tentative view and the request's target in it, if the request may use one. Only
+    /// a secrets engine's handlers qualify, because they have no effect but their commit.
+    async fn resolve_tentatively(&self, request: &Request) -> Option<(Session, Target)> {
+        let is_write = matches!(
+            request.method,
+            Method::Update | Method::Patch | Method::Delete
+        );
+        if !is_write || is_about_snapshot(request) {
+            return None;
+        }
+        let session = self.storage.tentative_session().await?;
+        let target = Target::find(&session, &request.path).await.ok()?;
+        let backend = target.mount.as_ref()?.entry.backend()?;
+        let qualifies = matches!(backend.class, Class::Secrets(_))
+            && target.access(request.method) == Access::Token;
+        qualifies.then_some((session, target))
     }
 }

@@ -1,18 +1,22 @@
 //! The quota and audit steps. Each runs once, however often a request is attempted.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 
+use super::Exchange;
+use super::context::RequestContext;
 use super::host::storage_prefix;
-use super::{Exchange, Target};
-use crate::vault::controls::Controls;
+use super::routing::Target;
 use crate::vault::controls::audit::{Broker, Record};
+use crate::vault::controls::{Controls, Loaded};
 use crate::vault::mounts::{MountEntry, MountTable};
 use crate::vault::storage::Session;
-use crate::vault::tokens::{Token, Visitor, is_for_others};
-use crate::vault::{Method, Request, Response, Shape, Vault, VaultError, client_address, rfc3339};
+use crate::vault::tokens::{Token, Visitor};
+use crate::vault::{
+    Method, Request, Response, Result, Shape, VaultError, internal, is_for_others, rfc3339,
+};
 
 const EXCEEDED: &str = "rate limit quota exceeded";
 const NOT_EXECUTED: &str = "no audit device accepted the request, so it was not executed";
@@ -21,7 +25,9 @@ const MOUNT_FIELDS: [&str; 4] = ["mount_point", "mount_type", "mount_accessor", 
 
 #[derive(Default)]
 pub(super) struct Trail {
-    controls: Option<Arc<Controls>>,
+    controls: Option<Arc<Loaded>>,
+    /// Weak, because the exchange of an endpoint holds its trail.
+    exchange: Weak<Exchange>,
     /// The request's record, once a device has accepted it.
     logged: Option<Arc<Record>>,
 }
@@ -34,20 +40,25 @@ impl Trail {
     /// Finds the audit devices and applies the rate-limit quota.
     pub(super) async fn admit(
         &mut self,
-        vault: &Vault,
+        controls: &Controls,
+        context: &RequestContext,
         session: &Session,
         target: &Target,
         request: &Request,
-    ) -> Result<(), VaultError> {
+    ) -> Result<()> {
         if self.is_admitted() {
             return Ok(());
         }
-        let quotas = &self.controls.insert(vault.controls(session).await?).quotas;
-        let exchange = Exchange::current().unwrap_or_default();
+        let quotas = &self.controls.insert(controls.of(session).await?).quotas;
+        let exchange = context.exchange.clone().unwrap_or_default();
+        self.exchange = Arc::downgrade(&exchange);
         if exchange.quota_headers.get().is_some() {
             return Ok(());
         }
-        let Some(verdict) = quotas.charge(session, target, request).await? else {
+        let mount = target.mount.as_ref().map(|mount| &mount.entry);
+        let canonical = target.matched.as_ref().map(|it| it.canonical.as_str());
+        let route = (mount, target.prefix.as_str(), canonical);
+        let Some(verdict) = quotas.charge(session, route, request).await? else {
             return Ok(());
         };
         let headers = quotas
@@ -79,7 +90,7 @@ impl Trail {
         request: &Request,
         visitor: &Visitor,
         denial: Option<&VaultError>,
-    ) -> Result<(), VaultError> {
+    ) -> Result<()> {
         let Some(broker) = self.controls.as_ref().map(|controls| &controls.audit) else {
             return Ok(());
         };
@@ -88,22 +99,21 @@ impl Trail {
         }
         let mut record =
             Box::pin(describe(session, target, request, visitor.token.as_ref())).await?;
-        add_headers(&mut record, broker);
+        let exchange = self.exchange.upgrade().unwrap_or_default();
+        add_headers(&mut record, broker, &exchange);
+        record.entry["request"]["id"] = exchange.id().into();
         record.entry["error"] = json!(denial.map(ToString::to_string));
         record.entry["auth"]["policy_results"] = json!({"allowed": denial.is_none()});
         let record = Arc::new(record);
         if !Box::pin(broker.log(&record)).await {
-            return Err(VaultError::Internal(NOT_EXECUTED.to_owned()));
+            return internal(NOT_EXECUTED);
         }
         self.logged = Some(record);
         Ok(())
     }
 
     /// Records the result, on the devices that were enabled when the request arrived.
-    pub(super) async fn log_response(
-        self,
-        result: &Result<Response, VaultError>,
-    ) -> Result<(), VaultError> {
+    pub(super) async fn log_response(self, result: &Result<Response>) -> Result<()> {
         let Some((controls, mut record)) = self.controls.zip(self.logged) else {
             return Ok(());
         };
@@ -123,7 +133,7 @@ impl Trail {
         }
         match Box::pin(controls.audit.log(&record)).await {
             true => Ok(()),
-            false => Err(VaultError::Internal(WITHHELD.to_owned())),
+            false => internal(WITHHELD),
         }
     }
 }
@@ -133,7 +143,7 @@ async fn describe(
     target: &Target,
     request: &Request,
     token: Option<&Token>,
-) -> Result<Record, VaultError> {
+) -> Result<Record> {
     let mut operation = format!("{:?}", request.method).to_lowercase();
     if request.method == Method::Update
         && let (Some(mount), Ok(Some(key))) = (&target.mount, target.locate(session).await)
@@ -163,14 +173,14 @@ async fn describe(
     };
     let presented = request.token.as_ref().map(|token| token.as_str());
     let described = json!({
-        "id": Exchange::request_id(),
+
         "operation": operation,
         "path": request.path,
         "namespace": {"id": "root"},
         "data": request.body.as_ref().map_or_else(|| json!(request.query), |body| json!(body)),
         "client_token": presented,
         "client_token_accessor": token.map(|token| &token.entry.accessor),
-        "remote_address": client_address(),
+        "remote_address": session.client.address,
         "wrap_ttl": request.wrap_ttl.map(|ttl| ttl.as_secs()),
         "mount_point": mount.map(MountEntry::api_path),
         "mount_type": mount.map(MountEntry::kind),
@@ -204,8 +214,7 @@ async fn add_identity_policies(session: &Session, token: &Token, auth: &mut Valu
     }
 }
 
-fn add_headers(record: &mut Record, broker: &Broker) {
-    let exchange = Exchange::current().unwrap_or_default();
+fn add_headers(record: &mut Record, broker: &Broker, exchange: &Exchange) {
     for (name, header) in &broker.headers {
         let values = exchange.headers.get_all(name.as_str()).iter();
         let values: Vec<_> = values

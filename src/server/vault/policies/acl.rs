@@ -16,15 +16,15 @@ use serde_json::{Map, Value, json};
 use super::capabilities::Capabilities;
 use super::permissions::Permissions;
 use super::rules::{Pattern, Rule};
+use crate::logical::glob::matches as matches_glob;
 use crate::vault::object;
-use crate::vault::tokens::matches_glob;
 
 const UNRESOLVED: &str = "permission denied: a templated policy rule may deny this path, and \
                           Holdfast cannot resolve its identity template for this token";
 
 /// What is to be done with a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::vault) enum Operation {
+pub(crate) enum Operation {
     /// A write of what was not there, where that can be told.
     Create,
     Read,
@@ -38,19 +38,19 @@ pub(in crate::vault) enum Operation {
 
 /// What somebody wants to do.
 #[derive(Clone, Debug)]
-pub(in crate::vault) struct Ask<'a> {
-    pub(in crate::vault) operation: Operation,
+pub(crate) struct Ask<'a> {
+    pub(crate) operation: Operation,
     /// After `/v1/`; of a list it may end in `/`.
-    pub(in crate::vault) path: &'a str,
+    pub(crate) path: &'a str,
     /// Fields of the body; of reads and lists, those of the query.
-    pub(in crate::vault) parameters: Cow<'a, Map<String, Value>>,
+    pub(crate) parameters: Cow<'a, Map<String, Value>>,
     /// For how long the answer is to be wrapped, if it is.
-    pub(in crate::vault) wrap_ttl: Option<Duration>,
+    pub(crate) wrap_ttl: Option<Duration>,
 }
 
 impl<'a> Ask<'a> {
     /// Without parameters.
-    pub(in crate::vault) fn new(operation: Operation, path: &'a str) -> Self {
+    pub(crate) fn new(operation: Operation, path: &'a str) -> Self {
         Self {
             operation,
             path,
@@ -62,19 +62,19 @@ impl<'a> Ask<'a> {
 
 /// The answer to an [`Ask`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::vault) struct Verdict {
+pub(crate) struct Verdict {
     /// Paths that need `sudo` need it besides.
-    pub(in crate::vault) is_allowed: bool,
-    pub(in crate::vault) has_sudo: bool,
+    pub(crate) is_allowed: bool,
+    pub(crate) has_sudo: bool,
     /// How much of a list may be told; 0: all.
-    pub(in crate::vault) page_max: u64,
+    pub(crate) page_max: u64,
     /// The restriction that denies the request because it cannot be enforced.
-    pub(in crate::vault) unenforceable: Option<&'static str>,
+    pub(crate) unenforceable: Option<&'static str>,
 }
 
 /// The rights of a token.
 #[derive(Debug, Default)]
-pub(in crate::vault) struct Acl {
+pub(crate) struct Acl {
     is_root: bool,
     exact: BTreeMap<String, Permissions>,
     /// By what comes before the `*`.
@@ -89,7 +89,7 @@ pub(in crate::vault) struct Acl {
 
 impl Acl {
     /// May do everything.
-    pub(in crate::vault) fn root() -> Self {
+    pub(crate) fn root() -> Self {
         Self {
             is_root: true,
             ..Self::default()
@@ -97,7 +97,7 @@ impl Acl {
     }
 
     /// Of rules that are in force.
-    pub(in crate::vault) fn of<'r>(rules: impl IntoIterator<Item = &'r Rule>) -> Self {
+    pub(crate) fn of<'r>(rules: impl IntoIterator<Item = &'r Rule>) -> Self {
         let mut acl = Self::default();
         for rule in rules {
             let (table, path) = match &rule.pattern {
@@ -118,12 +118,12 @@ impl Acl {
         acl
     }
 
-    pub(in crate::vault) fn is_root(&self) -> bool {
+    pub(crate) fn is_root(&self) -> bool {
         self.is_root
     }
 
     /// Whether a request may be served.
-    pub(in crate::vault) fn judge(&self, ask: &Ask<'_>) -> Verdict {
+    pub(crate) fn judge(&self, ask: &Ask<'_>) -> Verdict {
         if self.is_root {
             return Verdict {
                 is_allowed: true,
@@ -155,7 +155,7 @@ impl Acl {
     }
 
     /// Whether a client that may write `path` may also recover it from a snapshot.
-    pub(in crate::vault) fn allows_recovery(&self, path: &str) -> bool {
+    pub(crate) fn allows_recovery(&self, path: &str) -> bool {
         self.is_root
             || self
                 .deciding(path, false)
@@ -164,7 +164,7 @@ impl Acl {
     }
 
     /// What may be done with a path, in order: `["deny"]` where nothing may.
-    pub(in crate::vault) fn capabilities(&self, path: &str) -> Vec<&'static str> {
+    pub(crate) fn capabilities(&self, path: &str) -> Vec<&'static str> {
         if self.is_root {
             return vec!["root"];
         }
@@ -175,7 +175,7 @@ impl Acl {
     }
 
     /// Whether anything may be done with a mount (its path ends in `/`), or below.
-    pub(in crate::vault) fn reaches(&self, mount: &str) -> bool {
+    pub(crate) fn reaches(&self, mount: &str) -> bool {
         let grants = |permissions: &Permissions| permissions.capabilities.grants();
         let is_below = |table: &BTreeMap<String, Permissions>| {
             let from_there = table.range(mount.to_owned()..);
@@ -196,7 +196,7 @@ impl Acl {
     }
 
     /// As `sys/internal/ui/resultant-acl` tells it.
-    pub(in crate::vault) fn told(&self) -> Map<String, Value> {
+    pub(crate) fn told(&self) -> Map<String, Value> {
         if self.is_root {
             return object(json!({"root": true}));
         }

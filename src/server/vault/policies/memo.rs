@@ -9,13 +9,13 @@ use crate::vault::lock;
 
 /// Lives in the cached token entry, so it ends with any change to the token.
 #[derive(Default)]
-pub(in crate::vault) struct AclMemo(Mutex<Option<Memo>>);
+pub(crate) struct AclMemo(Mutex<Option<Memo>>);
 
 /// Everything else that the ACL was computed from.
-pub(super) struct Inputs {
+pub(crate) struct Inputs {
     /// The digest of all stored policies; `None` if storage keeps none.
-    pub(super) policies: Option<u128>,
-    pub(super) identities: Weak<IdentityStore>,
+    pub(crate) policies: Option<u128>,
+    pub(crate) identities: Weak<IdentityStore>,
 }
 
 struct Memo {
@@ -26,7 +26,7 @@ struct Memo {
 }
 
 impl AclMemo {
-    pub(super) fn get(&self, inputs: &Inputs, now: Timestamp) -> Option<Arc<Acl>> {
+    pub(crate) fn get(&self, inputs: &Inputs, now: Timestamp) -> Option<Arc<Acl>> {
         let memo = lock(&self.0);
         let memo = memo.as_ref()?;
         let is_current = memo.inputs.policies? == inputs.policies?
@@ -35,7 +35,7 @@ impl AclMemo {
         memo.acl.upgrade().filter(|_| is_current)
     }
 
-    pub(super) fn set(&self, inputs: Inputs, until: Option<Timestamp>, acl: &Arc<Acl>) {
+    pub(crate) fn set(&self, inputs: Inputs, until: Option<Timestamp>, acl: &Arc<Acl>) {
         let acl = Arc::downgrade(acl);
         *lock(&self.0) = Some(Memo { inputs, until, acl });
     }

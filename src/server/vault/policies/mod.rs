@@ -5,17 +5,19 @@
 
 mod acl;
 mod capabilities;
-mod memo;
-mod own_rights;
+pub(super) mod memo;
 mod permissions;
 mod requests;
 mod rules;
-mod store;
+pub(super) mod store;
 mod template;
 
 pub(super) use acl::{Acl, Ask, Operation};
-pub(super) use own_rights::routes as capability_routes;
+
 pub(super) use requests::routes;
-pub(super) use store::{AclCache, policy_exists, put_built_in, unenforceable_policies};
+pub(super) use store::{policy_exists, put_built_in, unenforceable_policies};
 
 pub(super) use memo::AclMemo;
+
+type Call = crate::vault::call::Call<()>;
+type Route = crate::logical::Route<Call>;

@@ -6,12 +6,11 @@ use serde_json::{Map, Value, json};
 
 use super::rules::{Policy, point_in_time};
 use super::store::{DEFAULT, POLICIES, RESPONSE_WRAPPING, ROOT, StoredPolicy, find, now, path_of};
+use super::{Call, Route};
 use crate::logical::{Fields, Name, Schema, bad, data, data_twice};
 use crate::membership::timestamp::Timestamp;
-use crate::vault::mounts::mount_paths::keys_below;
-use crate::vault::pipeline::{Call, Route};
-use crate::vault::storage::{Committed, Session};
-use crate::vault::{Method, Request, Response, Vault, VaultError, object};
+use crate::vault::storage::keys_below;
+use crate::vault::{Method, Response, Result, VaultError, object};
 
 /// Which of the two names of one thing was asked for.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -41,7 +40,7 @@ const NAME: Name = Name {
     },
 };
 
-pub(in crate::vault) fn routes() -> Vec<Route> {
+pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::new("policies/acl")
             .list("policies-list-acl-policies", "List the policies.")
@@ -80,101 +79,77 @@ pub(in crate::vault) fn routes() -> Vec<Route> {
     ]
 }
 
-impl Vault {
-    async fn set_policy(
-        &self,
-        session: &Session,
-        generation: Generation,
-        name: &str,
-        request: &Request,
-    ) -> Result<Option<Response>, VaultError> {
-        let mut warnings = Vec::new();
-        if !request.path.ends_with(&format!("/{name}")) {
-            warnings.push(format!("policy name was converted to {name}"));
-        }
-        let body = request.body.as_ref();
-        let raw = text_of(Fields::of(body), generation, &mut warnings)?;
-        let policy = match Policy::parse(&raw) {
-            Ok(policy) => policy,
-            Err(reason) => return bad(format!("failed to parse policy: {reason}")),
-        };
-        if [ROOT, RESPONSE_WRAPPING].contains(&name) {
-            return bad(format!("cannot update {name:?} policy"));
-        }
-        let cas_required = Fields::of(body).boolean("cas_required")?.unwrap_or(false);
-        let (known, stored) = find(session, name).await?;
-        let known = known.unwrap_or_default();
-        check_version(body, known.data_version, known.cas_required || cas_required)?;
-        let now = now();
-        let allows =
-            |what: &str| Fields::of(body).boolean(&format!("allow_{what}_in_identity_templates"));
-        let next = StoredPolicy {
-            data_version: known.data_version + 1,
-            cas_required,
-            templated: policy.is_templated(),
-            modified: now.to_string(),
-            raw,
-            allow_wildcards_in_identity_templates: allows("wildcards")? == Some(true),
-            allow_slashes_in_identity_templates: allows("slashes")? == Some(true),
-            ..StoredPolicy::default()
-        };
-        let next = match expiration(body, now)? {
-            None => next,
-            Some(expires) => StoredPolicy {
-                expiration: expires.to_string(),
-                ..next
-            },
-        };
-        warnings.extend(policy.warnings);
-        let path = path_of(name);
-        let mut batch = session.batch();
-        batch.expect(&path, stored.as_deref());
-        batch.put(&path, &next.to_json());
-        warnings.extend(batch.warnings(self.entry_bytes_max()));
-        Ok(match self.commit_queued(batch).await? {
-            Committed::Conflict => None,
-            Committed::Applied => Some(Response {
-                warnings,
-                ..Response::default()
-            }),
-        })
+async fn write(call: Call, generation: Generation) -> Result<Option<Response>> {
+    let (session, request, name) = (&call.session, &call.request, name_of(&call)?);
+    let mut warnings = Vec::new();
+    if !request.path.ends_with(&format!("/{name}")) {
+        warnings.push(format!("policy name was converted to {name}"));
     }
+    let body = request.body.as_ref();
+    let raw = text_of(Fields::of(body), generation, &mut warnings)?;
+    let policy = match Policy::parse(&raw) {
+        Ok(policy) => policy,
+        Err(reason) => return bad(format!("failed to parse policy: {reason}")),
+    };
+    if [ROOT, RESPONSE_WRAPPING].contains(&name) {
+        return bad(format!("cannot update {name:?} policy"));
+    }
+    let cas_required = Fields::of(body).boolean("cas_required")?.unwrap_or(false);
+    let (known, stored) = find(session, name).await?;
+    let known = known.unwrap_or_default();
+    check_version(body, known.data_version, known.cas_required || cas_required)?;
+    let now = now();
+    let allows =
+        |what: &str| Fields::of(body).boolean(&format!("allow_{what}_in_identity_templates"));
+    let next = StoredPolicy {
+        data_version: known.data_version + 1,
+        cas_required,
+        templated: policy.is_templated(),
+        modified: now.to_string(),
+        raw,
+        allow_wildcards_in_identity_templates: allows("wildcards")? == Some(true),
+        allow_slashes_in_identity_templates: allows("slashes")? == Some(true),
+        ..StoredPolicy::default()
+    };
+    let next = match expiration(body, now)? {
+        None => next,
+        Some(expires) => StoredPolicy {
+            expiration: expires.to_string(),
+            ..next
+        },
+    };
+    warnings.extend(policy.warnings);
+    let path = path_of(name);
+    let mut batch = session.batch();
+    batch.expect(&path, stored.as_deref());
+    batch.put(&path, &next.to_json());
+    warnings.extend(batch.warnings(call.storage.entry_bytes_max()));
+    let response = Response {
+        warnings,
+        ..Response::default()
+    };
+    call.storage.finish(batch, response).await
+}
 
-    async fn delete_policy(
-        &self,
-        session: &Session,
-        name: &str,
-    ) -> Result<Option<Response>, VaultError> {
-        match name {
-            ROOT | RESPONSE_WRAPPING => return bad(format!("cannot delete {name:?} policy")),
-            DEFAULT => return bad("cannot delete default policy"),
-            _ => {}
-        }
-        let mut batch = session.batch();
-        batch.delete(&path_of(name));
-        self.finish(batch, Response::default()).await
+async fn delete(call: Call) -> Result<Option<Response>> {
+    let (session, name) = (&call.session, name_of(&call)?);
+    match name {
+        ROOT | RESPONSE_WRAPPING => return bad(format!("cannot delete {name:?} policy")),
+        DEFAULT => return bad("cannot delete default policy"),
+        _ => {}
     }
+    let mut batch = session.batch();
+    batch.delete(&path_of(name));
+    call.storage.finish(batch, Response::default()).await
 }
 
 /// The name of one policy, as opposed to a folder of them.
-fn name_of(call: &Call) -> Result<&str, VaultError> {
+fn name_of(call: &Call) -> Result<&str> {
     let name = Some(call.param("name")).filter(|name| !name.is_empty() && !name.ends_with('/'));
     name.ok_or(VaultError::UnsupportedOperation)
 }
 
-async fn write(call: Call, generation: Generation) -> Result<Option<Response>, VaultError> {
-    call.vault
-        .set_policy(&call.session, generation, name_of(&call)?, &call.request)
-        .await
-}
-
-async fn delete(call: Call) -> Result<Option<Response>, VaultError> {
-    call.vault
-        .delete_policy(&call.session, name_of(&call)?)
-        .await
-}
-
-async fn list(call: Call, generation: Generation) -> Result<Response, VaultError> {
+async fn list(call: Call, generation: Generation) -> Result<Response> {
     let (session, prefix) = (&call.session, call.param("name"));
     let mut names = Vec::new();
     for path in keys_below(session, path_of(prefix)).await? {
@@ -200,7 +175,7 @@ async fn list(call: Call, generation: Generation) -> Result<Response, VaultError
     })
 }
 
-async fn read(call: Call, generation: Generation) -> Result<Response, VaultError> {
+async fn read(call: Call, generation: Generation) -> Result<Response> {
     let (session, name) = (&call.session, name_of(&call)?);
     let policy = match name {
         ROOT => StoredPolicy::default(),
@@ -229,7 +204,7 @@ fn text_of(
     fields: Fields<'_>,
     generation: Generation,
     warnings: &mut Vec<String>,
-) -> Result<String, VaultError> {
+) -> Result<String> {
     let mut text = fields.text("policy")?;
     if text.is_empty() && generation == Generation::First {
         text = fields.text("rules")?;
@@ -247,11 +222,7 @@ fn text_of(
 }
 
 /// `cas`: the version that is replaced, or -1 for none.
-fn check_version(
-    body: Option<&Map<String, Value>>,
-    version: i64,
-    is_required: bool,
-) -> Result<(), VaultError> {
+fn check_version(body: Option<&Map<String, Value>>, version: i64, is_required: bool) -> Result<()> {
     let Some(given) = body.and_then(|body| body.get("cas")) else {
         return match is_required {
             true => bad("check-and-set parameter required for this call"),
@@ -274,10 +245,7 @@ fn check_version(
     }
 }
 
-fn expiration(
-    body: Option<&Map<String, Value>>,
-    now: Timestamp,
-) -> Result<Option<Timestamp>, VaultError> {
+fn expiration(body: Option<&Map<String, Value>>, now: Timestamp) -> Result<Option<Timestamp>> {
     let fields = Fields::of(body);
     let expires = match (fields.has("expiration"), fields.has("ttl")) {
         (false, false) => return Ok(None),

@@ -11,18 +11,15 @@ use std::time::SystemTime;
 use serde::{Deserialize, Serialize};
 
 use super::acl::Acl;
-use super::memo::Inputs;
 use super::rules::{Pattern, Policy, Rule};
 use super::template::{Rendered, render};
 use crate::membership::timestamp::Timestamp;
 use crate::types::StoredValue;
-use crate::vault::identity::{Identity, IdentityStore};
-use crate::vault::mounts::mount_paths::keys_below;
-use crate::vault::storage::{Batch, Session, malformed};
-use crate::vault::tokens::TokenEntry;
-use crate::vault::{Vault, VaultError, lock};
+use crate::vault::identity::Identity;
+use crate::vault::storage::{Batch, Session, keys_below, malformed};
+use crate::vault::{Result, VaultError, lock};
 
-pub(super) const POLICIES: &str = "sys/policy/";
+pub(crate) const POLICIES: &str = "sys/policy/";
 
 pub(super) const ROOT: &str = "root";
 pub(super) const DEFAULT: &str = "default";
@@ -113,7 +110,7 @@ impl StoredPolicy {
 }
 
 /// Of a new cluster.
-pub(in crate::vault) fn put_built_in(batch: &mut Batch<'_>) {
+pub(crate) fn put_built_in(batch: &mut Batch<'_>) {
     let now = now();
     for (name, text) in [
         (DEFAULT, DEFAULT_TEXT),
@@ -128,7 +125,7 @@ pub(super) fn path_of(name: &str) -> String {
     format!("{POLICIES}{name}")
 }
 
-pub(super) fn now() -> Timestamp {
+pub(crate) fn now() -> Timestamp {
     let since_epoch = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     let since_epoch = since_epoch.unwrap_or_default();
     Timestamp {
@@ -142,7 +139,7 @@ pub(super) fn now() -> Timestamp {
 pub(super) async fn find(
     session: &Session,
     name: &str,
-) -> Result<(Option<StoredPolicy>, Option<StoredValue>), VaultError> {
+) -> Result<(Option<StoredPolicy>, Option<StoredValue>)> {
     let path = path_of(name);
     let stored = session.stored(&path).await?;
     let policy = match &stored {
@@ -165,17 +162,12 @@ pub(super) async fn find(
 }
 
 /// Whether a name, in lower case, grants or denies anything.
-pub(in crate::vault) async fn policy_exists(
-    session: &Session,
-    name: &str,
-) -> Result<bool, VaultError> {
+pub(crate) async fn policy_exists(session: &Session, name: &str) -> Result<bool> {
     Ok(name == ROOT || find(session, name).await?.0.is_some())
 }
 
 /// The stored policies that deny more here than in Vault, each with the reason.
-pub(in crate::vault) async fn unenforceable_policies(
-    session: &Session,
-) -> Result<Vec<(String, String)>, VaultError> {
+pub(crate) async fn unenforceable_policies(session: &Session) -> Result<Vec<(String, String)>> {
     let mut found = Vec::new();
     for path in keys_below(session, POLICIES.to_owned()).await? {
         let name = &path[POLICIES.len()..];
@@ -194,18 +186,14 @@ pub(in crate::vault) async fn unenforceable_policies(
     Ok(found)
 }
 
-fn decrypted(
-    session: &Session,
-    path: &str,
-    stored: &StoredValue,
-) -> Result<StoredPolicy, VaultError> {
+fn decrypted(session: &Session, path: &str, stored: &StoredValue) -> Result<StoredPolicy> {
     let json = session.decrypt(path, stored)?;
     serde_json::from_slice(&json).map_err(|_| malformed(path))
 }
 
 /// What sets of policies mean, beside the entries they were read from.
 #[derive(Default)]
-pub(in crate::vault) struct AclCache {
+struct AclCache {
     acls: Mutex<BTreeMap<AclKey, CachedAcl>>,
     /// By name. Each entity has its own ACL, and these make one cheap to build.
     policies: Mutex<BTreeMap<String, Arc<ParsedPolicy>>>,
@@ -224,14 +212,14 @@ type AclKey = (Vec<String>, usize, Option<String>);
 type Substitution = (String, &'static [char], Option<Rendered>);
 
 #[derive(Clone)]
-struct CachedAcl {
+pub(crate) struct CachedAcl {
     entries: Arc<[Option<StoredValue>]>,
     /// The digest of all policies in the last view that had these entries.
     digest: Option<u128>,
     /// When the first of its rules is over.
-    until: Option<Timestamp>,
-    acl: Arc<Acl>,
-    needs_identity: bool,
+    pub(crate) until: Option<Timestamp>,
+    pub(crate) acl: Arc<Acl>,
+    pub(crate) needs_identity: bool,
     substitutions: Arc<[Substitution]>,
 }
 
@@ -249,49 +237,6 @@ impl CachedAcl {
             _ => false,
         };
         self.entries.len() == entries.len() && self.entries.iter().zip(entries).all(same)
-    }
-}
-
-impl Vault {
-    /// The ACL of a token's own policies and those of its identity. A name without a
-    /// policy grants nothing.
-    ///
-    /// # Errors
-    /// `Forbidden` for an identity that may not act. `Internal` for a stored policy that
-    /// does not parse, because it may deny something.
-    pub(in crate::vault) async fn acl(
-        &self,
-        session: &Session,
-        token: &TokenEntry,
-    ) -> Result<Arc<Acl>, VaultError> {
-        if token.is_root() {
-            if token.has_entity() {
-                token.identity(session).await?;
-            }
-            return Ok(Arc::new(Acl::root()));
-        }
-        let identities = IdentityStore::read(session).await?;
-        let inputs = Inputs {
-            policies: session.reader.folder_digest(POLICIES),
-            identities: Arc::downgrade(&identities),
-        };
-        if let Some(acl) = token.acl.get(&inputs, now()) {
-            return Ok(acl);
-        }
-        if !token.has_entity() && identities.is_empty() {
-            let own = cached_acl(session, token, None).await?;
-            if !own.needs_identity {
-                token.acl.set(inputs, own.until, &own.acl);
-                return Ok(own.acl);
-            }
-        }
-        let identity = token.identity(session).await?;
-        let merged = cached_acl(session, token, identity.as_ref()).await?;
-        // The identity of a login without an entity also depends on the mount table.
-        if token.has_entity() || identity.is_none() {
-            token.acl.set(inputs, merged.until, &merged.acl);
-        }
-        Ok(merged.acl)
     }
 }
 
@@ -314,22 +259,24 @@ fn substituted(
     rule.resolved(record.last()?.2.as_ref()?)
 }
 
-async fn cached_acl(
+/// The ACL of a token's `own` policies, and of those of its identity unless it excludes them.
+pub(crate) async fn cached_acl(
     session: &Session,
-    token: &TokenEntry,
+    own: &[String],
+    no_identity_policies: bool,
     identity: Option<&Identity>,
-) -> Result<CachedAcl, VaultError> {
-    let mut policies = token.policies().to_vec();
-    if !token.no_identity_policies {
+) -> Result<CachedAcl> {
+    let mut policies = own.to_vec();
+    if !no_identity_policies {
         policies.extend(identity.into_iter().flat_map(Identity::policies));
     }
     let granting = match identity.is_some_and(Identity::is_lost) {
-        true => token.policies().len(),
+        true => own.len(),
         false => policies.len(),
     };
     let (now, digest) = (now(), session.reader.folder_digest(POLICIES));
     let key = (policies, granting, identity.map(Identity::cache_key));
-    let cache = &session.unsealed.acls.acls;
+    let cache = &session.cache::<AclCache>().acls;
     let cached = lock(cache).get(&key).cloned();
     let mut cached = cached
         .filter(|cached| cached.until.is_none_or(|until| now < until) && cached.fits(identity));
@@ -354,7 +301,7 @@ async fn merge(
     (names, granting, _): &AclKey,
     entries: Vec<Option<StoredValue>>,
     identity: Option<&Identity>,
-) -> Result<CachedAcl, VaultError> {
+) -> Result<CachedAcl> {
     let (mut rules, mut expirations, mut needs_identity) = (Vec::new(), Vec::new(), false);
     let (mut substitutions, now) = (Vec::new(), now());
     for (position, (name, entry)) in names.iter().zip(&entries).enumerate() {
@@ -390,8 +337,8 @@ async fn parsed(
     session: &Session,
     name: &str,
     entry: Option<&StoredValue>,
-) -> Result<Option<Arc<ParsedPolicy>>, VaultError> {
-    let cache = &session.unsealed.acls.policies;
+) -> Result<Option<Arc<ParsedPolicy>>> {
+    let cache = &session.cache::<AclCache>().policies;
     let cached = lock(cache).get(name).cloned();
     if let Some(cached) = cached.filter(|cached| cached.entry.as_ref() == entry) {
         return Ok(Some(cached));

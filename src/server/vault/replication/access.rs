@@ -4,40 +4,41 @@ use zeroize::Zeroizing;
 
 use super::keys::has_shares;
 use super::state::{Blob, Edit, State, changed};
-use crate::logical::{Access, Fields, Handler, Reply, Secondary, bad};
-use crate::vault::pipeline::{Call, Route, Target};
+use super::{Call, Replication};
+use crate::logical;
+use crate::logical::{Access, Fields, Secondary, bad};
+use crate::physical::BoxFuture;
+use crate::vault::seal::root_generation::OperationTokens;
 use crate::vault::storage::Session;
+use crate::vault::storage::dr::DISABLED;
 use crate::vault::tokens::ROOT_TOKEN_BYTES;
-use crate::vault::{Method, Request, Vault, VaultError, random_text};
+use crate::vault::{Method, Request, Result, VaultError, random_text};
 
-pub(super) const DISABLED: &str = "path disabled in replication DR secondary mode";
-pub(super) const NOT_SECONDARY: &str = "this cluster is not a DR secondary";
 const FIELD: &str = "dr_operation_token";
 /// Generating one more revokes the oldest.
 const TOKENS_MAX: usize = 64;
 
 /// How the pipeline authorizes a request on a secondary.
-pub(in crate::vault) enum Admission {
+pub(crate) enum Admission {
     /// The path is public, or the token was made from key shares.
     Granted,
     /// As this request, which presents the token in the usual way.
     As(Box<Request>),
 }
 
-/// Admits a request only if its route is declared with [`Route::on_secondary`].
-pub(in crate::vault) async fn admit(
+/// Admits a request only if its route is declared with `on_secondary`.
+/// `route` is the route of `sys/` that the path names exactly, if there is one.
+pub(crate) async fn admit<C>(
     session: &Session,
-    target: &Target,
+    route: Option<&logical::Route<C>>,
     request: &Request,
-) -> Result<Admission, VaultError> {
-    let is_served = |route: &&Route| match route.secondary {
+) -> Result<Admission> {
+    let is_served = |route: &&logical::Route<C>| match route.secondary {
         Secondary::Disabled => false,
         Secondary::Served => request.method != Method::Help,
         Secondary::WriteOnly => request.method == Method::Update,
     };
-    let route = (target.matched.as_ref())
-        .filter(|matched| target.prefix == "sys/" && !matched.has_extra_slash)
-        .map(|matched| matched.route);
+
     match route
         .filter(is_served)
         .filter(|_| request.wrap_ttl.is_none())
@@ -74,7 +75,7 @@ pub(in crate::vault) async fn admit(
 }
 
 /// From the body, or else from the token header.
-fn operation_token(request: &Request) -> Result<Zeroizing<String>, VaultError> {
+fn operation_token(request: &Request) -> Result<Zeroizing<String>> {
     let token = Zeroizing::new(Fields::of(request.body.as_ref()).text(FIELD)?);
     match token.is_empty() {
         true => Ok(request.token.clone().unwrap_or_default()),
@@ -82,20 +83,9 @@ fn operation_token(request: &Request) -> Result<Zeroizing<String>, VaultError> {
     }
 }
 
-/// Wraps a route that exists only on a secondary.
-pub(in crate::vault) async fn require_secondary(
-    call: Call,
-    handler: Handler<Call>,
-) -> Result<Reply, VaultError> {
-    match call.session.unsealed.dr_role.is_secondary() {
-        true => handler(call).await,
-        false => bad(NOT_SECONDARY),
-    }
-}
-
-pub(super) async fn delete_operation_token(call: Call) -> Result<(), VaultError> {
+pub(super) async fn delete_operation_token(call: Call) -> Result<()> {
     let hash = Blob::sha256(operation_token(&call.request)?.as_bytes());
-    let mut edit = Edit::begin(&call.vault).await?;
+    let mut edit = Edit::begin(&call.owner).await?;
     if !edit.state.operation_tokens.contains(&hash) {
         return bad("batch tokens cannot be revoked");
     }
@@ -103,12 +93,14 @@ pub(super) async fn delete_operation_token(call: Call) -> Result<(), VaultError>
     edit.save().await
 }
 
-impl Vault {
-    /// The caller has verified a threshold of key shares against `session`.
-    pub(in crate::vault) async fn new_operation_token(
-        &self,
-        session: &Session,
-    ) -> Result<Zeroizing<String>, VaultError> {
+impl OperationTokens for Replication {
+    fn issue<'a>(&'a self, session: &'a Session) -> BoxFuture<'a, Result<Zeroizing<String>>> {
+        Box::pin(self.new_operation_token(session))
+    }
+}
+
+impl Replication {
+    async fn new_operation_token(&self, session: &Session) -> Result<Zeroizing<String>> {
         let mut edit = Edit::begin(self).await?;
         if edit.session.unsealed.keyring_stored != session.unsealed.keyring_stored {
             return Err(changed());

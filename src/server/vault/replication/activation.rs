@@ -8,12 +8,12 @@ use futures_util::future::select_ok;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use super::failed;
 use super::state::{Edit, Identity, State, Upstream, to_json};
 use super::wire::{Ask, Greeting, Hello, Welcome, Wire, within};
+use super::{Replication, failed};
 use crate::logical::bad;
 use crate::peer::link::{Trust, check_advertised};
-use crate::vault::{Vault, VaultError};
+use crate::vault::{Result, VaultError};
 
 /// Several heartbeats, and enough for a handshake across the world.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -39,7 +39,7 @@ impl Activation {
         )
     }
 
-    pub(super) fn decode(token: &str) -> Result<Self, VaultError> {
+    pub(super) fn decode(token: &str) -> Result<Self> {
         let claims = token
             .split('.')
             .nth(1)
@@ -57,19 +57,19 @@ impl Activation {
     /// Returns whether a promotion separates the primary's data from this cluster's.
     pub(super) async fn redeem(
         self,
-        vault: &Vault,
+        replication: &Replication,
         edit: &mut Edit<'_>,
-    ) -> Result<bool, VaultError> {
+    ) -> Result<bool> {
         let own = edit.identity().await?;
         if own.certificate == self.upstream.certificate {
             return bad("the activation token was issued by this cluster");
         }
-        let mut connected = vault
+        let mut connected = replication
             .connect_to_primary(&self.upstream, self.identity.as_ref().unwrap_or(&own))
             .await;
         if connected.is_err() && self.identity.is_some() {
             // An earlier attempt may have enrolled this cluster and then failed.
-            connected = vault
+            connected = replication
                 .connect_to_primary(&self.upstream, &own)
                 .await
                 .or(connected);
@@ -96,7 +96,7 @@ impl Activation {
 }
 
 /// A secondary follows only a primary whose history includes all of its own epochs.
-pub(super) fn check_descent(state: &State, primary: &Welcome) -> Result<(), VaultError> {
+pub(super) fn check_descent(state: &State, primary: &Welcome) -> Result<()> {
     let reason = match &state.epochs[..] {
         [] => return Ok(()),
         _ if state.cluster_id != primary.cluster_id => {
@@ -113,7 +113,7 @@ pub(super) fn check_descent(state: &State, primary: &Welcome) -> Result<(), Vaul
 }
 
 /// `host:port` from a cluster address, with or without a scheme.
-pub(super) fn cluster_address(field: &str, text: &str) -> Result<String, VaultError> {
+pub(super) fn cluster_address(field: &str, text: &str) -> Result<String> {
     let address = text
         .split_once("://")
         .map_or(text, |(_, rest)| rest)
@@ -124,13 +124,13 @@ pub(super) fn cluster_address(field: &str, text: &str) -> Result<String, VaultEr
     }
 }
 
-impl Vault {
+impl Replication {
     /// Tries all addresses at once and keeps the connection to the active node.
     pub(super) async fn connect_to_primary(
         &self,
         upstream: &Upstream,
         identity: &Identity,
-    ) -> Result<(Wire, Welcome), VaultError> {
+    ) -> Result<(Wire, Welcome)> {
         let trust = identity.trusting([&upstream.certificate]);
         let hello = Hello {
             secondary_id: upstream.secondary_id.clone(),
@@ -159,11 +159,7 @@ impl Vault {
     }
 }
 
-async fn greet(
-    trust: &Trust,
-    hello: &Hello,
-    mut address: String,
-) -> Result<(Wire, Welcome), VaultError> {
+async fn greet(trust: &Trust, hello: &Hello, mut address: String) -> Result<(Wire, Welcome)> {
     for _ in 0..2 {
         let mut wire = Wire::new(trust.dial(&address).await.map_err(failed)?);
         wire.send(hello).await?;

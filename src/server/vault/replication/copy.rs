@@ -5,26 +5,27 @@ use std::collections::BTreeMap;
 
 use tokio::sync::mpsc;
 
-use super::failed;
 use super::follower::Follower;
 use super::scope::hash;
-use super::state::{Edit, Role};
+use super::state::Edit;
 use super::wire::Round;
+use super::{Replication, failed};
 use crate::physical::{PhysicalError, RestoreEntries};
 use crate::types::{Operation, Pair};
-use crate::vault::{Vault, VaultError, lock};
+use crate::vault::storage::dr::Role;
+use crate::vault::{Result, lock};
 
 /// `None` completes the copy. If the channel closes without it, the restore is aborted.
 type Part = Option<Vec<(String, Vec<u8>)>>;
 
 impl<'a> Follower<'a> {
-    pub(super) async fn install_copy(&mut self, round: &Round) -> Result<(), VaultError> {
-        let vault = self.vault;
-        lock(&vault.replication.activity).is_copying = true;
+    pub(super) async fn install_copy(&mut self, round: &Round) -> Result<()> {
+        let replication = self.replication;
+        lock(&replication.activity).is_copying = true;
         let (sender, receiver) = mpsc::channel(1);
         let (staged, restored) = tokio::join!(
             self.stage(round, sender),
-            vault.backend.restore(entries_of(receiver))
+            replication.backend.restore(entries_of(receiver))
         );
         // The edit has kept other writers out until the swap.
         drop(staged?);
@@ -33,7 +34,7 @@ impl<'a> Follower<'a> {
             index = round.position.point.index,
             "installed a full copy of the DR primary"
         );
-        let mut activity = lock(&vault.replication.activity);
+        let mut activity = lock(&replication.activity);
         (activity.is_copying, activity.wants_copy) = (false, false);
         activity.copies += 1;
         Ok(())
@@ -44,7 +45,7 @@ impl<'a> Follower<'a> {
         &mut self,
         round: &Round,
         sender: mpsc::Sender<Part>,
-    ) -> Result<Option<Edit<'a>>, VaultError> {
+    ) -> Result<Option<Edit<'a>>> {
         let keys = round
             .keys
             .as_ref()
@@ -66,7 +67,7 @@ impl<'a> Follower<'a> {
         let Ok(slot) = sender.reserve().await else {
             return Ok(None);
         };
-        let mut edit = Edit::begin(self.vault).await?;
+        let mut edit = Edit::begin(self.replication).await?;
         edit.settle().await?;
         self.check(&edit.state)?;
         let mut state = self.adopted(&edit.state, round);
@@ -84,10 +85,10 @@ impl<'a> Follower<'a> {
     }
 }
 
-impl Vault {
+impl Replication {
     /// Begins and aborts an empty restore. That displaces a copy staged by any leader, whose
     /// final entry has no precondition.
-    pub(super) async fn abort_staged_copy(&self) -> Result<(), VaultError> {
+    pub(super) async fn abort_staged_copy(&self) -> Result<()> {
         match self
             .backend
             .restore(Box::new(std::iter::once(Err(incomplete()))))

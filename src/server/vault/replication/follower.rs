@@ -2,50 +2,50 @@
 //! primary's digest, and commits it through its own Raft log.
 
 use std::convert::Infallible;
-use std::sync::Weak;
 use std::time::{Instant, SystemTime};
 
 use super::activation::{ADDRESSES_MAX, RESPONSE_TIMEOUT, check_descent};
-use super::failed;
 use super::health::{HALTED, read_standstill};
-use super::history;
 use super::keys::Keys;
-use super::retry::{Obstacle, RETRY_INTERVAL};
+use super::retry::Obstacle;
 use super::scope::{Forecast, point_of};
 use super::state::{
-    Blob, Edit, Identity, POSITION, Point, Position, Role, State, Upstream, applied, changed,
-    to_json, unix_ms,
+    Blob, Edit, Identity, POSITION, Point, Position, State, Upstream, applied, changed, to_json,
+    unix_ms,
 };
 use super::status::Contact;
 use super::wire::{Ask, BATCH_BYTES, Poll, Round, Welcome, Wire, bytes_of, within};
+use super::{Replication, failed, history};
 use crate::physical::PhysicalError;
 use crate::physical::feed::{DR_STATE_PATH, FEED_BYTES_MAX};
 use crate::types::{Operation, Transaction};
+use crate::vault::storage::dr::Role;
 use crate::vault::storage::{Batch, Session};
-use crate::vault::{Vault, VaultError, lock};
+use crate::vault::{Result, VaultError, lock};
 
-/// Follows the primary whenever this node is a secondary's active node.
-pub(in crate::vault) async fn watch(vault: Weak<Vault>) {
-    loop {
-        tokio::time::sleep(RETRY_INTERVAL).await;
-        let Some(vault) = vault.upgrade() else { return };
-        let activity = &vault.replication.activity;
-        let follows = || vault.dr_role().is_secondary() && vault.is_active();
-        if vault.dr_role() != Role::Disabled {
-            read_standstill(&vault).await;
-        }
-        if !follows() {
-            lock(activity).reset_upstream();
-        } else if lock(activity).retry.is_due() {
-            let error = Box::pin(follow(&vault)).await.err().filter(|_| follows());
-            lock(activity).end_attempt(error);
-        }
+/// Follows the primary for as long as this node is a secondary's active node.
+pub(super) async fn step(replication: &Replication) -> Result<()> {
+    let activity = &replication.activity;
+    let follows =
+        || replication.storage.dr_role().is_secondary() && replication.storage.is_active();
+    if replication.storage.dr_role() != Role::Disabled {
+        read_standstill(replication).await;
     }
+    if !follows() {
+        lock(activity).reset_upstream();
+    } else if lock(activity).retry.is_due() {
+        let error = Box::pin(follow(replication))
+            .await
+            .err()
+            .filter(|_| follows());
+        lock(activity).end_attempt(error);
+    }
+    Ok(())
 }
 
-async fn follow(vault: &Vault) -> Result<(), VaultError> {
-    let activity = &vault.replication.activity;
-    let session = vault.session().await?;
+async fn follow(replication: &Replication) -> Result<()> {
+    let activity = &replication.activity;
+    let session = replication.storage.session().await?;
     let state = State::read(&session).await?;
     let Some(upstream) = state.upstream.clone() else {
         return Ok(());
@@ -53,18 +53,20 @@ async fn follow(vault: &Vault) -> Result<(), VaultError> {
     lock(activity).standstill = None;
     let obstacle = lock(activity).retry.obstacle;
     if let Some(obstacle) = obstacle {
-        obstacle.probe(vault, &session).await?;
+        obstacle.probe(replication, &session).await?;
         lock(activity).retry.obstacle = None;
     }
     let identity = Identity::read(&session).await?;
     drop(session);
-    let (wire, welcome) = vault.connect_to_primary(&upstream, &identity).await?;
+    let (wire, welcome) = replication.connect_to_primary(&upstream, &identity).await?;
     if lock(activity).needs_copy(&state) {
-        vault.backend.check_room_to_restore(welcome.state_bytes)?;
+        replication
+            .backend
+            .check_room_to_restore(welcome.state_bytes)?;
     }
     lock(activity).started = Some(SystemTime::now());
     let Err(error) = Follower {
-        vault,
+        replication,
         wire,
         welcome,
         upstream,
@@ -75,7 +77,7 @@ async fn follow(vault: &Vault) -> Result<(), VaultError> {
 }
 
 pub(super) struct Follower<'a> {
-    pub(super) vault: &'a Vault,
+    pub(super) replication: &'a Replication,
     pub(super) wire: Wire,
     welcome: Welcome,
     upstream: Upstream,
@@ -85,8 +87,8 @@ pub(super) struct Follower<'a> {
 type Step = (Vec<Operation>, Position);
 
 impl Follower<'_> {
-    async fn run(&mut self) -> Result<Infallible, VaultError> {
-        let activity = &self.vault.replication.activity;
+    async fn run(&mut self) -> Result<Infallible> {
+        let activity = &self.replication.activity;
         loop {
             let (session, state) = self.current().await?;
             let stored = Position::read(&session).await?;
@@ -140,8 +142,8 @@ impl Follower<'_> {
     }
 
     /// Returns the error that ends the connection.
-    async fn halt(&self, held: &Position) -> Result<VaultError, VaultError> {
-        let mut edit = Edit::begin(self.vault).await?;
+    async fn halt(&self, held: &Position) -> Result<VaultError> {
+        let mut edit = Edit::begin(self.replication).await?;
         self.check(&edit.state)?;
         if edit.position != *held || edit.state.is_discarding {
             return Err(changed());
@@ -154,19 +156,19 @@ impl Follower<'_> {
     }
 
     /// The local view, if this node should still follow this primary.
-    pub(super) async fn current(&self) -> Result<(Session, State), VaultError> {
-        let session = self.vault.session_over(self.vault.backend.local()).await?;
+    pub(super) async fn current(&self) -> Result<(Session, State)> {
+        let session = self.replication.storage.local_session().await?;
         let state = State::read(&session).await?;
         self.check(&state)?;
         Ok((session, state))
     }
 
-    pub(super) fn check(&self, state: &State) -> Result<(), VaultError> {
+    pub(super) fn check(&self, state: &State) -> Result<()> {
         let is_same = |now: &Upstream| {
             now.certificate == self.upstream.certificate
                 && now.secondary_id == self.upstream.secondary_id
         };
-        if !(self.vault.is_active()
+        if !(self.replication.storage.is_active()
             && state.role.is_secondary()
             && state.upstream.as_ref().is_some_and(is_same))
         {
@@ -196,7 +198,7 @@ impl Follower<'_> {
         session: &Session,
         mut point: Point,
         round: &Round,
-    ) -> Result<Vec<Step>, VaultError> {
+    ) -> Result<Vec<Step>> {
         let mut forecast = Forecast::from(point.digest);
         let (mut steps, mut pending) = (Vec::new(), Vec::new());
         let (mut pending_bytes, mut round_bytes) = (0, 0);
@@ -225,16 +227,16 @@ impl Follower<'_> {
         Ok(steps)
     }
 
-    pub(super) fn verify(&self, digest: u128, round: &Round) -> Result<(), VaultError> {
+    pub(super) fn verify(&self, digest: u128, round: &Round) -> Result<()> {
         if digest == round.position.point.digest {
             return Ok(());
         }
-        lock(&self.vault.replication.activity).mismatches += 1;
+        lock(&self.replication.activity).mismatches += 1;
         Err(self.fall_back("the received changes do not produce the primary's state digest"))
     }
 
     fn fall_back(&self, reason: &str) -> VaultError {
-        lock(&self.vault.replication.activity).wants_copy = true;
+        lock(&self.replication.activity).wants_copy = true;
         failed(format!("{reason}: requesting a full copy"))
     }
 
@@ -243,10 +245,10 @@ impl Follower<'_> {
         mut from: Position,
         steps: Vec<Step>,
         round: &Round,
-    ) -> Result<(), VaultError> {
+    ) -> Result<()> {
         let mut keys = round.keys.as_ref();
         for (operations, to) in steps {
-            let edit = Edit::begin(self.vault).await?;
+            let edit = Edit::begin(self.replication).await?;
             self.check(&edit.state)?;
             if edit.position != from {
                 return Err(changed());
@@ -260,7 +262,7 @@ impl Follower<'_> {
                 )
                 .await?;
             transaction.operations.extend(operations);
-            match self.vault.backend.commit(transaction).await {
+            match self.replication.backend.commit(transaction).await {
                 // A restore is not bound by this cluster's size limits.
                 Err(PhysicalError::ValueTooLarge { .. }) => {
                     return Err(self.fall_back(
@@ -272,7 +274,7 @@ impl Follower<'_> {
             from = to;
         }
         if round.keys.is_some() {
-            self.vault.make_known().await;
+            self.replication.storage.make_known().await;
         }
         Ok(())
     }
@@ -285,15 +287,14 @@ impl Follower<'_> {
         keys: Option<&Keys>,
         state: &State,
         (round, position): (&Round, &Position),
-    ) -> Result<Transaction, VaultError> {
+    ) -> Result<Transaction> {
         let session = &edit.session;
         let barrier = keys.map(Keys::barrier).transpose()?;
         let mut batch = match keys.zip(barrier.as_ref()) {
             Some((keys, barrier)) => {
-                let installed = keys.install(self.vault, session, barrier).await;
-                if installed.is_err() && self.vault.seal_in_use(session).await.is_err() {
-                    lock(&self.vault.replication.activity).retry.obstacle =
-                        Some(Obstacle::KeyService);
+                let installed = keys.install(self.replication, session, barrier).await;
+                if installed.is_err() && self.replication.seal.seal_in_use(session).await.is_err() {
+                    lock(&self.replication.activity).retry.obstacle = Some(Obstacle::KeyService);
                 }
                 installed?
             }

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
-use super::state::{Role, State};
+use super::Replication;
+use super::state::State;
 use super::status::Failure;
 use crate::physical::Problem;
-use crate::vault::{Vault, lock};
+use crate::vault::lock;
+use crate::vault::storage::dr::Role;
 
 pub(super) const HALTED: &str = "DR replication is halted because this secondary holds writes \
      that its primary has lost: promote it with force to keep them, or discard them with \
@@ -23,11 +25,11 @@ const INTERRUPTED_AFTER: Duration = Duration::from_secs(10);
 
 /// Never an outage: the cluster can still be promoted. Only the active node knows why its
 /// attempts fail.
-pub(in crate::vault) fn problem(vault: &Vault) -> Option<Problem> {
-    if vault.dr_role() == Role::Disabled {
+pub(crate) fn problem(replication: &Replication) -> Option<Problem> {
+    if replication.storage.dr_role() == Role::Disabled {
         return None;
     }
-    let activity = lock(&vault.replication.activity);
+    let activity = lock(&replication.activity);
     let failure = || match activity.failure.as_ref()? {
         Failure {
             obstacle: Some(obstacle),
@@ -39,10 +41,10 @@ pub(in crate::vault) fn problem(vault: &Vault) -> Option<Problem> {
 }
 
 /// Notes whether the stored state keeps this cluster from replicating.
-pub(super) async fn read_standstill(vault: &Vault) {
-    let state = async { State::read(&vault.session_over(vault.backend.local()).await?).await };
+pub(super) async fn read_standstill(replication: &Replication) {
+    let state = async { State::read(&replication.storage.local_session().await?).await };
     let Ok(state) = state.await else { return };
-    lock(&vault.replication.activity).standstill = match state.upstream {
+    lock(&replication.activity).standstill = match state.upstream {
         _ if state.is_halted() => Some(HALTED),
         _ if state.superseded(None).is_some() => Some(SUPERSEDED),
         None if state.role.is_secondary() => Some(NO_PRIMARY),

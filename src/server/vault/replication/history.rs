@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use super::state::{Position, applied, read, to_json};
 use crate::barrier::random_bytes;
 use crate::types::Transaction;
-use crate::vault::storage::{Batch, Session};
-use crate::vault::{Vault, VaultError};
+use crate::vault::Result;
+use crate::vault::storage::{Batch, Session, Storage};
 
 /// The latest mark.
 pub(super) const HEAD: &str = "core/dr/head";
@@ -34,13 +34,9 @@ pub(super) struct History(tokio::sync::Mutex<Option<Position>>);
 impl History {
     /// Commits a mark for `position`, unless the latest one is for the same data and keys.
     /// The caller has read `position` from an applied view.
-    pub(super) async fn mark(
-        &self,
-        vault: &Vault,
-        position: &Position,
-    ) -> Result<Mark, VaultError> {
+    pub(super) async fn mark(&self, storage: &Storage, position: &Position) -> Result<Mark> {
         let mut last = self.0.lock().await;
-        let session = vault.session_over(vault.backend.local()).await?;
+        let session = storage.local_session().await?;
         let head: Option<Mark> = read(&session, HEAD).await?;
         let mut batch = session.batch();
         batch.expect(HEAD, session.stored(HEAD).await?.as_deref());
@@ -62,7 +58,7 @@ impl History {
         let mut transaction = Transaction::default();
         batch.move_into(&mut transaction);
         // Exempt from quotas: a full primary must keep replicating.
-        applied(vault.backend.commit_removal(transaction).await?)?;
+        applied(storage.backend().commit_removal(transaction).await?)?;
         *last = Some(Position {
             mark: Some(mark),
             ..position.clone()
@@ -72,16 +68,16 @@ impl History {
 
     /// The head to keep through a restore. It covers the marks that this node issues while the
     /// restore runs, because the operator has chosen to discard those writes.
-    pub(super) async fn head_after_restore(&self, vault: &Vault) -> Result<Mark, VaultError> {
+    pub(super) async fn head_after_restore(&self, storage: &Storage) -> Result<Mark> {
         Ok(Mark {
             sequence: u64::MAX,
-            ..self.mark(vault, &Position::default()).await?
+            ..self.mark(storage, &Position::default()).await?
         })
     }
 }
 
 /// Whether this cluster's log has committed `mark`.
-pub(super) async fn contains(session: &Session, mark: Mark) -> Result<bool, VaultError> {
+pub(super) async fn contains(session: &Session, mark: Mark) -> Result<bool> {
     let covers = |last: &Mark| last.timeline == mark.timeline && mark.sequence <= last.sequence;
     let head: Option<Mark> = read(session, HEAD).await?;
     Ok(head.as_ref().is_some_and(covers) || last_marks(session).await?.iter().any(covers))
@@ -96,27 +92,24 @@ pub(super) fn replace(batch: &mut Batch<'_>, marks: &[Mark]) {
 
 /// What a secondary with the mark `held` needs in order to judge others after its promotion.
 pub(super) async fn timelines_for(
-    vault: &Vault,
+    storage: &Storage,
     held: Option<Mark>,
     sent: Mark,
-) -> Result<Option<Vec<Mark>>, VaultError> {
+) -> Result<Option<Vec<Mark>>> {
     if held.is_some_and(|held| held.timeline == sent.timeline) {
         return Ok(None);
     }
-    read(&vault.session_over(vault.backend.local()).await?, TIMELINES).await
+    read(&storage.local_session().await?, TIMELINES).await
 }
 
 /// The marks whose writes a secondary at `position` has.
-pub(super) async fn inherited(
-    session: &Session,
-    position: &Position,
-) -> Result<Vec<Mark>, VaultError> {
+pub(super) async fn inherited(session: &Session, position: &Position) -> Result<Vec<Mark>> {
     let mut marks = last_marks(session).await?;
     marks.extend(position.mark.filter(|_| !position.is_partial));
     Ok(marks)
 }
 
-async fn last_marks(session: &Session) -> Result<Vec<Mark>, VaultError> {
+async fn last_marks(session: &Session) -> Result<Vec<Mark>> {
     let mut marks: Vec<Mark> = read(session, TIMELINES).await?.unwrap_or_default();
     marks.extend(read::<Mark>(session, HEAD).await?);
     Ok(marks)

@@ -22,56 +22,80 @@ mod state;
 mod status;
 mod wire;
 
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
-use super::{Vault, VaultError};
-use crate::physical::RaftRole;
-pub(super) use access::{Admission, admit, require_secondary};
-pub(super) use follower::watch;
+use crate::physical::{Backend, RaftRole};
+use crate::vault::clock::Clock;
+use crate::vault::events::{Event, Subscriber};
+use crate::vault::seal::Seal;
+use crate::vault::storage::Storage;
+use crate::vault::storage::dr::Role;
+use crate::vault::tasks::{Tasks, Wake, When};
+use crate::vault::{VaultError, VaultOptions, lock};
+pub(super) use access::{Admission, admit};
 pub(super) use health::problem;
-pub(super) use keys::handed_over_root_key;
-pub(super) use routes::{OPERATION_REQUEST, routes};
+pub(super) use routes::routes;
 pub(super) use scope::without_dr_state;
-pub(super) use state::Role;
+
+type Call = crate::vault::call::Call<Arc<Replication>>;
+type Route = crate::logical::Route<Call>;
 
 /// A node's part in replication. Everything durable is in [`state`].
-#[derive(Default)]
 pub(super) struct Replication {
-    /// Orders changes of the DR state, and on a secondary all writes, on the active node.
-    turn: tokio::sync::Mutex<()>,
+    storage: Arc<Storage>,
+    backend: Arc<dyn Backend>,
+    options: Arc<VaultOptions>,
+    seal: Arc<Seal>,
+    clock: Arc<Clock>,
     activity: Mutex<status::Activity>,
-    /// Its lock is taken after `turn`.
     history: history::History,
 }
 
-impl Vault {
-    /// Whether this node runs the background work that writes client data.
-    pub(super) fn serves_clients(&self) -> bool {
-        self.is_active() && !self.dr_role().is_secondary()
+impl Subscriber for Replication {
+    fn on_event(&self, event: Event) {
+        if matches!(event, Event::Sealed | Event::SteppedDown) {
+            let mut activity = lock(&self.activity);
+            activity.reset_upstream();
+            activity.secondaries.clear();
+        }
+    }
+}
+
+impl Replication {
+    pub(super) fn new(storage: &Arc<Storage>, seal: &Arc<Seal>, clock: &Arc<Clock>) -> Arc<Self> {
+        Arc::new(Self {
+            storage: Arc::clone(storage),
+            backend: Arc::clone(storage.backend()),
+            options: Arc::clone(storage.options()),
+            seal: Arc::clone(seal),
+            clock: Arc::clone(clock),
+            activity: Mutex::default(),
+            history: history::History::default(),
+        })
     }
 
-    /// May lag behind storage; a session's `dr_role` is exact.
-    fn dr_role(&self) -> Role {
-        self.unsealed
-            .load()
-            .as_ref()
-            .map_or(Role::Disabled, |held| held.dr_role)
+    pub(super) fn start(self: &Arc<Self>, tasks: &Tasks) {
+        let task = (
+            "DR replication",
+            When::Unsealed,
+            Wake::Every(retry::RETRY_INTERVAL),
+        );
+        tasks.spawn(task, self, |this, ()| Box::pin(follower::step(this)));
     }
 
     /// `replication_dr_mode` of `sys/health`.
-    #[doc(hidden)]
-    pub async fn dr_mode(&self) -> &'static str {
+    pub(super) async fn dr_mode(&self) -> &'static str {
         if self.backend.raft_role() != RaftRole::Storage {
             return Role::Disabled.name();
         }
         // Not through a session: a health check must not wait for the lifecycle lock.
-        let stored = match self.unsealed.load_full() {
+        let stored = match self.storage.keys() {
             Some(held) => Role::read(self.backend.local().as_ref(), &held.barrier)
                 .await
                 .ok(),
             None => None,
         };
-        stored.unwrap_or_else(|| self.dr_role()).name()
+        stored.unwrap_or_else(|| self.storage.dr_role()).name()
     }
 }
 

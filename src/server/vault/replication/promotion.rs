@@ -4,14 +4,15 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use super::access::NOT_SECONDARY;
 use super::activation::{RESPONSE_TIMEOUT, check_descent};
 use super::roles::{advertised_address, bare, become_primary, edit_for, warning};
-use super::state::{Edit, Identity, Position, Role, Successor, changed};
+use super::state::{Edit, Identity, Position, Successor, changed};
 use super::wire::{Ask, Claim, Hello, Verdict, within};
+use super::{Call, Replication};
 use crate::logical::{bad, object};
-use crate::vault::pipeline::Call;
-use crate::vault::{Response, Vault, VaultError, lock};
+use crate::vault::call::NOT_SECONDARY;
+use crate::vault::storage::dr::Role;
+use crate::vault::{Response, Result, lock};
 
 /// How long a promotion waits for the demoted primary's last entries.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -23,7 +24,7 @@ const CATCHING_UP: &str =
 const NOT_DEMOTED: &str =
     "this secondary has not received a primary's demotion, so promoting it may lose writes";
 
-pub(super) async fn promote(call: Call) -> Result<Response, VaultError> {
+pub(super) async fn promote(call: Call) -> Result<Response> {
     let force = call.fields().boolean("force")?.unwrap_or(false);
     // Before the primary records the claim.
     let address = advertised_address(&call)?;
@@ -43,7 +44,7 @@ pub(super) async fn promote(call: Call) -> Result<Response, VaultError> {
         }
         tokio::time::sleep(CATCH_UP_INTERVAL).await;
     };
-    let verdict = ask(&call.vault, &edit, force).await;
+    let verdict = ask(&call.owner, &edit, force).await;
     if let (Err(reason), false) = (&verdict, force) {
         // As an error, a 503 would be retried by the router and lose its text.
         return Ok(Response {
@@ -78,7 +79,7 @@ pub(super) async fn promote(call: Call) -> Result<Response, VaultError> {
 
 /// Whether this cluster may take over and loses nothing. A forced promotion asks too, so that
 /// the primary allows no other.
-async fn ask(vault: &Vault, edit: &Edit<'_>, force: bool) -> Verdict {
+async fn ask(replication: &Replication, edit: &Edit<'_>, force: bool) -> Verdict {
     let by_own_record = || {
         edit.position
             .is_final
@@ -94,7 +95,7 @@ async fn ask(vault: &Vault, edit: &Edit<'_>, force: bool) -> Verdict {
     };
     let asking = async {
         let identity = Identity::read(&edit.session).await?;
-        let (mut wire, welcome) = vault.connect_to_primary(upstream, &identity).await?;
+        let (mut wire, welcome) = replication.connect_to_primary(upstream, &identity).await?;
         check_descent(&edit.state, &welcome)?;
         if !welcome.has_claims {
             let is_same_epoch = welcome.epochs == edit.state.epochs;
@@ -110,7 +111,7 @@ async fn ask(vault: &Vault, edit: &Edit<'_>, force: bool) -> Verdict {
         wire.send(&Ask::Claim(claim)).await?;
         wire.receive::<Verdict>().await
     };
-    let is_streaming = lock(&vault.replication.activity).is_streaming();
+    let is_streaming = lock(&replication.activity).is_streaming();
     let timeout = match force && !edit.position.is_final && !is_streaming {
         true => FAILOVER_TIMEOUT,
         false => RESPONSE_TIMEOUT,
@@ -123,11 +124,7 @@ async fn ask(vault: &Vault, edit: &Edit<'_>, force: bool) -> Verdict {
 }
 
 /// The primary's decision on a claim. It is durable on return.
-pub(super) async fn decide(
-    mut edit: Edit<'_>,
-    from: &Hello,
-    claim: &Claim,
-) -> Result<Verdict, VaultError> {
+pub(super) async fn decide(mut edit: Edit<'_>, from: &Hello, claim: &Claim) -> Result<Verdict> {
     if let Some(reason) = edit.state.superseded(Some(&from.secondary_id)) {
         return Ok(Err(reason));
     }

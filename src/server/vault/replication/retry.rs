@@ -3,9 +3,10 @@
 
 use std::time::{Duration, Instant};
 
+use super::Replication;
 use crate::physical::PhysicalError;
 use crate::vault::storage::Session;
-use crate::vault::{Vault, VaultError};
+use crate::vault::{Result, VaultError};
 
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
@@ -30,11 +31,11 @@ impl Obstacle {
     }
 
     /// Fails while the obstacle remains. The quota is compared with the primary's size later.
-    pub(super) async fn probe(self, vault: &Vault, session: &Session) -> Result<(), VaultError> {
+    pub(super) async fn probe(self, replication: &Replication, session: &Session) -> Result<()> {
         match self {
-            Self::Disk => Ok(vault.backend.check_room_to_restore(0)?),
+            Self::Disk => Ok(replication.backend.check_room_to_restore(0)?),
             Self::Quota => Ok(()),
-            Self::KeyService => vault.seal_in_use(session).await.map(drop),
+            Self::KeyService => replication.seal.seal_in_use(session).await.map(drop),
         }
     }
 

@@ -5,18 +5,18 @@ use zeroize::Zeroizing;
 
 use super::activation::{ADDRESSES_MAX, Activation, cluster_address};
 use super::health::HALTED;
-use super::history;
 use super::keys::{NO_SHARES, has_shares};
 use super::retry::Retry;
 use super::scope::point_of;
 use super::source::CERTIFICATE_BYTES_MAX;
 use super::state::{
-    Blob, Edit, Identity, Position, Registration, Role, Source, State, Upstream, changed, unix_ms,
+    Blob, Edit, Identity, Position, Registration, Source, State, Upstream, changed, unix_ms,
 };
+use super::{Call, history};
 use crate::barrier::random_bytes;
 use crate::logical::{Shape, bad, data, object};
-use crate::vault::pipeline::Call;
-use crate::vault::{Response, VaultError, lock, rfc3339, uuid};
+use crate::vault::storage::dr::Role;
+use crate::vault::{Response, Result, lock, rfc3339, uuid};
 
 const SECONDARIES_MAX: usize = 32;
 const ID_BYTES_MAX: usize = 128;
@@ -24,16 +24,16 @@ const TOKEN_TTL_SECONDS: u64 = 30 * 60;
 const NOT_PRIMARY: &str = "this cluster is not a DR primary";
 
 /// Begins an edit in the role under which the call was authorized.
-pub(super) async fn edit_for(call: &Call) -> Result<Edit<'_>, VaultError> {
-    let edit = Edit::begin(&call.vault).await?;
+pub(super) async fn edit_for(call: &Call) -> Result<Edit<'_>> {
+    let edit = Edit::begin(&call.owner).await?;
     match edit.state.role == call.session.unsealed.dr_role {
         true => Ok(edit),
         false => Err(changed()),
     }
 }
 
-async fn edit_to_enable(call: &Call) -> Result<Edit<'_>, VaultError> {
-    call.vault.require_upgraded_cluster("DR replication")?;
+async fn edit_to_enable(call: &Call) -> Result<Edit<'_>> {
+    call.storage.require_upgraded_cluster("DR replication")?;
     let edit = edit_for(call).await?;
     match edit.state.role {
         Role::Disabled => Ok(edit),
@@ -44,7 +44,7 @@ async fn edit_to_enable(call: &Call) -> Result<Edit<'_>, VaultError> {
     }
 }
 
-fn source_of(state: &mut State) -> Result<&mut Source, VaultError> {
+fn source_of(state: &mut State) -> Result<&mut Source> {
     match (state.role, &mut state.source) {
         (Role::Primary, Some(source)) => Ok(source),
         _ => bad(NOT_PRIMARY),
@@ -65,18 +65,14 @@ pub(super) fn bare(body: Value) -> Response {
     }
 }
 
-pub(super) fn advertised_address(call: &Call) -> Result<String, VaultError> {
+pub(super) fn advertised_address(call: &Call) -> Result<String> {
     match call.fields().text("primary_cluster_addr")?.as_str() {
         "" => Ok(String::new()),
         text => cluster_address("primary_cluster_addr", text),
     }
 }
 
-pub(super) async fn become_primary(
-    call: &Call,
-    mut edit: Edit<'_>,
-    address: String,
-) -> Result<(), VaultError> {
+pub(super) async fn become_primary(call: &Call, mut edit: Edit<'_>, address: String) -> Result<()> {
     edit.identity().await?;
     let origin = point_of(&edit.session).await?;
     edit.state.role = Role::Primary;
@@ -96,28 +92,28 @@ pub(super) async fn become_primary(
     edit.marks = Some(history::inherited(&edit.session, &edit.position).await?);
     edit.state.operation_tokens.clear();
     edit.position = Position::default();
-    lock(&call.vault.replication.activity).secondaries.clear();
+    lock(&call.owner.activity).secondaries.clear();
     edit.save_and_fence().await
 }
 
 /// A secondary issues operation tokens for key shares. A batch token is no substitute: it
 /// expires, and nothing records whether the operator has one.
-async fn require_shares(call: &Call) -> Result<(), VaultError> {
+async fn require_shares(call: &Call) -> Result<()> {
     match has_shares(&call.session).await? {
         true => Ok(()),
         false => bad(NO_SHARES),
     }
 }
 
-pub(super) async fn enable_primary(call: Call) -> Result<Response, VaultError> {
+pub(super) async fn enable_primary(call: Call) -> Result<Response> {
     let mut edit = edit_to_enable(&call).await?;
     edit.state.cluster_id = uuid();
     become_primary(&call, edit, advertised_address(&call)?).await?;
     Ok(warning("This cluster is now a DR primary."))
 }
 
-pub(super) async fn demote(call: Call) -> Result<Response, VaultError> {
-    call.vault.require_upgraded_cluster("DR demotion")?;
+pub(super) async fn demote(call: Call) -> Result<Response> {
+    call.storage.require_upgraded_cluster("DR demotion")?;
     let mut edit = edit_for(&call).await?;
     // Without secondaries, no other cluster can take over this one's data.
     edit.position.is_final = source_of(&mut edit.state)?.secondaries.is_empty();
@@ -129,14 +125,14 @@ pub(super) async fn demote(call: Call) -> Result<Response, VaultError> {
     ))
 }
 
-pub(super) async fn disable_primary(call: Call) -> Result<Response, VaultError> {
+pub(super) async fn disable_primary(call: Call) -> Result<Response> {
     match call.session.unsealed.dr_role {
         Role::Primary => disable(call).await,
         _ => bad(NOT_PRIMARY),
     }
 }
 
-pub(super) async fn disable(call: Call) -> Result<Response, VaultError> {
+pub(super) async fn disable(call: Call) -> Result<Response> {
     let mut edit = edit_for(&call).await?;
     if let Some(source) = &edit.state.source {
         edit.exposes_keys = source.secondaries.values().any(Registration::is_enrolled);
@@ -148,8 +144,8 @@ pub(super) async fn disable(call: Call) -> Result<Response, VaultError> {
     ))
 }
 
-pub(super) async fn secondary_token(call: Call) -> Result<Response, VaultError> {
-    let (fields, now) = (call.fields(), call.vault.clock.now());
+pub(super) async fn secondary_token(call: Call) -> Result<Response> {
+    let (fields, now) = (call.fields(), call.owner.clock.now());
     let id = fields.text("id")?;
     if id.is_empty() || ID_BYTES_MAX < id.len() || id.contains(char::is_control) {
         return bad(format!(
@@ -191,13 +187,13 @@ pub(super) async fn secondary_token(call: Call) -> Result<Response, VaultError> 
     );
     let upstream = Upstream {
         secondary_id: id,
-        addresses: call.vault.source_addresses(source),
+        addresses: call.owner.source_addresses(source),
         seeds: Vec::new(),
         certificate: edit.identity().await?.certificate,
     };
     edit.save().await?;
     let activation = Activation {
-        addr: call.vault.options.api_address.clone(),
+        addr: call.storage.options().api_address.clone(),
         upstream,
         identity,
     };
@@ -215,7 +211,7 @@ pub(super) async fn secondary_token(call: Call) -> Result<Response, VaultError> 
     })))
 }
 
-fn public_key(text: &str) -> Result<Blob, VaultError> {
+fn public_key(text: &str) -> Result<Blob> {
     let is_certificate = |der: &Blob| {
         der.0.len() <= CERTIFICATE_BYTES_MAX
             && rustls::server::ParsedCertificate::try_from(&der.0.as_slice().into()).is_ok()
@@ -226,7 +222,7 @@ fn public_key(text: &str) -> Result<Blob, VaultError> {
     )
 }
 
-pub(super) async fn revoke_secondary(call: Call) -> Result<(), VaultError> {
+pub(super) async fn revoke_secondary(call: Call) -> Result<()> {
     let id = call.fields().text("id")?;
     let mut edit = edit_for(&call).await?;
     let source = source_of(&mut edit.state)?;
@@ -236,23 +232,21 @@ pub(super) async fn revoke_secondary(call: Call) -> Result<(), VaultError> {
     };
     edit.exposes_keys = revoked.is_enrolled();
     edit.save_and_fence().await?;
-    lock(&call.vault.replication.activity)
-        .secondaries
-        .remove(&id);
+    lock(&call.owner.activity).secondaries.remove(&id);
     Ok(())
 }
 
-pub(super) async fn generate_public_key(call: Call) -> Result<Response, VaultError> {
+pub(super) async fn generate_public_key(call: Call) -> Result<Response> {
     let identity = edit_for(&call).await?.identity().await?;
     Ok(data(object(
         json!({"secondary_public_key": identity.certificate}),
     )))
 }
 
-pub(super) async fn enable_secondary(call: Call) -> Result<Response, VaultError> {
+pub(super) async fn enable_secondary(call: Call) -> Result<Response> {
     let activation = Activation::decode(&Zeroizing::new(call.fields().text("token")?))?;
     let mut edit = edit_to_enable(&call).await?;
-    activation.redeem(&call.vault, &mut edit).await?;
+    activation.redeem(&call.owner, &mut edit).await?;
     edit.state.role = Role::Bootstrapping;
     edit.save_and_fence().await?;
     Ok(warning(
@@ -260,7 +254,7 @@ pub(super) async fn enable_secondary(call: Call) -> Result<Response, VaultError>
     ))
 }
 
-pub(super) async fn update_primary(call: Call) -> Result<Response, VaultError> {
+pub(super) async fn update_primary(call: Call) -> Result<Response> {
     const ADDRESSES: &str = "update_primary_addrs";
     let token = Zeroizing::new(call.fields().text("token")?);
     let addresses = call.fields().comma_texts(ADDRESSES)?.unwrap_or_default();
@@ -271,7 +265,7 @@ pub(super) async fn update_primary(call: Call) -> Result<Response, VaultError> {
         (false, 0, _) => {
             let activation = Activation::decode(&token)?;
             // A promoted cluster may have this one's writes, and judges that anew.
-            stays_halted &= !activation.redeem(&call.vault, &mut edit).await?;
+            stays_halted &= !activation.redeem(&call.owner, &mut edit).await?;
         }
         (true, 0, upstream) if call.fields().has("token") => *upstream = None,
         (true, 1..=ADDRESSES_MAX, Some(upstream)) => {
@@ -301,14 +295,14 @@ pub(super) async fn update_primary(call: Call) -> Result<Response, VaultError> {
     Ok(response)
 }
 
-pub(super) async fn reindex(call: Call) -> Result<Response, VaultError> {
+pub(super) async fn reindex(call: Call) -> Result<Response> {
     let mut edit = edit_for(&call).await?;
     let discards = edit.state.resume();
     if discards {
         edit.state.is_discarding = true;
         edit.save().await?;
     }
-    let mut activity = lock(&call.vault.replication.activity);
+    let mut activity = lock(&call.owner.activity);
     (activity.wants_copy, activity.retry) = (true, Retry::default());
     Ok(warning(match discards {
         true => {

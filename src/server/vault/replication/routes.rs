@@ -1,17 +1,17 @@
-//! `sys/replication/…`. Operation tokens are generated in `lifecycle::root_generation`.
+//! `sys/replication/…`. Operation tokens are generated in `seal::root_generation`.
 
 use serde_json::json;
 
-use super::access::{delete_operation_token, require_secondary};
+use super::access::delete_operation_token;
 use super::promotion::promote;
-use super::roles;
 use super::status::{merkle_check, status};
+use super::{Call, Route, roles};
 use crate::logical::{Access, Body, Handler, Reply, Schema, Secondary, bad, data, object};
 use crate::physical::RaftRole;
-use crate::vault::VaultError;
-use crate::vault::pipeline::{Call, Route};
+use crate::vault::Result;
+use crate::vault::call::{OPERATION_REQUEST, require_secondary};
 
-pub(in crate::vault) fn routes() -> Vec<Route> {
+pub(crate) fn routes() -> Vec<Route> {
     let statuses = [
         Route::new("replication/status")
             .on_secondary(Secondary::Served)
@@ -44,8 +44,8 @@ pub(in crate::vault) fn routes() -> Vec<Route> {
     changes.chain(statuses).collect()
 }
 
-async fn check_change(call: Call, handler: Handler<Call>) -> Result<Reply, VaultError> {
-    if call.vault.backend.raft_role() != RaftRole::Storage {
+async fn check_change(call: Call, handler: Handler<Call>) -> Result<Reply> {
+    if call.storage.backend().raft_role() != RaftRole::Storage {
         return bad("DR replication requires raft storage");
     }
     if call.request.wrap_ttl.is_some() {
@@ -127,10 +127,6 @@ fn on_secondary() -> Vec<Route> {
     ]
 }
 
-pub(in crate::vault) const OPERATION_REQUEST: Schema = Schema::new(
-    "DrOperationRequest",
-    "dr_operation_token  string  Authorizes the request on a DR secondary.",
-);
 const PRIMARY_REQUEST: Schema = Schema::new(
     "DrPrimaryRequest",
     "primary_cluster_addr  string  Where secondaries connect; by default, to any member.",

@@ -2,48 +2,20 @@
 
 use std::collections::HashMap;
 
-use super::access::DISABLED;
-use super::failed;
 use super::history::{HEAD, TIMELINES};
-use super::state::{IDENTITY, Point, Role, new_fence, to_json};
+use super::state::{IDENTITY, Point, new_fence, to_json};
+use super::{Replication, failed};
 use crate::logical::bad;
 use crate::physical::feed::DR_STATE_PATH;
-use crate::physical::{EntryIterator, PhysicalError, RestoreEntries};
-use crate::types::{Operation, Pair, Precondition, Transaction};
-use crate::vault::lifecycle::seal_state::Unsealed;
-use crate::vault::mounts::mount_paths::keys_below;
-use crate::vault::storage::Session;
-use crate::vault::{Vault, VaultError};
+use crate::physical::{EntryIterator, RestoreEntries};
+use crate::types::{Operation, Pair};
+use crate::vault::Result;
+use crate::vault::storage::dr::{DISABLED, Role, is_local, key_of};
+use crate::vault::storage::{Session, Unsealed, keys_below};
 
-/// Prefixes of the names directly below `core/` that each cluster keeps for itself.
-/// Both sides must agree on them, so a change needs a new protocol version.
-const LOCAL: [&str; 12] = [
-    "cluster/",
-    "dr/",
-    "hsm/",
-    "keyring",
-    "leader/",
-    "migration",
-    "raft/",
-    "recovery-",
-    "root-key",
-    "seal",
-    "shamir-kek",
-    "upgrade/",
-];
 const NEEDS_RAFT: &str = "DR replication requires raft storage";
 
-pub(super) fn is_local(key: &str) -> bool {
-    key.strip_prefix("core/")
-        .is_some_and(|name| LOCAL.iter().any(|local| name.starts_with(local)))
-}
-
-pub(super) fn key_of(operation: &Operation) -> &str {
-    let (Operation::Put { key, .. } | Operation::Delete { key }) = operation;
-    key
-}
-
-pub(super) async fn local_entries(session: &Session) -> Result<Vec<Pair>, VaultError> {
+pub(super) async fn local_entries(session: &Session) -> Result<Vec<Pair>> {
     let mut entries = Vec::new();
     for name in session.reader.list("core/").await? {
         let keys = match format!("core/{name}") {
@@ -63,7 +35,7 @@ pub(super) async fn local_entries(session: &Session) -> Result<Vec<Pair>, VaultE
     Ok(entries)
 }
 
-pub(super) fn replicated_entries(session: &Session) -> Result<EntryIterator, VaultError> {
+pub(super) fn replicated_entries(session: &Session) -> Result<EntryIterator> {
     let entries = session.reader.entries().ok_or_else(|| failed(NEEDS_RAFT))?;
     Ok(Box::new(entries.filter(|pair| !is_local(pair.key()))))
 }
@@ -74,7 +46,7 @@ pub(super) fn hash(pair: &Pair) -> u128 {
 }
 
 /// The session's index and the digest of its replicated entries, without reading them.
-pub(super) async fn point_of(session: &Session) -> Result<Point, VaultError> {
+pub(super) async fn point_of(session: &Session) -> Result<Point> {
     let all = session.reader.digest().ok_or_else(|| failed(NEEDS_RAFT))?;
     let local = local_entries(session).await?;
     Ok(Point {
@@ -97,11 +69,7 @@ impl Forecast {
         }
     }
 
-    pub(super) async fn apply(
-        &mut self,
-        session: &Session,
-        operation: &Operation,
-    ) -> Result<(), VaultError> {
+    pub(super) async fn apply(&mut self, session: &Session, operation: &Operation) -> Result<()> {
         let key = key_of(operation);
         let after = match operation {
             Operation::Put { value, .. } => hash(&Pair::new(key, value)),
@@ -120,51 +88,20 @@ impl Forecast {
 }
 
 /// An archive never brings a DR role or credentials with it.
-pub(in crate::vault) fn without_dr_state(entries: RestoreEntries) -> RestoreEntries {
+pub(crate) fn without_dr_state(entries: RestoreEntries) -> RestoreEntries {
     Box::new(entries.filter(|entry| !matches!(entry, Ok((key, _)) if key.starts_with("core/dr/"))))
 }
 
-impl Vault {
-    /// Checks every write except replication's own. The caller commits while holding the guard.
-    pub(in crate::vault) async fn fence_for_dr(
-        &self,
-        transaction: &mut Transaction,
-    ) -> Result<Option<tokio::sync::MutexGuard<'_, ()>>, PhysicalError> {
-        if self.dr_role() == Role::Disabled {
-            return Ok(None);
-        }
-        let held = self.unsealed.load_full().ok_or(PhysicalError::NotRunning)?;
-        let (path, stored) = &held.fence;
-        if !transaction
-            .preconditions
-            .iter()
-            .any(|known| known.key == *path)
-        {
-            transaction.preconditions.push(Precondition {
-                key: (*path).to_owned(),
-                expected: Some(stored.to_vec()),
-            });
-        }
-        if !held.dr_role.is_secondary() {
-            return Ok(None);
-        }
-        if !transaction.operations.iter().map(key_of).all(is_local) {
-            return Err(PhysicalError::Unavailable {
-                reason: DISABLED.to_owned(),
-            });
-        }
-        Ok(Some(self.replication.turn.lock().await))
-    }
-
+impl Replication {
     /// The DR state to keep through a restore, encrypted for the archive's keys.
     /// `restored` is `None` if this node cannot open the archive.
-    pub(in crate::vault) async fn dr_state_after_restore(
+    pub(crate) async fn dr_state_after_restore(
         &self,
         restored: Option<&Unsealed>,
         is_dry_run: bool,
-    ) -> Result<Vec<(String, Vec<u8>)>, VaultError> {
-        let _turn = self.replication.turn.lock().await;
-        let session = self.session().await?;
+    ) -> Result<Vec<(String, Vec<u8>)>> {
+        let _turn = self.storage.dr_turn().await;
+        let session = self.storage.session().await?;
         let restored = match (session.unsealed.dr_role, restored) {
             (Role::Disabled, _) => return Ok(Vec::new()),
             (Role::Primary, Some(restored)) => restored,
@@ -178,9 +115,9 @@ impl Vault {
         if is_dry_run {
             return Ok(Vec::new());
         }
-        let head = to_json(&self.replication.history.head_after_restore(self).await?);
+        let head = to_json(&self.history.head_after_restore(&self.storage).await?);
         let mut entries = vec![(HEAD.to_owned(), restored.barrier.encrypt(HEAD, &head))];
-        let session = self.session().await?;
+        let session = self.storage.session().await?;
         for path in [IDENTITY, DR_STATE_PATH, TIMELINES] {
             let json = session.value(path).await?;
             entries

@@ -7,25 +7,23 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::failed;
-use super::history::{self, Mark};
+use super::history::Mark;
 use super::keys::Keys;
-use super::promotion;
-use super::scope::{is_local, key_of, replicated_entries};
-use super::state::{
-    Blob, Edit, Identity, Point, Position, Registration, Role, Source, State, unix_ms,
-};
+use super::scope::replicated_entries;
+use super::state::{Blob, Edit, Identity, Point, Position, Registration, Source, State, unix_ms};
 use super::status::Contact;
 use super::wire::{
     Ask, BATCH_BYTES, Claim, Greeting, Hello, Node, Poll, Round, Welcome, Wire, bytes_of,
 };
+use super::{Replication, failed, history, promotion};
 use crate::codec;
 use crate::peer::link::{Acceptor, PeerStream, Trust};
 use crate::physical::BoxFuture;
 use crate::physical::feed::AppliedCommand;
 use crate::types::{Command, Operation};
 use crate::vault::storage::Session;
-use crate::vault::{Vault, VaultError, lock};
+use crate::vault::storage::dr::{Role, is_local, key_of};
+use crate::vault::{Result, VaultError, lock};
 
 /// Writes are collected for this long, so that many share the cost of one round.
 const ROUND_INTERVAL: Duration = Duration::from_millis(15);
@@ -35,7 +33,7 @@ pub(super) const CERTIFICATE_BYTES_MAX: usize = 1 << 10;
 const UNKNOWN: &str = "the secondary was revoked, or its activation token has expired or was used";
 
 struct Listener {
-    vault: Weak<Vault>,
+    replication: Weak<Replication>,
     connections: Semaphore,
     /// The API's runtime, so that a copy does not delay Raft messages.
     runtime: Handle,
@@ -44,9 +42,9 @@ struct Listener {
 impl Acceptor for Listener {
     fn trust(&self) -> BoxFuture<'_, Option<Trust>> {
         Box::pin(async {
-            let vault = self.vault.upgrade()?;
-            vault.needs_raft_storage().ok()?;
-            let session = vault.session_over(vault.backend.local()).await.ok()?;
+            let replication = self.replication.upgrade()?;
+            replication.storage.needs_raft_storage().ok()?;
+            let session = replication.storage.local_session().await.ok()?;
             let secondaries = State::read(&session).await.ok()?.source?.secondaries;
             let identity = Identity::read(&session).await.ok()?;
             Some(identity.trusting(secondaries.values().map(|known| &known.certificate)))
@@ -55,7 +53,8 @@ impl Acceptor for Listener {
 
     fn serve(&self, stream: PeerStream, certificate: Vec<u8>) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let (Some(vault), Ok(_slot)) = (self.vault.upgrade(), self.connections.try_acquire())
+            let (Some(replication), Ok(_slot)) =
+                (self.replication.upgrade(), self.connections.try_acquire())
             else {
                 return;
             };
@@ -65,7 +64,7 @@ impl Acceptor for Listener {
                     return;
                 };
                 let mut connection = Connection {
-                    vault: &vault,
+                    replication: &replication,
                     wire,
                     hello,
                     certificate: Blob::of(&certificate),
@@ -79,12 +78,11 @@ impl Acceptor for Listener {
     }
 }
 
-impl Vault {
+impl Replication {
     /// What serves DR secondaries on the cluster port.
-    #[doc(hidden)]
-    pub fn dr_acceptor(&self) -> Arc<dyn Acceptor> {
+    pub(crate) fn acceptor(self: &Arc<Self>) -> Arc<dyn Acceptor> {
         Arc::new(Listener {
-            vault: self.this.clone(),
+            replication: Arc::downgrade(self),
             connections: Semaphore::new(CONNECTIONS_MAX),
             runtime: Handle::current(),
         })
@@ -113,14 +111,14 @@ impl Vault {
 }
 
 struct Connection<'a> {
-    vault: &'a Vault,
+    replication: &'a Replication,
     wire: Wire,
     hello: Hello,
     certificate: Blob,
 }
 
 impl Connection<'_> {
-    async fn serve(&mut self) -> Result<(), VaultError> {
+    async fn serve(&mut self) -> Result<()> {
         let greeting = self
             .greeting()
             .await
@@ -138,11 +136,11 @@ impl Connection<'_> {
             };
             let index = poll.position.point.index;
             let contact = Contact::new(&self.hello.node, index, poll.time_ms, last_round);
-            lock(&self.vault.replication.activity)
+            lock(&self.replication.activity)
                 .secondaries
                 .insert(self.hello.secondary_id.clone(), contact);
             tokio::time::sleep_until((last_round + ROUND_INTERVAL).into()).await;
-            while self.vault.backend.local().applied_index() == index
+            while self.replication.backend.local().applied_index() == index
                 && last_round.elapsed() < HEARTBEAT_INTERVAL
             {
                 tokio::time::sleep(ROUND_INTERVAL).await;
@@ -152,27 +150,33 @@ impl Connection<'_> {
         }
     }
 
-    async fn greeting(&self) -> Result<Greeting, VaultError> {
-        if !self.vault.is_active() {
-            let leader = self.vault.backend.leadership().borrow().leader.clone();
+    async fn greeting(&self) -> Result<Greeting> {
+        if !self.replication.storage.is_active() {
+            let leader = self
+                .replication
+                .backend
+                .leadership()
+                .borrow()
+                .leader
+                .clone();
             return Ok(Greeting::Redirect(
                 leader.ok_or(VaultError::NoActiveNode)?.cluster_address,
             ));
         }
-        let session = self.vault.session().await?;
+        let session = self.replication.storage.session().await?;
         let mut state = State::read(&session).await?;
         self.registration(&mut state)?;
         Ok(Greeting::Welcome(Welcome {
             cluster_id: state.cluster_id,
             epochs: state.epochs,
-            node: self.vault.own_node(),
+            node: self.replication.own_node(),
             state_bytes: session.reader.state_bytes().unwrap_or(0),
             has_claims: true,
         }))
     }
 
-    fn registration<'s>(&self, state: &'s mut State) -> Result<&'s mut Registration, VaultError> {
-        let now = unix_ms(self.vault.clock.now());
+    fn registration<'s>(&self, state: &'s mut State) -> Result<&'s mut Registration> {
+        let now = unix_ms(self.replication.clock.now());
         let known = state
             .source
             .as_mut()
@@ -185,11 +189,11 @@ impl Connection<'_> {
             .ok_or_else(|| failed(UNKNOWN))
     }
 
-    async fn enroll(&mut self, certificate: Blob) -> Result<(), VaultError> {
+    async fn enroll(&mut self, certificate: Blob) -> Result<()> {
         if CERTIFICATE_BYTES_MAX < certificate.0.len() {
             return Err(failed("the secondary's certificate is too large"));
         }
-        let mut edit = Edit::begin(self.vault).await?;
+        let mut edit = Edit::begin(self.replication).await?;
         *self.registration(&mut edit.state)? = Registration {
             certificate,
             expires_ms: None,
@@ -204,19 +208,19 @@ impl Connection<'_> {
         self.wire.send(&()).await
     }
 
-    async fn decide(&mut self, claim: &Claim) -> Result<(), VaultError> {
+    async fn decide(&mut self, claim: &Claim) -> Result<()> {
         self.authorized().await?;
-        let edit = Edit::begin(self.vault).await?;
+        let edit = Edit::begin(self.replication).await?;
         let verdict = promotion::decide(edit, &self.hello, claim).await?;
         self.wire.send(&verdict).await
     }
 
     /// A linearizable view, if the secondary may still read it here.
-    async fn authorized(&self) -> Result<(Session, State), VaultError> {
-        if !self.vault.is_active() {
+    async fn authorized(&self) -> Result<(Session, State)> {
+        if !self.replication.storage.is_active() {
             return Err(VaultError::Standby);
         }
-        let session = self.vault.session().await?;
+        let session = self.replication.storage.session().await?;
         let mut state = State::read(&session).await?;
         match self.registration(&mut state)?.expires_ms {
             None => Ok((session, state)),
@@ -224,7 +228,7 @@ impl Connection<'_> {
         }
     }
 
-    async fn round(&mut self, poll: &Poll, welcome: &Welcome) -> Result<(), VaultError> {
+    async fn round(&mut self, poll: &Poll, welcome: &Welcome) -> Result<()> {
         let (session, state) = self.authorized().await?;
         let source = state
             .source
@@ -263,9 +267,9 @@ impl Connection<'_> {
             is_copy: commands.is_none(),
             keys,
             is_ahead: false,
-            timelines: history::timelines_for(self.vault, held, mark).await?,
+            timelines: history::timelines_for(&self.replication.storage, held, mark).await?,
             superseded,
-            addresses: self.vault.source_addresses(source),
+            addresses: self.replication.source_addresses(source),
             time_ms: unix_ms(SystemTime::now()),
         };
         self.wire.send(&round).await?;
@@ -276,8 +280,12 @@ impl Connection<'_> {
         self.wire.end_round().await
     }
 
-    async fn mark(&self, position: &Position) -> Result<Mark, VaultError> {
-        let mark = || self.vault.replication.history.mark(self.vault, position);
+    async fn mark(&self, position: &Position) -> Result<Mark> {
+        let mark = || {
+            self.replication
+                .history
+                .mark(&self.replication.storage, position)
+        };
         match mark().await {
             // A rotation or a change of role fails the transactions that it overtakes.
             Err(_) => mark().await,
@@ -285,7 +293,7 @@ impl Connection<'_> {
         }
     }
 
-    async fn report_ahead(&mut self) -> Result<(), VaultError> {
+    async fn report_ahead(&mut self) -> Result<()> {
         tracing::error!(
             id = self.hello.secondary_id,
             "a DR secondary holds writes that this primary has lost: promote it, or reindex it \
@@ -307,7 +315,11 @@ impl Connection<'_> {
         now: Point,
     ) -> Option<Vec<AppliedCommand>> {
         let held = poll.position.point;
-        let after = |base: Point| self.vault.backend.applied_between(base.index, now.index);
+        let after = |base: Point| {
+            self.replication
+                .backend
+                .applied_between(base.index, now.index)
+        };
         match held.digest {
             _ if poll.wants_copy => None,
             digest if digest == now.digest => Some(Vec::new()),
@@ -317,7 +329,7 @@ impl Connection<'_> {
         }
     }
 
-    async fn send_commands(&mut self, commands: Vec<AppliedCommand>) -> Result<(), VaultError> {
+    async fn send_commands(&mut self, commands: Vec<AppliedCommand>) -> Result<()> {
         for (index, command) in commands {
             // The feed never spans a committed restore, so its other steps changed nothing.
             let Command::Transaction(transaction) =
@@ -334,7 +346,7 @@ impl Connection<'_> {
         Ok(())
     }
 
-    async fn send_copy(&mut self, session: &Session) -> Result<(), VaultError> {
+    async fn send_copy(&mut self, session: &Session) -> Result<()> {
         let index = session.reader.applied_index();
         tracing::info!(
             id = self.hello.secondary_id,

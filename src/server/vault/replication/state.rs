@@ -9,57 +9,21 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use zeroize::Zeroizing;
 
-use super::failed;
-use super::history::{self, HEAD, Mark, TIMELINES};
+use super::history::{HEAD, Mark, TIMELINES};
 use super::keys::Keys;
 use super::scope::point_of;
+use super::{Replication, failed, history};
 use crate::barrier::{Barrier, KEYRING_PATH, Keyring, ROOT_KEY_PATH};
 use crate::peer::link::Trust;
+use crate::physical::PhysicalError;
 use crate::physical::feed::DR_STATE_PATH;
-use crate::physical::{PhysicalError, Reader};
 use crate::types::{Outcome, Transaction};
-use crate::vault::storage::{Batch, Session, decryption_failed, malformed};
-use crate::vault::{Vault, VaultError, lock};
+use crate::vault::storage::dr::Role;
+use crate::vault::storage::{Batch, Session, malformed};
+use crate::vault::{Result, VaultError, lock};
 
 pub(super) const POSITION: &str = "core/dr/position";
 pub(super) const IDENTITY: &str = "core/dr/identity";
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::vault) enum Role {
-    #[default]
-    Disabled,
-    Primary,
-    /// A secondary that still holds its own data, because the first copy is incomplete.
-    Bootstrapping,
-    Secondary,
-}
-
-impl Role {
-    pub(in crate::vault) async fn read(
-        reader: &dyn Reader,
-        barrier: &Barrier,
-    ) -> Result<Self, VaultError> {
-        if reader.digest().is_none() {
-            // Only Raft storage replicates. Earlier versions migrated the role to other storage.
-            return Ok(Self::Disabled);
-        }
-        let state: Option<State> = read_with(reader, barrier, DR_STATE_PATH).await?;
-        Ok(state.map_or(Self::Disabled, |state| state.role))
-    }
-
-    pub(in crate::vault) fn is_secondary(self) -> bool {
-        matches!(self, Self::Bootstrapping | Self::Secondary)
-    }
-
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Self::Disabled => "disabled",
-            Self::Primary => "primary",
-            Self::Bootstrapping => "bootstrapping",
-            Self::Secondary => "secondary",
-        }
-    }
-}
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct State {
@@ -170,7 +134,7 @@ pub(super) struct Identity {
 }
 
 impl Identity {
-    pub(super) fn generate() -> Result<Self, VaultError> {
+    pub(super) fn generate() -> Result<Self> {
         let trust = Trust::generate().map_err(failed)?;
         Ok(Self {
             certificate: Blob::of(&trust.certificate),
@@ -178,7 +142,7 @@ impl Identity {
         })
     }
 
-    pub(super) async fn read(session: &Session) -> Result<Self, VaultError> {
+    pub(super) async fn read(session: &Session) -> Result<Self> {
         read(session, IDENTITY)
             .await?
             .ok_or_else(|| malformed(IDENTITY))
@@ -248,14 +212,14 @@ impl State {
         was_halted
     }
 
-    pub(super) async fn read(session: &Session) -> Result<Self, VaultError> {
+    pub(super) async fn read(session: &Session) -> Result<Self> {
         Ok(read(session, DR_STATE_PATH).await?.unwrap_or_default())
     }
 }
 
 impl Position {
     /// Where a secondary that holds all of `session` is.
-    pub(super) async fn of_primary(session: &Session) -> Result<Self, VaultError> {
+    pub(super) async fn of_primary(session: &Session) -> Result<Self> {
         Ok(Self {
             point: point_of(session).await?,
             keys_id: Keys::id(session).await?,
@@ -268,27 +232,15 @@ impl Position {
         self.point.digest == other.point.digest && self.keys_id == other.keys_id
     }
 
-    pub(super) async fn read(session: &Session) -> Result<Self, VaultError> {
+    pub(super) async fn read(session: &Session) -> Result<Self> {
         Ok(read(session, POSITION).await?.unwrap_or_default())
     }
 }
 
-pub(super) async fn read<T: DeserializeOwned>(
-    session: &Session,
-    path: &str,
-) -> Result<Option<T>, VaultError> {
-    read_with(session.reader.as_ref(), &session.unsealed.barrier, path).await
-}
-
-async fn read_with<T: DeserializeOwned>(
-    reader: &dyn Reader,
-    barrier: &Barrier,
-    path: &str,
-) -> Result<Option<T>, VaultError> {
-    let Some(stored) = reader.value(path).await? else {
+pub(super) async fn read<T: DeserializeOwned>(session: &Session, path: &str) -> Result<Option<T>> {
+    let Some(json) = session.value(path).await? else {
         return Ok(None);
     };
-    let json = barrier.decrypt(path, &stored).map_err(decryption_failed)?;
     serde_json::from_slice(&json).map_err(|_| malformed(path))
 }
 
@@ -308,7 +260,7 @@ pub(super) fn unix_ms(time: SystemTime) -> u64 {
 
 /// Exclusive access to the DR state on the active node.
 pub(super) struct Edit<'a> {
-    vault: &'a Vault,
+    replication: &'a Replication,
     pub(super) session: Session,
     pub(super) state: State,
     pub(super) position: Position,
@@ -320,13 +272,13 @@ pub(super) struct Edit<'a> {
 }
 
 impl<'a> Edit<'a> {
-    pub(super) async fn begin(vault: &'a Vault) -> Result<Self, VaultError> {
-        let turn = vault.replication.turn.lock().await;
+    pub(super) async fn begin(replication: &'a Replication) -> Result<Self> {
+        let turn = replication.storage.dr_turn().await;
         // A restore carries over the state that it read when it began.
-        lock(&vault.restore_trace).refuse_if_under_way()?;
-        let session = vault.session().await?;
+        replication.storage.refuse_during_restore()?;
+        let session = replication.storage.session().await?;
         Ok(Self {
-            vault,
+            replication,
             state: State::read(&session).await?,
             position: Position::read(&session).await?,
             session,
@@ -337,16 +289,19 @@ impl<'a> Edit<'a> {
     }
 
     /// Waits for earlier proposals with unknown outcomes, and reads the state again.
-    pub(super) async fn settle(&mut self) -> Result<(), VaultError> {
-        self.vault.backend.commit(Transaction::default()).await?;
-        self.session = self.vault.session().await?;
+    pub(super) async fn settle(&mut self) -> Result<()> {
+        self.replication
+            .backend
+            .commit(Transaction::default())
+            .await?;
+        self.session = self.replication.storage.session().await?;
         self.state = State::read(&self.session).await?;
         self.position = Position::read(&self.session).await?;
         Ok(())
     }
 
     /// This cluster's identity, which is generated on first use.
-    pub(super) async fn identity(&self) -> Result<Identity, VaultError> {
+    pub(super) async fn identity(&self) -> Result<Identity> {
         if let Some(identity) = read(&self.session, IDENTITY).await? {
             return Ok(identity);
         }
@@ -358,15 +313,15 @@ impl<'a> Edit<'a> {
     }
 
     /// Stores a change that keeps the role and the primary.
-    pub(super) async fn save(self) -> Result<(), VaultError> {
+    pub(super) async fn save(self) -> Result<()> {
         self.commit(self.batch().await?).await
     }
 
     /// Stores the change, and fails every write and copy that was prepared before it.
-    pub(super) async fn save_and_fence(self) -> Result<(), VaultError> {
-        let (vault, held) = (self.vault, &self.session.unsealed);
+    pub(super) async fn save_and_fence(self) -> Result<()> {
+        let (replication, held) = (self.replication, &self.session.unsealed);
         if held.dr_role.is_secondary() {
-            vault.abort_staged_copy().await?;
+            replication.abort_staged_copy().await?;
         }
         let mut batch = self.batch().await?;
         let mut keyring = held.barrier.keyring().copy();
@@ -386,15 +341,15 @@ impl<'a> Edit<'a> {
                  `operator rotate`, which will revoke all batch tokens"
             );
         }
-        lock(&vault.replication.activity).reset_upstream();
-        lock(&vault.replication.activity).standstill = None;
-        vault.expiry.begin_anew();
+        lock(&replication.activity).reset_upstream();
+        lock(&replication.activity).standstill = None;
+
         // The change is committed. If opening it fails here, the next request does it.
-        let _ = vault.session_over(vault.backend.local()).await;
+        let _ = replication.storage.local_session().await;
         Ok(())
     }
 
-    async fn batch(&self) -> Result<Batch<'_>, VaultError> {
+    async fn batch(&self) -> Result<Batch<'_>> {
         let mut batch = self.session.batch();
         for path in [DR_STATE_PATH, POSITION] {
             batch.expect(path, self.session.stored(path).await?.as_deref());
@@ -413,11 +368,11 @@ impl<'a> Edit<'a> {
         Ok(batch)
     }
 
-    async fn commit(&self, batch: Batch<'_>) -> Result<(), VaultError> {
+    async fn commit(&self, batch: Batch<'_>) -> Result<()> {
         let mut transaction = Transaction::default();
         batch.move_into(&mut transaction);
         // These few bytes are exempt from quotas: a full cluster must be able to fail over.
-        applied(self.vault.backend.commit_removal(transaction).await?)
+        applied(self.replication.backend.commit_removal(transaction).await?)
     }
 }
 
@@ -430,7 +385,7 @@ pub(super) fn new_fence(barrier: &Barrier, keyring: &Keyring) -> [(String, Vec<u
     ]
 }
 
-pub(super) fn applied(outcome: Outcome) -> Result<(), VaultError> {
+pub(super) fn applied(outcome: Outcome) -> Result<()> {
     match outcome {
         Outcome::Applied => Ok(()),
         _ => Err(changed()),

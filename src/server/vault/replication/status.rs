@@ -9,15 +9,14 @@ use super::activation::RESPONSE_TIMEOUT;
 use super::health::HALTED;
 use super::retry::{Obstacle, Retry};
 use super::scope::{hash, point_of, replicated_entries};
-use super::state::{Position, Role, Source, State, unix_ms};
+use super::state::{Position, Source, State, unix_ms};
 use super::wire::Node;
+use super::{Call, Replication};
 use crate::logical::{data, object};
 use crate::physical::measure::Metric;
-use crate::vault::backup::snapshots::blocking;
-use crate::vault::lifecycle::active::as_url;
-use crate::vault::pipeline::Call;
 use crate::vault::storage::Session;
-use crate::vault::{Response, Vault, VaultError, lock, rfc3339};
+use crate::vault::storage::dr::Role;
+use crate::vault::{Response, Result, VaultError, as_url, blocking, lock, rfc3339};
 
 /// What the active node has seen of the other clusters.
 #[derive(Default)]
@@ -193,10 +192,12 @@ impl Activity {
 }
 
 /// Needs no quorum: without an active node, a standby reports what it has stored.
-pub(super) async fn status(call: &Call) -> Result<Map<String, Value>, VaultError> {
-    let (vault, session) = (&call.vault, &call.session);
-    if vault.needs_raft_storage().is_ok() && vault.backend.leadership().borrow().leader.is_some() {
-        vault.refuse_on_standby(&call.request)?;
+pub(super) async fn status(call: &Call) -> Result<Map<String, Value>> {
+    let (replication, session) = (&call.owner, &call.session);
+    if replication.storage.needs_raft_storage().is_ok()
+        && replication.backend.leadership().borrow().leader.is_some()
+    {
+        replication.storage.refuse_on_standby(&call.request)?;
     }
     if session.unsealed.dr_role == Role::Disabled {
         return Ok(object(json!({"mode": Role::Disabled.name()})));
@@ -213,7 +214,7 @@ pub(super) async fn status(call: &Call) -> Result<Map<String, Value>, VaultError
         "last_reindex_epoch": "0",
         "last_corruption_check_epoch": "0",
     }));
-    let activity = lock(&vault.replication.activity);
+    let activity = lock(&replication.activity);
     if let Some(source) = &state.source {
         status.extend(object(activity.of_source(source, point.index)));
     }
@@ -231,7 +232,7 @@ fn is_corrupt(position: &Position, digest: u128) -> bool {
 }
 
 /// Hashes every replicated entry again, and compares the result with the primary's digest.
-pub(super) async fn merkle_check(call: Call) -> Result<Response, VaultError> {
+pub(super) async fn merkle_check(call: Call) -> Result<Response> {
     let entries = replicated_entries(&call.session)?;
     let digest =
         blocking(|| Ok(entries.map(|pair| hash(&pair)).fold(0, u128::wrapping_add))).await?;
@@ -245,20 +246,20 @@ pub(super) async fn merkle_check(call: Call) -> Result<Response, VaultError> {
     }}))))
 }
 
-impl Vault {
+impl Replication {
     /// Reported by the active node.
-    pub(in crate::vault) async fn dr_metrics(&self, session: &Session) -> Vec<Metric> {
+    pub(crate) async fn dr_metrics(&self, session: &Session) -> Vec<Metric> {
         let (Ok(state), Ok(position)) = (State::read(session).await, Position::read(session).await)
         else {
             return Vec::new();
         };
-        let activity = lock(&self.replication.activity);
+        let activity = lock(&self.activity);
         let gauge = |name, about, value: u64| Metric::gauge(name, about, value as f64);
         let mut metrics = Vec::new();
         if let Some(source) = &state.source {
             let index = session.reader.applied_index();
             metrics.push(gauge(
-                "vault.replication.wal.last_dr_wal",
+                "vault.wal.last_dr_wal",
                 "Last log index applied on the DR primary.",
                 index,
             ));
@@ -282,7 +283,7 @@ impl Vault {
         if state.role.is_secondary() {
             metrics.extend([
                 gauge(
-                    "vault.replication.fsm.last_remote_wal",
+                    "vault.fsm.last_remote_wal",
                     "Last log index of the DR primary applied here.",
                     position.point.index,
                 ),

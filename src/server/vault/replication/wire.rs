@@ -24,12 +24,12 @@ use zeroize::Zeroizing;
 use super::failed;
 use super::history::Mark;
 use super::keys::Keys;
-use super::scope::{is_local, key_of};
 use super::state::{Blob, Point, Position, to_json};
 use crate::codec;
 use crate::peer::link::PeerStream;
 use crate::types::Operation;
-use crate::vault::VaultError;
+use crate::vault::Result;
+use crate::vault::storage::dr::{is_local, key_of};
 
 const MESSAGE_BYTES_MAX: usize = 2 << 20;
 const FRAME_TIMEOUT: Duration = Duration::from_secs(60);
@@ -156,27 +156,27 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
         Self(BufWriter::with_capacity(64 << 10, stream))
     }
 
-    pub(super) async fn send(&mut self, message: &impl Serialize) -> Result<(), VaultError> {
+    pub(super) async fn send(&mut self, message: &impl Serialize) -> Result<()> {
         self.write(&to_json(message)).await?;
         within(FRAME_TIMEOUT, self.0.flush()).await
     }
 
-    pub(super) async fn receive<T: DeserializeOwned>(&mut self) -> Result<T, VaultError> {
+    pub(super) async fn receive<T: DeserializeOwned>(&mut self) -> Result<T> {
         let json = Zeroizing::new(self.read(MESSAGE_BYTES_MAX).await?);
         serde_json::from_slice(&json).map_err(|_| failed("malformed replication message"))
     }
 
-    pub(super) async fn send_change(&mut self, change: &Change) -> Result<(), VaultError> {
+    pub(super) async fn send_change(&mut self, change: &Change) -> Result<()> {
         self.write(&codec::encode(change)).await
     }
 
-    pub(super) async fn end_round(&mut self) -> Result<(), VaultError> {
+    pub(super) async fn end_round(&mut self) -> Result<()> {
         self.write(&[]).await?;
         within(FRAME_TIMEOUT, self.0.flush()).await
     }
 
     /// `None` at the end of the round.
-    pub(super) async fn receive_change(&mut self) -> Result<Option<Change>, VaultError> {
+    pub(super) async fn receive_change(&mut self) -> Result<Option<Change>> {
         let frame = self.read(codec::DECODE_BYTES_MAX).await?;
         if frame.is_empty() {
             return Ok(None);
@@ -190,7 +190,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
         }
     }
 
-    async fn write(&mut self, payload: &[u8]) -> Result<(), VaultError> {
+    async fn write(&mut self, payload: &[u8]) -> Result<()> {
         let length = u32::try_from(payload.len()).map_err(failed)?;
         within(FRAME_TIMEOUT, async {
             self.0.write_u32(length).await?;
@@ -199,7 +199,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
         .await
     }
 
-    async fn read(&mut self, bytes_max: usize) -> Result<Vec<u8>, VaultError> {
+    async fn read(&mut self, bytes_max: usize) -> Result<Vec<u8>> {
         within(FRAME_TIMEOUT, async {
             let length = self.0.read_u32().await? as usize;
             if bytes_max < length {
@@ -218,7 +218,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
 pub(super) async fn within<T, E: ToString>(
     limit: Duration,
     work: impl Future<Output = Result<T, E>>,
-) -> Result<T, VaultError> {
+) -> Result<T> {
     let result = tokio::time::timeout(limit, work).await;
     result
         .map_err(|_| failed(format!("timed out after {limit:?}")))?
@@ -229,7 +229,7 @@ pub(super) async fn within<T, E: ToString>(
 mod tests {
     use super::*;
 
-    async fn received(bytes: &[u8]) -> Result<Option<Change>, VaultError> {
+    async fn received(bytes: &[u8]) -> Result<Option<Change>> {
         Wire::new(std::io::Cursor::new(bytes.to_vec()))
             .receive_change()
             .await

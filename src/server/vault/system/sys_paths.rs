@@ -5,17 +5,16 @@ use std::time::{Duration, SystemTime};
 
 use serde_json::{Map, Value, json};
 
+use super::mount_paths::MOUNT;
 use crate::logical::{Access, Schema, data, data_twice};
 use crate::physical::ServerInfo;
-use crate::vault::lifecycle::active::as_url;
-use crate::vault::mounts::mount_paths::MOUNT;
 use crate::vault::mounts::{MountTable, StoredMount};
-use crate::vault::pipeline::{Call, Route};
 use crate::vault::policies::Acl;
-use crate::vault::storage::Session;
-use crate::vault::{Response, Vault, VaultError, object, rfc3339};
+use crate::vault::storage::{Session, Storage};
+use crate::vault::tokens::{Call, Route};
+use crate::vault::{Response, Result, VaultError, as_url, object, rfc3339};
 
-pub(in crate::vault) fn routes() -> Vec<Route> {
+pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::new("key-status")
             .read(
@@ -27,14 +26,14 @@ pub(in crate::vault) fn routes() -> Vec<Route> {
         Route::new("ha-status")
             .read("ha-status", "List the nodes.")
             .returns(HIGH_AVAILABILITY)
-            .run(async |call| Ok(call.vault.ha_status())),
+            .run(async |call| Ok(ha_status(&call.storage))),
         Route::new("internal/ui/resultant-acl")
             .read(
                 "internal-ui-read-resultant-acl",
                 "Read the token's merged rules.",
             )
             .returns(ACL)
-            .run(async |call| Ok(data(call.acl().told()))),
+            .run(async |call| Ok(data(call.owner.acl.told()))),
         Route::new("internal/ui/mounts")
             .access(Access::OptionalToken)
             .tolerate_slash()
@@ -52,44 +51,42 @@ pub(in crate::vault) fn routes() -> Vec<Route> {
     ]
 }
 
-impl Vault {
-    // API addresses are known of this node and of the active one.
-    fn ha_status(&self) -> Response {
-        let leadership = self.backend.leadership().borrow().clone();
-        let leader = leadership.leader.unwrap_or_default();
-        let status = self.backend.status();
-        let own = self.backend.node_id();
-        let node = |server: &ServerInfo| {
-            let api_address = if server.node_id == own {
-                self.options.api_address.as_str()
-            } else if server.node_id == leader.node_id {
-                leader.api_address.as_str()
-            } else {
-                ""
-            };
-            let contact = status.peers.get(&server.node_id);
-            let contact = contact.and_then(|(_, milliseconds)| *milliseconds);
-            let last_echo = contact
-                .and_then(|ms| SystemTime::now().checked_sub(Duration::from_millis(ms)))
-                .filter(|_| !server.leader)
-                .map(rfc3339);
-            json!({
-                "hostname": server.node_id,
-                "api_address": api_address,
-                "cluster_address": as_url(&server.address),
-                "active_node": server.leader,
-                "last_echo": last_echo,
-                "version": self.options.version,
-                "upgrade_version": self.options.version,
-            })
+// API addresses are known of this node and of the active one.
+fn ha_status(storage: &Storage) -> Response {
+    let leadership = storage.backend().leadership().borrow().clone();
+    let leader = leadership.leader.unwrap_or_default();
+    let status = storage.backend().status();
+    let own = storage.backend().node_id();
+    let node = |server: &ServerInfo| {
+        let api_address = if server.node_id == own {
+            storage.options().api_address.as_str()
+        } else if server.node_id == leader.node_id {
+            leader.api_address.as_str()
+        } else {
+            ""
         };
-        let (_, servers) = self.backend.servers();
-        let nodes: Vec<Value> = servers.iter().map(node).collect();
-        data_twice(object(json!({"nodes": nodes})))
-    }
+        let contact = status.peers.get(&server.node_id);
+        let contact = contact.and_then(|(_, milliseconds)| *milliseconds);
+        let last_echo = contact
+            .and_then(|ms| SystemTime::now().checked_sub(Duration::from_millis(ms)))
+            .filter(|_| !server.leader)
+            .map(rfc3339);
+        json!({
+            "hostname": server.node_id,
+            "api_address": api_address,
+            "cluster_address": as_url(&server.address),
+            "active_node": server.leader,
+            "last_echo": last_echo,
+            "version": storage.options().version,
+            "upgrade_version": storage.options().version,
+        })
+    };
+    let (_, servers) = storage.backend().servers();
+    let nodes: Vec<Value> = servers.iter().map(node).collect();
+    data_twice(object(json!({"nodes": nodes})))
 }
 
-async fn key_status(session: &Session) -> Result<Response, VaultError> {
+async fn key_status(session: &Session) -> Result<Response> {
     let barrier = &session.unsealed.barrier;
     let mut status = object(json!({
         "term": barrier.keyring().active_term(),
@@ -111,7 +108,7 @@ async fn key_status(session: &Session) -> Result<Response, VaultError> {
 
 // What the CLI asks before every KV command, and user interfaces. Only what the
 // token can use is told.
-async fn ui_mounts(session: &Session, acl: &Acl, path: &str) -> Result<Response, VaultError> {
+async fn ui_mounts(session: &Session, acl: &Acl, path: &str) -> Result<Response> {
     let table = MountTable::read(session).await?;
     if path.is_empty() {
         let told = |mounts: Vec<&Arc<StoredMount>>| -> Map<String, Value> {
@@ -136,12 +133,12 @@ async fn ui_mounts(session: &Session, acl: &Acl, path: &str) -> Result<Response,
     Ok(data(info))
 }
 
-async fn visible_mounts(call: Call) -> Result<Response, VaultError> {
+async fn visible_mounts(call: Call) -> Result<Response> {
     let session = &call.session;
     if call.token().is_ok() {
         return ui_mounts(
             session,
-            call.acl(),
+            &call.owner.acl,
             call.param("path").trim_start_matches('/'),
         )
         .await;

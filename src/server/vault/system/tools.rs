@@ -6,13 +6,13 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 
 use crate::logical::{Fields, Schema, bad, data};
-use crate::vault::pipeline::{Call, Route};
-use crate::vault::{Request, Response, VaultError, object};
+use crate::vault::tokens::{Call, Route};
+use crate::vault::{Request, Response, Result, VaultError, internal, object};
 
 const BYTES_DEFAULT: i64 = 32;
 const BYTES_MAX: i64 = 128 << 10;
 
-pub(in crate::vault) fn routes() -> Vec<Route> {
+pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::new("tools/random")
             .tolerate_slash()
@@ -46,7 +46,7 @@ pub(in crate::vault) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn random(call: Call) -> Result<Response, VaultError> {
+async fn random(call: Call) -> Result<Response> {
     let (source, count, request) = (call.param("source"), call.param("urlbytes"), &call.request);
     if !["", "platform", "seal", "all"].contains(&source) {
         return bad(format!(
@@ -77,7 +77,7 @@ async fn random(call: Call) -> Result<Response, VaultError> {
     let mut bytes = vec![0; usize::try_from(count).unwrap_or_default()];
     if rand::fill(&mut bytes).is_err() {
         let text = "failed to read random bytes from the operating system";
-        return Err(VaultError::Internal(text.to_owned()));
+        return internal(text);
     }
     let mut response = data(object(json!({"random_bytes": encode(&bytes)})));
     if source == "seal" {
@@ -87,7 +87,7 @@ async fn random(call: Call) -> Result<Response, VaultError> {
     Ok(response)
 }
 
-fn count_of(request: &Request, fields: Fields<'_>) -> Result<i64, VaultError> {
+fn count_of(request: &Request, fields: Fields<'_>) -> Result<i64> {
     let given = request.body.as_ref().and_then(|body| body.get("bytes"));
     match given {
         None => Ok(BYTES_DEFAULT),
@@ -96,7 +96,7 @@ fn count_of(request: &Request, fields: Fields<'_>) -> Result<i64, VaultError> {
     }
 }
 
-async fn hash(call: Call) -> Result<Response, VaultError> {
+async fn hash(call: Call) -> Result<Response> {
     let fields = call.fields();
     let named = match call.param("urlalgorithm") {
         "" => fields.text("algorithm")?,
@@ -154,7 +154,7 @@ const HASH: Schema = Schema::new("Hash", "sum  string!");
 mod tests {
     use super::*;
 
-    fn ask(path: &str, body: Value) -> Result<Response, VaultError> {
+    fn ask(path: &str, body: Value) -> Result<Response> {
         tokio::runtime::Runtime::new().unwrap().block_on(async {
             let node = crate::vault::tests::unsealed().await;
             node.call(

@@ -201,7 +201,7 @@ async fn archive_founds_no_cluster_beside_a_living_one() {
         leader_api_addr: "http://node1:8200".to_owned(),
         ..JoinTarget::default()
     };
-    *lock(&vault.join_stanzas) = vec![target];
+    vault.joiner.set_stanzas(vec![target]);
     for refused in [
         vault.may_found().await,
         vault.snapshot_restore(None, again(&archive), true).await,
@@ -256,7 +256,7 @@ async fn archive_that_is_none_leaves_the_node_as_it_was() {
 #[tokio::test]
 async fn one_request_to_initialize_at_a_time() {
     let (vault, _) = founder(&Arc::default(), "node1");
-    let turn = vault.init_turn.lock().await;
+    let turn = vault.seal.lock_init().await;
     let refused = init(&vault).await.err();
     assert!(matches!(refused, Some(VaultError::TooMany(_))));
     drop(turn);
@@ -289,7 +289,7 @@ async fn refusal_for_want_of_others_says_why_discovery_found_none() {
         ..VaultOptions::default()
     };
     let vault = vault_with(options, &InMemory::new("node1"), &Arc::default());
-    *lock(&vault.join_stanzas) = vec![discovering("nope")];
+    vault.joiner.set_stanzas(vec![discovering("nope")]);
     let refused = text(init(&vault).await.err().expect("it is alone"));
     assert!(refused.contains("cluster are node1: start"), "{refused}");
     assert!(refused.ends_with("(discover: no provider)"), "{refused}");
@@ -335,7 +335,7 @@ async fn cluster_that_discovery_finds_late_is_found() {
         scratch: Arc::default(),
     };
     let vault = Vault::with_parts(InMemory::new("node2"), VaultOptions::default(), parts);
-    *lock(&vault.join_stanzas) = vec![discovering("slow")];
+    vault.joiner.set_stanzas(vec![discovering("slow")]);
     let refused = text(init(&vault).await.err().expect("there would be two"));
     assert!(
         refused.starts_with("retry_join target http://node1:8200 is"),

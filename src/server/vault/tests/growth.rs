@@ -11,7 +11,7 @@ use crate::shared::journal::Journal;
 use crate::shared::{Change, SharedBackend, SharedStorage, StepError, Succession};
 use crate::types::{Pair, StoredValue};
 use crate::vault::mounts::MountTable;
-use crate::vault::mounts::mount_paths::keys_below;
+use crate::vault::storage::keys_below;
 use crate::vault::tokens::LEASES;
 
 #[tokio::test]
@@ -48,7 +48,7 @@ async fn mount_table_matches_its_view_in_any_order() {
         if number % 3 == 2 {
             server.delete(&format!("sys/mounts/m{}", number - 2)).await;
         }
-        let session = server.vault.session().await.unwrap();
+        let session = server.vault.storage.session().await.unwrap();
         views.push((mount_paths(&session).await, session));
         assert_eq!(views[number].0.len(), 4 + number + 1 - (number + 1) / 3);
     }
@@ -63,15 +63,15 @@ async fn mount_table_matches_its_view_in_any_order() {
 async fn unrecorded_mount_change_is_seen() {
     let server = Server::start().await;
     server.fill("sys/mounts/m", 2, json!({"type": "kv"})).await;
-    let before = server.vault.session().await.unwrap();
+    let before = server.vault.storage.session().await.unwrap();
     let table = MountTable::read(&before).await.unwrap();
     let (system, mut batch) = (table.at("sys/").unwrap(), before.batch());
     batch.put(&system.storage_path, &system.entry.to_json());
     batch.delete(&table.at("m0/").unwrap().storage_path);
-    server.vault.commit(batch).await.unwrap();
+    server.vault.storage.commit(batch).await.unwrap();
     server.delete("sys/mounts/m1").await;
     assert!(mount_paths(&before).await.contains(&"m0/".to_owned()));
-    let after = mount_paths(&server.vault.session().await.unwrap()).await;
+    let after = mount_paths(&server.vault.storage.session().await.unwrap()).await;
     assert_eq!(after, ["auth/token/", "cubbyhole/", "identity/", "sys/"]);
 }
 
@@ -172,7 +172,9 @@ async fn revocation_writes_no_lease_of_a_descendant() {
 #[tokio::test]
 async fn one_pass_revokes_all_expired_tokens() {
     let server = Server::start().await;
-    let session = server.vault.session().await.unwrap();
+    // Otherwise the server's own task could still be listing the leases during the pass.
+    server.vault.tokens.end_what_is_due().await.unwrap();
+    let session = server.vault.storage.session().await.unwrap();
     let salt = crate::vault::tokens::salt(&session).await.unwrap().unwrap();
     let (mut batch, hour) = (session.batch(), Duration::from_secs(3600));
     let issued = std::time::SystemTime::now() - 2 * hour;
@@ -180,9 +182,9 @@ async fn one_pass_revokes_all_expired_tokens() {
         crate::vault::tokens::NewToken::by("auth/token/create", "", Vec::new(), hour, issued)
             .put(&mut batch, &salt);
     }
-    server.vault.commit(batch).await.unwrap();
+    server.vault.storage.commit(batch).await.unwrap();
     // The server's own task may have taken a share of the work.
-    let pass = server.vault.end_what_is_due();
+    let pass = server.vault.tokens.end_what_is_due();
     pass.await.unwrap();
     let left = server.lease_count().await;
     assert!(left <= 512, "{left} expired tokens are left");
@@ -236,7 +238,7 @@ impl Server {
         };
         let keys = vault.init(request).await.unwrap();
         unseal(&vault, &keys.shares).await;
-        while !vault.is_active() {
+        while !vault.storage.is_active() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         Self {
@@ -293,7 +295,7 @@ impl Server {
     }
 
     async fn lease_count(&self) -> usize {
-        let session = self.vault.session().await.unwrap();
+        let session = self.vault.storage.session().await.unwrap();
         keys_below(&session, LEASES.to_owned()).await.unwrap().len()
     }
 }

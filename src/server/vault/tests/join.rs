@@ -597,7 +597,7 @@ async fn no_cluster_is_founded_beside_the_one_that_stanzas_lead_to() {
         "http://node2:8200",
         "http://node1:8200",
     ];
-    *lock(&founder.join_stanzas) = addresses.map(target).to_vec();
+    founder.joiner.set_stanzas(addresses.map(target).to_vec());
     let init = || {
         founder.init(InitRequest {
             secret_shares: 1,
@@ -606,7 +606,7 @@ async fn no_cluster_is_founded_beside_the_one_that_stanzas_lead_to() {
         })
     };
     // Shares and joins, which take this lock, do not wait for the look around.
-    let lifecycle = founder.lifecycle.lock().await;
+    let lifecycle = founder.seal.lock_without_cluster().await.unwrap();
     let refused = text(init().await.err().expect("there would be two"));
     drop(lifecycle);
     assert!(
@@ -630,12 +630,14 @@ async fn of_servers_that_expect_each_other_one_founds_the_cluster() {
             ..VaultOptions::default()
         };
         let vault = vault_with(options, &InMemory::new(name), &directory);
-        *lock(&vault.join_stanzas) = ["node1", "node2", "node3", "node4"]
-            .map(|name| JoinTarget {
-                leader_api_addr: format!("http://{name}:8200"),
-                ..JoinTarget::default()
-            })
-            .to_vec();
+        vault.joiner.set_stanzas(
+            ["node1", "node2", "node3", "node4"]
+                .map(|name| JoinTarget {
+                    leader_api_addr: format!("http://{name}:8200"),
+                    ..JoinTarget::default()
+                })
+                .to_vec(),
+        );
         vault
     };
     let init = async |vault: &Arc<Vault>| {

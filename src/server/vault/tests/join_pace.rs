@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::join::{Impostor, asked_by, body_for, cluster, real_challenge, until};
 use super::*;
-use crate::vault::cluster::join::Backoff;
+use crate::vault::tasks::Backoff;
 
 fn persistent() -> JoinBody {
     JoinBody {

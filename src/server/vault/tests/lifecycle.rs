@@ -338,7 +338,7 @@ async fn write_prepared_before_a_restore_does_not_land_after_it() {
     node.call(Method::Update, "sys/mounts/kv", Some(json!({"type": "kv"})))
         .await
         .unwrap();
-    let session = node.vault.session().await.unwrap();
+    let session = node.vault.storage.session().await.unwrap();
     let table = super::super::mounts::MountTable::read(&session)
         .await
         .unwrap();
@@ -352,7 +352,7 @@ async fn write_prepared_before_a_restore_does_not_land_after_it() {
         .restore(entries_of(&other).await)
         .await
         .unwrap();
-    let committed = node.vault.commit(batch).await.unwrap();
+    let committed = node.vault.storage.commit(batch).await.unwrap();
     assert_eq!(committed, super::super::storage::Committed::Conflict);
 }
 

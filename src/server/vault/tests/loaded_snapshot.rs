@@ -197,7 +197,7 @@ async fn sealing_drops_it() {
     let node = with_secrets().await;
     let id = node.loaded(saved(&node).await).await;
     node.vault.seal(Some(&node.root_token)).await.unwrap();
-    assert!(node.vault.loaded_snapshot.present().is_none());
+    assert!(node.vault.backups.loaded(&id).is_err());
     node.unseal(&node.shares[..2]).await;
     let query = [("read_snapshot_id", id.as_str())];
     refusal(node.with_query(Method::Read, "kv/top", &query).await);

@@ -142,10 +142,10 @@ async fn key_is_renewed_on_request_and_storage_tells_how_far_it_is() {
 #[tokio::test]
 async fn id_of_the_cluster_is_read_again_with_another_keyring() {
     let node = leader(false).await;
-    let held = node.vault.unsealed.load_full().unwrap();
+    let held = node.vault.storage.keys().unwrap();
     let mut batch = Batch::new(&held.barrier);
     batch.put(CLUSTER_INFO, br#"{"name":"c","id":"another"}"#);
-    node.vault.commit(batch).await.unwrap();
+    node.vault.storage.commit(batch).await.unwrap();
     renewed(&node).await;
     let status = node.vault.seal_status().await;
     assert_eq!(status.cluster_id.as_deref(), Some("another"));

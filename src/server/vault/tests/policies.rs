@@ -266,7 +266,7 @@ async fn stored_policies_have_openbaos_fields() {
     let node = unsealed().await;
     node.set("app", "path \"a\" { capabilities = [\"read\"] }")
         .await;
-    let session = node.vault.session().await.unwrap();
+    let session = node.vault.storage.session().await.unwrap();
     let fields = [
         "AllowSlashesInIdentityTemplates",
         "AllowWildcardsInIdentityTemplates",

@@ -1,7 +1,7 @@
 //! `sys/storage/raft/…` behind a token.
 
 use super::*;
-use crate::membership::{Label, Labels};
+use crate::membership::{AutopilotConfig, Label, Labels};
 use crate::physical::Physical as _;
 
 const AUTOPILOT: &str = "sys/storage/raft/autopilot/configuration";
@@ -114,7 +114,7 @@ async fn policy_of_the_configuration_file_is_the_first_one() {
 #[tokio::test]
 async fn what_members_say_of_themselves_is_kept_where_it_matters() {
     let node = three().await;
-    let unsealed = node.vault.unsealed.load_full().unwrap();
+    let unsealed = node.vault.storage.keys().unwrap();
     let said = |zones: &[(&str, &str)]| -> Labels {
         let label = |zone: &str| Label {
             program: "0.1.0".to_owned(),
@@ -131,24 +131,24 @@ async fn what_members_say_of_themselves_is_kept_where_it_matters() {
     };
     node.backend
         .set_labels(said(&[("node1", ""), ("node2", "")]));
-    node.vault.follow_labels(&unsealed).await;
+    node.vault.members.follow_labels(&unsealed).await;
     assert!(stored().await.is_none(), "nobody would miss it");
     node.backend
         .set_labels(said(&[("node1", "a"), ("node2", "b")]));
-    node.vault.follow_labels(&unsealed).await;
+    node.vault.members.follow_labels(&unsealed).await;
     let kept = stored().await;
     assert!(kept.is_some());
 
     // The next leader has met only itself.
     node.backend.set_labels(said(&[("node1", "a")]));
-    node.vault.follow_labels(&unsealed).await;
+    node.vault.members.follow_labels(&unsealed).await;
     assert_eq!(stored().await, kept);
 
     // Who is no member any more is forgotten.
     let gone = node.backend.remove("node2".to_owned(), false);
     gone.await.unwrap();
     node.backend.set_labels(said(&[("node1", "a")]));
-    node.vault.follow_labels(&unsealed).await;
+    node.vault.members.follow_labels(&unsealed).await;
     assert_ne!(stored().await, kept);
 }
 

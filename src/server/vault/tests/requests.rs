@@ -431,14 +431,14 @@ async fn mounts_at_one_path_at_the_same_time_make_one_mount() {
     let node = unsealed().await;
     let enable = || node.call(Method::Update, "sys/mounts/kv", Some(json!({"type": "kv"})));
     // Both read the same table before either commits.
-    let session = node.vault.session().await.unwrap();
+    let session = node.vault.storage.session().await.unwrap();
     let table = super::super::mounts::MountTable::read(&session)
         .await
         .unwrap();
     let mut batch = session.batch();
     table.fence(&session, &mut batch, "core/mounts/a").unwrap();
     enable().await.unwrap();
-    let committed = node.vault.commit(batch).await.unwrap();
+    let committed = node.vault.storage.commit(batch).await.unwrap();
     assert_eq!(committed, super::super::storage::Committed::Conflict);
     assert!(enable().await.is_err());
 }

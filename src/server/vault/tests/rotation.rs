@@ -32,11 +32,11 @@ async fn next_key_counts_its_term_and_leaves_what_is_stored() {
 #[tokio::test]
 async fn node_that_missed_several_rotations_follows() {
     let node = unsealed().await;
-    let behind = node.vault.unsealed.load_full().unwrap();
+    let behind = node.vault.storage.keys().unwrap();
     let paths = ["rotate", "rotate/root", "rotate", "rotate/root", "rotate"];
     rotated(&node, &paths).await;
     let newest = node.backend.local();
-    let opened = node.vault.reopen(&behind, newest.as_ref()).await;
+    let opened = node.vault.seal.reopen(&behind, newest.as_ref()).await;
     let opened = opened
         .ok()
         .expect("each key is stored under the one before");
@@ -47,14 +47,20 @@ async fn node_that_missed_several_rotations_follows() {
 #[tokio::test]
 async fn node_that_missed_rotations_long_ago_follows_with_its_shares() {
     let node = unsealed().await;
-    let behind = node.vault.unsealed.load_full().unwrap();
+    let behind = node.vault.storage.keys().unwrap();
     rotated(&node, &["rotate", "rotate/root"]).await;
-    let session = node.vault.session().await.unwrap();
+    let session = node.vault.storage.session().await.unwrap();
     let mut batch = session.batch();
     batch.delete(&crate::barrier::upgrade_path(1));
-    node.vault.commit(batch).await.unwrap();
+    node.vault.storage.commit(batch).await.unwrap();
     let newest = node.backend.local();
-    assert!(node.vault.reopen(&behind, newest.as_ref()).await.is_ok());
+    assert!(
+        node.vault
+            .seal
+            .reopen(&behind, newest.as_ref())
+            .await
+            .is_ok()
+    );
 }
 
 #[tokio::test]
@@ -338,9 +344,11 @@ async fn key_status(node: &Node, field: &str) -> u64 {
 
 /// Uses the key `count` times, lets the node react, and returns the active term.
 async fn term_after(node: &Node, count: u64) -> u64 {
-    let held = node.vault.session().await.unwrap().unsealed;
+    let held = node.vault.storage.session().await.unwrap().unsealed;
     held.barrier.add_encryptions(count);
-    crate::vault::lifecycle::key_rotation::maintain(&node.vault, &held).await;
+    crate::vault::seal::key_rotation::maintain(&node.vault.seal, &mut false)
+        .await
+        .unwrap();
     key_status(node, "term").await
 }
 

@@ -7,7 +7,7 @@ use super::restores::saved;
 use super::*;
 use crate::barrier::UnsealKey;
 use crate::physical::{Physical, RestoreEntries};
-use crate::vault::lifecycle::successor::Successor;
+use crate::vault::seal::successor::Successor;
 use crate::vault::storage::SUCCESSION;
 
 /// All that a node holds, to be restored elsewhere.

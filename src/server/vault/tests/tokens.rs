@@ -594,7 +594,7 @@ async fn revocation_of_unknown_outcome_is_finished() {
     let before = entries(&node).await;
     let [parent, child] = family(&node, json!({"ttl": "1h"})).await;
     // Their leases are looked at once because they are new.
-    node.vault.end_what_is_due().await.unwrap();
+    node.vault.tokens.end_what_is_due().await.unwrap();
     *node.backend.next_commit().await = Some(outcome_unknown());
     let revoked = node.call_as(&parent, Method::Update, "auth/token/revoke-self", json!({}));
     revoked.await.unwrap_err();
@@ -608,17 +608,21 @@ async fn revocation_of_unknown_outcome_is_finished() {
 async fn child_that_is_renewed_at_the_last_moment_ends_with_its_parent() {
     let node = unsealed().await;
     let family = family(&node, json!({"ttl": "1h"})).await;
-    let session = node.vault.session().await.unwrap();
+    let session = node.vault.storage.session().await.unwrap();
     let mut names = Vec::new();
     for text in &family {
-        let found = node.vault.live_token(&session, text).await.unwrap();
+        let found = node.vault.tokens.live_token(&session, text).await.unwrap();
         names.push(found.unwrap().name);
     }
     // Leaves the parent's lease due and the child's not.
     *node.backend.next_commit().await = Some(outcome_unknown());
     let parent = names[..1].to_vec();
-    node.vault.revoke_trees(parent, false).await.unwrap_err();
-    node.vault.revoke_trees(names, true).await.unwrap();
+    node.vault
+        .tokens
+        .revoke_trees(parent, false)
+        .await
+        .unwrap_err();
+    node.vault.tokens.revoke_trees(names, true).await.unwrap();
     assert!(is_refused(&node, &family[1]).await);
 }
 

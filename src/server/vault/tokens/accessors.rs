@@ -6,10 +6,11 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::{
-    ACCESSOR_PREFIX, Session, Token, TokenEntry, Vault, VaultError, Zeroized, find, lease,
+    ACCESSOR_PREFIX, Session, Token, TokenEntry, Tokens, VaultError, Zeroized, find, lease,
     malformed, object, present_salt, salted,
 };
 use crate::logical::{Fields, Response, data};
+use crate::vault::Result;
 
 #[derive(Deserialize)]
 pub(super) struct Accessor {
@@ -18,14 +19,14 @@ pub(super) struct Accessor {
 }
 
 /// As real servers spell what these paths refuse.
-pub(super) fn refused<T>(text: &str) -> Result<T, VaultError> {
+pub(super) fn refused<T>(text: &str) -> Result<T> {
     Err(VaultError::BadRequest(format!(
         "1 error occurred:\n\t* {text}\n\n"
     )))
 }
 
 /// `LIST auth/token/accessors`.
-pub(super) async fn list(session: &Session) -> Result<Response, VaultError> {
+pub(super) async fn list(session: &Session) -> Result<Response> {
     let mut keys = Vec::new();
     for name in session.reader.list(ACCESSOR_PREFIX).await? {
         if let Some(accessor) = read(session, &name).await? {
@@ -38,7 +39,7 @@ pub(super) async fn list(session: &Session) -> Result<Response, VaultError> {
     Ok(data(object(json!({"keys": keys}))))
 }
 
-pub(super) async fn read(session: &Session, name: &str) -> Result<Option<Accessor>, VaultError> {
+pub(super) async fn read(session: &Session, name: &str) -> Result<Option<Accessor>> {
     let path = format!("{ACCESSOR_PREFIX}{name}");
     let Some(json) = session.value(&path).await? else {
         return Ok(None);
@@ -47,13 +48,13 @@ pub(super) async fn read(session: &Session, name: &str) -> Result<Option<Accesso
     accessor.map(Some).map_err(|_| malformed(ACCESSOR_PREFIX))
 }
 
-impl Vault {
+impl Tokens {
     /// Of the valid token that an accessor stands for.
-    pub(in crate::vault) async fn entry_of_accessor(
+    pub(crate) async fn entry_of_accessor(
         &self,
         session: &Session,
         accessor: &str,
-    ) -> Result<Option<Arc<TokenEntry>>, VaultError> {
+    ) -> Result<Option<Arc<TokenEntry>>> {
         let salt = present_salt(session).await?;
         let Some(found) = read(session, &salted(&salt, accessor)).await? else {
             return Ok(None);
@@ -67,7 +68,7 @@ impl Vault {
         &self,
         session: &Session,
         fields: Fields<'_>,
-    ) -> Result<Option<Token>, VaultError> {
+    ) -> Result<Option<Token>> {
         let accessor = fields.text("accessor")?;
         if accessor.is_empty() {
             return refused("missing accessor");
@@ -84,7 +85,7 @@ impl Vault {
         &self,
         session: &Session,
         fields: Fields<'_>,
-    ) -> Result<Token, VaultError> {
+    ) -> Result<Token> {
         match self.token_of_accessor(session, fields).await? {
             Some(token) if self.is_live(session, &token).await? => Ok(token),
             _ => refused("invalid accessor"),
@@ -95,7 +96,7 @@ impl Vault {
         &self,
         session: &Session,
         fields: Fields<'_>,
-    ) -> Result<Response, VaultError> {
+    ) -> Result<Response> {
         let token = self.live_token_of_accessor(session, fields).await?;
         let lifetime = lease::lifetime(session, &token).await?;
         let mut shown = token.entry.lookup(lifetime.as_deref(), self.clock.now());

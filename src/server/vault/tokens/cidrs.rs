@@ -3,14 +3,15 @@
 use std::net::IpAddr;
 
 use crate::logical::cidrs::network;
-use crate::vault::{VaultError, client_address};
+use crate::vault::storage::Session;
+use crate::vault::{Result, VaultError};
 
 /// Checks the current client against `cidrs`; an empty list admits every client.
-pub(in crate::vault) fn check_client(cidrs: &[String]) -> Result<(), VaultError> {
+pub(crate) fn check_client(session: &Session, cidrs: &[String]) -> Result<()> {
     if cidrs.is_empty() {
         return Ok(());
     }
-    let client = known_client()?;
+    let client = known_client(session)?;
     let mut networks = cidrs.iter().filter_map(|cidr| network(cidr));
     match networks.any(|network| network.contains(&client)) {
         true => Ok(()),
@@ -19,8 +20,8 @@ pub(in crate::vault) fn check_client(cidrs: &[String]) -> Result<(), VaultError>
 }
 
 /// The current client's address, for a restriction that cannot do without it.
-pub(in crate::vault) fn known_client() -> Result<IpAddr, VaultError> {
-    client_address().ok_or(VaultError::Forbidden(
+pub(crate) fn known_client(session: &Session) -> Result<IpAddr> {
+    session.client.address.ok_or(VaultError::Forbidden(
         "permission denied: bound CIDRs cannot be checked because the client's address is unknown",
     ))
 }

@@ -8,18 +8,17 @@ use zeroize::Zeroizing;
 
 use super::lease::Terms;
 use super::new_token::NewToken;
-use super::roles::{self, Role};
+use super::roles::Role;
 use super::{
-    GENERATIONS_MAX, REVOKED, TYPE_BATCH, Token, TokenEntry, Zeroized, batch_token, find,
-    find_named, id_path, name_of, policies, present_salt,
+    Call, GENERATIONS_MAX, REVOKED, Route, TYPE_BATCH, Token, TokenEntry, Tokens, Zeroized,
+    batch_token, find, find_named, id_path, name_of, policies, present_salt, roles,
 };
 use crate::logical::fields::{Fields, nanoseconds};
 use crate::logical::{Name, Schema, bad};
 use crate::vault::mounts::{MountEntry, MountTable};
-use crate::vault::pipeline::{Call, Route};
 use crate::vault::policies::policy_exists;
-use crate::vault::storage::{Batch, Committed, Session};
-use crate::vault::{Request, Response, Settings, Vault, VaultError};
+use crate::vault::storage::{Batch, Session};
+use crate::vault::{Request, Response, Result, Settings, VaultError};
 
 const CUSTOM_ID: &str = "Supplying a custom ID for the token uses the weaker SHA1 hashing instead \
                          of the more secure SHA2-256 HMAC for token obfuscation. SHA1 hashed \
@@ -43,7 +42,7 @@ pub(super) struct Limits {
     max: i64,
 }
 
-pub(in crate::vault) fn routes() -> Vec<Route> {
+pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::new("create")
             .write("token-create", "Create a child of the calling token.")
@@ -64,7 +63,7 @@ pub(in crate::vault) fn routes() -> Vec<Route> {
     ]
 }
 
-impl Vault {
+impl Tokens {
     /// `None` asks for another try.
     pub(super) async fn create_token(
         &self,
@@ -72,7 +71,7 @@ impl Vault {
         caller: &Token,
         request: &Request,
         role: Option<&Role>,
-    ) -> Result<Option<Response>, VaultError> {
+    ) -> Result<Option<Response>> {
         let fields = Fields::of(request.body.as_ref());
         let parent = &caller.entry;
         check_parent(session, caller).await?;
@@ -81,7 +80,7 @@ impl Vault {
         let mut warnings = Vec::new();
         let is_batch = is_batch(fields, role)?;
         let spans = Spans::of(fields, role, is_batch, is_sudo, &mut warnings)?;
-        let mut entry = described(fields, request, role, now)?;
+        let mut entry = described(session, fields, request, role, now)?;
         let chosen = Zeroizing::new(fields.text("id")?);
         if !chosen.is_empty() {
             check_chosen(session, &chosen, is_sudo).await?;
@@ -101,7 +100,7 @@ impl Vault {
         if !is_orphan(fields, request, role, is_sudo)? {
             inherit(&mut entry, parent);
         }
-        let limits = Limits::read(session, &request.path, &self.settings()).await?;
+        let limits = Limits::read(session, &request.path, &self.storage.settings()).await?;
         entry.explicit_max_ttl = spans.own_max;
         entry.period = spans.own_period;
         entry.ttl = if entry.is_root() && spans.ttl == 0 && spans.period == 0 {
@@ -121,7 +120,7 @@ impl Vault {
             let response = sealed(session, entry, warnings);
             return match batch.is_empty() {
                 true => Ok(Some(response)),
-                false => self.finish(batch, response).await,
+                false => self.storage.finish(batch, response).await,
             };
         }
         let is_renewable = fields.boolean("renewable")?.unwrap_or(true)
@@ -142,35 +141,33 @@ impl Vault {
         token: &NewToken,
         warnings: Vec<String>,
         mut batch: Batch<'_>,
-    ) -> Result<Option<Response>, VaultError> {
+    ) -> Result<Option<Response>> {
         let salt = present_salt(session).await?;
         // Not after its parent was revoked: nobody would revoke it.
         batch.expect(&parent.id_path(), parent.stored.as_deref());
         // Somebody may have chosen the same one.
         batch.expect(&id_path(&name_of(&salt, token.text())), None);
         token.put(&mut batch, &salt);
-        match self.commit_queued(batch).await? {
-            Committed::Conflict => Ok(None),
-            Committed::Applied => Ok(Some(Response {
-                auth: Some(token.shown()),
-                warnings,
-                ..Response::default()
-            })),
-        }
+        let response = Response {
+            auth: Some(token.shown()),
+            warnings,
+            ..Response::default()
+        };
+        self.storage.finish(batch, response).await
     }
 }
 
-async fn create(call: Call) -> Result<Option<Response>, VaultError> {
+async fn create(call: Call) -> Result<Option<Response>> {
     let role = match call.param("role_name") {
         "" => None,
         name => Some(roles::to_create_with(&call.session, name).await?),
     };
-    call.vault
+    call.tokens()
         .create_token(&call.session, call.token()?, &call.request, role.as_ref())
         .await
 }
 
-async fn check_parent(session: &Session, caller: &Token) -> Result<(), VaultError> {
+async fn check_parent(session: &Session, caller: &Token) -> Result<()> {
     if caller.entry.is_batch() {
         return bad("batch tokens cannot create more tokens");
     }
@@ -195,7 +192,7 @@ fn inherit(child: &mut TokenEntry, parent: &TokenEntry) {
 
 /// Whether all that it descends from is there and not being revoked: it would end
 /// with them, but not if its children were made faster than found.
-async fn has_its_family(session: &Session, token: &Token) -> Result<bool, VaultError> {
+async fn has_its_family(session: &Session, token: &Token) -> Result<bool> {
     let salt = present_salt(session).await?;
     let mut entry = Arc::clone(&token.entry);
     let mut generations = 0;
@@ -217,7 +214,7 @@ async fn has_its_family(session: &Session, token: &Token) -> Result<bool, VaultE
 }
 
 /// What a token is given must leave room to write down its end.
-fn check_size(entry: &TokenEntry) -> Result<(), VaultError> {
+fn check_size(entry: &TokenEntry) -> Result<()> {
     // Its lease says all of it once more, and the policies twice.
     const BYTES_MAX: usize = 256 << 10;
     if BYTES_MAX < entry.to_json().len() {
@@ -228,10 +225,7 @@ fn check_size(entry: &TokenEntry) -> Result<(), VaultError> {
     Ok(())
 }
 
-async fn missing_policies(
-    session: &Session,
-    entry: &TokenEntry,
-) -> Result<Vec<String>, VaultError> {
+async fn missing_policies(session: &Session, entry: &TokenEntry) -> Result<Vec<String>> {
     let mut warnings = Vec::new();
     for name in entry.policies() {
         if !policy_exists(session, name).await? {
@@ -255,11 +249,12 @@ pub(super) fn sealed(session: &Session, mut entry: TokenEntry, warnings: Vec<Str
 
 /// Everything but its rights and its end.
 fn described(
+    session: &Session,
     fields: Fields<'_>,
     request: &Request,
     role: Option<&Role>,
     now: SystemTime,
-) -> Result<TokenEntry, VaultError> {
+) -> Result<TokenEntry> {
     let asked = fields.integer("num_uses")?;
     if asked < 0 {
         return bad("number of uses cannot be negative");
@@ -271,7 +266,7 @@ fn described(
     }
     Ok(TokenEntry {
         path,
-        bound_cidrs: role.map(Role::cidrs).transpose()?.flatten(),
+        bound_cidrs: role.map(|role| role.cidrs(session)).transpose()?.flatten(),
         meta: fields.pairs("meta")?,
         display_name: display_name(&fields.text("display_name")?),
         // 0 is without limit.
@@ -294,7 +289,7 @@ fn display_name(asked: &str) -> String {
     name.strip_suffix('-').unwrap_or(&name).to_owned()
 }
 
-async fn check_chosen(session: &Session, id: &str, is_sudo: bool) -> Result<(), VaultError> {
+async fn check_chosen(session: &Session, id: &str, is_sudo: bool) -> Result<()> {
     if !is_sudo {
         return bad("root or sudo privileges required to specify token id");
     }
@@ -318,7 +313,7 @@ async fn check_chosen(session: &Session, id: &str, is_sudo: bool) -> Result<(), 
     Ok(())
 }
 
-fn is_batch(fields: Fields<'_>, role: Option<&Role>) -> Result<bool, VaultError> {
+fn is_batch(fields: Fields<'_>, role: Option<&Role>) -> Result<bool> {
     let asked = fields.text("type")?;
     let kind = role.map_or(asked.as_str(), |role| role.kind(&asked));
     match kind {
@@ -333,7 +328,7 @@ fn is_orphan(
     request: &Request,
     role: Option<&Role>,
     is_sudo: bool,
-) -> Result<bool, VaultError> {
+) -> Result<bool> {
     if let Some(role) = role {
         return Ok(role.orphan);
     }
@@ -354,7 +349,7 @@ impl Spans {
         is_batch: bool,
         is_sudo: bool,
         warnings: &mut Vec<String>,
-    ) -> Result<Self, VaultError> {
+    ) -> Result<Self> {
         let (own_max, own_period) = (
             positive(fields, "explicit_max_ttl")?,
             positive(fields, "period")?,
@@ -405,7 +400,7 @@ impl Spans {
     }
 }
 
-fn positive(fields: Fields<'_>, name: &str) -> Result<i64, VaultError> {
+fn positive(fields: Fields<'_>, name: &str) -> Result<i64> {
     let text = fields.text(name)?;
     let span = nanoseconds(&text).map_err(VaultError::BadRequest)?;
     if span < 0 {
@@ -416,11 +411,7 @@ fn positive(fields: Fields<'_>, name: &str) -> Result<i64, VaultError> {
 
 impl Limits {
     /// Of the mount that gave out a token at `path`.
-    pub(super) async fn read(
-        session: &Session,
-        path: &str,
-        server: &Settings,
-    ) -> Result<Self, VaultError> {
+    pub(super) async fn read(session: &Session, path: &str, server: &Settings) -> Result<Self> {
         let table = MountTable::read(session).await?;
         let system = (server.default_lease_seconds(), server.max_lease_seconds());
         let mount = table.route(path).map(|(mount, _)| &mount.entry);
@@ -461,7 +452,7 @@ impl Limits {
         created: i64,
         now: SystemTime,
         warnings: &mut Vec<String>,
-    ) -> Result<i64, VaultError> {
+    ) -> Result<i64> {
         let max = match explicit_max_ttl {
             0 => self.max,
             explicit => explicit.min(self.max),

@@ -9,13 +9,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::roles::Role;
-use super::{GENERATIONS_MAX, TokenEntry, Zeroized, find, lease, matches_glob};
+use super::{Call, GENERATIONS_MAX, TokenEntry, Tokens, Zeroized, find, lease, matches_glob};
 use crate::logical::{Fields, Handler, Reply, bad};
 use crate::vault::identity::{Edit, Identity, IdentityStore};
 use crate::vault::mounts::MountTable;
-use crate::vault::pipeline::Call;
 use crate::vault::storage::{Batch, Session};
-use crate::vault::{Response, Vault, VaultError};
+use crate::vault::{Response, Result, VaultError};
 
 /// The key in `internal_meta` that keeps the origin of an orphaned token.
 const ORIGIN: &str = "holdfast_origin";
@@ -34,15 +33,12 @@ enum Origin {
 }
 
 impl TokenEntry {
-    pub(in crate::vault) fn has_entity(&self) -> bool {
+    pub(crate) fn has_entity(&self) -> bool {
         !self.entity_id.is_empty()
     }
 
     /// The token's entity, or else the alias of the login that it descends from.
-    pub(in crate::vault) async fn identity(
-        &self,
-        session: &Session,
-    ) -> Result<Option<Identity>, VaultError> {
+    pub(crate) async fn identity(&self, session: &Session) -> Result<Option<Identity>> {
         let store = IdentityStore::read(session).await?;
         Ok(Some(match self.origin(session).await? {
             Origin::NoLogin => return Ok(None),
@@ -68,7 +64,7 @@ impl TokenEntry {
     }
 
     /// This token without its parent, but with the same identity.
-    pub(super) async fn orphaned(&self, session: &Session) -> Result<Self, VaultError> {
+    pub(super) async fn orphaned(&self, session: &Session) -> Result<Self> {
         let mut entry = Self {
             parent: Zeroized::default(),
             ..self.clone()
@@ -83,7 +79,7 @@ impl TokenEntry {
         Ok(entry)
     }
 
-    async fn origin(&self, session: &Session) -> Result<Origin, VaultError> {
+    async fn origin(&self, session: &Session) -> Result<Origin> {
         let mut ancestor = None;
         for _ in 0..=GENERATIONS_MAX + 1 {
             let token = ancestor.as_deref().unwrap_or(self);
@@ -104,7 +100,7 @@ impl TokenEntry {
         Ok(Origin::Lost(None))
     }
 
-    async fn origin_of_orphan(&self, session: &Session) -> Result<Origin, VaultError> {
+    async fn origin_of_orphan(&self, session: &Session) -> Result<Origin> {
         if let Some(json) = self
             .internal_meta
             .as_ref()
@@ -137,7 +133,7 @@ impl TokenEntry {
     }
 
     /// The lease still says whether the token was created as an orphan.
-    async fn had_parent(&self, session: &Session) -> Result<bool, VaultError> {
+    async fn had_parent(&self, session: &Session) -> Result<bool> {
         if self.is_batch() || self.path == "auth/token/create-orphan" {
             return Ok(false);
         }
@@ -151,7 +147,7 @@ impl TokenEntry {
     }
 }
 
-impl Vault {
+impl Tokens {
     /// Gives `entry` the entity of the request's `entity_alias`, if it has one. The returned
     /// batch creates that entity where necessary.
     pub(super) async fn assign_entity_alias<'s>(
@@ -160,7 +156,7 @@ impl Vault {
         fields: Fields<'_>,
         role: Option<&Role>,
         entry: &mut TokenEntry,
-    ) -> Result<Batch<'s>, VaultError> {
+    ) -> Result<Batch<'s>> {
         let (name, mut batch) = (fields.text("entity_alias")?, session.batch());
         if name.is_empty() {
             return Ok(batch);
@@ -177,7 +173,7 @@ impl Vault {
         {
             return bad("invalid 'entity_alias' value");
         }
-        self.require_upgraded_cluster("entity_alias")?;
+        self.storage.require_upgraded_cluster("entity_alias")?;
         let table = MountTable::read(session).await?;
         let mount = table.at("auth/token/").ok_or(VaultError::UnsupportedPath)?;
         let mut edit = Edit::begin(session).await?;
@@ -195,7 +191,7 @@ pub(super) async fn renew_groups(
     token: &TokenEntry,
     terms: &mut lease::Terms,
     batch: &mut Batch<'_>,
-) -> Result<Option<Identity>, VaultError> {
+) -> Result<Option<Identity>> {
     if !token.has_entity() {
         return Ok(None);
     }
@@ -216,10 +212,7 @@ pub(super) async fn renew_groups(
 }
 
 /// Adds the identity's policies to every response of `auth/token/` that describes a token.
-pub(super) async fn showing_policies(
-    call: Call,
-    handler: Handler<Call>,
-) -> Result<Reply, VaultError> {
+pub(super) async fn showing_policies(call: Call, handler: Handler<Call>) -> Result<Reply> {
     // A renewal can change the groups, so it adds the policies itself.
     if call.request.path.starts_with("auth/token/renew") {
         return handler(call).await;

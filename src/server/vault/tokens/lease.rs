@@ -8,15 +8,16 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Map, Value, json};
 
 use super::{
-    TYPE_SERVICE, Token, TokenEntry, Zeroized, cached, rfc3339, unix_seconds, zeroized_json,
+    TYPE_SERVICE, Token, TokenCache, TokenEntry, Zeroized, cached, rfc3339, unix_seconds,
+    zeroized_json,
 };
 use crate::membership::timestamp::Timestamp;
 use crate::types::StoredValue;
 use crate::vault::storage::{Batch, Session, malformed};
-use crate::vault::{VaultError, object};
+use crate::vault::{Result, object};
 
 /// Below it, by path, what ends by itself.
-pub(in crate::vault) const LEASES: &str = "sys/expire/id/";
+pub(crate) const LEASES: &str = "sys/expire/id/";
 
 /// A point in time as Go stores it; `None` is its zero value: never.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -156,7 +157,7 @@ impl Lease {
         }
     }
 
-    pub(super) fn parse(json: &[u8]) -> Result<Self, VaultError> {
+    pub(super) fn parse(json: &[u8]) -> Result<Self> {
         serde_json::from_slice(json).map_err(|_| malformed(LEASES))
     }
 
@@ -166,18 +167,18 @@ impl Lease {
 }
 
 /// The times of a lease, without what is secret in it.
-pub(in crate::vault) struct Lifetime {
-    pub(in crate::vault) issued: Option<SystemTime>,
-    pub(in crate::vault) expires: Option<SystemTime>,
-    pub(in crate::vault) renewed: Option<SystemTime>,
-    pub(in crate::vault) is_renewable: bool,
+pub(crate) struct Lifetime {
+    pub(crate) issued: Option<SystemTime>,
+    pub(crate) expires: Option<SystemTime>,
+    pub(crate) renewed: Option<SystemTime>,
+    pub(crate) is_renewable: bool,
     /// Of a token, not of a secret.
-    pub(in crate::vault) is_tokens: bool,
-    pub(in crate::vault) path: String,
+    pub(crate) is_tokens: bool,
+    pub(crate) path: String,
 }
 
 impl Lifetime {
-    pub(in crate::vault) fn parse(json: &[u8]) -> Result<Self, VaultError> {
+    pub(crate) fn parse(json: &[u8]) -> Result<Self> {
         let lease = Lease::parse(json)?;
         let terms = lease.auth.as_ref();
         let is_renewable = terms.is_some_and(|terms| terms.renewable);
@@ -191,12 +192,12 @@ impl Lifetime {
         })
     }
 
-    pub(in crate::vault) fn lasts(&self, now: SystemTime) -> bool {
+    pub(crate) fn lasts(&self, now: SystemTime) -> bool {
         self.expires.is_some_and(|end| now <= end)
     }
 
     /// Whole seconds that are left.
-    pub(in crate::vault) fn ttl(&self, now: SystemTime) -> u64 {
+    pub(crate) fn ttl(&self, now: SystemTime) -> u64 {
         let left = self.expires.and_then(|end| end.duration_since(now).ok());
         left.unwrap_or_default().as_secs()
     }
@@ -220,10 +221,7 @@ impl Lifetime {
 }
 
 /// Of a token; `None` of one that has no lease.
-pub(super) async fn lifetime(
-    session: &Session,
-    token: &Token,
-) -> Result<Option<Arc<Lifetime>>, VaultError> {
+pub(super) async fn lifetime(session: &Session, token: &Token) -> Result<Option<Arc<Lifetime>>> {
     let entry = &token.entry;
     if entry.is_batch() {
         let created = Duration::from_secs(u64::try_from(entry.creation_time).unwrap_or(0));
@@ -242,15 +240,12 @@ pub(super) async fn lifetime(
     let Some(stored) = session.stored(&path).await? else {
         return Ok(None);
     };
-    let cache = &session.unsealed.tokens.lifetimes;
+    let cache = &session.cache::<TokenCache>().lifetimes;
     cached(session, cache, &path, &stored, Lifetime::parse).map(Some)
 }
 
 /// The lease itself, with the bytes it was read from.
-pub(super) async fn read(
-    session: &Session,
-    token: &Token,
-) -> Result<Option<(Lease, StoredValue)>, VaultError> {
+pub(super) async fn read(session: &Session, token: &Token) -> Result<Option<(Lease, StoredValue)>> {
     let path = format!("{LEASES}{}", token.lease_id());
     let Some(stored) = session.stored(&path).await? else {
         return Ok(None);
@@ -266,7 +261,7 @@ pub(super) async fn put_ended(
     batch: &mut Batch<'_>,
     token: &Token,
     unless_renewed: bool,
-) -> Result<(), VaultError> {
+) -> Result<()> {
     #[derive(Serialize)]
     struct Ended<'a> {
         lease_id: &'a str,

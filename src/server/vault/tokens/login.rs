@@ -7,39 +7,38 @@ use super::identity::with_policies;
 use super::lease::Terms;
 use super::new_token::NewToken;
 use super::policies::{check_assignable, sanitized};
-use super::{TokenEntry, cidrs, present_salt};
+use super::{TokenEntry, Tokens, cidrs, present_salt};
 use crate::logical::{Grant, bad};
-use crate::vault::identity::IdentityStore;
+use crate::vault::identity::{IdentityStore, identity_of_grant};
 use crate::vault::mounts::StoredMount;
 use crate::vault::storage::{Batch, Session};
-use crate::vault::{Response, Vault, VaultError};
+use crate::vault::{Response, Result};
 
-impl Vault {
+impl Tokens {
     /// Issues the token of a login at `path`, in one transaction with what the auth method
     /// read and wrote. `None` asks for another try.
-    pub(in crate::vault) async fn token_of_login(
+    pub(crate) async fn token_of_login(
         &self,
         session: &Session,
         mount: &StoredMount,
         path: &str,
         mut grant: Grant,
         mut batch: Batch<'_>,
-    ) -> Result<Option<Response>, VaultError> {
+    ) -> Result<Option<Response>> {
         let policies = sanitized(&grant.policies, !grant.is_without_default);
         if policies.iter().any(|policy| policy == "root") {
             return bad("auth methods cannot create root tokens");
         }
         check_assignable(&policies)?;
         if !grant.allows_any_login_address || grant.binds_client {
-            cidrs::check_client(&grant.bound_cidrs)?;
+            cidrs::check_client(session, &grant.bound_cidrs)?;
         }
         let bound_cidrs = match grant.binds_client {
-            true => vec![cidrs::known_client()?.to_string()],
+            true => vec![cidrs::known_client(session)?.to_string()],
             false => grant.bound_cidrs.clone(),
         };
-        let identity = self
-            .identity_of_grant(session, &mount.entry, &grant, &mut batch)
-            .await?;
+        let identity =
+            identity_of_grant(&self.storage, session, &mount.entry, &grant, &mut batch).await?;
         let now = self.clock.now();
         let mut entry = TokenEntry {
             policies: Some(policies),
@@ -54,7 +53,7 @@ impl Vault {
             ..TokenEntry::service(now)
         };
         let mut warnings = Vec::new();
-        let limits = Limits::of(&mount.entry, &self.settings()).within(grant.max_ttl);
+        let limits = Limits::of(&mount.entry, &self.storage.settings()).within(grant.max_ttl);
         let spans = (grant.ttl, grant.period, grant.explicit_max_ttl);
         entry.ttl = limits.ttl(spans, entry.creation_time, now, &mut warnings)?;
         if mount.entry.gives_batch_tokens(grant.token_type) {
@@ -64,7 +63,7 @@ impl Vault {
             let response = with_policies(sealed(session, entry, warnings), &identity);
             return match batch.is_empty() {
                 true => Ok(Some(response)),
-                false => self.finish(batch, response).await,
+                false => self.storage.finish(batch, response).await,
             };
         }
         let mut token = NewToken::of(entry, now);
@@ -79,7 +78,9 @@ impl Vault {
             warnings,
             ..Response::default()
         };
-        self.finish(batch, with_policies(response, &identity)).await
+        self.storage
+            .finish(batch, with_policies(response, &identity))
+            .await
     }
 }
 

@@ -1,10 +1,10 @@
 //! `auth/token/lookup…`: the properties of a token.
 
-use super::{Token, accessors, lease};
+use super::{Call, Route, Token, accessors, lease};
 use crate::logical::{Access, Response, Schema, VaultError, data};
-use crate::vault::pipeline::{Call, Route};
+use crate::vault::Result;
 
-pub(in crate::vault) fn routes() -> Vec<Route> {
+pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::new("lookup-self")
             .read("token-look-up-self-get", "Look up the calling token.")
@@ -26,7 +26,7 @@ pub(in crate::vault) fn routes() -> Vec<Route> {
             .takes(ACCESSOR_REQUEST)
             .returns(TOKEN)
             .run(async |call| {
-                call.vault
+                call.tokens()
                     .look_up_accessor(&call.session, call.fields())
                     .await
             }),
@@ -38,25 +38,25 @@ pub(in crate::vault) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn own(call: Call) -> Result<Response, VaultError> {
+async fn own(call: Call) -> Result<Response> {
     show(&call, call.token()?).await
 }
 
-async fn named(call: Call) -> Result<Response, VaultError> {
+async fn named(call: Call) -> Result<Response> {
     let asked = zeroize::Zeroizing::new(call.fields().text("token")?);
     if asked.is_empty() {
         return own(call).await;
     }
-    let found = call.vault.live_token(&call.session, &asked).await?;
+    let found = call.tokens().live_token(&call.session, &asked).await?;
     show(&call, &found.ok_or(VaultError::Forbidden("bad token"))?).await
 }
 
-async fn show(call: &Call, token: &Token) -> Result<Response, VaultError> {
+async fn show(call: &Call, token: &Token) -> Result<Response> {
     let lifetime = lease::lifetime(&call.session, token).await?;
     Ok(data(
         token
             .entry
-            .lookup(lifetime.as_deref(), call.vault.clock.now()),
+            .lookup(lifetime.as_deref(), call.tokens().clock.now()),
     ))
 }
 

@@ -17,11 +17,16 @@
 //! they are their own entry, encrypted.
 
 mod accessors;
+mod acl;
 mod batch_token;
+pub(super) mod capabilities;
 mod cidrs;
 mod creation;
+pub(super) mod cubbyhole;
+mod expiry;
 mod identity;
 mod lease;
+pub(super) mod lease_paths;
 mod login;
 mod lookup;
 mod name_cache;
@@ -33,6 +38,7 @@ mod roles;
 mod signed_token;
 mod tidying;
 mod uses;
+pub(super) mod wrapping;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -44,21 +50,25 @@ use serde_json::{Map, Value, json};
 use subtle::ConstantTimeEq;
 use zeroize::Zeroizing;
 
-use super::policies::{AclMemo, Ask, Operation};
-use super::storage::{Batch, Session, malformed};
-use super::{Request, Vault, VaultError, lock, object, rfc3339};
 use crate::logical::bad;
 use crate::types::StoredValue;
-use crate::vault::pipeline::Route;
-
+use crate::vault::clock::Clock;
+use crate::vault::events::{Event, Subscriber};
+use crate::vault::policies::{Acl, AclMemo, Ask, Operation};
+use crate::vault::storage::{Batch, LeaseWatcher, Session, Storage, TOKEN_SALT, malformed};
+use crate::vault::tasks::{TICK, Tasks, Wake, When};
+use crate::vault::{Request, Result, VaultError, lock, object, rfc3339};
+use expiry::Expiry;
 pub(super) use lease::{LEASES, Lifetime};
 pub(super) use new_token::NewToken;
-pub(super) use policies::matches as matches_glob;
-pub(super) use revocation::{is_due, put_removal};
-pub(super) use uses::{UseLocks, Visitor, is_for_others};
+use policies::matches as matches_glob;
+use revocation::is_due;
+use uses::UseLocks;
+pub(super) use uses::Visitor;
 
-/// Where the salt of token ids is kept.
-pub(super) const SALT: &str = "sys/token/salt";
+pub(super) type Call = crate::vault::call::Call<Caller>;
+pub(super) type Route = crate::logical::Route<Call>;
+
 const ID_PREFIX: &str = "sys/token/id/";
 const ACCESSOR_PREFIX: &str = "sys/token/accessor/";
 const PARENT_PREFIX: &str = "sys/token/parent/";
@@ -77,6 +87,42 @@ const TOKEN_BYTES_MAX: usize = 256;
 const GENERATIONS_MAX: usize = 256;
 /// More cached tokens than this, and the cache starts over.
 const CACHED_MAX: usize = 8192;
+
+/// Issues, checks, renews and revokes tokens.
+pub(super) struct Tokens {
+    storage: Arc<Storage>,
+    clock: Arc<Clock>,
+    expiry: Arc<Expiry>,
+    use_locks: UseLocks,
+    tidy_turn: tokio::sync::Mutex<()>,
+}
+
+/// The token store, and the client on whose behalf a handler uses it.
+pub(super) struct Caller {
+    pub(super) tokens: Arc<Tokens>,
+    pub(super) token: Option<Token>,
+    /// Empty without a token.
+    pub(super) acl: Arc<Acl>,
+}
+
+impl Call {
+    pub(super) fn tokens(&self) -> &Arc<Tokens> {
+        &self.owner.tokens
+    }
+
+    pub(super) fn token(&self) -> Result<&Token> {
+        let token = self.owner.token.as_ref();
+        token.ok_or(VaultError::PermissionDenied)
+    }
+}
+
+impl Subscriber for Tokens {
+    fn on_event(&self, event: Event) {
+        if !matches!(event, Event::Unsealed | Event::BecameActive) {
+            self.expiry.begin_anew();
+        }
+    }
+}
 
 /// A stored token. Fields that nothing here reads are written back as they were.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -166,7 +212,7 @@ pub(super) struct Token {
 
 /// Decrypted entries beside the ciphertexts they came from.
 #[derive(Default)]
-pub(super) struct TokenCache {
+struct TokenCache {
     salt: Mutex<Option<Cached<Zeroizing<String>>>>,
     entries: Mutex<BTreeMap<String, Cached<TokenEntry>>>,
     lifetimes: Mutex<BTreeMap<String, Cached<Lifetime>>>,
@@ -214,7 +260,7 @@ impl TokenEntry {
         self.bound_cidrs.as_deref().unwrap_or_default()
     }
 
-    fn parse(json: &[u8]) -> Result<Self, VaultError> {
+    fn parse(json: &[u8]) -> Result<Self> {
         serde_json::from_slice(json).map_err(|_| malformed(ID_PREFIX))
     }
 
@@ -349,40 +395,46 @@ pub(super) fn put_root_token(batch: &mut Batch<'_>, salt: &str) -> Zeroizing<Str
     entry.id.0
 }
 
-impl Vault {
+impl Tokens {
+    pub(super) fn new(storage: &Arc<Storage>, clock: &Arc<Clock>) -> Arc<Self> {
+        Arc::new(Self {
+            storage: Arc::clone(storage),
+            clock: Arc::clone(clock),
+            expiry: Arc::default(),
+            use_locks: UseLocks::default(),
+            tidy_turn: tokio::sync::Mutex::default(),
+        })
+    }
+
+    pub(super) fn start(self: &Arc<Self>, tasks: &Tasks) {
+        let task = ("token expiry", When::ServingClients, Wake::Every(TICK));
+        tasks.spawn(task, self, |tokens, ()| Box::pin(tokens.end_what_is_due()));
+    }
+
+    pub(super) fn lease_watcher(&self) -> Arc<dyn LeaseWatcher> {
+        self.expiry.clone()
+    }
+
     /// The token that the current client presents, if that client may use it now.
-    pub(super) async fn presented(
-        &self,
-        session: &Session,
-        token: Option<&str>,
-    ) -> Result<Token, VaultError> {
+    pub(super) async fn presented(&self, session: &Session, token: Option<&str>) -> Result<Token> {
         let found = self.live_token(session, token.unwrap_or_default()).await?;
         let found = found.ok_or(VaultError::PermissionDenied)?;
         if let Some(reason) = found.entry.unenforceable() {
             return Err(VaultError::Forbidden(reason));
         }
-        cidrs::check_client(found.entry.cidrs())?;
+        cidrs::check_client(session, found.entry.cidrs())?;
         Ok(found)
     }
 
     /// Whether it may do more there than policies allow others.
-    async fn has_sudo(
-        &self,
-        session: &Session,
-        token: &Token,
-        request: &Request,
-    ) -> Result<bool, VaultError> {
-        let acl = self.acl(session, &token.entry).await?;
+    async fn has_sudo(&self, session: &Session, token: &Token, request: &Request) -> Result<bool> {
+        let acl = token.entry.acl(session).await?;
         let ask = Ask::new(Operation::Update, &request.path);
         Ok(acl.is_root() || acl.judge(&ask).has_sudo)
     }
 
     /// The token, if it may be used now.
-    pub(super) async fn live_token(
-        &self,
-        session: &Session,
-        token: &str,
-    ) -> Result<Option<Token>, VaultError> {
+    pub(super) async fn live_token(&self, session: &Session, token: &str) -> Result<Option<Token>> {
         let Some(found) = find(session, token).await? else {
             return Ok(None);
         };
@@ -401,7 +453,7 @@ impl Vault {
         Ok(Some(found))
     }
 
-    async fn is_live(&self, session: &Session, token: &Token) -> Result<bool, VaultError> {
+    async fn is_live(&self, session: &Session, token: &Token) -> Result<bool> {
         let entry = &token.entry;
         if entry.num_uses < 0 {
             return Ok(false);
@@ -416,7 +468,7 @@ impl Vault {
 }
 
 /// Whose entry it is, valid or not.
-async fn find(session: &Session, token: &str) -> Result<Option<Token>, VaultError> {
+async fn find(session: &Session, token: &str) -> Result<Option<Token>> {
     if let Some(entry) = batch_token::open(&session.unsealed.barrier, token) {
         return Ok(Some(Token {
             entry: Arc::new(entry),
@@ -437,7 +489,7 @@ async fn find(session: &Session, token: &str) -> Result<Option<Token>, VaultErro
     let Some(salt) = salt(session).await? else {
         return Ok(None);
     };
-    let names = &session.unsealed.tokens.names;
+    let names = &session.cache::<TokenCache>().names;
     let found = find_named(session, &names.of(&salt, token)).await?;
     let is_same = |found: &Token| {
         let same = found.entry.id.as_str().as_bytes().ct_eq(token.as_bytes());
@@ -447,12 +499,12 @@ async fn find(session: &Session, token: &str) -> Result<Option<Token>, VaultErro
 }
 
 /// The token whose entries have this name.
-async fn find_named(session: &Session, name: &str) -> Result<Option<Token>, VaultError> {
+async fn find_named(session: &Session, name: &str) -> Result<Option<Token>> {
     let path = id_path(name);
     let Some(stored) = session.stored(&path).await? else {
         return Ok(None);
     };
-    let cache = &session.unsealed.tokens.entries;
+    let cache = &session.cache::<TokenCache>().entries;
     let entry = cached(session, cache, &path, &stored, TokenEntry::parse)?;
     Ok(Some(Token {
         entry,
@@ -462,7 +514,7 @@ async fn find_named(session: &Session, name: &str) -> Result<Option<Token>, Vaul
 }
 
 /// Like [`find_named`], for bulk work, which must not evict the tokens that are in use.
-async fn find_uncached(session: &Session, name: &str) -> Result<Option<Token>, VaultError> {
+async fn find_uncached(session: &Session, name: &str) -> Result<Option<Token>> {
     tokio::task::consume_budget().await;
     let path = id_path(name);
     let Some(stored) = session.stored(&path).await? else {
@@ -481,8 +533,8 @@ fn cached<T>(
     cache: &Mutex<BTreeMap<String, Cached<T>>>,
     path: &str,
     stored: &StoredValue,
-    parse: impl FnOnce(&[u8]) -> Result<T, VaultError>,
-) -> Result<Arc<T>, VaultError> {
+    parse: impl FnOnce(&[u8]) -> Result<T>,
+) -> Result<Arc<T>> {
     if let Some((ciphertext, value)) = lock(cache).get(path)
         && (ciphertext.is_same(stored) || ciphertext == stored)
     {
@@ -498,25 +550,25 @@ fn cached<T>(
 }
 
 /// What goes into the paths of tokens.
-pub(super) async fn salt(session: &Session) -> Result<Option<Arc<Zeroizing<String>>>, VaultError> {
-    let Some(stored) = session.stored(SALT).await? else {
+pub(super) async fn salt(session: &Session) -> Result<Option<Arc<Zeroizing<String>>>> {
+    let Some(stored) = session.stored(TOKEN_SALT).await? else {
         return Ok(None);
     };
-    let cache = &session.unsealed.tokens.salt;
+    let cache = &session.cache::<TokenCache>().salt;
     if let Some((ciphertext, salt)) = lock(cache).as_ref()
         && *ciphertext == stored
     {
         return Ok(Some(Arc::clone(salt)));
     }
-    let plaintext = session.decrypt(SALT, &stored)?;
-    let text = String::from_utf8(plaintext.to_vec()).map_err(|_| malformed(SALT))?;
+    let plaintext = session.decrypt(TOKEN_SALT, &stored)?;
+    let text = String::from_utf8(plaintext.to_vec()).map_err(|_| malformed(TOKEN_SALT))?;
     let salt = Arc::new(Zeroizing::new(text));
     *lock(cache) = Some((stored, Arc::clone(&salt)));
     Ok(Some(salt))
 }
 
 /// The salt that every unsealed vault has.
-async fn present_salt(session: &Session) -> Result<Arc<Zeroizing<String>>, VaultError> {
+pub(super) async fn present_salt(session: &Session) -> Result<Arc<Zeroizing<String>>> {
     let salt = salt(session).await?;
     salt.ok_or_else(|| VaultError::Internal("the token salt is missing".to_owned()))
 }

@@ -1,20 +1,21 @@
 //! `auth/token/renew…`: a token lives on.
 
+mod repeat;
+
 use std::time::SystemTime;
 
 use zeroize::Zeroizing;
 
 use super::creation::Limits;
 use super::identity::{renew_groups, with_policies};
-use super::lease::{self, LEASES, Moment, Terms};
-use super::{Session, Token, Vault, VaultError, Zeroized, roles};
+use super::lease::{LEASES, Moment, Terms};
+use super::{Call, Route, Session, Token, Tokens, VaultError, Zeroized, lease, roles};
 use crate::logical::fields::nanoseconds;
 use crate::logical::{Issued, Reply, Response, Schema, bad};
-use crate::vault::backup::unsupported;
-use crate::vault::mounts::MountTable;
-use crate::vault::pipeline::{Call, MountStorage, Route};
+use crate::vault::Result;
+use crate::vault::mounts::{MountStorage, MountTable, unserved};
 
-pub(in crate::vault) fn routes() -> Vec<Route> {
+pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::new("renew-self")
             .write("token-renew-self", "Renew the calling token.")
@@ -34,14 +35,14 @@ pub(in crate::vault) fn routes() -> Vec<Route> {
     ]
 }
 
-impl Vault {
+impl Tokens {
     async fn renew(
         &self,
         call: &Call,
         token: &Token,
         increment: i64,
         shows_token: bool,
-    ) -> Result<Reply, VaultError> {
+    ) -> Result<Reply> {
         let session = &call.session;
         if token.entry.is_batch() {
             return bad("batch tokens cannot be renewed");
@@ -74,7 +75,7 @@ impl Vault {
         } else {
             terms.lease
         };
-        let limits = Limits::read(session, &token.entry.path, &self.settings())
+        let limits = Limits::read(session, &token.entry.path, &self.storage.settings())
             .await?
             .within(terms.max_ttl);
         let spans = (asked, terms.period, terms.explicit_max_ttl);
@@ -98,16 +99,11 @@ impl Vault {
             ..Response::default()
         };
         let response = identity.iter().fold(response, with_policies);
-        self.finish(batch, response).await.map(Reply::from)
+        self.storage.finish(batch, response).await.map(Reply::from)
     }
 
     // What a role says counts as of now.
-    async fn ask_role(
-        &self,
-        session: &Session,
-        token: &Token,
-        terms: &mut Terms,
-    ) -> Result<(), VaultError> {
+    async fn ask_role(&self, session: &Session, token: &Token, terms: &mut Terms) -> Result<()> {
         let name = &token.entry.role;
         if name.is_empty() || !token.entry.path.starts_with("auth/token/") {
             return Ok(());
@@ -123,39 +119,41 @@ impl Vault {
     }
 }
 
-async fn renew_named(call: Call) -> Result<Reply, VaultError> {
+async fn renew_named(call: Call) -> Result<Reply> {
     let asked = Zeroizing::new(call.fields().text("token")?);
     if asked.is_empty() {
         return bad("missing token ID");
     }
-    match call.vault.live_token(&call.session, &asked).await? {
+    match call.tokens().live_token(&call.session, &asked).await? {
         Some(token) => renew(&call, &token, true).await,
         None => bad("token not found"),
     }
 }
 
-async fn renew_by_accessor(call: Call) -> Result<Reply, VaultError> {
+async fn renew_by_accessor(call: Call) -> Result<Reply> {
     let token = call
-        .vault
+        .tokens()
         .live_token_of_accessor(&call.session, call.fields())
         .await?;
     renew(&call, &token, false).await
 }
 
-async fn renew(call: &Call, token: &Token, shows_token: bool) -> Result<Reply, VaultError> {
+async fn renew(call: &Call, token: &Token, shows_token: bool) -> Result<Reply> {
     let increment =
         nanoseconds(&call.fields().text("increment")?).map_err(VaultError::BadRequest)?;
-    call.vault.renew(call, token, increment, shows_token).await
+    call.tokens()
+        .renew(call, token, increment, shows_token)
+        .await
 }
 
 /// What the auth method that issued the token would grant it now.
-async fn ask_method(call: &Call, token: &Token, terms: &Terms) -> Result<Reply, VaultError> {
+async fn ask_method(call: &Call, token: &Token, terms: &Terms) -> Result<Reply> {
     let table = MountTable::read(&call.session).await?;
     let Some((mount, _)) = table.route(&token.entry.path) else {
         return bad("the auth method no longer exists, not renewing");
     };
     let Some(method) = mount.entry.auth_method() else {
-        return Err(unsupported::refusal(&mount.entry));
+        return Err(unserved::refusal(&mount.entry));
     };
     let storage = MountStorage::new(call.session.clone(), mount.entry.data_prefix());
     // A Kubernetes lease holds the body of its login, which must still succeed.

@@ -17,17 +17,16 @@ use std::time::SystemTime;
 use serde::Serialize;
 use zeroize::Zeroizing;
 
-use super::lease::{self, LEASES};
+use super::lease::LEASES;
 use super::lookup::{ACCESSOR_REQUEST, TOKEN_LOOKUP};
 use super::{
-    ACCESSOR_PREFIX, Batch, PARENT_PREFIX, REVOKED, Session, Token, Vault, VaultError, find,
-    find_uncached, is_for_others, name_of, present_salt, salted, zeroized_json,
+    ACCESSOR_PREFIX, Batch, Call, PARENT_PREFIX, REVOKED, Route, Session, Token, Tokens,
+    VaultError, cubbyhole, find, find_uncached, lease, name_of, present_salt, salted,
+    zeroized_json,
 };
 use crate::logical::{Body, Response, Schema, bad};
-use crate::vault::mounts::mount_paths::{bounded_count, keys_below};
-use crate::vault::pipeline::{Call, Route};
-use crate::vault::storage::Committed;
-use crate::vault::system::cubbyhole;
+use crate::vault::storage::{Committed, bounded_count, keys_below};
+use crate::vault::{Result, internal, is_for_others};
 
 /// How many tokens change in one transaction, if they are small.
 const TOGETHER: usize = 256;
@@ -44,7 +43,7 @@ enum Cause {
     Ancestor,
 }
 
-pub(in crate::vault) fn routes() -> Vec<Route> {
+pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::new("revoke-self")
             .write(
@@ -71,12 +70,12 @@ pub(in crate::vault) fn routes() -> Vec<Route> {
         Route::new("tidy")
             .write("token-tidy", "Delete leftovers of revoked tokens.")
             .responds(202, Body::Data(Schema::NO_DATA))
-            .run(async |call| Ok(call.vault.begin_tidying())),
+            .run(async |call| Ok(call.tokens().begin_tidying())),
     ]
 }
 
-impl Vault {
-    async fn revoke_token(&self, caller: &Token, token: Token) -> Result<Response, VaultError> {
+impl Tokens {
+    async fn revoke_token(&self, caller: &Token, token: Token) -> Result<Response> {
         if token.entry.is_batch() {
             return bad("batch tokens cannot be revoked");
         }
@@ -95,11 +94,7 @@ impl Vault {
 
     /// Ends the tokens of these names, and all that they made. `if_due`: unless
     /// their leases were renewed.
-    pub(in crate::vault) async fn revoke_trees(
-        &self,
-        names: Vec<String>,
-        if_due: bool,
-    ) -> Result<(), VaultError> {
+    pub(crate) async fn revoke_trees(&self, names: Vec<String>, if_due: bool) -> Result<()> {
         let _claim = self.expiry.claim(&names);
         let cause = if if_due {
             Cause::Expiry
@@ -111,12 +106,12 @@ impl Vault {
     }
 
     /// Marks all that these tokens made, then removes the whole family.
-    async fn end_marked(&self, mut level: Vec<String>) -> Result<(), VaultError> {
+    async fn end_marked(&self, mut level: Vec<String>) -> Result<()> {
         let mut seen: BTreeSet<String> = level.iter().cloned().collect();
         let mut ended = Vec::new();
         while !level.is_empty() {
             // Shows that they are marked, so these are all their children.
-            let session = self.session().await?;
+            let session = self.storage.session().await?;
             let mut children = Vec::new();
             for name in &level {
                 let prefix = format!("{PARENT_PREFIX}{name}/");
@@ -137,7 +132,7 @@ impl Vault {
         Ok(())
     }
 
-    async fn mark_all(&self, names: &[String], cause: Cause) -> Result<Vec<String>, VaultError> {
+    async fn mark_all(&self, names: &[String], cause: Cause) -> Result<Vec<String>> {
         let mut marked = Vec::new();
         let mut rest = names;
         while !rest.is_empty() {
@@ -150,14 +145,10 @@ impl Vault {
     }
 
     /// How many of these were looked at, and who of them ends.
-    async fn mark(
-        &self,
-        names: &[String],
-        cause: Cause,
-    ) -> Result<(usize, Vec<String>), VaultError> {
+    async fn mark(&self, names: &[String], cause: Cause) -> Result<(usize, Vec<String>)> {
         let _turns = self.use_locks.all().await;
         for _ in 0..TRIES {
-            let session = self.session().await?;
+            let session = self.storage.session().await?;
             let mut batch = session.batch();
             batch.begin_removal();
             let (mut count, mut marked) = (0, Vec::new());
@@ -187,22 +178,22 @@ impl Vault {
                 }
                 marked.push(name.clone());
             }
-            if batch.is_empty() || self.commit(batch).await? == Committed::Applied {
+            if batch.is_empty() || self.storage.commit(batch).await? == Committed::Applied {
                 return Ok((count, marked));
             }
         }
         changed_too_often()
     }
 
-    async fn has_time_left(&self, session: &Session, token: &Token) -> Result<bool, VaultError> {
+    async fn has_time_left(&self, session: &Session, token: &Token) -> Result<bool> {
         let lifetime = lease::lifetime(session, token).await?;
         Ok(lifetime.is_some_and(|lifetime| lifetime.lasts(self.clock.now())))
     }
 
     /// What is left of tokens that are refused already; of how many it went.
-    async fn remove(&self, names: &[String]) -> Result<usize, VaultError> {
+    async fn remove(&self, names: &[String]) -> Result<usize> {
         for _ in 0..TRIES {
-            let session = self.session().await?;
+            let session = self.storage.session().await?;
             let mut batch = session.batch();
             batch.begin_removal();
             let mut count = 0;
@@ -223,14 +214,14 @@ impl Vault {
                     batch.delete(&format!("{made}{child}"));
                 }
             }
-            if batch.is_empty() || self.commit(batch).await? == Committed::Applied {
+            if batch.is_empty() || self.storage.commit(batch).await? == Committed::Applied {
                 return Ok(count);
             }
         }
         changed_too_often()
     }
 
-    async fn empty_cubbyhole(&self, session: &Session, token: &Token) -> Result<(), VaultError> {
+    async fn empty_cubbyhole(&self, session: &Session, token: &Token) -> Result<()> {
         let keys = keys_below(session, cubbyhole::prefix(session, token).await?).await?;
         let mut rest = keys.as_slice();
         while !rest.is_empty() {
@@ -240,15 +231,15 @@ impl Vault {
             batch.begin_removal();
             batch.expect(&token.id_path(), token.stored.as_deref());
             some.iter().for_each(|key| batch.delete(key));
-            self.commit(batch).await?;
+            self.storage.commit(batch).await?;
         }
         Ok(())
     }
 
     /// Children of the token become orphans; not those that it makes from now on.
-    async fn set_children_free(&self, name: &str) -> Result<(), VaultError> {
+    async fn set_children_free(&self, name: &str) -> Result<()> {
         let prefix = format!("{PARENT_PREFIX}{name}/");
-        let session = self.session().await?;
+        let session = self.storage.session().await?;
         let children = session.reader.list(&prefix).await?;
         drop(session);
         let mut rest = children.as_slice();
@@ -259,10 +250,10 @@ impl Vault {
         Ok(())
     }
 
-    async fn set_free(&self, prefix: &str, names: &[String]) -> Result<usize, VaultError> {
+    async fn set_free(&self, prefix: &str, names: &[String]) -> Result<usize> {
         let _turns = self.use_locks.all().await;
         for _ in 0..TRIES {
-            let session = self.session().await?;
+            let session = self.storage.session().await?;
             let mut batch = session.batch();
             batch.begin_removal();
             let mut count = 0;
@@ -283,7 +274,7 @@ impl Vault {
                 }
                 batch.delete(&format!("{prefix}{name}"));
             }
-            if batch.is_empty() || self.commit(batch).await? == Committed::Applied {
+            if batch.is_empty() || self.storage.commit(batch).await? == Committed::Applied {
                 return Ok(count);
             }
         }
@@ -325,7 +316,7 @@ struct Mark<'a> {
 }
 
 /// The token in the body, even if it is refused here: another server may accept it.
-async fn named(call: &Call) -> Result<Option<Token>, VaultError> {
+async fn named(call: &Call) -> Result<Option<Token>> {
     let asked = Zeroizing::new(call.fields().text("token")?);
     if asked.is_empty() {
         return bad("missing token ID");
@@ -333,37 +324,42 @@ async fn named(call: &Call) -> Result<Option<Token>, VaultError> {
     find(&call.session, &asked).await
 }
 
-async fn revoke_self(call: Call) -> Result<Response, VaultError> {
+async fn revoke_self(call: Call) -> Result<Response> {
     let token = call.token()?;
-    call.vault.revoke_token(token, token.clone()).await
+    call.tokens().revoke_token(token, token.clone()).await
 }
 
-async fn revoke_named(call: Call) -> Result<Response, VaultError> {
+async fn revoke_named(call: Call) -> Result<Response> {
     match named(&call).await? {
-        Some(token) => call.vault.revoke_token(call.token()?, token).await,
+        Some(token) => call.tokens().revoke_token(call.token()?, token).await,
         None => Ok(Response::default()),
     }
 }
 
-async fn revoke_and_orphan(call: Call) -> Result<Response, VaultError> {
+async fn revoke_and_orphan(call: Call) -> Result<Response> {
     // As in OpenBao, a missing sudo capability is a 400 here.
-    let (vault, caller) = (&call.vault, call.token()?);
-    if !vault.has_sudo(&call.session, caller, &call.request).await? {
+    let (tokens, caller) = (call.tokens(), call.token()?);
+    if !tokens
+        .has_sudo(&call.session, caller, &call.request)
+        .await?
+    {
         return bad("root or sudo privileges required to revoke and orphan");
     }
     let Some(token) = named(&call).await? else {
         return bad("token to revoke not found");
     };
     if !token.entry.is_batch() {
-        vault.set_children_free(&token.name).await?;
+        tokens.set_children_free(&token.name).await?;
     }
-    vault.revoke_token(caller, token).await
+    tokens.revoke_token(caller, token).await
 }
 
-async fn revoke_by_accessor(call: Call) -> Result<Response, VaultError> {
-    let found = call.vault.token_of_accessor(&call.session, call.fields());
+async fn revoke_by_accessor(call: Call) -> Result<Response> {
+    let found = call
+        .tokens()
+        .token_of_accessor(&call.session, call.fields());
     match found.await? {
-        Some(token) => call.vault.revoke_token(call.token()?, token).await,
+        Some(token) => call.tokens().revoke_token(call.token()?, token).await,
         None => Ok(Response {
             warnings: vec!["No token found with this accessor".to_owned()],
             ..Response::default()
@@ -372,11 +368,11 @@ async fn revoke_by_accessor(call: Call) -> Result<Response, VaultError> {
 }
 
 /// All entries of a token but what is in its cubbyhole.
-pub(in crate::vault) async fn put_removal(
+pub(crate) async fn put_removal(
     session: &Session,
     batch: &mut Batch<'_>,
     token: &Token,
-) -> Result<(), VaultError> {
+) -> Result<()> {
     let salt = present_salt(session).await?;
     let entry = &token.entry;
     batch.expect(&token.id_path(), token.stored.as_deref());
@@ -391,14 +387,12 @@ pub(in crate::vault) async fn put_removal(
     Ok(())
 }
 
-fn changed_too_often<T>() -> Result<T, VaultError> {
-    Err(VaultError::Internal(
-        "tokens changed too often while they were revoked: try again".to_owned(),
-    ))
+fn changed_too_often<T>() -> Result<T> {
+    internal("tokens changed too often while they were revoked: try again")
 }
 
 /// Whether a lease is due.
-pub(in crate::vault) fn is_due(expires: Option<SystemTime>, now: SystemTime) -> bool {
+pub(crate) fn is_due(expires: Option<SystemTime>, now: SystemTime) -> bool {
     expires.is_some_and(|end| end < now)
 }
 
@@ -419,12 +413,12 @@ mod tests {
         let created = node.call(Method::Update, "auth/token/create", Some(body));
         let auth = created.await.unwrap().auth.unwrap();
         let vault = &node.vault;
-        let session = vault.session().await.unwrap();
+        let session = vault.storage.session().await.unwrap();
         let token = find(&session, auth["client_token"].as_str().unwrap());
         let token = token.await.unwrap().unwrap();
         let names = [token.name.clone()];
-        vault.mark(&names, Cause::Ancestor).await.unwrap();
-        let session = vault.session().await.unwrap();
-        assert!(!vault.has_time_left(&session, &token).await.unwrap());
+        vault.tokens.mark(&names, Cause::Ancestor).await.unwrap();
+        let session = vault.storage.session().await.unwrap();
+        assert!(!vault.tokens.has_time_left(&session, &token).await.unwrap());
     }
 }

@@ -4,11 +4,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::policies::{lowercase, matches, sanitized};
-use super::{cidrs, object, seconds};
+use super::{Call, Route, cidrs, object, seconds};
 use crate::logical::{Fields, Name, Schema, bad, data};
-use crate::vault::pipeline::{Call, Route};
 use crate::vault::storage::{Session, malformed};
-use crate::vault::{Response, VaultError};
+use crate::vault::{Response, Result, VaultError};
 
 const ROLES: &str = "sys/token/roles/";
 const NAME_BYTES_MAX: usize = 256;
@@ -78,7 +77,7 @@ impl Default for Role {
     }
 }
 
-pub(in crate::vault) fn routes() -> Vec<Route> {
+pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::new("roles")
             .list("token-list-roles", "List the roles.")
@@ -110,9 +109,9 @@ fn listed(names: Option<&Vec<String>>) -> &[String] {
 
 impl Role {
     /// The addresses that a token created by the current client is bound to.
-    pub(super) fn cidrs(&self) -> Result<Option<Vec<String>>, VaultError> {
+    pub(super) fn cidrs(&self, session: &Session) -> Result<Option<Vec<String>>> {
         if self.token_strictly_bind_ip && listed(self.token_bound_cidrs.as_ref()).is_empty() {
-            return Ok(Some(vec![cidrs::known_client()?.to_string()]));
+            return Ok(Some(vec![cidrs::known_client(session)?.to_string()]));
         }
         Ok(self.token_bound_cidrs.clone())
     }
@@ -187,7 +186,7 @@ impl Role {
     }
 
     /// What was sent replaces what was there.
-    fn change(&mut self, fields: Fields<'_>, system_max: u64) -> Result<Vec<String>, VaultError> {
+    fn change(&mut self, fields: Fields<'_>, system_max: u64) -> Result<Vec<String>> {
         let mut warnings = Vec::new();
         if let Some(names) = fields.comma_texts("allowed_entity_aliases")? {
             self.allowed_entity_aliases = Some(super::policies::lowercase(names));
@@ -254,7 +253,7 @@ impl Role {
         Ok(warnings)
     }
 
-    fn change_kind(&mut self, fields: Fields<'_>) -> Result<(), VaultError> {
+    fn change_kind(&mut self, fields: Fields<'_>) -> Result<()> {
         if fields.has("token_type") {
             let asked = fields.text("token_type")?;
             match KINDS.iter().find(|(_, name)| *name == asked) {
@@ -287,9 +286,9 @@ fn change_span(
     older: &str,
     (span, older_span): (&mut i64, &mut i64),
     warnings: &mut Vec<String>,
-) -> Result<(), VaultError> {
+) -> Result<()> {
     let name = format!("token_{older}");
-    let nanoseconds = |name: &str| -> Result<i64, VaultError> {
+    let nanoseconds = |name: &str| -> Result<i64> {
         let seconds = fields.seconds(name)?;
         Ok(i64::try_from(seconds)
             .unwrap_or(0)
@@ -315,7 +314,7 @@ fn change_span(
     Ok(())
 }
 
-fn path_suffix(suffix: String) -> Result<String, VaultError> {
+fn path_suffix(suffix: String) -> Result<String> {
     let is_word = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
     let is_sound = suffix.len() <= NAME_BYTES_MAX
         && 3 <= suffix.len()
@@ -336,14 +335,14 @@ fn path_suffix(suffix: String) -> Result<String, VaultError> {
 }
 
 /// The role that tokens are to be made with.
-pub(super) async fn to_create_with(session: &Session, name: &str) -> Result<Role, VaultError> {
+pub(super) async fn to_create_with(session: &Session, name: &str) -> Result<Role> {
     match read(session, name).await? {
         Some(role) => Ok(role),
         None => bad(format!("unknown role {name}")),
     }
 }
 
-pub(super) async fn read(session: &Session, name: &str) -> Result<Option<Role>, VaultError> {
+pub(super) async fn read(session: &Session, name: &str) -> Result<Option<Role>> {
     let path = format!("{ROLES}{name}");
     let Some(json) = session.value(&path).await? else {
         return Ok(None);
@@ -361,16 +360,16 @@ pub(super) async fn read(session: &Session, name: &str) -> Result<Option<Role>, 
     Ok(Some(role))
 }
 
-async fn show(call: Call) -> Result<Response, VaultError> {
+async fn show(call: Call) -> Result<Response> {
     let role = read(&call.session, call.param("role_name")).await?;
     Ok(role.ok_or(VaultError::NotFound)?.shown())
 }
 
-async fn write(call: Call) -> Result<Option<Response>, VaultError> {
+async fn write(call: Call) -> Result<Option<Response>> {
     let (session, name) = (&call.session, call.param("role_name"));
     let mut role = read(session, name).await?.unwrap_or_default();
     name.clone_into(&mut role.name);
-    let warnings = role.change(call.fields(), call.vault.settings().max_lease_seconds())?;
+    let warnings = role.change(call.fields(), call.storage.settings().max_lease_seconds())?;
     let mut json = serde_json::to_vec(&role).expect("plain fields always encode");
     json.push(b'\n');
     let (mut batch, path) = (session.batch(), format!("{ROLES}{name}"));
@@ -380,13 +379,13 @@ async fn write(call: Call) -> Result<Option<Response>, VaultError> {
         warnings,
         ..Response::default()
     };
-    call.vault.finish(batch, response).await
+    call.storage.finish(batch, response).await
 }
 
-async fn delete(call: Call) -> Result<Option<Response>, VaultError> {
+async fn delete(call: Call) -> Result<Option<Response>> {
     let mut batch = call.session.batch();
     batch.delete(&format!("{ROLES}{}", call.param("role_name")));
-    call.vault.finish(batch, Response::default()).await
+    call.storage.finish(batch, Response::default()).await
 }
 
 const TOKEN_ROLE: Schema = Schema::new(

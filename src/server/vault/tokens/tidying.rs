@@ -1,27 +1,27 @@
 //! `tidy`: removes what other servers may have left behind of tokens that are gone.
 
-use super::{
-    ACCESSOR_PREFIX, PARENT_PREFIX, Vault, VaultError, accessors, id_path, name_of, present_salt,
-};
+use std::sync::Arc;
+
+use super::{ACCESSOR_PREFIX, PARENT_PREFIX, Tokens, accessors, id_path, name_of, present_salt};
 use crate::logical::Response;
+use crate::vault::Result;
 
 const BEGUN: &str = "Tidy operation successfully started. Any information from the operation will \
                      be printed to the server's logs.";
 
-impl Vault {
-    /// Answers at once; done by the way.
-    pub(in crate::vault) fn begin_tidying(&self) -> Response {
-        if let Some(vault) = self.this.upgrade() {
-            tokio::spawn(async move {
-                let Ok(_turn) = vault.tidy_turn.try_lock() else {
-                    return;
-                };
-                match vault.tidy().await {
-                    Ok(count) => tracing::info!(count, "tidied entries of deleted tokens"),
-                    Err(error) => tracing::warn!(%error, "failed to tidy token entries"),
-                }
-            });
-        }
+impl Tokens {
+    /// Responds at once, and tidies in the background.
+    pub(crate) fn begin_tidying(self: &Arc<Self>) -> Response {
+        let tokens = Arc::clone(self);
+        tokio::spawn(async move {
+            let Ok(_turn) = tokens.tidy_turn.try_lock() else {
+                return;
+            };
+            match tokens.tidy().await {
+                Ok(count) => tracing::info!(count, "tidied entries of deleted tokens"),
+                Err(error) => tracing::warn!(%error, "failed to tidy token entries"),
+            }
+        });
         Response {
             warnings: vec![BEGUN.to_owned()],
             status: Some(202),
@@ -29,10 +29,10 @@ impl Vault {
         }
     }
 
-    async fn tidy(&self) -> Result<usize, VaultError> {
+    async fn tidy(&self) -> Result<usize> {
         // Leases without tokens are among those that are looked at.
         self.expiry.begin_anew();
-        let session = self.session().await?;
+        let session = self.storage.session().await?;
         let salt = present_salt(&session).await?;
         let mut orphaned = Vec::new();
         for name in session.reader.list(ACCESSOR_PREFIX).await? {
@@ -58,7 +58,7 @@ impl Vault {
             batch.expect(&id_path(&token), None);
             batch.delete(&key);
             batch.begin_removal();
-            self.commit(batch).await?;
+            self.storage.commit(batch).await?;
             count += 1;
         }
         Ok(count)

@@ -4,14 +4,13 @@
 
 use std::sync::Arc;
 
-use super::{REVOKED, Token, TokenEntry, find_named, lease};
-use crate::physical::PhysicalError;
+use super::{REVOKED, Token, TokenEntry, Tokens, find_named, lease};
 use crate::vault::storage::{Committed, Session};
-use crate::vault::{Request, Vault, VaultError};
+use crate::vault::{Request, Result, VaultError, internal, is_for_others};
 
 /// Uses of one token wait for each other here instead of failing below.
 #[derive(Default)]
-pub(in crate::vault) struct UseLocks([tokio::sync::Mutex<()>; 16]);
+pub(crate) struct UseLocks([tokio::sync::Mutex<()>; 16]);
 
 impl UseLocks {
     fn of(&self, name: &str) -> &tokio::sync::Mutex<()> {
@@ -32,18 +31,18 @@ impl UseLocks {
 
 /// Whoever sent a request, through all tries of it.
 #[derive(Default)]
-pub(in crate::vault) struct Visitor {
-    pub(in crate::vault) token: Option<Token>,
+pub(crate) struct Visitor {
+    pub(crate) token: Option<Token>,
     /// How much of a list may be told; 0: all.
-    pub(in crate::vault) page_max: u64,
+    pub(crate) page_max: u64,
     // Or the next try would count it again.
-    pub(in crate::vault) is_counted: bool,
+    pub(crate) is_counted: bool,
 }
 
 impl Visitor {
     /// What is said of a request that failed. Whoever gets it must not try it
     /// elsewhere once a use is spent: it would be refused there, with less reason.
-    pub(in crate::vault) fn failure(&self, error: VaultError) -> VaultError {
+    pub(crate) fn failure(&self, error: VaultError) -> VaultError {
         match self.is_counted && is_for_others(&error) {
             true => VaultError::Internal(format!(
                 "a token use was consumed, but the request was not executed: {error}"
@@ -53,27 +52,17 @@ impl Visitor {
     }
 }
 
-/// Whether the error says that nothing was done, and another node may be asked.
-pub(in crate::vault) fn is_for_others(error: &VaultError) -> bool {
-    matches!(
-        error,
-        VaultError::Standby
-            | VaultError::NoActiveNode
-            | VaultError::Physical(PhysicalError::NotLeader | PhysicalError::Unavailable { .. })
-    )
-}
-
-impl Vault {
+impl Tokens {
     /// The valid token of a request; one use of it is counted, if they are.
     ///
     /// # Errors
     /// `PermissionDenied`; `Standby`: the active node alone counts.
-    pub(in crate::vault) async fn identify(
+    pub(crate) async fn identify(
         &self,
         session: &Session,
         request: &Request,
         visitor: &mut Visitor,
-    ) -> Result<Token, VaultError> {
+    ) -> Result<Token> {
         if let Some(known) = visitor.token.as_ref().filter(|_| visitor.is_counted) {
             // As it is now, revoked or not: it was valid when it was counted.
             let token = find_named(session, &known.name).await?;
@@ -82,7 +71,7 @@ impl Vault {
         let text = request.token.as_ref().map(|text| text.as_str());
         let mut token = self.presented(session, text).await?;
         if token.entry.is_limited() {
-            self.refuse_on_standby(request)?;
+            self.storage.refuse_on_standby(request)?;
             token = self.count_use(&token.name).await?;
             visitor.is_counted = true;
         }
@@ -90,11 +79,11 @@ impl Vault {
         Ok(token)
     }
 
-    async fn count_use(&self, name: &str) -> Result<Token, VaultError> {
+    async fn count_use(&self, name: &str) -> Result<Token> {
         const TRIES: usize = 8;
         let _turn = self.use_locks.of(name).lock().await;
         for _ in 0..TRIES {
-            let session = self.session().await?;
+            let session = self.storage.session().await?;
             let found = find_named(&session, name).await?;
             let mut token = found.ok_or(VaultError::PermissionDenied)?;
             if !self.is_live(&session, &token).await? {
@@ -113,13 +102,11 @@ impl Vault {
                 batch.expect(&token.id_path(), token.stored.as_deref());
                 batch.put(&token.id_path(), &entry.to_json());
             }
-            if self.commit(batch).await? == Committed::Applied {
+            if self.storage.commit(batch).await? == Committed::Applied {
                 token.entry = Arc::new(entry);
                 return Ok(token);
             }
         }
-        Err(VaultError::Internal(
-            "the token changed too often while a use of it was counted: try again".to_owned(),
-        ))
+        internal("the token changed too often while a use of it was counted: try again")
     }
 }

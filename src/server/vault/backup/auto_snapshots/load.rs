@@ -8,20 +8,17 @@ use super::{CONFIGS, read_config, read_record};
 use crate::depot::{Depot, Place};
 use crate::logical::{Fields, bad};
 use crate::vault::backup::loaded_snapshot::{KEPT_FOR, Origin};
+use crate::vault::backup::{Backups, Call};
 use crate::vault::storage::Session;
-use crate::vault::{Request, Response, Vault, VaultError};
+use crate::vault::{Response, Result, VaultError};
 
 /// Between two that load by themselves, however short the interval is.
 const PAUSE: Duration = Duration::from_secs(3600);
 
-impl Vault {
+impl Backups {
     /// `POST …/snapshot-load/:name`, with the URL that the status told.
-    pub(super) async fn load_scheduled(
-        &self,
-        session: &Session,
-        name: &str,
-        request: &Request,
-    ) -> Result<Response, VaultError> {
+    pub(super) async fn load_scheduled(&self, call: &Call) -> Result<Response> {
+        let (session, request, name) = (&call.session, &call.request, call.param("name"));
         let config = read_config(session, name).await?;
         let (config, _) = config.ok_or(VaultError::NotFound)?;
         let url = Fields::of(request.body.as_ref()).text("url")?;
@@ -33,7 +30,7 @@ impl Vault {
         self.load_from(&config, origin)
     }
 
-    fn load_from(&self, config: &Config, origin: Origin) -> Result<Response, VaultError> {
+    fn load_from(&self, config: &Config, origin: Origin) -> Result<Response> {
         if matches!(config.destination.place, Place::Local(_)) {
             return bad("snapshots of storage_type=local are not loaded by name: \
                  send the file to sys/storage/raft/snapshot-load");
@@ -53,7 +50,7 @@ impl Vault {
     /// Loads the newest snapshot of the schedule that wants it. What an operator
     /// has loaded stays. `last` is when that was done last, and with which URL.
     pub(super) async fn load_newest(&self, last: &mut Option<(Instant, String)>) {
-        if !self.is_active() {
+        if !self.storage.is_active() {
             *last = None;
             return;
         }
@@ -75,11 +72,8 @@ impl Vault {
         }
     }
 
-    async fn newest_to_load(
-        &self,
-        last_url: Option<&str>,
-    ) -> Result<Option<(Config, Origin)>, VaultError> {
-        let session = self.session_over(self.backend.local()).await?;
+    async fn newest_to_load(&self, last_url: Option<&str>) -> Result<Option<(Config, Origin)>> {
+        let session = self.storage.local_session().await?;
         let Some((config_name, config)) = loads_by_itself(&session).await? else {
             return Ok(None);
         };
@@ -101,9 +95,7 @@ impl Vault {
 }
 
 /// The schedule with `autoload_enabled`: there is one at most.
-pub(super) async fn loads_by_itself(
-    session: &Session,
-) -> Result<Option<(String, Config)>, VaultError> {
+pub(super) async fn loads_by_itself(session: &Session) -> Result<Option<(String, Config)>> {
     for name in session.reader.list(CONFIGS).await? {
         // One that cannot be read does not stop the others.
         if let Ok(Some((config, _))) = read_config(session, &name).await

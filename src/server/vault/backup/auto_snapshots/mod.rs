@@ -13,16 +13,15 @@ mod take;
 
 use zeroize::Zeroizing;
 
+use super::loaded_snapshot::LOADED_SNAPSHOT;
+use super::{Backups, Call, Route};
 use crate::logical::{Access, Fields, Name, Schema, bad, data, is_generic_name, keys};
 use crate::physical::measure::Metric;
-use crate::vault::backup::loaded_snapshot::LOADED_SNAPSHOT;
-use crate::vault::pipeline::{Call, Route};
-use crate::vault::storage::{Committed, Session, malformed};
-use crate::vault::{Method, Request, Response, Vault, VaultError};
+use crate::vault::storage::{Session, malformed};
+use crate::vault::{Method, Response, Result, VaultError};
 use config::Config;
 use load::loads_by_itself;
 use record::Record;
-pub(in crate::vault) use take::watch;
 
 const CONFIGS: &str = "core/raft/snapshot-auto/config/";
 const RECORDS: &str = "core/raft/snapshot-auto/record/";
@@ -36,7 +35,7 @@ const NAME: Name = Name {
     ..Name::VERBATIM
 };
 
-pub(in crate::vault) fn routes() -> Vec<Route> {
+pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::new("storage/raft/snapshot-auto/config")
             .access(Access::Sudo)
@@ -63,11 +62,7 @@ pub(in crate::vault) fn routes() -> Vec<Route> {
                 "Replace a schedule; its first snapshot is taken at once.",
             )
             .takes(AUTO_SNAPSHOT_REQUEST)
-            .run(async |call| {
-                call.vault
-                    .configure_schedule(&call.session, call.param("name"), &call.request)
-                    .await
-            })
+            .run(async |call| call.owner.configure_schedule(&call).await)
             .delete(
                 "raft-delete-auto-snapshot-configuration",
                 "Delete a schedule and keep its snapshots.",
@@ -90,17 +85,13 @@ pub(in crate::vault) fn routes() -> Vec<Route> {
             )
             .takes(AUTO_SNAPSHOT_LOAD)
             .returns(LOADED_SNAPSHOT)
-            .run(async |call| {
-                call.vault
-                    .load_scheduled(&call.session, call.param("name"), &call.request)
-                    .await
-            }),
+            .run(async |call| call.owner.load_scheduled(&call).await),
     ]
 }
 
-impl Vault {
+impl Backups {
     /// Of each schedule, as far as it can be read.
-    pub(in crate::vault) async fn auto_snapshot_metrics(&self, session: &Session) -> Vec<Metric> {
+    pub(crate) async fn auto_snapshot_metrics(&self, session: &Session) -> Vec<Metric> {
         let mut metrics = Vec::new();
         for name in session.reader.list(CONFIGS).await.unwrap_or_default() {
             let Ok((record, _)) = read_record(session, &name).await else {
@@ -124,12 +115,8 @@ impl Vault {
         metrics
     }
 
-    async fn configure_schedule(
-        &self,
-        session: &Session,
-        name: &str,
-        request: &Request,
-    ) -> Result<Option<Response>, VaultError> {
+    async fn configure_schedule(&self, call: &Call) -> Result<Option<Response>> {
+        let (session, request, name) = (&call.session, &call.request, call.param("name"));
         let present = read_config(session, name).await?;
         let fields = Fields::of(request.body.as_ref());
         let config = Config::of(fields, present.as_ref().map(|(config, _)| config))?;
@@ -148,22 +135,14 @@ impl Vault {
         let mut batch = session.batch();
         batch.expect(&path, present.as_ref().map(|(_, stored)| &**stored));
         batch.put(&path, &config.encode());
-        match self.commit_queued(batch).await? {
-            Committed::Conflict => Ok(None),
-            Committed::Applied => {
-                tracing::info!(name, "automated snapshots configured");
-                Ok(Some(Response::default()))
-            }
-        }
+        let response = self.storage.finish(batch, Response::default()).await?;
+        Ok(response.inspect(|_| tracing::info!(name, "automated snapshots configured")))
     }
 }
 
 type Stored = crate::types::StoredValue;
 
-async fn read_config(
-    session: &Session,
-    name: &str,
-) -> Result<Option<(Config, Stored)>, VaultError> {
+async fn read_config(session: &Session, name: &str) -> Result<Option<(Config, Stored)>> {
     let path = format!("{CONFIGS}{name}");
     let Some(stored) = session.stored(&path).await? else {
         return Ok(None);
@@ -173,10 +152,7 @@ async fn read_config(
     Ok(Some((config, stored)))
 }
 
-async fn read_record(
-    session: &Session,
-    name: &str,
-) -> Result<(Record, Option<Stored>), VaultError> {
+async fn read_record(session: &Session, name: &str) -> Result<(Record, Option<Stored>)> {
     let path = format!("{RECORDS}{name}");
     let Some(stored) = session.stored(&path).await? else {
         return Ok((Record::default(), None));
@@ -186,29 +162,29 @@ async fn read_record(
     Ok((record, Some(stored)))
 }
 
-async fn named(call: &Call) -> Result<Config, VaultError> {
+async fn named(call: &Call) -> Result<Config> {
     Ok(read_config(&call.session, call.param("name"))
         .await?
         .ok_or(VaultError::NotFound)?
         .0)
 }
 
-async fn delete(call: Call) -> Result<Option<Response>, VaultError> {
+async fn delete(call: Call) -> Result<Option<Response>> {
     let mut batch = call.session.batch();
     for prefix in [CONFIGS, RECORDS] {
         batch.delete(&format!("{prefix}{}", call.param("name")));
     }
-    call.vault.finish(batch, Response::default()).await
+    call.storage.finish(batch, Response::default()).await
 }
 
-async fn status(call: Call) -> Result<Response, VaultError> {
+async fn status(call: Call) -> Result<Response> {
     let (name, config) = (call.param("name"), named(&call).await?);
     let mut shown = read_record(&call.session, name)
         .await?
         .0
         .shown(config.interval_seconds);
     shown.extend(
-        call.vault
+        call.owner
             .loaded_snapshot
             .as_of(name, config.autoload_enabled),
     );

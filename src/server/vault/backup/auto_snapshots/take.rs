@@ -5,10 +5,10 @@
 //! restores it removes it as a leftover. A leader that was lost meanwhile can
 //! finish its file, but no longer record it; the next one finds it by name.
 
-use std::io::{self, Read};
+use std::io;
+use std::io::Read;
 use std::pin::pin;
-use std::sync::Weak;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use aws_lc_rs::digest::{Context, SHA256};
 use tokio_util::sync::CancellationToken;
@@ -19,35 +19,34 @@ use super::{CONFIGS, RECORDS, read_config, read_record};
 use crate::depot::{Depot, DepotError, Parcel, Place};
 use crate::snapshot::archive::ArchiveReader;
 use crate::vault::auto_seal::ArchiveSeal;
+use crate::vault::backup::Backups;
 use crate::vault::storage::Committed;
-use crate::vault::{PreparedSnapshot, SnapshotSource, Vault, VaultError};
+use crate::vault::{PreparedSnapshot, Result, SnapshotSource, VaultError, internal};
 
-/// How often schedules are looked at, and whether this node may go on.
+/// How often a running snapshot checks that this node is still active.
 const POLL: Duration = Duration::from_secs(1);
 const CONFLICTS_MAX: usize = 5;
 
-/// Follows the schedules until the vault is gone.
-pub(in crate::vault) async fn watch(vault: Weak<Vault>) {
-    let mut last_loaded = None;
-    loop {
-        tokio::time::sleep(POLL).await;
-        let Some(vault) = vault.upgrade() else { return };
-        match vault.snapshot_due().await {
-            Ok(None) => {}
-            Ok(Some(name)) => vault.take_while_active(&name).await,
-            Err(error) => tracing::debug!(%error, "failed to read snapshot schedules"),
+impl Backups {
+    /// Takes the snapshot that is due, and loads the newest one if a schedule asks for that.
+    pub(crate) async fn follow_schedules(
+        &self,
+        last_loaded: &mut Option<(Instant, String)>,
+    ) -> Result<()> {
+        let due = self.snapshot_due().await;
+        if let Ok(Some(name)) = &due {
+            self.take_while_active(name).await;
         }
-        vault.load_newest(&mut last_loaded).await;
+        self.load_newest(last_loaded).await;
+        due.map(drop)
     }
-}
 
-impl Vault {
     /// The schedule that waits longest.
-    async fn snapshot_due(&self) -> Result<Option<String>, VaultError> {
-        if !self.serves_clients() {
+    async fn snapshot_due(&self) -> Result<Option<String>> {
+        if !self.storage.serves_clients() {
             return Ok(None);
         }
-        let session = self.session_over(self.backend.local()).await?;
+        let session = self.storage.local_session().await?;
         let now = milliseconds(SystemTime::now());
         let mut first: Option<(u64, String)> = None;
         for name in session.reader.list(CONFIGS).await? {
@@ -72,8 +71,8 @@ impl Vault {
             tokio::select! {
                 outcome = &mut taking => break outcome,
                 () = tokio::time::sleep(POLL) => {
-                    let leads = self.is_active() && self.backend.leadership().borrow().term == term;
-                    if !leads || self.unsealed.load().is_none() {
+                    let leads = self.storage.is_active() && self.backend.leadership().borrow().term == term;
+                    if !leads {
                         stop.cancel();
                     }
                 }
@@ -84,12 +83,12 @@ impl Vault {
         }
     }
 
-    async fn take(&self, name: &str, stop: &CancellationToken) -> Result<(), VaultError> {
-        let session = self.session().await?;
+    async fn take(&self, name: &str, stop: &CancellationToken) -> Result<()> {
+        let session = self.storage.session().await?;
         let Some((config, _)) = read_config(&session, name).await? else {
             return Ok(());
         };
-        let seal = self.archive_seal(&session).await;
+        let seal = self.seal.archive_seal(&session).await;
         drop(session);
         let source = self.backend.archive_source().await?;
         let started = SystemTime::now();
@@ -155,7 +154,7 @@ impl Vault {
         config: &Config,
         depot: &Depot,
         record: &Record,
-    ) -> Result<(), VaultError> {
+    ) -> Result<()> {
         let surplus = record.surplus(config.retain, &self.keeper(config));
         let (mut gone, mut retention_error) = (Vec::new(), String::new());
         for snapshot in surplus {
@@ -181,13 +180,9 @@ impl Vault {
 
     /// Changes the record, which only the leader can; the new one, or `None`
     /// when the schedule is gone.
-    async fn record(
-        &self,
-        name: &str,
-        change: impl Fn(&mut Record),
-    ) -> Result<Option<Record>, VaultError> {
+    async fn record(&self, name: &str, change: impl Fn(&mut Record)) -> Result<Option<Record>> {
         for _ in 0..CONFLICTS_MAX {
-            let session = self.session().await?;
+            let session = self.storage.session().await?;
             let config = format!("{CONFIGS}{name}");
             let Some(present) = session.stored(&config).await? else {
                 return Ok(None);
@@ -200,12 +195,12 @@ impl Vault {
             batch.expect(&path, stored.as_deref());
             let json = serde_json::to_vec(&record).expect("plain fields always encode");
             batch.put(&path, &json);
-            if self.commit(batch).await? == Committed::Applied {
+            if self.storage.commit(batch).await? == Committed::Applied {
                 return Ok(Some(record));
             }
         }
         let text = "the schedule changed too often";
-        Err(VaultError::Internal(text.to_owned()))
+        internal(text)
     }
 }
 

@@ -12,11 +12,12 @@ use super::{LoadedSnapshot, Origin, refuse_second};
 use crate::depot::Depot;
 use crate::logical::{bad, data};
 use crate::snapshot::archive::ArchiveError;
+use crate::vault::backup::Backups;
 use crate::vault::backup::archived::{Archived, PeerKeyringAfter};
-use crate::vault::backup::snapshots::{SNAPSHOT_LOAD, blocking, verified_archive};
-use crate::vault::lifecycle::seal_state::{OpenError, Unsealed};
-use crate::vault::storage::Session;
-use crate::vault::{Response, Scratch, Vault, VaultError};
+use crate::vault::backup::snapshots::verified_archive;
+use crate::vault::seal::OpenError;
+use crate::vault::storage::{Session, Unsealed};
+use crate::vault::{Response, Result, Scratch, VaultError, blocking};
 
 /// Where secrets engines keep their data: all that is ever read. Tokens and
 /// keys of the past are nobody's business.
@@ -28,30 +29,13 @@ struct OwnArchive {
     unsealed: Arc<Unsealed>,
 }
 
-impl Vault {
-    /// Whether a snapshot may be sent to be loaded: nobody shall learn that only
-    /// after gigabytes.
-    ///
-    /// # Errors
-    /// `BadRequest` while one is loaded.
-    pub fn may_load_snapshot(&self) -> Result<(), VaultError> {
+impl Backups {
+    pub(crate) fn may_load_snapshot(&self) -> Result<()> {
         refuse_second(self.loaded_snapshot.present().as_deref())
     }
 
-    /// `POST sys/storage/raft/snapshot-load` with the archive spooled to a file.
-    /// Answers when it is verified; until its status is `ready` it cannot be read.
-    ///
-    /// # Errors
-    /// `Standby` on a node that is not active; `BadRequest` for an archive of
-    /// another cluster, and while one is loaded; `Internal` for a file that is no
-    /// archive.
-    pub async fn snapshot_load(
-        &self,
-        token: Option<&str>,
-        spooled: File,
-    ) -> Result<Response, VaultError> {
-        self.may_restore(token, SNAPSHOT_LOAD).await?;
-        let loaded = self.loaded_snapshot.begin(self.cluster_name_id(), None)?;
+    pub(crate) async fn load(&self, spooled: File) -> Result<Response> {
+        let loaded = self.begin_load(None)?;
         match self.own_archive(spooled).await {
             Ok(_) if !self.loaded_snapshot.holds(&loaded) => {
                 bad("the snapshot was unloaded while it was being verified")
@@ -71,18 +55,16 @@ impl Vault {
     ///
     /// # Errors
     /// `BadRequest` while one is loaded.
-    pub(in crate::vault) fn load_stored_snapshot(
+    pub(crate) fn load_stored_snapshot(
         &self,
         depot: Depot,
         file: String,
         origin: Origin,
-    ) -> Result<Response, VaultError> {
-        let loaded = self
-            .loaded_snapshot
-            .begin(self.cluster_name_id(), Some(origin))?;
+    ) -> Result<Response> {
+        let loaded = self.begin_load(Some(origin))?;
         let told = data(loaded.json());
-        let (vault, stop) = (self.this.clone(), loaded.stop.clone());
-        let scratch = Arc::clone(&self.parts.scratch);
+        let (backups, stop) = (self.this.clone(), loaded.stop.clone());
+        let scratch = Arc::clone(&self.scratch);
         let loaded = Arc::downgrade(&loaded);
         tokio::spawn(async move {
             let keep = move |input: &mut dyn io::Read| {
@@ -90,38 +72,46 @@ impl Vault {
                 kept.map_err(|error| error.to_string())
             };
             let fetched = depot.fetch(&file, keep, &stop).await;
-            let Some(vault) = vault.upgrade() else { return };
+            let Some(backups) = backups.upgrade() else {
+                return;
+            };
             let own = match fetched {
-                Ok(spooled) => vault.own_archive(spooled).await,
+                Ok(spooled) => backups.own_archive(spooled).await,
                 Err(error) => bad(error.to_string()),
             };
             let Some(loaded) = loaded.upgrade() else {
                 return;
             };
             match own {
-                Ok(own) => vault.extract(&loaded, own),
+                Ok(own) => backups.extract(&loaded, own),
                 Err(error) => loaded.end(Err(error)),
             }
         });
         Ok(told)
     }
 
-    fn cluster_name_id(&self) -> String {
-        let unsealed = self.unsealed.load();
-        let id = unsealed
-            .as_ref()
-            .map(|unsealed| unsealed.cluster.id.clone());
-        id.unwrap_or_default()
+    /// Takes the slot, which only the active node may hold.
+    fn begin_load(&self, origin: Option<Origin>) -> Result<Arc<LoadedSnapshot>> {
+        self.storage.observe();
+        let cluster_id = self.storage.keys().map(|keys| keys.cluster.id.clone());
+        let loaded = self
+            .loaded_snapshot
+            .begin(cluster_id.unwrap_or_default(), origin)?;
+        if !self.storage.is_active() {
+            self.loaded_snapshot.clear();
+            return Err(VaultError::Standby);
+        }
+        Ok(loaded)
     }
 
     /// Verifies an archive, and finds the keys it was made with: those held lead
     /// to them if it is this cluster's, whether it is older than the last rotation
     /// or newer than a restore.
-    async fn own_archive(&self, spooled: File) -> Result<OwnArchive, VaultError> {
-        let archived = verified_archive(spooled, None, &self.seals(), &Arc::default()).await?;
+    async fn own_archive(&self, spooled: File) -> Result<OwnArchive> {
+        let archived = verified_archive(spooled, None, &self.seal.seals(), &Arc::default()).await?;
         // Only now: a node that was sealed meanwhile has forgotten its keys.
-        let held = self.session().await?.unsealed;
-        let unsealed = match self.reopen(&held, &archived.opening).await {
+        let held = self.storage.session().await?.unsealed;
+        let unsealed = match self.seal.reopen(&held, &archived.opening).await {
             // Its id may be another: a founded cluster has the keys of the former.
             Ok(unsealed) => unsealed,
             Err(OpenError::WrongRootKey) => return bad(FOREIGN),
@@ -129,7 +119,7 @@ impl Vault {
         };
         let unsealed = Arc::new(unsealed);
         let session = Session::new(Arc::new(archived.opening.clone()), Arc::clone(&unsealed));
-        let seal = self.archive_seal(&session).await?;
+        let seal = self.seal.archive_seal(&session).await?;
         let unseal = move |sealed: &[u8]| seal.open(sealed).map(|sums| sums.to_vec());
         blocking(move || match archived.archive.check_seal(unseal) {
             Ok(()) => Ok(OwnArchive { archived, unsealed }),
@@ -141,7 +131,7 @@ impl Vault {
 
     /// Goes on by itself for as long as `loaded` is wanted.
     fn extract(&self, loaded: &Arc<LoadedSnapshot>, own: OwnArchive) {
-        let scratch = Arc::clone(&self.parts.scratch);
+        let scratch = Arc::clone(&self.scratch);
         let (loaded, stop) = (Arc::downgrade(loaded), loaded.stop.clone());
         tokio::task::spawn_blocking(move || {
             let entries = extracted(own.archived, &scratch, &stop);
@@ -157,11 +147,7 @@ impl Vault {
 const FOREIGN: &str =
     "the snapshot is not from this cluster: this cluster's keys cannot decrypt it";
 
-fn extracted(
-    archived: Archived,
-    scratch: &Scratch,
-    stop: &CancellationToken,
-) -> Result<Entries, VaultError> {
+fn extracted(archived: Archived, scratch: &Scratch, stop: &CancellationToken) -> Result<Entries> {
     let failed = |reason: String| VaultError::Internal(reason);
     let file = scratch.file(archived.bytes);
     let file = file.map_err(|error| failed(error.to_string()))?;

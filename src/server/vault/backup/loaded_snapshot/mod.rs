@@ -9,7 +9,6 @@
 
 mod entries;
 mod load;
-mod requests;
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant, SystemTime};
@@ -17,18 +16,19 @@ use std::time::{Duration, Instant, SystemTime};
 use serde_json::{Map, Value, json};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::{Call, Route};
 use crate::logical::{Fields, Schema, bad, data, keys};
-use crate::vault::pipeline::{Call, Route};
 use crate::vault::storage::Session;
-use crate::vault::{Response, Scratch, ScratchError, VaultError, lock, object, rfc3339, uuid};
-pub(in crate::vault) use requests::{is_about_snapshot, serve_from_snapshot};
+use crate::vault::{
+    Response, Result, Scratch, ScratchError, VaultError, lock, object, rfc3339, uuid,
+};
 
 /// As long as Vault Enterprise keeps it.
-pub(in crate::vault) const KEPT_FOR: Duration = Duration::from_secs(72 * 3600);
+pub(crate) const KEPT_FOR: Duration = Duration::from_secs(72 * 3600);
 
 /// Room for one loaded snapshot, and for its successor while that is loaded.
 #[derive(Default)]
-pub(in crate::vault) struct SnapshotSlot(Mutex<Held>);
+pub(crate) struct SnapshotSlot(Mutex<Held>);
 
 #[derive(Default)]
 struct Held {
@@ -41,7 +41,7 @@ struct Held {
 
 /// One that is loaded, or being loaded. Who does that holds it weakly: dropping
 /// it ends the work.
-pub(in crate::vault) struct LoadedSnapshot {
+pub(crate) struct LoadedSnapshot {
     id: String,
     cluster_id: String,
     /// Unless it was sent.
@@ -55,11 +55,11 @@ pub(in crate::vault) struct LoadedSnapshot {
 
 /// The schedule that stored it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::vault) struct Origin {
-    pub(in crate::vault) config_name: String,
-    pub(in crate::vault) url: String,
+pub(crate) struct Origin {
+    pub(crate) config_name: String,
+    pub(crate) url: String,
     /// Nobody asked for it: `autoload_enabled`.
-    pub(in crate::vault) by_itself: bool,
+    pub(crate) by_itself: bool,
 }
 
 enum Phase {
@@ -71,13 +71,13 @@ enum Phase {
 
 impl SnapshotSlot {
     /// What is in it; nothing whose time is over.
-    pub(in crate::vault) fn present(&self) -> Option<Arc<LoadedSnapshot>> {
+    pub(crate) fn present(&self) -> Option<Arc<LoadedSnapshot>> {
         self.up_to_date().present.clone()
     }
 
     /// Gives up what is in it when its time is over, or when the disk needs the
     /// room: it must not keep the cluster from writing. A successor goes first.
-    pub(in crate::vault) fn tend(&self, scratch: &Scratch) {
+    pub(crate) fn tend(&self, scratch: &Scratch) {
         let last = {
             let held = self.up_to_date();
             let mut all = [&held.next, &held.present].into_iter().flatten();
@@ -110,11 +110,7 @@ impl SnapshotSlot {
     ///
     /// # Errors
     /// `BadRequest` if it is taken.
-    fn begin(
-        &self,
-        cluster_id: String,
-        origin: Option<Origin>,
-    ) -> Result<Arc<LoadedSnapshot>, VaultError> {
+    fn begin(&self, cluster_id: String, origin: Option<Origin>) -> Result<Arc<LoadedSnapshot>> {
         let stop = CancellationToken::new();
         let loaded = Arc::new(LoadedSnapshot {
             id: uuid(),
@@ -148,7 +144,7 @@ impl SnapshotSlot {
     /// Whether the newest snapshot of a schedule is to be loaded: in place of an
     /// older one that was loaded in the same way, or of none. One that `was_loaded`
     /// before and is there no more was unloaded by somebody: it stays so.
-    pub(in crate::vault) fn gives_way_to(&self, url: &str, was_loaded: bool) -> bool {
+    pub(crate) fn gives_way_to(&self, url: &str, was_loaded: bool) -> bool {
         let held = self.up_to_date();
         let Some(present) = &held.present else {
             return !was_loaded;
@@ -159,11 +155,7 @@ impl SnapshotSlot {
     }
 
     /// What the status of a schedule says of it.
-    pub(in crate::vault) fn as_of(
-        &self,
-        config_name: &str,
-        loads_by_itself: bool,
-    ) -> Map<String, Value> {
+    pub(crate) fn as_of(&self, config_name: &str, loads_by_itself: bool) -> Map<String, Value> {
         let held = self.up_to_date();
         let (Some(present), next) = (&held.present, &held.next) else {
             return Map::new();
@@ -189,7 +181,7 @@ impl SnapshotSlot {
     }
 
     /// Drops this one, if it is still there.
-    pub(in crate::vault) fn remove(&self, id: &str) {
+    pub(crate) fn remove(&self, id: &str) {
         let removed = lock(&self.0).present.take_if(|present| present.id == id);
         if removed.is_some() {
             tracing::info!(id, "snapshot unloaded");
@@ -197,14 +189,16 @@ impl SnapshotSlot {
     }
 
     /// Drops whatever is there.
-    pub(in crate::vault) fn clear(&self) {
+    pub(crate) fn clear(&self) {
         if std::mem::take(&mut *lock(&self.0)).present.is_some() {
-            tracing::info!("loaded snapshot dropped: this node is no longer active");
+            tracing::info!(
+                "loaded snapshot dropped: this node is no longer active, or its state was replaced"
+            );
         }
     }
 
     /// What requests read.
-    fn ready(&self, id: &str) -> Result<Arc<Session>, VaultError> {
+    pub(super) fn ready(&self, id: &str) -> Result<Arc<Session>> {
         let Some(present) = self.present().filter(|present| present.id == id) else {
             return bad(
                 "no snapshot with this id is loaded: it is dropped after 72 hours, and when another \
@@ -232,7 +226,7 @@ impl Held {
 const SECOND: &str = "a snapshot is already loaded: unload it first";
 
 /// One that could not be loaded is in nobody's way.
-fn refuse_second(present: Option<&LoadedSnapshot>) -> Result<(), VaultError> {
+fn refuse_second(present: Option<&LoadedSnapshot>) -> Result<()> {
     match present {
         Some(present) if !present.has_failed() => bad(SECOND),
         _ => Ok(()),
@@ -241,7 +235,7 @@ fn refuse_second(present: Option<&LoadedSnapshot>) -> Result<(), VaultError> {
 
 impl LoadedSnapshot {
     /// Whatever comes after a failure changes nothing.
-    fn end(&self, outcome: Result<Session, VaultError>) {
+    fn end(&self, outcome: Result<Session>) {
         if self.has_failed() {
             return;
         }
@@ -298,7 +292,7 @@ impl LoadedSnapshot {
     }
 }
 
-pub(in crate::vault) fn routes() -> Vec<Route> {
+pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::new("storage/raft/snapshot-load/{*snapshot_id}")
             .on_active()
@@ -314,26 +308,26 @@ pub(in crate::vault) fn routes() -> Vec<Route> {
     ]
 }
 
-pub(in crate::vault) async fn list_loaded(call: Call) -> Result<Response, VaultError> {
-    call.vault.needs_raft_storage()?;
+pub(crate) async fn list_loaded(call: Call) -> Result<Response> {
+    call.storage.needs_raft_storage()?;
     let present = call
-        .vault
+        .owner
         .loaded_snapshot
         .present()
         .ok_or(VaultError::NotFound)?;
     keys(vec![present.id.clone()])
 }
 
-fn named(call: &Call) -> Result<Option<Arc<LoadedSnapshot>>, VaultError> {
-    call.vault.needs_raft_storage()?;
+fn named(call: &Call) -> Result<Option<Arc<LoadedSnapshot>>> {
+    call.storage.needs_raft_storage()?;
     Ok(call
-        .vault
+        .owner
         .loaded_snapshot
         .present()
         .filter(|present| present.id == call.param("snapshot_id")))
 }
 
-async fn unload(call: Call) -> Result<(), VaultError> {
+async fn unload(call: Call) -> Result<()> {
     let query = call
         .request
         .query
@@ -343,11 +337,11 @@ async fn unload(call: Call) -> Result<(), VaultError> {
     if named(&call)?.is_some_and(|present| present.is_loading()) && force != Some(true) {
         return bad("the snapshot is still being loaded: use force=true to cancel");
     }
-    call.vault.loaded_snapshot.remove(call.param("snapshot_id"));
+    call.owner.loaded_snapshot.remove(call.param("snapshot_id"));
     Ok(())
 }
 
-pub(in crate::vault) const LOADED_SNAPSHOT: Schema = Schema::new(
+pub(crate) const LOADED_SNAPSHOT: Schema = Schema::new(
     "LoadedSnapshot",
     "snapshot_id       string!
      status            string!  loading, ready or error.
@@ -406,7 +400,7 @@ mod tests {
     /// Its entries are nobody's business here.
     async fn ready(loaded: &LoadedSnapshot) {
         let node = crate::vault::tests::unsealed().await;
-        loaded.end(node.vault.session().await);
+        loaded.end(node.vault.storage.session().await);
     }
 
     #[tokio::test]

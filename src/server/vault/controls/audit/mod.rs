@@ -14,44 +14,20 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use super::read;
+use super::{Controls, read};
 use crate::vault::mounts::legacy_tables;
-use crate::vault::storage::{AUDIT, LOCAL_AUDIT, Session, malformed};
-use crate::vault::{Settings, Vault, VaultError, tokens};
+use crate::vault::storage::{AUDIT, LOCAL_AUDIT, Session, TOKEN_SALT, malformed};
+use crate::vault::{AuditDevice, AuditSettings, Result, Settings};
 use options::Format;
 pub(super) use paths::{header_routes, routes};
-pub(in crate::vault) use record::Record;
+pub(crate) use record::Record;
 use sink::Sink;
 
 const HEADERS: &str = "sys/audited-headers-config/audited-headers";
 
-/// What the configuration file says about auditing.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct AuditSettings {
-    pub devices: Vec<AuditDevice>,
-    pub allow_api_creation: bool,
-    pub allow_prefix: bool,
-}
-
-/// A device's definition. It serializes as `sys/audit` lists it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct AuditDevice {
-    /// Ends in `/`.
-    pub path: String,
-    #[serde(rename = "type")]
-    pub kind: String,
-    pub description: String,
-    pub options: Option<BTreeMap<String, String>>,
-    pub local: bool,
-    /// Empty unless the device is stored.
-    #[serde(skip_serializing)]
-    pub uuid: String,
-}
-
 #[derive(Clone, Copy, Serialize, Deserialize)]
-pub(in crate::vault) struct AuditedHeader {
-    pub(in crate::vault) hmac: bool,
+pub(crate) struct AuditedHeader {
+    pub(crate) hmac: bool,
 }
 
 struct Device {
@@ -62,10 +38,10 @@ struct Device {
 }
 
 /// Sends each record to every device.
-pub(in crate::vault) struct Broker {
+pub(crate) struct Broker {
     devices: BTreeMap<String, Arc<Device>>,
     /// By lowercase name.
-    pub(in crate::vault) headers: BTreeMap<String, AuditedHeader>,
+    pub(crate) headers: BTreeMap<String, AuditedHeader>,
     is_failing: AtomicBool,
 }
 
@@ -76,7 +52,7 @@ impl AuditDevice {
 
     /// Without a stored salt, every node derives the same key, so a configured device
     /// works from the first request and needs no write.
-    async fn key(&self, session: &Session) -> Result<hmac::Key, VaultError> {
+    async fn key(&self, session: &Session) -> Result<hmac::Key> {
         let key = |bytes: &[u8]| hmac::Key::new(hmac::HMAC_SHA256, bytes);
         if !self.uuid.is_empty()
             && let Some(salt) = session.value(&self.salt_path()).await?
@@ -84,9 +60,9 @@ impl AuditDevice {
             return Ok(key(&salt));
         }
         let secret = session
-            .value(tokens::SALT)
+            .value(TOKEN_SALT)
             .await?
-            .ok_or_else(|| malformed(tokens::SALT))?;
+            .ok_or_else(|| malformed(TOKEN_SALT))?;
         let secret = Zeroizing::new([b"audit:", secret.as_slice()].concat());
         Ok(key(hmac::sign(&key(&secret), self.path.as_bytes()).as_ref()))
     }
@@ -99,9 +75,7 @@ impl AuditDevice {
     }
 }
 
-pub(in crate::vault) async fn stored_devices(
-    session: &Session,
-) -> Result<Vec<AuditDevice>, VaultError> {
+pub(crate) async fn stored_devices(session: &Session) -> Result<Vec<AuditDevice>> {
     let mut devices = Vec::new();
     for table in [AUDIT, LOCAL_AUDIT] {
         for entry in legacy_tables::entries(session, table).await? {
@@ -133,7 +107,7 @@ impl Broker {
         session: &Session,
         settings: &AuditSettings,
         held: Option<&Self>,
-    ) -> Result<Self, VaultError> {
+    ) -> Result<Self> {
         let mut definitions = stored_devices(session).await?;
         for declared in &settings.devices {
             match definitions
@@ -178,12 +152,12 @@ impl Broker {
         })
     }
 
-    pub(in crate::vault) fn is_enabled(&self) -> bool {
+    pub(crate) fn is_enabled(&self) -> bool {
         !self.devices.is_empty()
     }
 
     /// Whether at least one device accepted the record.
-    pub(in crate::vault) async fn log(&self, record: &Arc<Record>) -> bool {
+    pub(crate) async fn log(&self, record: &Arc<Record>) -> bool {
         let mut writes = Vec::new();
         for device in self.devices.values() {
             writes.push(Arc::clone(device).log(Arc::clone(record)));
@@ -195,18 +169,17 @@ impl Broker {
     }
 
     /// Whether every device refused the last record.
-    pub(in crate::vault) fn is_failing(&self) -> bool {
+    pub(crate) fn is_failing(&self) -> bool {
         self.is_failing.load(Ordering::Relaxed)
     }
 }
 
-impl Vault {
-    /// Reopens every device, with new settings if the configuration could be read.
-    #[doc(hidden)]
-    pub fn reload_audit(&self, audit: Option<AuditSettings>) {
-        let mut settings = Settings::clone(&self.settings());
+impl Controls {
+    /// New settings make the next request reopen every device.
+    pub(crate) fn reload_audit(&self, audit: Option<AuditSettings>) {
+        let mut settings = Settings::clone(&self.storage.settings());
         settings.audit = audit.unwrap_or(settings.audit);
-        self.settings.store(Arc::new(settings));
+        self.storage.configure(settings);
         tracing::info!("audit devices reloaded");
     }
 }

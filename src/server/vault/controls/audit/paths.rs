@@ -6,12 +6,10 @@ use serde_json::{Map, Value, json};
 
 use super::{AuditDevice, AuditedHeader, Device, HEADERS, Record, record};
 use crate::logical::{Access, Name, Schema, bad, data, data_twice, object};
-use crate::vault::controls::{change, put};
-use crate::vault::lifecycle::init::random_hex;
+use crate::vault::controls::{Call, Route, change, put};
 use crate::vault::mounts::legacy_tables;
-use crate::vault::pipeline::{Call, Route};
 use crate::vault::storage::{AUDIT, Batch, LOCAL_AUDIT};
-use crate::vault::{Response, VaultError, text_field, uuid};
+use crate::vault::{Response, Result, random_hex, text_field, uuid};
 
 /// Each device has a thread on every node.
 const DEVICES_MAX: usize = 64;
@@ -24,7 +22,7 @@ const HEADER: Name = Name {
     ..Name::VERBATIM
 };
 
-pub(in crate::vault) fn routes() -> Vec<Route> {
+pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::new("audit")
             .access(Access::Sudo)
@@ -48,7 +46,7 @@ pub(in crate::vault) fn routes() -> Vec<Route> {
     ]
 }
 
-pub(in crate::vault) fn header_routes() -> Vec<Route> {
+pub(crate) fn header_routes() -> Vec<Route> {
     vec![
         Route::new("config/auditing/request-headers")
             .access(Access::Sudo)
@@ -86,8 +84,8 @@ fn put_table(batch: &mut Batch<'_>, table: &str, entries: &[Map<String, Value>])
     put(batch, table, &json!({"type": "audit", "entries": entries}));
 }
 
-async fn list(call: Call) -> Result<Response, VaultError> {
-    let controls = call.vault.controls(&call.session).await?;
+async fn list(call: Call) -> Result<Response> {
+    let controls = call.owner.of(&call.session).await?;
     let devices = controls.audit.devices.iter();
     Ok(data_twice(
         devices
@@ -96,8 +94,8 @@ async fn list(call: Call) -> Result<Response, VaultError> {
     ))
 }
 
-async fn enable(call: Call) -> Result<Option<Response>, VaultError> {
-    let (controls, fields) = (call.vault.controls(&call.session).await?, call.fields());
+async fn enable(call: Call) -> Result<Option<Response>> {
+    let (controls, fields) = (call.owner.of(&call.session).await?, call.fields());
     let (settings, devices) = (&controls.settings.audit, &controls.audit.devices);
     if !settings.allow_api_creation {
         return bad(
@@ -105,7 +103,7 @@ async fn enable(call: Call) -> Result<Option<Response>, VaultError> {
                     or set unsafe_allow_api_audit_creation = true",
         );
     }
-    call.vault.require_upgraded_cluster("an audit device")?;
+    call.storage.require_upgraded_cluster("an audit device")?;
     let new = AuditDevice {
         path: device_path(&call),
         kind: fields.text("type")?,
@@ -147,7 +145,7 @@ async fn enable(call: Call) -> Result<Option<Response>, VaultError> {
 }
 
 /// Writes a test record, because a first device that does not work fails every request.
-async fn probe(call: &Call, new: &AuditDevice) -> Result<(), VaultError> {
+async fn probe(call: &Call, new: &AuditDevice) -> Result<()> {
     let device = Device {
         definition: new.clone(),
         key: new.key(&call.session).await?,
@@ -167,11 +165,8 @@ async fn probe(call: &Call, new: &AuditDevice) -> Result<(), VaultError> {
     logged.or_else(|error| bad(format!("audit backend failed test message: {error}")))
 }
 
-async fn disable(call: Call) -> Result<Option<Response>, VaultError> {
-    let (controls, path) = (
-        call.vault.controls(&call.session).await?,
-        device_path(&call),
-    );
+async fn disable(call: Call) -> Result<Option<Response>> {
+    let (controls, path) = (call.owner.of(&call.session).await?, device_path(&call));
     if controls
         .settings
         .audit
@@ -198,16 +193,9 @@ async fn disable(call: Call) -> Result<Option<Response>, VaultError> {
     .await
 }
 
-async fn hash(call: Call) -> Result<Response, VaultError> {
+async fn hash(call: Call) -> Result<Response> {
     let (input, path) = (call.fields().text("input")?, device_path(&call));
-    match call
-        .vault
-        .controls(&call.session)
-        .await?
-        .audit
-        .devices
-        .get(&path)
-    {
+    match call.owner.of(&call.session).await?.audit.devices.get(&path) {
         _ if input.is_empty() => bad("the \"input\" parameter is empty"),
         Some(device) => Ok(data_twice(object(
             json!({"hash": record::hash(&device.key, &input)}),
@@ -216,18 +204,18 @@ async fn hash(call: Call) -> Result<Response, VaultError> {
     }
 }
 
-async fn list_headers(call: Call) -> Result<Response, VaultError> {
-    let controls = call.vault.controls(&call.session).await?;
+async fn list_headers(call: Call) -> Result<Response> {
+    let controls = call.owner.of(&call.session).await?;
     Ok(data_twice(object(
         json!({"headers": controls.audit.headers}),
     )))
 }
 
-async fn show_header(call: Call) -> Result<Response, VaultError> {
+async fn show_header(call: Call) -> Result<Response> {
     let sent = call.request.path.splitn(5, '/').last().unwrap_or_default();
     match call
-        .vault
-        .controls(&call.session)
+        .owner
+        .of(&call.session)
         .await?
         .audit
         .headers
@@ -238,14 +226,8 @@ async fn show_header(call: Call) -> Result<Response, VaultError> {
     }
 }
 
-async fn set_header(call: Call, is_audited: bool) -> Result<Option<Response>, VaultError> {
-    let mut headers = call
-        .vault
-        .controls(&call.session)
-        .await?
-        .audit
-        .headers
-        .clone();
+async fn set_header(call: Call, is_audited: bool) -> Result<Option<Response>> {
+    let mut headers = call.owner.of(&call.session).await?.audit.headers.clone();
     let hmac = call.fields().boolean("hmac")? == Some(true);
     match is_audited {
         true => headers.insert(call.param("header").to_owned(), AuditedHeader { hmac }),

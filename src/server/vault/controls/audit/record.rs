@@ -11,12 +11,12 @@ use crate::vault::{hex_after, rfc3339};
 
 /// A record with its secrets still in plaintext. Each device hashes them with its own key.
 #[derive(Clone, Default)]
-pub(in crate::vault) struct Record {
-    pub(in crate::vault) entry: Value,
+pub(crate) struct Record {
+    pub(crate) entry: Value,
     /// Keys whose strings are not hashed.
-    pub(in crate::vault) plain_request_keys: Vec<String>,
-    pub(in crate::vault) plain_response_keys: Vec<String>,
-    pub(in crate::vault) plain_headers: Vec<String>,
+    pub(crate) plain_request_keys: Vec<String>,
+    pub(crate) plain_response_keys: Vec<String>,
+    pub(crate) plain_headers: Vec<String>,
 }
 
 /// What a value is in a record, which decides how it is written.

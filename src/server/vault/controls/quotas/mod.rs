@@ -12,10 +12,9 @@ use serde_json::{Map, Value, json};
 
 use super::{fence, put, read};
 use crate::logical::Fields;
-use crate::vault::mounts::MountEntry;
-use crate::vault::pipeline::{MountStorage, Target};
+use crate::vault::mounts::{MountEntry, MountStorage};
 use crate::vault::storage::{Batch, Session};
-use crate::vault::{Request, VaultError, client_address, lock};
+use crate::vault::{Request, Result, lock};
 use limiter::{Limiter, Verdict};
 pub(super) use paths::routes;
 
@@ -33,9 +32,9 @@ const EXEMPT_BY_DEFAULT: [&str; 7] = [
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(in crate::vault) struct Config {
-    pub(in crate::vault) enable_rate_limit_audit_logging: bool,
-    pub(in crate::vault) enable_rate_limit_response_headers: bool,
+pub(crate) struct Config {
+    pub(crate) enable_rate_limit_audit_logging: bool,
+    pub(crate) enable_rate_limit_response_headers: bool,
     rate_limit_exempt_paths: Option<Vec<String>>,
     /// Vault only. Without namespaces it means the same as the other list.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -63,8 +62,8 @@ struct Quota {
     limiter: Mutex<Limiter>,
 }
 
-pub(in crate::vault) struct Quotas {
-    pub(in crate::vault) config: Config,
+pub(crate) struct Quotas {
+    pub(crate) config: Config,
     /// The global quota has the empty mount path.
     by_mount: BTreeMap<String, Vec<Arc<Quota>>>,
 }
@@ -99,7 +98,7 @@ impl Config {
 
 impl Quotas {
     /// Unchanged quotas keep the counts that they have in `held`.
-    pub(super) async fn load(session: &Session, held: Option<&Self>) -> Result<Self, VaultError> {
+    pub(super) async fn load(session: &Session, held: Option<&Self>) -> Result<Self> {
         let mut by_mount = BTreeMap::<_, Vec<_>>::new();
         for name in session.reader.list(RULES).await? {
             let rule = read::<Rule>(session, &format!("{RULES}{name}")).await?;
@@ -131,29 +130,25 @@ impl Quotas {
         self.by_mount.get(mount).map_or(&[], Vec::as_slice)
     }
 
-    /// Counts a request against the quota that matches it most closely, if any does.
-    pub(in crate::vault) async fn charge(
+    /// Counts a request against the quota that matches it most closely, if any does. `prefix` is
+    /// the part of its path that names `mount`, and `canonical` the route's spelling of the rest.
+    pub(crate) async fn charge(
         &self,
         session: &Session,
-        target: &Target,
+        (mount, prefix, canonical): (Option<&MountEntry>, &str, Option<&str>),
         request: &Request,
-    ) -> Result<Option<Verdict>, VaultError> {
+    ) -> Result<Option<Verdict>> {
         if self.by_mount.is_empty() || self.config.exempts(&request.path) {
             return Ok(None);
         }
-        let quotas = self.of(&format!("{}/", target.prefix.trim_end_matches('/')));
-        let sent = request.path.get(target.prefix.len()..).unwrap_or_default();
-        let canonical = target
-            .matched
-            .as_ref()
-            .map_or(sent, |matched| &matched.canonical);
+        let quotas = self.of(&format!("{}/", prefix.trim_end_matches('/')));
+        let sent = request.path.get(prefix.len()..).unwrap_or_default();
+        let canonical = canonical.unwrap_or(sent);
         let [sent, canonical] = [sent, canonical].map(|suffix| suffix.trim_end_matches('/'));
         let has_roles =
             canonical == "login" && quotas.iter().any(|quota| !quota.rule.role.is_empty());
-        let role = match &target.mount {
-            Some(mount) if has_roles => login_role(session, &mount.entry, request)
-                .await?
-                .to_lowercase(),
+        let role = match mount {
+            Some(mount) if has_roles => login_role(session, mount, request).await?.to_lowercase(),
             _ => String::new(),
         };
         let rank = |rule: &Rule| rule.rank(canonical, &role).max(rule.rank(sent, &role));
@@ -162,17 +157,14 @@ impl Quotas {
             .filter_map(|quota| Some((rank(&quota.rule)?, quota)));
         let closest = ranked.max_by_key(|(rank, _)| *rank).map(|(_, quota)| quota);
         let quota = closest.or(self.of("").first());
-        Ok(quota
-            .map(|quota| lock(&quota.limiter).take(&quota.rule, client_address(), Instant::now())))
+        Ok(quota.map(|quota| {
+            lock(&quota.limiter).take(&quota.rule, session.client.address, Instant::now())
+        }))
     }
 }
 
 /// The role that a login asks for, before its credentials are checked.
-async fn login_role(
-    session: &Session,
-    mount: &MountEntry,
-    request: &Request,
-) -> Result<String, VaultError> {
+async fn login_role(session: &Session, mount: &MountEntry, request: &Request) -> Result<String> {
     let Some(find) = mount.auth_method().and_then(|method| method.login_role) else {
         return Ok(String::new());
     };
@@ -181,12 +173,12 @@ async fn login_role(
 }
 
 /// Moves the quotas of the mount at `from` along with it, or deletes them with it.
-pub(in crate::vault) async fn follow_mount(
+pub(crate) async fn follow_mount(
     session: &Session,
     batch: &mut Batch<'_>,
     from: &str,
     to: Option<&str>,
-) -> Result<(), VaultError> {
+) -> Result<()> {
     let quotas = Quotas::load(session, None).await?;
     for quota in quotas.of(from) {
         let path = format!("{RULES}{}", quota.rule.name);

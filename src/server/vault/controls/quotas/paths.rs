@@ -4,14 +4,13 @@ use serde_json::{Value, json};
 
 use super::{CONFIG, Config, RULES, Rule};
 use crate::logical::{Name, Schema, bad, data, keys, object};
-use crate::vault::controls::{change, put, read};
+use crate::vault::controls::{Call, Route, change, put, read};
 use crate::vault::mounts::MountTable;
-use crate::vault::pipeline::{Call, Route};
-use crate::vault::{Response, VaultError, uuid};
+use crate::vault::{Response, Result, VaultError, uuid};
 
 const SECOND: u64 = 1_000_000_000;
 
-pub(in crate::vault) fn routes() -> Vec<Route> {
+pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::new("quotas/config")
             .read(
@@ -55,12 +54,12 @@ fn key(call: &Call) -> String {
     format!("{RULES}{}", call.param("name"))
 }
 
-async fn show_config(call: Call) -> Result<Response, VaultError> {
-    let controls = call.vault.controls(&call.session).await?;
+async fn show_config(call: Call) -> Result<Response> {
+    let controls = call.owner.of(&call.session).await?;
     Ok(data(object(json!(controls.quotas.config))))
 }
 
-async fn configure(call: Call) -> Result<Option<Response>, VaultError> {
+async fn configure(call: Call) -> Result<Option<Response>> {
     let fields = call.fields();
     let config = Config {
         enable_rate_limit_audit_logging: fields.boolean("enable_rate_limit_audit_logging")?
@@ -78,7 +77,7 @@ async fn configure(call: Call) -> Result<Option<Response>, VaultError> {
     .await
 }
 
-async fn show(call: Call) -> Result<Response, VaultError> {
+async fn show(call: Call) -> Result<Response> {
     let rule: Rule = read(&call.session, &key(&call))
         .await?
         .ok_or(VaultError::NotFound)?;
@@ -99,7 +98,7 @@ async fn show(call: Call) -> Result<Response, VaultError> {
 }
 
 /// The mount and the path within it that a new quota covers.
-async fn scope(call: &Call, role: &str) -> Result<(String, String), VaultError> {
+async fn scope(call: &Call, role: &str) -> Result<(String, String)> {
     let path = call.fields().text("path")?;
     let path = path.trim_matches('/');
     if path.is_empty() && role.is_empty() {
@@ -117,7 +116,7 @@ async fn scope(call: &Call, role: &str) -> Result<(String, String), VaultError> 
     Ok((mount.entry.api_path(), suffix.to_owned()))
 }
 
-async fn write(call: Call) -> Result<Option<Response>, VaultError> {
+async fn write(call: Call) -> Result<Option<Response>> {
     let (fields, name) = (call.fields(), call.param("name"));
     let rate = call.request.body.as_ref().and_then(|body| body.get("rate"));
     let rate = rate.and_then(|rate| rate.as_f64().or_else(|| rate.as_str()?.parse().ok()));
@@ -127,10 +126,11 @@ async fn write(call: Call) -> Result<Option<Response>, VaultError> {
     if !matches!(&*fields.text("group_by")?, "" | "ip") {
         return bad("group_by is not supported: requests are counted by client address");
     }
-    call.vault.require_upgraded_cluster("a rate-limit quota")?;
+    call.storage
+        .require_upgraded_cluster("a rate-limit quota")?;
     let role = fields.text("role")?;
     let (mount, suffix) = scope(&call, &role).await?;
-    let controls = call.vault.controls(&call.session).await?;
+    let controls = call.owner.of(&call.session).await?;
     for quota in controls.quotas.of(&mount) {
         let other = &quota.rule;
         if other.name != name && other.path_suffix == suffix && other.role == role {

@@ -1,0 +1,260 @@
+//! Answers a leader's challenge, and waits for the cluster's storage.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use serde_json::{Map, Value, json};
+
+use super::search::told;
+use super::status::JoinFailure;
+use super::{HeldJoin, Joiner};
+use crate::barrier::{BarrierError, KEYRING_PATH, STORED_ROOT_KEY_PATH, UnsealKey};
+use crate::logical::bad;
+use crate::membership::challenge::{ANSWER_BYTES, Answer, Claim};
+use crate::membership::{MemberKey, PeerKeys};
+use crate::physical::{JoinGrant, PeerInfo, RaftRole};
+use crate::types::LogIndex;
+use crate::vault::auto_seal::{RECOVERY_KEY, Seals};
+use crate::vault::members::admission;
+use crate::vault::printable::shown;
+use crate::vault::storage::PEER_KEYRING;
+use crate::vault::tasks::Backoff;
+use crate::vault::{Result, VaultError, lock, text_field};
+
+/// Path of the first phase, after `/v1/`.
+pub(crate) const CHALLENGE_PATH: &str = "sys/storage/raft/bootstrap/challenge";
+/// Path of the second phase, after `/v1/`.
+pub(crate) const ANSWER_PATH: &str = "sys/storage/raft/bootstrap/answer";
+
+const NO_ANSWER: &str = "failed to send answer to raft leader node";
+
+pub(crate) const STORAGE_POLL: Duration = Duration::from_millis(50);
+/// Storage that the shares do not open is given so long to be replaced by newer
+/// storage while there is no leader.
+const LEADERLESS_MAX: Duration = Duration::from_secs(15);
+/// Without `retry`, an answer refused this often is given up.
+const ANSWERS_MAX: usize = 4;
+
+impl Joiner {
+    /// Checks that `unseal_key` decrypts the held challenge, and marks the join as in progress.
+    pub(crate) fn begin_answering(&self, unseal_key: &UnsealKey) -> Result<Option<HeldJoin>> {
+        let mut state = lock(&self.state);
+        let Some(held) = state.join.clone() else {
+            return Ok(None);
+        };
+        match open_challenge(unseal_key, &held.challenge) {
+            Ok(_) => state.joining = true,
+            Err(Unanswered::Unreadable(error)) => {
+                return bad(format!("{NO_ANSWER}: error decrypting challenge: {error}"));
+            }
+            Err(Unanswered::Impostor) => {
+                state.join = None;
+                let leader = shown(&held.from.leader_api_addr);
+                return bad(format!("{NO_ANSWER}: {leader}: {NO_CHALLENGE_THIS}"));
+            }
+        }
+        Ok(Some(held))
+    }
+
+    /// The node has joined and is unsealed.
+    pub(crate) fn complete(&self) {
+        lock(&self.state).join = None;
+    }
+
+    pub(crate) async fn obtain_grant(
+        &self,
+        seals: &Seals,
+        unseal_key: &UnsealKey,
+        mut held: HeldJoin,
+    ) -> Result<JoinGrant> {
+        let mut backoff = Backoff::default();
+        let mut refused = 0;
+        loop {
+            if !self.is_answering(&held) {
+                return given_up();
+            }
+            let reason = match self.answer(unseal_key, &held).await {
+                Ok(grant) => return Ok(grant),
+                Err(reason) => reason,
+            };
+            refused += 1;
+            // An automatic join starts over, in case the recovery key has changed.
+            if (!held.retry || held.is_automatic) && ANSWERS_MAX <= refused {
+                return Err(VaultError::Internal(format!("{NO_ANSWER}: {reason}")));
+            }
+            tracing::warn!(leader = shown(&held.from.leader_api_addr), %reason, "{NO_ANSWER}");
+            tokio::time::sleep(backoff.next()).await;
+            // Another leader has another challenge.
+            if let Ok(newer) = self.first_challenge(&held.targets, seals).await {
+                held.from = newer.from;
+                held.challenge = newer.sealed;
+            }
+        }
+    }
+
+    async fn answer(&self, unseal_key: &UnsealKey, held: &HeldJoin) -> Result<JoinGrant, String> {
+        let answer = match open_challenge(unseal_key, &held.challenge) {
+            Ok(answer) => answer,
+            Err(Unanswered::Unreadable(error)) => {
+                return Err(format!("error decrypting challenge: {error}"));
+            }
+            Err(Unanswered::Impostor) => return Err(NO_CHALLENGE_THIS.to_owned()),
+        };
+        let claim = Claim {
+            server_id: &self.backend.node_id(),
+            cluster_address: &self.options.cluster_address,
+            incarnation: self.backend.incarnation(),
+            non_voter: held.non_voter,
+        };
+        // Not the answer itself: whoever asked could join with it (D-020).
+        let body = json!({
+            "proof": BASE64.encode(claim.proof(&answer)),
+            "cluster_addr": claim.cluster_address,
+            "incarnation": claim.incarnation,
+            "non_voter": claim.non_voter,
+            "server_id": claim.server_id,
+        });
+        let reply = self.leader_api.put(&held.from, ANSWER_PATH, body);
+        let granted = match reply.await {
+            Ok(reply) => grant(unseal_key, &reply, claim.incarnation).ok_or_else(|| {
+                let text = "unexpected response to the challenge answer".to_owned();
+                (JoinFailure::Protocol, text)
+            }),
+            Err(error) => Err(told((JoinFailure::of(&error), error.to_string()))),
+        };
+        let failure = granted.as_ref().err().cloned();
+        lock(&self.trace).note(&shown(&held.from.leader_api_addr), failure);
+        granted.map_err(|(_, reason)| reason)
+    }
+
+    // Not sealed or shut down meanwhile. Shared storage is there at once: then it
+    // is raft's log that has to arrive. That may begin with storage of other shares:
+    // from before they were replaced, or another cluster's was restored. If nobody
+    // sends more, those who brought the shares are told.
+    pub(crate) async fn storage_arrives(&self, held: &HeldJoin, unseal_key: &UnsealKey) -> bool {
+        let mut led = Instant::now();
+        while self.is_answering(held) {
+            // Asked before the picture is taken, which is then as new.
+            let status = self.backend.status();
+            let silence = status.leader_silence.map(Duration::from_millis);
+            if silence.is_some_and(|silence| silence < LEADERLESS_MAX) {
+                led = Instant::now();
+            }
+            let has_all =
+                status.lag.is_some_and(|lag| lag.entries == 0) || LEADERLESS_MAX <= led.elapsed();
+            let local = self.backend.local();
+            let mut is_there = self.backend.is_member();
+            for path in [KEYRING_PATH, PEER_KEYRING] {
+                is_there = is_there && local.value(path).await.is_ok_and(|v| v.is_some());
+            }
+            let root_key = local.value(STORED_ROOT_KEY_PATH).await.ok().flatten();
+            let wrapped = local.value(RECOVERY_KEY).await.ok().flatten();
+            let is_current = wrapped.is_some() && wrapped.as_deref() == held.wrapped_key.as_deref();
+            let opens =
+                |stored: &_| has_all || is_current || unseal_key.open_root_key(stored).is_ok();
+            if is_there && root_key.as_deref().is_some_and(opens) {
+                return true;
+            }
+            tokio::time::sleep(STORAGE_POLL).await;
+        }
+        false
+    }
+
+    // Not sealed, shut down, or begun anew.
+    pub(crate) fn is_answering(&self, held: &HeldJoin) -> bool {
+        let state = lock(&self.state);
+        state.joining && state.join.as_ref().is_some_and(|join| join.is(held))
+    }
+
+    // A join begun since goes on.
+    pub(crate) fn end_join(&self, held: &HeldJoin) {
+        let mut state = lock(&self.state);
+        if state.join.as_ref().is_none_or(|join| join.is(held)) {
+            state.joining = false;
+            // Nobody brings shares for it: the next try asks whoever leads then.
+            if self.backend.raft_role() == RaftRole::Election || held.is_automatic {
+                state.join = None;
+            }
+        }
+    }
+}
+
+impl HeldJoin {
+    fn is(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.identity, &other.identity)
+    }
+}
+
+const NO_CHALLENGE_THIS: &str =
+    "the server sent data that is encrypted with this cluster's key but is not a join challenge";
+
+/// Why a challenge is not answered.
+enum Unanswered {
+    /// Other shares than the leader's, or damaged.
+    Unreadable(BarrierError),
+    /// Something else that the unseal key protects.
+    Impostor,
+}
+
+/// What answers a challenge. Stored root keys, key rings and checksums are
+/// sealed with the same key: only what has an answer's length goes out (D-020).
+fn open_challenge(unseal_key: &UnsealKey, sealed: &[u8]) -> Result<Answer, Unanswered> {
+    let opened = unseal_key.open(sealed).map_err(Unanswered::Unreadable)?;
+    let answer = <[u8; ANSWER_BYTES]>::try_from(opened.as_slice());
+    answer.map(Answer::from).map_err(|_| Unanswered::Impostor)
+}
+
+pub(super) fn is_answerable(key: &UnsealKey, challenge: &[u8]) -> bool {
+    open_challenge(key, challenge).is_ok()
+}
+
+pub(crate) fn given_up<T>() -> Result<T> {
+    Err(VaultError::Internal(format!("{NO_ANSWER}: join canceled")))
+}
+
+// The keyring comes sealed: whoever listens to the API learns nothing (D-010).
+fn grant(
+    unseal_key: &UnsealKey,
+    reply: &Map<String, Value>,
+    incarnation: u64,
+) -> Option<JoinGrant> {
+    let id = hex::decode(text_field(reply, "cluster_id")).ok()?;
+    let sealed = BASE64
+        .decode(text_field(reply, "tls_keyring_sealed"))
+        .ok()?;
+    let tls_keyring = PeerKeys {
+        keyring: unseal_key.open(&sealed).ok()?,
+        as_of: LogIndex(0),
+        member_key: Some(MemberKey::derived_from(unseal_key.as_bytes())),
+        succession: Vec::new(),
+    };
+    let peer = |peer: &Value| {
+        let fields = peer.as_object()?;
+        Some(PeerInfo {
+            node_id: text_field(fields, "id").to_owned(),
+            cluster_address: text_field(fields, "address").to_owned(),
+            api_address: text_field(fields, "api_address").to_owned(),
+        })
+    };
+    let peers: Option<Vec<PeerInfo>> = reply.get("peers")?.as_array()?.iter().map(peer).collect();
+    Some(JoinGrant {
+        cluster_id: id.try_into().ok()?,
+        peers: peers?,
+        tls_keyring,
+        member_since: member_since(unseal_key, reply, incarnation).unwrap_or(0),
+    })
+}
+
+fn member_since(
+    unseal_key: &UnsealKey,
+    reply: &Map<String, Value>,
+    incarnation: u64,
+) -> Option<u64> {
+    let sealed = BASE64.decode(text_field(reply, "member_since_sealed"));
+    let told = unseal_key.open(&sealed.ok()?).ok()?;
+    let (index, _) = told.split_first_chunk()?;
+    let index = u64::from_be_bytes(*index);
+    (told[..] == admission::member_since(index, incarnation)).then_some(index)
+}

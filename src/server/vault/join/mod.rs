@@ -1,0 +1,243 @@
+//! A joiner's side of the join protocol.
+//!
+//! 1. Every target is asked for a challenge at once; the first good one is
+//!    held. It brings the leader's seal configuration, so that this node asks
+//!    for the right number of shares.
+//! 2. Unseal shares gather. At the threshold they decrypt the challenge.
+//! 3. The answer admits this node and brings peers and the peer keyring; raft
+//!    starts, storage arrives, and it opens with the key already at hand.
+//!
+//! With an auto seal the key service decrypts the challenge, and step 2 is skipped.
+//!
+//! The challenge is only asked for again when its answer was refused (the
+//! leader changed): never while shares are missing.
+//!
+//! A member that was removed joins again in the same way, if it is told to.
+//! Its data is set aside when the shares are there, not before: only who has
+//! them can make a node begin anew.
+//!
+//! `Joiner` talks to the leader and holds the challenge. `Seal` starts Raft and opens storage.
+
+mod advertised;
+mod answer;
+mod neighbours;
+mod rediscovery;
+mod request;
+mod search;
+mod status;
+
+pub(super) use answer::{STORAGE_POLL, given_up};
+pub(super) use search::Challenge;
+pub use search::{LeaderApi, LeaderApiError, MemberSeal};
+pub use status::JoinFailure;
+
+use std::sync::{Arc, Mutex};
+
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::task::AbortHandle;
+
+use crate::barrier::UnsealKey;
+use crate::logical::bad;
+use crate::physical::Backend;
+use crate::vault::events::{Event, Subscriber};
+use crate::vault::printable::shown;
+use crate::vault::storage::Storage;
+use crate::vault::storage::seal_config::SealConfig;
+use crate::vault::tasks::{TICK, Tasks, Wake, When};
+use crate::vault::{JoinTarget, Result, VaultError, VaultOptions, lock};
+use status::JoinTrace;
+
+/// Requests to join that may search at once: anybody may send them.
+const JOINS_MAX: usize = 8;
+
+pub(super) struct Joiner {
+    storage: Arc<Storage>,
+    backend: Arc<dyn Backend>,
+    options: Arc<VaultOptions>,
+    leader_api: Arc<dyn LeaderApi>,
+    state: Mutex<JoinState>,
+    trace: Mutex<JoinTrace>,
+    /// The configuration's `retry_join` stanzas.
+    stanzas: Mutex<Vec<JoinTarget>>,
+    searches: Semaphore,
+}
+
+#[derive(Default)]
+struct JoinState {
+    join: Option<HeldJoin>,
+    /// The node has the key, and the rest of the join needs no operator.
+    joining: bool,
+}
+
+/// A challenge waiting for shares.
+#[derive(Clone)]
+pub(crate) struct HeldJoin {
+    seal_config: SealConfig,
+    targets: Arc<[JoinTarget]>,
+    from: JoinTarget,
+    challenge: Vec<u8>,
+    /// Under an auto seal, the recovery key as the leader stores it.
+    wrapped_key: Option<Vec<u8>>,
+    /// No operator supplies shares.
+    pub(crate) is_automatic: bool,
+    non_voter: bool,
+    retry: bool,
+    /// Tells this one from those held before and after.
+    identity: Arc<()>,
+}
+
+impl Subscriber for Joiner {
+    fn on_event(&self, event: Event) {
+        if event == Event::Sealed {
+            *lock(&self.state) = JoinState::default();
+        }
+    }
+}
+
+impl Joiner {
+    pub(super) fn new(storage: &Arc<Storage>, leader_api: Arc<dyn LeaderApi>) -> Arc<Self> {
+        Arc::new(Self {
+            storage: Arc::clone(storage),
+            backend: Arc::clone(storage.backend()),
+            options: Arc::clone(storage.options()),
+            leader_api,
+            state: Mutex::default(),
+            trace: Mutex::default(),
+            stanzas: Mutex::default(),
+            searches: Semaphore::new(JOINS_MAX),
+        })
+    }
+
+    pub(super) fn start(self: &Arc<Self>, tasks: &Tasks) {
+        let task = ("rediscovery", When::Unsealed, Wake::Every(TICK));
+        tasks.spawn(task, self, |joiner, state| {
+            Box::pin(joiner.rediscover(state))
+        });
+    }
+
+    pub(super) fn set_stanzas(&self, targets: Vec<JoinTarget>) {
+        *lock(&self.stanzas) = targets;
+    }
+
+    /// Admits a request to join that does not retry.
+    pub(super) fn admit(&self, non_voter: bool) -> Result<SemaphorePermit<'_>> {
+        let permit = self.searches.try_acquire();
+        let permit =
+            permit.map_err(|_| VaultError::TooMany("too many concurrent join requests"))?;
+        lock(&self.trace).non_voter = non_voter;
+        Ok(permit)
+    }
+
+    /// Records the task that `spawn` starts. Requests need no token, so each `requested` task
+    /// replaces the one before it.
+    pub(super) fn begin_retrying(
+        &self,
+        non_voter: bool,
+        requested: bool,
+        spawn: impl FnOnce() -> AbortHandle,
+    ) {
+        let mut trace = lock(&self.trace);
+        (trace.retrying, trace.non_voter) = (true, non_voter);
+        let task = spawn();
+        let earlier = requested.then(|| trace.requested.replace(task));
+        drop(trace);
+        earlier.flatten().inspect(AbortHandle::abort);
+    }
+
+    pub(super) fn end_retrying(&self) {
+        lock(&self.trace).retrying = false;
+    }
+
+    pub(super) fn is_joining(&self) -> bool {
+        lock(&self.state).joining
+    }
+
+    /// Whether a challenge is held or being answered.
+    pub(super) fn has_challenge(&self) -> bool {
+        let state = lock(&self.state);
+        state.joining || state.join.is_some()
+    }
+
+    /// The seal of the cluster whose challenge is held.
+    pub(super) fn seal_config(&self) -> Option<SealConfig> {
+        Some(lock(&self.state).join.as_ref()?.seal_config.clone())
+    }
+
+    /// Whose challenge is held, by a node that is in no cluster.
+    pub(crate) fn awaited_leader(&self) -> Option<String> {
+        let state = lock(&self.state);
+        let held = state.join.as_ref().filter(|_| !self.storage.has_joined())?;
+        Some(shown(&held.from.leader_api_addr))
+    }
+
+    /// Holds `challenge`. Returns its key if no operator is needed, which `is_empty` allows.
+    pub(super) fn hold(
+        &self,
+        challenge: Challenge,
+        (targets, non_voter, retry): Attempt,
+        is_empty: bool,
+    ) -> Result<Option<UnsealKey>> {
+        let (wrapped_key, key) = challenge.recovery.map(|it| (it.wrapped, it.key)).unzip();
+        let key = key.filter(|_| is_empty);
+        let mut state = lock(&self.state);
+        if state.joining {
+            return Ok(None);
+        }
+        if let Some(held) = &state.join
+            && held.from != challenge.from
+            && held.targets != targets
+        {
+            // Anybody may ask this node to join: whoever did first is not
+            // pushed aside by somebody else.
+            let leader = shown(&held.from.leader_api_addr);
+            return bad(format!(
+                "failed to join raft cluster: this node already holds a challenge from {leader}: \
+                 provide the unseal keys, or restart it to join another cluster"
+            ));
+        }
+        tracing::info!(
+            leader = shown(&challenge.from.leader_api_addr),
+            "received a join challenge"
+        );
+        state.join = Some(HeldJoin {
+            seal_config: challenge.seal_config,
+            targets,
+            from: challenge.from,
+            challenge: challenge.sealed,
+            wrapped_key,
+            is_automatic: key.is_some(),
+            non_voter,
+            retry,
+            identity: Arc::default(),
+        });
+        state.joining = key.is_some();
+        Ok(key)
+    }
+
+    /// Drops the challenge, unless it is being answered.
+    pub(super) fn forget_challenge(&self) {
+        let mut state = lock(&self.state);
+        if !state.joining {
+            state.join = None;
+        }
+    }
+
+    /// Stops answering a leader that grants nothing, and returns whether it did. The challenge
+    /// stays held. A node that takes part in Raft by now goes on.
+    pub(super) fn give_up(&self) -> bool {
+        let mut state = lock(&self.state);
+        let gives_up = state.joining && self.backend.cluster_id().is_none();
+        if gives_up {
+            state.joining = false;
+            state.join.take_if(|join| join.is_automatic);
+            // The attempt in progress must not take a later join for its own.
+            if let Some(join) = &mut state.join {
+                join.identity = Arc::default();
+            }
+        }
+        gives_up
+    }
+}
+
+/// The targets, whether to join as a non-voter, and whether to retry.
+pub(super) type Attempt = (Arc<[JoinTarget]>, bool, bool);

@@ -1,0 +1,277 @@
+//! The active node's side of the join protocol: two paths without a token.
+//! Who can decrypt the challenge holds the unseal key, and may come in.
+
+use std::time::Instant;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use serde_json::{Map, Value, json};
+
+use super::{Members, Route, lineage};
+use crate::logical::{Access, Body, Schema, Secondary, bad, data};
+use crate::membership::Keyring;
+use crate::membership::challenge::{Claim, SERVER_ID_BYTES_MAX};
+use crate::physical::{JoinRequest, ServerInfo};
+use crate::vault::auto_seal::RECOVERY_KEY;
+use crate::vault::storage::PEER_KEYRING;
+use crate::vault::storage::seal_config::{SealConfig, read_seal_config};
+use crate::vault::{Request, Response, Result, VaultError, lock, object, text_field};
+
+/// Longer than any answer in base64.
+const ANSWER_TEXT_MAX: usize = 1024;
+/// The longest cluster address, in bytes.
+const ADDRESS_BYTES_MAX: usize = 512;
+
+pub(crate) fn routes() -> Vec<Route> {
+    vec![
+        Route::new("storage/raft/bootstrap/challenge")
+            .on_secondary(Secondary::Served)
+            .access(Access::Unauthenticated)
+            .write(
+                "raft-create-challenge",
+                "Issue a challenge to a joining node.",
+            )
+            .takes(CHALLENGE_REQUEST)
+            .returns(CHALLENGE)
+            .responds(429, Body::ERRORS)
+            .run(async |call| call.owner.raft_challenge(&call.request).await),
+        Route::new("storage/raft/bootstrap/answer")
+            .on_secondary(Secondary::Served)
+            .access(Access::Unauthenticated)
+            .write("raft-answer-challenge", "Admit a node that answers it.")
+            .takes(ANSWER_REQUEST)
+            .returns(ADMISSION)
+            .run(async |call| call.owner.raft_answer(&call.request).await),
+    ]
+}
+
+impl Members {
+    // Nothing is remembered: the answer is derived anew when it comes back.
+    async fn raft_challenge(&self, request: &Request) -> Result<Response> {
+        let nothing = Map::new();
+        let body = request.body.as_ref().unwrap_or(&nothing);
+        let server_id = text_field(body, "server_id");
+        if server_id.is_empty() {
+            return bad("no server id provided");
+        }
+        if SERVER_ID_BYTES_MAX < server_id.len() {
+            return bad("server id exceeds max length");
+        }
+        if !lock(&self.challenge_rate).allows(Instant::now()) {
+            return Err(VaultError::TooMany("too many raft challenges in flight"));
+        }
+        let session = self.storage.session().await?;
+        let answer = self.challenge_key.answer(server_id);
+        let challenge = session.unsealed.unseal_key.seal(answer.as_slice());
+        let config = read_seal_config(&session).await?;
+        let mut response = object(json!({
+            "challenge": BASE64.encode(challenge),
+            "seal_config": config_json(&config),
+        }));
+        // The joiner calls the key service; an unauthenticated request never makes this node call it.
+        if config.is_auto()
+            && let Some(blob) = session.stored(RECOVERY_KEY).await?
+        {
+            response.insert("wrapped_key".to_owned(), BASE64.encode(&*blob).into());
+        }
+        Ok(data(response))
+    }
+
+    async fn raft_answer(&self, request: &Request) -> Result<Response> {
+        let nothing = Map::new();
+        let body = request.body.as_ref().unwrap_or(&nothing);
+        let may_be_plain = request.is_private || self.options.plain_keyring_over_http;
+        let joiner = self.proven(body)?;
+        let (name, incarnation) = (joiner.node_id.clone(), joiner.incarnation);
+        // Before the admission, so that every member has an anchor on its disk.
+        if let Err(error) = lineage::maintain(&self.storage, &self.storage.session().await?).await {
+            tracing::debug!(%error, "failed to store the lineage; will retry");
+        }
+        tracing::info!(
+            node_id = joiner.node_id,
+            address = joiner.cluster_address,
+            "peer is joining"
+        );
+        self.backend.admit(joiner).await?;
+        let cluster_id = self.backend.cluster_id().ok_or_else(|| {
+            VaultError::Internal("could not find the raft cluster's id".to_owned())
+        })?;
+        let (membership_index, servers) = self.backend.committed_servers().await?;
+        if !servers.iter().any(|server| server.node_id == name) {
+            let text = format!("{name:?} was removed while joining: retry the join");
+            return Err(VaultError::Internal(text));
+        }
+        // Read only now: from its admission on a rotation waits for the joiner.
+        let session = self.storage.session().await?;
+        let keyring = session.value(PEER_KEYRING).await?.unwrap_or_default();
+        let unseal_key = &session.unsealed.unseal_key;
+        let sealed = unseal_key.seal(&keyring);
+        let since = unseal_key.seal(&member_since(membership_index, incarnation));
+        let mut answer = object(json!({
+            "cluster_id": hex::encode(cluster_id),
+            "member_since_sealed": BASE64.encode(since),
+            "peers": servers.iter().map(peer_json).collect::<Vec<_>>(),
+            "tls_keyring_sealed": BASE64.encode(sealed),
+        }));
+        // As real servers send it, where nobody else can read it, to who gave the
+        // answer itself (D-020). Whoever passes a joiner's proof on could add one.
+        if may_be_plain
+            && !body.contains_key("proof")
+            && let Ok(keyring) = Keyring::parse(&keyring)
+        {
+            answer.insert("tls_keyring".to_owned(), keyring.to_value());
+        }
+        Ok(data(answer))
+    }
+
+    fn proven(&self, body: &Map<String, Value>) -> Result<JoinRequest> {
+        let server_id = text_field(body, "server_id");
+        if server_id.is_empty() {
+            return bad("no server_id provided");
+        }
+        let has_proof = body.contains_key("proof");
+        let answer = text_field(body, if has_proof { "proof" } else { "answer" });
+        if answer.is_empty() {
+            return bad("no answer provided");
+        }
+        let cluster_addr = text_field(body, "cluster_addr");
+        if cluster_addr.is_empty() {
+            return bad("no cluster_addr provided");
+        }
+        if ANSWER_TEXT_MAX < answer.len() {
+            return bad("answer is too long");
+        }
+        if ADDRESS_BYTES_MAX < cluster_addr.len() || SERVER_ID_BYTES_MAX < server_id.len() {
+            return bad("server_id or cluster_addr exceeds max length");
+        }
+        let Ok(answer) = BASE64.decode(answer) else {
+            return bad("could not base64 decode answer");
+        };
+        let incarnation = body.get("incarnation").and_then(Value::as_u64);
+        let claim = Claim {
+            server_id,
+            cluster_address: cluster_addr,
+            incarnation: incarnation.unwrap_or_default(),
+            non_voter: body.get("non_voter") == Some(&Value::Bool(true)),
+        };
+        let is_accepted = match has_proof {
+            true => self.challenge_key.accepts_proof(&claim, &answer),
+            false => self.challenge_key.accepts(server_id, &answer),
+        };
+        if !is_accepted {
+            return bad("invalid answer given");
+        }
+        let Some(incarnation) = incarnation else {
+            return bad("no incarnation provided: the joining node is not a Holdfast server");
+        };
+        Ok(JoinRequest {
+            node_id: server_id.to_owned(),
+            cluster_address: cluster_addr.to_owned(),
+            incarnation,
+            non_voter: claim.non_voter,
+        })
+    }
+}
+
+/// Challenges given: a burst, then so many a second. Each costs a confirmed
+/// read, and anybody may ask.
+pub(crate) struct Rate {
+    left: f64,
+    at: Option<Instant>,
+}
+
+const BURST: f64 = 100.0;
+const PER_SECOND: f64 = 25.0;
+
+impl Default for Rate {
+    fn default() -> Self {
+        Self {
+            left: BURST,
+            at: None,
+        }
+    }
+}
+
+impl Rate {
+    fn allows(&mut self, now: Instant) -> bool {
+        let since = self.at.replace(now);
+        let since = since.map_or(0.0, |at| now.saturating_duration_since(at).as_secs_f64());
+        self.left = BURST.min(self.left + since * PER_SECOND);
+        let allows = 1.0 <= self.left;
+        if allows {
+            self.left -= 1.0;
+        }
+        allows
+    }
+}
+
+/// At which log position a membership names this life of a joiner. It is sent
+/// sealed: whoever passes the answer on could keep the joiner from learning that
+/// it was removed.
+pub(crate) fn member_since(index: u64, incarnation: u64) -> [u8; 16] {
+    (u128::from(index) << 64 | u128::from(incarnation)).to_be_bytes()
+}
+
+fn config_json(config: &SealConfig) -> Value {
+    serde_json::to_value(config).expect("plain fields always encode")
+}
+
+fn peer_json(server: &ServerInfo) -> Value {
+    const VOTER: u8 = 0;
+    const NON_VOTER: u8 = 1;
+    json!({
+        "id": server.node_id,
+        "address": server.address,
+        "suffrage": if server.voter { VOTER } else { NON_VOTER },
+    })
+}
+
+const CHALLENGE_REQUEST: Schema = Schema::new(
+    "ChallengeRequest",
+    "server_id  string!  Name of the server that wants to join.",
+);
+const ANSWER_REQUEST: Schema = Schema::new(
+    "AnswerRequest",
+    "server_id     string!   Name of the server that wants to join.
+     answer        string    The decrypted challenge, in base64.
+     proof         string    Alternatively, an HMAC of these fields keyed by it, in base64.
+     cluster_addr  string!   host:port of its cluster port.
+     incarnation   integer!  Identifies its data directory.
+     non_voter     boolean   Join as a permanent non-voter.",
+);
+const CHALLENGE: Schema = Schema::new(
+    "Challenge",
+    "challenge    string!  A secret encrypted with the unseal key, in base64.
+     seal_config  object!
+     wrapped_key  string   With an auto seal: that key, encrypted by the seal, in base64.",
+);
+const ADMISSION: Schema = Schema::new(
+    "Admission",
+    "cluster_id          string!
+     peers               [Peer]!
+     tls_keyring_sealed  string!  Encrypted with the unseal key, in base64.",
+)
+.with(&[PEER]);
+const PEER: Schema = Schema::new(
+    "Peer",
+    "id        string!
+     address   string!
+     suffrage  integer!",
+);
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn rate_gives_a_burst_and_then_as_time_goes() {
+        let start = Instant::now();
+        let mut rate = Rate::default();
+        let mut given = |at: Duration| (0..1000).filter(|_| rate.allows(start + at)).count();
+        assert_eq!(given(Duration::ZERO), 100);
+        assert_eq!(given(Duration::from_secs(1)), 25);
+        assert_eq!(given(Duration::from_secs(60)), 100);
+    }
+}

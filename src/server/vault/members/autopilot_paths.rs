@@ -1,0 +1,236 @@
+//! `sys/storage/raft/autopilot/…`: how the members are doing, and the policy
+//! about them. The policy is an entry of the barrier, where OpenBao has it, so
+//! that it comes to every node and into every archive.
+
+use std::sync::Arc;
+
+use super::autopilot_state::state_json;
+use super::{Call, Members, Route};
+use crate::logical::{Body, Fields, Schema, Secondary, bad, data};
+use crate::membership::{AutopilotConfig, AutopilotUpdate};
+use crate::types::StoredValue;
+use crate::vault::storage::{Batch, Committed, Session, Unsealed};
+use crate::vault::{Response, Result, VaultError, object};
+
+/// The policy, JSON.
+pub(crate) const AUTOPILOT: &str = "core/raft/autopilot/configuration";
+
+pub(crate) fn routes() -> Vec<Route> {
+    vec![
+        Route::new("storage/raft/autopilot/state")
+            .on_secondary(Secondary::Served)
+            .on_active()
+            .read("raft-read-autopilot-state", "Read each server's health.")
+            .returns(AUTOPILOT_STATE)
+            .responds(404, Body::ERRORS)
+            .run(read_state),
+        Route::new("storage/raft/autopilot/configuration")
+            .on_secondary(Secondary::Served)
+            .on_active()
+            .read("raft-read-autopilot-configuration", "Read the settings.")
+            .returns(AUTOPILOT_CONFIGURATION)
+            .responds(404, Body::ERRORS)
+            .run(read_config)
+            .write("raft-configure-autopilot", "Change the given settings.")
+            .takes(AUTOPILOT_UPDATE)
+            .run(async |call| call.owner.update_autopilot(&call).await),
+    ]
+}
+
+impl Members {
+    /// Stores the configuration file's settings in a new cluster.
+    pub(crate) fn put_initial_autopilot(&self, batch: &mut Batch<'_>) {
+        batch.put(AUTOPILOT, &encode(&self.autopilot_initial));
+    }
+
+    // Until somebody has set one, the configuration file's counts.
+    async fn autopilot_config(
+        &self,
+        session: &Session,
+    ) -> Result<(AutopilotConfig, Option<StoredValue>)> {
+        match session.stored(AUTOPILOT).await? {
+            None => Ok((self.autopilot_initial.clone(), None)),
+            Some(stored) => {
+                let json = session.decrypt(AUTOPILOT, &stored)?;
+                let config = parse(&json).unwrap_or_else(|| {
+                    tracing::warn!("ignoring invalid stored autopilot configuration");
+                    self.backend.autopilot()
+                });
+                Ok((config, Some(stored)))
+            }
+        }
+    }
+
+    async fn update_autopilot(&self, call: &Call) -> Result<Option<Response>> {
+        let (session, request) = (&call.session, &call.request);
+        if self.options.autopilot_is_off {
+            return bad("autopilot is turned off on the active node (BAO_RAFT_AUTOPILOT_DISABLE)");
+        }
+        let update = update_of(Fields::of(request.body.as_ref()))?;
+        let (present, stored) = self.autopilot_config(session).await?;
+        let config = match update.applied_to(&present) {
+            Ok(config) => config,
+            Err(error) => return bad(error.to_string()),
+        };
+        let mut batch = session.batch();
+        batch.expect(AUTOPILOT, stored.as_deref());
+        batch.put(AUTOPILOT, &encode(&config));
+        match self.storage.commit_queued(batch).await? {
+            Committed::Conflict => Ok(None),
+            Committed::Applied => {
+                tracing::info!(?config, "autopilot configured");
+                self.follow_autopilot(&session.unsealed).await;
+                Ok(Some(Response::default()))
+            }
+        }
+    }
+
+    /// Uses the policy that storage holds by now, here too: this node may lead
+    /// next, or a restore may have brought another.
+    pub(crate) async fn follow_autopilot(&self, unsealed: &Arc<Unsealed>) {
+        // One at a time, each over a newer picture than the one before.
+        let mut followed = self.autopilot.lock().await;
+        let session = &Session::new(self.backend.local(), Arc::clone(unsealed));
+        let Ok(stored) = session.stored(AUTOPILOT).await else {
+            return;
+        };
+        if std::mem::replace(&mut *followed, stored.clone()) == stored {
+            return;
+        }
+        match self.autopilot_config(session).await {
+            Ok((config, _)) => self.backend.set_autopilot(config),
+            Err(error) => tracing::warn!(%error, "failed to read the autopilot configuration"),
+        }
+    }
+}
+
+/// As it is stored.
+fn encode(config: &AutopilotConfig) -> Vec<u8> {
+    serde_json::to_vec(config).expect("plain fields always encode")
+}
+
+/// `None` also when no request would have been allowed to set it.
+fn parse(json: &[u8]) -> Option<AutopilotConfig> {
+    let config: AutopilotConfig = serde_json::from_slice(json).ok()?;
+    config.validate().is_ok().then_some(config)
+}
+
+fn update_of(fields: Fields<'_>) -> Result<AutopilotUpdate> {
+    Ok(AutopilotUpdate {
+        cleanup_dead_servers: fields.boolean("cleanup_dead_servers")?,
+        dead_server_last_contact_threshold: fields.seconds("dead_server_last_contact_threshold")?,
+        last_contact_threshold: fields.seconds("last_contact_threshold")?,
+        max_trailing_logs: fields.count("max_trailing_logs")?,
+        min_quorum: fields.count("min_quorum")?,
+        server_stabilization_time: fields.seconds("server_stabilization_time")?,
+        disable_upgrade_migration: fields.boolean("disable_upgrade_migration")?,
+    })
+}
+
+async fn read_state(call: Call) -> Result<Response> {
+    if call.owner.options.autopilot_is_off {
+        return Err(VaultError::NotFound);
+    }
+    Ok(data(state_json(
+        &call.owner.backend.cluster_health()?,
+        &call.owner.options.version,
+    )))
+}
+
+async fn read_config(call: Call) -> Result<Response> {
+    if call.owner.options.autopilot_is_off {
+        return Err(VaultError::NotFound);
+    }
+    let (config, _) = call.owner.autopilot_config(&call.session).await?;
+    Ok(data(object(serde_json::json!(config))))
+}
+
+const AUTOPILOT_UPDATE: Schema = Schema::new(
+    "AutopilotUpdate",
+    "cleanup_dead_servers                boolean
+     dr_operation_token                  string
+     dead_server_last_contact_threshold  duration
+     last_contact_threshold              duration
+     max_trailing_logs                   integer
+     min_quorum                          integer
+     server_stabilization_time           duration
+     disable_upgrade_migration           boolean",
+);
+const AUTOPILOT_CONFIGURATION: Schema = Schema::new(
+    "AutopilotConfiguration",
+    "cleanup_dead_servers                boolean!
+     dead_server_last_contact_threshold  string!
+     last_contact_threshold              string!
+     max_trailing_logs                   integer!
+     min_quorum                          integer!
+     server_stabilization_time           string!
+     disable_upgrade_migration           boolean   Omitted if false.",
+);
+const AUTOPILOT_STATE: Schema = Schema::new(
+    "AutopilotState",
+    "healthy                       boolean!
+     failure_tolerance             integer!
+     leader                        string!
+     voters                        [string]!
+     non_voters                    [string]
+     servers                       {AutopilotServer}!
+     optimistic_failure_tolerance  integer             Counts zone standbys too.
+     redundancy_zones              {AutopilotZone}
+     upgrade_info                  AutopilotUpgrade",
+)
+.with(&[AUTOPILOT_SERVER, AUTOPILOT_ZONE, AUTOPILOT_UPGRADE]);
+const AUTOPILOT_SERVER: Schema = Schema::new(
+    "AutopilotServer",
+    "id                 string!
+     name               string!
+     address            string!
+     node_status        string!   alive or left.
+     last_contact       string!
+     last_term          integer!
+     last_index         integer!
+     healthy            boolean!
+     stable_since       time!
+     status             string!   leader, voter or non-voter.
+     version            string!
+     node_type          string!   voter, non-voter, zone-voter, zone-extra-voter or zone-standby.
+     redundancy_zone    string
+     upgrade_version    string    The version that autopilot compares.
+     receives_snapshot  boolean
+     repair             object    Log entries that it is repairing.",
+);
+const AUTOPILOT_ZONE: Schema = Schema::new(
+    "AutopilotZone",
+    "servers            [string]
+     voters             [string]
+     failure_tolerance  integer",
+);
+const AUTOPILOT_UPGRADE: Schema = Schema::new(
+    "AutopilotUpgrade",
+    "status                        string!
+     target_version                string    The newest.
+     target_version_voters         [string]
+     target_version_non_voters     [string]
+     target_version_read_replicas  [string]  They never vote.
+     other_version_voters          [string]
+     other_version_non_voters      [string]
+     other_version_read_replicas   [string]
+     redundancy_zones              object    The same fields per zone.",
+);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_policy_that_nobody_could_have_set_is_not_used() {
+        let sound = AutopilotConfig::default();
+        assert_eq!(parse(&encode(&sound)), Some(sound.clone()));
+        let unsound = AutopilotConfig {
+            cleanup_dead_servers: true,
+            min_quorum: 0,
+            ..sound
+        };
+        assert_eq!(parse(&encode(&unsound)), None);
+        assert_eq!(parse(b"no"), None);
+    }
+}

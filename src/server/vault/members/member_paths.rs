@@ -1,0 +1,286 @@
+//! `sys/storage/raft/{remove-peer,promote,demote,transfer-leader}`: what an
+//! operator wants of a member, and what it would cost.
+//!
+//! With `dry_run` nothing is done and the quorum before and after is told.
+//! What would cost the quorum is refused unless `force` is set.
+
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+
+use super::{Call, Members, Route};
+use crate::logical::{Fields, Schema, Secondary, bad, data};
+use crate::membership::autopilot::HERE_WITHIN;
+use crate::membership::{Forecast, Quorum, ServerHealth};
+use crate::physical::{MemberWish, PhysicalError};
+use crate::vault::{Request, Response, Result, internal, object};
+
+/// A leader has heard of everybody that answers by then.
+const HEARD_OF_WITHIN: Duration = Duration::from_secs(3);
+/// Before a new leader is asked again.
+const FORECAST_PAUSE: Duration = Duration::from_millis(50);
+
+struct Ask {
+    server_id: String,
+    dry_run: bool,
+    force: bool,
+}
+
+impl Ask {
+    fn of(request: &Request) -> Result<Self> {
+        let fields = Fields::of(request.body.as_ref());
+        Ok(Self {
+            server_id: fields.text("server_id")?,
+            dry_run: fields.boolean("dry_run")?.unwrap_or(false),
+            force: fields.boolean("force")?.unwrap_or(false),
+        })
+    }
+}
+
+pub(crate) fn routes() -> Vec<Route> {
+    vec![
+        Route::new("storage/raft/remove-peer")
+            .on_secondary(Secondary::Served)
+            .write("raft-remove-peer", "Remove a server from the cluster.")
+            .takes(MEMBER_REQUEST)
+            .may_return(FORECAST)
+            .run(|call| change(call, MemberWish::Remove)),
+        Route::new("storage/raft/promote")
+            .on_secondary(Secondary::Served)
+            .write("raft-promote", "Make a server a voter.")
+            .takes(MEMBER_REQUEST)
+            .may_return(FORECAST)
+            .run(|call| change(call, MemberWish::Promote)),
+        Route::new("storage/raft/demote")
+            .on_secondary(Secondary::Served)
+            .write("raft-demote", "Make a server a non-voter.")
+            .takes(MEMBER_REQUEST)
+            .may_return(FORECAST)
+            .run(|call| change(call, MemberWish::Demote)),
+        Route::new("storage/raft/transfer-leader")
+            .write("raft-transfer-leader", "Transfer leadership to a server.")
+            .takes(TRANSFER_REQUEST)
+            .may_return(FORECAST)
+            .run(async |call| call.owner.transfer_leader(&call.request).await),
+    ]
+}
+
+async fn change(call: Call, wish: MemberWish) -> Result<Response> {
+    call.owner.change_member(wish, &call.request).await
+}
+
+impl Members {
+    pub(crate) async fn change_member(
+        &self,
+        wish: MemberWish,
+        request: &Request,
+    ) -> Result<Response> {
+        let ask = Ask::of(request)?;
+        if ask.server_id.is_empty() {
+            return bad("no server id provided");
+        }
+        let forecast = match self.settled_forecast(&ask.server_id, wish).await {
+            Ok(forecast) => forecast,
+            // It is gone, as asked: nothing to complain about.
+            Err(PhysicalError::UnknownServer { .. }) if wish == MemberWish::Remove => {
+                if ask.dry_run {
+                    return Ok(nothing_to_do());
+                }
+                // Waits for an earlier removal to commit.
+                self.backend.remove(ask.server_id, ask.force).await?;
+                return Ok(Response::default());
+            }
+            Err(error) => return Err(error.into()),
+        };
+        if ask.dry_run {
+            return Ok(data(object(forecast_json(forecast))));
+        }
+        if forecast.after.voters == 0 {
+            let text = "need at least one voter in configuration: {[]}";
+            return internal(text);
+        }
+        if let (Some(objection), false) = (forecast.objection(), ask.force) {
+            return refused(wish, &objection);
+        }
+        let (server_id, force) = (ask.server_id.clone(), ask.force);
+        let changed = match wish {
+            MemberWish::Remove => self.backend.remove(server_id, force).await,
+            MemberWish::Promote => self.backend.change_vote(server_id, true, force).await,
+            MemberWish::Demote => self.backend.change_vote(server_id, false, force).await,
+        };
+        match changed {
+            // Another change came between.
+            Err(PhysicalError::CostsQuorum { reason }) => return refused(wish, &reason),
+            changed => changed?,
+        }
+        tracing::info!(node_id = ask.server_id, ?wish, "membership changed");
+        Ok(Response::default())
+    }
+
+    // A new leader has not heard of everybody yet: that is no silence.
+    async fn settled_forecast(
+        &self,
+        server_id: &str,
+        wish: MemberWish,
+    ) -> Result<Forecast, PhysicalError> {
+        let asked = Instant::now();
+        loop {
+            let forecast = self.backend.forecast(server_id, wish)?;
+            if forecast.objection().is_none() || self.knows_members(asked) {
+                return Ok(forecast);
+            }
+            tokio::time::sleep(FORECAST_PAUSE).await;
+        }
+    }
+
+    pub(crate) async fn transfer_leader(&self, request: &Request) -> Result<Response> {
+        let ask = Ask::of(request)?;
+        let (_, servers) = self.backend.servers();
+        let server = servers
+            .iter()
+            .find(|server| server.node_id == ask.server_id);
+        if !ask.server_id.is_empty() {
+            let Some(server) = server else {
+                let node_id = ask.server_id;
+                return Err(PhysicalError::UnknownServer { node_id }.into());
+            };
+            if !server.voter {
+                return bad(format!(
+                    "server {} is a non-voter and cannot lead: promote it first",
+                    ask.server_id
+                ));
+            }
+        }
+        if ask.dry_run {
+            let own = self.backend.node_id();
+            let forecast = self.backend.forecast(&own, MemberWish::Promote)?;
+            let mut told = forecast_json(forecast);
+            let health = self.backend.cluster_health()?;
+            let target = |server: &&ServerHealth| server.node_id == ask.server_id;
+            let target = health.servers.iter().find(target);
+            if target.is_some_and(|server| HERE_WITHIN <= server.last_contact) {
+                let objection = format!("server {} is not responding", ask.server_id);
+                told["allowed"] = Value::Bool(false);
+                told["objection"] = Value::String(objection);
+            }
+            return Ok(data(object(told)));
+        }
+        if ask.server_id.is_empty() {
+            self.backend.step_down().await?;
+        } else {
+            self.hand_over_when_known(&ask.server_id).await?;
+        }
+        Ok(Response::default())
+    }
+
+    /// A new leader refuses a target until it has heard from it.
+    async fn hand_over_when_known(&self, server_id: &str) -> Result<(), PhysicalError> {
+        let asked = Instant::now();
+        loop {
+            let result = self.backend.hand_over(server_id.to_owned()).await;
+            if !matches!(result, Err(PhysicalError::Refused { .. })) || self.knows_members(asked) {
+                return result;
+            }
+            tokio::time::sleep(FORECAST_PAUSE).await;
+        }
+    }
+
+    /// Whether this leader has had the time to hear from every live member.
+    fn knows_members(&self, asked: Instant) -> bool {
+        let leads_for = self.storage.active_since().elapsed().unwrap_or_default();
+        HEARD_OF_WITHIN < leads_for.max(asked.elapsed())
+    }
+}
+
+// A learner that does not answer is given no vote by force either.
+fn refused<T>(wish: MemberWish, objection: &str) -> Result<T> {
+    match wish {
+        MemberWish::Promote => bad(objection),
+        MemberWish::Remove | MemberWish::Demote => {
+            bad(format!("{objection}; set force to proceed anyway"))
+        }
+    }
+}
+
+fn nothing_to_do() -> Response {
+    data(object(
+        json!({"dry_run": true, "allowed": true, "changes": false}),
+    ))
+}
+
+fn forecast_json(forecast: Forecast) -> Value {
+    let quorum = |quorum: Quorum| {
+        json!({
+            "voters": quorum.voters,
+            "voters_in_contact": quorum.voters_in_contact,
+            "quorum": quorum.needed(),
+            "failure_tolerance": quorum.failure_tolerance(),
+        })
+    };
+    let objection = forecast.objection();
+    json!({
+        "dry_run": true,
+        "allowed": objection.is_none(),
+        "objection": objection,
+        "changes": forecast.before != forecast.after,
+        "before": quorum(forecast.before),
+        "after": quorum(forecast.after),
+    })
+}
+
+const MEMBER_REQUEST: Schema = Schema::new(
+    "MemberRequest",
+    "server_id           string!  Name of the server.
+     dry_run             boolean  Only report the effect on the quorum.
+     force               boolean  Proceed even if the cluster loses its quorum.
+     dr_operation_token  string   Authorizes the request on a DR secondary; ignored elsewhere.",
+);
+const TRANSFER_REQUEST: Schema = Schema::new(
+    "TransferRequest",
+    "server_id  string   The next leader; by default the most up-to-date voter.
+     dry_run    boolean  Only report whether it is possible.",
+);
+const FORECAST: Schema = Schema::new(
+    "Forecast",
+    "dry_run    boolean!
+     allowed    boolean!
+     objection  string?
+     changes    boolean!
+     before     Quorum
+     after      Quorum",
+)
+.with(&[QUORUM]);
+const QUORUM: Schema = Schema::new(
+    "Quorum",
+    "voters             integer!
+     voters_in_contact  integer!
+     quorum             integer!
+     failure_tolerance  integer!",
+);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn forecast_tells_the_quorum_before_and_after() {
+        let quorum = |voters, voters_in_contact| Quorum {
+            voters,
+            voters_in_contact,
+        };
+        let forecast = Forecast {
+            before: quorum(3, 2),
+            after: quorum(2, 1),
+        };
+        let text = "the cluster would lose its quorum: 1 of 2 voters would be in contact, \
+                    2 are needed";
+        assert_eq!(
+            forecast_json(forecast),
+            json!({
+                "dry_run": true, "allowed": false, "changes": true, "objection": text,
+                "before": {"voters": 3, "voters_in_contact": 2, "quorum": 2, "failure_tolerance": 0},
+                "after": {"voters": 2, "voters_in_contact": 1, "quorum": 2, "failure_tolerance": 0},
+            })
+        );
+    }
+}

@@ -1,0 +1,112 @@
+//! The cluster's members: admission, membership changes, autopilot, and the peer keyring.
+
+pub(super) mod admission;
+pub(super) mod advertisement;
+pub(super) mod autopilot_paths;
+mod autopilot_state;
+pub(super) mod key_notice;
+mod labels;
+pub(super) mod lineage;
+pub(super) mod member_paths;
+mod peer_keyring;
+pub(super) mod raft_paths;
+
+use std::sync::{Arc, Mutex};
+
+use crate::barrier::random_bytes;
+use crate::membership::{AutopilotConfig, ChallengeKey};
+use crate::physical::Backend;
+use crate::physical::measure::{Measured, Series};
+use crate::types::StoredValue;
+use crate::vault::events::{Event, Subscriber};
+use crate::vault::storage::Storage;
+use crate::vault::tasks::{TICK, Tasks, Wake, When};
+use crate::vault::{Result, VaultOptions, lock};
+use admission::Rate;
+use peer_keyring::PeerKeyringState;
+
+type Call = crate::vault::call::Call<Arc<Members>>;
+type Route = crate::logical::Route<Call>;
+
+pub(super) struct Members {
+    storage: Arc<Storage>,
+    backend: Arc<dyn Backend>,
+    options: Arc<VaultOptions>,
+    generate_peer_keyring: fn() -> Vec<u8>,
+    peer_keyring: Mutex<PeerKeyringState>,
+    challenge_key: ChallengeKey,
+    challenge_rate: Mutex<Rate>,
+    /// The configuration file's settings, which apply until storage holds some.
+    autopilot_initial: AutopilotConfig,
+    /// The stored entry that is in force. Locked while it is read and applied.
+    autopilot: tokio::sync::Mutex<Option<StoredValue>>,
+    /// The stored labels that the backend was last given.
+    labels: Mutex<Option<StoredValue>>,
+    /// The term in which this node stored its address.
+    advertised: Mutex<Option<u64>>,
+    /// The leader's samples of the time since it last heard from a member.
+    silence: Series,
+}
+
+impl Members {
+    pub(super) fn new(storage: &Arc<Storage>, generate_peer_keyring: fn() -> Vec<u8>) -> Arc<Self> {
+        Arc::new(Self {
+            storage: Arc::clone(storage),
+            backend: Arc::clone(storage.backend()),
+            options: Arc::clone(storage.options()),
+            generate_peer_keyring,
+            peer_keyring: Mutex::default(),
+            challenge_key: ChallengeKey::new(*random_bytes()),
+            challenge_rate: Mutex::default(),
+            autopilot_initial: storage.backend().autopilot(),
+            autopilot: tokio::sync::Mutex::default(),
+            labels: Mutex::default(),
+            advertised: Mutex::default(),
+            silence: Series::default(),
+        })
+    }
+
+    pub(super) fn start(self: &Arc<Self>, tasks: &Tasks) {
+        self.backend
+            .serve_notices(key_notice::source(Arc::downgrade(&self.storage)));
+        let task = ("member settings", When::Unsealed, Wake::OnLeadership);
+        tasks.spawn(task, self, |members, ()| {
+            Box::pin(members.follow_settings())
+        });
+        let task = ("peer keyring", When::Unsealed, Wake::Every(TICK));
+        tasks.spawn(task, self, |members, ()| Box::pin(members.maintain_keys()));
+    }
+
+    async fn follow_settings(&self) -> Result<()> {
+        if self.storage.is_active() {
+            let silences = self
+                .backend
+                .status()
+                .peers
+                .into_values()
+                .filter_map(|(_, silence)| silence);
+            silences.for_each(|milliseconds| self.silence.note(milliseconds as f64));
+        }
+        let keys = self.storage.local_session().await?.unsealed;
+        self.follow_autopilot(&keys).await;
+        self.follow_labels(&keys).await;
+        self.advertise(&keys).await;
+        Ok(())
+    }
+
+    /// `vault.raft.leader.lastContact`.
+    pub(super) fn last_contact(&self) -> Measured {
+        Measured::Summary(self.silence.read())
+    }
+}
+
+impl Subscriber for Members {
+    fn on_event(&self, event: Event) {
+        match event {
+            Event::Sealed => lock(&self.peer_keyring).forget_live(),
+            // The peer keyring in use survives, so that a rollback cannot bring back a retired key.
+            Event::StateReplaced => *lock(&self.advertised) = None,
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! `sys/storage/raft/…`: the membership, the peer keyring and the last restore.
+
+use serde_json::{Value, json};
+
+use super::{Members, Route};
+use crate::logical::{Body, Schema, Secondary, data};
+use crate::vault::call::OPERATION_REQUEST;
+use crate::vault::{Response, Result, VaultError, object};
+
+pub(crate) fn routes() -> Vec<Route> {
+    vec![
+        Route::new("storage/raft/configuration")
+            .on_secondary(Secondary::WriteOnly)
+            .read("raft-read-configuration", "Read the committed membership.")
+            .returns(RAFT_CONFIGURATION)
+            .run(async |call| call.owner.configuration().await)
+            .write("raft-read-dr-configuration", "Read it on a DR secondary.")
+            .takes(OPERATION_REQUEST)
+            .returns(RAFT_CONFIGURATION)
+            .responds(405, Body::ERRORS)
+            .run(async |call| match call.fields().has("dr_operation_token") {
+                true => call.owner.configuration().await,
+                false => Err(VaultError::UnsupportedOperation),
+            }),
+        Route::new("storage/raft/keyring")
+            .on_active()
+            .read(
+                "raft-read-keyring",
+                "List the TLS keys of the cluster port.",
+            )
+            .returns(PEER_KEYRING)
+            .run(async |call| call.owner.keyring_status(&call.session).await),
+        Route::new("storage/raft/keyring/rotate")
+            .write("raft-rotate-keyring", "Rotate the cluster port's TLS key.")
+            .run(async |call| call.owner.rotate_keyring(&call.session).await),
+    ]
+}
+
+impl Members {
+    async fn configuration(&self) -> Result<Response> {
+        let (index, servers) = self.backend.committed_servers().await?;
+        let servers: Vec<Value> = servers
+            .iter()
+            .map(|server| {
+                json!({
+                    "node_id": server.node_id,
+                    "address": server.address,
+                    "leader": server.leader,
+                    "protocol_version": "3",
+                    "voter": server.voter,
+                })
+            })
+            .collect();
+        let config = json!({"config": {"servers": servers, "index": index}});
+        Ok(data(object(config)))
+    }
+}
+
+const RAFT_CONFIGURATION: Schema =
+    Schema::new("RaftConfiguration", "config  RaftServers!").with(&[RAFT_SERVERS]);
+const PEER_KEYRING: Schema = Schema::new(
+    "PeerKeyring",
+    "phase            string!
+     active_key_id    string!
+     keys             [object]!  id and created_time.
+     rotation_period  integer!   Seconds.
+     waiting_for      [string]!  Members that do not have the keys yet.",
+);
+const RAFT_SERVERS: Schema = Schema::new(
+    "RaftServers",
+    "index    integer!
+     servers  [RaftServer]!",
+)
+.with(&[RAFT_SERVER]);
+const RAFT_SERVER: Schema = Schema::new(
+    "RaftServer",
+    "node_id           string!
+     address           string!
+     leader            boolean!
+     protocol_version  string!
+     voter             boolean!",
+);

@@ -1,0 +1,133 @@
+//! What a backend sees of storage: the entries of its own mount.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+
+use zeroize::Zeroizing;
+
+use super::{MountEntry, listing};
+use crate::logical;
+use crate::logical::{NameCodec, Page};
+use crate::types::{Operation, Transaction};
+use crate::vault::storage::{Batch, Session};
+use crate::vault::{Result, lock};
+
+/// The entries below one prefix, with the writes that a handler has made so far.
+pub(crate) struct MountStorage {
+    session: Arc<Session>,
+    prefix: String,
+    backend_uuid: String,
+    pending: Mutex<Transaction>,
+    is_removal: AtomicBool,
+}
+
+impl MountStorage {
+    pub(crate) fn new(session: Arc<Session>, prefix: String) -> Arc<Self> {
+        Self::build(session, prefix, "")
+    }
+
+    /// The storage of a mount whose entries all tokens share.
+    pub(crate) fn of(session: Arc<Session>, mount: &MountEntry) -> Arc<Self> {
+        Self::build(session, mount.data_prefix(), mount.backend_uuid())
+    }
+
+    pub(crate) fn build(session: Arc<Session>, prefix: String, backend_uuid: &str) -> Arc<Self> {
+        Arc::new(Self {
+            session,
+            prefix,
+            backend_uuid: backend_uuid.to_owned(),
+            pending: Mutex::default(),
+            is_removal: AtomicBool::new(false),
+        })
+    }
+
+    fn path(&self, key: &str) -> String {
+        format!("{}{key}", self.prefix)
+    }
+
+    /// Moves the pending writes into `batch`.
+    pub(crate) fn drain_into(&self, batch: &mut Batch<'_>) {
+        batch.take_from(&mut lock(&self.pending));
+        if self.is_removal.load(Ordering::Relaxed) {
+            batch.begin_removal();
+        }
+    }
+
+    pub(crate) fn has_writes(&self) -> bool {
+        !lock(&self.pending).operations.is_empty()
+    }
+
+    /// The keys of the pending writes, if all of them are deletes.
+    pub(crate) fn only_deletes(&self) -> Option<Vec<String>> {
+        let pending = lock(&self.pending);
+        let keys = pending.operations.iter().map(|operation| match operation {
+            Operation::Delete { key } => Some(key.clone()),
+            Operation::Put { .. } => None,
+        });
+        keys.collect()
+    }
+
+    pub(crate) async fn has_none_of(&self, keys: &[String]) -> Result<bool> {
+        for key in keys {
+            if self.session.stored(key).await?.is_some() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn record(&self, write: impl FnOnce(&mut Batch<'_>)) {
+        let mut batch = Batch::new(&self.session.unsealed.barrier);
+        write(&mut batch);
+        batch.move_into(&mut lock(&self.pending));
+    }
+}
+
+#[async_trait::async_trait]
+impl logical::Storage for MountStorage {
+    async fn get(&self, key: &str) -> Result<Option<Zeroizing<Vec<u8>>>> {
+        self.session.value(&self.path(key)).await
+    }
+
+    async fn get_for_update(&self, key: &str) -> Result<Option<Zeroizing<Vec<u8>>>> {
+        let path = self.path(key);
+        let stored = self.session.stored(&path).await?;
+        self.record(|batch| batch.expect(&path, stored.as_deref()));
+        stored
+            .map(|stored| self.session.decrypt(&path, &stored))
+            .transpose()
+    }
+
+    async fn list(&self, prefix: &str) -> Result<Vec<String>> {
+        self.list_page(prefix, &Page::ALL).await
+    }
+
+    async fn list_page(&self, prefix: &str, page: &Page) -> Result<Vec<String>> {
+        listing::list_page(&*self.session.reader, &self.path(prefix), page).await
+    }
+
+    async fn list_decoded(
+        &self,
+        prefix: &str,
+        codec: NameCodec,
+        page: &Page,
+    ) -> Result<Vec<String>> {
+        listing::list_decoded(&self.session, self.path(prefix), codec, page).await
+    }
+
+    fn backend_uuid(&self) -> &str {
+        &self.backend_uuid
+    }
+
+    fn put(&self, key: &str, value: &[u8]) {
+        self.record(|batch| batch.put(&self.path(key), value));
+    }
+
+    fn delete(&self, key: &str) {
+        self.record(|batch| batch.delete(&self.path(key)));
+    }
+
+    fn begin_removal(&self) {
+        self.is_removal.store(true, Ordering::Relaxed);
+    }
+}

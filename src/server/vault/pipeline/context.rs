@@ -1,0 +1,67 @@
+//! What the pipeline needs of a request beyond `Request`, which as a released type cannot grow.
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, OnceLock};
+
+use hyper::HeaderMap;
+
+use super::endpoint::Progress;
+use crate::vault::storage::Client;
+
+/// The circumstances of one request. The default has no client address, so it denies every
+/// address-bound token.
+#[derive(Clone, Default)]
+#[non_exhaustive]
+pub struct RequestContext {
+    pub(crate) client: Client,
+    pub(crate) exchange: Option<Arc<Exchange>>,
+}
+
+impl RequestContext {
+    /// For a request from `address`, to which bound CIDRs, quotas and audit records refer.
+    #[must_use]
+    pub fn with_client_address(mut self, address: Option<IpAddr>) -> Self {
+        self.client.address = address.map(|address| address.to_canonical());
+        self
+    }
+}
+
+/// One HTTP request, through all attempts on this node.
+#[derive(Default)]
+pub struct Exchange {
+    pub path: String,
+    pub headers: HeaderMap,
+    pub(super) query: BTreeMap<String, String>,
+    /// Set once a quota has counted the request: the headers for its response.
+    pub quota_headers: OnceLock<Vec<(&'static str, u64)>>,
+    pub quota_error: OnceLock<String>,
+    pub(super) endpoint: Mutex<Option<Box<Progress>>>,
+    id: OnceLock<String>,
+}
+
+impl Exchange {
+    pub fn new(path: String, query: BTreeMap<String, String>, headers: HeaderMap) -> Arc<Self> {
+        Arc::new(Self {
+            path,
+            headers,
+            query,
+            ..Self::default()
+        })
+    }
+
+    /// The id that the response and its audit records share.
+    pub(crate) fn id(&self) -> &str {
+        self.id.get_or_init(new_id)
+    }
+}
+
+/// A request id is no secret, so it needs no system call: each `RandomState` is a new
+/// 128-bit key, derived from one that the thread drew from the kernel.
+fn new_id() -> String {
+    let key = RandomState::new();
+    let bits = u128::from(key.hash_one(0)) << 64 | u128::from(key.hash_one(1));
+    let id = uuid::Builder::from_random_bytes(bits.to_le_bytes()).into_uuid();
+    id.to_string()
+}

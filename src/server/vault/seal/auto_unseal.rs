@@ -1,0 +1,326 @@
+//! The background work of an auto seal: unsealing, migration, rewrapping and token renewal.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::runtime::Handle;
+
+use super::Seal;
+use super::root_key::rotated;
+use crate::barrier::STORED_ROOT_KEY_PATH;
+use crate::logical::bad;
+use crate::physical::Reader;
+use crate::types::StoredValue;
+use crate::vault::auto_seal::{
+    ArchiveSeal, Seals, Unwrapped, Wrapper, copied_recovery_key, put_wrapped_keys,
+};
+use crate::vault::storage::seal_config::{SealConfig, stored_seal_config};
+use crate::vault::storage::{Batch, Committed, Session};
+use crate::vault::tasks::{Backoff, Tasks, Wake, When};
+use crate::vault::{Result, lock};
+
+const POLL: Duration = Duration::from_millis(250);
+/// How often an unsealed node checks the key service while nothing changes.
+const CHECK_INTERVAL: Duration = Duration::from_secs(600);
+
+const MIGRATION_PENDING: &str = "a seal migration is pending: run `operator unseal -migrate`";
+
+/// The part of `sys/seal-status` that describes auto-unseal.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct AutoSealStatus {
+    /// The node is configured with an auto seal.
+    pub recovery_seal: bool,
+    /// Storage is still under the seal to migrate from.
+    pub migration: bool,
+    /// Why the last attempt to unseal, migrate or rewrap failed.
+    pub warning: Option<String>,
+}
+
+#[derive(Default)]
+pub(super) struct AutoSealState {
+    seals: Seals,
+    /// After `sys/seal` the node waits for recovery keys or a restart.
+    pub(super) is_sealed_on_request: bool,
+    /// The node was unsealed with `-migrate`.
+    pub(super) may_migrate: bool,
+    /// Only the disabled seal opens storage. Tells two seals of one type apart.
+    needs_disabled_seal: bool,
+    pub(super) warning: Option<String>,
+}
+
+/// The stored root key, when the keyring was opened, whether the node is active, and whether it
+/// may unseal itself. A change of any of them calls for maintenance.
+type Inputs = (Option<StoredValue>, Option<Instant>, bool, bool);
+
+/// When a seal's credentials are renewed next; `None` if they never expire.
+struct Renewal {
+    backoff: Backoff,
+    due: Option<Instant>,
+    is_failing: bool,
+}
+
+impl Default for Renewal {
+    fn default() -> Self {
+        Self {
+            backoff: Backoff::default(),
+            due: Some(Instant::now()),
+            is_failing: false,
+        }
+    }
+}
+
+impl Renewal {
+    async fn step(&mut self, seal: Wrapper) -> Result<()> {
+        if self.due.is_none_or(|due| Instant::now() < due) {
+            return Ok(());
+        }
+        let pause = match seal.renew().await {
+            Ok(lifetime) => {
+                *self = Self::default();
+                lifetime.map(|lifetime| lifetime / 3)
+            }
+            Err(error) => {
+                if !std::mem::replace(&mut self.is_failing, true) {
+                    tracing::warn!("{error}; will retry");
+                }
+                Some(self.backoff.next())
+            }
+        };
+        self.due = pause.and_then(|pause| Instant::now().checked_add(pause));
+        Ok(())
+    }
+}
+
+impl Seal {
+    /// Installs the configured seals and starts unsealing.
+    pub(crate) fn start_auto_unseal(self: &Arc<Self>, seals: Seals, tasks: &Tasks) {
+        for seal in seals.iter().cloned() {
+            let task = ("seal credentials", When::Always, Wake::Every(POLL));
+            tasks.spawn(task, self, move |_, renewal: &mut Renewal| {
+                Box::pin(renewal.step(seal.clone()))
+            });
+        }
+        // Without a stanza the only work is to report a missing one.
+        let interval = if seals.is_empty() { 20 * POLL } else { POLL };
+        lock(&self.auto_seal).seals = seals;
+        let task = ("auto-unseal", When::Always, Wake::Every(interval));
+        tasks.spawn(task, self, |seal, state| {
+            Box::pin(seal.maintain_if_due(state))
+        });
+    }
+
+    async fn maintain_if_due(
+        &self,
+        (backoff, last): &mut (Backoff, Option<(Inputs, Instant)>),
+    ) -> Result<()> {
+        let stored = self.backend.local().value(STORED_ROOT_KEY_PATH).await?;
+        let opened_at = self.storage.keys().map(|held| held.since);
+        let inputs = (
+            stored,
+            opened_at,
+            self.storage.is_active(),
+            self.may_auto_unseal(),
+        );
+        if last
+            .as_ref()
+            .is_none_or(|(known, due)| *known != inputs || *due <= Instant::now())
+        {
+            let pause = if self.maintain_seal().await {
+                *backoff = Backoff::default();
+                CHECK_INTERVAL
+            } else {
+                backoff.next()
+            };
+            *last = Some((inputs, Instant::now() + pause));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn seals(&self) -> Seals {
+        lock(&self.auto_seal).seals.clone()
+    }
+
+    /// Never contacts the key service.
+    pub(crate) async fn auto_seal_status(&self) -> AutoSealStatus {
+        let migration = self.is_migration_pending().await;
+        let state = lock(&self.auto_seal);
+        AutoSealStatus {
+            recovery_seal: state.seals.current.is_some(),
+            migration,
+            warning: state.warning.clone(),
+        }
+    }
+
+    async fn is_migration_pending(&self) -> bool {
+        let seals = self.seals();
+        if seals.is_empty() {
+            return false;
+        }
+        match SealConfig::read(self.backend.local().as_ref()).await {
+            Ok(Some(stored)) if !stored.is_auto() => seals.current.is_some(),
+            Ok(Some(stored)) if stored.kind == seals.kind() => {
+                lock(&self.auto_seal).needs_disabled_seal
+            }
+            Ok(Some(stored)) => seals.disabled.is_some_and(|seal| seal.kind == stored.kind),
+            _ => false,
+        }
+    }
+
+    /// Checks the `migrate` field of `sys/unseal`. It stays acceptable after the
+    /// migration, so that one procedure works whether or not a crash interrupted it.
+    pub(super) async fn check_migrate_option(&self, migrate: bool) -> Result<()> {
+        if migrate && self.seals().is_empty() {
+            return bad("can't perform a seal migration, no migration seal found");
+        }
+        // The cluster may have completed the migration while this node was away.
+        let current = lock(&self.state).absence.seal().map(SealConfig::is_auto);
+        let is_over = current == Some(false) && self.seals().current.is_none();
+        let is_sealed = self.storage.is_sealed();
+        if !migrate && !is_over && is_sealed && self.is_migration_pending().await {
+            return bad("migrate option not provided and seal migration is pending");
+        }
+        Ok(())
+    }
+
+    /// The auto seal that protects storage, which is the old one until a migration
+    /// commits; `None` for Shamir.
+    pub(crate) async fn seal_in_use(&self, session: &Session) -> Result<Option<Wrapper>> {
+        let unwrapped = self
+            .seals()
+            .unwrap_root_key(session.reader.as_ref())
+            .await?;
+        Ok(unwrapped.map(|unwrapped| unwrapped.seal))
+    }
+
+    /// The seal for archives of the storage in `session`.
+    pub(crate) async fn archive_seal(&self, session: &Session) -> Result<ArchiveSeal> {
+        Ok(match self.seal_in_use(session).await? {
+            Some(seal) => ArchiveSeal::Auto(seal, Handle::current()),
+            None => ArchiveSeal::Shamir(session.unsealed.unseal_key.clone()),
+        })
+    }
+
+    /// Unseals, migrates or rewraps as needed. Reports a failure in the log and in
+    /// `sys/seal-status`, and returns whether it succeeded.
+    pub(crate) async fn maintain_seal(&self) -> bool {
+        let _turn = self.auto_seal_turn.lock().await;
+        let is_sealed = self.storage.is_sealed();
+        let (action, result) = if is_sealed {
+            ("auto-unseal", self.auto_unseal().await)
+        } else {
+            ("seal maintenance", self.update_stored_seal().await)
+        };
+        let warning = result
+            .as_ref()
+            .err()
+            .map(|error| format!("{action} failed, will retry: {error}"));
+        if let Some(warning) = &warning {
+            tracing::warn!("{warning}");
+        }
+        lock(&self.auto_seal).warning = warning;
+        result.is_ok()
+    }
+
+    pub(crate) fn may_auto_unseal(&self) -> bool {
+        let is_busy = self.is_awaiting_storage() || lock(&self.state).successor.is_some();
+        !is_busy && !self.storage.is_removed() && !lock(&self.auto_seal).is_sealed_on_request
+    }
+
+    async fn unwrap_and_note(&self, reader: &dyn Reader) -> Result<Option<Unwrapped>> {
+        let unwrapped = self.seals().unwrap_root_key(reader).await?;
+        lock(&self.auto_seal).needs_disabled_seal =
+            unwrapped.as_ref().is_some_and(|it| it.is_disabled);
+        Ok(unwrapped)
+    }
+
+    async fn auto_unseal(&self) -> Result<()> {
+        if !self.may_auto_unseal() {
+            return Ok(());
+        }
+        let local = self.backend.local();
+        let unwrapped = self.unwrap_and_note(local.as_ref()).await?;
+        if self.is_migration_pending().await {
+            lock(&self.state).cause = Some(MIGRATION_PENDING);
+            return Ok(());
+        }
+        let Some(unwrapped) = unwrapped else {
+            return Ok(());
+        };
+        let recovery_key = unwrapped.recovery_key(local.as_ref()).await?;
+        let _guard = self.transition.lock().await;
+        if self.storage.is_sealed() && self.may_auto_unseal() {
+            self.open(recovery_key).await?;
+            lock(&self.state).progress = None;
+        }
+        Ok(())
+    }
+
+    async fn update_stored_seal(&self) -> Result<()> {
+        if self.seals().is_empty() || !self.storage.is_active() {
+            // Warns if this node could not unseal after a restart.
+            return self
+                .unwrap_and_note(self.backend.local().as_ref())
+                .await
+                .map(drop);
+        }
+        let session = self.storage.session().await?;
+        let unwrapped = self.unwrap_and_note(session.reader.as_ref()).await?;
+        if self.is_migration_pending().await {
+            return self.migrate_seal(&session).await;
+        }
+        match unwrapped {
+            Some(unwrapped) => self.rewrap(&session, &unwrapped.seal).await,
+            None => Ok(()),
+        }
+    }
+
+    /// One transaction replaces every seal entry, so a crash leaves one seal or the other.
+    async fn migrate_seal(&self, session: &Session) -> Result<()> {
+        if !lock(&self.auto_seal).may_migrate {
+            return bad("a seal migration is pending: restart and unseal this node with -migrate");
+        }
+        self.storage.require_upgraded_cluster("seal migration")?;
+        let (seals, held) = (self.seals(), &session.unsealed);
+        let shares = stored_seal_config(session).await?;
+        let batch = rotated(held, seals.current.as_ref(), &held.unseal_key, &shares).await?;
+        self.commit_seal(batch).await?;
+        lock(&self.auto_seal).needs_disabled_seal = false;
+        tracing::info!(
+            from = shares.kind,
+            to = seals.kind(),
+            "seal migration complete"
+        );
+        Ok(())
+    }
+
+    /// Moves the stored keys to the latest version of the wrapping key.
+    async fn rewrap(&self, session: &Session, seal: &Wrapper) -> Result<()> {
+        let held = &session.unsealed;
+        let stored = session.stored(STORED_ROOT_KEY_PATH).await?;
+        let copy = copied_recovery_key(session.reader.as_ref(), &held.barrier).await?;
+        if copy.is_some()
+            && seal
+                .is_latest(stored.as_deref().unwrap_or_default())
+                .await?
+        {
+            return Ok(());
+        }
+        let mut batch = session.batch();
+        batch.expect(STORED_ROOT_KEY_PATH, stored.as_deref());
+        let root_key = held.barrier.keyring().root_key();
+        put_wrapped_keys(seal, &mut batch, root_key, &held.unseal_key).await?;
+        self.commit_seal(batch).await?;
+        tracing::info!("rewrapped the stored keys with the latest seal key");
+        Ok(())
+    }
+
+    async fn commit_seal(&self, batch: Batch<'_>) -> Result<()> {
+        self.storage.refuse_during_restore()?;
+        if self.storage.commit(batch).await? == Committed::Conflict {
+            return bad("the stored keys changed during the operation");
+        }
+        self.storage.make_known().await;
+        Ok(())
+    }
+}

@@ -1,0 +1,109 @@
+//! Makes a cluster of this node over data that it did not initialize: a snapshot, a migrated
+//! store, or a database.
+
+use std::time::{Duration, Instant};
+
+use serde_json::json;
+use tokio::sync::MutexGuard;
+
+use super::Seal;
+use crate::logical::bad;
+use crate::physical::{PhysicalError, RaftRole};
+use crate::vault::members::autopilot_paths::AUTOPILOT;
+use crate::vault::storage::{Batch, CLUSTER_INFO, PEER_KEYRING, SERVING_WITHIN, Unsealed};
+use crate::vault::{Result, VaultError, uuid};
+
+/// Before a node that is being elected is asked again to write.
+const ELECTION_PAUSE: Duration = Duration::from_millis(100);
+
+impl Seal {
+    /// A cluster of one that has no peer keyring yet gets one; one whose
+    /// entries are another's, from an archive or a migration, an id of its own, too. The caller holds the transition lock. A crash
+    /// leaves it as it was, to be done at the next unseal.
+    pub(crate) async fn finish_bootstrap(&self, keys: &Unsealed) -> Result<()> {
+        let elects = self.backend.raft_role() == RaftRole::Election;
+        let keyring = self.members.first_keyring(keys).await?;
+        self.backend.start(keyring.to_vec().into()).await?;
+        let deadline = Instant::now() + SERVING_WITHIN;
+        // What was another's storage brings its own.
+        let has_policy = self.backend.local().value(AUTOPILOT).await?.is_some();
+        loop {
+            let mut batch = Batch::new(&keys.barrier);
+            batch.put(PEER_KEYRING, &keyring);
+            if !has_policy {
+                self.members.put_initial_autopilot(&mut batch);
+            }
+            if !elects {
+                let info = json!({"name": keys.cluster.name, "id": uuid()});
+                batch.put(CLUSTER_INFO, info.to_string().as_bytes());
+            }
+            match self.storage.commit(batch).await {
+                // The election is still under way.
+                Err(PhysicalError::NotLeader) if Instant::now() < deadline => {
+                    tokio::time::sleep(ELECTION_PAUSE).await;
+                }
+                written => break written.map(drop)?,
+            }
+        }
+        let (opened, peer_keys) = self.open_local(keys.unseal_key.clone()).await?;
+        self.backend.set_tls_keyring(peer_keys)?;
+        self.opened(opened);
+        tracing::info!("created the raft cluster's first TLS keyring");
+        Ok(())
+    }
+
+    /// Opens a vault whose storage has no peer keyring. The caller holds the
+    /// transition lock.
+    pub(crate) async fn open_without_keyring(&self, unsealed: Unsealed) -> Result<()> {
+        let is_storage = self.backend.raft_role() == RaftRole::Storage;
+        let own = self.backend.node_id();
+        let (_, servers) = self.backend.servers();
+        if !is_storage || servers.iter().all(|server| server.node_id == own) {
+            let finished = self.finish_bootstrap(&unsealed).await;
+            if finished.is_err() {
+                // The node stays sealed.
+                self.backend.stop().await;
+            }
+            return finished;
+        }
+        // It stopped while it joined, before the founder's keyring had arrived.
+        let keys = self.members.keys_to_ask_with(&unsealed.unseal_key);
+        self.backend.start(keys).await?;
+        self.opened(unsealed);
+        Ok(())
+    }
+
+    /// Whether the node may bootstrap a cluster from an archive.
+    pub(crate) async fn may_found(&self) -> Result<()> {
+        self.needs_no_cluster().await?;
+        self.joiner.refuse_beside_a_cluster().await
+    }
+
+    /// As [`Self::may_found`], as far as this node knows.
+    pub(crate) async fn needs_no_cluster(&self) -> Result<()> {
+        if let Some(leader) = self.joiner.awaited_leader() {
+            return bad(format!(
+                "this node is waiting for unseal keys to join the cluster of {leader}: to \
+                 initialize a new cluster, restart it without a retry_join stanza for that \
+                 cluster"
+            ));
+        }
+        if self.initialized().await {
+            return Err(VaultError::Sealed);
+        }
+        self.storage.needs_raft_storage()?;
+        if self.backend.cluster_id().is_some() {
+            return bad(
+                "the data directory was prepared for joining a cluster: use an empty one to \
+                 initialize a new cluster",
+            );
+        }
+        Ok(())
+    }
+
+    /// As [`Self::needs_no_cluster`], and keeps `init` and `join` out until the guard is dropped.
+    pub(crate) async fn lock_without_cluster(&self) -> Result<MutexGuard<'_, ()>> {
+        let guard = self.transition.lock().await;
+        self.needs_no_cluster().await.map(|()| guard)
+    }
+}

@@ -1,0 +1,256 @@
+//! `sys/init`: a new cluster of one node, in OpenBao's storage layout, so that
+//! an archive of it opens there too.
+
+use std::time::{Duration, SystemTime};
+
+use serde_json::json;
+use zeroize::Zeroizing;
+
+use super::Seal;
+use super::migration::refuse_migrating;
+use crate::barrier;
+use crate::barrier::{Barrier, KEYRING_PATH, Keyring, RootKey, UnsealKey};
+use crate::logical::bad;
+use crate::physical::{PhysicalError, RaftRole};
+use crate::vault::auto_seal::put_seal_under;
+use crate::vault::mounts::{MountEntry, Table};
+use crate::vault::policies::put_built_in;
+use crate::vault::storage::seal_config::SealConfig;
+use crate::vault::storage::{
+    AUDIT, Batch, CLUSTER_INFO, Committed, INDEX_HEADER_KEY, LOCAL_AUDIT, PEER_KEYRING, TOKEN_SALT,
+};
+use crate::vault::{
+    InitRequest, InitResponse, Result, VaultError, random_hex, rfc3339, tokens, uuid,
+};
+
+impl Seal {
+    pub(crate) async fn init(&self, request: InitRequest) -> Result<InitResponse> {
+        if self.seals().current.is_none() {
+            return self.create_cluster(seal_config(&request)?).await;
+        }
+        let response = self.create_cluster(recovery_config(&request)?).await?;
+        // The keys are returned even if unsealing fails; it is retried.
+        if self.maintain_seal().await {
+            self.storage.wait_until_serving().await;
+        }
+        Ok(response)
+    }
+
+    async fn create_cluster(&self, config: SealConfig) -> Result<InitResponse> {
+        self.may_init().await?;
+        let _turn = self.init_turn.try_lock().map_err(|_| {
+            VaultError::TooMany("another request to initialize this node is in progress")
+        })?;
+        // Anybody may ask, and it takes a while: shares and joins do not wait for it.
+        self.joiner.refuse_beside_a_cluster().await?;
+        let _guard = self.transition.lock().await;
+        self.may_init().await?;
+        let unseal_key = UnsealKey::generate();
+        let shares = split(&unseal_key, &config)?;
+        let keyring = Keyring::generate(RootKey::generate(), rfc3339(SystemTime::now()));
+        let barrier = Barrier::new(keyring).map_err(internal)?;
+
+        let mut batch = Batch::new(&barrier);
+        batch.expect(KEYRING_PATH, None);
+        let (seal, keyring) = (self.seals().current, barrier.keyring());
+        put_seal_under(seal.as_ref(), &mut batch, keyring, &unseal_key, &config).await?;
+        self.put_cluster(&mut batch)?;
+        put_tables(&mut batch);
+        put_built_in(&mut batch);
+        let salt = uuid();
+        batch.put(TOKEN_SALT, salt.as_bytes());
+        let root_token = tokens::put_root_token(&mut batch, &salt);
+
+        self.backend.bootstrap(*barrier::random_bytes()).await?;
+        let written = self.storage.commit(batch).await;
+        if written.is_ok() {
+            self.storage.make_known().await;
+        }
+        // Sealed until the first shares come: out of raft again.
+        self.backend.stop().await;
+        match written? {
+            Committed::Applied => Ok(InitResponse { shares, root_token }),
+            Committed::Conflict => Err(VaultError::Physical(PhysicalError::Refused {
+                reason: "cluster already has state".to_owned(),
+            })),
+        }
+    }
+
+    /// As far as this node knows.
+    async fn may_init(&self) -> Result<()> {
+        if self.initialized().await {
+            return Err(VaultError::AlreadyInitialized);
+        }
+        refuse_migrating(self.backend.as_ref()).await?;
+        self.storage.refuse_during_restore()
+    }
+
+    fn put_cluster(&self, batch: &mut Batch<'_>) -> Result<()> {
+        let name = self.storage.options().cluster_name.clone();
+        let name = name.unwrap_or_else(|| format!("vault-cluster-{}", random_hex()));
+        let info = json!({"name": name, "id": uuid()}).to_string();
+        batch.put(CLUSTER_INFO, info.as_bytes());
+        batch.put(INDEX_HEADER_KEY, uuid().as_bytes());
+        if self.backend.raft_role() == RaftRole::None {
+            return Ok(());
+        }
+        self.members.put_initial_autopilot(batch);
+        let peer_keyring = self.members.generate_keyring();
+        if peer_keyring.is_empty() {
+            return Err(VaultError::Internal(
+                "failed to generate peer TLS keyring".to_owned(),
+            ));
+        }
+        batch.put(PEER_KEYRING, &peer_keyring);
+        Ok(())
+    }
+}
+
+/// Zero shares defer the creation of recovery keys.
+fn recovery_config(request: &InitRequest) -> Result<SealConfig> {
+    if !request.unsupported.is_empty() {
+        let names = request.unsupported.join(",");
+        return bad(format!("parameters {names} not applicable to an auto seal"));
+    }
+    match (request.secret_shares, request.secret_threshold) {
+        (0, 0) => Ok(SealConfig::shamir(0, 0)),
+        _ => seal_config(request),
+    }
+}
+
+pub(crate) fn seal_config(request: &InitRequest) -> Result<SealConfig> {
+    let (pgp, recovery): (Vec<&str>, Vec<&str>) = request
+        .unsupported
+        .iter()
+        .map(String::as_str)
+        .partition(|name| name.contains("pgp") && !name.starts_with("recovery"));
+    if !recovery.is_empty() {
+        return bad(format!(
+            "parameters {} not applicable to seal type shamir",
+            recovery.join(",")
+        ));
+    }
+    let invalid = |text: &str| bad(format!("invalid seal configuration: {text}"));
+    let (shares, threshold) = (request.secret_shares, request.secret_threshold);
+    if shares < 1 {
+        return invalid("shares must be at least one");
+    }
+    if threshold < 1 {
+        return invalid("threshold must be at least one");
+    }
+    if 1 < shares && threshold == 1 {
+        return invalid("threshold must be greater than one for multiple shares");
+    }
+    let Ok(shares) = u8::try_from(shares) else {
+        return invalid("shares must be less than 256");
+    };
+    let Ok(threshold) = u8::try_from(threshold) else {
+        return invalid("threshold must be less than 256");
+    };
+    if shares < threshold {
+        return invalid("threshold cannot be larger than shares");
+    }
+    if !pgp.is_empty() {
+        return invalid(&format!("{} is not supported", pgp.join(",")));
+    }
+    Ok(SealConfig::shamir(shares, threshold))
+}
+
+/// Makes the shares of an unseal key.
+pub(crate) fn split(
+    unseal_key: &UnsealKey,
+    config: &SealConfig,
+) -> Result<Vec<Zeroizing<Vec<u8>>>> {
+    if config.secret_shares == 0 {
+        return Ok(Vec::new());
+    }
+    // A single share is the key itself, as everywhere in this format.
+    if config.secret_shares == 1 {
+        return Ok(vec![Zeroizing::new(unseal_key.as_bytes().to_vec())]);
+    }
+    let fill = |bytes: &mut [u8]| aws_lc_rs::rand::fill(bytes).is_ok();
+    let shares = usize::from(config.secret_shares);
+    let threshold = usize::from(config.secret_threshold);
+    crate::seal::split(unseal_key.as_bytes(), shares, threshold, fill).map_err(internal)
+}
+
+fn put_tables(batch: &mut Batch<'_>) {
+    let system = MountEntry::new(
+        Table::Secret,
+        "sys/",
+        "system",
+        "system endpoints used for control, policy and debugging",
+    );
+    let identity = MountEntry::new(Table::Secret, "identity/", "identity", "identity store");
+    let cubbyhole = MountEntry::new(
+        Table::LocalSecret,
+        "cubbyhole/",
+        "cubbyhole",
+        "per-token private secret storage",
+    );
+    let token = MountEntry::new(Table::Auth, "token/", "token", "token based credentials");
+    let entries = [
+        system
+            .with("seal_wrap", json!(true))
+            .with("config", json!({"passthrough_request_headers": ["Accept"]})),
+        identity.with(
+            "config",
+            json!({"passthrough_request_headers": ["Authorization"]}),
+        ),
+        cubbyhole,
+        token,
+    ];
+    for entry in &entries {
+        batch.put(&entry.storage_path(), &entry.to_json());
+        if entry.kind() == "identity" {
+            put_identity_defaults(batch, &entry.data_prefix());
+        }
+    }
+    let no_devices = br#"{"type":"audit","entries":null}"#;
+    batch.put(AUDIT, no_devices);
+    batch.put(LOCAL_AUDIT, no_devices);
+}
+
+// An OpenBao standby that opens this state cannot write what it misses here,
+// and says so in errors.
+fn put_identity_defaults(batch: &mut Batch<'_>, prefix: &str) {
+    const DAY: Duration = Duration::from_secs(86_400);
+    let day_nanoseconds: u64 = 86_400_000_000_000;
+    let defaults = [
+        (
+            "oidc_provider/assignment/allow_all",
+            json!({"group_ids": ["*"], "entity_ids": ["*"]}),
+        ),
+        (
+            "oidc_provider/provider/default",
+            json!({"issuer": "", "allowed_client_ids": ["*"], "scopes_supported": []}),
+        ),
+        (
+            "oidc_tokens/named_keys/default",
+            json!({
+                "signing_algorithm": "RS256",
+                "verification_ttl": day_nanoseconds,
+                "rotation_period": day_nanoseconds,
+                "key_ring": null,
+                "signing_key": null,
+                "next_signing_key": null,
+                "next_rotation": rfc3339(SystemTime::now() + DAY),
+                "allowed_client_ids": ["*"],
+            }),
+        ),
+    ];
+    for (path, value) in defaults {
+        batch.put(&format!("{prefix}{path}"), format!("{value}\n").as_bytes());
+    }
+}
+
+fn internal(error: impl std::error::Error) -> VaultError {
+    VaultError::Internal(error.to_string())
+}
+
+#[cfg(test)]
+impl Seal {
+    pub(crate) async fn lock_init(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.init_turn.lock().await
+    }
+}

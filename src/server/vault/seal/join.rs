@@ -1,0 +1,205 @@
+//! The steps of a join that start Raft and open storage. `Joiner` has the protocol.
+
+use std::sync::Arc;
+
+use super::{Seal, wait_briefly};
+use crate::barrier::{KEYRING_PATH, STORED_ROOT_KEY_PATH, UnsealKey};
+use crate::logical::bad;
+use crate::physical::RaftRole;
+use crate::vault::join::{Attempt, HeldJoin, given_up};
+use crate::vault::tasks::Backoff;
+use crate::vault::{JoinBody, JoinTarget, Result, internal, lock};
+
+const ADDRESS_GIVEN: &str = "leader API address and auto-join metadata must be unset when raft is \
+                             used exclusively for HA";
+
+impl Seal {
+    /// See `Vault::join`.
+    pub(crate) async fn join(&self, body: JoinBody) -> Result<bool> {
+        let names_leader = !body.leader_api_addr.is_empty() || !body.auto_join.is_empty();
+        let role = self.backend.raft_role();
+        match role {
+            RaftRole::None => return internal("raft backend not in use"),
+            RaftRole::Election if self.storage.is_sealed() => {
+                return internal("node must be unsealed before joining");
+            }
+            RaftRole::Election if names_leader => return internal(ADDRESS_GIVEN),
+            _ => {}
+        }
+        let targets = vec![body.target().or_else(bad)?];
+        if body.leader_client_cert.is_empty() != body.leader_client_key.is_empty() {
+            return bad("invalid certificate parameters");
+        }
+        if self.storage.has_joined() {
+            return Ok(true);
+        }
+        if body.retry {
+            self.retry_join(targets, body.non_voter, true);
+            return Ok(false);
+        }
+        let _permit = self.joiner.admit(body.non_voter)?;
+        match role {
+            RaftRole::Election => self.join_by_storage(&targets, body.non_voter).await?,
+            _ => {
+                self.hold_challenge((targets.into(), body.non_voter, false))
+                    .await?
+            }
+        }
+        Ok(true)
+    }
+
+    /// Joins in the background. Only a `requested` join brings back a member that was removed.
+    pub(crate) fn retry_join(&self, targets: Vec<JoinTarget>, non_voter: bool, requested: bool) {
+        let (this, targets) = (self.this.clone(), Arc::from(targets));
+        let retrying = async move {
+            let mut backoff = Backoff::default();
+            while let Some(seal) = this.upgrade() {
+                if seal.storage.has_joined() || (seal.storage.is_removed() && !requested) {
+                    return seal.joiner.end_retrying();
+                }
+                if seal.try_to_join(&targets, non_voter).await {
+                    backoff = Backoff::default();
+                }
+                drop(seal);
+                tokio::time::sleep(backoff.next()).await;
+            }
+        };
+        let spawn = || tokio::spawn(retrying).abort_handle();
+        self.joiner.begin_retrying(non_voter, requested, spawn);
+    }
+
+    /// One round of a retried join. Returns whether the backoff starts over.
+    async fn try_to_join(&self, targets: &Arc<[JoinTarget]>, non_voter: bool) -> bool {
+        if self.backend.raft_role() != RaftRole::Election {
+            // The reasons for a failure are in the log already.
+            let attempt = (Arc::clone(targets), non_voter, true);
+            return self.joiner.has_challenge() || self.hold_challenge(attempt).await.is_ok();
+        }
+        // A sealed node cannot read the leader's address.
+        if self.storage.is_sealed() {
+            return true;
+        }
+        let joined = self.join_by_storage(targets, non_voter).await;
+        if let Err(error) = &joined {
+            tracing::warn!(%error, "failed to join the raft cluster of this storage");
+        }
+        joined.is_ok()
+    }
+
+    /// In HA-only mode the node is unsealed already, and so has the key.
+    async fn join_by_storage(&self, targets: &[JoinTarget], non_voter: bool) -> Result<()> {
+        if self.storage.has_joined() || self.is_awaiting_storage() {
+            return Ok(());
+        }
+        let session = self.storage.session().await?;
+        let named = self.joiner.name_leader(&session, targets).await?;
+        let unseal_key = session.unsealed.unseal_key.clone();
+        drop(session);
+        self.hold_challenge((named.into(), non_voter, false))
+            .await?;
+        // The cluster is alive.
+        super::takeover::take_permit(self).await?;
+        let joined = self.finish_join(unseal_key).await;
+        self.joiner.forget_challenge();
+        joined
+    }
+
+    /// Obtains a challenge, and finishes the join if that needs no key shares.
+    async fn hold_challenge(&self, attempt: Attempt) -> Result<()> {
+        let challenge = self
+            .joiner
+            .first_challenge(&attempt.0, &self.seals())
+            .await?;
+        let guard = self.transition.lock().await;
+        if self.storage.has_joined() {
+            return Ok(());
+        }
+        self.storage.refuse_during_restore()?;
+        // Requests to join are unauthenticated: a node that holds data, such as a removed
+        // member, still needs key shares.
+        let is_empty = self.backend.local().value(KEYRING_PATH).await?.is_none();
+        let key = self
+            .joiner
+            .hold(challenge, attempt, is_empty && !self.storage.is_removed())?;
+        drop(guard);
+        match key {
+            Some(key) => self.finish_join(key).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Answers the held challenge. The rest of the join needs no operator.
+    pub(super) async fn finish_join(&self, unseal_key: UnsealKey) -> Result<()> {
+        let held = self.joiner.begin_answering(&unseal_key)?;
+        let Some((held, seal)) = held.zip(self.this.upgrade()) else {
+            return Ok(());
+        };
+        wait_briefly(async move {
+            let joined = seal.complete_join(&unseal_key, held.clone()).await;
+            seal.joiner.end_join(&held);
+            joined.inspect_err(|error| tracing::warn!(%error, "failed to join raft cluster"))
+        })
+        .await
+    }
+
+    async fn complete_join(&self, unseal_key: &UnsealKey, held: HeldJoin) -> Result<()> {
+        if self.storage.is_removed() {
+            let _guard = self.transition.lock().await;
+            if !self.joiner.is_answering(&held) {
+                return given_up();
+            }
+            self.check_own_shares(unseal_key).await?;
+            self.backend.begin_anew().await?;
+        }
+        let grant = self
+            .joiner
+            .obtain_grant(&self.seals(), unseal_key, held.clone())
+            .await?;
+        {
+            let _guard = self.transition.lock().await;
+            if !self.joiner.is_answering(&held) {
+                return given_up();
+            }
+            self.backend.start_joined(grant).await?;
+        }
+        if !self.joiner.storage_arrives(&held, unseal_key).await {
+            return Ok(());
+        }
+        let _guard = self.transition.lock().await;
+        let opened = self.open_joined(unseal_key.clone()).await;
+        if opened.is_err() && held.is_automatic {
+            // Auto-unseal starts Raft again when the key service is back.
+            self.backend.stop().await;
+        }
+        opened?;
+        self.joiner.complete();
+        tracing::info!("joined the raft cluster");
+        Ok(())
+    }
+
+    // Anybody can make up a leader and its shares: what this node holds is set
+    // aside only for who could read it.
+    async fn check_own_shares(&self, unseal_key: &UnsealKey) -> Result<()> {
+        let local = self.backend.local();
+        let stored = local.value(STORED_ROOT_KEY_PATH).await?;
+        let opens = match self.seals().unwrap_recovery_key(local.as_ref()).await? {
+            Some(key) => key.matches(unseal_key.as_bytes()),
+            None => stored.is_none_or(|stored| unseal_key.open_root_key(&stored).is_ok()),
+        };
+        if opens {
+            return Ok(());
+        }
+        bad(
+            "this node was removed from a cluster that had different unseal keys at the time: to \
+             join with these keys, start it with an empty data directory",
+        )
+    }
+
+    /// `sys/seal` on a sealed node: it stops joining or catching up, and forgets the key.
+    pub(crate) async fn give_up_answering(&self) {
+        let _guard = self.transition.lock().await;
+        if !self.forget_successor().await && self.joiner.give_up() {
+            lock(&self.state).progress = None;
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Storage that is being copied to another says so, in the entry by which
+//! OpenBao does; so does the copy until it is whole. Nobody opens either.
+
+use serde::Deserialize;
+
+use crate::physical::{Backend, RaftRole};
+use crate::vault::VaultError;
+
+/// Where it is stored, as JSON and not encrypted.
+pub const MIGRATION: &str = "core/migration";
+
+/// What matters to a server.
+#[derive(Deserialize)]
+struct Mark {
+    start: String,
+    /// Only in the copy.
+    copy: Option<Copy>,
+}
+
+#[derive(Deserialize)]
+struct Copy {
+    source: String,
+    copied: u64,
+}
+
+/// Refuses the two ends of a migration. Who joins a cluster that was made by one
+/// finds the mark, too, on its way through the log, and may go on.
+///
+/// # Errors
+/// `Internal` with what to do about it; those of storage.
+pub async fn refuse_migrating(backend: &dyn Backend) -> Result<(), VaultError> {
+    let Some(stored) = backend.local().value(MIGRATION).await? else {
+        return Ok(());
+    };
+    let own = backend.node_id();
+    let (_, servers) = backend.servers();
+    let is_alone = servers.iter().all(|server| server.node_id == own);
+    if backend.raft_role() == RaftRole::Storage && !is_alone {
+        return Ok(());
+    }
+    let text = match serde_json::from_slice(&stored) {
+        Err(_) => format!("{MIGRATION} in storage is not a valid migration marker"),
+        Ok(Mark {
+            start,
+            copy: Some(Copy { source, copied }),
+        }) => format!(
+            "this storage is an unfinished copy of {source} (started {start}, {copied} keys so \
+             far): run `holdfast operator migrate` again, or empty it"
+        ),
+        Ok(Mark { start, copy: None }) => format!(
+            "storage migration in progress (started: {start}): servers cannot use the source \
+             until it completes. If it was abandoned, `holdfast operator migrate -reset` \
+             releases the lock"
+        ),
+    };
+    Err(VaultError::Internal(text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::physical::in_memory::InMemory;
+    use crate::physical::{JoinRequest, Physical};
+    use crate::types::{Operation, Transaction};
+
+    #[tokio::test]
+    async fn half_a_copy_is_refused_and_who_receives_it_from_others_is_not() {
+        let backend = InMemory::new("n1");
+        backend.bootstrap([1; 16]).await.unwrap();
+        let mark = br#"{"start":"2026-12-01T10:00:00Z","copy":{"source":"a","copied":3}}"#;
+        let write = Transaction {
+            preconditions: Vec::new(),
+            operations: vec![Operation::Put {
+                key: MIGRATION.into(),
+                value: mark.to_vec(),
+            }],
+        };
+        backend.commit(write).await.unwrap();
+        let refused = refuse_migrating(backend.as_ref()).await.unwrap_err();
+        assert!(refused.to_string().contains("unfinished copy of a"));
+        let other = JoinRequest {
+            node_id: "n2".into(),
+            cluster_address: "n2:8201".into(),
+            incarnation: 1,
+            non_voter: false,
+        };
+        backend.admit(other).await.unwrap();
+        refuse_migrating(backend.as_ref()).await.unwrap();
+    }
+}

@@ -1,0 +1,202 @@
+//! The seal: init, unseal, seal, and every change of the keys that open storage.
+//!
+//! `docs/internals/owners.md` has the lock order.
+
+mod absence;
+mod auto_unseal;
+mod bootstrap;
+mod consent;
+mod farewell;
+pub(super) mod handover;
+mod init;
+mod join;
+pub(super) mod key_rotation;
+mod migration;
+pub(super) mod new_shares;
+mod opening;
+pub(super) mod root_generation;
+pub(super) mod root_key;
+mod status;
+pub(super) mod successor;
+mod takeover;
+mod unseal;
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use crate::physical::Backend;
+use crate::seal::Progress;
+use crate::vault::clock::Clock;
+use crate::vault::events::{Event, Subscriber};
+use crate::vault::join::Joiner;
+use crate::vault::members::Members;
+use crate::vault::storage::{SERVING_WITHIN, Storage, Unsealed};
+use crate::vault::tasks::{TICK, Tasks, Wake, When};
+use crate::vault::{Result, VaultError, lock};
+use absence::Absence;
+use auto_unseal::AutoSealState;
+pub use auto_unseal::AutoSealStatus;
+use consent::Consents;
+pub use migration::{MIGRATION, refuse_migrating};
+pub(super) use opening::OpenError;
+use successor::Successor;
+
+type Call = crate::vault::call::Call<Arc<Seal>>;
+type Route = crate::logical::Route<Call>;
+
+/// How long handing over leadership may delay sealing.
+const HAND_OVER_WITHIN: Duration = Duration::from_secs(2);
+
+pub(super) struct Seal {
+    this: Weak<Self>,
+    storage: Arc<Storage>,
+    backend: Arc<dyn Backend>,
+    members: Arc<Members>,
+    joiner: Arc<Joiner>,
+    clock: Arc<Clock>,
+    /// Held to change the keys, or to start or stop Raft. A request takes it only to follow a
+    /// new keyring.
+    transition: tokio::sync::Mutex<()>,
+    init_turn: tokio::sync::Mutex<()>,
+    auto_seal_turn: tokio::sync::Mutex<()>,
+    state: Mutex<SealState>,
+    auto_seal: Mutex<AutoSealState>,
+    consents: Mutex<Consents>,
+    /// The node is sealed, but still replicates the entry that sealed it.
+    is_stop_due: AtomicBool,
+    was_removed: AtomicBool,
+}
+
+/// The state of a sealed node.
+#[derive(Default)]
+struct SealState {
+    progress: Option<Progress>,
+    /// The node has the cluster's current key, and waits for the storage that it opens.
+    is_catching_up: bool,
+    /// The storage whose shares the node asks for instead of its own.
+    successor: Option<Successor>,
+    /// Why the node is sealed, with the remedy, unless an operator or a restart sealed it.
+    cause: Option<&'static str>,
+    absence: Absence,
+}
+
+impl Subscriber for Seal {
+    fn on_event(&self, event: Event) {
+        match event {
+            Event::Unsealed => {
+                lock(&self.auto_seal).is_sealed_on_request = false;
+                lock(&self.state).absence = Absence::default();
+            }
+            Event::Sealed => {
+                lock(&self.auto_seal).may_migrate = false;
+                *lock(&self.state) = SealState::default();
+                *lock(&self.consents) = Consents::default();
+            }
+            // A secondary may take copy after copy, and must still yield an operation token.
+            Event::StateReplaced if self.storage.dr_role().is_secondary() => {}
+            Event::SteppedDown | Event::StateReplaced => {
+                *lock(&self.consents) = Consents::default()
+            }
+            // `follow_keyring` has dropped the shares together with the old role.
+            Event::BecameActive | Event::DrRoleChanged => {}
+        }
+    }
+}
+
+impl Seal {
+    pub(super) fn new(
+        storage: &Arc<Storage>,
+        members: &Arc<Members>,
+        joiner: &Arc<Joiner>,
+        clock: &Arc<Clock>,
+    ) -> Arc<Self> {
+        Arc::new_cyclic(|this| Self {
+            this: Weak::clone(this),
+            storage: Arc::clone(storage),
+            backend: Arc::clone(storage.backend()),
+            members: Arc::clone(members),
+            joiner: Arc::clone(joiner),
+            clock: Arc::clone(clock),
+            transition: tokio::sync::Mutex::default(),
+            init_turn: tokio::sync::Mutex::default(),
+            auto_seal_turn: tokio::sync::Mutex::default(),
+            state: Mutex::default(),
+            auto_seal: Mutex::default(),
+            consents: Mutex::default(),
+            is_stop_due: AtomicBool::new(false),
+            was_removed: storage.is_removed().into(),
+        })
+    }
+
+    pub(super) fn start(self: &Arc<Self>, tasks: &Tasks) {
+        let task = ("seal", When::Always, Wake::OnLeadership);
+        tasks.spawn(task, self, |seal, ()| Box::pin(seal.follow_cluster()));
+        let task = ("key rotation", When::Active, Wake::OnLeadership);
+        tasks.spawn(task, self, |seal, is_failing| {
+            Box::pin(key_rotation::maintain(seal, is_failing))
+        });
+        let task = ("key notices", When::Always, Wake::Every(TICK));
+        tasks.spawn(task, self, |seal, state| {
+            Box::pin(absence::maintain(seal, state))
+        });
+    }
+
+    /// Seals a node that was removed or whose storage was superseded; otherwise follows the keyring.
+    async fn follow_cluster(&self) -> Result<()> {
+        let is_removed = self.storage.is_removed();
+        if !self.was_removed.swap(is_removed, Ordering::SeqCst) && is_removed {
+            tracing::warn!("this node was removed from the cluster: sealing");
+            let _guard = self.transition.lock().await;
+            self.close_barrier();
+            self.backend.stop().await;
+        } else if let Some(held) = self.storage.keys()
+            && !self.follow_successor(&held).await
+            && let Err(error) = self.follow_storage().await
+        {
+            tracing::warn!(%error, "failed to check the keyring in storage");
+        }
+        Ok(())
+    }
+
+    /// Transfers leadership, seals, and stops Raft.
+    pub(super) async fn shutdown(&self) {
+        let _guard = self.transition.lock().await;
+        lock(&self.auto_seal).is_sealed_on_request = true;
+        if self.storage.is_active() {
+            let handed_over = tokio::time::timeout(HAND_OVER_WITHIN, self.backend.step_down());
+            if let Ok(Err(error)) = handed_over.await {
+                tracing::info!(%error, "sealing without transferring leadership");
+            }
+        }
+        self.close_barrier();
+        self.is_stop_due.store(false, Ordering::SeqCst);
+        self.backend.stop().await;
+        tracing::info!("vault is sealed");
+    }
+
+    fn opened(&self, keys: Unsealed) {
+        self.storage.set_keys(Some(Arc::new(keys)));
+        self.storage.announce(Event::Unsealed);
+        tracing::info!("vault is unsealed");
+    }
+
+    fn close_barrier(&self) {
+        self.storage.set_keys(None);
+        self.storage.announce(Event::Sealed);
+    }
+
+    /// Whether the node has its key, and unseals when the cluster's storage has arrived.
+    fn is_awaiting_storage(&self) -> bool {
+        self.joiner.is_joining() || lock(&self.state).is_catching_up
+    }
+}
+
+/// Waits for `work`, but no longer than an unseal request should. It then goes on in the background.
+async fn wait_briefly(work: impl Future<Output = Result<()>> + Send + 'static) -> Result<()> {
+    match tokio::time::timeout(SERVING_WITHIN, tokio::spawn(work)).await {
+        Ok(Ok(result)) => result,
+        Ok(Err(error)) => Err(VaultError::Internal(error.to_string())),
+        Err(_) => Ok(()),
+    }
+}

@@ -1,0 +1,321 @@
+//! `sys/generate-root-token/…`, and Vault's `sys/generate-root/…`: another root
+//! token, for as many key shares as open the seal.
+//!
+//! It leaves masked: whoever gives the last share sees it only with the one-time
+//! password that who began was told, or chose.
+
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
+use serde_json::{Value, json};
+use zeroize::Zeroizing;
+
+use super::Seal;
+use super::consent::{Consent, GivenShare, Purpose, must_open_seal, once_more, refuse_while_done};
+use super::new_shares::SHARE_REQUEST;
+use super::root_key::KEYRING_CHANGED;
+use crate::barrier::KEYRING_PATH;
+use crate::logical::{
+    Access, Body, Fields, Handler, Reply, Schema, Secondary, bad, data, for_older_clients,
+};
+use crate::physical::BoxFuture;
+use crate::vault::call::require_secondary;
+use crate::vault::storage::seal_config::stored_seal_config;
+use crate::vault::storage::{Committed, Session};
+use crate::vault::tokens::ROOT_TOKEN_BYTES;
+use crate::vault::{Response, Result, VaultError, lock, object, random_text, tokens};
+
+type Call = crate::vault::call::Call<(Arc<Seal>, Arc<dyn OperationTokens>)>;
+type Route = crate::logical::Route<Call>;
+
+/// Issues the token that takes the place of a root token on a DR secondary.
+pub(crate) trait OperationTokens: Send + Sync {
+    /// The caller has verified a threshold of key shares against `session`.
+    fn issue<'a>(&'a self, session: &'a Session) -> BoxFuture<'a, Result<Zeroizing<String>>>;
+}
+
+/// A root token that waits for consent.
+pub(crate) struct RootGeneration {
+    consent: Consent,
+    one_time_password: Zeroizing<String>,
+    /// Enough shares were given. No others count meanwhile: a second token under
+    /// the same password would give both away.
+    is_being_made: bool,
+    /// It was begun on a DR secondary, without a token, and must never yield a root token.
+    is_for_dr: bool,
+}
+
+/// The same operations under OpenBao's paths and under Vault's.
+macro_rules! generation_routes {
+    ($name:literal, $body:expr) => {
+        generation_routes!($name, $name, $body)
+    };
+    ($path:literal, $name:literal, $body:expr) => {
+        [
+            Route::new(concat!($path, "/attempt"))
+                .read(concat!($name, "-read-progress"), "Read the progress.")
+                .responds(200, $body)
+                .responds(405, Body::ERRORS)
+                .run(async |call| call.owner.0.root_generation_status(&call.session, "").await)
+                .write(concat!($name, "-initialize"), "Start generating the token.")
+                .takes(ROOT_GENERATION_REQUEST)
+                .responds(200, $body)
+                .responds(405, Body::ERRORS)
+                .run(async |call| call.owner.0.begin_root_generation(&call).await)
+                .delete(concat!($name, "-cancel"), "Cancel the attempt.")
+                .responds(405, Body::ERRORS)
+                .run(async |call| call.owner.0.cancel_root_generation()),
+            Route::new(concat!($path, "/update"))
+                .write(concat!($name, "-update"), "Submit a key share.")
+                .takes(SHARE_REQUEST)
+                .responds(200, $body)
+                .responds(405, Body::ERRORS)
+                .run(async |call| {
+                    let given = GivenShare::of(&call.request, Purpose::RootToken)?;
+                    call.owner
+                        .0
+                        .consent_to_root_token(&call.session, &given, &*call.owner.1)
+                        .await
+                }),
+        ]
+    };
+}
+
+pub(crate) fn routes() -> Vec<Route> {
+    let openbao = generation_routes!("generate-root-token", Body::Data(ROOT_GENERATION));
+    let seal = generation_routes!("generate-root", Body::Json(ROOT_GENERATION))
+        .map(|route| route.access(Access::Unauthenticated).around(without_token));
+    let dr = generation_routes!(
+        "replication/dr/secondary/generate-operation-token",
+        "dr-operation-token",
+        Body::Json(ROOT_GENERATION)
+    )
+    .map(|route| {
+        route
+            .access(Access::Unauthenticated)
+            .on_secondary(Secondary::Served)
+            .around(require_secondary)
+            .around(in_vault_format)
+    });
+    // Only the active node holds the submitted shares.
+    openbao
+        .into_iter()
+        .chain(seal)
+        .chain(dr)
+        .map(Route::on_active)
+        .collect()
+}
+
+/// Serves Vault's paths if the listener enables them, with the fields that its clients read.
+async fn without_token(call: Call, handler: Handler<Call>) -> Result<Reply> {
+    if !call.request.may_generate_root {
+        return Err(VaultError::SwitchedOff);
+    }
+    in_vault_format(call, handler).await
+}
+
+async fn in_vault_format(mut call: Call, handler: Handler<Call>) -> Result<Reply> {
+    call.session = call
+        .storage
+        .session()
+        .await?
+        .for_client(&call.session.client)
+        .into();
+    let response = match handler(call).await? {
+        Reply::Response(response) => response,
+        other => return Ok(other),
+    };
+    let token = response
+        .data
+        .as_ref()
+        .and_then(|data| data.get("encoded_token"))
+        .cloned();
+    let absent = json!({
+        "nonce": "", "encoded_token": "", "pgp_fingerprint": "", "otp": "", "otp_length": 0,
+        "encoded_root_token": token.unwrap_or_else(|| json!("")),
+    });
+    Ok(for_older_clients(response, absent).into())
+}
+
+impl Seal {
+    fn cancel_root_generation(&self) -> Result<Response> {
+        let generation = &mut lock(&self.consents).root_generation;
+        if generation.as_ref().is_some_and(|now| now.is_being_made) {
+            return refuse_while_done();
+        }
+        *generation = None;
+        Ok(Response::default())
+    }
+
+    async fn root_generation_status(
+        &self,
+        session: &Session,
+        one_time_password: &str,
+    ) -> Result<Response> {
+        let required = stored_seal_config(session).await?.secret_threshold;
+        let consents = lock(&self.consents);
+        let generation = consents.root_generation.as_ref();
+        let mut status = object(json!({
+            "started": generation.is_some(),
+            "progress": generation.map_or(0, |generation| generation.consent.count()),
+            "required": required,
+            "complete": false,
+            "otp": one_time_password,
+            "otp_length": ROOT_TOKEN_BYTES,
+        }));
+        if let Some(generation) = generation {
+            status.insert("nonce".to_owned(), json!(generation.consent.nonce()));
+            status.insert("pgp_fingerprint".to_owned(), json!(""));
+        }
+        Ok(data(status))
+    }
+
+    async fn begin_root_generation(&self, call: &Call) -> Result<Response> {
+        let (session, request) = (&call.session, &call.request);
+        let fields = Fields::of(request.body.as_ref());
+        if !fields.text("pgp_key")?.is_empty() {
+            return bad("pgp_key is not supported: provide an otp, or neither");
+        }
+        let mut one_time_password = Zeroizing::new(fields.text("otp")?);
+        let is_chosen = !one_time_password.is_empty();
+        if !is_chosen {
+            one_time_password = Zeroizing::new(random_text::<ROOT_TOKEN_BYTES>());
+        }
+        if one_time_password.len() != ROOT_TOKEN_BYTES {
+            return bad("OTP string has incorrect length");
+        }
+        // Who chose it knows it.
+        let told = match is_chosen {
+            true => Zeroizing::default(),
+            false => one_time_password.clone(),
+        };
+        let required = stored_seal_config(session).await?.secret_threshold;
+        {
+            let mut consents = self.consents_to_begin()?;
+            if consents.root_generation.is_some() {
+                return bad("root generation already in progress for this namespace");
+            }
+            consents.root_generation = Some(RootGeneration {
+                consent: Consent::new(Purpose::RootToken, required),
+                one_time_password,
+                is_being_made: false,
+                is_for_dr: session.unsealed.dr_role.is_secondary(),
+            });
+        }
+        tracing::info!("root token generation started");
+        self.root_generation_status(session, &told).await
+    }
+
+    // A real server refuses shares with 500 where it wants a token, and its own
+    // client takes that for a reason to send the same share again.
+    async fn consent_to_root_token(
+        &self,
+        session: &Session,
+        given: &GivenShare,
+        dr: &dyn OperationTokens,
+    ) -> Result<Response> {
+        let (combined, count, required, one_time_password) = {
+            let mut consents = lock(&self.consents);
+            let is_for_dr = session.unsealed.dr_role.is_secondary();
+            consents
+                .root_generation
+                .take_if(|begun| begun.is_for_dr != is_for_dr);
+            let Some(generation) = consents.root_generation.as_mut() else {
+                return bad("no root generation in progress");
+            };
+            if generation.is_being_made {
+                return refuse_while_done();
+            }
+            let consent = &mut generation.consent;
+            let combined = consent.give(given)?;
+            generation.is_being_made = combined.is_some();
+            let password = generation.one_time_password.clone();
+            (combined, consent.count(), consent.required(), password)
+        };
+        let told = |progress: usize, masked: String| -> Value {
+            json!({
+                "started": true,
+                "nonce": given.nonce,
+                "progress": progress,
+                "required": required,
+                "complete": progress == required,
+                "encoded_token": masked,
+                "pgp_fingerprint": "",
+            })
+        };
+        let Some(combined) = combined else {
+            return Ok(data(object(told(count, String::new()))));
+        };
+        let made = self.new_root_token(session, &combined, dr).await;
+        self.end_root_generation(&given.nonce, made.is_ok());
+        let masked = mask(&made.map_err(once_more)?, &one_time_password);
+        Ok(data(object(told(required, masked))))
+    }
+
+    // Unless this node is no longer active. After a failure others may give shares.
+    fn end_root_generation(&self, nonce: &str, is_made: bool) {
+        let mut consents = lock(&self.consents);
+        let generation = &mut consents.root_generation;
+        if let Some(now) = generation
+            .as_mut()
+            .filter(|now| now.consent.nonce() == nonce)
+        {
+            now.is_being_made = false;
+            if is_made {
+                *generation = None;
+            }
+        }
+    }
+
+    async fn new_root_token(
+        &self,
+        session: &Session,
+        combined: &[u8],
+        dr: &dyn OperationTokens,
+    ) -> Result<Zeroizing<String>> {
+        let refusal = "root generation aborted: unable to authenticate: unable to retrieve stored \
+                       keys: invalid key: failed to decrypt keys from storage";
+        must_open_seal(session, combined, refusal).await?;
+        if session.unsealed.dr_role.is_secondary() {
+            return dr.issue(session).await;
+        }
+        let salt = tokens::present_salt(session).await?;
+        let mut batch = session.batch();
+        // The shares are those of this keyring.
+        batch.expect(KEYRING_PATH, Some(&session.unsealed.keyring_stored));
+        let token = tokens::put_root_token(&mut batch, &salt);
+        match self.storage.commit(batch).await? {
+            Committed::Applied => {
+                tracing::info!("root token generation finished");
+                Ok(token)
+            }
+            Committed::Conflict => bad(KEYRING_CHANGED),
+        }
+    }
+}
+
+/// Both are as long.
+fn mask(token: &str, one_time_password: &str) -> String {
+    let bytes = token.bytes().zip(one_time_password.bytes());
+    BASE64.encode(bytes.map(|(left, right)| left ^ right).collect::<Vec<u8>>())
+}
+
+const ROOT_GENERATION_REQUEST: Schema = Schema::new(
+    "RootGenerationRequest",
+    "otp      string  One-time password of a root token's length; generated by default.
+     pgp_key  string  Not supported.",
+);
+const ROOT_GENERATION: Schema = Schema::new(
+    "RootGeneration",
+    "started             boolean!
+     complete            boolean!  The token was generated.
+     progress            integer!  Shares submitted.
+     required            integer!  Shares needed.
+     nonce               string
+     otp                 string    One-time password, returned only at the start.
+     otp_length          integer
+     encoded_token       string    Base64, without padding, of the token XOR the one-time password.
+     encoded_root_token  string    Its name below sys/generate-root.
+     pgp_fingerprint     string",
+);

@@ -1,0 +1,90 @@
+//! Replaces the root key, and deletes the links from old keys to new ones.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use super::{Route, Seal};
+use crate::barrier::{KEYRING_PATH, Keyring, RootKey, UPGRADES, UnsealKey};
+use crate::logical::Access;
+use crate::vault::auto_seal::{Wrapper, put_seal_under};
+use crate::vault::storage::seal_config::{SealConfig, read_seal_config};
+use crate::vault::storage::{Batch, Session, Unsealed};
+use crate::vault::{Response, Result};
+
+/// How long a node may be behind a rotation and still follow.
+const UPGRADES_KEPT_FOR: Duration = Duration::from_secs(120);
+
+/// Somebody else replaced a key while shares were given.
+pub(crate) const KEYRING_CHANGED: &str =
+    "the keyring changed during the operation: provide the key shares again";
+
+pub(crate) fn routes() -> Vec<Route> {
+    vec![
+        Route::new("rotate/root")
+            .access(Access::Sudo)
+            .write(
+                "rotate-root",
+                "Rotate the root key and keep the key shares.",
+            )
+            .run(async |call| call.owner.rotate_root_key(&call.session).await),
+    ]
+}
+
+impl Seal {
+    // The shares stay: what they open holds another root key now.
+    async fn rotate_root_key(&self, session: &Session) -> Result<Option<Response>> {
+        let held = &session.unsealed;
+        let config = read_seal_config(session).await?;
+        let seal = self.seal_in_use(session).await?;
+        let batch = rotated(held, seal.as_ref(), &held.unseal_key, &config).await?;
+        let response = self
+            .storage
+            .finish(batch.queued_with(session), Response::default())
+            .await?;
+        if seal.is_some() {
+            // The operator may retire the old wrapping key next.
+            self.storage.make_known().await;
+        }
+        Ok(response)
+    }
+
+    /// Ends the time in which a node may follow a rotation that it missed: who
+    /// knows an old key could follow, too.
+    pub(super) async fn forget_upgrades(&self, session: &Session) {
+        #[derive(Default)]
+        struct Forgotten(AtomicBool);
+        let (held, Forgotten(is_done)) = (&session.unsealed, session.cache());
+        if held.since.elapsed() <= UPGRADES_KEPT_FOR || is_done.load(Ordering::Relaxed) {
+            return;
+        }
+        let Ok(names) = session.reader.list(UPGRADES).await else {
+            return;
+        };
+        let mut batch = Batch::new(&held.barrier);
+        batch.expect(KEYRING_PATH, Some(&held.keyring_stored));
+        names
+            .iter()
+            .for_each(|name| batch.delete(&format!("{UPGRADES}{name}")));
+        if names.is_empty() || self.storage.commit(batch).await.is_ok() {
+            is_done.store(true, Ordering::Relaxed);
+        }
+    }
+}
+
+/// Everything that opens the barrier, under new keys.
+pub(crate) async fn rotated<'a>(
+    held: &'a Unsealed,
+    seal: Option<&Wrapper>,
+    unseal_key: &UnsealKey,
+    config: &SealConfig,
+) -> Result<Batch<'a>> {
+    let keyring: Keyring = held.barrier.keyring().with_root_key(RootKey::generate());
+    let mut batch = Batch::new(&held.barrier);
+    batch.expect(KEYRING_PATH, Some(&held.keyring_stored));
+    // Vault's copy of the root key that is being replaced. A secondary's belongs to its primary.
+    if !held.dr_role.is_secondary() {
+        batch.delete("core/master");
+    }
+    put_seal_under(seal, &mut batch, &keyring, unseal_key, config).await?;
+    Ok(batch)
+}

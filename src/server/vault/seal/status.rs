@@ -1,0 +1,88 @@
+//! What the node reports about its seal.
+
+use serde_json::{Map, Value};
+
+use super::{Seal, absence};
+use crate::physical::{Problem, RaftRole};
+use crate::seal::Progress;
+use crate::vault::storage::SEAL_CONFIG;
+use crate::vault::storage::seal_config::SealConfig;
+use crate::vault::{SealStatus, lock};
+
+impl Seal {
+    /// The seal's configuration: what storage says, else what a leader told
+    /// us. Read anew each time, so that a restore cannot leave an old one.
+    pub(crate) async fn seal_config(&self) -> Option<SealConfig> {
+        let joined_by = || self.joiner.seal_config();
+        if let Some(successor) = &lock(&self.state).successor {
+            return Some(successor.seal_config());
+        }
+        // A removed member that joins again needs the shares of today.
+        if self.storage.is_removed()
+            && let Some(config) = joined_by()
+        {
+            return Some(config);
+        }
+        let stored = SealConfig::read(self.backend.local().as_ref()).await;
+        stored.ok().flatten().or_else(joined_by)
+    }
+
+    /// `GET sys/seal-status`; never waits for anything under way.
+    pub(crate) async fn seal_status(&self) -> SealStatus {
+        let initialized = self.initialized().await;
+        let config = self.seal_config().await;
+        let kind = self.seals().kind().to_owned();
+        let unsealed = self.storage.keys();
+        let state = lock(&self.state);
+        let progress = state.progress.as_ref();
+        // A member that was away takes the current shares or its own, and shows the current ones.
+        let given = progress.map_or(0, Progress::count);
+        let current = state.absence.seal().filter(|_| unsealed.is_none());
+        let current = current.filter(|it| given < usize::from(it.secret_threshold));
+        let config = current.cloned().or(config);
+        SealStatus {
+            kind,
+            initialized,
+            sealed: unsealed.is_none(),
+            threshold: config.as_ref().map_or(0, |config| config.secret_threshold),
+            shares: config.as_ref().map_or(0, |config| config.secret_shares),
+            progress: progress.map_or(0, |progress| {
+                u8::try_from(progress.count()).unwrap_or(u8::MAX)
+            }),
+            nonce: progress.map_or_else(String::new, |progress| progress.nonce().to_owned()),
+            cluster_name: unsealed.as_ref().map(|keys| keys.cluster.name.clone()),
+            cluster_id: unsealed.as_ref().map(|keys| keys.cluster.id.clone()),
+            removed_from_cluster: self.storage.is_removed(),
+        }
+    }
+
+    /// Whether there is a cluster here: initialised, joined, or a join
+    /// challenge held.
+    pub(crate) async fn initialized(&self) -> bool {
+        let is_stored = self.backend.raft_role() == RaftRole::Storage && self.backend.is_member();
+        if is_stored || !self.storage.is_sealed() || self.joiner.has_challenge() {
+            return true;
+        }
+        let stored = self.backend.local().value(SEAL_CONFIG).await;
+        stored.is_ok_and(|config| config.is_some())
+    }
+
+    /// Why the node is sealed or cannot maintain its seal, with the remedy.
+    pub(crate) fn problems(&self) -> impl Iterator<Item = Problem> + use<> {
+        let (is_sealed, is_awaiting) = (self.storage.is_sealed(), self.is_awaiting_storage());
+        let failure = lock(&self.auto_seal).warning.clone();
+        let state = lock(&self.state);
+        let cause = state.cause.filter(|_| is_sealed && !is_awaiting);
+        let texts = [
+            cause.map(str::to_owned),
+            absence::warning(&state, is_sealed),
+            failure,
+        ];
+        texts.into_iter().flatten().map(Problem::warning)
+    }
+
+    pub(crate) fn join_status(&self) -> Map<String, Value> {
+        let is_catching_up = lock(&self.state).is_catching_up;
+        self.joiner.status(is_catching_up)
+    }
+}

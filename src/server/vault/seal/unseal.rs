@@ -1,0 +1,248 @@
+//! `sys/unseal`: shares in, keys out.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use zeroize::Zeroizing;
+
+use super::absence::Opens;
+use super::consent::WRONG_RECOVERY_KEY;
+use super::migration::refuse_migrating;
+use super::opening::{OpenError, open_keyring};
+use super::{Seal, absence};
+use crate::barrier::{BarrierError, KEY_BYTES, KEYRING_PATH, STORED_ROOT_KEY_PATH, UnsealKey};
+use crate::logical::bad;
+use crate::membership::PeerKeys;
+use crate::physical::RaftRole;
+use crate::seal::{Progress, Provided};
+use crate::vault::storage::Unsealed;
+use crate::vault::{Result, SealStatus, UnsealRequest, VaultError, internal, lock, uuid};
+
+/// The shortest share accepted: an AES-128 key.
+const SHARE_BYTES_MIN: usize = 16;
+/// The longest: a key and the share's place.
+const SHARE_BYTES_MAX: usize = KEY_BYTES + 1;
+
+impl Seal {
+    pub(crate) async fn unseal(&self, request: UnsealRequest) -> Result<SealStatus> {
+        if request.reset {
+            return self.reset_unseal().await;
+        }
+        let key = request.key.unwrap_or_default();
+        if key.is_empty() {
+            return bad("'key' must be specified in request body as JSON, or 'reset' set to true");
+        }
+        let share = decode_share(&key)?;
+        absence::refresh_for_unseal(self).await;
+        self.check_migrate_option(request.migrate).await?;
+        if !self.initialized().await {
+            return Err(VaultError::NotInitialized);
+        }
+        if self.storage.is_sealed() {
+            check_length(&share)?;
+        }
+        let taken = self.take_share(share, request.migrate).await;
+        if matches!(taken, Err(VaultError::BadRequest(_))) {
+            absence::note_wrong_shares(self);
+        }
+        if taken? {
+            self.storage.wait_until_serving().await;
+            if request.migrate {
+                self.maintain_seal().await;
+            }
+        }
+        Ok(self.seal_status().await)
+    }
+
+    // Whether this share was the one that opened the vault.
+    async fn take_share(&self, share: Zeroizing<Vec<u8>>, migrate: bool) -> Result<bool> {
+        let guard = self.transition.lock().await;
+        if !self.storage.is_sealed() || self.is_awaiting_storage() {
+            return Ok(false);
+        }
+        let joins = self.joiner.has_challenge();
+        // Where the entries are elsewhere, it can only join again once it is open.
+        let holds_entries = self.backend.raft_role() == RaftRole::Storage;
+        if self.storage.is_removed() && !joins && holds_entries {
+            let text = "node was removed from a HA cluster: let it join again";
+            return internal(text);
+        }
+        let Some(combined) = self.provide(share).await? else {
+            return Ok(false);
+        };
+        let unseal_key = unseal_key(&combined)?;
+        let is_outdated = lock(&self.state).absence.seal().is_some();
+        if is_outdated && let Opens::Current(index) = absence::opens(self, &unseal_key).await {
+            lock(&self.auto_seal).may_migrate = migrate;
+            absence::catch_up(self, guard, unseal_key, index).await?;
+            return Ok(true);
+        }
+        let successor = lock(&self.state).successor.clone();
+        if let Some(successor) = successor {
+            self.open_successor(guard, unseal_key, &successor).await?;
+            return Ok(true);
+        }
+        let stored = self.backend.local().value(KEYRING_PATH).await?;
+        if joins && (stored.is_none() || self.storage.is_removed()) {
+            drop(guard);
+            self.finish_join(unseal_key).await?;
+        } else {
+            let local = self.backend.local();
+            let recovery_key = self.seals().unwrap_recovery_key(local.as_ref()).await?;
+            if recovery_key.is_some_and(|key| !key.matches(&combined)) {
+                return bad(format!("invalid key: {WRONG_RECOVERY_KEY}"));
+            }
+            lock(&self.auto_seal).may_migrate = migrate;
+            self.open(unseal_key).await?;
+        }
+        Ok(true)
+    }
+
+    async fn provide(&self, share: Zeroizing<Vec<u8>>) -> Result<Option<Zeroizing<Vec<u8>>>> {
+        let config = self.seal_config().await;
+        let config = config.ok_or_else(|| {
+            VaultError::Internal("no usable seal configuration in storage".to_owned())
+        })?;
+        // A member that was away takes its own shares or the current ones, whose thresholds differ.
+        let current = lock(&self.state).absence.seal().cloned();
+        let mut configs = Vec::from_iter(current.into_iter().chain([config]));
+        configs.sort_by_key(|config| config.secret_threshold);
+        let higher = configs.pop().expect("the node's own configuration");
+        let threshold = usize::from(higher.require_shares()?.secret_threshold);
+        let lower = configs.pop().map(|it| usize::from(it.secret_threshold));
+        let early = {
+            let mut state = lock(&self.state);
+            let progress = state
+                .progress
+                .get_or_insert_with(|| Progress::new(threshold));
+            progress.set_threshold(threshold);
+            match progress.provide(share, uuid) {
+                Ok(Provided::Pending) if Some(progress.count()) == lower => progress.combined(),
+                Ok(Provided::Pending) => None,
+                Ok(Provided::Complete(combined)) => return Ok(Some(combined)),
+                Err(error) => {
+                    return bad(format!(
+                        "invalid key: failed to compute combined key: {error}"
+                    ));
+                }
+            }
+        };
+        let Some(key) = early.as_ref().and_then(|it| UnsealKey::from_slice(it).ok()) else {
+            return Ok(None);
+        };
+        if matches!(absence::opens(self, &key).await, Opens::Neither) {
+            return Ok(None);
+        }
+        lock(&self.state).progress = None;
+        Ok(early)
+    }
+
+    /// Opens what this node holds and takes part in the cluster. The caller
+    /// holds the transition lock.
+    pub(crate) async fn open(&self, unseal_key: UnsealKey) -> Result<()> {
+        refuse_migrating(self.backend.as_ref()).await?;
+        let (unsealed, peer_keys) = self.open_local(unseal_key).await?;
+        self.stop_if_due().await;
+        let has_raft = self.backend.raft_role() != RaftRole::None;
+        if has_raft && peer_keys.keyring.is_empty() && self.backend.is_member() {
+            return self.open_without_keyring(unsealed).await;
+        }
+        let started = self.backend.start(peer_keys).await;
+        started.map_err(|error| match self.backend.peers_file_error() {
+            Some(text) => VaultError::BadRequest(text),
+            None => error.into(),
+        })?;
+        self.opened(unsealed);
+        Ok(())
+    }
+
+    /// As [`Self::open`], of a joiner that takes part already.
+    pub(crate) async fn open_joined(&self, unseal_key: UnsealKey) -> Result<()> {
+        let (unsealed, peer_keys) = self.open_local(unseal_key).await?;
+        self.backend.set_tls_keyring(peer_keys)?;
+        self.opened(unsealed);
+        Ok(())
+    }
+
+    pub(crate) async fn open_local(&self, unseal_key: UnsealKey) -> Result<(Unsealed, PeerKeys)> {
+        let local = self.backend.local();
+        let stored = local.value(STORED_ROOT_KEY_PATH).await?;
+        let stored = stored.ok_or_else(|| {
+            VaultError::Internal("unable to retrieve stored keys: no stored keys found".to_owned())
+        })?;
+        let seals = self.seals();
+        let root_key = match seals.unwrap_root_key(local.as_ref()).await? {
+            Some(unwrapped) => Ok(unwrapped.root_key),
+            None => unseal_key.open_root_key(&stored),
+        };
+        let root_key = match root_key {
+            Err(BarrierError::Authentication) => return wrong_shares(),
+            root_key => root_key.map_err(|error| {
+                VaultError::Internal(format!("unable to retrieve stored keys: {error}"))
+            })?,
+        };
+        match open_keyring(local.as_ref(), &root_key, unseal_key, &seals).await {
+            Ok(unsealed) => {
+                let peer_keys = self
+                    .members
+                    .keys_for_peers(local.as_ref(), &unsealed)
+                    .await?;
+                Ok((unsealed, peer_keys))
+            }
+            Err(OpenError::WrongRootKey) => bad("Unseal failed, invalid key"),
+            Err(OpenError::Other(error)) => Err(error),
+        }
+    }
+
+    async fn reset_unseal(&self) -> Result<SealStatus> {
+        if !self.storage.is_sealed() {
+            return bad("vault is unsealed");
+        }
+        lock(&self.state).progress = None;
+        Ok(self.seal_status().await)
+    }
+}
+
+/// Hex is tried first: an accident of a real server that scripts rely on.
+pub(crate) fn decode_share(text: &str) -> Result<Zeroizing<Vec<u8>>> {
+    // Base64 of zeros is hex, too: only what is as long as a share counts.
+    let is_share = |share: &Vec<u8>| (SHARE_BYTES_MIN..=SHARE_BYTES_MAX).contains(&share.len());
+    let decoded = hex::decode(text)
+        .ok()
+        .filter(is_share)
+        .or_else(|| BASE64.decode(text).ok())
+        .map(Zeroizing::new);
+    decoded.ok_or_else(|| {
+        VaultError::BadRequest("'key' must be a valid hex or base64 string".to_owned())
+    })
+}
+
+pub(crate) fn check_length(share: &[u8]) -> Result<()> {
+    if share.len() < SHARE_BYTES_MIN {
+        return bad(format!(
+            "invalid key: key is shorter than minimum {SHARE_BYTES_MIN} bytes"
+        ));
+    }
+    if SHARE_BYTES_MAX < share.len() {
+        return bad(format!(
+            "invalid key: key is longer than maximum {SHARE_BYTES_MAX} bytes"
+        ));
+    }
+    Ok(())
+}
+
+fn unseal_key(combined: &[u8]) -> Result<UnsealKey> {
+    match UnsealKey::from_slice(combined) {
+        Ok(key) => Ok(key),
+        // AES keys of a size that no unseal key has: to a real server they are
+        // merely wrong.
+        Err(BarrierError::KeySize { bytes: 16 | 24 }) => wrong_shares(),
+        Err(error) => bad(format!("invalid key: failed to setup unseal key: {error}")),
+    }
+}
+
+fn wrong_shares<T>() -> Result<T> {
+    bad(
+        "unable to retrieve stored keys: invalid key: failed to decrypt keys from storage: \
+         cipher: message authentication failed",
+    )
+}

@@ -1,0 +1,50 @@
+//! Carries the [`RequestContext`] through the released signatures that have no place for it:
+//! `Router::route`, `VaultService`, and the methods of `Vault` that take only a token.
+//!
+//! Those methods read it once and pass it on; no owner does. Outside a scope it is empty.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use crate::vault::pipeline::{Exchange, RequestContext};
+
+tokio::task_local! {
+    static CONTEXT: RequestContext;
+}
+
+pub(super) fn current() -> RequestContext {
+    CONTEXT.try_with(Clone::clone).unwrap_or_default()
+}
+
+/// Runs `work` for the client at `address`. Spawned tasks do not inherit it.
+pub fn with_client_address<F: Future>(
+    address: Option<IpAddr>,
+    work: F,
+) -> impl Future<Output = F::Output> {
+    CONTEXT.scope(current().with_client_address(address), work)
+}
+
+/// The client's address, after the PROXY protocol and `X-Forwarded-For`.
+pub fn client_address() -> Option<IpAddr> {
+    CONTEXT.try_with(|context| context.client.address).ok()?
+}
+
+impl Exchange {
+    pub fn scope<F: Future>(
+        exchange: Option<Arc<Self>>,
+        work: F,
+    ) -> impl Future<Output = F::Output> {
+        let client = current().client;
+        CONTEXT.scope(RequestContext { client, exchange }, work)
+    }
+
+    /// `None` when the vault is called as a library.
+    pub fn current() -> Option<Arc<Self>> {
+        current().exchange
+    }
+
+    /// The id that the response and its audit records share.
+    pub fn request_id() -> String {
+        Self::current().unwrap_or_default().id().to_owned()
+    }
+}

@@ -1,0 +1,168 @@
+//! The released methods that save, restore and load snapshots.
+
+use std::fs::File;
+
+use crate::vault::backup::{AcceptedSnapshot, SnapshotSource};
+use crate::vault::policies::Operation;
+use crate::vault::{Response, Vault, VaultError};
+
+const SNAPSHOT: &str = "sys/storage/raft/snapshot";
+const SNAPSHOT_FORCE: &str = "sys/storage/raft/snapshot-force";
+const SNAPSHOT_LOAD: &str = "sys/storage/raft/snapshot-load";
+
+impl Vault {
+    /// `GET sys/storage/raft/snapshot`, by any unsealed node.
+    ///
+    /// # Errors
+    /// `Sealed`, `PermissionDenied`, `Unavailable` without a quorum.
+    pub async fn snapshot_save(&self, token: Option<&str>) -> Result<SnapshotSource, VaultError> {
+        let session = self.storage.session().await?;
+        self.authorize(&session, token, Operation::Read, &[SNAPSHOT])
+            .await?;
+        self.backups.save(&session).await
+    }
+
+    /// `POST sys/storage/raft/snapshot` and `…-force` with the archive spooled
+    /// to a file. Returns when the state is replaced on this node; an archive
+    /// of another cluster leaves it sealed, waiting for that cluster's shares.
+    ///
+    /// # Errors
+    /// As its two steps.
+    pub async fn snapshot_restore(
+        &self,
+        token: Option<&str>,
+        spooled: File,
+        force: bool,
+    ) -> Result<(), VaultError> {
+        let accepted = self.snapshot_accept(token, spooled, force).await?;
+        self.snapshot_apply(accepted).await
+    }
+
+    /// The first step: verifies the archive and changes nothing.
+    ///
+    /// # Errors
+    /// `Standby` on a node that is not active; `BadRequest` for an archive
+    /// sealed with other keys (unless `force`) or one nobody could unseal, and
+    /// while another restore is under way; `Internal` for a file that is no
+    /// archive. On a node without a cluster as [`Self::may_found`].
+    pub async fn snapshot_accept(
+        &self,
+        token: Option<&str>,
+        spooled: File,
+        force: bool,
+    ) -> Result<AcceptedSnapshot, VaultError> {
+        if self.storage.is_sealed() {
+            return self.backups.accept_to_found(spooled, force).await;
+        }
+        self.may_restore(token, restore_path(force)).await?;
+        self.backups.accept(spooled, force).await
+    }
+
+    /// The second step: replaces the state.
+    ///
+    /// # Errors
+    /// Of storage.
+    pub async fn snapshot_apply(&self, accepted: AcceptedSnapshot) -> Result<(), VaultError> {
+        self.backups.apply(accepted).await
+    }
+
+    /// The same with `dry_run`: what is in the archive and what restoring it
+    /// would do. Nothing is changed.
+    ///
+    /// # Errors
+    /// As [`Self::snapshot_restore`]; the answer of the restore would be the
+    /// same.
+    pub async fn snapshot_examine(
+        &self,
+        token: Option<&str>,
+        spooled: File,
+        force: bool,
+    ) -> Result<Response, VaultError> {
+        if self.storage.is_sealed() {
+            return self.backups.examine_to_found(spooled).await;
+        }
+        self.may_restore(token, restore_path(force)).await?;
+        self.backups.examine(spooled, force).await
+    }
+
+    /// `POST sys/storage/raft/snapshot-load` with the archive spooled to a file.
+    /// Answers when it is verified; until its status is `ready` it cannot be read.
+    ///
+    /// # Errors
+    /// `Standby` on a node that is not active; `BadRequest` for an archive of
+    /// another cluster, and while one is loaded; `Internal` for a file that is no
+    /// archive.
+    pub async fn snapshot_load(
+        &self,
+        token: Option<&str>,
+        spooled: File,
+    ) -> Result<Response, VaultError> {
+        self.may_restore(token, SNAPSHOT_LOAD).await?;
+        self.backups.load(spooled).await
+    }
+
+    /// Whether a snapshot may be sent to be loaded: nobody shall learn that only
+    /// after gigabytes.
+    ///
+    /// # Errors
+    /// `BadRequest` while one is loaded.
+    pub fn may_load_snapshot(&self) -> Result<(), VaultError> {
+        self.backups.may_load_snapshot()
+    }
+
+    /// Whether an archive may be sent, asked before it takes room: by whoever may
+    /// restore it, or (`loads`) load it. A node without a cluster takes one from
+    /// anybody: it founds one.
+    ///
+    /// # Errors
+    /// As of the restore, and as [`Self::may_load_snapshot`].
+    pub async fn may_send_archive(
+        &self,
+        token: Option<&str>,
+        loads: bool,
+    ) -> Result<(), VaultError> {
+        let session = match self.storage.session().await {
+            Err(VaultError::Sealed) if !loads => return self.may_found().await,
+            session => session?,
+        };
+        let ways: &[&str] = match loads {
+            true => &[SNAPSHOT_LOAD],
+            false => &[SNAPSHOT, SNAPSHOT_FORCE],
+        };
+        self.authorize(&session, token, Operation::Update, ways)
+            .await?;
+        match loads {
+            // Not after gigabytes were sent.
+            false => self.storage.needs_raft_storage(),
+            true => self.may_load_snapshot(),
+        }
+    }
+
+    /// Whether an archive that is sent to this sealed node would bootstrap a cluster. Checked before
+    /// the upload, so that an unauthenticated client cannot fill the disk.
+    ///
+    /// # Errors
+    /// `Sealed` if there is a cluster; `BadRequest` if the node waits to join one, or its
+    /// `retry_join` stanzas lead to a live one.
+    pub async fn may_found(&self) -> Result<(), VaultError> {
+        self.seal.may_found().await
+    }
+
+    /// Fails unless Raft holds the data, which snapshots require.
+    pub fn needs_raft_storage(&self) -> Result<(), VaultError> {
+        self.storage.needs_raft_storage()
+    }
+
+    /// Whether the holder of a token may do with an archive what `path` stands for.
+    async fn may_restore(&self, token: Option<&str>, path: &str) -> Result<(), VaultError> {
+        self.authorize_on_active(token, path).await?;
+        self.storage.needs_raft_storage()
+    }
+}
+
+fn restore_path(force: bool) -> &'static str {
+    match force {
+        true => SNAPSHOT_FORCE,
+        false => SNAPSHOT,
+    }
+}

@@ -1,0 +1,190 @@
+//! A transaction of encrypted writes.
+
+use super::contention::Turn;
+use super::key_usage::{KeyUsage, Reservation};
+use super::session::Session;
+use super::tentative::Tentative;
+use crate::barrier::Barrier;
+use crate::physical::Backend;
+use crate::physical::bounds::SizeLimits;
+use crate::types::{Operation, Precondition, Transaction};
+
+/// Writes that happen together, or not at all.
+pub(crate) struct Batch<'a> {
+    barrier: &'a Barrier,
+    pub(super) transaction: Transaction,
+    pub(super) is_removal: bool,
+    pub(super) tentative: Option<&'a Tentative>,
+    pub(super) key_usage: Option<&'a KeyUsage>,
+    pub(super) turn: Option<&'a Turn>,
+}
+
+impl<'a> Batch<'a> {
+    pub(crate) fn new(barrier: &'a Barrier) -> Self {
+        Self {
+            barrier,
+            transaction: Transaction::default(),
+            is_removal: false,
+            tentative: None,
+            key_usage: None,
+            turn: None,
+        }
+    }
+
+    /// Makes the batch queue with the request of `session` after a conflict.
+    pub(crate) fn queued_with(mut self, session: &'a Session) -> Self {
+        self.turn = session.client.turn.as_deref();
+        self
+    }
+
+    /// It marks what is deleted next: full storage takes it all the same.
+    pub(crate) fn begin_removal(&mut self) {
+        self.is_removal = true;
+    }
+
+    /// Encrypts and sets.
+    pub(crate) fn put(&mut self, path: &str, plaintext: &[u8]) {
+        self.put_plain(path, self.barrier.encrypt(path, plaintext));
+    }
+
+    /// Sets bytes that are no business of the barrier.
+    pub(crate) fn put_plain(&mut self, path: &str, value: Vec<u8>) {
+        self.transaction.operations.push(Operation::Put {
+            key: path.to_owned(),
+            value,
+        });
+    }
+
+    pub(crate) fn delete(&mut self, path: &str) {
+        self.transaction.operations.push(Operation::Delete {
+            key: path.to_owned(),
+        });
+    }
+
+    /// For whoever writes: values that will soon be too large, if they grow on.
+    pub(crate) fn warnings(&self, bytes_max: usize) -> Vec<String> {
+        let large = self.large_values(bytes_max).map(|(_, bytes)| {
+            format!(
+                "the entry takes {bytes} bytes in storage, over 80 % of max_entry_size \
+                 ({bytes_max}): beyond that, writes fail. Split it before it grows"
+            )
+        });
+        large.collect()
+    }
+
+    pub(super) fn large_values(&self, bytes_max: usize) -> impl Iterator<Item = (&str, usize)> {
+        let operations = self.transaction.operations.iter();
+        operations.filter_map(move |operation| match operation {
+            Operation::Put { key, value } if bytes_max / 5 * 4 < value.len() => {
+                Some((key.as_str(), value.len()))
+            }
+            _ => None,
+        })
+    }
+
+    /// Appends this batch's preconditions and writes to `other`.
+    pub(crate) fn move_into(mut self, other: &mut Transaction) {
+        append(other, &mut self.transaction);
+    }
+
+    /// The entries that this batch sets, for a restore.
+    pub(crate) fn into_puts(self) -> Vec<(String, Vec<u8>)> {
+        let entry = |operation| match operation {
+            Operation::Put { key, value } => Some((key, value)),
+            Operation::Delete { .. } => None,
+        };
+        (self.transaction.operations.into_iter().filter_map(entry)).collect()
+    }
+
+    /// Takes over the preconditions and writes of `other`.
+    pub(crate) fn take_from(&mut self, other: &mut Transaction) {
+        append(&mut self.transaction, other);
+    }
+
+    /// The keys that the batch both expects and changes.
+    pub(crate) fn read_and_written(&self) -> Vec<String> {
+        let is_written = |read: &&String| {
+            self.transaction
+                .operations
+                .iter()
+                .any(|operation| match operation {
+                    Operation::Put { key, .. } | Operation::Delete { key } => key == *read,
+                })
+        };
+        let read = self
+            .transaction
+            .preconditions
+            .iter()
+            .map(|precondition| &precondition.key);
+        read.filter(is_written).cloned().collect()
+    }
+
+    /// Whether it would change nothing.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.transaction.operations.is_empty()
+    }
+
+    /// Whether more should go into another one: values may be large.
+    pub(crate) fn is_large(&self) -> bool {
+        let bytes_max = (SizeLimits::current().transaction_bytes / 4).min(1 << 20);
+        let written = self.transaction.operations.iter();
+        let written = written.map(|operation| match operation {
+            Operation::Put { value, .. } => value.len(),
+            _ => 0,
+        });
+        let expected = self.transaction.preconditions.iter();
+        let expected = expected.map(|known| known.expected.as_ref().map_or(0, Vec::len));
+        bytes_max < written.chain(expected).sum::<usize>()
+    }
+
+    /// Reserves more encryptions if this node has used up its last block. A clean-up never does,
+    /// because full storage could then refuse it.
+    pub(super) async fn count_encryptions(
+        &mut self,
+        backend: &dyn Backend,
+    ) -> Option<Reservation<'a>> {
+        let (barrier, operations) = (self.barrier, &self.transaction.operations);
+        let usage = self.key_usage.filter(|usage| usage.needs_block(barrier))?;
+        let is_put = |operation: &Operation| matches!(operation, Operation::Put { .. });
+        if self.is_removal || operations.is_empty() || !operations.iter().all(is_put) {
+            return None;
+        }
+        Box::pin(usage.reserve(backend.local().as_ref(), barrier, self)).await
+    }
+
+    /// Only if `path` still holds these stored bytes.
+    pub(crate) fn expect(&mut self, path: &str, stored: Option<&[u8]>) {
+        self.transaction.preconditions.push(Precondition {
+            key: path.to_owned(),
+            expected: stored.map(<[u8]>::to_vec),
+        });
+    }
+}
+
+fn append(to: &mut Transaction, from: &mut Transaction) {
+    to.preconditions.append(&mut from.preconditions);
+    to.operations.append(&mut from.operations);
+}
+
+/// Whether a batch took effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Committed {
+    Applied,
+    /// Somebody wrote in between: read again.
+    Conflict,
+}
+
+/// The keys, and bytes of keys, that one transaction deletes.
+const DELETE_KEYS_MAX: usize = 500;
+const DELETE_BYTES_MAX: usize = 1 << 20;
+
+/// How many of these keys go in one transaction.
+// At least one: a key alone is always within a transaction's bounds.
+pub(crate) fn bounded_count(keys: &[String]) -> usize {
+    let mut bytes = 0;
+    let within = keys.iter().take(DELETE_KEYS_MAX).take_while(|key| {
+        bytes += key.len();
+        bytes <= DELETE_BYTES_MAX
+    });
+    within.count().max(1)
+}

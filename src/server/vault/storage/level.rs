@@ -1,0 +1,41 @@
+//! Keeps a feature off until every member supports it.
+
+use super::Storage;
+use crate::membership::Label;
+use crate::vault::{Result, VaultError};
+
+/// The feature level that a member announces; the operator's `upgrade_version` does not count.
+/// `docs/internals/requests.md` lists the levels.
+pub(crate) fn level_of(label: &Label) -> u32 {
+    let level = label.program.split_once("+level.");
+    level.and_then(|(_, level)| level.parse().ok()).unwrap_or(0)
+}
+
+impl Storage {
+    /// As [`Self::require_level`], for the features of level 1.
+    pub(crate) fn require_upgraded_cluster(&self, feature: &str) -> Result<()> {
+        self.require_level(1, feature)
+    }
+
+    /// Rejects a write that turns on `feature` while a member would not enforce it.
+    /// Only the active node knows the members' versions.
+    pub(crate) fn require_level(&self, level: u32, feature: &str) -> Result<()> {
+        let (labels, own) = (self.backend.labels(), self.backend.node_id());
+        let mut servers = self.backend.servers().1;
+        servers.retain(|server| match labels.get(&server.node_id) {
+            _ if server.node_id == own => false,
+            Some(label) => level_of(label) < level,
+            // A joiner that has not connected yet serves nothing.
+            None => server.voter || server.non_voter,
+        });
+        if servers.is_empty() {
+            return Ok(());
+        }
+        let names: Vec<String> = servers.into_iter().map(|server| server.node_id).collect();
+        Err(VaultError::BadRequest(format!(
+            "{feature} is unavailable until every cluster member supports it: upgrade and \
+             unseal, or remove, {}",
+            names.join(", ")
+        )))
+    }
+}

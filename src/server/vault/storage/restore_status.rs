@@ -1,0 +1,265 @@
+//! How a restore goes: `GET sys/storage/raft/restore/status`, for whoever lost
+//! the connection over which it was sent. And whose turn it is: one at a time.
+
+use std::io;
+use std::io::Read;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::SystemTime;
+
+use serde_json::{Map, Value, json};
+
+use super::Storage;
+use crate::vault::{Result, VaultError, lock, object, rfc3339};
+
+/// Where the last restore on this node stands.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum RestorePhase {
+    /// There was none since the start of the process.
+    #[default]
+    None,
+    /// The archive is here and being verified.
+    Verifying,
+    /// The state is being replaced.
+    Restoring,
+    /// The state was replaced.
+    Done,
+    /// Nothing was changed, unless the error says that it may have been.
+    Failed,
+}
+
+/// Bytes of the archive that a phase has read, and will have read.
+#[derive(Default)]
+pub(crate) struct Progress {
+    done: AtomicU64,
+    total: AtomicU64,
+}
+
+impl Progress {
+    /// A phase begins.
+    pub(crate) fn expect(&self, total: u64) {
+        self.done.store(0, Ordering::Relaxed);
+        self.total.store(total, Ordering::Relaxed);
+    }
+
+    /// Counts what is read.
+    pub(crate) fn of<R>(self: &Arc<Self>, inner: R) -> Counted<R> {
+        let progress = Arc::clone(self);
+        Counted { inner, progress }
+    }
+}
+
+/// An archive being read.
+pub(crate) struct Counted<R> {
+    inner: R,
+    progress: Arc<Progress>,
+}
+
+impl<R: Read> Read for Counted<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.inner.read(buffer)?;
+        self.progress
+            .done
+            .fetch_add(count as u64, Ordering::Relaxed);
+        Ok(count)
+    }
+}
+
+/// What was asked for.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Restoring {
+    /// Whatever keys the archive was sealed with.
+    pub(crate) force: bool,
+    /// The archive becomes the state of a new cluster.
+    pub(crate) founds: bool,
+}
+
+/// The last restore.
+#[derive(Default)]
+pub(super) struct RestoreTrace {
+    phase: RestorePhase,
+    progress: Arc<Progress>,
+    restoring: Restoring,
+    begun: Option<SystemTime>,
+    ended: Option<SystemTime>,
+    error: Option<String>,
+}
+
+impl RestoreTrace {
+    fn begin(&mut self, restoring: Restoring) -> Arc<Progress> {
+        *self = Self {
+            phase: RestorePhase::Verifying,
+            restoring,
+            begun: Some(SystemTime::now()),
+            ..Self::default()
+        };
+        Arc::clone(&self.progress)
+    }
+
+    fn end(&mut self, error: Option<&VaultError>) {
+        self.phase = match error {
+            None => RestorePhase::Done,
+            Some(_) => RestorePhase::Failed,
+        };
+        self.ended = Some(SystemTime::now());
+        self.error = error.map(ToString::to_string);
+    }
+
+    fn is_under_way(&self) -> bool {
+        matches!(
+            self.phase,
+            RestorePhase::Verifying | RestorePhase::Restoring
+        )
+    }
+
+    /// For what cannot be done beside a restore.
+    fn refuse_if_under_way(&self) -> Result<()> {
+        if !self.is_under_way() {
+            return Ok(());
+        }
+        Err(VaultError::BadRequest(
+            "a restore is in progress: sys/storage/raft/restore/status reports its status"
+                .to_owned(),
+        ))
+    }
+
+    fn json(&self) -> Map<String, Value> {
+        let phase = match self.phase {
+            RestorePhase::None => "none",
+            RestorePhase::Verifying => "verifying",
+            RestorePhase::Restoring => "restoring",
+            RestorePhase::Done => "done",
+            RestorePhase::Failed => "failed",
+        };
+        object(json!({
+            "phase": phase,
+            "bytes_done": self.progress.done.load(Ordering::Relaxed),
+            "bytes_total": self.progress.total.load(Ordering::Relaxed),
+            "force": self.restoring.force,
+            "founds": self.restoring.founds,
+            "begun": self.begun.map(rfc3339),
+            "ended": self.ended.map(rfc3339),
+            "error": self.error,
+        }))
+    }
+}
+
+/// The right to restore. Given up before its end, the restore has failed.
+pub(crate) struct RestoreTurn {
+    trace: Arc<Mutex<RestoreTrace>>,
+    pub(crate) progress: Arc<Progress>,
+    pub(crate) founds: bool,
+    has_ended: bool,
+}
+
+impl RestoreTurn {
+    /// A restore begins: the archive is here.
+    ///
+    /// # Errors
+    /// `BadRequest` while another one is under way.
+    fn take(trace: &Arc<Mutex<RestoreTrace>>, restoring: Restoring) -> Result<Self> {
+        let mut last = lock(trace);
+        last.refuse_if_under_way()?;
+        Ok(Self {
+            progress: last.begin(restoring),
+            founds: restoring.founds,
+            trace: Arc::clone(trace),
+            has_ended: false,
+        })
+    }
+
+    /// The archive is verified, and takes the place of the state.
+    pub(crate) fn replace(&self) {
+        lock(&self.trace).phase = RestorePhase::Restoring;
+    }
+
+    /// The state is replaced, or there was an error.
+    pub(crate) fn end(mut self, error: Option<&VaultError>) {
+        lock(&self.trace).end(error);
+        self.has_ended = true;
+    }
+}
+
+impl Drop for RestoreTurn {
+    fn drop(&mut self) {
+        if !self.has_ended {
+            let error = VaultError::Internal("the restore was interrupted".to_owned());
+            lock(&self.trace).end(Some(&error));
+        }
+    }
+}
+
+impl Storage {
+    /// Fails while another restore is in progress.
+    pub(crate) fn begin_restore(&self, restoring: Restoring) -> Result<RestoreTurn> {
+        RestoreTurn::take(&self.last_restore, restoring)
+    }
+
+    pub(crate) fn is_restoring(&self) -> bool {
+        lock(&self.last_restore).is_under_way()
+    }
+
+    pub(crate) fn refuse_during_restore(&self) -> Result<()> {
+        lock(&self.last_restore).refuse_if_under_way()
+    }
+
+    /// `GET sys/storage/raft/restore/status`: the last restore on this node.
+    pub(crate) fn restore_status(&self) -> Map<String, Value> {
+        let mut status = lock(&self.last_restore).json();
+        status.insert("node_id".to_owned(), self.backend.node_id().into());
+        status
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FORCED: Restoring = Restoring {
+        force: true,
+        founds: false,
+    };
+
+    #[test]
+    fn turn_that_is_given_up_lets_others_restore() {
+        let trace = Arc::default();
+        let turn = RestoreTurn::take(&trace, Restoring::default()).unwrap();
+        assert!(RestoreTurn::take(&trace, FORCED).is_err());
+        assert_eq!(lock(&trace).json()["force"], false);
+        drop(turn);
+        assert_eq!(lock(&trace).json()["error"], "the restore was interrupted");
+        RestoreTurn::take(&trace, FORCED).unwrap().end(None);
+        assert_eq!(lock(&trace).json()["phase"], "done");
+    }
+
+    #[test]
+    fn trace_tells_the_last_restore_only() {
+        let mut trace = RestoreTrace::default();
+        assert_eq!(trace.json()["phase"], "none");
+        let progress = trace.begin(FORCED);
+        progress.expect(10);
+        let mut read = progress.of(&b"abcd"[..]);
+        io::copy(&mut read, &mut io::sink()).unwrap();
+        let verifying = trace.json();
+        assert_eq!(verifying["phase"], "verifying");
+        assert_eq!(
+            (&verifying["bytes_done"], &verifying["bytes_total"]),
+            (&json!(4), &json!(10))
+        );
+        trace.end(Some(&VaultError::BadRequest("no archive".into())));
+        let failed = trace.json();
+        assert_eq!(
+            (&failed["phase"], &failed["force"]),
+            (&json!("failed"), &json!(true))
+        );
+        assert_eq!(failed["error"], "no archive");
+        trace.begin(Restoring::default());
+        trace.end(None);
+        let done = trace.json();
+        assert_eq!(
+            (&done["phase"], &done["error"]),
+            (&json!("done"), &Value::Null)
+        );
+        assert!(done["begun"].is_string() && done["ended"].is_string());
+    }
+}

@@ -1,0 +1,121 @@
+//! One view of storage, decrypted.
+
+use std::any::Any;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use zeroize::Zeroizing;
+
+use super::batch::Batch;
+use super::contention::Turn;
+use super::decryption_failed;
+use super::tentative::Tentative;
+use super::unsealed::{Caches, Unsealed};
+use crate::physical::Reader;
+use crate::types::StoredValue;
+use crate::vault::Result;
+
+/// A read view with the keys that fit it.
+#[derive(Clone)]
+pub(crate) struct Session {
+    pub(crate) reader: Arc<dyn Reader>,
+    pub(crate) unsealed: Arc<Unsealed>,
+    /// Set if no quorum had confirmed the view when it was taken.
+    pub(crate) tentative: Option<Arc<Tentative>>,
+    pub(crate) client: Client,
+    caches: Arc<Caches>,
+}
+
+/// The part of a request's context that its sessions carry.
+#[derive(Clone, Default)]
+pub(crate) struct Client {
+    /// Without it, every address-bound token is denied.
+    pub(crate) address: Option<IpAddr>,
+    pub(crate) turn: Option<Arc<Turn>>,
+}
+
+impl Session {
+    pub(crate) fn new(reader: Arc<dyn Reader>, unsealed: Arc<Unsealed>) -> Self {
+        Self {
+            caches: unsealed.caches.load_full(),
+            reader,
+            unsealed,
+            tentative: None,
+            client: Client::default(),
+        }
+    }
+
+    /// This view for a request of `client`.
+    pub(crate) fn for_client(mut self, client: &Client) -> Self {
+        self.client = client.clone();
+        self
+    }
+
+    /// The cache of type `T`. It is dropped with the keys, and when the state is replaced.
+    pub(crate) fn cache<T: Any + Default + Send + Sync>(&self) -> &T {
+        self.caches.get()
+    }
+
+    /// Whether a cached value of `epoch` may serve this view, if the entry that validates it is
+    /// unchanged. The local reader of shared storage takes any: its epoch may lag, and it cannot
+    /// reload while the database is down.
+    pub(crate) fn accepts_epoch(&self, epoch: u64) -> bool {
+        epoch == self.reader.restore_epoch() || !self.reader.is_consistent()
+    }
+
+    /// The entry as it is stored.
+    pub(crate) async fn stored(&self, path: &str) -> Result<Option<StoredValue>> {
+        Ok(self.reader.value(path).await?)
+    }
+
+    /// The entry's plaintext.
+    pub(crate) async fn value(&self, path: &str) -> Result<Option<Zeroizing<Vec<u8>>>> {
+        match self.stored(path).await? {
+            Some(stored) => Ok(Some(self.decrypt(path, &stored)?)),
+            None => Ok(None),
+        }
+    }
+
+    pub(crate) fn decrypt(&self, path: &str, stored: &[u8]) -> Result<Zeroizing<Vec<u8>>> {
+        let plaintext = self.unsealed.barrier.decrypt(path, stored);
+        plaintext.map_err(decryption_failed)
+    }
+
+    /// How often the cluster has encrypted with the active key.
+    pub(crate) async fn encryptions(&self) -> Result<u64> {
+        let held = &self.unsealed;
+        held.key_usage
+            .total(self.reader.as_ref(), &held.barrier)
+            .await
+    }
+
+    /// Writes under the keys of this picture, as long as they are those of storage:
+    /// a restore may take away the one that was active.
+    pub(crate) fn batch(&self) -> Batch<'_> {
+        let mut batch = Batch::new(&self.unsealed.barrier).queued_with(self);
+        let (path, stored) = &self.unsealed.fence;
+        batch.expect(path, Some(stored));
+        batch.tentative = self.tentative.as_deref();
+        batch.key_usage =
+            Some(&self.unsealed.key_usage).filter(|_| !self.unsealed.dr_role.is_secondary());
+        batch
+    }
+}
+
+/// Every key that begins so, in no particular order.
+pub(crate) async fn keys_below(session: &Session, prefix: String) -> Result<Vec<String>> {
+    let mut keys = Vec::new();
+    let mut directories = vec![prefix];
+    while let Some(directory) = directories.pop() {
+        for name in session.reader.list(&directory).await? {
+            let path = format!("{directory}{name}");
+            if name.ends_with('/') {
+                directories.push(path);
+            } else {
+                keys.push(path);
+            }
+            tokio::task::consume_budget().await;
+        }
+    }
+    Ok(keys)
+}

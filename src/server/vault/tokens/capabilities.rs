@@ -1,0 +1,117 @@
+//! `sys/capabilities…`: what a token may do with a path, without doing it.
+
+use serde_json::{Map, Value, json};
+
+use super::{Call, Route};
+use crate::logical::{Schema, bad, data_twice};
+use crate::vault::policies::Acl;
+use crate::vault::{Request, Response, Result, VaultError, internal};
+
+/// So many paths are looked at in one request.
+const PATHS_MAX: usize = 1000;
+/// And so long, all of them.
+const PATHS_BYTES_MAX: usize = 1 << 20;
+
+const BY_PATH: Schema = Schema::inline("{[string]}");
+
+pub(crate) fn routes() -> Vec<Route> {
+    vec![
+        Route::new("capabilities")
+            .write("query-token-capabilities", "Query a token's capabilities.")
+            .takes(CAPABILITIES_REQUEST)
+            .returns(BY_PATH)
+            .run(of_token),
+        Route::new("capabilities-self")
+            .write("query-token-self-capabilities", "Query your capabilities.")
+            .takes(OWN_CAPABILITIES_REQUEST)
+            .returns(BY_PATH)
+            .run(async |call| told(&call.owner.acl, &call.request)),
+        Route::new("capabilities-accessor")
+            .write(
+                "query-token-accessor-capabilities",
+                "Query them by accessor.",
+            )
+            .takes(ACCESSOR_CAPABILITIES_REQUEST)
+            .returns(BY_PATH)
+            .run(of_accessor),
+    ]
+}
+
+async fn of_token(call: Call) -> Result<Response> {
+    let token = zeroize::Zeroizing::new(call.fields().text("token")?);
+    if token.is_empty() {
+        return internal("no token found");
+    }
+    let found = call.tokens().live_token(&call.session, &token).await?;
+    let entry = found.ok_or_else(|| refused("invalid token"))?.entry;
+    told(&*entry.acl(&call.session).await?, &call.request)
+}
+
+async fn of_accessor(call: Call) -> Result<Response> {
+    let accessor = call.fields().text("accessor")?;
+    if accessor.is_empty() {
+        return bad("missing accessor");
+    }
+    let entry = call
+        .tokens()
+        .entry_of_accessor(&call.session, &accessor)
+        .await?;
+    let entry = entry.ok_or_else(|| refused("invalid accessor"))?;
+    told(&*entry.acl(&call.session).await?, &call.request)
+}
+
+fn told(acl: &Acl, request: &Request) -> Result<Response> {
+    let paths = paths_of(request.body.as_ref())?;
+    let mut told = Map::new();
+    for path in &paths {
+        told.insert(path.clone(), json!(acl.capabilities(path)));
+    }
+    if let [path] = paths.as_slice() {
+        told.insert("capabilities".to_owned(), told[path].clone());
+    }
+    Ok(data_twice(told))
+}
+
+fn refused(text: &str) -> VaultError {
+    VaultError::BadRequest(format!("1 error occurred:\n\t* {text}\n\n"))
+}
+
+/// `paths`, or the older `path`: a list, or texts with commas between.
+fn paths_of(body: Option<&Map<String, Value>>) -> Result<Vec<String>> {
+    let given = |name: &str| -> Vec<String> {
+        let (list, text) = match body.and_then(|body| body.get(name)) {
+            Some(Value::Array(paths)) => (paths.as_slice(), ""),
+            Some(Value::String(paths)) => (&[][..], paths.as_str()),
+            _ => (&[][..], ""),
+        };
+        let paths = list.iter().filter_map(Value::as_str);
+        let paths = paths.chain(text.split(',').map(str::trim));
+        let paths = paths.filter(|path| !path.is_empty());
+        // One more tells that there are too many.
+        paths.take(PATHS_MAX + 1).map(str::to_owned).collect()
+    };
+    let mut paths = given("paths");
+    if paths.is_empty() {
+        paths = given("path");
+    }
+    if PATHS_BYTES_MAX < paths.iter().map(String::len).sum() {
+        return bad(format!("paths exceed {PATHS_BYTES_MAX} bytes"));
+    }
+    match paths.len() {
+        0 => bad("paths must be supplied"),
+        count if PATHS_MAX < count => bad(format!("more than {PATHS_MAX} paths")),
+        _ => Ok(paths),
+    }
+}
+
+const CAPABILITIES_REQUEST: Schema = Schema::new(
+    "CapabilitiesRequest",
+    "token  string!
+     paths  [string]!",
+);
+const OWN_CAPABILITIES_REQUEST: Schema = Schema::new("OwnCapabilitiesRequest", "paths  [string]!");
+const ACCESSOR_CAPABILITIES_REQUEST: Schema = Schema::new(
+    "AccessorCapabilitiesRequest",
+    "accessor  string!
+     paths     [string]!",
+);

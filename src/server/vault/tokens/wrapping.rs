@@ -1,0 +1,363 @@
+//! Response wrapping: whoever asks for it gets a token instead of the reply, and
+//! whoever shows that token, once, gets the reply. Stored as OpenBao does, in the
+//! cubbyhole of the token; its form as a JWT is not here.
+
+use std::time::{Duration, SystemTime};
+
+use serde_json::{Map, Value, json};
+use zeroize::Zeroizing;
+
+use super::cubbyhole::RESPONSE;
+use super::{Call, NewToken, Route, Token, Tokens, Visitor, cubbyhole, present_salt};
+use crate::logical::fields::nanoseconds;
+use crate::logical::{Access, Body, Schema, bad, data};
+use crate::vault::storage::{ATTEMPTS_MAX, Batch, Committed, Session, malformed};
+use crate::vault::{
+    Method, Request, Response, Result, Shape, VaultError, internal, object, rfc3339, text_field,
+    uuid,
+};
+
+/// The right to nothing but the reply.
+const POLICY: &str = "response-wrapping";
+/// What is known of a wrapped reply without unwrapping it.
+const ABOUT: &str = "wrapinfo";
+const INVALID: &str = "wrapping token is not valid or does not exist";
+const UNWRAP: &str = "sys/wrapping/unwrap";
+const REWRAP: &str = "sys/wrapping/rewrap";
+
+/// What `X-Vault-Wrap-TTL` asks for: seconds, or a span as Go writes it. `None`:
+/// no wrapping.
+///
+/// # Errors
+/// The text for whoever sent it.
+pub fn wrap_ttl(header: &str) -> Result<Option<Duration>, String> {
+    let refusal = |reason: &str| format!("error parsing X-Vault-Wrap-TTL header: {reason}");
+    let span = nanoseconds(header.trim()).map_err(|reason| refusal(&reason))?;
+    match u64::try_from(span) {
+        Ok(0) => Ok(None),
+        Ok(span) => Ok(Some(Duration::from_nanos(span))),
+        Err(_) => Err(refusal("requested wrap ttl cannot be negative")),
+    }
+}
+
+/// A reply on its way into a cubbyhole.
+struct Wrapped<'a> {
+    /// The whole body that the client would have got.
+    body: Zeroizing<String>,
+    ttl: Duration,
+    /// What was asked for.
+    path: &'a str,
+    display_name: &'a str,
+    /// Of a token in the reply.
+    accessor: Option<String>,
+}
+
+impl Wrapped<'_> {
+    /// The reply to who asked.
+    async fn put(
+        &self,
+        session: &Session,
+        batch: &mut Batch<'_>,
+        now: SystemTime,
+        made_by: &str,
+    ) -> Result<Response> {
+        let salt = present_salt(session).await?;
+        let policies = vec![POLICY.to_owned()];
+        let token = NewToken::by(made_by, self.display_name, policies, self.ttl, now).for_uses(1);
+        token.put(batch, &salt);
+        let prefix = cubbyhole::prefix_of(session, token.cubbyhole_id()).await?;
+        let response = Zeroizing::new(json!({RESPONSE: self.body.as_str()}).to_string());
+        batch.put(&format!("{prefix}{RESPONSE}"), response.as_bytes());
+        let ttl = u64::try_from(self.ttl.as_nanos()).unwrap_or(u64::MAX);
+        let about = json!({
+            "creation_path": self.path,
+            "creation_time": rfc3339(now),
+            "creation_ttl": ttl,
+        });
+        batch.put(&format!("{prefix}{ABOUT}"), about.to_string().as_bytes());
+        let mut info = object(json!({
+            "token": token.text(),
+            "accessor": token.accessor(),
+            "ttl": self.ttl.as_secs(),
+            "creation_time": rfc3339(now),
+            "creation_path": self.path,
+        }));
+        if let Some(accessor) = &self.accessor {
+            info.insert("wrapped_accessor".to_owned(), json!(accessor));
+        }
+        let fields = json!({"request_id": "", "wrap_info": info});
+        Ok(whole(envelope(object(fields), Response::default())))
+    }
+}
+
+/// The body of a reply, of which some fields are given.
+fn envelope(mut fields: Map<String, Value>, response: Response) -> Map<String, Value> {
+    let warnings = Some(response.warnings).filter(|warnings| !warnings.is_empty());
+    let others = json!({
+        "request_id": "",
+        "lease_id": "",
+        "renewable": false,
+        "lease_duration": response.lease_duration,
+        "data": response.data,
+        "wrap_info": null,
+        "warnings": warnings,
+        "auth": response.auth,
+    });
+    for (name, value) in object(others) {
+        fields.entry(name).or_insert(value);
+    }
+    fields
+}
+
+/// A reply whose body is all there.
+fn whole(body: Map<String, Value>) -> Response {
+    Response {
+        shape: Shape::Bare,
+        ..data(body)
+    }
+}
+
+pub(crate) fn routes() -> Vec<Route> {
+    vec![
+        Route::new("wrapping/wrap")
+            .write("wrap", "Wrap the body; needs the header X-Vault-Wrap-TTL.")
+            .takes(Schema::OBJECT)
+            .responds(200, Body::Json(Schema::OBJECT))
+            .run(wrap_body),
+        Route::new("wrapping/lookup")
+            .access(Access::Unauthenticated)
+            .write(
+                "read-wrapping-properties",
+                "Read a wrapping token's origin.",
+            )
+            .takes(WRAPPING_TOKEN)
+            .returns(WRAPPING_PROPERTIES)
+            .responds(403, Body::ERRORS)
+            .run(look_up)
+            .also(Method::Read),
+        Route::new("wrapping/unwrap")
+            .access(Access::WrappingToken)
+            .write("unwrap", "Return the wrapped response, once.")
+            .takes(WRAPPING_TOKEN)
+            .responds(200, Body::Json(Schema::OBJECT))
+            .run(unwrap),
+        Route::new("wrapping/rewrap")
+            .write("rewrap", "Exchange a wrapping token for a new one.")
+            .takes(WRAPPING_TOKEN)
+            .responds(200, Body::Json(Schema::OBJECT))
+            .run(rewrap),
+    ]
+}
+
+impl Tokens {
+    /// The one in the body, or else the request's own; and which of them.
+    pub(crate) async fn wrapping_token(
+        &self,
+        session: &Session,
+        request: &Request,
+    ) -> Result<(Token, bool)> {
+        let named = request.body.as_ref().and_then(|body| body.get("token"));
+        let text = match (named, &request.token) {
+            (Some(Value::String(text)), _) if text.is_empty() => {
+                return forbidden("error validating wrapping token: empty token in request body");
+            }
+            (Some(Value::String(text)), _) => text.as_str(),
+            (None | Some(Value::Null), Some(token)) => token.as_str(),
+            (None | Some(Value::Null), None) => {
+                return forbidden("error validating wrapping token: token is empty");
+            }
+            (Some(_), _) => {
+                return forbidden(
+                    "error validating wrapping token: could not decode token in request body",
+                );
+            }
+        };
+        let is_own = request
+            .token
+            .as_ref()
+            .is_some_and(|own| own.as_str() == text);
+        let found = self.live_token(session, text).await?;
+        let is_wrapping =
+            |token: &Token| token.entry.policies.as_deref() == Some(&[POLICY.to_owned()]);
+        match found.filter(is_wrapping) {
+            Some(token) => Ok((token, is_own)),
+            None => bad(INVALID),
+        }
+    }
+
+    /// What who asked for wrapping gets in place of a reply. What says nothing is
+    /// not wrapped.
+    pub(crate) async fn wrap(
+        &self,
+        request: &Request,
+        visitor: &Visitor,
+        response: Response,
+        ttl: Duration,
+    ) -> Result<Response> {
+        let is_empty =
+            response.data.is_none() && response.auth.is_none() && response.warnings.is_empty();
+        let is_refusal = response.status.is_some_and(|status| 400 <= status);
+        if is_empty || is_refusal || [Method::Help].contains(&request.method) {
+            return Ok(response);
+        }
+        if request.path == REWRAP {
+            return Ok(response);
+        }
+        let accessor = response.auth.as_ref().and_then(|auth| auth.get("accessor"));
+        let accessor = accessor.and_then(Value::as_str).map(str::to_owned);
+        let body = match request.path.as_str() {
+            UNWRAP => response.data.unwrap_or_default(),
+            _ => envelope(object(json!({"request_id": uuid()})), response),
+        };
+        let caller = visitor.token.as_ref();
+        let wrapped = Wrapped {
+            body: Zeroizing::new(Value::Object(body).to_string()),
+            ttl,
+            path: &request.path,
+            display_name: caller.map_or("", |caller| &caller.entry.display_name),
+            accessor,
+        };
+        for _ in 0..ATTEMPTS_MAX {
+            let session = self.storage.session().await?;
+            let mut batch = session.batch();
+            let now = self.clock.now();
+            let response = wrapped
+                .put(&session, &mut batch, now, &request.path)
+                .await?;
+            if self.storage.commit(batch).await? == Committed::Applied {
+                return Ok(response);
+            }
+        }
+        internal("storage changed while wrapping the response: the response is lost")
+    }
+}
+
+async fn wrap_body(call: Call) -> Result<Response> {
+    match call.request.wrap_ttl {
+        Some(_) => Ok(data(call.request.body.clone().unwrap_or_default())),
+        None => bad("endpoint requires response wrapping to be used"),
+    }
+}
+
+async fn look_up(call: Call) -> Result<Response> {
+    let (tokens, request) = (call.tokens(), &call.request);
+    if request.wrap_ttl.is_some() {
+        return Err(VaultError::PermissionDenied);
+    }
+    let session = call.storage.session().await?;
+    about(&session, &tokens.wrapping_token(&session, request).await?.0).await
+}
+
+// Whoever asks at the same time finds that the token is gone: it is deleted
+// by the transaction that lets the reply out.
+async fn unwrap(call: Call) -> Result<Option<Response>> {
+    let (tokens, session) = (call.tokens(), &call.session);
+    let token = &tokens.wrapping_token(session, &call.request).await?.0;
+    let body = kept(session, token).await?;
+    let body = serde_json::from_str(&body).map_err(|_| malformed("cubbyhole/"))?;
+    let mut batch = session.batch();
+    put_removal(session, &mut batch, token).await?;
+    call.storage.finish(batch, whole(body)).await
+}
+
+async fn rewrap(call: Call) -> Result<Option<Response>> {
+    let (tokens, session) = (call.tokens(), &call.session);
+    let token = &tokens.wrapping_token(session, &call.request).await?.0;
+    let body = kept(session, token).await?;
+    let known = read_about(session, token).await?;
+    let ttl = known.get("creation_ttl").and_then(Value::as_u64);
+    let again = Wrapped {
+        body,
+        ttl: Duration::from_nanos(ttl.unwrap_or(0)),
+        path: text_field(&known, "creation_path"),
+        display_name: &token.entry.display_name,
+        accessor: None,
+    };
+    let mut batch = session.batch();
+    put_removal(session, &mut batch, token).await?;
+    let now = tokens.clock.now();
+    let response = again.put(session, &mut batch, now, REWRAP).await?;
+    call.storage.finish(batch, response).await
+}
+
+fn forbidden<T>(text: &'static str) -> Result<T> {
+    Err(VaultError::Forbidden(text))
+}
+
+async fn kept(session: &Session, token: &Token) -> Result<Zeroizing<String>> {
+    let path = format!("{}{RESPONSE}", cubbyhole::prefix(session, token).await?);
+    let Some(json) = session.value(&path).await? else {
+        return bad("no response found inside the cubbyhole");
+    };
+    let fields: Map<String, Value> =
+        serde_json::from_slice(&json).map_err(|_| malformed("cubbyhole/"))?;
+    Ok(Zeroizing::new(text_field(&fields, RESPONSE).to_owned()))
+}
+
+async fn read_about(session: &Session, token: &Token) -> Result<Map<String, Value>> {
+    let path = format!("{}{ABOUT}", cubbyhole::prefix(session, token).await?);
+    let Some(json) = session.value(&path).await? else {
+        return bad("no information found; wrapping token may be from a previous Vault version");
+    };
+    serde_json::from_slice(&json).map_err(|_| malformed("cubbyhole/"))
+}
+
+async fn about(session: &Session, token: &Token) -> Result<Response> {
+    let mut known = read_about(session, token).await?;
+    let ttl = known.get("creation_ttl").and_then(Value::as_u64);
+    let seconds = ttl.unwrap_or(0) / 1_000_000_000;
+    known.insert("creation_ttl".to_owned(), json!(seconds));
+    Ok(data(known))
+}
+
+async fn put_removal(session: &Session, batch: &mut Batch<'_>, token: &Token) -> Result<()> {
+    let prefix = cubbyhole::prefix(session, token).await?;
+    for name in [RESPONSE, ABOUT] {
+        batch.delete(&format!("{prefix}{name}"));
+    }
+    super::revocation::put_removal(session, batch, token).await
+}
+
+const WRAPPING_TOKEN: Schema = Schema::new(
+    "WrappingToken",
+    "token  string  The request's own by default.",
+);
+const WRAPPING_PROPERTIES: Schema = Schema::new(
+    "WrappingProperties",
+    "creation_path  string!
+     creation_time  time!
+     creation_ttl   integer!",
+);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // As a real OpenBao 2.7.2 was seen to take them.
+    #[test]
+    fn header_says_for_how_long() {
+        for (header, expected) in [
+            ("", None),
+            ("0", None),
+            ("60", Some(60_000)),
+            ("60s ", Some(60_000)),
+            ("5m", Some(300_000)),
+            ("1d", Some(86_400_000)),
+            ("500ms", Some(500)),
+        ] {
+            let expected = expected.map(Duration::from_millis);
+            assert_eq!(wrap_ttl(header), Ok(expected), "{header}");
+        }
+        for (header, reason) in [
+            ("-5", "requested wrap ttl cannot be negative"),
+            ("bogus", "time: invalid duration \"bogus\""),
+            (
+                "99999999999",
+                "multiplication of durations resulted in overflow, one operand may be too large",
+            ),
+        ] {
+            let text = format!("error parsing X-Vault-Wrap-TTL header: {reason}");
+            assert_eq!(wrap_ttl(header), Err(text), "{header}");
+        }
+    }
+}
