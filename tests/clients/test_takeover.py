@@ -2,6 +2,7 @@
 token, and generating a token needed a leader."""
 
 import contextlib
+import json
 import shutil
 
 import pytest
@@ -11,7 +12,7 @@ from released import call
 from servers import Cluster
 from test_auto_unseal import SECRET, configure, fill, initialize, static
 from test_database_rollback import rekey
-from test_ha_only import BOOTSTRAP, SharedNode, in_table
+from test_ha_only import BOOTSTRAP, SharedCluster, SharedNode, in_table, put
 from waiting import await_that
 
 pytestmark = pytest.mark.beyond_openbao("it has no takeover")
@@ -92,3 +93,20 @@ def test_without_recovery_shares_only_the_host_administrator_takes_over(database
         call(new, cluster.root_token, "PUT", "kv/secret", **SECRET)
         old.await_outage("belongs to another raft cluster")
         assert not old.request("PUT", "kv/secret", cluster.root_token, json=SECRET).ok
+
+
+def test_survivor_of_peers_json_follows_leaders_of_later_terms(database, tmp_path):
+    """It campaigned in a term that the database had already seen, and so could never write."""
+    with running(SharedCluster(tmp_path, in_table(database, "survivor"))) as cluster:
+        survivor = cluster.form().standbys()[0]
+        survivor.kill()
+        for _ in range(3):
+            active = cluster.await_active()
+            call(active, cluster.root_token, "PUT", "sys/step-down")
+            await_that("another leader", lambda old=active: cluster.await_active() is not old)
+        cluster.stop_all()
+        peers = [{"id": survivor.name, "address": survivor.cluster_address}]
+        (survivor.data / "raft" / "peers.json").write_text(json.dumps(peers))
+        survivor.start().unseal(cluster.keys[:2])
+        survivor.await_healthy()
+        assert put(survivor, cluster.root_token, "key", "value").status_code == 204

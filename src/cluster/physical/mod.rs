@@ -482,6 +482,11 @@ pub trait Backend: Physical {
         Box::pin(async { Ok(false) })
     }
 
+    /// Reports the term that last wrote to shared storage. Called before `start`: a recovery
+    /// from `peers.json` continues above it, because only a later term can write there.
+    #[doc(hidden)]
+    fn note_storage_term(&self, _term: u64) {}
+
     /// Whether the data directory belongs to a cluster (bootstrapped, or
     /// joined with storage received).
     fn is_member(&self) -> bool;

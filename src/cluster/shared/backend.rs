@@ -320,6 +320,20 @@ impl Backend for SharedBackend {
                 tracing::info!("this node is not in a raft cluster: bootstrap or join one");
                 return Ok(());
             };
+            // The database could hold any number, and terms must not overflow.
+            if let Some(stored) = self
+                .inner
+                .storage
+                .values(&[FENCE_KEY])
+                .await?
+                .pop()
+                .flatten()
+                && let Ok(fence) = Fence::parse(&stored)
+                && fence.cluster == self.inner.claimant().cluster
+                && fence.term <= u32::MAX.into()
+            {
+                raft.note_storage_term(fence.term);
+            }
             raft.start(tls_keyring).await
         })
     }

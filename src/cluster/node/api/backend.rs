@@ -342,6 +342,10 @@ impl Backend for RaftNode {
         Box::pin(permit::take(self.inner()))
     }
 
+    fn note_storage_term(&self, term: u64) {
+        self.inner().facts_mut().storage_term = Term(term);
+    }
+
     fn node_id(&self) -> String {
         self.inner().identity.name.clone()
     }

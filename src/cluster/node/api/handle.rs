@@ -24,7 +24,7 @@ use crate::peer::{Hello, OwnDurableEnd, PeerState, PeerStream, PeerTls, Transpor
 use crate::physical::{Leadership, PhysicalError};
 use crate::snapshot::SnapshotDirectory;
 use crate::store::Store;
-use crate::types::{ClusterId, LogIndex, NodeId};
+use crate::types::{ClusterId, LogIndex, NodeId, Term};
 
 use super::batching::Batcher;
 use crate::node::data::directory::{LOCK_NAME, SNAPSHOT_FOLDER, WAL_FOLDER, finish_reseed};
@@ -104,6 +104,8 @@ pub(crate) struct Facts {
     pub(crate) holds_only_elections: bool,
     /// Why `raft/peers.json` was unusable when it was last read.
     pub(crate) peers_file_error: Option<String>,
+    /// In HA-only mode, the term that last wrote to the database.
+    pub(crate) storage_term: Term,
 }
 
 impl Facts {

@@ -409,6 +409,10 @@ impl Inner {
                 forced.is_some(),
             )
             .map_err(|error| refused(&error))?;
+            if forced.is_some() {
+                let term = self.facts_mut().storage_term;
+                recovery.raise_term(term).map_err(|error| failed(&error))?;
+            }
             Ok(forced)
         });
         match forced {

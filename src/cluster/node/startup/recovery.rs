@@ -43,6 +43,21 @@ pub(crate) struct Recovery {
 }
 
 impl Recovery {
+    /// Durably moves to `term` if it is later, as a message from that term would.
+    pub fn raise_term(&mut self, term: Term) -> Result<(), NodeError> {
+        let mut next = self.recovered.hard_state;
+        if next.term < term {
+            (next.term, next.vote) = (term, None);
+            let write = LogWrite {
+                hard_state: Some(next),
+                ..LogWrite::default()
+            };
+            self.wal.append(&[write]).map_err(NodeError::Log)?;
+            self.recovered.hard_state = next;
+        }
+        Ok(())
+    }
+
     /// Whether anything of a cluster has arrived here.
     pub fn has_storage(&self) -> bool {
         !self.recovered.entries.is_empty() || self.recovered.snapshot.is_some()
