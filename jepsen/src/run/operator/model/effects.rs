@@ -176,10 +176,7 @@ impl Model {
                 self.clusters[at].promised.extend(writes);
             }
         }
-        if let Some(source) = self
-            .source(at)
-            .filter(|&it| self.clusters[it].is_secondary())
-        {
+        if let Some(source) = self.source(at) {
             self.clusters[source].stored.dr.has_successor = true;
         }
         let dr = &mut self.clusters[at].stored.dr;

@@ -107,7 +107,7 @@ pub struct Replication {
     /// Clusters share a line until a forced step splits them. A line has one primary.
     line: Id,
     promotions: Vec<Id>,
-    /// It was demoted, and one of its secondaries has been promoted since.
+    /// One of its secondaries was promoted. That stops the others once it is demoted.
     has_successor: bool,
     pub upstream: Option<Link>,
     /// The registration of each cluster that may replicate from this one.
@@ -156,7 +156,8 @@ impl Model {
         cluster.stored.dr.upstream.is_some_and(|link| {
             let (ours, theirs) = (&cluster.stored, &self.clusters[link.primary].stored);
             let is_impaired = cluster.is_disk_full || cluster.lacks_key_service();
-            !(is_impaired || link.may_halt || theirs.dr.has_successor)
+            let is_superseded = theirs.dr.has_successor && theirs.dr.role == Role::Secondary;
+            !(is_impaired || link.may_halt || is_superseded)
                 && theirs.dr.promotions.starts_with(&ours.dr.promotions)
                 && (ours.seal.kind.is_some() || theirs.data.has_shares())
         })
