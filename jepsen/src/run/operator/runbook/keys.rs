@@ -208,6 +208,20 @@ impl Operator<'_> {
         .await
     }
 
+    /// A snapshot from before a migration from Shamir brings that seal back, with a pending
+    /// migration.
+    pub(super) async fn migrate_restored_seal(&self, at: usize) -> anyhow::Result<()> {
+        let cluster = self.cluster(at);
+        if cluster.lacks_key_service() || !cluster.has_quorum() {
+            return Ok(());
+        }
+        let status = self.active(at).await?.status("sys/seal-status").await?;
+        match status["migration"] == true {
+            true => self.migrate_seal(at).await,
+            false => Ok(()),
+        }
+    }
+
     /// Restarts the standbys one at a time, and then the active node after it steps down.
     async fn restart_in_turn(&self, at: usize) -> anyhow::Result<()> {
         let (active, hosts) = (self.active(at).await?, &self.site.hosts[at]);

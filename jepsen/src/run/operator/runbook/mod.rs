@@ -135,6 +135,7 @@ impl<'a> Operator<'a> {
             Step::Init | Step::Join | Step::Rejoin | Step::Replace | Step::Start => {
                 self.await_voters(at).await
             }
+            Step::ForceRestore | Step::KeyServiceUp => self.migrate_restored_seal(at).await,
             _ => Ok(()),
         }
     }
