@@ -3,18 +3,19 @@
 
 use std::time::Instant;
 
+use aws_lc_rs::hmac;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Map, Value, json};
 
 use super::{Members, Route, lineage};
 use crate::logical::{Access, Body, Schema, Secondary, bad, data};
-use crate::membership::Keyring;
 use crate::membership::challenge::{Claim, SERVER_ID_BYTES_MAX};
+use crate::membership::{ChallengeKey, Keyring};
 use crate::physical::{JoinRequest, ServerInfo};
 use crate::vault::auto_seal::RECOVERY_KEY;
-use crate::vault::storage::PEER_KEYRING;
 use crate::vault::storage::seal_config::{SealConfig, read_seal_config};
+use crate::vault::storage::{PEER_KEYRING, Unsealed};
 use crate::vault::{Request, Response, Result, VaultError, lock, object, text_field};
 
 /// Longer than any answer in base64.
@@ -46,6 +47,13 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 impl Members {
+    /// It depends on the unseal key, so a rekey or another cluster's restore voids earlier answers.
+    fn challenge_key(&self, keys: &Unsealed) -> ChallengeKey {
+        let seed = hmac::Key::new(hmac::HMAC_SHA256, &*self.challenge_seed);
+        let tag = hmac::sign(&seed, keys.unseal_key.as_bytes());
+        ChallengeKey::new(tag.as_ref().try_into().expect("SHA-256 has 32 bytes"))
+    }
+
     // Nothing is remembered: the answer is derived anew when it comes back.
     async fn raft_challenge(&self, request: &Request) -> Result<Response> {
         let nothing = Map::new();
@@ -61,7 +69,7 @@ impl Members {
             return Err(VaultError::TooMany("too many raft challenges in flight"));
         }
         let session = self.storage.session().await?;
-        let answer = self.challenge_key.answer(server_id);
+        let answer = self.challenge_key(&session.unsealed).answer(server_id);
         let challenge = session.unsealed.unseal_key.seal(answer.as_slice());
         let config = read_seal_config(&session).await?;
         let mut response = object(json!({
@@ -81,7 +89,9 @@ impl Members {
         let nothing = Map::new();
         let body = request.body.as_ref().unwrap_or(&nothing);
         let may_be_plain = request.is_private || self.options.plain_keyring_over_http;
-        let joiner = self.proven(body)?;
+        let keys = self.storage.keys().ok_or(VaultError::Sealed)?;
+        let joiner = proven(body, &self.challenge_key(&keys))?;
+        drop(keys);
         let (name, incarnation) = (joiner.node_id.clone(), joiner.incarnation);
         // Before the admission, so that every member has an anchor on its disk.
         if let Err(error) = lineage::maintain(&self.storage, &self.storage.session().await?).await {
@@ -123,54 +133,54 @@ impl Members {
         }
         Ok(data(answer))
     }
+}
 
-    fn proven(&self, body: &Map<String, Value>) -> Result<JoinRequest> {
-        let server_id = text_field(body, "server_id");
-        if server_id.is_empty() {
-            return bad("no server_id provided");
-        }
-        let has_proof = body.contains_key("proof");
-        let answer = text_field(body, if has_proof { "proof" } else { "answer" });
-        if answer.is_empty() {
-            return bad("no answer provided");
-        }
-        let cluster_addr = text_field(body, "cluster_addr");
-        if cluster_addr.is_empty() {
-            return bad("no cluster_addr provided");
-        }
-        if ANSWER_TEXT_MAX < answer.len() {
-            return bad("answer is too long");
-        }
-        if ADDRESS_BYTES_MAX < cluster_addr.len() || SERVER_ID_BYTES_MAX < server_id.len() {
-            return bad("server_id or cluster_addr exceeds max length");
-        }
-        let Ok(answer) = BASE64.decode(answer) else {
-            return bad("could not base64 decode answer");
-        };
-        let incarnation = body.get("incarnation").and_then(Value::as_u64);
-        let claim = Claim {
-            server_id,
-            cluster_address: cluster_addr,
-            incarnation: incarnation.unwrap_or_default(),
-            non_voter: body.get("non_voter") == Some(&Value::Bool(true)),
-        };
-        let is_accepted = match has_proof {
-            true => self.challenge_key.accepts_proof(&claim, &answer),
-            false => self.challenge_key.accepts(server_id, &answer),
-        };
-        if !is_accepted {
-            return bad("invalid answer given");
-        }
-        let Some(incarnation) = incarnation else {
-            return bad("no incarnation provided: the joining node is not a Holdfast server");
-        };
-        Ok(JoinRequest {
-            node_id: server_id.to_owned(),
-            cluster_address: cluster_addr.to_owned(),
-            incarnation,
-            non_voter: claim.non_voter,
-        })
+fn proven(body: &Map<String, Value>, key: &ChallengeKey) -> Result<JoinRequest> {
+    let server_id = text_field(body, "server_id");
+    if server_id.is_empty() {
+        return bad("no server_id provided");
     }
+    let has_proof = body.contains_key("proof");
+    let answer = text_field(body, if has_proof { "proof" } else { "answer" });
+    if answer.is_empty() {
+        return bad("no answer provided");
+    }
+    let cluster_addr = text_field(body, "cluster_addr");
+    if cluster_addr.is_empty() {
+        return bad("no cluster_addr provided");
+    }
+    if ANSWER_TEXT_MAX < answer.len() {
+        return bad("answer is too long");
+    }
+    if ADDRESS_BYTES_MAX < cluster_addr.len() || SERVER_ID_BYTES_MAX < server_id.len() {
+        return bad("server_id or cluster_addr exceeds max length");
+    }
+    let Ok(answer) = BASE64.decode(answer) else {
+        return bad("could not base64 decode answer");
+    };
+    let incarnation = body.get("incarnation").and_then(Value::as_u64);
+    let claim = Claim {
+        server_id,
+        cluster_address: cluster_addr,
+        incarnation: incarnation.unwrap_or_default(),
+        non_voter: body.get("non_voter") == Some(&Value::Bool(true)),
+    };
+    let is_accepted = match has_proof {
+        true => key.accepts_proof(&claim, &answer),
+        false => key.accepts(server_id, &answer),
+    };
+    if !is_accepted {
+        return bad("invalid answer given");
+    }
+    let Some(incarnation) = incarnation else {
+        return bad("no incarnation provided: the joining node is not a Holdfast server");
+    };
+    Ok(JoinRequest {
+        node_id: server_id.to_owned(),
+        cluster_address: cluster_addr.to_owned(),
+        incarnation,
+        non_voter: claim.non_voter,
+    })
 }
 
 /// Challenges given: a burst, then so many a second. Each costs a confirmed

@@ -13,8 +13,10 @@ pub(super) mod raft_paths;
 
 use std::sync::{Arc, Mutex};
 
+use zeroize::Zeroizing;
+
 use crate::barrier::random_bytes;
-use crate::membership::{AutopilotConfig, ChallengeKey};
+use crate::membership::AutopilotConfig;
 use crate::physical::Backend;
 use crate::physical::measure::{Measured, Series};
 use crate::types::StoredValue;
@@ -34,7 +36,7 @@ pub(super) struct Members {
     options: Arc<VaultOptions>,
     generate_peer_keyring: fn() -> Vec<u8>,
     peer_keyring: Mutex<PeerKeyringState>,
-    challenge_key: ChallengeKey,
+    challenge_seed: Zeroizing<[u8; 32]>,
     challenge_rate: Mutex<Rate>,
     /// The configuration file's settings, which apply until storage holds some.
     autopilot_initial: AutopilotConfig,
@@ -56,7 +58,7 @@ impl Members {
             options: Arc::clone(storage.options()),
             generate_peer_keyring,
             peer_keyring: Mutex::default(),
-            challenge_key: ChallengeKey::new(*random_bytes()),
+            challenge_seed: random_bytes(),
             challenge_rate: Mutex::default(),
             autopilot_initial: storage.backend().autopilot(),
             autopilot: tokio::sync::Mutex::default(),

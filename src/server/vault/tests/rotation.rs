@@ -373,3 +373,26 @@ async fn key_rotates_at_max_operations_counted_across_seals() {
     configure(&node, json!({"enabled": true})).await;
     assert_eq!(term_after(&node, 0).await, 3);
 }
+
+// The answer to a challenge used to be valid for as long as the leader's process ran.
+#[tokio::test]
+async fn challenge_answered_with_retired_shares_admits_nobody() {
+    let node = unsealed().await;
+    let challenge = super::join::real_challenge(&node).await;
+    let keys = node.vault.storage.keys().unwrap();
+    let answer = BASE64.encode(keys.unseal_key.open(&challenge).unwrap());
+    let wanted = json!({"secret_shares": 1, "secret_threshold": 1});
+    let begun = node.call(Method::Update, "sys/rotate/root/init", Some(wanted));
+    let nonce = &begun.await.unwrap().data.unwrap()["nonce"];
+    for share in &node.shares[..2] {
+        let share = BASE64.encode(share);
+        give(&node, "update", nonce, &share).await.unwrap();
+    }
+    let body = json!({
+        "server_id": "node2", "cluster_addr": "node2:8201", "incarnation": 1, "answer": answer,
+    });
+    let path = "sys/storage/raft/bootstrap/answer";
+    let request = request(Method::Update, path, None, Some(object(body)));
+    let admitted = node.vault.handle(request).await.map(drop).map_err(text);
+    assert_eq!(admitted, Err("invalid answer given".to_owned()));
+}
