@@ -23,9 +23,13 @@ impl Volume {
 
     /// Takes all free space but `left_bytes`.
     pub fn fill(&self, left_bytes: u64) -> anyhow::Result<()> {
-        let (space, file) = (statvfs(&self.path)?, File::create(self.ballast())?);
-        let bytes = (space.f_bavail * space.f_frsize).saturating_sub(left_bytes);
-        fallocate(file, FallocateFlags::empty(), 0, bytes.max(1)).context("fill the volume")
+        let attempt = || {
+            let (file, space) = (File::create(self.ballast())?, statvfs(&self.path)?);
+            let bytes = (space.f_bavail * space.f_frsize).saturating_sub(left_bytes);
+            fallocate(file, FallocateFlags::empty(), 0, bytes.max(1)).context("fill the volume")
+        };
+        // The node may allocate a segment after the measurement.
+        attempt().or_else(|_| attempt())
     }
 
     /// Undoes [`Volume::fill`].
