@@ -9,7 +9,7 @@ use crate::physical::Backend;
 use crate::physical::bounds::SizeLimits;
 use crate::types::{Operation, Precondition, Transaction};
 
-/// Writes that happen together, or not at all.
+/// Writes that are applied atomically.
 pub(crate) struct Batch<'a> {
     barrier: &'a Barrier,
     pub(super) transaction: Transaction,
@@ -37,17 +37,17 @@ impl<'a> Batch<'a> {
         self
     }
 
-    /// It marks what is deleted next: full storage takes it all the same.
+    /// Marks the batch as part of a deletion, which storage accepts even when it is full.
     pub(crate) fn begin_removal(&mut self) {
         self.is_removal = true;
     }
 
-    /// Encrypts and sets.
+    /// Encrypts `plaintext` and stores it.
     pub(crate) fn put(&mut self, path: &str, plaintext: &[u8]) {
         self.put_plain(path, self.barrier.encrypt(path, plaintext));
     }
 
-    /// Sets bytes that are no business of the barrier.
+    /// Stores `value` without encrypting it.
     pub(crate) fn put_plain(&mut self, path: &str, value: Vec<u8>) {
         self.transaction.operations.push(Operation::Put {
             key: path.to_owned(),
@@ -61,7 +61,7 @@ impl<'a> Batch<'a> {
         });
     }
 
-    /// For whoever writes: values that will soon be too large, if they grow on.
+    /// Warnings for the client about values that are close to the size limit.
     pub(crate) fn warnings(&self, bytes_max: usize) -> Vec<String> {
         let large = self.large_values(bytes_max).map(|(_, bytes)| {
             format!(
@@ -119,12 +119,11 @@ impl<'a> Batch<'a> {
         read.filter(is_written).cloned().collect()
     }
 
-    /// Whether it would change nothing.
     pub(crate) fn is_empty(&self) -> bool {
         self.transaction.operations.is_empty()
     }
 
-    /// Whether more should go into another one: values may be large.
+    /// Whether further writes should go into another batch, because of this one's size in bytes.
     pub(crate) fn is_large(&self) -> bool {
         let bytes_max = (SizeLimits::current().transaction_bytes / 4).min(1 << 20);
         let written = self.transaction.operations.iter();
@@ -152,7 +151,7 @@ impl<'a> Batch<'a> {
         Box::pin(usage.reserve(backend.local().as_ref(), barrier, self)).await
     }
 
-    /// Only if `path` still holds these stored bytes.
+    /// Adds the precondition that `path` still holds these stored bytes.
     pub(crate) fn expect(&mut self, path: &str, stored: Option<&[u8]>) {
         self.transaction.preconditions.push(Precondition {
             key: path.to_owned(),
@@ -166,20 +165,18 @@ fn append(to: &mut Transaction, from: &mut Transaction) {
     to.operations.append(&mut from.operations);
 }
 
-/// Whether a batch took effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Committed {
     Applied,
-    /// Somebody wrote in between: read again.
+    /// A concurrent write interfered; the caller must read again.
     Conflict,
 }
 
-/// The keys, and bytes of keys, that one transaction deletes.
+/// The limits of one transaction's deletions: keys, and bytes of keys.
 const DELETE_KEYS_MAX: usize = 500;
 const DELETE_BYTES_MAX: usize = 1 << 20;
 
-/// How many of these keys go in one transaction.
-// At least one: a key alone is always within a transaction's bounds.
+/// How many of `keys` fit one transaction: at least one, since a single key always fits.
 pub(crate) fn bounded_count(keys: &[String]) -> usize {
     let mut bytes = 0;
     let within = keys.iter().take(DELETE_KEYS_MAX).take_while(|key| {

@@ -1,4 +1,4 @@
-//! This node's place in its cluster, and the events that follow from a change of it.
+//! This node's role in its cluster, and the events that a change of role causes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -87,7 +87,7 @@ impl Storage {
         self.backend.leadership().borrow().removed
     }
 
-    /// Whether there is nothing left to join.
+    /// Whether this node is a current member of a cluster.
     pub(crate) fn has_joined(&self) -> bool {
         self.backend.is_member() && !self.is_removed()
     }
@@ -99,20 +99,20 @@ impl Storage {
         lag.flatten()
     }
 
-    /// Waits until this node is active or knows who is; not forever.
+    /// Waits up to [`SERVING_WITHIN`] until this node is active or knows the active node.
     pub(crate) async fn wait_until_serving(&self) {
         if !self.has_joined() {
-            // Unsealed over shared storage, and in no cluster yet, or no longer.
+            // The node is unsealed over shared storage, but is not a member.
             return;
         }
         let mut leadership = self.backend.leadership();
-        // Or it has to seal again: storage is another cluster's by now.
+        // The node seals again if another cluster's storage has replaced its own.
         let is_sealed = || self.is_sealed();
         // A node that has won the election is not active until it commits an entry.
         let own = self.backend.node_id();
         let follows = |seen: &Leadership| seen.leader.as_ref().is_some_and(|it| it.node_id != own);
         let serving = leadership.wait_for(|seen| seen.is_leader || follows(seen) || is_sealed());
-        // Late is not wrong: the caller reports what there is.
+        // A timeout is not an error: the caller reports the current state.
         let _ = tokio::time::timeout(SERVING_WITHIN, serving).await;
     }
 }

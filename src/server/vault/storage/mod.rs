@@ -44,8 +44,7 @@ pub(crate) const SEAL_CONFIG: &str = "core/seal-config";
 pub(crate) const CLUSTER_INFO: &str = "core/cluster/local/info";
 /// Peer TLS keyring.
 pub(crate) const PEER_KEYRING: &str = "core/raft/tls";
-/// For members that miss the restore that it came with (`successor`); sealed with
-/// the unseal key of before.
+/// A `Successor` record for members that missed a restore, encrypted with the previous unseal key.
 pub(crate) const SUCCESSION: &str = "core/raft/tls-succession";
 /// Audit devices, an empty table.
 pub(crate) const AUDIT: &str = "core/audit";
@@ -166,7 +165,7 @@ impl Storage {
         self.keys().is_some_and(|held| Arc::ptr_eq(&held, keys))
     }
 
-    /// Only `Seal` calls it, under its transition lock, and then announces the event.
+    /// Only `Seal` calls it, under its transition lock.
     pub(crate) fn set_keys(&self, keys: Option<Arc<Unsealed>>) {
         self.keys.store(keys);
     }

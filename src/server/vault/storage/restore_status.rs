@@ -1,5 +1,4 @@
-//! How a restore goes: `GET sys/storage/raft/restore/status`, for whoever lost
-//! the connection over which it was sent. And whose turn it is: one at a time.
+//! Allows one restore at a time, and reports its progress to a client that lost its connection.
 
 use std::io;
 use std::io::Read;
@@ -12,23 +11,20 @@ use serde_json::{Map, Value, json};
 use super::Storage;
 use crate::vault::{Result, VaultError, lock, object, rfc3339};
 
-/// Where the last restore on this node stands.
+/// The phase of the last restore on this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum RestorePhase {
-    /// There was none since the start of the process.
+    /// No restore has run since the process started.
     #[default]
     None,
-    /// The archive is here and being verified.
     Verifying,
-    /// The state is being replaced.
     Restoring,
-    /// The state was replaced.
     Done,
     /// Nothing was changed, unless the error says that it may have been.
     Failed,
 }
 
-/// Bytes of the archive that a phase has read, and will have read.
+/// The archive bytes that the current phase has read, and must read in total.
 #[derive(Default)]
 pub(crate) struct Progress {
     done: AtomicU64,
@@ -36,20 +32,19 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// A phase begins.
+    /// Starts a phase of `total` bytes.
     pub(crate) fn expect(&self, total: u64) {
         self.done.store(0, Ordering::Relaxed);
         self.total.store(total, Ordering::Relaxed);
     }
 
-    /// Counts what is read.
+    /// Wraps `inner` to count the bytes read.
     pub(crate) fn of<R>(self: &Arc<Self>, inner: R) -> Counted<R> {
         let progress = Arc::clone(self);
         Counted { inner, progress }
     }
 }
 
-/// An archive being read.
 pub(crate) struct Counted<R> {
     inner: R,
     progress: Arc<Progress>,
@@ -65,16 +60,15 @@ impl<R: Read> Read for Counted<R> {
     }
 }
 
-/// What was asked for.
+/// The options of a restore.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Restoring {
-    /// Whatever keys the archive was sealed with.
+    /// Accept the archive regardless of the keys that sealed it.
     pub(crate) force: bool,
-    /// The archive becomes the state of a new cluster.
+    /// The archive bootstraps a new cluster.
     pub(crate) founds: bool,
 }
 
-/// The last restore.
 #[derive(Default)]
 pub(super) struct RestoreTrace {
     phase: RestorePhase,
@@ -112,7 +106,6 @@ impl RestoreTrace {
         )
     }
 
-    /// For what cannot be done beside a restore.
     fn refuse_if_under_way(&self) -> Result<()> {
         if !self.is_under_way() {
             return Ok(());
@@ -144,7 +137,7 @@ impl RestoreTrace {
     }
 }
 
-/// The right to restore. Given up before its end, the restore has failed.
+/// The exclusive right to restore. Dropping it before [`Self::end`] records a failure.
 pub(crate) struct RestoreTurn {
     trace: Arc<Mutex<RestoreTrace>>,
     pub(crate) progress: Arc<Progress>,
@@ -153,10 +146,7 @@ pub(crate) struct RestoreTurn {
 }
 
 impl RestoreTurn {
-    /// A restore begins: the archive is here.
-    ///
-    /// # Errors
-    /// `BadRequest` while another one is under way.
+    /// Starts a restore of an uploaded archive. Fails while another is in progress.
     fn take(trace: &Arc<Mutex<RestoreTrace>>, restoring: Restoring) -> Result<Self> {
         let mut last = lock(trace);
         last.refuse_if_under_way()?;
@@ -168,12 +158,12 @@ impl RestoreTurn {
         })
     }
 
-    /// The archive is verified, and takes the place of the state.
+    /// Records that the archive is verified and is replacing the state.
     pub(crate) fn replace(&self) {
         lock(&self.trace).phase = RestorePhase::Restoring;
     }
 
-    /// The state is replaced, or there was an error.
+    /// Records the outcome.
     pub(crate) fn end(mut self, error: Option<&VaultError>) {
         lock(&self.trace).end(error);
         self.has_ended = true;

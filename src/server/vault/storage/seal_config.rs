@@ -1,4 +1,4 @@
-//! The stored configuration of the seal.
+//! The stored seal configuration.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +13,7 @@ pub(crate) const SHAMIR: &str = "shamir";
 /// The number of recovery shares and their threshold: plain JSON.
 pub(crate) const RECOVERY_CONFIG: &str = "core/recovery-config";
 
-/// What `core/seal-config` says, and what a leader tells a joiner.
+/// The content of `core/seal-config`, which a leader also sends to a joiner.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SealConfig {
     #[serde(rename = "type")]
@@ -40,12 +40,12 @@ impl SealConfig {
         }
     }
 
-    /// `None` also when it is not sound.
+    /// Returns `None` for malformed JSON or an invalid configuration.
     pub(crate) fn parse(json: &[u8]) -> Option<Self> {
         serde_json::from_slice(json).ok().filter(Self::is_sound)
     }
 
-    /// Checks what a stranger sent or an archive held.
+    /// Validates a configuration from an untrusted source, such as a peer or an archive.
     pub(crate) fn is_sound(&self) -> bool {
         (self.is_auto() || 0 < self.secret_threshold) && self.secret_threshold <= self.secret_shares
     }
@@ -78,7 +78,7 @@ impl SealConfig {
     }
 }
 
-// Not this node's own: that may be what it remembers of a storage out of reach.
+// Reads `session`, because the node's local view may be a stale copy of unreachable storage.
 pub(crate) async fn stored_seal_config(session: &Session) -> Result<SealConfig> {
     read_seal_config(session).await?.require_shares()
 }

@@ -63,12 +63,10 @@ impl Session {
         epoch == self.reader.restore_epoch() || !self.reader.is_consistent()
     }
 
-    /// The entry as it is stored.
     pub(crate) async fn stored(&self, path: &str) -> Result<Option<StoredValue>> {
         Ok(self.reader.value(path).await?)
     }
 
-    /// The entry's plaintext.
     pub(crate) async fn value(&self, path: &str) -> Result<Option<Zeroizing<Vec<u8>>>> {
         match self.stored(path).await? {
             Some(stored) => Ok(Some(self.decrypt(path, &stored)?)),
@@ -89,8 +87,8 @@ impl Session {
             .await
     }
 
-    /// Writes under the keys of this picture, as long as they are those of storage:
-    /// a restore may take away the one that was active.
+    /// A batch under this view's keys. It conflicts if the stored keyring has changed, because a
+    /// restore may remove the active key.
     pub(crate) fn batch(&self) -> Batch<'_> {
         let mut batch = Batch::new(&self.unsealed.barrier).queued_with(self);
         let (path, stored) = &self.unsealed.fence;
@@ -102,7 +100,7 @@ impl Session {
     }
 }
 
-/// Every key that begins so, in no particular order.
+/// Every key with this prefix, in no particular order.
 pub(crate) async fn keys_below(session: &Session, prefix: String) -> Result<Vec<String>> {
     let mut keys = Vec::new();
     let mut directories = vec![prefix];

@@ -25,7 +25,7 @@ pub(crate) struct Unsealed {
     pub(crate) cluster: ClusterInfo,
     /// Every change of role rewrites the stored keyring, so it is constant here.
     pub(crate) dr_role: Role,
-    /// As the keyring was read, for preconditions.
+    /// The keyring as it was read, for preconditions.
     pub(crate) keyring_stored: StoredValue,
     /// An entry that changes whenever the keyring does. See [`keyring_fence`].
     pub(crate) fence: (&'static str, StoredValue),
