@@ -198,7 +198,7 @@ async fn unwrap_current_key(
     Ok(key.filter(|key| notice.accepts(key)))
 }
 
-/// Takes part with the cluster's current key, and opens the storage once it has reached `index`.
+/// Starts Raft with the cluster's current key, and opens storage once it has reached `index`.
 pub(super) async fn catch_up(
     seal: &Seal,
     guard: MutexGuard<'_, ()>,

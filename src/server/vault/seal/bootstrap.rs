@@ -13,19 +13,19 @@ use crate::vault::members::autopilot_paths::AUTOPILOT;
 use crate::vault::storage::{Batch, CLUSTER_INFO, PEER_KEYRING, SERVING_WITHIN, Unsealed};
 use crate::vault::{Result, VaultError, uuid};
 
-/// Before a node that is being elected is asked again to write.
+/// The delay between write attempts during an election.
 const ELECTION_PAUSE: Duration = Duration::from_millis(100);
 
 impl Seal {
-    /// A cluster of one that has no peer keyring yet gets one; one whose
-    /// entries are another's, from an archive or a migration, an id of its own, too. The caller holds the transition lock. A crash
-    /// leaves it as it was, to be done at the next unseal.
+    /// Gives a single-node cluster its first peer keyring, and a new id if its entries came from an
+    /// archive or a migration. After a crash, the next unseal repeats this. The caller holds the
+    /// transition lock.
     pub(crate) async fn finish_bootstrap(&self, keys: &Unsealed) -> Result<()> {
         let elects = self.backend.raft_role() == RaftRole::Election;
         let keyring = self.members.first_keyring(keys).await?;
         self.backend.start(keyring.to_vec().into()).await?;
         let deadline = Instant::now() + SERVING_WITHIN;
-        // What was another's storage brings its own.
+        // Storage from another cluster brings its own autopilot configuration.
         let has_policy = self.backend.local().value(AUTOPILOT).await?.is_some();
         loop {
             let mut batch = Batch::new(&keys.barrier);
@@ -52,8 +52,7 @@ impl Seal {
         Ok(())
     }
 
-    /// Opens a vault whose storage has no peer keyring. The caller holds the
-    /// transition lock.
+    /// Opens storage that has no peer keyring. The caller holds the transition lock.
     pub(crate) async fn open_without_keyring(&self, unsealed: Unsealed) -> Result<()> {
         let is_storage = self.backend.raft_role() == RaftRole::Storage;
         let own = self.backend.node_id();
@@ -66,7 +65,7 @@ impl Seal {
             }
             return finished;
         }
-        // It stopped while it joined, before the founder's keyring had arrived.
+        // The node stopped during its join, before the cluster's keyring had arrived.
         let keys = self.members.keys_to_ask_with(&unsealed.unseal_key);
         self.backend.start(keys).await?;
         self.opened(unsealed);
@@ -79,7 +78,7 @@ impl Seal {
         self.joiner.refuse_beside_a_cluster().await
     }
 
-    /// As [`Self::may_found`], as far as this node knows.
+    /// As [`Self::may_found`], without contacting other nodes.
     pub(crate) async fn needs_no_cluster(&self) -> Result<()> {
         if let Some(leader) = self.joiner.awaited_leader() {
             return bad(format!(

@@ -1,8 +1,5 @@
-//! What holders of key shares agree on, each by giving one: new shares, or
-//! another root token.
-//!
-//! Only the active node knows of it, and only in memory: with leadership, and
-//! when the node seals, all of it is gone.
+//! Collects key shares that authorize a rekey or a root token. Only the active node holds them, in
+//! memory, and it drops them when it steps down or seals.
 
 use std::sync::MutexGuard;
 
@@ -21,7 +18,7 @@ use crate::vault::{Request, Result, VaultError, lock, uuid};
 
 pub(crate) const WRONG_RECOVERY_KEY: &str = "recovery key does not match submitted values";
 
-/// Everything that is under way.
+/// The operations that are collecting shares.
 #[derive(Default)]
 pub(crate) struct Consents {
     pub(crate) rotation: Option<Rotation>,
@@ -30,23 +27,22 @@ pub(crate) struct Consents {
     pub(crate) takeover: Option<Progress>,
 }
 
-/// What shares are given for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
     NewShares,
-    /// That new shares have reached their holders.
+    /// Proves that the new shares have reached their holders.
     Verification,
     RootToken,
 }
 
-/// Shares that were given for one purpose, under one nonce.
+/// The shares submitted for one purpose, under one nonce.
 pub(crate) struct Consent {
     purpose: Purpose,
     nonce: String,
     progress: Progress,
 }
 
-/// One share, as it was sent.
+/// A share from a request, not yet decoded.
 pub(crate) struct GivenShare {
     pub(crate) nonce: String,
     key: Zeroizing<String>,
@@ -73,17 +69,14 @@ impl Consent {
         self.progress.threshold()
     }
 
-    /// Forgets the shares; the next ones come under another nonce.
+    /// Discards the shares and generates a new nonce.
     pub(crate) fn restart(&mut self) {
         self.progress.reset();
         self.nonce = uuid();
     }
 
-    /// Takes a share; of the last one needed, gives what all of them make. They
-    /// are forgotten then, whether or not it is right.
-    ///
-    /// # Errors
-    /// `BadRequest` with a real server's texts.
+    /// Adds a share. At the threshold it returns the combined key and discards the shares, whether
+    /// or not the key is correct. The error texts match OpenBao's.
     pub(crate) fn give(&mut self, given: &GivenShare) -> Result<Option<SecretBytes>> {
         let (what, during, sum) = match self.purpose {
             Purpose::NewShares => ("rotation", "rotation", "combined key"),
@@ -118,8 +111,6 @@ impl Consent {
 }
 
 impl GivenShare {
-    /// # Errors
-    /// `BadRequest` when a field is missing.
     pub(crate) fn of(request: &Request, purpose: Purpose) -> Result<Self> {
         let fields = Fields::of(request.body.as_ref());
         let (nonce, key) = (fields.text("nonce")?, Zeroizing::new(fields.text("key")?));
@@ -140,11 +131,8 @@ impl GivenShare {
 }
 
 impl Seal {
-    /// To begin something new, on the active node only: what ends its turn clears
-    /// everything afterwards.
-    ///
-    /// # Errors
-    /// `Standby`.
+    /// Locks the consents to start an operation. Fails with `Standby` unless this node is active,
+    /// so that a later step-down is certain to clear the operation.
     pub(crate) fn consents_to_begin(&self) -> Result<MutexGuard<'_, Consents>> {
         self.storage.observe();
         let consents = lock(&self.consents);
@@ -155,15 +143,14 @@ impl Seal {
     }
 }
 
-/// While what enough shares were given for is being done. No others count, and
-/// nobody can cancel it: that would deny what may be done already.
+/// Rejects further shares, and cancellation, while an authorized operation runs: it may already
+/// have taken effect.
 pub(crate) fn refuse_while_done<T>() -> Result<T> {
     bad("enough key shares were already provided: wait for the result")
 }
 
-/// Why what enough shares were given for was not done. After other refusals
-/// clients and routers send the request again, and the last share would be taken
-/// for the first of another round.
+/// Turns a failure after the threshold into `BadRequest`. Clients and routers retry other errors,
+/// and the last share would then count as the first of a new round.
 pub(crate) fn once_more(error: VaultError) -> VaultError {
     match error {
         VaultError::BadRequest(_) => error,
@@ -171,14 +158,10 @@ pub(crate) fn once_more(error: VaultError) -> VaultError {
     }
 }
 
-/// Checks that shares together open the seal, as it is stored now.
+/// Checks that the combined shares open the stored seal; the error begins with `refusal`.
 ///
-/// That is not encrypted by the barrier: whoever can write to the storage can
-/// put a root key there that shares of their own open. So it must be this
-/// barrier's.
-///
-/// # Errors
-/// `BadRequest`, which begins with `refusal`.
+/// The barrier does not protect that entry, so an attacker who can write to storage could plant a
+/// root key for their own shares. The root key must therefore match this barrier's.
 pub(crate) async fn must_open_seal(
     session: &Session,
     combined: &[u8],

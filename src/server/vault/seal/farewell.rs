@@ -1,9 +1,8 @@
-//! When a node that must seal may stop taking part in raft.
+//! Decides when a node that a restore has sealed may stop Raft.
 //!
-//! The entry that made it seal must still reach the others, and so must the news
-//! that it is committed. Who misses them waits for a quorum that never returns:
-//! after the next unsealing all others speak with other keys. The leader knows who
-//! lacks something, and needs a quorum to bring it: so the others stay with it.
+//! The other members must first receive the restore's entry and learn that it is committed.
+//! Otherwise they wait for a quorum forever, because the rest use new peer keys after the next
+//! unseal. The leader knows which members lag and needs a quorum, so the followers stay with it.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -11,23 +10,19 @@ use std::time::{Duration, Instant};
 use super::Seal;
 use crate::physical::RaftStatus;
 
-/// For how long everybody must have had all entries: the time in which they hear
-/// that the last one is committed.
+/// How long every member must have had all entries, so that it learns that the last is committed.
 const KNOWN_AFTER: Duration = Duration::from_millis(1500);
-/// Not even for a slow member is it put off any longer.
+/// The longest delay, even for a slow member.
 const PUT_OFF_MAX: Duration = Duration::from_secs(30);
-/// A member that was silent for so long is gone; others may only be slow.
+/// A member that is silent for longer counts as down rather than slow.
 const SILENCE_MILLISECONDS_MAX: u64 = 10_000;
-/// A leader that was heard of so shortly ago is still there: more than two of the
-/// slowest heartbeats.
+/// A leader counts as alive for this long after contact: more than two of the slowest heartbeats.
 const LED_MILLISECONDS_MAX: u64 = 2500;
 
-/// How often a node that must seal looks whether the others know why.
 const FAREWELL_POLL: Duration = Duration::from_millis(100);
 
 impl Seal {
-    /// After storage was replaced: the log entry that did it must still reach
-    /// the others, or they would wait for a quorum that never returns.
+    /// Stops Raft in the background, once the entry that replaced storage has reached the others.
     pub(crate) fn stop_after_replacement(&self) {
         self.is_stop_due.store(true, Ordering::SeqCst);
         let this = self.this.clone();
@@ -48,8 +43,7 @@ impl Seal {
         });
     }
 
-    /// Whoever unseals before the farewell is over ends it. The caller holds the
-    /// transition lock.
+    /// Performs a pending stop now, as an unseal must. The caller holds the transition lock.
     pub(crate) async fn stop_if_due(&self) {
         if self.is_stop_due.swap(false, Ordering::SeqCst) {
             self.backend.stop().await;
@@ -57,7 +51,7 @@ impl Seal {
     }
 }
 
-/// What is known of those who are left behind.
+/// Tracks whether other members still need this node.
 #[derive(Default)]
 pub(crate) struct Farewell {
     somebody_lacks_entries: bool,
@@ -65,11 +59,10 @@ pub(crate) struct Farewell {
 }
 
 impl Farewell {
-    /// Whether it is over, `passed` after it began; to be asked several times a
-    /// second.
+    /// Whether Raft may stop, `passed` after the seal. Call it several times a second.
     pub(crate) fn is_over(&mut self, passed: Duration, status: &RaftStatus) -> bool {
-        // Only a leader knows of the others. Who led and lost its quorum by this
-        // very farewell may lead again, and must: it has the entry.
+        // Only a leader knows the others' progress. One that lost its quorum because followers
+        // stopped keeps its last result: it has the entry and must be able to lead again.
         if !status.peers.is_empty() {
             self.somebody_lacks_entries = status.peers.values().any(|&(match_index, silence)| {
                 silence.is_some_and(|silence| silence <= SILENCE_MILLISECONDS_MAX)

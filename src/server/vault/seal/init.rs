@@ -1,5 +1,4 @@
-//! `sys/init`: a new cluster of one node, in OpenBao's storage layout, so that
-//! an archive of it opens there too.
+//! `sys/init`: creates a single-node cluster in OpenBao's layout, so OpenBao can open its archives.
 
 use std::time::{Duration, SystemTime};
 
@@ -41,7 +40,7 @@ impl Seal {
         let _turn = self.init_turn.try_lock().map_err(|_| {
             VaultError::TooMany("another request to initialize this node is in progress")
         })?;
-        // Anybody may ask, and it takes a while: shares and joins do not wait for it.
+        // Slow and unauthenticated, so it runs outside the lock that unseals and joins need.
         self.joiner.refuse_beside_a_cluster().await?;
         let _guard = self.transition.lock().await;
         self.may_init().await?;
@@ -66,7 +65,7 @@ impl Seal {
         if written.is_ok() {
             self.storage.make_known().await;
         }
-        // Sealed until the first shares come: out of raft again.
+        // The node stays sealed until it is given shares, so it stops Raft.
         self.backend.stop().await;
         match written? {
             Committed::Applied => Ok(InitResponse { shares, root_token }),
@@ -76,7 +75,7 @@ impl Seal {
         }
     }
 
-    /// As far as this node knows.
+    /// Checks only this node's state.
     async fn may_init(&self) -> Result<()> {
         if self.initialized().await {
             return Err(VaultError::AlreadyInitialized);
@@ -156,7 +155,6 @@ pub(crate) fn seal_config(request: &InitRequest) -> Result<SealConfig> {
     Ok(SealConfig::shamir(shares, threshold))
 }
 
-/// Makes the shares of an unseal key.
 pub(crate) fn split(
     unseal_key: &UnsealKey,
     config: &SealConfig,
@@ -164,7 +162,7 @@ pub(crate) fn split(
     if config.secret_shares == 0 {
         return Ok(Vec::new());
     }
-    // A single share is the key itself, as everywhere in this format.
+    // As in Vault and OpenBao, a single share is the key itself.
     if config.secret_shares == 1 {
         return Ok(vec![Zeroizing::new(unseal_key.as_bytes().to_vec())]);
     }
@@ -211,8 +209,7 @@ fn put_tables(batch: &mut Batch<'_>) {
     batch.put(LOCAL_AUDIT, no_devices);
 }
 
-// An OpenBao standby that opens this state cannot write what it misses here,
-// and says so in errors.
+// An OpenBao standby cannot create these entries, and logs errors if they are missing.
 fn put_identity_defaults(batch: &mut Batch<'_>, prefix: &str) {
     const DAY: Duration = Duration::from_secs(86_400);
     let day_nanoseconds: u64 = 86_400_000_000_000;

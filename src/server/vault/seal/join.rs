@@ -71,7 +71,7 @@ impl Seal {
     /// One round of a retried join. Returns whether the backoff starts over.
     async fn try_to_join(&self, targets: &Arc<[JoinTarget]>, non_voter: bool) -> bool {
         if self.backend.raft_role() != RaftRole::Election {
-            // The reasons for a failure are in the log already.
+            // `first_challenge` has logged the reasons for a failure.
             let attempt = (Arc::clone(targets), non_voter, true);
             return self.joiner.has_challenge() || self.hold_challenge(attempt).await.is_ok();
         }
@@ -97,7 +97,7 @@ impl Seal {
         drop(session);
         self.hold_challenge((named.into(), non_voter, false))
             .await?;
-        // The cluster is alive.
+        // The cluster is alive, so a permit to force a bootstrap is obsolete.
         super::takeover::take_permit(self).await?;
         let joined = self.finish_join(unseal_key).await;
         self.joiner.forget_challenge();
@@ -177,8 +177,8 @@ impl Seal {
         Ok(())
     }
 
-    // Anybody can make up a leader and its shares: what this node holds is set
-    // aside only for who could read it.
+    // An attacker can fake a leader and its shares, so this node quarantines its data only for a
+    // key that opens that data.
     async fn check_own_shares(&self, unseal_key: &UnsealKey) -> Result<()> {
         let local = self.backend.local();
         let stored = local.value(STORED_ROOT_KEY_PATH).await?;

@@ -1,19 +1,19 @@
-//! Storage that is being copied to another says so, in the entry by which
-//! OpenBao does; so does the copy until it is whole. Nobody opens either.
+//! A storage migration marks its source, with the entry that OpenBao uses, and its destination
+//! until the copy is complete. No server opens marked storage.
 
 use serde::Deserialize;
 
 use crate::physical::{Backend, RaftRole};
 use crate::vault::VaultError;
 
-/// Where it is stored, as JSON and not encrypted.
+/// The key of the migration marker, which is unencrypted JSON.
 pub const MIGRATION: &str = "core/migration";
 
-/// What matters to a server.
+/// The marker's fields that a server reads.
 #[derive(Deserialize)]
 struct Mark {
     start: String,
-    /// Only in the copy.
+    /// Present only in the destination.
     copy: Option<Copy>,
 }
 
@@ -23,11 +23,11 @@ struct Copy {
     copied: u64,
 }
 
-/// Refuses the two ends of a migration. Who joins a cluster that was made by one
-/// finds the mark, too, on its way through the log, and may go on.
+/// Rejects the source and the destination of a migration. A node that joins a migrated cluster also
+/// sees the marker while it replays the log, and may continue.
 ///
 /// # Errors
-/// `Internal` with what to do about it; those of storage.
+/// `Internal` with the remedy, or a storage error.
 pub async fn refuse_migrating(backend: &dyn Backend) -> Result<(), VaultError> {
     let Some(stored) = backend.local().value(MIGRATION).await? else {
         return Ok(());

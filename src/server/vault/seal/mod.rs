@@ -142,7 +142,7 @@ impl Seal {
         });
     }
 
-    /// Seals a node that was removed or whose storage was superseded; otherwise follows the keyring.
+    /// Seals a node that was removed or whose storage was superseded, or else follows the keyring.
     async fn follow_cluster(&self) -> Result<()> {
         let is_removed = self.storage.is_removed();
         if !self.was_removed.swap(is_removed, Ordering::SeqCst) && is_removed {
@@ -192,7 +192,7 @@ impl Seal {
     }
 }
 
-/// Waits for `work`, but no longer than an unseal request should. It then goes on in the background.
+/// Waits for `work` up to [`SERVING_WITHIN`]; after that it continues in the background.
 async fn wait_briefly(work: impl Future<Output = Result<()>> + Send + 'static) -> Result<()> {
     match tokio::time::timeout(SERVING_WITHIN, tokio::spawn(work)).await {
         Ok(Ok(result)) => result,

@@ -1,8 +1,6 @@
-//! `sys/rotate/root/…`, and Vault's `sys/rekey/…`: new key shares, for as many
-//! of the present ones as open the seal.
-//!
-//! They are told once. With `require_verification` they are in force only when
-//! enough of them were given back: an answer that gets lost then costs nothing.
+//! `sys/rotate/root/…` and Vault's `sys/rekey/…`: issues new key shares for a threshold of the
+//! current ones. The server returns them once. With `require_verification` they take effect only
+//! after a threshold of them is submitted back, so a lost response does no harm.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -23,33 +21,33 @@ use crate::vault::storage::seal_config::{SealConfig, read_seal_config};
 use crate::vault::storage::{Batch, Committed, SUCCESSION, Session};
 use crate::vault::{InitRequest, Response, Result, lock, object};
 
-/// Of new shares that may be the only ones, or may be none.
+/// For a rekey whose outcome is unknown.
 const UNKNOWN: &str = "the new keys may or may not be in effect: keep both the new and the old \
      keys, and test which set unseals a node";
 
-/// Also to who gives the last share a second time, the first answer being lost.
+/// Also reaches a client that repeats the last share because it lost the first response.
 const NOT_IN_PROGRESS: &str = "no rotation in progress: if enough new keys were submitted for \
      verification, they may be in effect; keep both the new and the old keys, and test which set \
      unseals a node";
 
-/// A wrapped reply lies behind the barrier, which only the shares in it would open.
+/// A wrapped response is stored behind the barrier, which only the shares in it would open.
 const NOT_WRAPPED: &str = "new unseal keys are wrapped only with require_verification: if the \
                            wrapped reply were lost or expired, nothing would unseal the cluster";
 
 const NO_UNSEAL_KEYS: &str = "an auto seal has no unseal keys: replace the recovery keys with \
      -target=recovery, or the root key at sys/rotate/root";
 
-/// New shares, once enough of the old ones agree.
+/// A rekey in progress.
 pub(crate) struct Rotation {
     config: SealConfig,
     consent: Consent,
     requires_verification: bool,
     unverified: Option<Unverified>,
-    /// Enough shares were given, of the old ones or of the new.
+    /// The threshold of old or new shares was reached, and the operation is running.
     is_being_done: bool,
 }
 
-/// An unseal key whose shares were given out, and are not in force yet.
+/// An unseal key whose shares were issued but are not in effect yet.
 struct Unverified {
     unseal_key: UnsealKey,
     verification: Consent,
@@ -249,7 +247,7 @@ impl Seal {
         told.map_err(once_more)
     }
 
-    // Unless it is over. After a failure others may give shares.
+    // Lets the rekey accept shares again after a failure. Does nothing if it has ended.
     fn end_of_doing(&self, nonce: &str) {
         let rotation = &mut lock(&self.consents).rotation;
         let rotation = rotation.as_mut();
@@ -273,7 +271,7 @@ impl Seal {
                 Vec::new()
             }
             Ok(Committed::Conflict) => return bad(KEYRING_CHANGED),
-            // They may be the only keys there are.
+            // The new shares may be the only valid ones, so return them.
             Err(PhysicalError::OutcomeUnknown { .. }) => vec![UNKNOWN.to_owned()],
             Err(error) => return Err(error.into()),
         };
@@ -284,8 +282,8 @@ impl Seal {
         })
     }
 
-    /// Puts new shares in force. What was left for members that miss a restore
-    /// counts on the old ones, and a restore under way leaves such word.
+    /// A batch that activates new shares. The successor record depends on the old ones, so the
+    /// batch deletes it, and is refused during a restore, which may write one.
     async fn with_shares<'a>(
         &self,
         session: &'a Session,
@@ -299,7 +297,7 @@ impl Seal {
         Ok(batch)
     }
 
-    // Whatever else waits for shares waits for the old ones.
+    // Every other pending operation was collecting the old shares.
     fn replaced_shares(&self) {
         *lock(&self.consents) = Consents::default();
         tracing::info!("the cluster has new unseal keys");
@@ -400,7 +398,7 @@ impl Rotation {
 }
 
 impl Unverified {
-    /// Whether enough of the new shares have come back.
+    /// Returns whether a threshold of the new shares has been verified.
     fn give(&mut self, given: &GivenShare) -> Result<bool> {
         let Some(combined) = self.verification.give(given)? else {
             return Ok(false);
@@ -413,7 +411,6 @@ impl Unverified {
     }
 }
 
-/// What the holders of new shares are told.
 fn new_shares(nonce: &str, shares: &[Zeroizing<Vec<u8>>], verification_nonce: &str) -> Response {
     let texts = |encode: fn(&Zeroizing<Vec<u8>>) -> String| -> Value {
         shares.iter().map(encode).collect()

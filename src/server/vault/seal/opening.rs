@@ -53,7 +53,7 @@ async fn shamir_key(
     }
 }
 
-/// Opens what `reader` holds with the root key.
+/// Opens the keyring in `reader` with `root_key`.
 pub(super) async fn open_keyring(
     reader: &dyn Reader,
     root_key: &RootKey,
@@ -78,9 +78,8 @@ pub(super) async fn open_keyring(
     Ok(Unsealed::new(reader, barrier, keyring_stored, unseal_key).await?)
 }
 
-// The root key after it was replaced: stored under the active key of the
-// keyring. If that is newer than this node's, the keys in between are
-// stored under each other. `None`: there is no way to it.
+// Finds the root key after a rotation, if possible. It is stored under the keyring's active key; if
+// that is newer than this node's, the upgrade entries lead to it.
 async fn newer_root_key(held: &Unsealed, reader: &dyn Reader) -> Result<Option<RootKey>> {
     if let Some(root_key) = handed_over_root_key(held.barrier.keyring().root_key(), reader).await? {
         return Ok(Some(root_key));
@@ -93,7 +92,7 @@ async fn newer_root_key(held: &Unsealed, reader: &dyn Reader) -> Result<Option<R
         let barrier = newer.as_ref().unwrap_or(&held.barrier);
         match barrier.decrypt(ROOT_KEY_PATH, &stored) {
             Ok(json) => return Ok(Keyring::parse_root_key_entry(&json).ok()),
-            // Each turn knows one term more, or is the last.
+            // Each iteration learns one more term, or returns.
             Err(BarrierError::UnknownTerm { .. }) => {
                 newer = upgraded(reader, barrier).await?;
                 if newer.is_none() {
@@ -113,9 +112,8 @@ async fn upgraded(reader: &dyn Reader, barrier: &Barrier) -> Result<Option<Barri
     Ok(keyring.and_then(|keyring| Barrier::new(keyring).ok()))
 }
 
-/// Why storage did not open.
 pub(crate) enum OpenError {
-    /// It is encrypted under another root key.
+    /// Storage is encrypted under another root key.
     WrongRootKey,
     Other(VaultError),
 }
@@ -140,7 +138,7 @@ impl Seal {
         if held.fits(reader).await? {
             return Ok(held);
         }
-        // Only the newest view decides: the caller's may predate a restore that this node has followed.
+        // Only the newest view decides: the caller's may predate a restore that was followed.
         let newest = self.backend.local();
         if held.fits(newest.as_ref()).await? {
             return Err(replaced_meanwhile());
@@ -245,7 +243,7 @@ impl Seal {
 }
 
 fn replaced_meanwhile() -> VaultError {
-    // Nothing was done yet: whoever asks again gets the new picture.
+    // Nothing was executed, and a retry gets the new read view.
     VaultError::Physical(PhysicalError::Unavailable {
         reason: "storage was replaced during this request".to_owned(),
     })

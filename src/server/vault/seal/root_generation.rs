@@ -1,8 +1,5 @@
-//! `sys/generate-root-token/…`, and Vault's `sys/generate-root/…`: another root
-//! token, for as many key shares as open the seal.
-//!
-//! It leaves masked: whoever gives the last share sees it only with the one-time
-//! password that who began was told, or chose.
+//! `sys/generate-root-token/…` and Vault's `sys/generate-root/…`: issues a root token for a
+//! threshold of key shares. The response masks it with the attempt's one-time password.
 
 use std::sync::Arc;
 
@@ -35,14 +32,14 @@ pub(crate) trait OperationTokens: Send + Sync {
     fn issue<'a>(&'a self, session: &'a Session) -> BoxFuture<'a, Result<Zeroizing<String>>>;
 }
 
-/// A root token that waits for consent.
+/// An attempt that is collecting key shares.
 pub(crate) struct RootGeneration {
     consent: Consent,
     one_time_password: Zeroizing<String>,
-    /// Enough shares were given. No others count meanwhile: a second token under
-    /// the same password would give both away.
+    /// The threshold was reached, and further shares are rejected: a second token under the same
+    /// password would reveal both.
     is_being_made: bool,
-    /// It was begun on a DR secondary, without a token, and must never yield a root token.
+    /// Started on a DR secondary, without a token, so it must never yield a root token.
     is_for_dr: bool,
 }
 
@@ -185,7 +182,7 @@ impl Seal {
         if one_time_password.len() != ROOT_TOKEN_BYTES {
             return bad("OTP string has incorrect length");
         }
-        // Who chose it knows it.
+        // A password that the client supplied is not echoed.
         let told = match is_chosen {
             true => Zeroizing::default(),
             false => one_time_password.clone(),
@@ -207,8 +204,8 @@ impl Seal {
         self.root_generation_status(session, &told).await
     }
 
-    // A real server refuses shares with 500 where it wants a token, and its own
-    // client takes that for a reason to send the same share again.
+    // Rejects shares with 400. Vault and OpenBao use 500 on the routes that need a token, which
+    // makes their client send the same share again.
     async fn consent_to_root_token(
         &self,
         session: &Session,
@@ -253,7 +250,7 @@ impl Seal {
         Ok(data(object(told(required, masked))))
     }
 
-    // Unless this node is no longer active. After a failure others may give shares.
+    // A step-down may have dropped the attempt. After a failure it accepts shares again.
     fn end_root_generation(&self, nonce: &str, is_made: bool) {
         let mut consents = lock(&self.consents);
         let generation = &mut consents.root_generation;
@@ -282,7 +279,7 @@ impl Seal {
         }
         let salt = tokens::present_salt(session).await?;
         let mut batch = session.batch();
-        // The shares are those of this keyring.
+        // The shares were verified against this keyring.
         batch.expect(KEYRING_PATH, Some(&session.unsealed.keyring_stored));
         let token = tokens::put_root_token(&mut batch, &salt);
         match self.storage.commit(batch).await? {
@@ -295,7 +292,7 @@ impl Seal {
     }
 }
 
-/// Both are as long.
+/// The token and the password have the same length.
 fn mask(token: &str, one_time_password: &str) -> String {
     let bytes = token.bytes().zip(one_time_password.bytes());
     BASE64.encode(bytes.map(|(left, right)| left ^ right).collect::<Vec<u8>>())

@@ -14,7 +14,7 @@ use crate::vault::{Response, Result};
 /// How long a node may be behind a rotation and still follow.
 const UPGRADES_KEPT_FOR: Duration = Duration::from_secs(120);
 
-/// Somebody else replaced a key while shares were given.
+/// The error for a key rotation that ran while shares were being submitted.
 pub(crate) const KEYRING_CHANGED: &str =
     "the keyring changed during the operation: provide the key shares again";
 
@@ -31,7 +31,7 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 impl Seal {
-    // The shares stay: what they open holds another root key now.
+    // The key shares stay valid, and open the new root key.
     async fn rotate_root_key(&self, session: &Session) -> Result<Option<Response>> {
         let held = &session.unsealed;
         let config = read_seal_config(session).await?;
@@ -48,8 +48,8 @@ impl Seal {
         Ok(response)
     }
 
-    /// Ends the time in which a node may follow a rotation that it missed: who
-    /// knows an old key could follow, too.
+    /// Deletes the upgrade entries after [`UPGRADES_KEPT_FOR`]. They let a node follow a rotation
+    /// that it missed, but also an attacker who knows an old key.
     pub(super) async fn forget_upgrades(&self, session: &Session) {
         #[derive(Default)]
         struct Forgotten(AtomicBool);
@@ -71,7 +71,7 @@ impl Seal {
     }
 }
 
-/// Everything that opens the barrier, under new keys.
+/// A batch that rewrites the keyring and the seal entries for a new root key.
 pub(crate) async fn rotated<'a>(
     held: &'a Unsealed,
     seal: Option<&Wrapper>,

@@ -10,14 +10,14 @@ use crate::vault::storage::seal_config::SealConfig;
 use crate::vault::{SealStatus, lock};
 
 impl Seal {
-    /// The seal's configuration: what storage says, else what a leader told
-    /// us. Read anew each time, so that a restore cannot leave an old one.
+    /// The stored seal configuration, or else the one from a join challenge. It is not cached, so
+    /// that a restore cannot leave it stale.
     pub(crate) async fn seal_config(&self) -> Option<SealConfig> {
         let joined_by = || self.joiner.seal_config();
         if let Some(successor) = &lock(&self.state).successor {
             return Some(successor.seal_config());
         }
-        // A removed member that joins again needs the shares of today.
+        // A removed member that rejoins needs the cluster's current shares.
         if self.storage.is_removed()
             && let Some(config) = joined_by()
         {
@@ -27,7 +27,7 @@ impl Seal {
         stored.ok().flatten().or_else(joined_by)
     }
 
-    /// `GET sys/seal-status`; never waits for anything under way.
+    /// `GET sys/seal-status`; never waits for an operation in progress.
     pub(crate) async fn seal_status(&self) -> SealStatus {
         let initialized = self.initialized().await;
         let config = self.seal_config().await;
@@ -56,8 +56,7 @@ impl Seal {
         }
     }
 
-    /// Whether there is a cluster here: initialised, joined, or a join
-    /// challenge held.
+    /// Whether the node is initialized, has joined a cluster, or holds a join challenge.
     pub(crate) async fn initialized(&self) -> bool {
         let is_stored = self.backend.raft_role() == RaftRole::Storage && self.backend.is_member();
         if is_stored || !self.storage.is_sealed() || self.joiner.has_challenge() {

@@ -1,18 +1,17 @@
-//! A member that was away while another cluster's storage was restored.
+//! Recovers a member that was offline while another cluster's snapshot was restored.
 //!
-//! What it holds are the former storage and its keys, with which the others no
-//! longer speak. Whoever restores leaves it word in the new storage, sealed with the
-//! former unseal key: that this happened, and what the new shares must open. The
-//! others hand it to whoever asks for their keyring (`peer::inquiry`).
+//! The member holds the old storage, whose peer keys the others no longer accept. The restoring
+//! node therefore stores a [`Successor`] record, encrypted with the old unseal key, that names what
+//! the new shares must open. Members return it to any peer that requests their keyring
+//! (`peer::inquiry`).
 //!
 //! ```text
-//! former shares ──► unsealed, without a leader ──► hears of its successor ──► sealed
+//! old shares ──► unsealed, without a leader ──► receives the record ──► sealed
 //!    new shares ──► open the successor's root key ──► its storage arrives ──► unsealed
 //! ```
 //!
-//! So nobody replaces what a member holds who could not have opened it before, and
-//! nobody is told the peers' keyring without the shares that are in force. The word
-//! counts for one cluster, and not after the restore that it is of.
+//! Thus only a holder of the old key can have a member's data replaced, and only a holder of the
+//! current shares gets the peer keyring. A record is valid for one cluster, until its restore.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,32 +29,30 @@ use crate::vault::storage::seal_config::SealConfig;
 use crate::vault::storage::{Session, Unsealed};
 use crate::vault::{Result, VaultError, lock};
 
-/// The longest root key, as it is stored, that is left word of: in bytes, ten times
-/// what it takes. A forged archive may hold anything.
+/// The longest stored root key in a record: ten times the usual size. An archive may be forged.
 const ROOT_KEY_BYTES_MAX: usize = 1 << 10;
 
-/// By then a cluster that has a quorum has elected somebody.
+/// A cluster with a quorum elects a leader within this time.
 const ALONE_AFTER: Duration = Duration::from_secs(3);
 
 const RESTORED: &str = "another cluster's snapshot was restored while this node was offline: unseal \
                         it with the keys of that snapshot";
 
-/// The storage that took the place of this node's.
+/// Describes the storage that replaced this node's.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Successor {
-    /// Raft's id of the cluster: the members stay.
+    /// Raft's cluster id, which a restore does not change.
     cluster_id: [u8; 16],
-    /// How many restores there had been before.
+    /// The number of earlier restores.
     restore_epoch: u64,
     secret_shares: u8,
     secret_threshold: u8,
-    /// Its root key as it is stored, encrypted under its unseal key; base64.
+    /// The new root key as stored, encrypted with the new unseal key; base64.
     root_key: String,
 }
 
 impl Successor {
-    /// Reads the word of another member. `None`: it is not for who holds this unseal
-    /// key, or storage that has seen so many restores.
+    /// Decrypts a peer's record. `None` if it is invalid, outdated, or for another key or cluster.
     pub(crate) fn open(
         unseal_key: &UnsealKey,
         word: &[u8],
@@ -80,8 +77,7 @@ impl Successor {
 }
 
 impl Seal {
-    /// What is left for the members that miss the restore of another cluster's
-    /// archive.
+    /// The record for members that miss the restore of another cluster's archive.
     pub(crate) fn succession(
         &self,
         session: &Session,
@@ -101,9 +97,8 @@ impl Seal {
         is_short.then(|| session.unsealed.unseal_key.seal(&json))
     }
 
-    /// Seals this node if the others say that its storage has a successor, and prove
-    /// it; whether they do. Nobody says so to a node that has a leader: there may be
-    /// word of a restore that was broken off.
+    /// Seals this node if a peer sent a valid record, and returns whether it did. A node with a
+    /// leader ignores records, which may describe an aborted restore.
     pub(crate) async fn follow_successor(&self, held: &Arc<Unsealed>) -> bool {
         if self
             .storage
@@ -141,11 +136,8 @@ impl Seal {
         true
     }
 
-    /// Takes part again with the successor's unseal key, and opens its storage when it
-    /// is here. Waits for that, but not forever. `guard` is the transition lock.
-    ///
-    /// # Errors
-    /// `BadRequest` for other shares than the successor's.
+    /// Starts Raft with the successor's unseal key, and briefly waits to open the new storage.
+    /// Rejects any other key. `guard` is the transition lock.
     pub(crate) async fn open_successor(
         &self,
         guard: MutexGuard<'_, ()>,
@@ -161,8 +153,8 @@ impl Seal {
         self.await_storage(guard, unseal_key, None).await
     }
 
-    /// Takes part with an unseal key that this node's storage does not have yet. Opens the
-    /// storage when it has reached `index`, or without one when the key opens it.
+    /// Starts Raft with an unseal key that this node's storage does not have yet. Opens storage
+    /// when it has reached `index`, or without one when the key opens it.
     pub(super) async fn await_storage(
         &self,
         guard: MutexGuard<'_, ()>,
@@ -181,7 +173,7 @@ impl Seal {
     async fn successor_arrives(&self, unseal_key: UnsealKey, index: Option<u64>) -> Result<()> {
         let arrived = self.await_successor(&unseal_key, index).await;
         let _guard = self.transition.lock().await;
-        // Not given up meanwhile.
+        // The catch-up was canceled meanwhile.
         if !lock(&self.state).is_catching_up {
             return Ok(());
         }
@@ -210,9 +202,8 @@ impl Seal {
         Ok(())
     }
 
-    /// Asks for the shares of the storage that is here again: the successor may have
-    /// been replaced in its turn. Whether there was one. The caller holds the lifecycle
-    /// lock.
+    /// Returns to asking for the local storage's shares, because the successor may itself have been
+    /// replaced. Returns whether there was one. The caller holds the transition lock.
     pub(crate) async fn forget_successor(&self) -> bool {
         let had_one = {
             let state = lock(&self.state);

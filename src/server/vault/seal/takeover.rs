@@ -36,11 +36,8 @@ impl Seal {
         create_cluster(self, force).await
     }
 
-    /// Takes one key share for a forced bootstrap, and performs it with the last. Returns how many
-    /// shares were given and how many are required.
-    ///
-    /// # Errors
-    /// `BadRequest` for shares that are not the current ones, which are then all forgotten.
+    /// Takes one key share for a forced bootstrap, and performs it with the last. Returns the
+    /// counts of given and required shares. If the combined key is wrong, all shares are discarded.
     pub(crate) async fn bootstrap_with_share(&self, key: &str) -> Result<(usize, usize)> {
         check_mode(self)?;
         if self.backend.cluster_id().is_some() {
@@ -121,7 +118,7 @@ fn sealed() -> Result<()> {
     bad("node must be unsealed to bootstrap")
 }
 
-/// In OpenBao's words.
+/// Matches OpenBao's error text.
 fn has_state(reason: &str) -> VaultError {
     VaultError::Internal(format!(
         "could not bootstrap clustered storage: error bootstrapping cluster: {reason}"

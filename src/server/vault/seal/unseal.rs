@@ -1,4 +1,4 @@
-//! `sys/unseal`: shares in, keys out.
+//! `sys/unseal`: combines key shares and opens the barrier.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -19,7 +19,7 @@ use crate::vault::{Result, SealStatus, UnsealRequest, VaultError, internal, lock
 
 /// The shortest share accepted: an AES-128 key.
 const SHARE_BYTES_MIN: usize = 16;
-/// The longest: a key and the share's place.
+/// The longest share: a key and its x coordinate.
 const SHARE_BYTES_MAX: usize = KEY_BYTES + 1;
 
 impl Seal {
@@ -53,14 +53,14 @@ impl Seal {
         Ok(self.seal_status().await)
     }
 
-    // Whether this share was the one that opened the vault.
+    // Returns whether this share completed the unseal.
     async fn take_share(&self, share: Zeroizing<Vec<u8>>, migrate: bool) -> Result<bool> {
         let guard = self.transition.lock().await;
         if !self.storage.is_sealed() || self.is_awaiting_storage() {
             return Ok(false);
         }
         let joins = self.joiner.has_challenge();
-        // Where the entries are elsewhere, it can only join again once it is open.
+        // In HA-only mode a removed node must be unsealed before it can rejoin.
         let holds_entries = self.backend.raft_role() == RaftRole::Storage;
         if self.storage.is_removed() && !joins && holds_entries {
             let text = "node was removed from a HA cluster: let it join again";
@@ -136,8 +136,7 @@ impl Seal {
         Ok(early)
     }
 
-    /// Opens what this node holds and takes part in the cluster. The caller
-    /// holds the transition lock.
+    /// Opens this node's storage and starts Raft. The caller holds the transition lock.
     pub(crate) async fn open(&self, unseal_key: UnsealKey) -> Result<()> {
         refuse_migrating(self.backend.as_ref()).await?;
         let (unsealed, peer_keys) = self.open_local(unseal_key).await?;
@@ -155,7 +154,7 @@ impl Seal {
         Ok(())
     }
 
-    /// As [`Self::open`], of a joiner that takes part already.
+    /// As [`Self::open`], for a joiner that already runs Raft.
     pub(crate) async fn open_joined(&self, unseal_key: UnsealKey) -> Result<()> {
         let (unsealed, peer_keys) = self.open_local(unseal_key).await?;
         self.backend.set_tls_keyring(peer_keys)?;
@@ -202,9 +201,9 @@ impl Seal {
     }
 }
 
-/// Hex is tried first: an accident of a real server that scripts rely on.
+/// Tries hex first, like Vault and OpenBao; scripts rely on that order.
 pub(crate) fn decode_share(text: &str) -> Result<Zeroizing<Vec<u8>>> {
-    // Base64 of zeros is hex, too: only what is as long as a share counts.
+    // Base64 of zeros is also valid hex, so hex counts only if it has a share's length.
     let is_share = |share: &Vec<u8>| (SHARE_BYTES_MIN..=SHARE_BYTES_MAX).contains(&share.len());
     let decoded = hex::decode(text)
         .ok()
@@ -233,8 +232,7 @@ pub(crate) fn check_length(share: &[u8]) -> Result<()> {
 fn unseal_key(combined: &[u8]) -> Result<UnsealKey> {
     match UnsealKey::from_slice(combined) {
         Ok(key) => Ok(key),
-        // AES keys of a size that no unseal key has: to a real server they are
-        // merely wrong.
+        // Valid AES key sizes, which Vault and OpenBao report as a wrong key.
         Err(BarrierError::KeySize { bytes: 16 | 24 }) => wrong_shares(),
         Err(error) => bad(format!("invalid key: failed to setup unseal key: {error}")),
     }
