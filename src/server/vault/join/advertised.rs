@@ -6,7 +6,7 @@ use crate::vault::members::advertisement::advertised_leader;
 use crate::vault::storage::Session;
 use crate::vault::{JoinTarget, Result, lock};
 
-/// What the status of a join calls the storage, among addresses.
+/// The name under which the join status lists storage as a target.
 const STORAGE: &str = "storage";
 
 impl Joiner {
@@ -31,7 +31,7 @@ impl Joiner {
                 }
             }
             Err(error) => {
-                // The others are asked all the same.
+                // The targets that name a server are still tried.
                 named.retain(|target| !names_nobody(target));
                 if named.is_empty() {
                     return Err(error);

@@ -31,10 +31,9 @@ pub(crate) const ANSWER_PATH: &str = "sys/storage/raft/bootstrap/answer";
 const NO_ANSWER: &str = "failed to send answer to raft leader node";
 
 pub(crate) const STORAGE_POLL: Duration = Duration::from_millis(50);
-/// Storage that the shares do not open is given so long to be replaced by newer
-/// storage while there is no leader.
+/// How long a leaderless joiner waits for newer storage if its key does not open what it has.
 const LEADERLESS_MAX: Duration = Duration::from_secs(15);
-/// Without `retry`, an answer refused this often is given up.
+/// How many failed answers end a join that is automatic or has no `retry`.
 const ANSWERS_MAX: usize = 4;
 
 impl Joiner {
@@ -86,7 +85,7 @@ impl Joiner {
             }
             tracing::warn!(leader = shown(&held.from.leader_api_addr), %reason, "{NO_ANSWER}");
             tokio::time::sleep(backoff.next()).await;
-            // Another leader has another challenge.
+            // A new leader issues a different challenge.
             if let Ok(newer) = self.first_challenge(&held.targets, seals).await {
                 held.from = newer.from;
                 held.challenge = newer.sealed;
@@ -108,7 +107,7 @@ impl Joiner {
             incarnation: self.backend.incarnation(),
             non_voter: held.non_voter,
         };
-        // Not the answer itself: whoever asked could join with it (D-020).
+        // Send a proof, because the recipient could use the answer itself to join (D-020).
         let body = json!({
             "proof": BASE64.encode(claim.proof(&answer)),
             "cluster_addr": claim.cluster_address,
@@ -129,14 +128,13 @@ impl Joiner {
         granted.map_err(|(_, reason)| reason)
     }
 
-    // Not sealed or shut down meanwhile. Shared storage is there at once: then it
-    // is raft's log that has to arrive. That may begin with storage of other shares:
-    // from before they were replaced, or another cluster's was restored. If nobody
-    // sends more, those who brought the shares are told.
+    // Waits for storage to arrive; `false` if the join was canceled. With shared storage only the
+    // Raft log must arrive. The log may begin with storage under other shares, from before a rekey
+    // or a restore. If nothing newer arrives, the unseal reports the wrong key.
     pub(crate) async fn storage_arrives(&self, held: &HeldJoin, unseal_key: &UnsealKey) -> bool {
         let mut led = Instant::now();
         while self.is_answering(held) {
-            // Asked before the picture is taken, which is then as new.
+            // Read before the view, so that the view is at least as new.
             let status = self.backend.status();
             let silence = status.leader_silence.map(Duration::from_millis);
             if silence.is_some_and(|silence| silence < LEADERLESS_MAX) {
@@ -162,18 +160,18 @@ impl Joiner {
         false
     }
 
-    // Not sealed, shut down, or begun anew.
+    // False after a seal, a shutdown or the start of another join.
     pub(crate) fn is_answering(&self, held: &HeldJoin) -> bool {
         let state = lock(&self.state);
         state.joining && state.join.as_ref().is_some_and(|join| join.is(held))
     }
 
-    // A join begun since goes on.
+    // Leaves a newer join untouched.
     pub(crate) fn end_join(&self, held: &HeldJoin) {
         let mut state = lock(&self.state);
         if state.join.as_ref().is_none_or(|join| join.is(held)) {
             state.joining = false;
-            // Nobody brings shares for it: the next try asks whoever leads then.
+            // No operator supplies shares, so the next attempt asks the current leader.
             if self.backend.raft_role() == RaftRole::Election || held.is_automatic {
                 state.join = None;
             }
@@ -190,16 +188,15 @@ impl HeldJoin {
 const NO_CHALLENGE_THIS: &str =
     "the server sent data that is encrypted with this cluster's key but is not a join challenge";
 
-/// Why a challenge is not answered.
 enum Unanswered {
-    /// Other shares than the leader's, or damaged.
+    /// The key is not the leader's, or the challenge is corrupt.
     Unreadable(BarrierError),
-    /// Something else that the unseal key protects.
+    /// The ciphertext is other data that the unseal key protects.
     Impostor,
 }
 
-/// What answers a challenge. Stored root keys, key rings and checksums are
-/// sealed with the same key: only what has an answer's length goes out (D-020).
+/// Decrypts a challenge. The same key protects stored root keys, keyrings and checksums, so only a
+/// plaintext of an answer's length is accepted (D-020).
 fn open_challenge(unseal_key: &UnsealKey, sealed: &[u8]) -> Result<Answer, Unanswered> {
     let opened = unseal_key.open(sealed).map_err(Unanswered::Unreadable)?;
     let answer = <[u8; ANSWER_BYTES]>::try_from(opened.as_slice());
@@ -214,7 +211,7 @@ pub(crate) fn given_up<T>() -> Result<T> {
     Err(VaultError::Internal(format!("{NO_ANSWER}: join canceled")))
 }
 
-// The keyring comes sealed: whoever listens to the API learns nothing (D-010).
+// The keyring is encrypted with the unseal key, so an eavesdropper learns nothing (D-010).
 fn grant(
     unseal_key: &UnsealKey,
     reply: &Map<String, Value>,

@@ -1,20 +1,16 @@
-//! A joiner's side of the join protocol.
+//! The joiner's side of the join protocol.
 //!
-//! 1. Every target is asked for a challenge at once; the first good one is
-//!    held. It brings the leader's seal configuration, so that this node asks
-//!    for the right number of shares.
-//! 2. Unseal shares gather. At the threshold they decrypt the challenge.
-//! 3. The answer admits this node and brings peers and the peer keyring; raft
-//!    starts, storage arrives, and it opens with the key already at hand.
+//! 1. The node requests a challenge from all targets and holds the first valid one. It includes the
+//!    leader's seal configuration, which gives the threshold.
+//! 2. Operators submit key shares. At the threshold they decrypt the challenge.
+//! 3. The leader admits the node for its answer, and returns the peers and the peer keyring. Raft
+//!    starts, storage arrives, and the same key opens it.
 //!
 //! With an auto seal the key service decrypts the challenge, and step 2 is skipped.
 //!
-//! The challenge is only asked for again when its answer was refused (the
-//! leader changed): never while shares are missing.
-//!
-//! A member that was removed joins again in the same way, if it is told to.
-//! Its data is set aside when the shares are there, not before: only who has
-//! them can make a node begin anew.
+//! The node requests a new challenge only if its answer fails, as after a change of leader; never
+//! while it waits for shares. A removed member rejoins in the same way, on request. It quarantines
+//! its data only once it has the shares, so only their holders can reset a node.
 //!
 //! `Joiner` talks to the leader and holds the challenge. `Seal` starts Raft and opens storage.
 
@@ -47,7 +43,7 @@ use crate::vault::tasks::{TICK, Tasks, Wake, When};
 use crate::vault::{JoinTarget, Result, VaultError, VaultOptions, lock};
 use status::JoinTrace;
 
-/// Requests to join that may search at once: anybody may send them.
+/// The limit of concurrent join requests, which are unauthenticated.
 const JOINS_MAX: usize = 8;
 
 pub(super) struct Joiner {
@@ -82,7 +78,7 @@ pub(crate) struct HeldJoin {
     pub(crate) is_automatic: bool,
     non_voter: bool,
     retry: bool,
-    /// Tells this one from those held before and after.
+    /// Distinguishes this join from earlier and later ones.
     identity: Arc<()>,
 }
 
@@ -163,7 +159,7 @@ impl Joiner {
         Some(lock(&self.state).join.as_ref()?.seal_config.clone())
     }
 
-    /// Whose challenge is held, by a node that is in no cluster.
+    /// The address of the leader whose challenge is held, if this node is in no cluster.
     pub(crate) fn awaited_leader(&self) -> Option<String> {
         let state = lock(&self.state);
         let held = state.join.as_ref().filter(|_| !self.storage.has_joined())?;
@@ -187,8 +183,7 @@ impl Joiner {
             && held.from != challenge.from
             && held.targets != targets
         {
-            // Anybody may ask this node to join: whoever did first is not
-            // pushed aside by somebody else.
+            // Join requests are unauthenticated, so a later one must not displace the first.
             let leader = shown(&held.from.leader_api_addr);
             return bad(format!(
                 "failed to join raft cluster: this node already holds a challenge from {leader}: \
@@ -222,8 +217,8 @@ impl Joiner {
         }
     }
 
-    /// Stops answering a leader that grants nothing, and returns whether it did. The challenge
-    /// stays held. A node that takes part in Raft by now goes on.
+    /// Stops answering a leader that does not admit this node, and returns whether it did. A
+    /// challenge that needs shares stays held. A node that already runs Raft continues.
     pub(super) fn give_up(&self) -> bool {
         let mut state = lock(&self.state);
         let gives_up = state.joining && self.backend.cluster_id().is_none();

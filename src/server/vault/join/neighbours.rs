@@ -1,5 +1,5 @@
-//! Whether this node may bootstrap a cluster: not beside the one that it is configured to join.
-//! Of several new servers that are configured alike only one may, whichever of them is asked.
+//! Keeps a node from bootstrapping a cluster beside the one that it is configured to join. Of
+//! several new servers with the same configuration only one may, whichever gets the request.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,22 +15,18 @@ use crate::logical::bad;
 use crate::vault::printable::{printable, shown};
 use crate::vault::{JoinTarget, LeaderApi, MemberSeal, Result, lock};
 
-/// Whoever takes longer to answer, once its address is known, counts as not
-/// there: `sys/init` must work while the others are still to be started.
+/// A server that takes longer to respond counts as absent, because `sys/init` must work before the
+/// others have started.
 const LOOK_MAX: Duration = Duration::from_millis(2500);
 
-/// For discovery to say where the others are. It ends by itself before, and tells
-/// why: who is not found in time must not count as not there.
+/// Exceeds discovery's own timeout, which gives a reason. A slow lookup must not count as absence.
 const FIND_MAX: Duration = Duration::from_secs(25);
 
 impl Joiner {
-    /// Asks every target of the `retry_join` stanzas once, all together. Not to be
-    /// called with the lifecycle lock: discovery takes its time.
-    ///
-    /// # Errors
-    /// `BadRequest` naming one that is unsealed, a member of a living cluster; with
-    /// `bootstrap_expect` also one that is sealed, and unless this node is the first
-    /// by name of at least as many servers without a cluster.
+    /// Queries all `retry_join` targets concurrently, and fails if one is an unsealed member. With
+    /// `bootstrap_expect` it also fails if one is sealed, or unless this node is the first by name
+    /// of at least that many servers without a cluster. Discovery is slow, so the caller must not
+    /// hold the transition lock.
     pub(crate) async fn refuse_beside_a_cluster(&self) -> Result<()> {
         let own = Origin::parse(&self.options.api_address);
         let mut looks = JoinSet::new();
@@ -63,8 +59,8 @@ impl Joiner {
         }
     }
 
-    /// With `bootstrap_expect` all servers see each other before there is a
-    /// cluster, so they agree on who founds it: the first by name.
+    /// With `bootstrap_expect` all servers see each other first, so they agree on which one
+    /// bootstraps the cluster: the first by name.
     fn refuse_unless_first(&self, expected: usize, others: Others) -> Result<()> {
         if let Some(address) = others.sealed.first() {
             return bad(format!(
@@ -98,7 +94,7 @@ impl Joiner {
     }
 }
 
-/// What one target of a stanza turned out to be; addresses as they may be shown.
+/// The state of one target. Addresses are safe to display.
 enum Seen {
     Member(String, MemberSeal),
     /// In no cluster: its name and address.
@@ -107,17 +103,17 @@ enum Seen {
     Nothing(String),
 }
 
-/// Who else is there, none of them unsealed.
+/// The other servers, none of them unsealed.
 #[derive(Default)]
 struct Others {
     sealed: Vec<String>,
-    /// Names and addresses.
+    /// Addresses by name.
     newcomers: BTreeMap<String, String>,
-    /// Why discovery found nobody.
+    /// The errors of discovery.
     failures: Vec<String>,
 }
 
-/// Whoever a stanza leads to and answers, but for this node itself.
+/// The servers of a stanza that respond, except this node.
 async fn seen_by(api: Arc<dyn LeaderApi>, stanza: JoinTarget, own: Option<Origin>) -> Vec<Seen> {
     let targets = match tokio::time::timeout(FIND_MAX, found(Arc::clone(&api), stanza)).await {
         Ok(Ok(targets)) => targets,

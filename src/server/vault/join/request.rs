@@ -47,7 +47,7 @@ impl JoinBody {
             leader_client_cert: self.leader_client_cert.clone(),
             leader_client_key: self.leader_client_key.clone(),
             leader_tls_servername: self.leader_tls_servername.clone(),
-            // A stranger names no file of this machine.
+            // An unauthenticated client must not name local files.
             files: PemFiles::default(),
         })
     }

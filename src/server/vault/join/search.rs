@@ -1,5 +1,4 @@
-//! Asking for a challenge: every target at once, those that discovery finds
-//! among them; the first good answer counts.
+//! Requests a challenge from all targets, including discovered ones, and takes the first valid one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,12 +21,12 @@ use crate::vault::{AutoJoinTarget, JoinTarget, VaultError, lock, text_field};
 
 const NO_CHALLENGE: &str = "failed to join raft cluster: failed to get raft challenge";
 
-/// Hosts of one discovery that are asked, at most.
+/// The most hosts of one discovery that are contacted.
 const HOSTS_MAX: usize = 16;
 
-/// A leader's API, asked without a token.
+/// An unauthenticated client of a leader's API.
 pub trait LeaderApi: Send + Sync {
-    /// `PUT /v1/<path>` with a JSON body; gives back the reply's `data`.
+    /// `PUT /v1/<path>` with a JSON body; returns the response's `data`.
     fn put<'a>(
         &'a self,
         target: &'a JoinTarget,
@@ -35,12 +34,11 @@ pub trait LeaderApi: Send + Sync {
         body: Value,
     ) -> BoxFuture<'a, Result<Map<String, Value>, LeaderApiError>>;
 
-    /// The seal of a member of a cluster, or of who holds a challenge of one;
-    /// `None` also when nothing answers.
+    /// The seal state of a server that is a member or holds a join challenge; `None` for any other
+    /// server, or if the request fails.
     fn member<'a>(&'a self, target: &'a JoinTarget) -> BoxFuture<'a, Option<MemberSeal>>;
 
-    /// The `node_id` of a server that is in no cluster; `None` also when nothing
-    /// answers.
+    /// The `node_id` of a server that is in no cluster; `None` for any other, or on failure.
     fn newcomer<'a>(&'a self, target: &'a JoinTarget) -> BoxFuture<'a, Option<String>>;
 
     /// The cluster addresses (`host:port`) of an unsealed member and of its leader,
@@ -49,26 +47,26 @@ pub trait LeaderApi: Send + Sync {
         Box::pin(std::future::ready(Vec::new()))
     }
 
-    /// Hosts that an `auto_join` text finds.
+    /// The hosts that an `auto_join` string discovers.
     fn discover<'a>(
         &'a self,
         auto_join: &'a AutoJoinTarget,
     ) -> BoxFuture<'a, Result<Vec<Host>, LeaderApiError>>;
 }
 
-/// Whether a member is at work.
+/// The seal state of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberSeal {
-    /// It is not, or not yet.
+    /// The member is sealed, or still joining.
     Sealed,
-    /// It is: its cluster lives.
+    /// The member is unsealed, so its cluster is alive.
     Unsealed,
 }
 
-/// Why a leader's API gave nothing.
+/// Why a request to a leader's API failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum LeaderApiError {
-    /// Name resolution, connection, TLS, time-out.
+    /// Name resolution, the connection or TLS failed, or the request timed out.
     #[error("{reason}")]
     Unreachable {
         /// Which step failed.
@@ -76,27 +74,26 @@ pub enum LeaderApiError {
         /// What failed, and where.
         reason: String,
     },
-    /// It answered with an error.
+    /// The server responded with an error.
     #[error("status {status}: {text}")]
     Refused {
         /// HTTP status.
         status: u16,
-        /// Its words.
+        /// The server's error message.
         text: String,
     },
 }
 
-/// Kind and words.
+/// The kind of a failure, and its message.
 pub(crate) type Failure = (JoinFailure, String);
 
-/// What a task of a round of asking came to.
+/// The result of one task of a search.
 enum Step {
     Found(Result<Vec<JoinTarget>, Failure>),
-    /// Of this address, as it may be shown.
+    /// The target's address, safe to display, and its response.
     Asked(String, Result<Box<Challenge>, Failure>),
 }
 
-/// A leader's challenge.
 pub(crate) struct Challenge {
     pub(crate) from: JoinTarget,
     pub(crate) sealed: Vec<u8>,
@@ -113,7 +110,7 @@ pub(crate) struct RecoveryKey {
 }
 
 impl Joiner {
-    // All at once; the first good answer wins, the others are dropped.
+    // Queries all targets concurrently; the first valid challenge cancels the other requests.
     pub(crate) async fn first_challenge(
         &self,
         targets: &[JoinTarget],
@@ -172,8 +169,8 @@ impl Joiner {
         Err(reasons)
     }
 
-    // In a task of its own: a slow target delays no other. Itself is left out,
-    // and whoever was seen before: all nodes may have the same configuration.
+    // Spawns a task, so that a slow target delays no other. Skips duplicates and this node, because
+    // all nodes may share one configuration.
     fn ask(
         &self,
         seals: &Seals,
@@ -201,12 +198,12 @@ impl Joiner {
     }
 }
 
-// A stranger's words, as they may stand in a log and a reply.
+// Makes a remote server's message safe for a log or a response.
 pub(crate) fn told((kind, reason): Failure) -> Failure {
     (kind, printable(&reason))
 }
 
-/// Members that discovery finds: asked anew in each round.
+/// Expands `auto_join` into one target per host. Each round runs discovery again.
 pub(crate) async fn found(
     api: Arc<dyn LeaderApi>,
     target: JoinTarget,

@@ -1,6 +1,5 @@
-//! How joining goes: `GET sys/storage/raft/join/status`. Asked on the node
-//! itself, without a token: it holds no secret, and a node that has not joined
-//! knows no tokens.
+//! `GET sys/storage/raft/join/status`, served by the node itself. It needs no token: it reveals no
+//! secret, and a node that has not joined cannot check one.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -14,25 +13,21 @@ use crate::physical::RaftStatus;
 use crate::vault::printable::printable;
 use crate::vault::{LeaderApiError, lock, object, rfc3339};
 
-/// Targets remembered, at most.
 const TARGETS_MAX: usize = 64;
 
-/// Where a node stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum JoinPhase {
-    /// Nobody asked it to join, or all that was asked for failed.
+    /// No join was requested, or every attempt failed.
     NotJoining,
-    /// It asks leaders for a challenge.
+    /// The node is requesting a challenge.
     Searching,
-    /// It holds a challenge and waits for shares.
     WaitingForShares,
-    /// It proves that it has them.
+    /// The node is proving that it has the key.
     Answering,
-    /// It is a member and receives storage.
+    /// The node is a member and is receiving storage.
     Receiving,
-    /// It has what it takes to be unsealed.
+    /// The node has all that it needs to unseal.
     Joined,
-    /// The cluster removed it.
     Removed,
 }
 
@@ -50,30 +45,30 @@ impl JoinPhase {
     }
 }
 
-/// Why a target gave nothing.
+/// Why a request to a join target failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JoinFailure {
     /// Its name does not resolve.
     Dns,
-    /// Nobody listens there, or nothing leads there.
+    /// The connection was refused, or the host is unreachable.
     Tcp,
-    /// No TLS there, or its certificate is not trusted.
+    /// It does not speak TLS, or its certificate is not trusted.
     Tls,
-    /// Its certificate is of another name.
+    /// Its certificate is for another name.
     TlsName,
-    /// It did not answer in time.
+    /// It did not respond in time.
     TimedOut,
-    /// It answered what no member answers.
+    /// Its response does not follow the join protocol.
     Protocol,
     /// It is sealed.
     Sealed,
-    /// It is no member of a cluster itself.
+    /// It is not a member of a cluster.
     Uninitialized,
-    /// Its seal is of another kind, or not sound.
+    /// Its seal has another type or an invalid configuration.
     WrongSeal,
-    /// It refused, in its own words.
+    /// It responded with another error.
     Refused,
-    /// The target cannot be used as it was given.
+    /// The target is invalid as specified.
     Target,
 }
 
@@ -94,7 +89,6 @@ impl JoinFailure {
         }
     }
 
-    /// What an error of a leader's API amounts to.
     pub(crate) fn of(error: &LeaderApiError) -> Self {
         match error {
             LeaderApiError::Unreachable { kind, .. } => *kind,
@@ -109,15 +103,15 @@ impl JoinFailure {
     }
 }
 
-/// What was tried, and how it ended.
+/// The join attempts and their results.
 #[derive(Default)]
 pub(crate) struct JoinTrace {
     targets: BTreeMap<String, Tried>,
-    /// Rounds of asking all targets that are under way.
+    /// The number of searches in progress.
     searching: usize,
-    /// A background task goes on asking.
+    /// A background task is retrying the join.
     pub(crate) retrying: bool,
-    /// What the last request to join said.
+    /// The value in the last join request.
     pub(crate) non_voter: bool,
     /// The task that a request with `retry` started.
     pub(crate) requested: Option<AbortHandle>,
@@ -131,7 +125,7 @@ struct Tried {
 }
 
 impl JoinTrace {
-    /// A target was asked; `address` as [`shown`] has it.
+    /// Records an attempt. `address` must come from [`crate::vault::printable::shown`].
     pub(crate) fn note(&mut self, address: &str, failure: Option<(JoinFailure, String)>) {
         let address = printable(address);
         let failure = failure.map(|(kind, reason)| (kind, printable(&reason)));
@@ -174,7 +168,7 @@ impl JoinTrace {
     }
 }
 
-/// A round of asking under way, until dropped: its task may be aborted.
+/// Counts a search as in progress until it is dropped, because its task may be aborted.
 pub(crate) struct Search<'a>(&'a Mutex<JoinTrace>);
 
 impl<'a> Search<'a> {
@@ -226,15 +220,15 @@ impl Joiner {
         }));
         let is_free = matches!(phase, JoinPhase::NotJoining | JoinPhase::Searching);
         if is_free && !member && self.backend.cluster_id().is_none() {
-            // For others that are configured alike: one of them founds the cluster.
-            // Not one whose join was interrupted.
+            // Servers with the same configuration use the name to choose which of them bootstraps.
+            // A node whose join was interrupted is not a candidate.
             shown.insert("node_id".to_owned(), self.backend.node_id().into());
         }
         if matches!(phase, JoinPhase::Receiving | JoinPhase::Joined) {
             shown.insert("progress".to_owned(), progress_json(&status));
         }
         if phase == JoinPhase::Joined && !self.storage.is_sealed() {
-            // Members that have all moved find each other by it.
+            // Lets members find each other after all their addresses have changed.
             let address = self.options.cluster_address.as_str();
             shown.insert("cluster_addr".to_owned(), address.into());
         }
@@ -250,8 +244,7 @@ impl Joiner {
     }
 }
 
-/// While a snapshot arrives, this node knows of no entry beyond it: only bytes
-/// tell how far it is.
+/// While a snapshot arrives the indexes do not advance, so only bytes show progress.
 fn progress_json(status: &RaftStatus) -> Value {
     let mut progress = json!({
         "applied_index": status.applied_index,

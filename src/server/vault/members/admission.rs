@@ -1,5 +1,5 @@
-//! The active node's side of the join protocol: two paths without a token.
-//! Who can decrypt the challenge holds the unseal key, and may come in.
+//! The active node's side of the join protocol: two unauthenticated routes. A joiner that can
+//! decrypt the challenge holds the unseal key, and is admitted.
 
 use std::time::Instant;
 
@@ -20,7 +20,6 @@ use crate::vault::{Request, Response, Result, VaultError, lock, object, text_fie
 
 /// Longer than any answer in base64.
 const ANSWER_TEXT_MAX: usize = 1024;
-/// The longest cluster address, in bytes.
 const ADDRESS_BYTES_MAX: usize = 512;
 
 pub(crate) fn routes() -> Vec<Route> {
@@ -54,7 +53,7 @@ impl Members {
         ChallengeKey::new(tag.as_ref().try_into().expect("SHA-256 has 32 bytes"))
     }
 
-    // Nothing is remembered: the answer is derived anew when it comes back.
+    // Stateless: the leader derives the answer again when the joiner returns it.
     async fn raft_challenge(&self, request: &Request) -> Result<Response> {
         let nothing = Map::new();
         let body = request.body.as_ref().unwrap_or(&nothing);
@@ -76,7 +75,7 @@ impl Members {
             "challenge": BASE64.encode(challenge),
             "seal_config": config_json(&config),
         }));
-        // The joiner calls the key service; an unauthenticated request never makes this node call it.
+        // The joiner calls the key service, so no unauthenticated request makes this node call it.
         if config.is_auto()
             && let Some(blob) = session.stored(RECOVERY_KEY).await?
         {
@@ -111,7 +110,7 @@ impl Members {
             let text = format!("{name:?} was removed while joining: retry the join");
             return Err(VaultError::Internal(text));
         }
-        // Read only now: from its admission on a rotation waits for the joiner.
+        // Read after the admission, from which point a rotation waits for the joiner.
         let session = self.storage.session().await?;
         let keyring = session.value(PEER_KEYRING).await?.unwrap_or_default();
         let unseal_key = &session.unsealed.unseal_key;
@@ -123,8 +122,8 @@ impl Members {
             "peers": servers.iter().map(peer_json).collect::<Vec<_>>(),
             "tls_keyring_sealed": BASE64.encode(sealed),
         }));
-        // As real servers send it, where nobody else can read it, to who gave the
-        // answer itself (D-020). Whoever passes a joiner's proof on could add one.
+        // Vault and OpenBao send the keyring in plaintext. Do so only on a private connection, and
+        // only for the answer itself (D-020): a relay could add an `answer` field to a proof.
         if may_be_plain
             && !body.contains_key("proof")
             && let Ok(keyring) = Keyring::parse(&keyring)
@@ -183,8 +182,7 @@ fn proven(body: &Map<String, Value>, key: &ChallengeKey) -> Result<JoinRequest> 
     })
 }
 
-/// Challenges given: a burst, then so many a second. Each costs a confirmed
-/// read, and anybody may ask.
+/// A token bucket for challenges, which are unauthenticated and cost a linearizable read each.
 pub(crate) struct Rate {
     left: f64,
     at: Option<Instant>,
@@ -215,9 +213,8 @@ impl Rate {
     }
 }
 
-/// At which log position a membership names this life of a joiner. It is sent
-/// sealed: whoever passes the answer on could keep the joiner from learning that
-/// it was removed.
+/// The index of a membership that includes this incarnation of a joiner. It is sent encrypted,
+/// because a relay that changed it could keep the joiner from learning of its removal.
 pub(crate) fn member_since(index: u64, incarnation: u64) -> [u8; 16] {
     (u128::from(index) << 64 | u128::from(incarnation)).to_be_bytes()
 }

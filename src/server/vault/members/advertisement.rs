@@ -7,7 +7,6 @@ use crate::physical::RaftRole;
 use crate::vault::storage::{Batch, Session, Unsealed};
 use crate::vault::{Result, as_url, internal, lock, text_field, uuid};
 
-/// Where the active node's address is.
 const LEADER_PREFIX: &str = "core/leader/";
 
 impl Members {

@@ -1,6 +1,5 @@
-//! `sys/storage/raft/autopilot/…`: how the members are doing, and the policy
-//! about them. The policy is an entry of the barrier, where OpenBao has it, so
-//! that it comes to every node and into every archive.
+//! `sys/storage/raft/autopilot/…`: member health and the autopilot configuration. As in OpenBao,
+//! the configuration is a barrier entry, so it reaches every node and every archive.
 
 use std::sync::Arc;
 
@@ -12,7 +11,7 @@ use crate::types::StoredValue;
 use crate::vault::storage::{Batch, Committed, Session, Unsealed};
 use crate::vault::{Response, Result, VaultError, object};
 
-/// The policy, JSON.
+/// The autopilot configuration: JSON.
 pub(crate) const AUTOPILOT: &str = "core/raft/autopilot/configuration";
 
 pub(crate) fn routes() -> Vec<Route> {
@@ -43,7 +42,7 @@ impl Members {
         batch.put(AUTOPILOT, &encode(&self.autopilot_initial));
     }
 
-    // Until somebody has set one, the configuration file's counts.
+    // The configuration file's settings apply until storage holds some.
     async fn autopilot_config(
         &self,
         session: &Session,
@@ -85,10 +84,9 @@ impl Members {
         }
     }
 
-    /// Uses the policy that storage holds by now, here too: this node may lead
-    /// next, or a restore may have brought another.
+    /// Applies the stored configuration on any node: it may lead next, and a restore may change it.
     pub(crate) async fn follow_autopilot(&self, unsealed: &Arc<Unsealed>) {
-        // One at a time, each over a newer picture than the one before.
+        // The view is taken under the lock, so an older one cannot overwrite a newer one.
         let mut followed = self.autopilot.lock().await;
         let session = &Session::new(self.backend.local(), Arc::clone(unsealed));
         let Ok(stored) = session.stored(AUTOPILOT).await else {
@@ -104,12 +102,11 @@ impl Members {
     }
 }
 
-/// As it is stored.
 fn encode(config: &AutopilotConfig) -> Vec<u8> {
     serde_json::to_vec(config).expect("plain fields always encode")
 }
 
-/// `None` also when no request would have been allowed to set it.
+/// Returns `None` for malformed JSON or an invalid configuration.
 fn parse(json: &[u8]) -> Option<AutopilotConfig> {
     let config: AutopilotConfig = serde_json::from_slice(json).ok()?;
     config.validate().is_ok().then_some(config)

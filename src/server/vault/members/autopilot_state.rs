@@ -1,4 +1,4 @@
-//! `sys/storage/raft/autopilot/state` in words.
+//! The response of `sys/storage/raft/autopilot/state`.
 
 use std::time::{Duration, SystemTime};
 
@@ -9,7 +9,6 @@ use crate::membership::policy::Migration;
 use crate::membership::{ClusterHealth, GoDuration, ServerHealth};
 use crate::vault::{object, rfc3339};
 
-/// The answer's data.
 pub(crate) fn state_json(health: &ClusterHealth, version: &str) -> Map<String, Value> {
     let names = |votes: bool| -> Vec<&str> {
         let servers = health.servers.iter();
@@ -41,7 +40,7 @@ pub(crate) fn state_json(health: &ClusterHealth, version: &str) -> Map<String, V
     if !non_voters.is_empty() {
         state.insert("non_voters".to_owned(), json!(non_voters));
     }
-    // As Vault Enterprise has it, where it has something to say.
+    // As in Vault Enterprise, these fields appear only if they apply.
     if !zones.is_empty() {
         let zones: Map<String, Value> = zones
             .iter()
@@ -59,7 +58,7 @@ pub(crate) fn state_json(health: &ClusterHealth, version: &str) -> Map<String, V
     state
 }
 
-/// One voter of a zone is the zone's, others are extra.
+/// One voter represents its zone; any others are extra voters.
 fn node_type(server: &ServerHealth, zone: Option<&Zone<'_>>) -> &'static str {
     let Some(zone) = zone.filter(|_| !server.is_permanent_non_voter) else {
         return match server.is_permanent_non_voter {
@@ -111,7 +110,7 @@ fn upgrade_json(health: &ClusterHealth) -> Value {
     Value::Object(json)
 }
 
-/// `target_version_voters` and its like.
+/// `target_version_voters` and the related fields.
 fn by_version(servers: &[&ServerHealth]) -> Map<String, Value> {
     let mut json = Map::new();
     for (version, is_outdated) in [("target", false), ("other", true)] {
@@ -174,7 +173,7 @@ fn server_json(server: &ServerHealth, version: &str) -> Value {
     if !server.label.redundancy_zone.is_empty() {
         json["redundancy_zone"] = json!(server.label.redundancy_zone);
     }
-    // Holdfast's own, only when there is something to tell.
+    // Holdfast's own fields, present only if they apply.
     if server.receives_snapshot {
         json["receives_snapshot"] = Value::Bool(true);
     }

@@ -91,7 +91,7 @@ impl KeyNotice {
     }
 }
 
-/// Serves notices while `vault` is unsealed.
+/// Serves notices while the node is unsealed.
 pub(crate) fn source(storage: Weak<Storage>) -> NoticeSource {
     Arc::new(move |anchor, channel| Box::pin(sign(storage.clone(), anchor, channel)))
 }

@@ -1,5 +1,4 @@
-//! What the members say of themselves, kept in storage: a leader that has not
-//! met one that is gone knows it from there.
+//! Stores the members' labels, so that a new leader also knows those of members that are down.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,18 +10,18 @@ use crate::vault::storage::level::level_of;
 use crate::vault::storage::{Session, Unsealed};
 use crate::vault::{Result, lock};
 
-/// JSON by `node_id`; there only where zones or versions make a difference.
+/// JSON by `node_id`. Stored only if zones, versions or feature levels matter.
 const LABELS: &str = "core/raft/autopilot/members";
 /// Longer than a write takes while there is a quorum.
 const KEPT_WITHIN: Duration = Duration::from_secs(1);
 
 impl Members {
-    /// Uses what storage holds by now; the active node adds what it has heard.
+    /// Applies the stored labels. The active node also stores those that members have announced.
     pub(crate) async fn follow_labels(&self, unsealed: &Arc<Unsealed>) {
         let session = Session::new(self.backend.local(), Arc::clone(unsealed));
         let keeping = self.exchange_labels(&session);
         match tokio::time::timeout(KEPT_WITHIN, keeping).await {
-            // Late is not lost: it is looked at again.
+            // After a timeout the next step tries again.
             Ok(Ok(())) | Err(_) => {}
             Ok(Err(error)) => tracing::debug!(%error, "failed to store member labels"),
         }
@@ -44,7 +43,7 @@ impl Members {
             return Ok(());
         }
         let mut said = self.backend.labels();
-        // A member that this leader knows nothing of yet is not forgotten.
+        // Keep the label of a member that this leader has not heard from yet.
         for server in self.backend.servers().1 {
             if let Some(label) = recorded.get(&server.node_id) {
                 said.entry(server.node_id).or_insert_with(|| label.clone());

@@ -1,8 +1,5 @@
-//! `sys/storage/raft/{remove-peer,promote,demote,transfer-leader}`: what an
-//! operator wants of a member, and what it would cost.
-//!
-//! With `dry_run` nothing is done and the quorum before and after is told.
-//! What would cost the quorum is refused unless `force` is set.
+//! `sys/storage/raft/{remove-peer,promote,demote,transfer-leader}`. `dry_run` only reports the
+//! quorum before and after. A change that would lose the quorum needs `force`.
 
 use std::time::{Duration, Instant};
 
@@ -15,9 +12,9 @@ use crate::membership::{Forecast, Quorum, ServerHealth};
 use crate::physical::{MemberWish, PhysicalError};
 use crate::vault::{Request, Response, Result, internal, object};
 
-/// A leader has heard of everybody that answers by then.
+/// A new leader hears from every live member within this time.
 const HEARD_OF_WITHIN: Duration = Duration::from_secs(3);
-/// Before a new leader is asked again.
+/// The delay between attempts on a new leader.
 const FORECAST_PAUSE: Duration = Duration::from_millis(50);
 
 struct Ask {
@@ -81,7 +78,7 @@ impl Members {
         }
         let forecast = match self.settled_forecast(&ask.server_id, wish).await {
             Ok(forecast) => forecast,
-            // It is gone, as asked: nothing to complain about.
+            // Removing an unknown server succeeds.
             Err(PhysicalError::UnknownServer { .. }) if wish == MemberWish::Remove => {
                 if ask.dry_run {
                     return Ok(nothing_to_do());
@@ -109,7 +106,7 @@ impl Members {
             MemberWish::Demote => self.backend.change_vote(server_id, false, force).await,
         };
         match changed {
-            // Another change came between.
+            // A concurrent change invalidated the forecast.
             Err(PhysicalError::CostsQuorum { reason }) => return refused(wish, &reason),
             changed => changed?,
         }
@@ -117,7 +114,7 @@ impl Members {
         Ok(Response::default())
     }
 
-    // A new leader has not heard of everybody yet: that is no silence.
+    // Retries on a new leader, to which members look silent until it has heard from them.
     async fn settled_forecast(
         &self,
         server_id: &str,
@@ -192,7 +189,7 @@ impl Members {
     }
 }
 
-// A learner that does not answer is given no vote by force either.
+// Even `force` does not promote an unresponsive learner.
 fn refused<T>(wish: MemberWish, objection: &str) -> Result<T> {
     match wish {
         MemberWish::Promote => bad(objection),

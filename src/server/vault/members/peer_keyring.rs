@@ -1,5 +1,5 @@
-//! The peers' TLS keyring: every unsealed node uses what storage holds, and the
-//! active one renews it. What is due, `membership::rotation` decides.
+//! The peer TLS keyring: every unsealed node uses the stored one, and the active node rotates it
+//! when `membership::rotation` says so.
 
 mod rollback;
 
@@ -21,7 +21,6 @@ use crate::vault::storage::{
 };
 use crate::vault::{Response, Result, VaultError, lock, object};
 
-/// What is remembered of the stored keyring.
 pub(crate) struct PeerKeyringState {
     begun: Instant,
     watch: KeyringWatch,
@@ -45,20 +44,20 @@ impl PeerKeyringState {
         self.live = None;
     }
 
-    // Steady, whatever becomes of the clock.
+    // Monotonic, so changes of the system clock have no effect.
     fn now(&self) -> Millis {
         Millis(u64::try_from(self.begun.elapsed().as_millis()).unwrap_or(u64::MAX))
     }
 }
 
-/// The keyring as one picture of storage has it.
+/// The keyring in one read view.
 struct Stored {
     value: StoredValue,
     keyring: Keyring,
     index: u64,
 }
 
-/// What the node below speaks with its peers by.
+/// The keys that the backend needs to connect to its peers.
 async fn peer_keys(reader: &dyn Reader, unsealed: &Unsealed) -> Result<PeerKeys> {
     let stored = reader.value(PEER_KEYRING).await?;
     let missing = || VaultError::Internal(format!("{PEER_KEYRING} is missing"));
@@ -75,9 +74,8 @@ async fn peer_keys(reader: &dyn Reader, unsealed: &Unsealed) -> Result<PeerKeys>
 }
 
 impl Members {
-    /// As [`peer_keys`]; an empty keyring where storage has none yet: nobody
-    /// bootstrapped raft over it, or its entries came from an archive or a
-    /// migration.
+    /// As [`peer_keys`], but with an empty keyring if storage has none yet: Raft was never
+    /// bootstrapped over it, or its entries came from an archive or a migration.
     pub(crate) async fn keys_for_peers(
         &self,
         reader: &dyn Reader,
@@ -95,8 +93,7 @@ impl Members {
         Ok(keys)
     }
 
-    /// A keyring that nobody knows: with it a member can still ask the others for
-    /// theirs.
+    /// A throwaway keyring, with which a member can still request the current one from its peers.
     pub(crate) fn keys_to_ask_with(&self, unseal_key: &UnsealKey) -> PeerKeys {
         PeerKeys {
             member_key: Some(MemberKey::derived_from(unseal_key.as_bytes())),
@@ -104,8 +101,8 @@ impl Members {
         }
     }
 
-    /// The keyring of a cluster that is being bootstrapped. Its term follows that of a lost cluster's
-    /// keyring, so that it does not look like a rollback.
+    /// The keyring of a cluster that is being bootstrapped. Its term follows that of a lost
+    /// cluster's keyring, so that it does not look like a rollback.
     pub(crate) async fn first_keyring(&self, keys: &Unsealed) -> Result<Zeroizing<Vec<u8>>> {
         let json = self.generate_keyring();
         let stored = self.backend.local().value(PEER_KEYRING).await?;
@@ -179,7 +176,7 @@ impl Members {
     async fn take_step(&self, session: &Session, stored: &Stored, step: Step) -> Result<Committed> {
         let next = match step {
             Step::Offer => {
-                // It takes some milliseconds of a processor.
+                // Key generation takes several milliseconds of CPU time.
                 let made = tokio::task::spawn_blocking(self.generate_peer_keyring).await;
                 let made = made.map_err(|error| VaultError::Internal(error.to_string()))?;
                 let made = parsed(&made)?.keys.pop();
@@ -196,7 +193,7 @@ impl Members {
         batch.put(PEER_KEYRING, &next.to_stored());
         let digest = stored.keyring.digest();
         if step == Step::Offer && self.backend.members_without(digest).is_empty() {
-            // Everybody has had the restored storage for a period.
+            // Every member has had the restored storage for a rotation period.
             batch.delete(SUCCESSION);
         }
         let committed = self.storage.commit(batch).await?;
@@ -223,7 +220,7 @@ impl Members {
         }
     }
 
-    /// `GET sys/storage/raft/keyring`: how far the rotation is. No secret.
+    /// `GET sys/storage/raft/keyring`: the rotation's progress, without key material.
     pub(crate) async fn keyring_status(&self, session: &Session) -> Result<Response> {
         let stored = stored_keyring(session).await?;
         let keyring = stored.ok_or(VaultError::NotFound)?.keyring;
@@ -239,12 +236,8 @@ impl Members {
         }))))
     }
 
-    /// `POST sys/storage/raft/keyring/rotate`: now instead of when the period
-    /// is over. One that is under way is not begun again. `None` asks for
-    /// another try.
-    ///
-    /// # Errors
-    /// `BadRequest` during a restore, which keeps the keyring it began with.
+    /// `POST sys/storage/raft/keyring/rotate`: starts a rotation unless one is in progress. Fails
+    /// during a restore, which keeps the keyring that it began with. `None` asks for a retry.
     pub(crate) async fn rotate_keyring(&self, session: &Session) -> Result<Option<Response>> {
         self.storage.refuse_during_restore()?;
         let stored = stored_keyring(session).await?.ok_or(VaultError::NotFound)?;
@@ -274,7 +267,7 @@ fn parsed(json: &[u8]) -> Result<Keyring> {
     Keyring::parse(json).map_err(|error| VaultError::Internal(error.to_string()))
 }
 
-/// 0 for a key that this node's clock calls one of the future.
+/// Returns 0 for a key whose creation time is in the future.
 fn age_by_clock(keyring: &Keyring) -> Millis {
     let created = keyring.newest().map_or(0, |key| key.created.seconds);
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
