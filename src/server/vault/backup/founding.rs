@@ -1,8 +1,8 @@
-//! A new cluster whose state is an archive's, after the loss of all servers.
+//! Bootstraps a cluster from an archive, after the loss of all servers.
 //!
-//! The node has none of the archive's keys, so it takes the archive as it is, except for the peer
-//! keyring: the archive's cluster may live on, and the two must not share keys. The first unseal
-//! generates another keyring, and the cluster id that clients see.
+//! The node lacks the archive's keys, so it takes the archive unchanged, except for the peer
+//! keyring: the original cluster may still be running, and the two must not share keys. The first
+//! unseal generates a new keyring and a new client-visible cluster id.
 
 use std::fs::File;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::physical::RestoreEntries;
 use crate::vault::storage::restore_status::{Progress, Restoring};
 use crate::vault::{Method, Request, Response, Result, blocking};
 
-/// Answered without a token while there is nobody who could have one.
+/// Served without a token while the node has no token store to check one against.
 const STATUS_PATH: &str = "sys/storage/raft/restore/status";
 
 impl Backups {
@@ -59,7 +59,7 @@ impl Backups {
         Ok(archived)
     }
 
-    /// The entries become the state of a cluster of this node, which is sealed.
+    /// Bootstraps a single-node cluster with `entries` as its state. The node stays sealed.
     pub(crate) async fn found(&self, entries: RestoreEntries) -> Result<()> {
         self.seal.may_found().await?;
         let _guard = self.seal.lock_without_cluster().await?;
@@ -70,7 +70,7 @@ impl Backups {
         Ok(())
     }
 
-    /// What may be asked of a sealed node about the cluster that it founds.
+    /// Serves the restore status on a sealed node that has no cluster or bootstrapped one this way.
     pub(crate) async fn founding_status(&self, request: &Request) -> Option<Response> {
         let is_asked = request.path == STATUS_PATH && request.method == Method::Read;
         let status = self.storage.restore_status();

@@ -1,5 +1,4 @@
-//! Archives of the whole state: saving, and restoring with the checks that
-//! keep a wrong file from costing the cluster its state.
+//! Saves and restores archives of the whole state, with checks against restoring a wrong file.
 
 use std::fs::File;
 use std::io;
@@ -24,14 +23,13 @@ use crate::vault::storage::seal_config::SealConfig;
 use crate::vault::storage::{PEER_KEYRING, SUCCESSION, Session, Unsealed};
 use crate::vault::{Response, Result, VaultError, blocking, object};
 
-/// An archive waiting to be written. Holds a picture of the state, cheaply.
+/// An archive that is not written yet. It holds a read view, which is cheap.
 pub struct SnapshotSource {
     source: ArchiveSource,
     seal: ArchiveSeal,
 }
 
 impl SnapshotSource {
-    /// Of this picture, sealed with this key.
     pub(crate) fn new(source: ArchiveSource, seal: ArchiveSeal) -> Self {
         Self { source, seal }
     }
@@ -50,11 +48,10 @@ impl SnapshotSource {
         }
     }
 
-    /// Walks the state twice, so that length and digest are known before the
-    /// first byte is sent. Blocks.
+    /// Scans the state twice, so that the length and digest are known before sending. Blocks.
     ///
     /// # Errors
-    /// The archive cannot be made.
+    /// Fails if the archive cannot be built.
     pub fn prepare(self) -> io::Result<PreparedSnapshot> {
         let server = |server: &crate::physical::ServerInfo| ArchiveServer {
             id: server.node_id.clone(),
@@ -85,22 +82,21 @@ impl SnapshotSource {
 
 type EntriesOf = Box<dyn Fn() -> EntryIterator + Send>;
 
-/// An archive whose every byte is decided.
+/// An archive whose length and digest are known.
 pub struct PreparedSnapshot {
     /// Length in bytes.
     pub bytes: u64,
-    /// Of all of it.
+    /// The digest of the whole archive.
     pub sha256: [u8; 32],
     archive: ArchiveWriter<EntriesOf>,
     modified: u64,
 }
 
 impl PreparedSnapshot {
-    /// Writes the archive; blocks as `target` does. An error means that what
-    /// was written is no archive.
+    /// Writes the archive, blocking on `target`. After an error the output is not a valid archive.
     ///
     /// # Errors
-    /// Of `target`.
+    /// The errors of `target`.
     pub fn write_to(self, target: &mut dyn Write) -> io::Result<()> {
         let written = self.archive.write(target, self.modified);
         written.map(drop).map_err(io::Error::other)
@@ -142,8 +138,7 @@ impl Backups {
         turn.end(restored.as_ref().err());
         restored?;
         tracing::info!("snapshot restored");
-        // Another keyring is noticed now rather than by the next request, and so is
-        // what the cluster is called.
+        // Follow a changed keyring and cluster name now, rather than in the next request.
         match self.seal.follow_storage().await {
             Ok(_) | Err(VaultError::Sealed) => Ok(()),
             Err(error) => Err(error),
@@ -151,14 +146,13 @@ impl Backups {
     }
 }
 
-/// An archive that was verified and may take the place of the state. Until it
-/// does, or is dropped, no other is accepted.
+/// A verified archive. No other is accepted until it is applied or dropped.
 pub struct AcceptedSnapshot {
     entries: RestoreEntries,
     turn: RestoreTurn,
 }
 
-/// Unless there is a reason against it, which ends the turn.
+/// On an error, records it as the outcome of the restore.
 pub(crate) fn accepted(
     entries: Result<RestoreEntries>,
     turn: RestoreTurn,
@@ -190,7 +184,7 @@ impl Backups {
                 .dr_state_after_restore(opened.as_ref(), false)
                 .await?,
         );
-        // Verifying may have taken minutes, and others may have led meanwhile.
+        // Verification may have taken minutes, during which leadership may have changed.
         let session = self.storage.session().await?;
         let lineage =
             lineage::after_restore(&self.storage, &session, &archived.opening, opened.as_ref());
@@ -200,7 +194,7 @@ impl Backups {
             Some(opened) => {
                 let peer_keyring = opened.barrier.encrypt(PEER_KEYRING, &peer_keyring);
                 let succession = session.stored(SUCCESSION).await?;
-                // It tells of the shares that are in force now.
+                // The successor record describes the current shares, so keep it only with them.
                 let root_key = archived.opening.sealed_root_key();
                 let unseal_key = &session.unsealed.unseal_key;
                 let has_same_shares = unseal_key.open_root_key(root_key).is_ok();
@@ -250,7 +244,7 @@ impl Backups {
         match self.seal.reopen_or_unwrap(held, &archived.opening).await {
             Ok(opened) => Ok((archived, Some(opened))),
             Err(OpenError::WrongRootKey) => Ok((archived, None)),
-            // It would neither open nor seal the node.
+            // After such a restore the node could neither open storage nor seal.
             Err(OpenError::Other(error)) => Err(VaultError::BadRequest(format!(
                 "refused to restore: the restored data could not be decrypted: {error}"
             ))),
@@ -274,7 +268,7 @@ impl Backups {
     }
 }
 
-/// What a dry run tells. `opened`: the keys that this node would hold.
+/// The response of a dry run. `opened` has the keys that this node would hold afterwards.
 pub(super) async fn examined(
     archived: Archived,
     opened: Option<Arc<Unsealed>>,
@@ -301,7 +295,7 @@ pub(super) async fn examined(
         "seal_type": config.map(|config| &config.kind),
         "secret_shares": config.map(|config| config.secret_shares),
         "secret_threshold": config.map(|config| config.secret_threshold),
-        // What another cluster is called, only its own keys tell.
+        // Another cluster's name and id are readable only with its keys.
         "cluster_name": cluster.map(|cluster| &cluster.name),
         "cluster_id": cluster.map(|cluster| &cluster.id),
         "seals": opened.is_none(),
@@ -309,7 +303,7 @@ pub(super) async fn examined(
     }))))
 }
 
-/// Everything that can be told before the state is opened.
+/// Runs the checks that need no barrier keys.
 pub(crate) async fn verified_archive(
     spooled: File,
     sealed_with: Option<ArchiveSeal>,

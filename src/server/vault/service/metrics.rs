@@ -1,5 +1,4 @@
-//! `sys/metrics`: how this node is doing, in numbers. Names are those of real
-//! servers where they mean the same; all others begin with `holdfast`.
+//! `sys/metrics`. A metric has Vault's name if it means the same; others begin with `holdfast`.
 
 use crate::physical::RaftRole;
 use crate::physical::measure::{Measured, Metric};
@@ -86,7 +85,7 @@ fn raft_positions(storage: &Storage) -> Vec<Metric> {
     metrics
 }
 
-/// As the active node sees them; nothing on others.
+/// Member health as the active node sees it; empty on a standby.
 fn members_health(storage: &Storage, contact: Measured) -> Vec<Metric> {
     let Ok(health) = storage.backend().cluster_health() else {
         return Vec::new();

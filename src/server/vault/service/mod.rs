@@ -41,30 +41,27 @@ impl Vault {
         self.pipeline.handle(request, context).await
     }
 
-    /// `PUT sys/init`: keys and root token, once. A Shamir node is sealed when it returns.
+    /// `PUT sys/init`: returns the key shares and the root token, once. A Shamir node stays sealed.
     /// With an auto seal the shares are recovery keys, and the node unseals itself.
     ///
     /// # Errors
-    /// `AlreadyInitialized`; `TooMany` while another such request is under way;
-    /// `BadRequest` with a real server's texts, when a `retry_join` stanza leads to a
-    /// living cluster, and while an archive becomes the state of a new one.
+    /// `AlreadyInitialized`; `TooMany` during another init; `BadRequest` for invalid parameters, if
+    /// a `retry_join` stanza leads to a live cluster, and during a bootstrap from an archive.
     pub async fn init(&self, request: InitRequest) -> Result<InitResponse, VaultError> {
         self.seal.init(request).await
     }
 
-    /// `PUT sys/unseal`. A share more, or `reset`. The reply to the last share
-    /// waits (bounded) until somebody is active.
+    /// `PUT sys/unseal`: submits a key share, or resets the progress. After the last share it waits
+    /// a bounded time for an active node.
     ///
     /// # Errors
-    /// `BadRequest` with a real server's texts; shares that turn out wrong are
-    /// forgotten together.
+    /// `BadRequest` with OpenBao's texts. If the combined key is wrong, all shares are discarded.
     pub async fn unseal(&self, request: UnsealRequest) -> Result<SealStatus, VaultError> {
         self.seal.unseal(request).await
     }
 
-    /// `PUT sys/seal`, on this node only. Without a cluster or already sealed
-    /// there is nothing to protect: no token is asked for. A joiner that still
-    /// answers its leader stops that, and forgets the unseal key.
+    /// `PUT sys/seal`, on this node only. A sealed or uninitialized node has nothing to protect and
+    /// requires no token. A joiner stops answering its leader and drops the unseal key.
     ///
     /// # Errors
     /// `PermissionDenied`.
@@ -73,7 +70,7 @@ impl Vault {
             self.seal.give_up_answering().await;
             return Ok(());
         }
-        // Without a quorum nobody can confirm a read; closing must still work.
+        // Sealing must work without a quorum, when no linearizable read is possible.
         let session = match self.storage.session().await {
             Err(VaultError::Physical(_)) => self.storage.local_session().await?,
             session => session?,
@@ -96,15 +93,15 @@ impl Vault {
     pub async fn step_down(&self, token: Option<&str>) -> Result<(), VaultError> {
         self.authorize_on_active(token, "sys/step-down").await?;
         match self.storage.backend().step_down().await {
-            // Nobody to take over, or it happened already: as a real server,
-            // which simply stands again.
+            // No other voter can lead, or this node has already stepped down. Vault and OpenBao
+            // also succeed then, and stand for election again.
             Ok(()) | Err(PhysicalError::Refused { .. } | PhysicalError::NotLeader) => Ok(()),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// `POST sys/storage/raft/join`. Returns whether the node has a challenge; it is a member once it
-    /// has the key shares too. With `retry` the join goes on in the background, and returns `false`.
+    /// `POST sys/storage/raft/join`. Returns whether the node has a challenge; it becomes a member
+    /// once it has the key shares too. With `retry` it joins in the background and returns `false`.
     ///
     /// # Errors
     /// `BadRequest` for a field over its limit, and if the node holds another leader's challenge;
@@ -113,8 +110,8 @@ impl Vault {
         self.seal.join(body).await
     }
 
-    /// Joins through any of `targets` in the background, however long it takes. A removed member does
-    /// not return by itself, and `init` bootstraps no cluster beside theirs.
+    /// Joins through any of `targets` in the background, however long it takes. A removed member
+    /// does not return by itself, and `init` bootstraps no cluster beside theirs.
     pub async fn start_retry_join(self: &Arc<Self>, targets: Vec<JoinTarget>, non_voter: bool) {
         if !targets.is_empty() {
             self.joiner.set_stanzas(targets.clone());

@@ -22,12 +22,12 @@ impl Vault {
         self.backups.save(&session).await
     }
 
-    /// `POST sys/storage/raft/snapshot` and `…-force` with the archive spooled
-    /// to a file. Returns when the state is replaced on this node; an archive
-    /// of another cluster leaves it sealed, waiting for that cluster's shares.
+    /// `POST sys/storage/raft/snapshot` and `…-force` with the archive spooled to a file. Returns
+    /// when this node's state is replaced. Another cluster's archive leaves the node sealed,
+    /// waiting for that cluster's shares.
     ///
     /// # Errors
-    /// As its two steps.
+    /// Those of [`Self::snapshot_accept`] and [`Self::snapshot_apply`].
     pub async fn snapshot_restore(
         &self,
         token: Option<&str>,
@@ -38,13 +38,12 @@ impl Vault {
         self.snapshot_apply(accepted).await
     }
 
-    /// The first step: verifies the archive and changes nothing.
+    /// The first step of a restore: verifies the archive and changes nothing.
     ///
     /// # Errors
-    /// `Standby` on a node that is not active; `BadRequest` for an archive
-    /// sealed with other keys (unless `force`) or one nobody could unseal, and
-    /// while another restore is under way; `Internal` for a file that is no
-    /// archive. On a node without a cluster as [`Self::may_found`].
+    /// `Standby` on a node that is not active; `BadRequest` for an archive that is sealed with
+    /// other keys (unless `force`) or cannot be unsealed, and during another restore; `Internal`
+    /// for a file that is not an archive. On a node without a cluster, as [`Self::may_found`].
     pub async fn snapshot_accept(
         &self,
         token: Option<&str>,
@@ -58,20 +57,18 @@ impl Vault {
         self.backups.accept(spooled, force).await
     }
 
-    /// The second step: replaces the state.
+    /// The second step of a restore: replaces the state.
     ///
     /// # Errors
-    /// Of storage.
+    /// Storage errors.
     pub async fn snapshot_apply(&self, accepted: AcceptedSnapshot) -> Result<(), VaultError> {
         self.backups.apply(accepted).await
     }
 
-    /// The same with `dry_run`: what is in the archive and what restoring it
-    /// would do. Nothing is changed.
+    /// A restore with `dry_run`: reports the archive's content and what restoring it would do.
     ///
     /// # Errors
-    /// As [`Self::snapshot_restore`]; the answer of the restore would be the
-    /// same.
+    /// The error that [`Self::snapshot_restore`] would return.
     pub async fn snapshot_examine(
         &self,
         token: Option<&str>,
@@ -85,13 +82,12 @@ impl Vault {
         self.backups.examine(spooled, force).await
     }
 
-    /// `POST sys/storage/raft/snapshot-load` with the archive spooled to a file.
-    /// Answers when it is verified; until its status is `ready` it cannot be read.
+    /// `POST sys/storage/raft/snapshot-load` with the archive spooled to a file. Returns once the
+    /// archive is verified; it can be read when its status is `ready`.
     ///
     /// # Errors
-    /// `Standby` on a node that is not active; `BadRequest` for an archive of
-    /// another cluster, and while one is loaded; `Internal` for a file that is no
-    /// archive.
+    /// `Standby` on a node that is not active; `BadRequest` for another cluster's archive, and
+    /// while one is loaded; `Internal` for a file that is not an archive.
     pub async fn snapshot_load(
         &self,
         token: Option<&str>,
@@ -101,8 +97,7 @@ impl Vault {
         self.backups.load(spooled).await
     }
 
-    /// Whether a snapshot may be sent to be loaded: nobody shall learn that only
-    /// after gigabytes.
+    /// Checks that a snapshot can be loaded, before the client uploads gigabytes.
     ///
     /// # Errors
     /// `BadRequest` while one is loaded.
@@ -110,12 +105,11 @@ impl Vault {
         self.backups.may_load_snapshot()
     }
 
-    /// Whether an archive may be sent, asked before it takes room: by whoever may
-    /// restore it, or (`loads`) load it. A node without a cluster takes one from
-    /// anybody: it founds one.
+    /// Checks before an upload that the token may restore an archive, or with `loads` load one. A
+    /// node without a cluster accepts an archive from any client, to bootstrap one.
     ///
     /// # Errors
-    /// As of the restore, and as [`Self::may_load_snapshot`].
+    /// Those of the restore, and of [`Self::may_load_snapshot`].
     pub async fn may_send_archive(
         &self,
         token: Option<&str>,
@@ -132,14 +126,14 @@ impl Vault {
         self.authorize(&session, token, Operation::Update, ways)
             .await?;
         match loads {
-            // Not after gigabytes were sent.
+            // Fail before the client uploads gigabytes.
             false => self.storage.needs_raft_storage(),
             true => self.may_load_snapshot(),
         }
     }
 
-    /// Whether an archive that is sent to this sealed node would bootstrap a cluster. Checked before
-    /// the upload, so that an unauthenticated client cannot fill the disk.
+    /// Whether an archive that is sent to this sealed node would bootstrap a cluster. Checked
+    /// before the upload, so that an unauthenticated client cannot fill the disk.
     ///
     /// # Errors
     /// `Sealed` if there is a cluster; `BadRequest` if the node waits to join one, or its
@@ -153,7 +147,7 @@ impl Vault {
         self.storage.needs_raft_storage()
     }
 
-    /// Whether the holder of a token may do with an archive what `path` stands for.
+    /// Checks that the token may write to `path`, and that this node is active on Raft storage.
     async fn may_restore(&self, token: Option<&str>, path: &str) -> Result<(), VaultError> {
         self.authorize_on_active(token, path).await?;
         self.storage.needs_raft_storage()

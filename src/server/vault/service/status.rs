@@ -37,7 +37,7 @@ impl Vault {
         let role = self.storage.backend().raft_role();
         let status = match role {
             RaftRole::Storage => self.storage.backend().status(),
-            // They say nothing of the entries there.
+            // Raft's indexes do not describe the data in other storage.
             RaftRole::Election | RaftRole::None => RaftStatus::default(),
         };
         let leader = seen.leader.filter(|_| !self.storage.is_cut_off());
@@ -62,21 +62,21 @@ impl Vault {
         })
     }
 
-    /// What is measured of this node. `is_open`: for anybody, sealed or not.
+    /// This node's metrics. With `is_open` any client may read them, even on a sealed node.
     ///
     /// # Errors
-    /// `Sealed` and `PermissionDenied` unless it is open.
+    /// `Sealed` and `PermissionDenied`, unless `is_open`.
     pub async fn metrics(
         &self,
         token: Option<&str>,
         is_open: bool,
     ) -> Result<Vec<Metric>, VaultError> {
         if !is_open && token.is_none() && !self.storage.is_sealed() {
-            // Strangers cost the storage nothing.
+            // An unauthenticated request must not cause a token lookup.
             self.audit_denial(Method::Read, None).await;
             return Err(VaultError::PermissionDenied);
         }
-        // No confirmed picture: they are wanted most when there is no quorum.
+        // A local view, because metrics matter most when there is no quorum.
         let session = match self.storage.local_session().await {
             Ok(session) => Some(session),
             Err(_) if is_open => None,

@@ -1,5 +1,4 @@
-//! Stored snapshots that are looked into again: on request, or always the newest
-//! of one schedule (`autoload_enabled`).
+//! Loads a schedule's stored snapshots: on request, or always the newest (`autoload_enabled`).
 
 use std::time::{Duration, Instant};
 
@@ -12,11 +11,11 @@ use crate::vault::backup::{Backups, Call};
 use crate::vault::storage::Session;
 use crate::vault::{Response, Result, VaultError};
 
-/// Between two that load by themselves, however short the interval is.
+/// The minimum time between automatic loads, however short the schedule's interval.
 const PAUSE: Duration = Duration::from_secs(3600);
 
 impl Backups {
-    /// `POST …/snapshot-load/:name`, with the URL that the status told.
+    /// `POST …/snapshot-load/:name`, with a URL from the schedule's status.
     pub(super) async fn load_scheduled(&self, call: &Call) -> Result<Response> {
         let (session, request, name) = (&call.session, &call.request, call.param("name"));
         let config = read_config(session, name).await?;
@@ -47,8 +46,8 @@ impl Backups {
         }
     }
 
-    /// Loads the newest snapshot of the schedule that wants it. What an operator
-    /// has loaded stays. `last` is when that was done last, and with which URL.
+    /// Loads the newest snapshot of the autoload schedule, but never replaces one that an operator
+    /// loaded. `last` is the time and URL of the previous automatic load.
     pub(super) async fn load_newest(&self, last: &mut Option<(Instant, String)>) {
         if !self.storage.is_active() {
             *last = None;
@@ -58,7 +57,7 @@ impl Backups {
         if since.is_some_and(|since: Instant| since.elapsed() < PAUSE) {
             return;
         }
-        // By then its time is over: nobody has to have unloaded it.
+        // After `KEPT_FOR` the snapshot has expired, so its absence does not imply an unload.
         let last_url = last_url.filter(|_| since.is_some_and(|since| since.elapsed() < KEPT_FOR));
         match self.newest_to_load(last_url.as_deref()).await {
             Ok(None) => {}
@@ -94,10 +93,10 @@ impl Backups {
     }
 }
 
-/// The schedule with `autoload_enabled`: there is one at most.
+/// The schedule with `autoload_enabled`; at most one has it.
 pub(super) async fn loads_by_itself(session: &Session) -> Result<Option<(String, Config)>> {
     for name in session.reader.list(CONFIGS).await? {
-        // One that cannot be read does not stop the others.
+        // An unreadable schedule does not block the others.
         if let Ok(Some((config, _))) = read_config(session, &name).await
             && config.autoload_enabled
         {

@@ -1,10 +1,8 @@
-//! `sys/storage/raft/snapshot-auto/…`: snapshots that the active node takes by
-//! a schedule, with the API of Vault Enterprise.
+//! `sys/storage/raft/snapshot-auto/…`: scheduled snapshots, with Vault Enterprise's API.
 //!
-//! Configuration and record of each are entries of the barrier, so that the
-//! schedule survives whoever led; its clock is the leader's. Credentials go in
-//! and never come out. Only what the record names is ever removed: other files
-//! in the same folder or bucket are somebody else's.
+//! A schedule's configuration and record are barrier entries, so they survive a change of leader.
+//! The active node takes the snapshots by its own clock. Credentials are write-only. Retention
+//! deletes only files that the record names, never others in the same folder or bucket.
 
 mod config;
 mod load;
@@ -25,7 +23,7 @@ use record::Record;
 
 const CONFIGS: &str = "core/raft/snapshot-auto/config/";
 const RECORDS: &str = "core/raft/snapshot-auto/record/";
-/// Each is looked at every second.
+/// The active node checks every schedule each second.
 const CONFIGS_MAX: usize = 100;
 const NAME_BYTES_MAX: usize = 128;
 const NAME: Name = Name {
@@ -90,7 +88,7 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 impl Backups {
-    /// Of each schedule, as far as it can be read.
+    /// The metrics of every schedule whose record is readable.
     pub(crate) async fn auto_snapshot_metrics(&self, session: &Session) -> Vec<Metric> {
         let mut metrics = Vec::new();
         for name in session.reader.list(CONFIGS).await.unwrap_or_default() {

@@ -1,9 +1,8 @@
-//! Taking the snapshots that are due, one at a time, on the active node only.
+//! Takes the snapshots that are due, one at a time, on the active node.
 //!
-//! An attempt is recorded before it writes anything, and after its picture of
-//! the state was taken: a snapshot does not know of itself, so that nobody who
-//! restores it removes it as a leftover. A leader that was lost meanwhile can
-//! finish its file, but no longer record it; the next one finds it by name.
+//! An attempt is recorded after its read view is taken and before it writes a file. A snapshot thus
+//! has no record of itself, and a cluster that restores it does not delete it as a leftover. A
+//! deposed leader can finish its file but not record that; the next leader finds it by name.
 
 use std::io;
 use std::io::Read;
@@ -41,7 +40,7 @@ impl Backups {
         due.map(drop)
     }
 
-    /// The schedule that waits longest.
+    /// The schedule that is most overdue.
     async fn snapshot_due(&self) -> Result<Option<String>> {
         if !self.storage.serves_clients() {
             return Ok(None);
@@ -50,7 +49,7 @@ impl Backups {
         let now = milliseconds(SystemTime::now());
         let mut first: Option<(u64, String)> = None;
         for name in session.reader.list(CONFIGS).await? {
-            // One that cannot be read does not stop the others.
+            // An unreadable schedule does not block the others.
             let Ok(Some((config, _))) = read_config(&session, &name).await else {
                 continue;
             };
@@ -147,7 +146,7 @@ impl Backups {
         }
     }
 
-    /// Removes what the schedule need not keep any longer.
+    /// Deletes the snapshots beyond the schedule's `retain`.
     async fn retire(
         &self,
         name: &str,
@@ -170,7 +169,7 @@ impl Backups {
         forgotten.await.map(drop)
     }
 
-    /// Whose folder snapshots are in; nobody's in a cloud.
+    /// The node whose disk holds the snapshots; empty for cloud storage.
     fn keeper(&self, config: &Config) -> String {
         match config.destination.place {
             Place::Local(_) => self.backend.node_id(),
@@ -178,8 +177,7 @@ impl Backups {
         }
     }
 
-    /// Changes the record, which only the leader can; the new one, or `None`
-    /// when the schedule is gone.
+    /// Updates the record on the leader, and returns it; `None` if the schedule was deleted.
     async fn record(&self, name: &str, change: impl Fn(&mut Record)) -> Result<Option<Record>> {
         for _ in 0..CONFLICTS_MAX {
             let session = self.storage.session().await?;
@@ -227,8 +225,7 @@ async fn store(
     depot.store(parcel, stop).await
 }
 
-/// Whether this is what was written, to the last byte, and an archive that can
-/// be restored.
+/// Checks that `input` matches the bytes that were written, and is a restorable archive.
 fn verify(
     input: &mut dyn Read,
     bytes: u64,

@@ -1,5 +1,4 @@
-//! From an archive to entries that can be read: verified first, and refused if
-//! it is not this cluster's; then written in the order of their keys.
+//! Verifies that an archive is this cluster's, then writes its entries to a file in key order.
 
 use std::fs::File;
 use std::io;
@@ -19,8 +18,7 @@ use crate::vault::seal::OpenError;
 use crate::vault::storage::{Session, Unsealed};
 use crate::vault::{Response, Result, Scratch, VaultError, blocking};
 
-/// Where secrets engines keep their data: all that is ever read. Tokens and
-/// keys of the past are nobody's business.
+/// The data of secrets engines. Nothing else is extracted, so old tokens and keys stay unreadable.
 const SECRETS: &str = "logical/";
 
 /// An archive of this cluster, and the keys that it was encrypted under.
@@ -51,10 +49,7 @@ impl Backups {
         }
     }
 
-    /// The same with one that a schedule has stored. Answers at once.
-    ///
-    /// # Errors
-    /// `BadRequest` while one is loaded.
+    /// As [`Self::load`], for a snapshot that a schedule stored. Loads in the background.
     pub(crate) fn load_stored_snapshot(
         &self,
         depot: Depot,
@@ -104,15 +99,14 @@ impl Backups {
         Ok(loaded)
     }
 
-    /// Verifies an archive, and finds the keys it was made with: those held lead
-    /// to them if it is this cluster's, whether it is older than the last rotation
-    /// or newer than a restore.
+    /// Verifies an archive and finds its keys. The current keys lead to them if it is this
+    /// cluster's, even if it predates a rotation or postdates a restore.
     async fn own_archive(&self, spooled: File) -> Result<OwnArchive> {
         let archived = verified_archive(spooled, None, &self.seal.seals(), &Arc::default()).await?;
-        // Only now: a node that was sealed meanwhile has forgotten its keys.
+        // Take the keys after the verification, so that they do not outlive a seal during it.
         let held = self.storage.session().await?.unsealed;
         let unsealed = match self.seal.reopen(&held, &archived.opening).await {
-            // Its id may be another: a founded cluster has the keys of the former.
+            // The id may differ: a cluster bootstrapped from an archive keeps the original's keys.
             Ok(unsealed) => unsealed,
             Err(OpenError::WrongRootKey) => return bad(FOREIGN),
             Err(OpenError::Other(error)) => return bad(format!("{FOREIGN}: {error}")),
@@ -129,7 +123,7 @@ impl Backups {
         .await
     }
 
-    /// Goes on by itself for as long as `loaded` is wanted.
+    /// Extracts the entries in the background, until `loaded` is dropped or canceled.
     fn extract(&self, loaded: &Arc<LoadedSnapshot>, own: OwnArchive) {
         let scratch = Arc::clone(&self.scratch);
         let (loaded, stop) = (Arc::downgrade(loaded), loaded.stop.clone());

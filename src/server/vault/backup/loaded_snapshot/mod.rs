@@ -1,11 +1,8 @@
-//! A snapshot that is loaded beside the state, so that single secrets can be
-//! read and recovered while the cluster goes on: `sys/storage/raft/snapshot-load`,
-//! with the API of Vault Enterprise (D-045).
+//! `sys/storage/raft/snapshot-load`, with Vault Enterprise's API (D-045): loads a snapshot beside
+//! the live state, so that clients can read and recover single secrets.
 //!
-//! One at a time, on the active node, for 72 hours; beside it only the one that a
-//! schedule loads in its place. It goes when another node becomes active, when
-//! this one is sealed, and with the process: nothing of it has a name on the disk,
-//! and nothing there is decrypted.
+//! The active node holds one for 72 hours, plus a replacement while a schedule loads it. A
+//! step-down, a seal or an exit drops it. Its file is unlinked, and holds only ciphertext.
 
 mod entries;
 mod load;
@@ -26,25 +23,23 @@ use crate::vault::{
 /// As long as Vault Enterprise keeps it.
 pub(crate) const KEPT_FOR: Duration = Duration::from_secs(72 * 3600);
 
-/// Room for one loaded snapshot, and for its successor while that is loaded.
+/// Holds one loaded snapshot, and its replacement while that is loading.
 #[derive(Default)]
 pub(crate) struct SnapshotSlot(Mutex<Held>);
 
 #[derive(Default)]
 struct Held {
-    /// What requests read.
+    /// The snapshot that requests read.
     present: Option<Arc<LoadedSnapshot>>,
-    /// The newest of the schedule that the present one is of, until it can be read.
-    /// Invariant: beside a present one only.
+    /// The same schedule's newest snapshot, until it is ready. It waits only beside `present`.
     next: Option<Arc<LoadedSnapshot>>,
 }
 
-/// One that is loaded, or being loaded. Who does that holds it weakly: dropping
-/// it ends the work.
+/// A loaded or loading snapshot. The loader holds it weakly, so dropping it cancels the load.
 pub(crate) struct LoadedSnapshot {
     id: String,
     cluster_id: String,
-    /// Unless it was sent.
+    /// `None` for an uploaded snapshot.
     origin: Option<Origin>,
     created: SystemTime,
     deadline: Instant,
@@ -53,12 +48,12 @@ pub(crate) struct LoadedSnapshot {
     _stops: DropGuard,
 }
 
-/// The schedule that stored it.
+/// The schedule that stored a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Origin {
     pub(crate) config_name: String,
     pub(crate) url: String,
-    /// Nobody asked for it: `autoload_enabled`.
+    /// Loaded by `autoload_enabled` rather than on request.
     pub(crate) by_itself: bool,
 }
 
@@ -70,13 +65,13 @@ enum Phase {
 }
 
 impl SnapshotSlot {
-    /// What is in it; nothing whose time is over.
+    /// The current snapshot, unless it has expired.
     pub(crate) fn present(&self) -> Option<Arc<LoadedSnapshot>> {
         self.up_to_date().present.clone()
     }
 
-    /// Gives up what is in it when its time is over, or when the disk needs the
-    /// room: it must not keep the cluster from writing. A successor goes first.
+    /// Drops an expired snapshot, and releases one if the disk is short of space, so that it cannot
+    /// block the cluster's writes. The replacement is released first.
     pub(crate) fn tend(&self, scratch: &Scratch) {
         let last = {
             let held = self.up_to_date();
@@ -91,7 +86,7 @@ impl SnapshotSlot {
         }
     }
 
-    /// Without what is over, and with a successor in its place once it is ready.
+    /// Locks the slot, drops an expired snapshot, and promotes a replacement that is ready.
     fn up_to_date(&self) -> MutexGuard<'_, Held> {
         let mut held = lock(&self.0);
         let is_over = |present: &mut Arc<LoadedSnapshot>| present.deadline <= Instant::now();
@@ -105,11 +100,8 @@ impl SnapshotSlot {
         held
     }
 
-    /// Takes the slot for a snapshot that is about to be loaded. One that a schedule
-    /// loads by itself leaves its predecessor there until it is ready.
-    ///
-    /// # Errors
-    /// `BadRequest` if it is taken.
+    /// Claims the slot for a new load, or fails if it is taken. An automatic load leaves its
+    /// predecessor in place until it is ready.
     fn begin(&self, cluster_id: String, origin: Option<Origin>) -> Result<Arc<LoadedSnapshot>> {
         let stop = CancellationToken::new();
         let loaded = Arc::new(LoadedSnapshot {
@@ -135,15 +127,14 @@ impl SnapshotSlot {
         Ok(loaded)
     }
 
-    /// Whether this one was neither unloaded nor dropped.
+    /// Whether `loaded` is still the current snapshot.
     fn holds(&self, loaded: &LoadedSnapshot) -> bool {
         let present = self.present();
         present.is_some_and(|present| present.id == loaded.id)
     }
 
-    /// Whether the newest snapshot of a schedule is to be loaded: in place of an
-    /// older one that was loaded in the same way, or of none. One that `was_loaded`
-    /// before and is there no more was unloaded by somebody: it stays so.
+    /// Whether to load a schedule's newest snapshot: into an empty slot, or over a failed or older
+    /// automatic one. If it `was_loaded` and is gone, an operator unloaded it, and it stays so.
     pub(crate) fn gives_way_to(&self, url: &str, was_loaded: bool) -> bool {
         let held = self.up_to_date();
         let Some(present) = &held.present else {
@@ -154,7 +145,7 @@ impl SnapshotSlot {
             || held.has_room_for_next() && present.origin.as_ref().is_some_and(is_another)
     }
 
-    /// What the status of a schedule says of it.
+    /// The fields about the loaded snapshot in a schedule's status.
     pub(crate) fn as_of(&self, config_name: &str, loads_by_itself: bool) -> Map<String, Value> {
         let held = self.up_to_date();
         let (Some(present), next) = (&held.present, &held.next) else {
@@ -180,7 +171,6 @@ impl SnapshotSlot {
         shown
     }
 
-    /// Drops this one, if it is still there.
     pub(crate) fn remove(&self, id: &str) {
         let removed = lock(&self.0).present.take_if(|present| present.id == id);
         if removed.is_some() {
@@ -188,7 +178,6 @@ impl SnapshotSlot {
         }
     }
 
-    /// Drops whatever is there.
     pub(crate) fn clear(&self) {
         if std::mem::take(&mut *lock(&self.0)).present.is_some() {
             tracing::info!(
@@ -197,7 +186,6 @@ impl SnapshotSlot {
         }
     }
 
-    /// What requests read.
     pub(super) fn ready(&self, id: &str) -> Result<Arc<Session>> {
         let Some(present) = self.present().filter(|present| present.id == id) else {
             return bad(
@@ -214,8 +202,7 @@ impl SnapshotSlot {
 }
 
 impl Held {
-    /// Whether what is there is a schedule's own choice, can be read, and has no
-    /// successor yet: one that could not be loaded is none.
+    /// Whether the current snapshot is automatic and ready, and any replacement has failed.
     fn has_room_for_next(&self) -> bool {
         let present = self.present.as_ref();
         present.is_some_and(|present| present.is_by_itself() && present.is_ready())
@@ -225,7 +212,7 @@ impl Held {
 
 const SECOND: &str = "a snapshot is already loaded: unload it first";
 
-/// One that could not be loaded is in nobody's way.
+/// A failed load does not occupy the slot.
 fn refuse_second(present: Option<&LoadedSnapshot>) -> Result<()> {
     match present {
         Some(present) if !present.has_failed() => bad(SECOND),
@@ -234,7 +221,7 @@ fn refuse_second(present: Option<&LoadedSnapshot>) -> Result<()> {
 }
 
 impl LoadedSnapshot {
-    /// Whatever comes after a failure changes nothing.
+    /// Records the outcome of the load. A failure is final.
     fn end(&self, outcome: Result<Session>) {
         if self.has_failed() {
             return;
