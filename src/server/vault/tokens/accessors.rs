@@ -1,4 +1,4 @@
-//! Tokens by their accessors, which name them without being of use to anybody.
+//! Finds tokens by accessor, which identifies a token without granting its access.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ pub(super) struct Accessor {
     accessor_id: String,
 }
 
-/// As real servers spell what these paths refuse.
+/// A `BadRequest` in the format that Vault and OpenBao use on these paths.
 pub(super) fn refused<T>(text: &str) -> Result<T> {
     Err(VaultError::BadRequest(format!(
         "1 error occurred:\n\t* {text}\n\n"
@@ -49,7 +49,7 @@ pub(super) async fn read(session: &Session, name: &str) -> Result<Option<Accesso
 }
 
 impl Tokens {
-    /// Of the valid token that an accessor stands for.
+    /// The entry of the valid token with this accessor.
     pub(crate) async fn entry_of_accessor(
         &self,
         session: &Session,
@@ -63,7 +63,7 @@ impl Tokens {
         Ok(token.map(|token| token.entry))
     }
 
-    /// Whose accessor a request names, valid or not; `None`: nobody's.
+    /// The token whose accessor the request names, whether or not it is still valid.
     pub(super) async fn token_of_accessor(
         &self,
         session: &Session,
@@ -80,7 +80,7 @@ impl Tokens {
         }
     }
 
-    /// The same, if it may be used now.
+    /// As [`Self::token_of_accessor`], but fails unless the token is valid.
     pub(super) async fn live_token_of_accessor(
         &self,
         session: &Session,

@@ -1,4 +1,4 @@
-//! `sys/capabilities…`: what a token may do with a path, without doing it.
+//! `sys/capabilities…`: reports a token's capabilities on paths.
 
 use serde_json::{Map, Value, json};
 
@@ -7,9 +7,8 @@ use crate::logical::{Schema, bad, data_twice};
 use crate::vault::policies::Acl;
 use crate::vault::{Request, Response, Result, VaultError, internal};
 
-/// So many paths are looked at in one request.
+/// The limits of one request: paths, and their total bytes.
 const PATHS_MAX: usize = 1000;
-/// And so long, all of them.
 const PATHS_BYTES_MAX: usize = 1 << 20;
 
 const BY_PATH: Schema = Schema::inline("{[string]}");
@@ -76,7 +75,7 @@ fn refused(text: &str) -> VaultError {
     VaultError::BadRequest(format!("1 error occurred:\n\t* {text}\n\n"))
 }
 
-/// `paths`, or the older `path`: a list, or texts with commas between.
+/// Reads `paths`, or the older `path`: a list or a comma-separated string.
 fn paths_of(body: Option<&Map<String, Value>>) -> Result<Vec<String>> {
     let given = |name: &str| -> Vec<String> {
         let (list, text) = match body.and_then(|body| body.get(name)) {
@@ -87,7 +86,7 @@ fn paths_of(body: Option<&Map<String, Value>>) -> Result<Vec<String>> {
         let paths = list.iter().filter_map(Value::as_str);
         let paths = paths.chain(text.split(',').map(str::trim));
         let paths = paths.filter(|path| !path.is_empty());
-        // One more tells that there are too many.
+        // One extra path is enough to detect too many.
         paths.take(PATHS_MAX + 1).map(str::to_owned).collect()
     };
     let mut paths = given("paths");

@@ -1,5 +1,5 @@
-//! `auth/token/create…`: tokens that tokens make. None gets more than whoever
-//! makes it has, unless that one has sudo rights there, or a role says so.
+//! `auth/token/create…`. A new token gets no more access than its creator has, unless the creator
+//! has sudo on the path or a role allows it.
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -24,18 +24,18 @@ const CUSTOM_ID: &str = "Supplying a custom ID for the token uses the weaker SHA
                          of the more secure SHA2-256 HMAC for token obfuscation. SHA1 hashed \
                          tokens on the wire leads to less secure lookups.";
 
-/// What is asked for, as far as it is a span of time. In nanoseconds; 0: nothing.
+/// The requested durations in nanoseconds; 0 means unset.
 struct Spans {
     ttl: i64,
-    /// With what the role says.
+    /// These two include the role's values.
     period: i64,
     explicit_max_ttl: i64,
-    /// Without it: a renewal asks the role anew.
+    /// These two exclude them, because a renewal reads the role again.
     own_period: i64,
     own_max: i64,
 }
 
-/// The longest and the usual lease, in nanoseconds.
+/// The default and maximum lease TTLs, in nanoseconds.
 #[derive(Clone, Copy)]
 pub(super) struct Limits {
     usual: i64,
@@ -64,7 +64,7 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 impl Tokens {
-    /// `None` asks for another try.
+    /// `None` asks for a retry.
     pub(super) async fn create_token(
         &self,
         session: &Session,
@@ -85,7 +85,7 @@ impl Tokens {
         if !chosen.is_empty() {
             check_chosen(session, &chosen, is_sudo).await?;
             entry.id = Zeroized(chosen);
-            // Where the format looks for it follows from the token.
+            // The format derives a custom token's cubbyhole from its id.
             entry.cubbyhole_id = String::new();
             warnings.push(CUSTOM_ID.to_owned());
         }
@@ -190,8 +190,8 @@ fn inherit(child: &mut TokenEntry, parent: &TokenEntry) {
     }
 }
 
-/// Whether all that it descends from is there and not being revoked: it would end
-/// with them, but not if its children were made faster than found.
+/// Whether all ancestors exist and none is being revoked. Otherwise a client could create
+/// descendants faster than the revocation finds them.
 async fn has_its_family(session: &Session, token: &Token) -> Result<bool> {
     let salt = present_salt(session).await?;
     let mut entry = Arc::clone(&token.entry);
@@ -213,9 +213,9 @@ async fn has_its_family(session: &Session, token: &Token) -> Result<bool> {
     Ok(true)
 }
 
-/// What a token is given must leave room to write down its end.
+/// Bounds the entry, so that the transaction that revokes the token fits the size limits.
 fn check_size(entry: &TokenEntry) -> Result<()> {
-    // Its lease says all of it once more, and the policies twice.
+    // The lease repeats all of it, and the policies twice.
     const BYTES_MAX: usize = 256 << 10;
     if BYTES_MAX < entry.to_json().len() {
         return bad(format!(
@@ -247,7 +247,7 @@ pub(super) fn sealed(session: &Session, mut entry: TokenEntry, warnings: Vec<Str
     }
 }
 
-/// Everything but its rights and its end.
+/// The new token's entry, without its policies and lifetime.
 fn described(
     session: &Session,
     fields: Fields<'_>,
@@ -269,7 +269,7 @@ fn described(
         bound_cidrs: role.map(|role| role.cidrs(session)).transpose()?.flatten(),
         meta: fields.pairs("meta")?,
         display_name: display_name(&fields.text("display_name")?),
-        // 0 is without limit.
+        // 0 means unlimited.
         num_uses: uses.into_iter().filter(|uses| 0 < *uses).min().unwrap_or(0),
         role: role.map(|role| role.name.clone()).unwrap_or_default(),
         ..TokenEntry::service(now)
@@ -338,7 +338,7 @@ fn is_orphan(
         }
         return Ok(true);
     }
-    // Who may ask for it there is the policies' business.
+    // The ACL alone controls this path.
     Ok(request.path.ends_with("/create-orphan"))
 }
 
@@ -410,7 +410,7 @@ fn positive(fields: Fields<'_>, name: &str) -> Result<i64> {
 }
 
 impl Limits {
-    /// Of the mount that gave out a token at `path`.
+    /// The limits of the mount that issues tokens at `path`.
     pub(super) async fn read(session: &Session, path: &str, server: &Settings) -> Result<Self> {
         let table = MountTable::read(session).await?;
         let system = (server.default_lease_seconds(), server.max_lease_seconds());
@@ -436,7 +436,7 @@ impl Limits {
         }
     }
 
-    /// At most this, if it is anything.
+    /// Lowers the maximum to `max`, unless that is 0.
     pub(super) fn within(mut self, max: i64) -> Self {
         if 0 < max {
             self.max = self.max.min(max);
@@ -444,8 +444,7 @@ impl Limits {
         self
     }
 
-    /// For how long a token lives from now on: what is asked for, within what is
-    /// allowed since it was created.
+    /// The token's TTL from now: the requested one, capped by the maximum since its creation.
     pub(super) fn ttl(
         self,
         (asked, period, explicit_max_ttl): (i64, i64, i64),
@@ -490,7 +489,7 @@ impl Limits {
     }
 }
 
-/// As Go writes it, without the parts that are nothing.
+/// Formats a duration like Go, without trailing zero units.
 fn readable(nanoseconds: i64) -> String {
     let text = crate::membership::GoDuration { nanoseconds }.to_string();
     let text = match text.strip_suffix("m0s") {

@@ -1,5 +1,4 @@
-//! `cubbyhole/…`: secrets of one token, which nobody else sees and which go with
-//! it. Stored as OpenBao does, below a name that the token has for this.
+//! `cubbyhole/…`: a token's private secrets, which are deleted with it. The layout is OpenBao's.
 
 use std::sync::Arc;
 
@@ -13,21 +12,21 @@ use crate::vault::mounts::{MountTable, StoredMount};
 use crate::vault::storage::{Session, malformed};
 use crate::vault::{Response, Result, VaultError, internal};
 
-/// Where wrapped replies are kept.
+/// The key of a wrapped response.
 pub(crate) const RESPONSE: &str = "response";
 
 const OLD_WAY: &str = "Reading from 'cubbyhole/response' is deprecated. Please use \
                        sys/wrapping/unwrap to unwrap responses, as it provides additional \
                        security checks and other benefits.";
 
-/// Before the keys of a token's cubbyhole.
+/// The storage prefix of a token's cubbyhole.
 pub(crate) async fn prefix(session: &Session, token: &Token) -> Result<String> {
     let mount = mount(session).await?;
     let name = token.cubbyhole(mount.entry.uuid());
     Ok(format!("{}{name}/", mount.entry.data_prefix()))
 }
 
-/// The same of one whose name is known.
+/// As [`prefix`], for the cubbyhole with this name.
 pub(crate) async fn prefix_of(session: &Session, name: &str) -> Result<String> {
     let mount = mount(session).await?;
     Ok(format!("{}{name}/", mount.entry.data_prefix()))

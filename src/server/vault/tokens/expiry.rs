@@ -1,10 +1,8 @@
-//! The active node ends what is due: tokens whose leases have run out, and what
-//! is left of revoked ones.
+//! The active node revokes expired tokens and finishes interrupted revocations.
 //!
-//! In memory is when to look at which lease again, never more: what is done
-//! follows from storage. Each lease that is written is looked at, and all of them
-//! once when a node becomes active or the state was replaced. Tokens are refused
-//! by their leases, not by this: late is untidy, not unsafe.
+//! Memory holds only when to check each lease; storage decides what to do. The task checks each
+//! lease that is written, and all of them after a node becomes active or the state is replaced.
+//! Requests check a token's lease themselves, so a late revocation is safe.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -19,21 +17,21 @@ use crate::vault::{Result, lock};
 const READ_MAX: usize = 512;
 /// How long a lease waits if a request is revoking its token.
 const CLAIM_WAIT: Duration = Duration::from_secs(2);
-/// What failed is tried again after this.
+/// The delay before a retry.
 const PAUSE: Duration = Duration::from_secs(10);
 
-/// When to look at which lease.
+/// The schedule of lease checks.
 #[derive(Default)]
 pub(crate) struct Expiry(Mutex<Agenda>);
 
 #[derive(Default)]
 struct Agenda {
-    // The term and the state that it was made for; `None`: not active.
+    // The term and restore epoch of the schedule; `None` while the node is not active.
     made_for: Option<(u64, u64)>,
     times: BTreeSet<(SystemTime, Arc<str>)>,
-    // The same, by lease: each is there once, however often it is written.
+    // `times` indexed by lease, so that each lease is scheduled once.
     by_lease: BTreeMap<Arc<str>, SystemTime>,
-    // Of writes that may still take effect.
+    // Leases whose writes have an unknown outcome.
     in_doubt: BTreeSet<String>,
     /// The names of the tokens that are being revoked.
     claimed: BTreeSet<String>,
@@ -52,7 +50,7 @@ impl Drop for Claim<'_> {
 }
 
 impl Agenda {
-    /// The earlier time counts: then it is seen what became of the lease.
+    /// Keeps the earlier time; that check reschedules the lease if necessary.
     fn add(&mut self, time: SystemTime, lease: String) {
         let lease = match self.by_lease.get_key_value(lease.as_str()) {
             Some((_, known)) if *known <= time => return,
@@ -106,7 +104,7 @@ impl Expiry {
         Claim(self, names)
     }
 
-    /// All leases are looked at again.
+    /// Drops the schedule, so that the next step scans all leases.
     pub(crate) fn begin_anew(&self) {
         *lock(&self.0) = Agenda::default();
     }
@@ -162,7 +160,7 @@ impl Tokens {
         }
         let names: Vec<String> = ended.iter().filter_map(|key| name_of(key)).collect();
         if self.revoke_trees(names, true).await.is_err() && self.storage.is_active() {
-            // One that cannot be read must not keep the others.
+            // Retry one by one, so that an unreadable token does not block the others.
             for key in &ended {
                 let name = name_of(key).into_iter().collect();
                 if let Err(error) = self.revoke_trees(name, true).await {
@@ -175,7 +173,7 @@ impl Tokens {
         self.forget_leases_without_token(&ended).await
     }
 
-    /// Writes take effect in order: behind one more, those in doubt are decided.
+    /// Writes apply in order, so an empty commit settles every write whose outcome is unknown.
     async fn settle_doubts(&self) -> Result<()> {
         let leases = Vec::from_iter(std::mem::take(&mut lock(&self.expiry.0).in_doubt));
         if leases.is_empty() {
@@ -187,7 +185,7 @@ impl Tokens {
         Ok(())
     }
 
-    /// All there are, once.
+    /// Schedules all stored leases, once per term and restore epoch.
     async fn find_leases(&self) -> Result<()> {
         let term = self.storage.backend().leadership().borrow().term;
         let state = (term, self.storage.backend().local().restore_epoch());
@@ -196,7 +194,7 @@ impl Tokens {
             if agenda.made_for == Some(state) {
                 return Ok(());
             }
-            // Before they are read: what is written meanwhile is added.
+            // Set before the scan, so that concurrent writes are scheduled too.
             *agenda = Agenda {
                 made_for: Some(state),
                 in_doubt: std::mem::take(&mut agenda.in_doubt),
@@ -214,7 +212,7 @@ impl Tokens {
         Ok(())
     }
 
-    /// The same lease, if it has run out; otherwise it is looked at when it has.
+    /// Returns the lease if it has expired; otherwise schedules it for its expiry.
     async fn due_lease(&self, session: &Session, key: String) -> Option<String> {
         let now = self.clock.now();
         if name_of(&key).is_some_and(|name| lock(&self.expiry.0).claimed.contains(&name)) {
@@ -227,7 +225,7 @@ impl Tokens {
             Err(error) => Err(error),
         };
         match lifetime {
-            // Secrets of engines that are not here are not ours to revoke.
+            // Holdfast cannot revoke the secrets of engines that it does not serve.
             Ok(lifetime) if !lifetime.is_tokens => None,
             Ok(lifetime) if is_due(lifetime.expires, now) => Some(key),
             Ok(lifetime) => {
@@ -267,7 +265,7 @@ impl Tokens {
     }
 }
 
-/// Of the token that a lease is of.
+/// The name of a lease's token.
 pub(crate) fn name_of(lease: &str) -> Option<String> {
     let (_, name) = lease.rsplit_once('/')?;
     Some(name.to_owned()).filter(|name| !name.is_empty())

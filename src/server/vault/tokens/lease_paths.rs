@@ -1,5 +1,5 @@
-//! `sys/leases/…`: what ends by itself, by its lease. Only tokens have leases here;
-//! those of other secrets, out of another server's archive, can only be shown or discarded.
+//! `sys/leases/…`. Only tokens get leases. Other leases, from another server's archive, can only be
+//! read or discarded.
 
 use serde_json::json;
 

@@ -1,4 +1,4 @@
-//! Tokens that people get who have shown who they are.
+//! Issues tokens for successful logins.
 
 use serde_json::json;
 

@@ -1,20 +1,17 @@
-//! The token store: who a request comes from. Entries are in OpenBao's layout,
-//! so that tokens survive a move between the two.
+//! The token store. Entries use OpenBao's layout, so that tokens survive a migration either way.
 //!
 //! ```text
 //! sys/token/id/<id>              the token
 //! sys/token/accessor/<id>        accessor → token
-//! sys/token/parent/<id>/<child>  which tokens it made
-//! sys/expire/id/<path>/<id>      its lease: until when it lives
+//! sys/token/parent/<id>/<child>  its children
+//! sys/expire/id/<path>/<id>      its lease
 //! ```
 //!
-//! `<id>` is `h<HMAC-SHA256(salt, token)>`: the storage path never shows the
-//! token. Accessors, and tokens whose text somebody chose, use the older salted
-//! SHA-1, which the format asks for; it hides nothing by itself, the barrier does.
+//! `<id>` is `h<HMAC-SHA256(salt, token)>`, so no storage path reveals a token. The format requires
+//! salted SHA-1 for accessors and custom token ids; their secrecy rests on the barrier.
 //!
-//! A token is refused everywhere as soon as its entry says so: [`REVOKED`] uses.
-//! What is left of it goes afterwards (`revocation`). Batch tokens are not stored:
-//! they are their own entry, encrypted.
+//! Every node rejects a token once its `num_uses` is [`REVOKED`]; `revocation` then deletes its
+//! entries. Batch tokens are not stored: the token is its own encrypted entry.
 
 mod accessors;
 mod acl;
@@ -79,13 +76,13 @@ const TOKEN_LETTERS: usize = 24;
 
 const TYPE_SERVICE: u8 = 1;
 const TYPE_BATCH: u8 = 2;
-/// `num_uses` of a token that may not be used any more.
+/// The `num_uses` of a revoked token.
 const REVOKED: i64 = -1;
-/// Longer than any stored token: what is longer is none.
+/// Longer than any stored token.
 const TOKEN_BYTES_MAX: usize = 256;
-/// The deepest family of tokens: revoking one takes a write per generation.
+/// The deepest token hierarchy. Revocation takes one write per level.
 const GENERATIONS_MAX: usize = 256;
-/// More cached tokens than this, and the cache starts over.
+/// The cache is cleared when it reaches this many entries.
 const CACHED_MAX: usize = 8192;
 
 /// Issues, checks, renews and revokes tokens.
@@ -124,7 +121,7 @@ impl Subscriber for Tokens {
     }
 }
 
-/// A stored token. Fields that nothing here reads are written back as they were.
+/// A stored token. Some fields are declared only so that they are written back unchanged.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct TokenEntry {
     #[serde(rename = "type")]
@@ -200,13 +197,13 @@ impl<'de> Deserialize<'de> for Zeroized {
     }
 }
 
-/// A token as one picture of storage has it.
+/// A token in one read view.
 #[derive(Clone)]
 pub(super) struct Token {
     pub(super) entry: Arc<TokenEntry>,
-    /// Names its entries; empty of a batch token.
+    /// The hashed id in its storage keys; empty for a batch token.
     pub(super) name: String,
-    /// What the entry was read from, for preconditions; not of a batch token.
+    /// The stored entry, for preconditions; `None` for a batch token.
     stored: Option<StoredValue>,
 }
 
@@ -222,12 +219,10 @@ struct TokenCache {
 type Cached<T> = (StoredValue, Arc<T>);
 
 impl TokenEntry {
-    /// What it may do is in these.
     pub(super) fn policies(&self) -> &[String] {
         self.policies.as_deref().unwrap_or_default()
     }
 
-    /// May do everything.
     pub(super) fn is_root(&self) -> bool {
         let mut policies = self.policies.iter().flatten();
         policies.any(|policy| policy == "root")
@@ -237,12 +232,12 @@ impl TokenEntry {
         self.kind == TYPE_BATCH
     }
 
-    /// Was made for so many uses.
+    /// Whether the token has a use limit.
     fn is_limited(&self) -> bool {
         self.num_uses != 0
     }
 
-    /// Lives until it is revoked; it need not have a lease.
+    /// Whether the token never expires, and so needs no lease.
     fn is_everlasting(&self) -> bool {
         self.ttl == 0 && self.policies.as_deref() == Some(&["root".to_owned()])
     }
@@ -309,16 +304,16 @@ impl Token {
         id_path(&self.name)
     }
 
-    /// What names its cubbyhole in the mount with this id.
+    /// The name of the token's cubbyhole in the mount with this UUID.
     pub(super) fn cubbyhole(&self, mount: &str) -> String {
         match self.entry.cubbyhole_id.as_str() {
-            // Of a chosen token, the format salts its name once more.
+            // For a custom token id, OpenBao's format salts the name again.
             "" => salted(mount, &self.name),
             name => name.to_owned(),
         }
     }
 
-    /// Makes `batch` conflict with whatever ends or changes the token.
+    /// Makes `batch` conflict with any revocation or change of the token.
     pub(super) fn fence(&self, batch: &mut Batch<'_>) {
         batch.expect(&self.id_path(), self.stored.as_deref());
     }
@@ -343,12 +338,11 @@ pub(super) fn routes() -> Vec<Route> {
     .collect()
 }
 
-/// Where the token of this name is.
 pub(super) fn id_path(name: &str) -> String {
     format!("{ID_PREFIX}{name}")
 }
 
-/// Of what holds secrets: no copy stays behind.
+/// Serializes a value that holds secrets into a buffer that is wiped when dropped.
 fn zeroized_json(value: &impl Serialize) -> Zeroizing<Vec<u8>> {
     // Growing would leave the smaller buffers unwiped.
     const ROOM: usize = 4 << 10;
@@ -366,7 +360,7 @@ fn unix_seconds(time: SystemTime) -> i64 {
     since_epoch.unwrap_or_default().as_secs().cast_signed()
 }
 
-/// The names of a token's entries.
+/// The hashed id that names a token's entries.
 fn name_of(salt: &str, token: &str) -> String {
     if !token.contains('.') {
         return salted(salt, token);
@@ -376,14 +370,14 @@ fn name_of(salt: &str, token: &str) -> String {
     super::hex_after("h", tag.as_ref())
 }
 
-/// What names an accessor.
+/// The salted SHA-1 that names accessors and custom token ids.
 fn salted(salt: &str, text: &str) -> String {
     let salted = Zeroizing::new(format!("{salt}{text}"));
     let digest = digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, salted.as_bytes());
     hex::encode(digest.as_ref())
 }
 
-/// Makes a root token; it is one when the batch has taken effect.
+/// Adds a new root token to `batch`, and returns it.
 pub(super) fn put_root_token(batch: &mut Batch<'_>, salt: &str) -> Zeroizing<String> {
     let entry = TokenEntry {
         policies: Some(vec!["root".to_owned()]),
@@ -426,7 +420,7 @@ impl Tokens {
         Ok(found)
     }
 
-    /// Whether it may do more there than policies allow others.
+    /// Whether the token has the sudo capability on the request's path.
     async fn has_sudo(&self, session: &Session, token: &Token, request: &Request) -> Result<bool> {
         let acl = token.entry.acl(session).await?;
         let ask = Ask::new(Operation::Update, &request.path);
@@ -443,7 +437,7 @@ impl Tokens {
         }
         let parent = found.entry.parent.as_str();
         if found.entry.is_batch() && !parent.is_empty() {
-            // Nothing is left of it to revoke: it ends with whoever made it.
+            // A batch token has no entry to revoke, so it is valid only while its parent is.
             let parent = find(session, parent).await?;
             let Some(parent) = parent.filter(|parent| !parent.entry.is_batch()) else {
                 return Ok(None);
@@ -467,7 +461,7 @@ impl Tokens {
     }
 }
 
-/// Whose entry it is, valid or not.
+/// Looks up a token, whether or not it is still valid.
 async fn find(session: &Session, token: &str) -> Result<Option<Token>> {
     if let Some(entry) = batch_token::open(&session.unsealed.barrier, token) {
         return Ok(Some(Token {
@@ -527,7 +521,7 @@ async fn find_uncached(session: &Session, name: &str) -> Result<Option<Token>> {
     }))
 }
 
-/// What an entry says, decrypted and parsed once for as long as it is the same.
+/// Decrypts and parses an entry, or returns the cached result if its ciphertext is unchanged.
 fn cached<T>(
     session: &Session,
     cache: &Mutex<BTreeMap<String, Cached<T>>>,
@@ -549,7 +543,7 @@ fn cached<T>(
     Ok(value)
 }
 
-/// What goes into the paths of tokens.
+/// The salt of the hashes in token paths.
 pub(super) async fn salt(session: &Session) -> Result<Option<Arc<Zeroizing<String>>>> {
     let Some(stored) = session.stored(TOKEN_SALT).await? else {
         return Ok(None);
@@ -567,7 +561,7 @@ pub(super) async fn salt(session: &Session) -> Result<Option<Arc<Zeroizing<Strin
     Ok(Some(salt))
 }
 
-/// The salt that every unsealed vault has.
+/// As [`salt`], but a missing salt is an error.
 pub(super) async fn present_salt(session: &Session) -> Result<Arc<Zeroizing<String>>> {
     let salt = salt(session).await?;
     salt.ok_or_else(|| VaultError::Internal("the token salt is missing".to_owned()))

@@ -1,4 +1,4 @@
-//! `auth/token/renew…`: a token lives on.
+//! `auth/token/renew…`.
 
 mod repeat;
 
@@ -86,7 +86,7 @@ impl Tokens {
         let mut terms = terms.clone();
         lease.expire_time = Moment(now.checked_add(ttl));
         lease.last_renewal_time = Moment(Some(now));
-        // Neither a token that was revoked nor one that was renewed meanwhile.
+        // Conflict with a concurrent revocation or renewal.
         batch.expect(&token.id_path(), token.stored.as_deref());
         batch.expect(&format!("{LEASES}{}", token.lease_id()), Some(&stored));
         lease.put(&mut batch);
@@ -102,7 +102,7 @@ impl Tokens {
         self.storage.finish(batch, response).await.map(Reply::from)
     }
 
-    // What a role says counts as of now.
+    // A renewal uses the role's current settings.
     async fn ask_role(&self, session: &Session, token: &Token, terms: &mut Terms) -> Result<()> {
         let name = &token.entry.role;
         if name.is_empty() || !token.entry.path.starts_with("auth/token/") {

@@ -1,15 +1,12 @@
-//! The end of tokens, and of all that they made.
+//! Revokes tokens and their descendants.
 //!
-//! First everybody who is to go is marked, parents before children: from then on
-//! they are refused everywhere, and can make no others, as that expects the entry
-//! of the parent as it was. Then what is left of them is removed, children before
-//! parents. Whoever is active after a crash in between finds the lease of the
-//! first one due and does all of it again; each step is fine with having been
-//! done. No step touches a token that a restore brought back meanwhile: all
-//! expect the entries that they read.
+//! Revocation first marks the tokens, parents before children. A marked token is rejected, and
+//! cannot create children, because creation expects the parent's entry unchanged. It then deletes
+//! their entries, children before parents. After a crash, the next active node finds the first
+//! token's lease due and repeats the steps, which are idempotent. Every step expects the entries
+//! that it read, so none touches a token that a restore has brought back.
 //!
-//! A mark keeps only the fields that removal needs, so it takes little space in the log
-//! however large the token was.
+//! A mark keeps only the fields that removal needs, so it is small however large the token was.
 
 use std::collections::BTreeSet;
 use std::time::SystemTime;
@@ -84,7 +81,7 @@ impl Tokens {
         let _claim = self.expiry.claim(&names);
         let marked = self.mark_all(&names, Cause::Request).await?;
         match self.end_marked(marked).await {
-            // Tried again elsewhere, the request would be refused for its token.
+            // A retry on another node would be denied, because the caller's token is revoked.
             Err(error) if is_own && is_for_others(&error) => Err(VaultError::Internal(format!(
                 "the token is revoked; the next active node will revoke its child tokens: {error}"
             ))),
@@ -92,8 +89,7 @@ impl Tokens {
         }
     }
 
-    /// Ends the tokens of these names, and all that they made. `if_due`: unless
-    /// their leases were renewed.
+    /// Revokes these tokens and their descendants. `if_due` spares tokens that have been renewed.
     pub(crate) async fn revoke_trees(&self, names: Vec<String>, if_due: bool) -> Result<()> {
         let _claim = self.expiry.claim(&names);
         let cause = if if_due {
@@ -105,12 +101,12 @@ impl Tokens {
         self.end_marked(marked).await
     }
 
-    /// Marks all that these tokens made, then removes the whole family.
+    /// Marks the descendants of these marked tokens, then deletes all of them.
     async fn end_marked(&self, mut level: Vec<String>) -> Result<()> {
         let mut seen: BTreeSet<String> = level.iter().cloned().collect();
         let mut ended = Vec::new();
         while !level.is_empty() {
-            // Shows that they are marked, so these are all their children.
+            // This view includes the marks, so its lists of children are complete.
             let session = self.storage.session().await?;
             let mut children = Vec::new();
             for name in &level {
@@ -144,7 +140,7 @@ impl Tokens {
         Ok(marked)
     }
 
-    /// How many of these were looked at, and who of them ends.
+    /// Returns how many of `names` were processed, and which of those are being revoked.
     async fn mark(&self, names: &[String], cause: Cause) -> Result<(usize, Vec<String>)> {
         let _turns = self.use_locks.all().await;
         for _ in 0..TRIES {
@@ -171,8 +167,8 @@ impl Tokens {
                         if !is_marked {
                             put_mark(&mut batch, &token);
                         }
-                        // Unless a request revokes it, a renewal saves the token. Otherwise
-                        // a client that renews all the time could not be stopped.
+                        // A concurrent renewal prevents an expiry, but not a requested revocation:
+                        // otherwise a client that renews constantly could not be stopped.
                         lease::put_ended(&session, &mut batch, &token, if_due).await?;
                     }
                 }
@@ -190,7 +186,7 @@ impl Tokens {
         Ok(lifetime.is_some_and(|lifetime| lifetime.lasts(self.clock.now())))
     }
 
-    /// What is left of tokens that are refused already; of how many it went.
+    /// Deletes the entries of marked tokens. Returns how many of `names` were processed.
     async fn remove(&self, names: &[String]) -> Result<usize> {
         for _ in 0..TRIES {
             let session = self.storage.session().await?;
@@ -203,12 +199,12 @@ impl Tokens {
                 }
                 count += 1;
                 let found = find_uncached(&session, name).await?;
-                // Others were brought back by a restore.
+                // A restore has brought back any token that is not marked.
                 let ended = found.filter(|token| token.entry.num_uses == REVOKED);
                 let Some(token) = ended else { continue };
                 self.empty_cubbyhole(&session, &token).await?;
                 put_removal(&session, &mut batch, &token).await?;
-                // Of children that were gone before.
+                // Delete leftover links to children that no longer exist.
                 let made = format!("{PARENT_PREFIX}{name}/");
                 for child in session.reader.list(&made).await? {
                     batch.delete(&format!("{made}{child}"));
@@ -236,7 +232,7 @@ impl Tokens {
         Ok(())
     }
 
-    /// Children of the token become orphans; not those that it makes from now on.
+    /// Orphans the token's current children, but not those that it creates later.
     async fn set_children_free(&self, name: &str) -> Result<()> {
         let prefix = format!("{PARENT_PREFIX}{name}/");
         let session = self.storage.session().await?;
@@ -282,7 +278,7 @@ impl Tokens {
     }
 }
 
-/// The token is refused once `batch` takes effect.
+/// The token is rejected once `batch` is applied.
 fn put_mark(batch: &mut Batch<'_>, token: &Token) {
     let entry = &token.entry;
     let mark = Mark {
@@ -367,7 +363,7 @@ async fn revoke_by_accessor(call: Call) -> Result<Response> {
     }
 }
 
-/// All entries of a token but what is in its cubbyhole.
+/// Deletes all entries of a token except its cubbyhole.
 pub(crate) async fn put_removal(
     session: &Session,
     batch: &mut Batch<'_>,
@@ -391,7 +387,6 @@ fn changed_too_often<T>() -> Result<T> {
     internal("tokens changed too often while they were revoked: try again")
 }
 
-/// Whether a lease is due.
 pub(crate) fn is_due(expires: Option<SystemTime>, now: SystemTime) -> bool {
     expires.is_some_and(|end| end < now)
 }

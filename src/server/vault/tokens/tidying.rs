@@ -1,4 +1,4 @@
-//! `tidy`: removes what other servers may have left behind of tokens that are gone.
+//! `tidy`: deletes the leftover entries of deleted tokens, which other servers may have written.
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ impl Tokens {
     }
 
     async fn tidy(&self) -> Result<usize> {
-        // Leases without tokens are among those that are looked at.
+        // The new scan also deletes expired leases that have no token.
         self.expiry.begin_anew();
         let session = self.storage.session().await?;
         let salt = present_salt(&session).await?;

@@ -1,6 +1,5 @@
-//! Tokens of limited uses. Each use is written down before anything is done for
-//! it, expecting the count that was read: a token with one use works once in the
-//! whole cluster, however many ask at once.
+//! Limited-use tokens. Each use is committed before the request runs, with the count as a
+//! precondition, so a single-use token works once in the whole cluster despite concurrent requests.
 
 use std::sync::Arc;
 
@@ -8,7 +7,7 @@ use super::{REVOKED, Token, TokenEntry, Tokens, find_named, lease};
 use crate::vault::storage::{Committed, Session};
 use crate::vault::{Request, Result, VaultError, internal, is_for_others};
 
-/// Uses of one token wait for each other here instead of failing below.
+/// Serializes the uses of a token, so that their commits do not conflict.
 #[derive(Default)]
 pub(crate) struct UseLocks([tokio::sync::Mutex<()>; 16]);
 
@@ -18,8 +17,7 @@ impl UseLocks {
         &self.0[sum % self.0.len()]
     }
 
-    /// Nobody counts uses until these are dropped: tokens that are used all the time
-    /// can be revoked.
+    /// Blocks all use counting, so that a token in constant use can be revoked.
     pub(super) async fn all(&self) -> Vec<tokio::sync::MutexGuard<'_, ()>> {
         let mut turns = Vec::with_capacity(self.0.len());
         for one in &self.0 {
@@ -29,19 +27,19 @@ impl UseLocks {
     }
 }
 
-/// Whoever sent a request, through all tries of it.
+/// The client of a request, through all of its attempts.
 #[derive(Default)]
 pub(crate) struct Visitor {
     pub(crate) token: Option<Token>,
-    /// How much of a list may be told; 0: all.
+    /// The most keys that a list may return; 0 means unlimited.
     pub(crate) page_max: u64,
-    // Or the next try would count it again.
+    // Keeps a retry from counting the use again.
     pub(crate) is_counted: bool,
 }
 
 impl Visitor {
-    /// What is said of a request that failed. Whoever gets it must not try it
-    /// elsewhere once a use is spent: it would be refused there, with less reason.
+    /// The error to return. Once a use is spent, the request must not be retried on another node,
+    /// which would deny it with a misleading error.
     pub(crate) fn failure(&self, error: VaultError) -> VaultError {
         match self.is_counted && is_for_others(&error) {
             true => VaultError::Internal(format!(
@@ -53,10 +51,8 @@ impl Visitor {
 }
 
 impl Tokens {
-    /// The valid token of a request; one use of it is counted, if they are.
-    ///
-    /// # Errors
-    /// `PermissionDenied`; `Standby`: the active node alone counts.
+    /// Returns the request's valid token, and counts a use if it is limited. Only the active node
+    /// counts, so a standby fails with `Standby` for such a token.
     pub(crate) async fn identify(
         &self,
         session: &Session,
@@ -64,7 +60,7 @@ impl Tokens {
         visitor: &mut Visitor,
     ) -> Result<Token> {
         if let Some(known) = visitor.token.as_ref().filter(|_| visitor.is_counted) {
-            // As it is now, revoked or not: it was valid when it was counted.
+            // The token may be revoked by now, but was valid when the use was counted.
             let token = find_named(session, &known.name).await?;
             return token.ok_or(VaultError::PermissionDenied);
         }

@@ -1,6 +1,5 @@
-//! Response wrapping: whoever asks for it gets a token instead of the reply, and
-//! whoever shows that token, once, gets the reply. Stored as OpenBao does, in the
-//! cubbyhole of the token; its form as a JWT is not here.
+//! Response wrapping: the client gets a single-use token that unwraps the response. As in OpenBao,
+//! the response is stored in that token's cubbyhole. The JWT format is not supported.
 
 use std::time::{Duration, SystemTime};
 
@@ -17,19 +16,18 @@ use crate::vault::{
     uuid,
 };
 
-/// The right to nothing but the reply.
+/// The policy that only allows unwrapping.
 const POLICY: &str = "response-wrapping";
-/// What is known of a wrapped reply without unwrapping it.
+/// The metadata that `sys/wrapping/lookup` returns.
 const ABOUT: &str = "wrapinfo";
 const INVALID: &str = "wrapping token is not valid or does not exist";
 const UNWRAP: &str = "sys/wrapping/unwrap";
 const REWRAP: &str = "sys/wrapping/rewrap";
 
-/// What `X-Vault-Wrap-TTL` asks for: seconds, or a span as Go writes it. `None`:
-/// no wrapping.
+/// Parses `X-Vault-Wrap-TTL`: seconds, or a Go duration. `None` means no wrapping.
 ///
 /// # Errors
-/// The text for whoever sent it.
+/// The message for the client.
 pub fn wrap_ttl(header: &str) -> Result<Option<Duration>, String> {
     let refusal = |reason: &str| format!("error parsing X-Vault-Wrap-TTL header: {reason}");
     let span = nanoseconds(header.trim()).map_err(|reason| refusal(&reason))?;
@@ -40,20 +38,20 @@ pub fn wrap_ttl(header: &str) -> Result<Option<Duration>, String> {
     }
 }
 
-/// A reply on its way into a cubbyhole.
+/// A response that is about to be stored in a cubbyhole.
 struct Wrapped<'a> {
-    /// The whole body that the client would have got.
+    /// The complete body of the original response.
     body: Zeroizing<String>,
     ttl: Duration,
-    /// What was asked for.
+    /// The path of the original request.
     path: &'a str,
     display_name: &'a str,
-    /// Of a token in the reply.
+    /// The accessor of a token in the response.
     accessor: Option<String>,
 }
 
 impl Wrapped<'_> {
-    /// The reply to who asked.
+    /// Adds the wrapping token and its cubbyhole to `batch`, and returns the client's response.
     async fn put(
         &self,
         session: &Session,
@@ -90,7 +88,7 @@ impl Wrapped<'_> {
     }
 }
 
-/// The body of a reply, of which some fields are given.
+/// The body of `response`, in which `fields` take precedence.
 fn envelope(mut fields: Map<String, Value>, response: Response) -> Map<String, Value> {
     let warnings = Some(response.warnings).filter(|warnings| !warnings.is_empty());
     let others = json!({
@@ -109,7 +107,7 @@ fn envelope(mut fields: Map<String, Value>, response: Response) -> Map<String, V
     fields
 }
 
-/// A reply whose body is all there.
+/// A response that is sent without a further envelope.
 fn whole(body: Map<String, Value>) -> Response {
     Response {
         shape: Shape::Bare,
@@ -150,7 +148,7 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 impl Tokens {
-    /// The one in the body, or else the request's own; and which of them.
+    /// The wrapping token from the body, or else the request's token; and whether it is the latter.
     pub(crate) async fn wrapping_token(
         &self,
         session: &Session,
@@ -185,8 +183,7 @@ impl Tokens {
         }
     }
 
-    /// What who asked for wrapping gets in place of a reply. What says nothing is
-    /// not wrapped.
+    /// Wraps `response`, unless it is empty or an error.
     pub(crate) async fn wrap(
         &self,
         request: &Request,
@@ -248,8 +245,7 @@ async fn look_up(call: Call) -> Result<Response> {
     about(&session, &tokens.wrapping_token(&session, request).await?.0).await
 }
 
-// Whoever asks at the same time finds that the token is gone: it is deleted
-// by the transaction that lets the reply out.
+// The response depends on the commit that deletes the token, so a concurrent unwrap fails.
 async fn unwrap(call: Call) -> Result<Option<Response>> {
     let (tokens, session) = (call.tokens(), &call.session);
     let token = &tokens.wrapping_token(session, &call.request).await?.0;
