@@ -1,24 +1,21 @@
-//! What time it is, for tokens: their ends are stored as points in time, which
-//! nodes compare with their own clocks.
+//! The clock for token expiry. Expiry times are absolute, and each node compares them with its own
+//! clock, so the nodes' clocks must agree to within the required precision.
 //!
-//! Relied upon: the clocks of the nodes agree as closely as an end must be kept,
-//! and a clock that is set anew is right from then on. A step that is taken back
-//! within [`BELIEVED_AFTER`] has no effect at all: until then time goes on as the
-//! monotonic clock has it. So a clock that jumps ahead for a moment ends no token;
-//! and when one is set back, whatever had ended by the old time was removed
-//! (`expiry` does that within seconds) before the new one counts.
+//! A step of the system clock takes effect, and is assumed correct, only after [`BELIEVED_AFTER`];
+//! until then time follows the monotonic clock. A brief jump ahead thus expires no token. Before a
+//! step back takes effect, `expiry` has removed the tokens that expired by the old time.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant, SystemTime};
 
 use crate::vault::lock;
 
-/// How long a step must last.
+/// How long a step must last before it takes effect.
 const BELIEVED_AFTER: Duration = Duration::from_secs(60);
-/// Less is no step: clocks are disciplined all the time.
+/// Smaller differences are ordinary clock adjustments.
 const STEP: Duration = Duration::from_secs(2);
 
-/// A clock that does not follow every step of the system's.
+/// A clock that ignores brief steps of the system clock.
 #[derive(Default)]
 pub(crate) struct Clock(Mutex<Option<Reading>>);
 
@@ -26,7 +23,7 @@ pub(crate) struct Clock(Mutex<Option<Reading>>);
 struct Reading {
     time: SystemTime,
     at: Instant,
-    // Since when the system's clock says something else.
+    // Since when the system clock has disagreed.
     differs_since: Option<Instant>,
 }
 

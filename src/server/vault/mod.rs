@@ -1,4 +1,4 @@
-//! The server: [`Vault`] constructs the owners of its state, which `docs/internals/owners.md` lists.
+//! The server: [`Vault`] constructs the owners of its state (`docs/internals/owners.md`).
 //!
 //! ```text
 //! uninitialized ──init──► sealed ──shares──► unsealed: standby ◄──► active
@@ -223,12 +223,12 @@ impl VaultOptions {
     }
 }
 
-// State behind these locks is replaced, never left half changed.
+// Ignores poisoning: state behind these locks is replaced whole, never left half changed.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A point in time as Go writes it.
+/// Formats a time like Go.
 fn rfc3339(time: SystemTime) -> String {
     let since_epoch = time
         .duration_since(SystemTime::UNIX_EPOCH)
@@ -242,7 +242,7 @@ fn rfc3339(time: SystemTime) -> String {
 
 fn random_text<const N: usize>() -> String {
     const ALPHABET: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
-    // The largest multiple of 62 in a byte: beyond it letters would be uneven.
+    // The largest multiple of 62 in a byte. Higher values would bias the letters.
     const EVEN_MAX: u8 = 248;
     let mut text = String::with_capacity(N);
     while text.len() < N {

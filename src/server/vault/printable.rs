@@ -1,10 +1,9 @@
 //! Makes text from outside safe for a log or a response.
 
-/// The longest address or reason that is remembered or told, in characters.
+/// The longest address or reason that is stored or returned, in characters.
 pub(crate) const SHOWN_MAX: usize = 512;
 
-/// A target's address as it may be shown: a URL can hold a password or a
-/// token, and it is a stranger's text.
+/// Makes an untrusted address safe to display. A URL can hold a password or a token.
 pub(crate) fn shown(address: &str) -> String {
     let (scheme, rest) = match address.split_once("://") {
         Some((scheme, rest)) => (format!("{scheme}://"), rest),
@@ -13,7 +12,7 @@ pub(crate) fn shown(address: &str) -> String {
     let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
     let (authority, path) = rest.split_at(end);
     if path.contains('@') {
-        // The end of a password, perhaps: no URL has it there.
+        // The `@` may end a password that contains a delimiter.
         return printable(&format!("{scheme}***"));
     }
     let host = authority.rsplit('@').next().unwrap_or_default();
@@ -21,7 +20,7 @@ pub(crate) fn shown(address: &str) -> String {
     printable(&format!("{scheme}{host}{path}"))
 }
 
-/// At most 512 characters on one line.
+/// Truncates `text` to [`SHOWN_MAX`] characters, and escapes control characters.
 pub(crate) fn printable(text: &str) -> String {
     let mut printable = String::new();
     for character in text.chars().take(SHOWN_MAX) {

@@ -1,9 +1,8 @@
-//! Against guessing: a name with too many wrong passwords is refused for a while, also
-//! with the right one. How many, and for how long, the mount says.
+//! User lockout: after too many failed logins a name is rejected for a while, even with the right
+//! password. The mount sets the threshold and the duration.
 //!
-//! Wrong passwords are counted by the active node. That a user is locked out is an entry
-//! where OpenBao has it, so that another active node knows. Names that nobody has
-//! are refused in the same way, and leave no entry: strangers choose them.
+//! The active node counts failures in memory, and stores locks in OpenBao's entry for later
+//! leaders. Unknown names are rejected alike but never stored, because clients choose them.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -18,7 +17,7 @@ use crate::vault::mounts::{MountEntry, StoredMount};
 use crate::vault::storage::Session;
 use crate::vault::{Result, Settings, VaultError, lock};
 
-/// So many names are counted; beyond it, the longest silent ones are forgotten.
+/// The most names that are counted. At the limit, those with the oldest failures are dropped.
 const COUNTED_MAX: usize = 10_000;
 
 /// Each value comes from the mount, else the `user_lockout` stanza of its type, else
@@ -29,7 +28,7 @@ struct Rules {
     reset: Duration,
 }
 
-/// Wrong passwords by accessor of the mount and name.
+/// Failed logins by mount accessor and name.
 #[derive(Default)]
 pub(super) struct Failures(Mutex<BTreeMap<(String, String), Failure>>);
 
@@ -72,7 +71,7 @@ impl Rules {
 }
 
 impl Failures {
-    /// Whether there were too many.
+    /// Counts a failure, and returns whether the threshold is reached.
     fn note(&self, key: (String, String), rules: &Rules) -> bool {
         let now = Instant::now();
         let mut failures = lock(&self.0);
@@ -186,7 +185,7 @@ impl Pipeline {
         Ok(())
     }
 
-    /// After a login, or when somebody says so.
+    /// Unlocks a user after a successful login, or on an operator's request.
     pub(super) async fn forget_failures(
         &self,
         session: &Session,

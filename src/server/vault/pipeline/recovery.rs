@@ -1,7 +1,5 @@
-//! Secrets out of the loaded snapshot. A request means what it means without a
-//! snapshot: the same token, and the mounts there are now. Where a mount keeps
-//! its data tells whether it is the one that the snapshot knows; another at the
-//! same path has nothing there.
+//! Reads and recovers secrets from the loaded snapshot, under the current tokens and mounts. The
+//! data prefix identifies a mount, so a newer one at the same path is empty in the snapshot.
 
 use std::sync::Arc;
 
@@ -12,19 +10,19 @@ use crate::vault::mounts::MountStorage;
 use crate::vault::storage::Session;
 use crate::vault::{Method, Request, Response, Result};
 
-/// Of reads and lists.
+/// The snapshot id of a read or list.
 const READ_FROM: &str = "read_snapshot_id";
-/// Of recoveries. `http` puts the headers that clients send here, too.
+/// The snapshot id of a recovery. `http` copies the client's header into this parameter.
 const RECOVER_FROM: &str = "recover_snapshot_id";
-/// Where the secret was, if elsewhere.
+/// The secret's path in the snapshot, if it differs.
 const SOURCE: &str = "recover_source_path";
 
-/// Whether a request may not be answered from the state.
+/// Whether the request must be served from a snapshot rather than the live state.
 pub(super) fn is_about_snapshot(request: &Request) -> bool {
     request.method == Method::Recover || snapshot_id(request).is_some()
 }
 
-/// Clients may name what they read from in the header of recoveries, too.
+/// Reads and lists also accept the recovery header.
 fn snapshot_id(request: &Request) -> Option<&str> {
     let recovered_from = parameter(request, RECOVER_FROM);
     match request.method {

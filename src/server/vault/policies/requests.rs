@@ -12,10 +12,10 @@ use crate::membership::timestamp::Timestamp;
 use crate::vault::storage::keys_below;
 use crate::vault::{Method, Response, Result, VaultError, object};
 
-/// Which of the two names of one thing was asked for.
+/// Which of the two policy APIs the request uses.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Generation {
-    /// `sys/policy`: answers in two places, and calls the text `rules`.
+    /// `sys/policy`: repeats its data at the top level, and calls the policy text `rules`.
     First,
     /// `sys/policies/acl`.
     Second,
@@ -154,7 +154,7 @@ async fn list(call: Call, generation: Generation) -> Result<Response> {
     let mut names = Vec::new();
     for path in keys_below(session, path_of(prefix)).await? {
         let name = path.strip_prefix(POLICIES).unwrap_or_default();
-        // Nobody can be given it.
+        // This policy cannot be assigned to a token.
         if name != RESPONSE_WRAPPING {
             names.push(name.to_owned());
         }
@@ -185,7 +185,7 @@ async fn read(call: Call, generation: Generation) -> Result<Response> {
         Generation::First => "rules",
         Generation::Second => "policy",
     };
-    // Clients compare: what is not needed is left out.
+    // Clients compare the whole response, so omit the fields that do not apply.
     let mut told = object(json!({"name": name, field: policy.raw}));
     if policy.cas_required {
         told.insert("cas_required".to_owned(), json!(true));
@@ -215,7 +215,7 @@ fn text_of(
     if text.is_empty() {
         return bad("'policy' parameter not supplied or empty");
     }
-    // Some clients encode it, and say so nowhere.
+    // Some clients send the policy in base64 without saying so.
     let decoded = BASE64.decode(&text).ok();
     let decoded = decoded.and_then(|bytes| String::from_utf8(bytes).ok());
     Ok(decoded.unwrap_or(text))

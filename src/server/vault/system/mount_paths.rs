@@ -16,9 +16,8 @@ use crate::vault::{Response, Result, text_field};
 /// Paths that belong to the server.
 pub(crate) const PROTECTED: [&str; 5] = ["audit/", "auth/", "sys/", "cubbyhole/", "identity/"];
 const AUTH: &str = "auth/";
-/// Whose entry every change of the tables writes.
+/// The mount whose entry every change of the mount tables writes.
 const SYSTEM: &str = "sys/";
-/// The longest mount path, in bytes.
 const PATH_BYTES_MAX: usize = 512;
 
 pub(crate) fn secrets_routes() -> Vec<Route> {
@@ -147,9 +146,8 @@ async fn enable(call: &Call, table: &MountTable, path: &str) -> Result<Option<Re
     storage.finish(batch, Response::default()).await
 }
 
-// The entry is marked first: from then on no write can land below it, so
-// what is deleted stays deleted. A crash half way leaves the mark, and
-// disabling again goes on.
+// Taints the entry first, which blocks writes below the mount, so deleted data stays deleted. After
+// a crash the taint remains, and disabling again resumes the deletion.
 async fn disable(call: &Call, table: &MountTable, path: &str) -> Result<Option<Response>> {
     let (storage, session) = (&call.storage, &call.session);
     if path == "auth/token/" {
@@ -200,8 +198,7 @@ async fn delete_data(call: &Call, mount: &StoredMount) -> Result<()> {
         batch.expect(&mount.storage_path, Some(&mount.stored));
         some.iter().for_each(|key| batch.delete(key));
         batch.begin_removal();
-        // A conflict means that somebody else is deleting it, or that a
-        // restore brought it back: the last step notices.
+        // A conflict means a concurrent deletion or a restore; the final commit detects both.
         storage.commit(batch).await?;
     }
     Ok(())
@@ -353,7 +350,7 @@ fn version_text(version: &Value) -> Option<String> {
     }
 }
 
-/// Whether a path (ending in `/`) can be one of a mount.
+/// Whether `path`, which ends in `/`, is a valid mount path.
 pub(crate) fn is_sound(path: &str) -> bool {
     let inside = path.trim_end_matches('/');
     !inside.is_empty()

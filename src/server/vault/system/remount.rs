@@ -1,8 +1,6 @@
-//! `sys/remount`: a mount gets another path. What it holds lies where its id says, so
-//! one entry of the mount table changes, and the move is done when it is answered.
-//!
-//! Real servers need a while and are asked how it goes; clients of theirs ask here,
-//! too, through any node. So the last moves are remembered in storage.
+//! `sys/remount`: moves a mount. Its data is stored under its UUID, so only one table entry changes
+//! and the move is complete before the response. Vault and OpenBao move asynchronously, and their
+//! clients poll the status on any node, so storage keeps the latest moves.
 
 use std::collections::VecDeque;
 
@@ -18,11 +16,11 @@ use crate::vault::storage::{Committed, Session, malformed};
 use crate::vault::tokens::{Call, Route};
 use crate::vault::{Response, Result, VaultError, object, uuid};
 
-/// The last moves, the newest one first.
+/// The latest moves, newest first.
 const MOVES: &str = "core/remounts";
 const MOVES_MAX: usize = 100;
 
-/// The method that keeps tokens stays where it is.
+/// The token auth method cannot be moved.
 const TOKENS: &str = "auth/token/";
 const AUTH: &str = "auth/";
 
@@ -62,7 +60,7 @@ async fn remount(call: &Call) -> Result<Option<Response>> {
     if let Some(taken) = table.conflict(&target) {
         return bad(format!("path already in use at {:?}", taken.api_path()));
     }
-    // Also afterwards, and now in case this node stops in between.
+    // Revoke before the move too, in case this node stops before it revokes afterwards.
     call.tokens().revoke_leases_below(session, &source).await?;
     let stored = session.stored(MOVES).await?;
     let mut moves = moves(session).await?;
@@ -89,7 +87,7 @@ async fn remount(call: &Call) -> Result<Option<Response>> {
             let source = &moves[0].source;
             tracing::info!(from = source, to = target, "a mount was moved");
             let mut response = data_twice(object(json!({"migration_id": id})));
-            // As real servers do: whom they belong to is asked at their path.
+            // Like Vault and OpenBao, revoke these tokens: their path identifies their auth method.
             if source.starts_with(AUTH)
                 && let Err(error) = revoke_again(call, source).await
             {
@@ -128,7 +126,7 @@ async fn status(session: &Session, id: &str) -> Result<Response> {
     }))))
 }
 
-/// Both with one slash, at the end.
+/// Validates the source and target, and returns each with one trailing slash.
 fn ends(from: &str, to: &str) -> Result<(String, String)> {
     if from.is_empty() || to.is_empty() {
         return bad("both 'from' and 'to' path must be specified as a string");

@@ -1,4 +1,4 @@
-//! The `sys/` paths that are not about one subject of their own.
+//! The `sys/` routes that belong to no other module.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -51,7 +51,7 @@ pub(crate) fn routes() -> Vec<Route> {
     ]
 }
 
-// API addresses are known of this node and of the active one.
+// A node knows only its own API address and the active node's.
 fn ha_status(storage: &Storage) -> Response {
     let leadership = storage.backend().leadership().borrow().clone();
     let leader = leadership.leader.unwrap_or_default();
@@ -106,8 +106,7 @@ async fn key_status(session: &Session) -> Result<Response> {
     Ok(data_twice(status))
 }
 
-// What the CLI asks before every KV command, and user interfaces. Only what the
-// token can use is told.
+// Returns only mounts that the token can use. The UI calls it, as does every KV command of the CLI.
 async fn ui_mounts(session: &Session, acl: &Acl, path: &str) -> Result<Response> {
     let table = MountTable::read(session).await?;
     if path.is_empty() {
