@@ -148,7 +148,13 @@ def test_newest_of_a_schedule_is_loaded_by_itself_or_by_its_url(cluster, tmp_pat
         begun = value(asked)
         assert (begun["auto_config_name"], begun["url"]) == ("loads", body["url"])
         assert await_that("it to be loaded", status)["loaded_snapshot_id"] == begun["snapshot_id"]
-        unload(node, token, begun["snapshot_id"])
+
+        # A restore drops the loaded snapshot, and the schedule loads one again.
+        archive = node.request("GET", "sys/storage/raft/snapshot", token).content
+        node.request("POST", "sys/storage/raft/snapshot", token, data=archive).raise_for_status()
+        again = await_that("one to be loaded after the restore", status)["loaded_snapshot_id"]
+        assert again != begun["snapshot_id"]
+        unload(node, token, again)
     finally:
         node.request("DELETE", f"{schedule}/config/loads", token)
         cloud.stop()

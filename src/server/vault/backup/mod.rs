@@ -10,16 +10,17 @@ mod snapshots;
 pub(super) mod status;
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Instant;
 
 use crate::physical::Backend;
-use crate::vault::Result;
 use crate::vault::events::{Event, Subscriber};
 use crate::vault::replication::Replication;
 use crate::vault::seal::Seal;
 use crate::vault::storage::{Session, Storage};
 use crate::vault::system::unsupported;
 use crate::vault::tasks::{TICK, Tasks, Wake, When};
+use crate::vault::{Result, lock};
 use loaded_snapshot::SnapshotSlot;
 pub use scratch::{Scratch, ScratchError};
 pub use snapshots::{AcceptedSnapshot, PreparedSnapshot, SnapshotSource};
@@ -35,6 +36,8 @@ pub(super) struct Backups {
     replication: Arc<Replication>,
     scratch: Arc<Scratch>,
     loaded_snapshot: SnapshotSlot,
+    /// The time and URL of the last automatic load.
+    last_autoload: Mutex<Option<(Instant, String)>>,
     /// The log does not list this state's unsupported features yet.
     is_report_due: AtomicBool,
 }
@@ -49,6 +52,7 @@ impl Subscriber for Backups {
             Event::Sealed | Event::SteppedDown | Event::StateReplaced
         ) {
             self.loaded_snapshot.clear();
+            *lock(&self.last_autoload) = None;
         }
     }
 }
@@ -68,14 +72,15 @@ impl Backups {
             replication: Arc::clone(replication),
             scratch,
             loaded_snapshot: SnapshotSlot::default(),
+            last_autoload: Mutex::default(),
             is_report_due: AtomicBool::new(false),
         })
     }
 
     pub(super) fn start(self: &Arc<Self>, tasks: &Tasks) {
         let task = ("snapshot schedules", When::Active, Wake::Every(2 * TICK));
-        tasks.spawn(task, self, |backups, last| {
-            Box::pin(backups.follow_schedules(last))
+        tasks.spawn(task, self, |backups, ()| {
+            Box::pin(backups.follow_schedules())
         });
         let task = ("loaded snapshot", When::Active, Wake::Every(TICK));
         tasks.spawn(task, self, |backups, ()| {

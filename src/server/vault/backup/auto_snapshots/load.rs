@@ -9,7 +9,7 @@ use crate::logical::{Fields, bad};
 use crate::vault::backup::loaded_snapshot::{KEPT_FOR, Origin};
 use crate::vault::backup::{Backups, Call};
 use crate::vault::storage::Session;
-use crate::vault::{Response, Result, VaultError};
+use crate::vault::{Response, Result, VaultError, lock};
 
 /// The minimum time between automatic loads, however short the schedule's interval.
 const PAUSE: Duration = Duration::from_secs(3600);
@@ -47,13 +47,9 @@ impl Backups {
     }
 
     /// Loads the newest snapshot of the autoload schedule, but never replaces one that an operator
-    /// loaded. `last` is the time and URL of the previous automatic load.
-    pub(super) async fn load_newest(&self, last: &mut Option<(Instant, String)>) {
-        if !self.storage.is_active() {
-            *last = None;
-            return;
-        }
-        let (since, last_url) = last.clone().unzip();
+    /// loaded.
+    pub(super) async fn load_newest(&self) {
+        let (since, last_url) = lock(&self.last_autoload).clone().unzip();
         if since.is_some_and(|since: Instant| since.elapsed() < PAUSE) {
             return;
         }
@@ -62,7 +58,7 @@ impl Backups {
         match self.newest_to_load(last_url.as_deref()).await {
             Ok(None) => {}
             Ok(Some((config, origin))) => {
-                *last = Some((Instant::now(), origin.url.clone()));
+                *lock(&self.last_autoload) = Some((Instant::now(), origin.url.clone()));
                 if let Err(error) = self.load_from(&config, origin) {
                     tracing::warn!(%error, "failed to load the newest automated snapshot");
                 }

@@ -7,7 +7,7 @@
 use std::io;
 use std::io::Read;
 use std::pin::pin;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use aws_lc_rs::digest::{Context, SHA256};
 use tokio_util::sync::CancellationToken;
@@ -28,15 +28,12 @@ const CONFLICTS_MAX: usize = 5;
 
 impl Backups {
     /// Takes the snapshot that is due, and loads the newest one if a schedule asks for that.
-    pub(crate) async fn follow_schedules(
-        &self,
-        last_loaded: &mut Option<(Instant, String)>,
-    ) -> Result<()> {
+    pub(crate) async fn follow_schedules(&self) -> Result<()> {
         let due = self.snapshot_due().await;
         if let Ok(Some(name)) = &due {
             self.take_while_active(name).await;
         }
-        self.load_newest(last_loaded).await;
+        self.load_newest().await;
         due.map(drop)
     }
 
