@@ -126,8 +126,8 @@ pub struct Vault {
 }
 
 impl Vault {
-    /// A sealed vault over `backend`; watches leadership and restores from a
-    /// task on the current tokio runtime for as long as it lives.
+    /// A sealed vault over `backend`. Its tasks run on the current tokio runtime
+    /// until it is dropped.
     #[must_use]
     pub fn with_parts(
         backend: Arc<dyn Backend>,

@@ -84,8 +84,10 @@ pub(crate) struct HeldJoin {
 
 impl Subscriber for Joiner {
     fn on_event(&self, event: Event) {
-        if event == Event::Sealed {
-            *lock(&self.state) = JoinState::default();
+        match event {
+            Event::Sealed => *lock(&self.state) = JoinState::default(),
+            Event::Unsealed => self.forget_challenge(),
+            _ => {}
         }
     }
 }

@@ -95,7 +95,8 @@ impl Renewal {
 impl Seal {
     /// Installs the configured seals and starts unsealing.
     pub(crate) fn start_auto_unseal(self: &Arc<Self>, seals: Seals, tasks: &Tasks) {
-        for seal in seals.iter().cloned() {
+        for seal in seals.iter() {
+            let seal = seal.clone();
             let task = ("seal credentials", When::Always, Wake::Every(POLL));
             tasks.spawn(task, self, move |_, renewal: &mut Renewal| {
                 Box::pin(renewal.step(seal.clone()))
