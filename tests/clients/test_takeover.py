@@ -4,6 +4,7 @@ token, and generating a token needed a leader."""
 import contextlib
 import json
 import shutil
+import signal
 
 import pytest
 from conftest import running
@@ -110,3 +111,29 @@ def test_survivor_of_peers_json_follows_leaders_of_later_terms(database, tmp_pat
         survivor.start().unseal(cluster.keys[:2])
         survivor.await_healthy()
         assert put(survivor, cluster.root_token, "key", "value").status_code == 204
+
+
+def test_database_outage_right_after_an_election_leaves_metrics_and_seal_working(tmp_path):
+    """A new leader begins a new epoch, and dropped the caches that authorize these requests."""
+    rules = 'path "sys/*" { capabilities = ["read", "update", "sudo"] }'
+    with (
+        contextlib.closing(Postgres()) as database,
+        running(SharedCluster(tmp_path, in_table(database.start()))) as cluster,
+    ):
+        active, root = cluster.form().await_active(), cluster.root_token
+        call(active, root, "PUT", "sys/policies/acl/watch", policy=rules)
+        created = call(active, root, "POST", "auth/token/create", policies=["watch"])
+        token = created["auth"]["client_token"]
+        for node in cluster.nodes:
+            assert node.request("GET", "auth/token/lookup-self", token).ok
+            assert node.request("GET", "sys/metrics", token).ok
+        call(active, root, "PUT", "sys/step-down")
+        others = [node for node in cluster.nodes if node is not active]
+        await_that("another leader", lambda: any(node.health() == 200 for node in others))
+        for node in cluster.nodes:
+            node.request("GET", "sys/key-status", root)
+        database._signal(signal.SIGKILL)
+        database.kill()
+        for node in cluster.nodes:
+            assert node.request("GET", "sys/metrics", token).status_code == 200
+        assert active.request("PUT", "sys/seal", token).status_code == 204

@@ -1,6 +1,6 @@
 //! What the server does around an auth method's login: admission, lockout and the token.
 
-mod tidy;
+pub(super) mod tidy;
 
 use std::sync::Arc;
 

@@ -30,17 +30,19 @@ use crate::physical::PhysicalError;
 use crate::vault::backup::Backups;
 use crate::vault::controls::Controls;
 use crate::vault::events::{Event, Subscriber};
+use crate::vault::identity::IdentityStore;
 use crate::vault::members::Members;
 use crate::vault::mounts::StoredMount;
 use crate::vault::replication::Replication;
 use crate::vault::seal::Seal;
 use crate::vault::storage::{ATTEMPTS_MAX, Session, Storage};
+use crate::vault::tasks::{TICK, Tasks, Wake, When};
 use crate::vault::tokens::{Tokens, Visitor};
 use crate::vault::{Method, Request, Response, Result, VaultError, is_for_others};
 use authorization::Permit;
 pub use context::{Exchange, RequestContext};
 pub use endpoint_routes::Endpoint;
-use login::Logins;
+use login::{Logins, tidy};
 use recovery::{is_about_snapshot, serve_from_snapshot};
 use routing::Target;
 use trail::Trail;
@@ -94,6 +96,20 @@ impl Pipeline {
             owners,
             logins: Logins::default(),
         })
+    }
+
+    pub(super) fn start(&self, tasks: &Tasks) {
+        let wake = Wake::OnSignal(Arc::clone(&self.logins.tidy_wanted), tidy::INTERVAL);
+        let task = ("auth method tidying", When::ServingClients, wake);
+        tasks.spawn(task, &self.storage, |storage, ()| {
+            Box::pin(tidy::tidy_all(storage))
+        });
+        // Authorization needs the identities, and they need the mounts.
+        let fill = |session| async move { IdentityStore::read(&session).await.map(drop) };
+        let task = ("caches", When::Unsealed, Wake::Every(TICK));
+        tasks.spawn(task, &self.storage, move |storage, ()| {
+            Box::pin(storage.replace_caches(fill))
+        });
     }
 
     pub(super) async fn handle(

@@ -3,14 +3,15 @@
 use std::any::Any;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use zeroize::Zeroizing;
 
 use super::batch::Batch;
 use super::contention::Turn;
-use super::decryption_failed;
 use super::tentative::Tentative;
 use super::unsealed::{Caches, Unsealed};
+use super::{Storage, decryption_failed};
 use crate::physical::Reader;
 use crate::types::StoredValue;
 use crate::vault::Result;
@@ -116,4 +117,26 @@ pub(crate) async fn keys_below(session: &Session, prefix: String) -> Result<Vec<
         }
     }
     Ok(keys)
+}
+
+impl Storage {
+    /// Replaces caches from before the last `StateReplaced`, once `fill` has loaded into the new
+    /// ones what a local session cannot load while the database is down.
+    pub(crate) async fn replace_caches<F: Future<Output = Result<()>>>(
+        &self,
+        fill: impl FnOnce(Session) -> F,
+    ) -> Result<()> {
+        let epoch = self.restore_epoch.load(Ordering::Acquire);
+        if self
+            .keys()
+            .is_some_and(|keys| keys.caches.load().epoch != epoch)
+        {
+            let (mut session, caches) = (self.session().await?, Caches::new(epoch));
+            let keys = Arc::clone(&session.unsealed);
+            session.caches = Arc::clone(&caches);
+            fill(session).await?;
+            keys.caches.store(caches);
+        }
+        Ok(())
+    }
 }

@@ -1,7 +1,7 @@
 //! The keys of an unsealed node, and the caches of what they decrypt.
 
 use std::any::Any;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use arc_swap::ArcSwap;
@@ -35,12 +35,20 @@ pub(crate) struct Unsealed {
 }
 
 /// One value per type. The types belong to the layers above, which validate their contents.
-#[derive(Default)]
-pub(super) struct Caches([OnceLock<Box<dyn Any + Send + Sync>>; 12]);
+pub(super) struct Caches {
+    /// The restore epoch in which they were empty.
+    pub(super) epoch: u64,
+    slots: [OnceLock<Box<dyn Any + Send + Sync>>; 12],
+}
 
 impl Caches {
+    pub(super) fn new(epoch: u64) -> Arc<Self> {
+        let slots = Default::default();
+        Arc::new(Self { epoch, slots })
+    }
+
     pub(super) fn get<T: Any + Default + Send + Sync>(&self) -> &T {
-        let mut slots = self.0.iter();
+        let mut slots = self.slots.iter();
         let found = slots.find_map(|slot| slot.get_or_init(|| Box::<T>::default()).downcast_ref());
         found.expect("there are more slots than cache types")
     }
@@ -79,7 +87,7 @@ impl Unsealed {
             barrier,
             keyring_stored,
             since: Instant::now(),
-            caches: ArcSwap::default(),
+            caches: Caches::new(reader.restore_epoch()).into(),
         })
     }
 

@@ -7,24 +7,11 @@ use super::MountStorage;
 use crate::logical::TidyStep;
 use crate::vault::Result;
 use crate::vault::mounts::{MountTable, StoredMount};
-use crate::vault::pipeline::Pipeline;
 use crate::vault::storage::Storage;
-use crate::vault::tasks::{Tasks, Wake, When};
 
-const INTERVAL: Duration = Duration::from_secs(60);
+pub(crate) const INTERVAL: Duration = Duration::from_secs(60);
 
-impl Pipeline {
-    pub(crate) fn start(&self, tasks: &Tasks) {
-        let wake = Wake::OnSignal(Arc::clone(&self.logins.tidy_wanted), INTERVAL);
-        tasks.spawn(
-            ("auth method tidying", When::ServingClients, wake),
-            &self.storage,
-            |storage, ()| Box::pin(tidy_all(storage)),
-        );
-    }
-}
-
-async fn tidy_all(storage: &Storage) -> Result<()> {
+pub(crate) async fn tidy_all(storage: &Storage) -> Result<()> {
     let table = MountTable::read(&storage.session().await?).await?;
     for mount in table.all() {
         if let Some(method) = mount.entry.auth_method()
