@@ -125,3 +125,14 @@ def test_restore_does_not_bring_back_a_retired_seal(fresh_cluster, change):
         restore(cluster, archive)
         restart(with_seal(node, static("second")), [])
     assert accepts(cluster, cluster.keys)
+
+
+def test_joiner_that_waited_through_a_rekey_takes_the_new_shares(fresh_cluster):
+    """It kept a challenge that only the retired shares could open."""
+    cluster = fresh_cluster(1)
+    joiner = fresh_cluster(2, formed=False).nodes[1]
+    body = {"leader_api_addr": cluster.nodes[0].address}
+    assert joiner.start().request("POST", "sys/storage/raft/join", json=body).ok
+    rekey(cluster)
+    joiner.unseal(cluster.keys)
+    assert not joiner.seal_status()["sealed"]

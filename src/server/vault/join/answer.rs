@@ -28,6 +28,8 @@ pub(crate) const CHALLENGE_PATH: &str = "sys/storage/raft/bootstrap/challenge";
 /// Path of the second phase, after `/v1/`.
 pub(crate) const ANSWER_PATH: &str = "sys/storage/raft/bootstrap/answer";
 
+/// Bounds how long an unreachable leader delays the first share.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
 const NO_ANSWER: &str = "failed to send answer to raft leader node";
 
 pub(crate) const STORAGE_POLL: Duration = Duration::from_millis(50);
@@ -55,6 +57,25 @@ impl Joiner {
             }
         }
         Ok(Some(held))
+    }
+
+    /// Called before the first share, because the cluster may have been rekeyed meanwhile.
+    pub(crate) async fn renew_challenge(&self, seals: &Seals) {
+        let held = lock(&self.state).join.clone();
+        let Some(held) = held.filter(|_| !self.is_joining() && !self.storage.has_joined()) else {
+            return;
+        };
+        let request = self.first_challenge(&held.targets, seals);
+        let Ok(Ok(new)) = tokio::time::timeout(RENEWAL_TIMEOUT, request).await else {
+            return;
+        };
+        let mut state = lock(&self.state);
+        if !state.joining
+            && let Some(join) = state.join.as_mut().filter(|join| join.is(&held))
+        {
+            (join.from, join.challenge, join.seal_config) = (new.from, new.sealed, new.seal_config);
+            join.wrapped_key = new.recovery.map(|it| it.wrapped);
+        }
     }
 
     /// The node has joined and is unsealed.

@@ -8,9 +8,9 @@
 //!
 //! With an auto seal the key service decrypts the challenge, and step 2 is skipped.
 //!
-//! The node requests a new challenge only if its answer fails, as after a change of leader; never
-//! while it waits for shares. A removed member rejoins in the same way, on request. It quarantines
-//! its data only once it has the shares, so only their holders can reset a node.
+//! The node requests a new challenge with the first share, and if its answer fails, as after a
+//! change of leader. A removed member rejoins in the same way, on request. It quarantines its data
+//! only once it has the shares, so only their holders can reset a node.
 //!
 //! `Joiner` talks to the leader and holds the challenge. `Seal` starts Raft and opens storage.
 

@@ -218,7 +218,7 @@ pub(super) async fn refresh_for_unseal(seal: &Seal) {
     }
     {
         let mut state = lock(&seal.state);
-        let has_shares = state.progress.as_ref().is_some_and(|it| it.count() != 0);
+        let has_shares = state.has_shares();
         let last = &mut state.absence.requested_for_unseal;
         if has_shares || last.is_some_and(|last| last.elapsed() < UNSEAL_REQUESTS_APART) {
             return;

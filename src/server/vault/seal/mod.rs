@@ -81,6 +81,12 @@ struct SealState {
     absence: Absence,
 }
 
+impl SealState {
+    fn has_shares(&self) -> bool {
+        self.progress.as_ref().is_some_and(|it| it.count() != 0)
+    }
+}
+
 impl Subscriber for Seal {
     fn on_event(&self, event: Event) {
         match event {

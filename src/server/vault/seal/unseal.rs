@@ -33,6 +33,9 @@ impl Seal {
         }
         let share = decode_share(&key)?;
         absence::refresh_for_unseal(self).await;
+        if !lock(&self.state).has_shares() {
+            self.joiner.renew_challenge(&self.seals()).await;
+        }
         self.check_migrate_option(request.migrate).await?;
         if !self.initialized().await {
             return Err(VaultError::NotInitialized);

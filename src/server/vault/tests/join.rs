@@ -504,6 +504,8 @@ async fn sealing_ends_a_join_that_asks_an_impostor_anew() {
     let impostor = Arc::new(Impostor::default());
     *lock(&impostor.challenges) = [
         real_challenge(&leader).await,
+        // The first share renews the challenge.
+        real_challenge(&leader).await,
         stored_root_key(&leader).await,
     ]
     .into();
@@ -522,7 +524,7 @@ async fn sealing_ends_a_join_that_asks_an_impostor_anew() {
     });
     until(&joiner, "answering").await;
     // The first answer was refused; the root key comes next.
-    while lock(&impostor.challenges).len() == 2 || lock(&impostor.asked).len() < 3 {
+    while lock(&impostor.asked).len() < 4 {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     joiner.seal(None).await.unwrap();
