@@ -59,7 +59,7 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 async fn show(call: Call) -> Result<Response> {
-    let cors = &call.owner.of(&call.session).await?.cors;
+    let cors = &call.controls().await?.cors;
     Ok(data(object(match cors.enabled {
         Some(1) => json!({
             "enabled": true,

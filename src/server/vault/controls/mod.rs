@@ -45,6 +45,12 @@ pub(crate) struct Controls {
     is_outdated: Arc<Notify>,
 }
 
+impl Call {
+    async fn controls(&self) -> Result<Arc<Loaded>> {
+        self.owner.of(&self.session).await
+    }
+}
+
 impl Subscriber for Controls {
     fn on_event(&self, event: Event) {
         match event {

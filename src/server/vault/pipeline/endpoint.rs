@@ -163,11 +163,8 @@ impl Pipeline {
             return;
         }
         let logged = async {
-            let session = self
-                .storage
-                .local_session()
-                .await?
-                .for_client(&context.client);
+            let session = self.storage.local_session().await?;
+            let session = session.for_client(&context.client);
             let target = Target::find(&session, &request.path).await?;
             let mut trail = Trail::default();
             trail

@@ -71,14 +71,9 @@ impl Call {
     /// so nothing is left behind in a mount or cubbyhole that is being deleted.
     pub(super) fn batch(&self, storage: &MountStorage) -> Result<Batch<'_>> {
         let (mut batch, mount) = (self.session.batch(), self.mount()?);
+        let token = self.owner.permit.token.as_ref();
         match mount.entry.is_per_token() {
-            true => self
-                .owner
-                .permit
-                .token
-                .as_ref()
-                .ok_or(VaultError::PermissionDenied)?
-                .fence(&mut batch),
+            true => token.ok_or(VaultError::PermissionDenied)?.fence(&mut batch),
             false => batch.expect(&mount.storage_path, Some(&mount.stored)),
         }
         if let Some(key) = &self.owner.permit.creates {

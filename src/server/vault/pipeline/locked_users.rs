@@ -39,12 +39,8 @@ async fn list(call: Call) -> Result<Response> {
         for folder in mount.entry.lockout_folders() {
             for key in keys_below(&call.session, folder.clone()).await? {
                 let name = &key[folder.len()..];
-                match call
-                    .owner
-                    .pipeline
-                    .refuse_locked_out(&call.session, mount, name)
-                    .await
-                {
+                let pipeline = &call.owner.pipeline;
+                match pipeline.refuse_locked_out(&call.session, mount, name).await {
                     Err(VaultError::PermissionDenied) => names.extend([name.to_owned()]),
                     expired => expired?,
                 }
@@ -76,14 +72,10 @@ async fn unlock(call: Call) -> Result<()> {
     let mount = table
         .auths()
         .find(|mount| mount.entry.accessor() == call.param("mount_accessor"));
+    let pipeline = &call.owner.pipeline;
     match (mount, call.param("alias_identifier")) {
         (_, "") => Err(VaultError::UnsupportedPath),
-        (Some(mount), name) => {
-            call.owner
-                .pipeline
-                .forget_failures(&call.session, mount, name)
-                .await
-        }
+        (Some(mount), name) => pipeline.forget_failures(&call.session, mount, name).await,
         (None, _) => Ok(()),
     }
 }

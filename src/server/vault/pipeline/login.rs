@@ -71,12 +71,8 @@ pub(super) async fn run(
             if let Some(name) = name {
                 pipeline.forget_failures(session, mount, name).await?;
             }
-            let rest = call
-                .owner
-                .target
-                .matched
-                .as_ref()
-                .map_or("", |matched| &matched.canonical);
+            let matched = call.owner.target.matched.as_ref();
+            let rest = matched.map_or("", |matched| &matched.canonical);
             let path = mount.entry.api_path() + rest;
             let issued = pipeline.owners.tokens.token_of_login(
                 session,

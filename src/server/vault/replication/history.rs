@@ -7,7 +7,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::state::{Position, applied, read, to_json};
+use super::state::{Position, applied, to_json};
 use crate::barrier::random_bytes;
 use crate::types::Transaction;
 use crate::vault::Result;
@@ -37,7 +37,7 @@ impl History {
     pub(super) async fn mark(&self, storage: &Storage, position: &Position) -> Result<Mark> {
         let mut last = self.0.lock().await;
         let session = storage.local_session().await?;
-        let head: Option<Mark> = read(&session, HEAD).await?;
+        let head: Option<Mark> = session.json(HEAD).await?;
         let mut batch = session.batch();
         batch.expect(HEAD, session.stored(HEAD).await?.as_deref());
         let mark = match last.as_ref().filter(|last| last.mark == head).zip(head) {
@@ -79,7 +79,7 @@ impl History {
 /// Whether this cluster's log has committed `mark`.
 pub(super) async fn contains(session: &Session, mark: Mark) -> Result<bool> {
     let covers = |last: &Mark| last.timeline == mark.timeline && mark.sequence <= last.sequence;
-    let head: Option<Mark> = read(session, HEAD).await?;
+    let head: Option<Mark> = session.json(HEAD).await?;
     Ok(head.as_ref().is_some_and(covers) || last_marks(session).await?.iter().any(covers))
 }
 
@@ -99,7 +99,7 @@ pub(super) async fn timelines_for(
     if held.is_some_and(|held| held.timeline == sent.timeline) {
         return Ok(None);
     }
-    read(&storage.local_session().await?, TIMELINES).await
+    storage.local_session().await?.json(TIMELINES).await
 }
 
 /// The marks whose writes a secondary at `position` has.
@@ -110,7 +110,7 @@ pub(super) async fn inherited(session: &Session, position: &Position) -> Result<
 }
 
 async fn last_marks(session: &Session) -> Result<Vec<Mark>> {
-    let mut marks: Vec<Mark> = read(session, TIMELINES).await?.unwrap_or_default();
-    marks.extend(read::<Mark>(session, HEAD).await?);
+    let mut marks: Vec<Mark> = session.json(TIMELINES).await?.unwrap_or_default();
+    marks.extend(session.json::<Mark>(HEAD).await?);
     Ok(marks)
 }

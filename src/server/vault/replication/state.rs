@@ -5,7 +5,6 @@ use std::time::SystemTime;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use zeroize::Zeroizing;
 
@@ -143,7 +142,8 @@ impl Identity {
     }
 
     pub(super) async fn read(session: &Session) -> Result<Self> {
-        read(session, IDENTITY)
+        session
+            .json(IDENTITY)
             .await?
             .ok_or_else(|| malformed(IDENTITY))
     }
@@ -213,7 +213,7 @@ impl State {
     }
 
     pub(super) async fn read(session: &Session) -> Result<Self> {
-        Ok(read(session, DR_STATE_PATH).await?.unwrap_or_default())
+        Ok(session.json(DR_STATE_PATH).await?.unwrap_or_default())
     }
 }
 
@@ -233,15 +233,8 @@ impl Position {
     }
 
     pub(super) async fn read(session: &Session) -> Result<Self> {
-        Ok(read(session, POSITION).await?.unwrap_or_default())
+        Ok(session.json(POSITION).await?.unwrap_or_default())
     }
-}
-
-pub(super) async fn read<T: DeserializeOwned>(session: &Session, path: &str) -> Result<Option<T>> {
-    let Some(json) = session.value(path).await? else {
-        return Ok(None);
-    };
-    serde_json::from_slice(&json).map_err(|_| malformed(path))
 }
 
 pub(super) fn to_json(value: &impl Serialize) -> Zeroizing<Vec<u8>> {
@@ -302,7 +295,7 @@ impl<'a> Edit<'a> {
 
     /// This cluster's identity, which is generated on first use.
     pub(super) async fn identity(&self) -> Result<Identity> {
-        if let Some(identity) = read(&self.session, IDENTITY).await? {
+        if let Some(identity) = self.session.json(IDENTITY).await? {
             return Ok(identity);
         }
         let (identity, mut batch) = (Identity::generate()?, self.session.batch());

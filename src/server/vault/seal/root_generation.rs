@@ -113,12 +113,8 @@ async fn without_token(call: Call, handler: Handler<Call>) -> Result<Reply> {
 }
 
 async fn in_vault_format(mut call: Call, handler: Handler<Call>) -> Result<Reply> {
-    call.session = call
-        .storage
-        .session()
-        .await?
-        .for_client(&call.session.client)
-        .into();
+    let session = call.storage.session().await?;
+    call.session = session.for_client(&call.session.client).into();
     let response = match handler(call).await? {
         Reply::Response(response) => response,
         other => return Ok(other),

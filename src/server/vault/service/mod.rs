@@ -137,11 +137,8 @@ impl Vault {
     /// can reject a request before it buffers a large body.
     #[doc(hidden)]
     pub async fn check_token(&self, token: Option<&str>) -> Result<(), VaultError> {
-        let session = self
-            .storage
-            .session()
-            .await?
-            .for_client(&ambient::current().client);
+        let client = ambient::current().client;
+        let session = self.storage.session().await?.for_client(&client);
         self.tokens.presented(&session, token).await.map(drop)
     }
 

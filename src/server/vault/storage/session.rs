@@ -5,13 +5,14 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use serde::de::DeserializeOwned;
 use zeroize::Zeroizing;
 
 use super::batch::Batch;
 use super::contention::Turn;
 use super::tentative::Tentative;
 use super::unsealed::{Caches, Unsealed};
-use super::{Storage, decryption_failed};
+use super::{Storage, decryption_failed, malformed};
 use crate::physical::Reader;
 use crate::types::StoredValue;
 use crate::vault::Result;
@@ -73,6 +74,13 @@ impl Session {
             Some(stored) => Ok(Some(self.decrypt(path, &stored)?)),
             None => Ok(None),
         }
+    }
+
+    /// The entry's plaintext, parsed as JSON.
+    pub(crate) async fn json<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>> {
+        let parse =
+            |json: Zeroizing<Vec<u8>>| serde_json::from_slice(&json).map_err(|_| malformed(path));
+        self.value(path).await?.map(parse).transpose()
     }
 
     pub(crate) fn decrypt(&self, path: &str, stored: &[u8]) -> Result<Zeroizing<Vec<u8>>> {

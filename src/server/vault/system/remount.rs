@@ -12,7 +12,7 @@ use crate::logical::{Access, Fields, Schema, bad, data, data_twice};
 use crate::vault::controls::quotas;
 use crate::vault::mounts::MountTable;
 use crate::vault::mounts::legacy_tables::convert_legacy_tables;
-use crate::vault::storage::{Committed, Session, malformed};
+use crate::vault::storage::{Committed, Session};
 use crate::vault::tokens::{Call, Route};
 use crate::vault::{Response, Result, VaultError, object, uuid};
 
@@ -63,7 +63,7 @@ async fn remount(call: &Call) -> Result<Option<Response>> {
     // Revoke before the move too, in case this node stops before it revokes afterwards.
     call.tokens().revoke_leases_below(session, &source).await?;
     let stored = session.stored(MOVES).await?;
-    let mut moves = moves(session).await?;
+    let mut moves: VecDeque<Move> = session.json(MOVES).await?.unwrap_or_default();
     moves.truncate(MOVES_MAX - 1);
     let id = uuid();
     moves.push_front(Move {
@@ -109,15 +109,8 @@ async fn revoke_again(call: &Call, source: &str) -> Result<()> {
         .map(drop)
 }
 
-async fn moves(session: &Session) -> Result<VecDeque<Move>> {
-    match session.value(MOVES).await? {
-        None => Ok(VecDeque::new()),
-        Some(json) => serde_json::from_slice(&json).map_err(|_| malformed(MOVES)),
-    }
-}
-
 async fn status(session: &Session, id: &str) -> Result<Response> {
-    let moves = moves(session).await?;
+    let moves: Vec<Move> = session.json(MOVES).await?.unwrap_or_default();
     let found = moves.into_iter().find(|moved| moved.id == id);
     let Move { source, target, .. } = found.ok_or(VaultError::NotFound)?;
     Ok(data(object(json!({

@@ -6,10 +6,10 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::{
-    ACCESSOR_PREFIX, Session, Token, TokenEntry, Tokens, VaultError, Zeroized, find, lease,
+    ACCESSOR_PREFIX, Call, Session, Token, TokenEntry, Tokens, VaultError, Zeroized, find, lease,
     malformed, object, present_salt, salted,
 };
-use crate::logical::{Fields, Response, data};
+use crate::logical::{Response, data};
 use crate::vault::Result;
 
 #[derive(Deserialize)]
@@ -64,12 +64,9 @@ impl Tokens {
     }
 
     /// The token whose accessor the request names, whether or not it is still valid.
-    pub(super) async fn token_of_accessor(
-        &self,
-        session: &Session,
-        fields: Fields<'_>,
-    ) -> Result<Option<Token>> {
-        let accessor = fields.text("accessor")?;
+    pub(super) async fn token_of_accessor(&self, call: &Call) -> Result<Option<Token>> {
+        let session = &call.session;
+        let accessor = call.fields().text("accessor")?;
         if accessor.is_empty() {
             return refused("missing accessor");
         }
@@ -81,23 +78,17 @@ impl Tokens {
     }
 
     /// As [`Self::token_of_accessor`], but fails unless the token is valid.
-    pub(super) async fn live_token_of_accessor(
-        &self,
-        session: &Session,
-        fields: Fields<'_>,
-    ) -> Result<Token> {
-        match self.token_of_accessor(session, fields).await? {
+    pub(super) async fn live_token_of_accessor(&self, call: &Call) -> Result<Token> {
+        let session = &call.session;
+        match self.token_of_accessor(call).await? {
             Some(token) if self.is_live(session, &token).await? => Ok(token),
             _ => refused("invalid accessor"),
         }
     }
 
-    pub(super) async fn look_up_accessor(
-        &self,
-        session: &Session,
-        fields: Fields<'_>,
-    ) -> Result<Response> {
-        let token = self.live_token_of_accessor(session, fields).await?;
+    pub(super) async fn look_up_accessor(&self, call: &Call) -> Result<Response> {
+        let session = &call.session;
+        let token = self.live_token_of_accessor(call).await?;
         let lifetime = lease::lifetime(session, &token).await?;
         let mut shown = token.entry.lookup(lifetime.as_deref(), self.clock.now());
         shown.insert("id".to_owned(), json!(""));

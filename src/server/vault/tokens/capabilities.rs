@@ -2,10 +2,11 @@
 
 use serde_json::{Map, Value, json};
 
+use super::accessors::refused;
 use super::{Call, Route};
 use crate::logical::{Schema, bad, data_twice};
 use crate::vault::policies::Acl;
-use crate::vault::{Request, Response, Result, VaultError, internal};
+use crate::vault::{Request, Response, Result, internal};
 
 /// The limits of one request: paths, and their total bytes.
 const PATHS_MAX: usize = 1000;
@@ -41,9 +42,10 @@ async fn of_token(call: Call) -> Result<Response> {
     if token.is_empty() {
         return internal("no token found");
     }
-    let found = call.tokens().live_token(&call.session, &token).await?;
-    let entry = found.ok_or_else(|| refused("invalid token"))?.entry;
-    told(&*entry.acl(&call.session).await?, &call.request)
+    match call.tokens().live_token(&call.session, &token).await? {
+        Some(token) => told(&*token.entry.acl(&call.session).await?, &call.request),
+        None => refused("invalid token"),
+    }
 }
 
 async fn of_accessor(call: Call) -> Result<Response> {
@@ -51,12 +53,11 @@ async fn of_accessor(call: Call) -> Result<Response> {
     if accessor.is_empty() {
         return bad("missing accessor");
     }
-    let entry = call
-        .tokens()
-        .entry_of_accessor(&call.session, &accessor)
-        .await?;
-    let entry = entry.ok_or_else(|| refused("invalid accessor"))?;
-    told(&*entry.acl(&call.session).await?, &call.request)
+    let (tokens, session) = (call.tokens(), &call.session);
+    match tokens.entry_of_accessor(session, &accessor).await? {
+        Some(entry) => told(&*entry.acl(session).await?, &call.request),
+        None => refused("invalid accessor"),
+    }
 }
 
 fn told(acl: &Acl, request: &Request) -> Result<Response> {
@@ -69,10 +70,6 @@ fn told(acl: &Acl, request: &Request) -> Result<Response> {
         told.insert("capabilities".to_owned(), told[path].clone());
     }
     Ok(data_twice(told))
-}
-
-fn refused(text: &str) -> VaultError {
-    VaultError::BadRequest(format!("1 error occurred:\n\t* {text}\n\n"))
 }
 
 /// Reads `paths`, or the older `path`: a list or a comma-separated string.

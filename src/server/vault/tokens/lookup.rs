@@ -25,11 +25,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .write("token-look-up-accessor", "Look up a token by accessor.")
             .takes(ACCESSOR_REQUEST)
             .returns(TOKEN)
-            .run(async |call| {
-                call.tokens()
-                    .look_up_accessor(&call.session, call.fields())
-                    .await
-            }),
+            .run(async |call| call.tokens().look_up_accessor(&call).await),
         Route::new("accessors")
             .access(Access::Sudo)
             .list("token-list-accessors", "List the accessors of all tokens.")

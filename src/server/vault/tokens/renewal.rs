@@ -131,10 +131,7 @@ async fn renew_named(call: Call) -> Result<Reply> {
 }
 
 async fn renew_by_accessor(call: Call) -> Result<Reply> {
-    let token = call
-        .tokens()
-        .live_token_of_accessor(&call.session, call.fields())
-        .await?;
+    let token = call.tokens().live_token_of_accessor(&call).await?;
     renew(&call, &token, false).await
 }
 

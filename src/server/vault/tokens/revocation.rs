@@ -351,9 +351,7 @@ async fn revoke_and_orphan(call: Call) -> Result<Response> {
 }
 
 async fn revoke_by_accessor(call: Call) -> Result<Response> {
-    let found = call
-        .tokens()
-        .token_of_accessor(&call.session, call.fields());
+    let found = call.tokens().token_of_accessor(&call);
     match found.await? {
         Some(token) => call.tokens().revoke_token(call.token()?, token).await,
         None => Ok(Response {

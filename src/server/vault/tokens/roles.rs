@@ -6,7 +6,7 @@ use serde_json::json;
 use super::policies::{lowercase, matches, sanitized};
 use super::{Call, Route, cidrs, object, seconds};
 use crate::logical::{Fields, Name, Schema, bad, data};
-use crate::vault::storage::{Session, malformed};
+use crate::vault::storage::Session;
 use crate::vault::{Response, Result, VaultError};
 
 const ROLES: &str = "sys/token/roles/";
@@ -343,11 +343,9 @@ pub(super) async fn to_create_with(session: &Session, name: &str) -> Result<Role
 }
 
 pub(super) async fn read(session: &Session, name: &str) -> Result<Option<Role>> {
-    let path = format!("{ROLES}{name}");
-    let Some(json) = session.value(&path).await? else {
+    let Some(mut role) = session.json::<Role>(&format!("{ROLES}{name}")).await? else {
         return Ok(None);
     };
-    let mut role: Role = serde_json::from_slice(&json).map_err(|_| malformed(&path))?;
     if role.token_period == 0 {
         role.token_period = role.period;
     }

@@ -297,21 +297,14 @@ pub(crate) fn routes() -> Vec<Route> {
 
 pub(crate) async fn list_loaded(call: Call) -> Result<Response> {
     call.storage.needs_raft_storage()?;
-    let present = call
-        .owner
-        .loaded_snapshot
-        .present()
-        .ok_or(VaultError::NotFound)?;
-    keys(vec![present.id.clone()])
+    let present = call.owner.loaded_snapshot.present();
+    keys(vec![present.ok_or(VaultError::NotFound)?.id.clone()])
 }
 
 fn named(call: &Call) -> Result<Option<Arc<LoadedSnapshot>>> {
     call.storage.needs_raft_storage()?;
-    Ok(call
-        .owner
-        .loaded_snapshot
-        .present()
-        .filter(|present| present.id == call.param("snapshot_id")))
+    let present = call.owner.loaded_snapshot.present();
+    Ok(present.filter(|present| present.id == call.param("snapshot_id")))
 }
 
 async fn unload(call: Call) -> Result<()> {

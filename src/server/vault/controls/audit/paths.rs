@@ -85,7 +85,7 @@ fn put_table(batch: &mut Batch<'_>, table: &str, entries: &[Map<String, Value>])
 }
 
 async fn list(call: Call) -> Result<Response> {
-    let controls = call.owner.of(&call.session).await?;
+    let controls = call.controls().await?;
     let devices = controls.audit.devices.iter();
     Ok(data_twice(
         devices
@@ -95,7 +95,7 @@ async fn list(call: Call) -> Result<Response> {
 }
 
 async fn enable(call: Call) -> Result<Option<Response>> {
-    let (controls, fields) = (call.owner.of(&call.session).await?, call.fields());
+    let (controls, fields) = (call.controls().await?, call.fields());
     let (settings, devices) = (&controls.settings.audit, &controls.audit.devices);
     if !settings.allow_api_creation {
         return bad(
@@ -166,7 +166,7 @@ async fn probe(call: &Call, new: &AuditDevice) -> Result<()> {
 }
 
 async fn disable(call: Call) -> Result<Option<Response>> {
-    let (controls, path) = (call.owner.of(&call.session).await?, device_path(&call));
+    let (controls, path) = (call.controls().await?, device_path(&call));
     if controls
         .settings
         .audit
@@ -195,7 +195,7 @@ async fn disable(call: Call) -> Result<Option<Response>> {
 
 async fn hash(call: Call) -> Result<Response> {
     let (input, path) = (call.fields().text("input")?, device_path(&call));
-    match call.owner.of(&call.session).await?.audit.devices.get(&path) {
+    match call.controls().await?.audit.devices.get(&path) {
         _ if input.is_empty() => bad("the \"input\" parameter is empty"),
         Some(device) => Ok(data_twice(object(
             json!({"hash": record::hash(&device.key, &input)}),
@@ -205,7 +205,7 @@ async fn hash(call: Call) -> Result<Response> {
 }
 
 async fn list_headers(call: Call) -> Result<Response> {
-    let controls = call.owner.of(&call.session).await?;
+    let controls = call.controls().await?;
     Ok(data_twice(object(
         json!({"headers": controls.audit.headers}),
     )))
@@ -213,21 +213,15 @@ async fn list_headers(call: Call) -> Result<Response> {
 
 async fn show_header(call: Call) -> Result<Response> {
     let sent = call.request.path.splitn(5, '/').last().unwrap_or_default();
-    match call
-        .owner
-        .of(&call.session)
-        .await?
-        .audit
-        .headers
-        .get(call.param("header"))
-    {
+    let controls = call.controls().await?;
+    match controls.audit.headers.get(call.param("header")) {
         Some(header) => Ok(data(object(json!({sent: header})))),
         None => bad("Could not find header in config"),
     }
 }
 
 async fn set_header(call: Call, is_audited: bool) -> Result<Option<Response>> {
-    let mut headers = call.owner.of(&call.session).await?.audit.headers.clone();
+    let mut headers = call.controls().await?.audit.headers.clone();
     let hmac = call.fields().boolean("hmac")? == Some(true);
     match is_audited {
         true => headers.insert(call.param("header").to_owned(), AuditedHeader { hmac }),

@@ -55,7 +55,7 @@ fn key(call: &Call) -> String {
 }
 
 async fn show_config(call: Call) -> Result<Response> {
-    let controls = call.owner.of(&call.session).await?;
+    let controls = call.controls().await?;
     Ok(data(object(json!(controls.quotas.config))))
 }
 
@@ -130,7 +130,7 @@ async fn write(call: Call) -> Result<Option<Response>> {
         .require_upgraded_cluster("a rate-limit quota")?;
     let role = fields.text("role")?;
     let (mount, suffix) = scope(&call, &role).await?;
-    let controls = call.owner.of(&call.session).await?;
+    let controls = call.controls().await?;
     for quota in controls.quotas.of(&mount) {
         let other = &quota.rule;
         if other.name != name && other.path_suffix == suffix && other.role == role {
