@@ -6,11 +6,11 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use holdfast_cluster::node::{RaftNode, holds_log, holds_only_elections};
+use holdfast_cluster::shared::journal;
 
 use crate::config::{Config, MigrationConfig, MigrationStorage, SharedStorageConfig};
-use crate::node::{RaftNode, holds_log};
 use crate::physical::Physical;
-use crate::shared::journal::Journal;
 
 /// What a path holds instead of the configured storage.
 #[derive(Debug, thiserror::Error)]
@@ -52,7 +52,7 @@ impl Content {
                 any(&["LOCK"]) && names.any(|name| name.to_string_lossy().starts_with("MANIFEST-"))
             }),
             Self::Raft | Self::Elections => holds_log(path) && any(&["node.json"]),
-            Self::File => Journal::has_entries(path),
+            Self::File => journal::has_entries(path),
         }
     }
 }
@@ -143,7 +143,7 @@ pub(super) async fn check_node(
 ) -> anyhow::Result<()> {
     let content = match is_for_elections {
         true if !node.local().list("sys/").await?.is_empty() => Content::Raft,
-        false if node.holds_only_elections() => Content::Elections,
+        false if holds_only_elections(node) => Content::Elections,
         _ => return Ok(()),
     };
     Err(anyhow::Error::new(Foreign {

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
+use holdfast_cluster::node::{DataDirectory, log_owner};
 
 use super::ending::Ending;
-use crate::node::DataDirectory;
 use crate::types::{EntryPayload, HardState};
 use crate::wal::format::{
     BatchHeader, CONTINUES, Identity, MARK, RESET, RecordHeader, SEAL, SEG_START, SegmentHeader,
@@ -116,7 +116,7 @@ fn repair(directory: &DataDirectory, path: &std::path::Path) -> anyhow::Result<E
 fn look(directory: &DataDirectory, see: &mut dyn FnMut(&Seen<'_>)) -> anyhow::Result<Survey> {
     let (disk, dir) = (&**directory.disk(), directory.wal());
     let found = owner(disk, &dir).context("failed to read log")?;
-    let expected = match (found, directory.log_owner()) {
+    let expected = match (found, log_owner(directory)) {
         // The cluster is only in the log itself: any, but one.
         (Some(found), Some((node, incarnation))) => Some(Identity {
             node,

@@ -173,11 +173,12 @@ impl Coverage {
     pub fn count(&self, mark: Mark) -> u64 {
         self.0[mark as usize]
     }
+}
 
-    /// How often that happened.
-    #[doc(hidden)]
+impl PathMark {
+    /// How often it happened.
     #[must_use]
-    pub fn count_path(&self, mark: PathMark) -> u64 {
-        self.1[mark as usize]
+    pub fn count(self, coverage: &Coverage) -> u64 {
+        coverage.1[self as usize]
     }
 }

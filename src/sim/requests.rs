@@ -89,12 +89,12 @@ impl World {
         action: ClientAction,
         pace: Pace,
     ) -> Option<Request> {
-        let tentative = self.servers[seat].node.as_ref()?.tentative();
+        let tentative = TentativeView::of(self.servers[seat].node.as_ref()?);
         let mut floor = self.history.highest_commit();
         let stage = match write_of(key, action) {
             None => {
                 floor = self.history.shown();
-                Stage::Reading(self.hold(seat, pace, ManualNode::read_with)?)
+                Stage::Reading(self.hold(seat, pace, |_, batch| batch.read())?)
             }
             Some(_) if pace.is_tentative => Stage::Viewing(tentative, false),
             Some(write) => Stage::Committing(self.propose(seat, pace, None, &write)?, None),
@@ -199,7 +199,11 @@ impl World {
             Stage::Handling(view, until) if *until <= self.now => {
                 let (view, status) = (Arc::clone(view), node.status());
                 if let Some(result) = result_without_commit(request, &view) {
-                    Stage::Confirming(self.hold(seat, pace, ManualNode::read_with)?, view, result)
+                    Stage::Confirming(
+                        self.hold(seat, pace, |_, batch| batch.read())?,
+                        view,
+                        result,
+                    )
                 } else {
                     let term = view.applied_term();
                     let has_ended = term < status.term;
@@ -221,9 +225,7 @@ impl World {
         term: Option<Term>,
         write: &Command,
     ) -> Option<Ticket<Outcome>> {
-        self.hold(seat, pace, |node, batch| {
-            node.propose_with(batch, term, write)
-        })
+        self.hold(seat, pace, |node, batch| batch.propose(node, term, write))
     }
 
     /// Adds to the server's batch. The first request decides when the batch is sent.
@@ -257,7 +259,7 @@ impl World {
         let batch = std::mem::take(&mut server.held.batch);
         server.held.due = None;
         let (reads, writes) = (batch.reads(), batch.writes());
-        node.submit(batch);
+        batch.submit(node);
         self.hit_if(1 < reads, PathMark::BatchOfReads);
         self.hit_if(1 < writes, PathMark::BatchOfWrites);
         self.request_turn(seat);

@@ -103,7 +103,7 @@ impl Tally {
         }
         for &mark in PathMark::ALL {
             let entry = self.path_marks.entry(mark).or_insert((0, u64::MAX));
-            add(entry, outcome.coverage.count_path(mark));
+            add(entry, mark.count(&outcome.coverage));
         }
         if let Some(reason) = judged.undecided {
             self.undecided.push((seed, reason));

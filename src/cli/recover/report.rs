@@ -6,12 +6,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, anyhow, bail};
+use holdfast_cluster::node::{DataDirectory, former_name, log_owner};
 use serde::{Deserialize, Serialize};
 
 use super::history::{History, PeerRecord};
 use crate::cli::{foreign, named_file};
 use crate::codec::decode_payload;
-use crate::node::DataDirectory;
 use crate::types::{EntryPayload, LogIndex, Membership, SnapshotMeta, Term};
 use crate::wal::{Identity, Outcome, Seen, owner, survey};
 
@@ -84,7 +84,7 @@ impl Report {
                  the recovery"
             );
         }
-        let Some(((node, incarnation), log_owner)) = directory.owner().zip(directory.log_owner())
+        let Some(((node, incarnation), log_owner)) = directory.owner().zip(log_owner(&directory))
         else {
             bail!("node.json is missing: cannot identify the node that owns this directory");
         };
@@ -228,7 +228,7 @@ impl Log {
 }
 
 fn previous(directory: &DataDirectory, membership: &Membership) -> Option<Known> {
-    let (name, (first_id, _)) = directory.former_name().zip(directory.log_owner())?;
+    let (name, (first_id, _)) = former_name(directory).zip(log_owner(directory))?;
     // After two renames that did not commit, the log may still have the first name.
     let first = membership.members.get(&first_id).map(|it| it.name.as_str());
     let find = |name: &str| known(membership).into_iter().find(|it| it.node_id == name);

@@ -46,8 +46,8 @@ pub mod manual;
 #[doc(hidden)]
 pub mod fuzzing;
 
-pub use api::handle::RaftNode;
-pub use data::directory::{DataDirectory, DirectoryError, holds_log};
+pub use api::handle::{RaftNode, holds_only_elections};
+pub use data::directory::{DataDirectory, DirectoryError, former_name, holds_log, log_owner};
 pub use data::identity::{IdentityError, node_number};
 pub use data::upkeep::{FINDINGS_MAX, Finding, ScrubStatus};
 pub use error::NodeError;

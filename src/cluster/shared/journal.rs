@@ -78,13 +78,6 @@ impl Journal {
         directory.join(FILE).is_file()
     }
 
-    /// Whether anything was written to the journal in `directory`.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn has_entries(directory: &Path) -> bool {
-        std::fs::metadata(directory.join(FILE)).is_ok_and(|file| 0 < file.len())
-    }
-
     /// Reads the journal in `directory`, or begins one. Blocks.
     ///
     /// # Errors
@@ -123,6 +116,12 @@ impl Journal {
         });
         done.await.map_err(|error| unavailable(&error))
     }
+}
+
+/// Whether anything was written to the journal in `directory`.
+#[must_use]
+pub fn has_entries(directory: &Path) -> bool {
+    std::fs::metadata(directory.join(FILE)).is_ok_and(|file| 0 < file.len())
 }
 
 fn unavailable(error: &dyn std::error::Error) -> PhysicalError {

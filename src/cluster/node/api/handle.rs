@@ -265,13 +265,6 @@ impl RaftNode {
         }))
     }
 
-    /// Whether the directory was that of an `ha_storage` member when it was opened.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn holds_only_elections(&self) -> bool {
-        self.inner().facts_mut().holds_only_elections
-    }
-
     /// The present life.
     pub(crate) fn inner(&self) -> Arc<Inner> {
         self.inner.load_full()
@@ -376,6 +369,12 @@ impl RaftNode {
     pub fn raft_status(&self) -> Arc<crate::raft::Status> {
         self.inner().status.newest().0
     }
+}
+
+/// Whether the node's directory was that of an `ha_storage` member when it was opened.
+#[must_use]
+pub fn holds_only_elections(node: &RaftNode) -> bool {
+    node.inner().facts_mut().holds_only_elections
 }
 
 impl Inner {

@@ -103,20 +103,6 @@ impl DataDirectory {
         Some((owner.id, owner.incarnation))
     }
 
-    /// The identity that its WAL must carry; differs from [`Self::owner`] after a rename.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn log_owner(&self) -> Option<(NodeId, Incarnation)> {
-        self.owner.as_ref().map(DirectoryIdentity::log_owner)
-    }
-
-    /// Its `node_id` before the last rename.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn former_name(&self) -> Option<&str> {
-        Some(&self.owner.as_ref()?.former.as_ref()?.node_id)
-    }
-
     /// Position of the committed membership that excludes it, if it knows one.
     #[must_use]
     pub fn removed_at(&self) -> Option<LogIndex> {
@@ -199,4 +185,16 @@ impl DataDirectory {
     pub fn node_name(&self) -> Option<&str> {
         self.owner.as_ref().map(|owner| owner.name.as_str())
     }
+}
+
+/// The identity that the directory's WAL must carry; differs from its owner after a rename.
+#[must_use]
+pub fn log_owner(directory: &DataDirectory) -> Option<(NodeId, Incarnation)> {
+    directory.owner.as_ref().map(DirectoryIdentity::log_owner)
+}
+
+/// The directory's `node_id` before the last rename.
+#[must_use]
+pub fn former_name(directory: &DataDirectory) -> Option<&str> {
+    Some(&directory.owner.as_ref()?.former.as_ref()?.node_id)
 }

@@ -18,45 +18,32 @@ pub struct Batch(Vec<Event>);
 /// Someone waiting for a leader's view at its commit index.
 pub struct TentativeView(Pin<Box<dyn Future<Output = Option<Arc<View>>>>>);
 
-impl ManualNode {
-    /// Asks for a view without ReadIndex, once it is polled.
-    pub fn tentative(&self) -> TentativeView {
-        let (board, events) = (Arc::clone(&self.board), self.events.clone());
-        let applied = |index| async move {
-            let (reply, applied) = oneshot::channel();
-            events.send(Event::AwaitApplied(index, reply));
-            applied.await.ok()?.ok()
-        };
-        TentativeView(Box::pin(async move { board.tentative(applied).await }))
-    }
-
-    /// Adds a proposal to a batch. With a `term`, it may be appended only in that term.
-    pub fn propose_with(
-        &self,
-        batch: &mut Batch,
+impl Batch {
+    /// Adds a proposal. With a `term`, it may be appended only in that term.
+    pub fn propose(
+        &mut self,
+        node: &ManualNode,
         term: Option<Term>,
         command: &Command,
     ) -> Ticket<Outcome> {
-        Ticket::from(self.events.proposal(term, command).map(|(event, outcome)| {
-            batch.0.push(event);
+        Ticket::from(node.events.proposal(term, command).map(|(event, outcome)| {
+            self.0.push(event);
             outcome
         }))
     }
 
-    /// Adds a linearizable read to a batch.
-    pub fn read_with(&self, batch: &mut Batch) -> Ticket<Arc<View>> {
+    /// Adds a linearizable read.
+    pub fn read(&mut self) -> Ticket<Arc<View>> {
         let (reply, view) = oneshot::channel();
-        batch.0.push(Event::Read(reply));
+        self.0.push(Event::Read(reply));
         Ticket::from(Ok(view))
     }
 
-    /// Queues a batch for the Raft thread.
-    pub fn submit(&self, batch: Batch) {
-        self.events.send_requests(batch.0);
+    /// Queues the batch for the node's Raft thread.
+    pub fn submit(self, node: &ManualNode) {
+        node.events.send_requests(self.0);
     }
-}
 
-impl Batch {
     /// How many reads it holds.
     pub fn reads(&self) -> usize {
         let reads = self.0.iter().filter(|it| matches!(it, Event::Read(_)));
@@ -70,6 +57,17 @@ impl Batch {
 }
 
 impl TentativeView {
+    /// Asks the node for a view without ReadIndex, once it is polled.
+    pub fn of(node: &ManualNode) -> Self {
+        let (board, events) = (Arc::clone(&node.board), node.events.clone());
+        let applied = |index| async move {
+            let (reply, applied) = oneshot::channel();
+            events.send(Event::AwaitApplied(index, reply));
+            applied.await.ok()?.ok()
+        };
+        Self(Box::pin(async move { board.tentative(applied).await }))
+    }
+
     /// The view, or `None` if the node has none to offer. Do not poll again after that.
     pub fn poll(&mut self) -> Poll<Option<Arc<View>>> {
         let mut context = Context::from_waker(Waker::noop());

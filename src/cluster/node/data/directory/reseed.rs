@@ -53,7 +53,7 @@ impl DataDirectory {
     fn stage(&self, source: &Self, term: Term, staged: &Path) -> Result<()> {
         let loaded = source.load().map_err(Error::other)?;
         let (Some((recovery, _, snapshots)), Some((node, incarnation))) =
-            (loaded, self.log_owner())
+            (loaded, super::log_owner(self))
         else {
             return Err(Error::other("the directory does not belong to a cluster"));
         };
