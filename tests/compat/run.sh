@@ -50,7 +50,8 @@ build() {
 
 callers() {
     local tree=$scratch/callers-$release
-    extract "$tree" jepsen fuzz
+    # The fuzz targets include test code from the crates.
+    extract "$tree" jepsen fuzz $(git ls-tree --name-only "$commit" src/consensus/tests)
     # Type-checking does not need libFuzzer's C++ runtime.
     sed -i -e "s|path = \"\.\.|path = \"$PWD|" -e '/^\[workspace\]/d' \
         -e 's|^libfuzzer-sys = \(.*\)|libfuzzer-sys = { version = \1, default-features = false }|' \
