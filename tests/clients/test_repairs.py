@@ -7,12 +7,13 @@ import pytest
 from servers import program_of
 from waiting import await_that
 
-BLOCK = 4096
+BLOCK, BATCH_HEADER, RECORD_HEADER = 4096, 128, 32
+KIND_COMMAND = 2
 LARGE = "x" * 800_000
 
 
 def batches(segment):
-    """Offsets of the batches with entries in a segment file."""
+    """Offsets of the batches that begin with a command in a segment file."""
     data = segment.read_bytes()
     number = lambda at: int.from_bytes(data[at : at + 8], "little")
     return [
@@ -21,17 +22,22 @@ def batches(segment):
         # What the file held in a former use has another salt.
         if data[at : at + 4] == b"HFB1" and data[at + 16 : at + 24] == data[48:56]
         and number(at + 40) <= number(at + 48)
+        and data[at + BATCH_HEADER] == KIND_COMMAND
     ]
 
 
 def spoil_log(node):
-    """Flips a bit of an entry that others were told of."""
+    """Flips a bit of an acknowledged command, which only a peer can then supply.
+
+    A node repairs a flipped bit in a batch's padding from its own log.
+    """
     found = [(segment, at) for segment in sorted(node.data.rglob("*.wal")) for at in batches(segment)]
     segment, at = found[-5]
+    payload = at + BATCH_HEADER + RECORD_HEADER
     with segment.open("r+b") as file:
-        file.seek(at + 300)
+        file.seek(payload)
         byte = file.read(1)[0]
-        file.seek(at + 300)
+        file.seek(payload)
         file.write(bytes([byte ^ 4]))
 
 
