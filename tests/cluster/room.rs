@@ -135,9 +135,7 @@ async fn crowd(cluster: &Cluster, members: &[usize], snapshots: usize) {
                 && disk.exists("/memory/wal/reserve".as_ref()).expect("looks")
         })
         .await;
-        disk.set_capacity(u64::MAX);
-        let used = u64::MAX - disk.free_bytes("/".as_ref()).expect("measures");
-        disk.set_capacity(used + 2 * SMALL_SEGMENT_BYTES);
+        leave_free(disk, 2 * SMALL_SEGMENT_BYTES);
     }
     // It deletes nothing, so it is refused as growth is.
     eventually("growth is refused", async || {
@@ -252,14 +250,94 @@ async fn compaction_follows_clean_up_on_a_disk_without_a_free_byte() {
     })
     .await;
     crowd(&cluster, &[0], 0).await;
-    disk.set_capacity(u64::MAX);
-    disk.set_capacity(u64::MAX - disk.free_bytes("/".as_ref()).expect("measures"));
+    leave_free(disk, 0);
     let all = Transaction {
         operations: keys.map(|key| Operation::Delete { key }).collect(),
         ..Transaction::default()
     };
     node.commit(all).await.expect("deletes");
     cluster.write("more", "y").await;
+}
+
+/// A node without snapshots, whose log holds 1.2 MB under six keys of 100 KB, and which has
+/// both reserves. Also returns the transaction that deletes the keys.
+async fn node_with_reserves() -> (Cluster, Transaction) {
+    let cluster = Cluster::of(1, small_segments(8192)).await;
+    let keys = (0..6).map(|number| format!("key-{number}"));
+    for key in keys.clone().chain(keys.clone()) {
+        cluster.write(&key, &"x".repeat(100_000)).await;
+    }
+    await_reserves(disk_of(&cluster, 0)).await;
+    let all = Transaction {
+        operations: keys.map(|key| Operation::Delete { key }).collect(),
+        ..Transaction::default()
+    };
+    (cluster, all)
+}
+
+async fn await_reserves(disk: &MemoryDisk) {
+    eventually("it has both reserves", async || {
+        let exists = |path: &str| disk.exists(path.as_ref()).expect("looks");
+        exists("/memory/compaction.reserve") && exists("/memory/wal/reserve")
+    })
+    .await;
+}
+
+fn leave_free(disk: &MemoryDisk, bytes: u64) {
+    disk.set_capacity(u64::MAX);
+    disk.set_capacity(u64::MAX - disk.free_bytes("/".as_ref()).expect("measures") + bytes);
+}
+
+/// A large snapshot that barely fitted released the reserve. Once the disk had filled up, no
+/// space was left for a snapshot of the emptied state, and the node refused writes for ever.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_snapshot_leaves_the_reserve_for_an_emptied_state() {
+    let (cluster, all) = node_with_reserves().await;
+    let (node, disk) = (cluster.members[0].node(), disk_of(&cluster, 0));
+    // Two snapshots and half a segment.
+    leave_free(disk, 1_460_000);
+    eventually("it has a snapshot", async || {
+        let names = disk.list("/memory/snapshots".as_ref()).expect("lists");
+        names.iter().any(|name| name.ends_with(".snap"))
+    })
+    .await;
+    leave_free(disk, 0);
+    eventually("growth is refused", async || {
+        delete(node, "none").await.is_err()
+    })
+    .await;
+    node.commit(all).await.expect("deletes");
+    cluster.write("more", "y").await;
+}
+
+/// Purging needs two snapshots and an entry between them. The reserve had space for either
+/// the snapshots or the entry's segment, so a log that held only deleted data stayed full.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn full_log_of_an_emptied_state_is_compacted() {
+    let (mut cluster, all) = node_with_reserves().await;
+    cluster.down(0).await;
+    // `MemoryDisk` only reports its capacity, and the background thread does not ask for it.
+    cluster.members[0].options.wal.prepare_in_background = false;
+    cluster.restart(0).await;
+    cluster.leader().await;
+    let (node, disk) = (cluster.members[0].node(), disk_of(&cluster, 0));
+    let reserve_bytes = || {
+        let file = disk.open("/memory/compaction.reserve".as_ref());
+        file.and_then(|file| file.length()).ok()
+    };
+    node.commit(all).await.expect("deletes");
+    let whole = reserve_bytes();
+    leave_free(disk, 0);
+    // Conflicts are logged without waiting for compaction. These outlast the log's own reserve.
+    for _ in 0..4 {
+        let conflict = Transaction {
+            preconditions: vec![expecting("key-0", &"x".repeat(100_000))],
+            operations: Vec::new(),
+        };
+        node.commit(conflict).await.expect("is logged");
+    }
+    cluster.write("more", "y").await;
+    eventually("the reserve is refilled", async || whole <= reserve_bytes()).await;
 }
 
 /// The leader checks large preconditions itself, and must count writes that are in flight.
@@ -333,10 +411,9 @@ async fn clean_up_that_logs_more_than_the_free_space_waits_for_compaction() {
         let key = format!("key-{number}");
         cluster.write(&key, &"x".repeat(100_000)).await;
     }
+    await_reserves(disk).await;
     // Space for two snapshots and a few segments, as on a disk that writes have filled.
-    disk.set_capacity(u64::MAX);
-    let used = u64::MAX - disk.free_bytes("/".as_ref()).expect("measures");
-    disk.set_capacity(used + 4_500_000);
+    leave_free(disk, 4_500_000);
     eventually("growth is refused", async || {
         delete(node, "none").await.is_err()
     })

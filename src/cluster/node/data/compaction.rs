@@ -79,7 +79,8 @@ impl Compaction {
     /// On a disk that is nearly full: keeps no trailing entries, and has snapshots
     /// taken as long as they fit and make a segment or a larger one superfluous.
     /// Also limits clean-up to the space that the next snapshot does not need.
-    pub fn make_room(&mut self, state: &View, space: &Space) {
+    /// `is_stalled`: the log has no space for another entry.
+    pub fn make_room(&mut self, state: &View, space: &Space, is_stalled: bool) {
         let floor = self.snapshots.purge_floor();
         self.events.send(Event::Compact(floor));
         let files = self.snapshots.newest_first();
@@ -88,16 +89,16 @@ impl Compaction {
         let bytes = file_bytes_max(count, state.bytes() + state.staged_bytes());
         // The log takes space a segment at a time, and prepares the next one ahead.
         let (free, margin) = (space.free_bytes(), 2 * space.segment_bytes());
+        // Nothing goes before there are two.
+        let needed = if files.is_empty() { 2 * bytes } else { bytes };
         if self.snapshots.is_writing() {
             let available = free.saturating_add(self.snapshots.directory().allotted_bytes());
-            return space.set_allowance(available.saturating_sub(bytes + margin));
+            return space.set_allowance(available.saturating_sub(needed + margin));
         }
         let has_shrunk = files.iter().any(|file| bytes + bytes / 8 < file.bytes);
         let frees_segment = self.log.last_beyond(0).is_some_and(|last| floor < last);
-        // Nothing goes before there are two.
-        let needed = if files.is_empty() { 2 * bytes } else { bytes };
         let fallback = files.get(1).filter(|_| self.next_give_up <= Instant::now());
-        let reserved = self.reserve.held_bytes();
+        let reserved = self.reserve.offer(needed);
         let available = free.saturating_add(fallback.map_or(0, |file| file.bytes) + reserved);
         let Some(spare) = available.checked_sub(needed) else {
             // Only more deletes can make a snapshot fit.
@@ -113,13 +114,17 @@ impl Compaction {
         }
         let covered = files.first().map(|file| file.meta.index);
         if Some(state.applied_index()) <= covered {
+            if is_stalled && needed < reserved {
+                // The next snapshot needs a new index, so the log gets the rest.
+                self.reserve.shrink_to(needed);
+            }
             return self.advance(state.applied_index());
         }
         if free < needed.saturating_add(space.segment_bytes()) {
             self.give_up_fallback();
         }
-        if spare < 2 * reserved {
-            self.reserve.release();
+        if spare < reserved {
+            self.reserve.shrink_to(spare);
         }
         self.next_snapshot = Instant::now() + PAUSE;
         self.events.send(Event::TakeSnapshot);

@@ -3,7 +3,7 @@
 use crate::wal::WalOptions;
 
 /// A shorter segment would spend too much of its life on the fsyncs of rotation.
-const SEGMENT_BYTES_MIN: u64 = 4 << 20;
+pub(super) const SEGMENT_BYTES_MIN: u64 = 4 << 20;
 
 /// The options that a node opens its WAL with. Segments grow from there.
 pub(crate) fn initial(configured: WalOptions) -> WalOptions {

@@ -180,9 +180,7 @@ impl Upkeep {
         }
         let needed = state.bytes().saturating_sub(snapshots.allotted_bytes());
         let is_low = self.space.look(&*self.disk, &self.directory, needed);
-        if !is_low {
-            self.compaction.reserve.keep(self.space.free_bytes());
-        }
+        self.compaction.reserve.keep(self.space.free_bytes());
         let bytes = state.bytes() + state.staged_bytes();
         self.compaction
             .grow_segments(sizing::for_state(self.space.segment_bytes(), bytes));
@@ -197,8 +195,9 @@ impl Upkeep {
         if let Err(error) = snapshots.give_up_used() {
             tracing::warn!(%error, "failed to remove an obsolete file");
         }
-        self.compaction.make_room(&state, &self.space);
-        if self.tally.log_lacks_space() {
+        let is_stalled = self.tally.log_lacks_space();
+        self.compaction.make_room(&state, &self.space, is_stalled);
+        if is_stalled {
             self.compaction.give_up_fallback();
         }
     }
