@@ -114,8 +114,9 @@ server:
 	cargo build --release --locked --package holdfast
 
 ## The optimized harness, for long campaigns and measurements.
+## `--workspace` gives the dependencies the same features as in the server, so both share them.
 harness:
-	cargo build --release --locked --package jepsen
+	cargo build --release --locked --workspace --bin jepsen
 
 ## The Rust tests, and the harness for the short slices.
 unit-build: $(CHECKED_CONFIG)
@@ -321,7 +322,7 @@ lag: server harness
 ## Holdfast beside OpenBao, etcd and a bare hyper server; BENCH passes options.
 ## Needs wrk, and etcd or micromamba.
 bench: server $(VENV)/installed $(ETCD)
-	cargo build --release --locked --package jepsen --example ceiling
+	cargo build --release --locked --workspace --example ceiling
 	PATH=$(abspath $(dir $(ETCD))):$$PATH PYTHONPATH=tests/clients \
 	    $(VENV)/bin/python tests/bench/compare.py $(BENCH) | tee target/bench.md
 

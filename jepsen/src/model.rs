@@ -1,5 +1,5 @@
 //! `model`: the exhaustive search through everything a small cluster of
-//! production cores can do (`holdfast::sim::model`), preset by preset.
+//! production cores can do (`holdfast_sim::model`), preset by preset.
 //!
 //! Exit codes: 0 nothing found, every preset searched as far as it goes and
 //! everything seen that it must come across; 1 a violation, with the shortest
@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use holdfast::sim::model::{self, Ending, Limits, Preset, Progress, Report};
+use holdfast_sim::model::{self, Ending, Limits, Preset, Progress, Report};
 
 /// What to search, and how far.
 #[derive(Args)]

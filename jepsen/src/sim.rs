@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use holdfast::sim::{Failure, Plan};
+use holdfast_sim::{Failure, Plan};
 use jepsen::simulation::{Campaign, Tally, judge, shrink};
 
 /// Exit codes.

@@ -18,13 +18,13 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use clap::Args;
-use holdfast::codec::encode_command;
-use holdfast::disk::{AppendMode, Disk, RealDisk};
-use holdfast::types::{
+use holdfast_consensus::codec::encode_command;
+use holdfast_consensus::types::{
     ClusterId, Command as StoreCommand, Entry, EntryPayload, HardState, Incarnation, LogIndex,
     LogWrite, NodeId, Operation, Term, Transaction,
 };
-use holdfast::wal::{Identity, Wal, WalOptions};
+use holdfast_disk::{AppendMode, Disk, RealDisk};
+use holdfast_storage::wal::{Identity, Wal, WalOptions};
 
 use crate::Verdict;
 
@@ -64,7 +64,7 @@ pub struct StorageArguments {
 /// The peers are not built, or the disk failed.
 pub fn run(arguments: &StorageArguments) -> anyhow::Result<Verdict> {
     // As a server does.
-    holdfast::cli::use_large_pages();
+    holdfast_disk::restart_with_huge_pages();
     if let Some(directory) = &arguments.restart {
         let part = arguments.only.as_deref().unwrap_or_default();
         println!("{}", state::restart(part, directory)?.as_micros());

@@ -3,8 +3,6 @@
 
 use std::env;
 use std::fs;
-use std::os::unix::process::CommandExt as _;
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
@@ -58,7 +56,7 @@ pub fn lock() {
 /// fraction. The C library takes that from its environment only, at its start.
 /// Returns where it is done, impossible or not wanted.
 pub fn use_large_pages() {
-    restart_with_huge_pages();
+    holdfast_disk::restart_with_huge_pages();
 }
 
 /// mimalloc returns free pages to the kernel only while it frees others, so a server would
@@ -95,7 +93,7 @@ fn purge_only_whole_huge_pages(is_on: bool) {
 }
 
 pub(super) fn use_huge_pages_once_large() {
-    let is_wanted = env::var_os(LARGE_PAGES).is_none_or(|value| value != "off");
+    let is_wanted = env::var_os("HOLDFAST_LARGE_PAGES").is_none_or(|value| value != "off");
     if is_wanted && HUGE_PAGES_ARE_DEFERRED.load(Ordering::Relaxed) {
         tokio::spawn(enable_huge_pages_once_large());
     }
@@ -116,33 +114,4 @@ async fn enable_huge_pages_once_large() {
     }
     let _ = disable_transparent_huge_pages(false);
     purge_only_whole_huge_pages(true);
-}
-
-const LARGE_PAGES: &str = "HOLDFAST_LARGE_PAGES";
-
-fn restart_with_huge_pages() {
-    // The second one also says that this was tried: a program with capabilities
-    // of its own never sees the first.
-    const TUNABLES: (&str, &str) = (
-        "GLIBC_TUNABLES",
-        // It asks for large pages only if it takes much memory at once.
-        "glibc.malloc.hugetlb=1:glibc.malloc.top_pad=67108864",
-    );
-    let is_set = |name| env::var_os(name).is_some();
-    if !cfg!(target_env = "gnu") || is_set(TUNABLES.0) || is_set(LARGE_PAGES) {
-        return;
-    }
-    let system = fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled");
-    let has_them = system.is_ok_and(|modes| !modes.contains("[never]"));
-    let (true, Ok(program)) = (has_them, env::current_exe()) else {
-        return;
-    };
-    let mut arguments = env::args_os();
-    let mut again = Command::new(program);
-    if let Some(name) = arguments.next() {
-        again.arg0(name);
-    }
-    again.args(arguments).env(TUNABLES.0, TUNABLES.1);
-    let error = again.env(LARGE_PAGES, "1").exec();
-    eprintln!("holdfast: continuing without huge pages: {error}");
 }

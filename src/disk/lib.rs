@@ -21,11 +21,15 @@ mod memory;
 
 mod crash;
 
+mod huge_pages;
+
 #[cfg(test)]
 mod tests;
 
 pub use blocks::{BlockBuffer, LARGE_PAGE_BYTES};
 pub use crash::{CacheAfter, Fate, Unsynced};
+#[doc(hidden)]
+pub use huge_pages::restart_with_huge_pages;
 pub use memory::MemoryDisk;
 pub use real::{RealDisk, open_read_only};
 

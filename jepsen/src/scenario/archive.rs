@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
-use holdfast::snapshot::archive::{ArchiveReader, ArchiveWriter};
-use holdfast::types::Pair;
+use holdfast_consensus::types::Pair;
+use holdfast_storage::snapshot::archive::{ArchiveReader, ArchiveWriter};
 use rustix::process::Signal;
 use tokio::time::timeout;
 

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use holdfast::sim::{ClientAction, ClientOperation, ClientValue, Failure, Outcome, Plan, run};
+use holdfast_sim::{ClientAction, ClientOperation, ClientValue, Failure, Outcome, Plan, run};
 
 use crate::linearizability::{Action, Budget, History, Model, Operation, Value, Verdict, check};
 

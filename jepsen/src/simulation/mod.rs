@@ -1,5 +1,5 @@
 //! Simulated clusters by seeds: run, judged, shrunk, counted. What is simulated
-//! and what must hold is `holdfast::sim`; here are the campaigns over it.
+//! and what must hold is `holdfast_sim`; here are the campaigns over it.
 
 mod campaign;
 mod judge;

@@ -1,7 +1,7 @@
 //! From a failing run to the smallest schedule that fails in the same way:
 //! acts are left out in ever smaller spans while the failure stays.
 
-use holdfast::sim::{Failure, Finale, LinkWeather, Plan};
+use holdfast_sim::{Failure, Finale, LinkWeather, Plan};
 
 use super::judge::judge;
 

@@ -12,10 +12,10 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use holdfast::disk::AppendMode;
-use holdfast::node::SnapshotThresholds;
-use holdfast::types::LogIndex;
-use holdfast::wal::{BEHIND_BYTES_MIN, Wal, WalError};
+use holdfast_cluster::node::SnapshotThresholds;
+use holdfast_consensus::types::LogIndex;
+use holdfast_disk::AppendMode;
+use holdfast_storage::wal::{BEHIND_BYTES_MIN, Wal, WalError};
 
 use super::{StorageArguments, create, entry, write_of};
 use crate::statistics::Durations;

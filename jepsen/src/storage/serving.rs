@@ -9,12 +9,12 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use holdfast::membership::PeerKeys;
-use holdfast::membership::duration::GoDuration;
-use holdfast::node::{NodeOptions, RaftNode, SnapshotThresholds};
-use holdfast::peer::generate_keyring;
-use holdfast::physical::{Backend, JoinGrant, JoinRequest, PeerInfo, Physical};
-use holdfast::types::{Outcome, Transaction};
+use holdfast_cluster::membership::PeerKeys;
+use holdfast_cluster::membership::duration::GoDuration;
+use holdfast_cluster::node::{NodeOptions, RaftNode, SnapshotThresholds};
+use holdfast_cluster::peer::generate_keyring;
+use holdfast_cluster::physical::{Backend, JoinGrant, JoinRequest, PeerInfo, Physical};
+use holdfast_consensus::types::{Outcome, Transaction};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use super::put;
@@ -205,7 +205,7 @@ async fn fill(leader: &RaftNode, entries: u64) -> anyhow::Result<()> {
 
 async fn write(
     leader: &RaftNode,
-    operations: Vec<holdfast::types::Operation>,
+    operations: Vec<holdfast_consensus::types::Operation>,
 ) -> anyhow::Result<()> {
     let transaction = Transaction {
         preconditions: Vec::new(),

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use holdfast::disk::{AppendMode, BlockBuffer, Disk, LARGE_PAGE_BYTES, RealDisk};
-use holdfast::node::{apply_all, restore_all};
-use holdfast::snapshot::{LogWrites, SnapshotDirectory, SnapshotInfo};
-use holdfast::store::{Store, View};
-use holdfast::types::{ClusterId, Entry, LogIndex};
-use holdfast::wal::{Reading, Wal, WalOptions};
+use holdfast_cluster::node::{apply_all, restore_all};
+use holdfast_consensus::types::{ClusterId, Entry, LogIndex};
+use holdfast_disk::{AppendMode, BlockBuffer, Disk, LARGE_PAGE_BYTES, RealDisk};
+use holdfast_storage::snapshot::{LogWrites, SnapshotDirectory, SnapshotInfo};
+use holdfast_storage::store::{Store, View};
+use holdfast_storage::wal::{Reading, Wal, WalOptions};
 
 use super::{KEY_BYTES, VALUE_BYTES, command, create, entry, write_of};
 use crate::statistics::Durations;

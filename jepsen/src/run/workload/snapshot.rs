@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use holdfast::snapshot::archive::{ArchiveError, ArchiveReader};
+use holdfast_storage::snapshot::archive::{ArchiveError, ArchiveReader};
 use serde_json::json;
 use tokio::sync::Mutex;
 use tokio::time::sleep;
