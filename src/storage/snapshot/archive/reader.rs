@@ -38,10 +38,10 @@ impl ArchiveReader {
     /// # Errors
     /// See [`ArchiveError`]; nothing was changed anywhere.
     pub fn verify<E: Display>(
-        input: impl Read,
+        mut input: impl Read,
         open: impl FnOnce(&[u8]) -> Result<Vec<u8>, E>,
     ) -> Result<Self, ArchiveError> {
-        let parts = Parts::read(input)?;
+        let parts = Parts::read(&mut input)?;
         if parts.sealed_sums.is_empty() {
             let reason = format!("{SEALED_SUMS} is missing");
             return Err(ArchiveError::SealedSums { reason });
@@ -58,8 +58,8 @@ impl ArchiveReader {
     ///
     /// # Errors
     /// See [`ArchiveError`].
-    pub fn verify_unsealed(input: impl Read) -> Result<Self, ArchiveError> {
-        Parts::read(input)?.into_reader()
+    pub fn verify_unsealed(mut input: impl Read) -> Result<Self, ArchiveError> {
+        Parts::read(&mut input)?.into_reader()
     }
 
     /// Whether its sums were sealed with the key that `open` has: for whom only
@@ -173,7 +173,8 @@ struct Parts {
 }
 
 impl Parts {
-    fn read(input: impl Read) -> Result<Self, ArchiveError> {
+    /// Not generic, so that this crate's optimization level applies instead of the caller's.
+    fn read(input: &mut dyn Read) -> Result<Self, ArchiveError> {
         let empty = digest_of(&[]);
         let mut parts = Self {
             found: BTreeMap::from([(META, empty), (STATE, empty)]),
