@@ -1,9 +1,11 @@
 # Everything a person or a machine does with this repository.
 #
-#   make check    the inner loop: lints, unit tests and repository rules
-#   make test     what every change must pass; installs or names the tools it needs
-#   make server   the release binary: target/release/holdfast
-#   make dist     a stripped tarball and a .deb in target/dist
+#   make check      the inner loop: lints, unit tests and repository rules
+#   make test       the Rust tests, loom, short campaigns, and `bao` against real clusters;
+#                   needs only Rust, a C compiler and Python
+#   make test-rest  the lints and all other client tests; installs or names the tools it needs
+#   make server     the release binary: target/release/holdfast
+#   make dist       a stripped tarball and a .deb in target/dist
 #
 # Longer runs: jepsen, sim, model, mutants, cargo-mutants, loom, kills, faults, archive, bench,
 # scale, fuzz, openapi, differential, kubernetes, compat, histories, unsafe, dist-test, chart,
@@ -37,17 +39,18 @@ FUZZ_SECONDS ?= 600
 FUZZ_CORPUS ?= target/fuzz-corpus
 FUZZ_TARGETS := $(basename $(notdir $(wildcard fuzz/fuzz_targets/*.rs)))
 
-# Dependencies are compiled once, in the release profile. Tests, lints and docs use
-# that profile too, but build our own packages with debug assertions and overflow
-# checks. Their binaries go to target/checked and never replace the shipped one.
-PACKAGES := holdfast jepsen $(patsubst src/%/Cargo.toml,holdfast-%,$(wildcard src/*/Cargo.toml))
-# Their tests are CPU-bound.
-OPTIMIZED := $(addprefix holdfast-,consensus disk storage)
-CHECKED_CONFIG := target/checked.toml
-RELEASE_CONFIG := target/release.toml
-CHECKED := --locked --release --config $(CHECKED_CONFIG) --target-dir target/checked
-CHECKED_JEPSEN := target/checked/release/jepsen
-ALL := --workspace $(CHECKED)
+# Tests, lints and docs use the dev profile, which has debug assertions and overflow checks.
+# They all select the whole workspace, because another selection changes the features.
+ALL := --workspace --locked
+CHECKED_HOLDFAST := target/debug/holdfast
+CHECKED_JEPSEN := target/debug/jepsen
+
+# The client tests of `make test`. They need nothing but the Python packages.
+BAO_TESTS := $(patsubst %,tests/clients/test_%.py,agent cli_parity interoperability key_values \
+    policies snapshots tokens unseal)
+# Most of their time is waiting, so CLIENTS files run at once.
+CLIENT_TESTS = HOLDFAST_PROGRAM=$(abspath $(or $(BINARY),$(CHECKED_HOLDFAST))) $(PYTEST) \
+    --numprocesses $(CLIENTS) --dist loadfile --no-loadscope-reorder --durations 20
 
 SEEDS ?= 0..20000
 JOBS ?= 2
@@ -59,35 +62,22 @@ MODEL_SECONDS ?= 300
 JEPSEN_SECONDS ?= 120
 SEED ?= 1
 
-.PHONY: test check lint lint-ui lint-standalone docs audit server harness unit-build unit tools system-tools
+.PHONY: test test-rest basic-tools venv clients-bao clients-rest
+.PHONY: check lint lint-ui lint-standalone docs audit server harness unit-build unit tools system-tools
 .PHONY: jepsen jepsen-short server-mutants
 .PHONY: clients openapi kills-short kills lag bench storage fuzz fuzz-build calibrate clean compat differential histories
 .PHONY: enumerations archive archive-short postgresql sim sim-short model mutants mutants-short cargo-mutants loom faults unsafe
 
-test:
-	@tests/run.sh
+## BESIDE names more targets for `make test` to run while its tests wait for timers.
+test test-rest:
+	@tests/run.sh $@
 
 ## TESTS filters the tests by name. Many of them wait for timers, hence the threads.
 check: lint
 	cargo test $(ALL) --lib --test tidy --test compat -- --quiet --test-threads 8 $(TESTS)
 
-$(CHECKED_CONFIG): Makefile $(wildcard src/*/Cargo.toml)
-	@mkdir -p $(@D)
-	@{ echo 'build.build-dir = "{workspace-root}/target"'; \
-	for package in $(PACKAGES); do \
-	    printf '%s\n' "[profile.release.package.$$package]" \
-	        'debug-assertions = true' 'overflow-checks = true' 'incremental = true'; \
-	    [[ ' $(OPTIMIZED) ' == *" $$package "* ]] && echo 'opt-level = 1' || \
-	        printf '%s\n' 'opt-level = 0' 'codegen-units = 256'; \
-	done; } > $@
-
-# The release profile for another workspace, so that it can reuse the dependencies.
-$(RELEASE_CONFIG): Cargo.toml
-	@mkdir -p $(@D)
-	@awk '/^\[/ { copy = /^\[profile\.release/ } copy' $< > $@
-
 ## Formatting and lints, warnings being errors.
-lint: $(CHECKED_CONFIG) $(VENV)/installed
+lint: $(VENV)/installed
 	cargo fmt --all --check
 	$(VENV)/bin/ruff check
 	cargo clippy $(ALL) --all-targets -- -D warnings
@@ -98,16 +88,24 @@ lint-ui: | system-tools
 
 ## The server without `sim`, and the packages outside the workspace. The fuzz targets
 ## reuse its dependencies and are not linked, so libFuzzer need not be compiled.
-lint-standalone: $(CHECKED_CONFIG) $(RELEASE_CONFIG)
-	cargo clippy --package holdfast $(CHECKED) -- -D warnings
+lint-standalone: target/dev.toml
+	cargo clippy --locked --package holdfast -- -D warnings
 	cargo clippy --locked --manifest-path tests/loom/Cargo.toml --target-dir target/loom -- -D warnings
 	cargo clippy --locked --manifest-path jepsen/peers/Cargo.toml --target-dir target/peers -- -D warnings
-	CUSTOM_LIBFUZZER_PATH=unused/libfuzzer.a cargo clippy --release --config $(RELEASE_CONFIG) \
+	CUSTOM_LIBFUZZER_PATH=unused/libfuzzer.a cargo clippy --config target/dev.toml \
 	    --manifest-path fuzz/Cargo.toml --target-dir target -- -D warnings
 
-## Every public item is documented, every link leads somewhere.
-docs: $(CHECKED_CONFIG)
-	RUSTDOCFLAGS="-D warnings" cargo doc $(ALL) --no-deps --document-private-items
+# The dev profile for another workspace, so that it can reuse the dependencies.
+target/dev.toml: Cargo.toml
+	@mkdir -p $(@D)
+	@awk '/^\[/ { copy = /^\[profile\.dev/ } copy' $< > $@
+
+## Every public item is documented, every link leads somewhere. With the variables that
+## `cargo clippy` sets, rustdoc reuses the crates that `make lint` checked.
+docs:
+	RUSTC_WORKSPACE_WRAPPER=$$(rustc --print sysroot)/bin/clippy-driver \
+	    CLIPPY_ARGS=$$(printf %s__CLIPPY_HACKERY__ -D warnings) RUSTDOCFLAGS="-D warnings" \
+	    cargo doc $(ALL) --features holdfast/sim --no-deps --document-private-items
 
 ## The shipped binary. It is built alone, because jepsen would turn on `sim`.
 server:
@@ -118,17 +116,17 @@ server:
 harness:
 	cargo build --release --locked --workspace --bin jepsen
 
-## The Rust tests, and the harness for the short slices.
-unit-build: $(CHECKED_CONFIG)
+## The Rust tests, and the server and harness that the client tests and short slices run.
+unit-build:
 	cargo test $(ALL) --no-run
 
 ## Unit, transcript, crash and property tests, the house rules, and archives
-## both ways with a real OpenBao.
-unit: $(CHECKED_CONFIG) $(VENV)/installed
-	cargo test $(ALL) --no-fail-fast
+## both ways with a real OpenBao. Many of them wait for timers, hence the threads.
+unit: $(VENV)/installed
+	cargo test $(ALL) --no-fail-fast -- --test-threads 4
 
 ## The log's part of it again, with how many crashes and faults were tried.
-enumerations: $(CHECKED_CONFIG)
+enumerations:
 	cargo test $(ALL) --test wal -- --nocapture --test-threads $(JOBS)
 
 ## Threads of the node under loom: every interleaving within a bound. A
@@ -204,10 +202,19 @@ faults: server harness
 	$(JEPSEN) power-cut
 	$(JEPSEN) power-cut --wal-io mmap
 
-## Real clients against real processes and a real database, CLIENTS files at a
-## time: most of the time is waiting.
-clients: server tools unit-build
-	$(PYTEST) --numprocesses $(CLIENTS) --dist loadfile --no-loadscope-reorder --durations 20 tests/clients
+## Real clients against real processes and a real database. TESTS selects tests by name, and
+## BINARY another server, such as target/release/holdfast.
+clients: unit-build tools
+	$(CLIENT_TESTS) $(if $(TESTS),-k '$(TESTS)') tests/clients
+
+## Its two parts: that of `make test`, and that of `make test-rest`.
+clients-bao: unit-build venv
+	$(CLIENT_TESTS) $(BAO_TESTS)
+
+clients-rest: unit-build tools
+	$(CLIENT_TESTS) $(BAO_TESTS:%=--ignore=%) tests/clients
+
+venv: $(VENV)/installed
 
 tools: system-tools $(VENV)/installed $(NODE_VAULT) $(AZURITE) $(VAULTRS)
 
@@ -278,7 +285,7 @@ compat: server $(VENV)/installed
 	tests/compat/run.sh
 
 ## Checks the recorded histories in HISTORIES=DIR against their known verdicts.
-histories: $(CHECKED_CONFIG)
+histories:
 	HOLDFAST_HISTORIES=$(abspath $(HISTORIES)) \
 	    cargo test $(ALL) --lib recorded_histories -- --ignored
 
@@ -292,23 +299,38 @@ jepsen: server harness
 	jepsen/matrix.sh $(JEPSEN) target/jepsen $(SEED) --time-limit $(JEPSEN_SECONDS) --rounds 1
 
 ## A minute of it, without root. A slow machine takes longer instead of skipping a fault.
-jepsen-short: server unit-build
-	$(CHECKED_JEPSEN) run --server $(HOLDFAST) --seed $(SEED) --nemesis rootless,kill:all \
-	    --time-limit 45 --rounds 1 --rate 500 --snapshot-threshold 200
+## With 60 s, workloads also run alone before the first fault, so a slow server covers them.
+jepsen-short: unit-build
+	$(CHECKED_JEPSEN) run --server $(CHECKED_HOLDFAST) --seed $(SEED) --nemesis rootless,kill:all \
+	    --time-limit 60 --rounds 1 --rate 300 --snapshot-threshold 200
 
 kills-short: jepsen-short
 
 ## Bugs above the Raft core, which `jepsen run` must catch. MUTANTS selects some by name.
-server-mutants: harness $(CHECKED_CONFIG)
+server-mutants: harness target/checked.toml
 	jepsen/server-mutants/run.sh $(JEPSEN) $(MUTANTS)
+
+# A mutant must serve enough requests to be caught and still build quickly, so it has the
+# release profile's dependencies and builds our own packages as the tests do.
+PACKAGES := holdfast jepsen $(patsubst src/%/Cargo.toml,holdfast-%,$(wildcard src/*/Cargo.toml))
+OPTIMIZED := $(addprefix holdfast-,consensus disk storage)
+target/checked.toml: Makefile $(wildcard src/*/Cargo.toml)
+	@mkdir -p $(@D)
+	@{ echo 'build.build-dir = "{workspace-root}/target"'; \
+	for package in $(PACKAGES); do \
+	    printf '%s\n' "[profile.release.package.$$package]" \
+	        'debug-assertions = true' 'overflow-checks = true' 'incremental = true'; \
+	    [[ ' $(OPTIMIZED) ' == *" $$package "* ]] && echo 'opt-level = 1' || \
+	        printf '%s\n' 'opt-level = 0' 'codegen-units = 256'; \
+	done; } > $@
 
 ## 5 GB restored and saved: time, and memory beyond the state. Needs the state
 ## in memory, and four times as much on disk. ARCHIVE passes options.
 archive: server harness
 	$(JEPSEN) archive $(ARCHIVE)
 
-archive-short: server unit-build
-	$(CHECKED_JEPSEN) archive --megabytes 300 --program $(HOLDFAST)
+archive-short: unit-build
+	$(CHECKED_JEPSEN) archive --megabytes 300 --program $(CHECKED_HOLDFAST)
 
 ## The full experiments.
 kills: server harness
@@ -388,11 +410,13 @@ $(NODE_VAULT): | system-tools
 	npm install --no-audit --no-fund --ignore-scripts --loglevel=error \
 	    --prefix $(TOOLS)/node-vault node-vault@$(NODE_VAULT_VERSION)
 
-$(VENV)/installed: tests/clients/requirements.txt
-	$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || tests/system-tools.sh
+$(VENV)/installed: tests/clients/requirements.txt | basic-tools
 	$(PYTHON) -m venv $(VENV)
-	$(VENV)/bin/pip install --quiet --requirement tests/clients/requirements.txt
+	$(VENV)/bin/pip install --quiet --no-compile --requirement tests/clients/requirements.txt
 	touch $@
+
+basic-tools:
+	@tests/system-tools.sh --basic
 
 system-tools postgresql:
 	@tests/system-tools.sh

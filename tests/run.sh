@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# The schedule of `make test`. Each stage is a make target and also runs alone.
+# The schedules of `make test` and `make test-rest`. Each stage is a make target and also
+# runs alone.
 set -uo pipefail
 cd "$(dirname "$0")/.."
 
@@ -35,30 +36,29 @@ passing() {
     ((exit_status == 0)) && [[ -s $scratch/times ]] && ! grep -q FAILED "$scratch/times"
 }
 
-builds() {
-    stages 0 server unit-build
-}
+# Tests that wait for real timers run one stage at a time and come first for the CPU.
+case ${1:-} in
+test)
+    timed() { stages 0 unit clients-bao jepsen-short archive-short; }
+    untimed() { stages 19 ${BESIDE:-} loom sim-short; }
+    ;;
+test-rest)
+    timed() { stages 0 tools clients-rest lint-ui audit mutants-short; }
+    untimed() { stages 19 lint docs lint-standalone; }
+    ;;
+*)
+    echo "usage: $0 test|test-rest" >&2
+    exit 2
+    ;;
+esac
 
-# These do not need the lock on Cargo's build directory.
-tools_and_models() {
-    stages 0 tools
-    stages 19 loom lint-ui audit
-}
-
-# These wait for real timers, so they run one at a time and come first for the CPU.
-timed_tests() {
-    stages 0 clients unit jepsen-short archive-short mutants-short
-}
-
-untimed_checks() {
-    stages 19 lint docs lint-standalone sim-short
-}
-
-stages 0 system-tools
-passing && overlap builds tools_and_models
-if ! grep -qE '^stage (system-tools|tools|server|unit-build) .* FAILED' "$scratch/times"; then
-    built=(--assume-old=server --assume-old=tools --assume-old=unit-build)
-    overlap timed_tests untimed_checks
+build() { stages 0 unit-build; }
+prepare() { stages 0 venv; }
+stages 0 basic-tools
+passing && overlap build prepare
+if passing; then
+    built=(--assume-old=unit-build)
+    overlap timed untimed
 fi
 
 echo "=== durations (stages overlap)"

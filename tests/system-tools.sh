@@ -1,7 +1,14 @@
 #!/usr/bin/env bash
-# Checks for the programs that `make test` needs. Root on Debian gets the missing
-# packages installed; other users get their names.
+# Checks for the programs that the tests need; with --basic, only for those of `make test`.
+# Root on Debian gets the missing packages installed; other users get their names.
 set -euo pipefail
+
+programs=(cc:gcc git:git) toolchain=(cargo) scope=${1:-}
+if [[ $scope != --basic ]]; then
+    programs+=(node:nodejs npm:npm openssl:openssl pgbouncer:pgbouncer xz:xz-utils
+        chromium:chromium chromedriver:chromium-driver dpkg-deb:dpkg strip:binutils)
+    toolchain+=(cargo-clippy rustfmt)
+fi
 
 has() {
     PATH=$PATH:/usr/sbin command -v "$1" > /dev/null
@@ -14,11 +21,10 @@ need() { # description debian-package
 
 survey() {
     missing=() packages=()
-    for pair in cc:gcc git:git node:nodejs npm:npm openssl:openssl pgbouncer:pgbouncer xz:xz-utils \
-        chromium:chromium chromedriver:chromium-driver dpkg-deb:dpkg strip:binutils; do
+    for pair in "${programs[@]}"; do
         has "${pair%:*}" || need "${pair%:*}" "${pair#*:}"
     done
-    has initdb || compgen -G '/usr/lib/postgresql/*/bin/initdb' > /dev/null ||
+    [[ $scope == --basic ]] || has initdb || compgen -G '/usr/lib/postgresql/*/bin/initdb' > /dev/null ||
         need "PostgreSQL's initdb" postgresql
     "${PYTHON:-python3}" -c 'import ensurepip, venv' 2> /dev/null ||
         need "Python 3 with venv" python3-venv
@@ -30,7 +36,7 @@ if ((${#missing[@]} && EUID == 0)) && has apt-get; then
     DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends "${packages[@]}"
     survey
 fi
-for program in cargo cargo-clippy rustfmt; do
+for program in "${toolchain[@]}"; do
     has $program || missing+=("$program (part of the Rust toolchain)")
 done
 if ((${#missing[@]})); then

@@ -143,7 +143,7 @@ class PgBouncer:
 
     def __init__(self, database: Postgres) -> None:
         program = shutil.which("pgbouncer", path=f"{os.environ['PATH']}:/usr/sbin")
-        assert program, "pgbouncer is missing: `make test` installs it"
+        assert program, "pgbouncer is missing: `make system-tools` installs it"
         port = free_port()
         self.url = f"postgres://vault:{database.password}@127.0.0.1:{port}/postgres?sslmode=disable"
         users, config = database.directory / "users.txt", database.directory / "pgbouncer.ini"

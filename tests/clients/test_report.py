@@ -10,7 +10,7 @@ import pytest
 
 pytestmark = pytest.mark.beyond_openbao("tests the harness, not a server")
 
-BUILT = Path(__file__).parents[2] / "target/checked/release/jepsen"
+BUILT = Path(__file__).parents[2] / "target/debug/jepsen"
 SECOND = 1_000_000
 MARKUP = "<i>'\"&lt;</title></svg><img src=x><script>document.title=1</script>"
 
