@@ -229,16 +229,21 @@ impl Seal {
         held: &Unsealed,
         reader: &dyn Reader,
     ) -> Result<Unsealed, OpenError> {
-        match self.reopen(held, reader).await {
-            Err(OpenError::WrongRootKey) => {}
-            result => return result,
-        }
-        let seals = self.seals();
+        let keyring = async || reader.value(KEYRING_PATH).await.map_err(VaultError::from);
+        let (before, seals) = (keyring().await?, self.seals());
+        let mut opened = self.reopen(held, reader).await;
         // On failure the node seals; auto-unseal then retries and reports the reason.
-        let Ok(Some(unwrapped)) = seals.unwrap_root_key(reader).await else {
-            return Err(OpenError::WrongRootKey);
-        };
-        open_keyring(reader, &unwrapped.root_key, held.unseal_key.clone(), &seals).await
+        if matches!(opened, Err(OpenError::WrongRootKey))
+            && let Ok(Some(unwrapped)) = seals.unwrap_root_key(reader).await
+        {
+            let unseal_key = held.unseal_key.clone();
+            opened = open_keyring(reader, &unwrapped.root_key, unseal_key, &seals).await;
+        }
+        // A database can change between two reads, and the keys of one state open no other.
+        if matches!(opened, Err(OpenError::WrongRootKey)) && keyring().await? != before {
+            return Err(replaced_meanwhile().into());
+        }
+        opened
     }
 }
 

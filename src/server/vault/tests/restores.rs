@@ -4,6 +4,9 @@ use std::fs::File;
 
 use super::peer_keyring::{leader, renewed};
 use super::*;
+use crate::physical::{Physical, Reader};
+use crate::types::StoredValue;
+use crate::vault::seal::OpenError;
 
 pub(super) async fn saved(node: &Node) -> File {
     let token = Some(node.root_token.as_str());
@@ -79,4 +82,50 @@ async fn one_restore_at_a_time_and_no_new_peer_key_beside_it() {
     let status = node.read("sys/storage/raft/restore/status").await.unwrap();
     assert_eq!(status["phase"], "done");
     node.call(Method::Update, rotate, None).await.unwrap();
+}
+
+/// A database that is rolled back after `left` more reads.
+struct RolledBack {
+    views: [Arc<dyn Reader>; 2],
+    left: Mutex<usize>,
+}
+
+impl Reader for RolledBack {
+    fn value<'a>(
+        &'a self,
+        key: &'a str,
+    ) -> BoxFuture<'a, Result<Option<StoredValue>, PhysicalError>> {
+        let mut left = lock(&self.left);
+        let view = &self.views[usize::from(*left == 0)];
+        *left = left.saturating_sub(1);
+        view.value(key)
+    }
+
+    fn list<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<String>, PhysicalError>> {
+        self.views[1].list(prefix)
+    }
+
+    fn restore_epoch(&self) -> u64 {
+        0
+    }
+
+    fn applied_index(&self) -> u64 {
+        0
+    }
+}
+
+#[tokio::test]
+async fn rollback_between_two_reads_is_not_taken_for_another_cluster() {
+    let node = unsealed().await;
+    let (held, backup) = (node.vault.storage.keys().unwrap(), node.backend.local());
+    let rotated = node.call(Method::Update, "sys/rotate/root", None).await;
+    rotated.unwrap();
+    for reads in 0..20 {
+        let database = RolledBack {
+            views: [node.backend.local(), Arc::clone(&backup)],
+            left: Mutex::new(reads),
+        };
+        let opened = node.vault.seal.reopen_or_unwrap(&held, &database).await;
+        assert!(!matches!(opened, Err(OpenError::WrongRootKey)), "{reads}");
+    }
 }
