@@ -86,6 +86,11 @@ impl Tasks {
         lock(&self.handles).push((name, AbortOnDropHandle::new(handle)));
     }
 
+    #[cfg(test)]
+    pub(crate) fn stop(&self) {
+        lock(&self.handles).clear();
+    }
+
     /// One warning for each task that has panicked.
     pub(crate) fn problems(&self) -> Vec<Problem> {
         let handles = lock(&self.handles);

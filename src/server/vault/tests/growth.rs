@@ -172,7 +172,8 @@ async fn revocation_writes_no_lease_of_a_descendant() {
 #[tokio::test]
 async fn one_pass_revokes_all_expired_tokens() {
     let server = Server::start().await;
-    // Otherwise the server's own task could still be listing the leases during the pass.
+    // Otherwise the server's own task could take a share of the work.
+    server.vault.tasks.stop();
     server.vault.tokens.end_what_is_due().await.unwrap();
     let session = server.vault.storage.session().await.unwrap();
     let salt = crate::vault::tokens::salt(&session).await.unwrap().unwrap();
@@ -183,11 +184,9 @@ async fn one_pass_revokes_all_expired_tokens() {
             .put(&mut batch, &salt);
     }
     server.vault.storage.commit(batch).await.unwrap();
-    // The server's own task may have taken a share of the work.
     let pass = server.vault.tokens.end_what_is_due();
     pass.await.unwrap();
-    let left = server.lease_count().await;
-    assert!(left <= 512, "{left} expired tokens are left");
+    assert_eq!(server.lease_count().await, 0);
 }
 
 async fn mount_paths(session: &storage::Session) -> Vec<String> {
