@@ -103,6 +103,13 @@ impl Operator<'_> {
         if let Some(retired) = data.last_retired().filter(|_| is_current)
             && self.enter_shares(host, retired, migrates).await.is_ok()
         {
+            // Once another member has migrated to an auto seal, this one unseals itself.
+            let status = host.status("sys/seal-status").await?;
+            let has_peers = 1 < cluster.nodes(State::Up).count();
+            let is_migrated = status["recovery_seal"] == true && status["migration"] == false;
+            if migrates && has_peers && is_migrated {
+                return Ok(());
+            }
             bail!(Invariant::Keys.broken("retired shares unseal a node", &host.name));
         }
         let mut outcome = Ok(());
