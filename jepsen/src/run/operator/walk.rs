@@ -74,6 +74,8 @@ impl<'a> Walk<'a> {
             Ok(response) => {
                 self.operator.model.apply(action, response)?;
                 self.acknowledge(writes);
+                // A new secondary can receive its primary's shares before the step kills it.
+                self.operator.model.expect_replication(action.cluster);
                 let (outcome, writes) = self
                     .amid_writes(self.operator.finish(action, response))
                     .await;
