@@ -261,6 +261,11 @@ impl Cluster {
         } else {
             data.retire(&former.shares);
         }
+        if seals {
+            for node in Vec::from_iter(self.nodes(State::Up)) {
+                self.restart(node);
+            }
+        }
     }
 
     /// Continues with the same data on one new node.

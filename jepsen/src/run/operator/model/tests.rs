@@ -119,3 +119,16 @@ fn returning_node_needs_its_previous_shares_only_without_a_peer() {
     let alone = "stop A 3; rekey A; stop A 1; stop A 2; start A 3";
     assert_eq!(shares(alone), [3, 1]);
 }
+
+#[test]
+fn nodes_that_a_restore_seals_wait_for_the_key_service() {
+    let mut model = after("init A transit; save A; init B transit; key-service-down B");
+    let seals = Response {
+        seals: true,
+        ..Response::default()
+    };
+    walk(&mut model, "force-restore B", seals).unwrap();
+    assert!(!model.clusters[1].serves_clients());
+    walk(&mut model, "key-service-up B", Response::default()).unwrap();
+    assert!(model.clusters[1].serves_clients());
+}
