@@ -103,14 +103,19 @@ impl Operator<'_> {
         if let Some(retired) = data.last_retired().filter(|_| is_current)
             && self.enter_shares(host, retired, migrates).await.is_ok()
         {
-            // Once another member has migrated to an auto seal, this one unseals itself.
-            let status = host.status("sys/seal-status").await?;
-            let has_peers = 1 < cluster.nodes(State::Up).count();
-            let is_migrated = status["recovery_seal"] == true && status["migration"] == false;
-            if migrates && has_peers && is_migrated {
-                return Ok(());
+            let claim = "retired shares unseal a node";
+            if !(migrates && 1 < cluster.nodes(State::Up).count()) {
+                bail!(Invariant::Keys.broken(claim, &host.name));
             }
-            bail!(Invariant::Keys.broken("retired shares unseal a node", &host.name));
+            // Once another member has migrated to an auto seal, this one unseals itself. It
+            // reports the end of the migration a moment later.
+            let has_migrated = async || {
+                let status = host.status("sys/seal-status").await?;
+                let is_migrated = status["recovery_seal"] == true && status["migration"] == false;
+                is_migrated.then_some(()).context(host.name.clone())
+            };
+            let timeout = self.machine.timeout;
+            return Invariant::Keys.within(timeout, claim, has_migrated).await;
         }
         let mut outcome = Ok(());
         for id in cluster.shares_for(node) {
