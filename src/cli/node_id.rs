@@ -13,7 +13,7 @@ use anyhow::{Context, bail};
 /// The folder cannot be used, or the file holds no name.
 pub fn load_or_draw(path: &Path) -> anyhow::Result<String> {
     let file = path.join("node-id");
-    match std::fs::read_to_string(&file) {
+    match holdfast_formats::text::read(&file) {
         Ok(text) => {
             let name = text.trim();
             if name.is_empty() || name.len() > 128 || name.contains(char::is_whitespace) {

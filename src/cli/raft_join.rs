@@ -120,7 +120,9 @@ impl Join {
 
 fn text_or_file(flag: &str, given: &str) -> anyhow::Result<String> {
     match given.strip_prefix('@') {
-        Some(path) => std::fs::read_to_string(path).with_context(|| format!("{flag}: read {path}")),
+        Some(path) => holdfast_formats::text::read(path)
+            .map(|text| text.to_string())
+            .with_context(|| format!("{flag}: read {path}")),
         None => Ok(given.to_owned()),
     }
 }

@@ -1,7 +1,9 @@
 //! The only part of `config` that touches the file system.
 
-use std::io::Read;
 use std::path::{Path, PathBuf};
+
+use holdfast_formats::text;
+use zeroize::Zeroizing;
 
 use super::draft::Draft;
 use super::{Config, ConfigError, Extras};
@@ -91,19 +93,11 @@ fn expand(path: &Path) -> Result<Vec<PathBuf>, ConfigError> {
     Ok(files)
 }
 
-fn read(path: &Path) -> Result<String, ConfigError> {
-    let unreadable = |reason: String| ConfigError::Unreadable {
+fn read(path: &Path) -> Result<Zeroizing<String>, ConfigError> {
+    let bytes = std::fs::File::open(path).and_then(|file| text::bytes(file, FILE_BYTES_MAX));
+    let text = bytes.and_then(|bytes| text::decode_hcl(&bytes));
+    text.map_err(|error| ConfigError::Unreadable {
         path: path.to_owned(),
-        reason,
-    };
-    let file = std::fs::File::open(path).map_err(|error| unreadable(error.to_string()))?;
-    let mut bytes = Vec::new();
-    // Bounded while reading: the length of a pipe or device is not known.
-    file.take(FILE_BYTES_MAX as u64 + 1)
-        .read_to_end(&mut bytes)
-        .map_err(|error| unreadable(error.to_string()))?;
-    if bytes.len() > FILE_BYTES_MAX {
-        return Err(unreadable(format!("larger than {FILE_BYTES_MAX} bytes")));
-    }
-    String::from_utf8(bytes).map_err(|_| unreadable("not UTF-8 text".into()))
+        reason: error.to_string(),
+    })
 }

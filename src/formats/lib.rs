@@ -7,3 +7,5 @@ pub mod duration;
 pub mod timestamp;
 
 pub mod error;
+
+pub mod text;

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use holdfast_formats::text;
+use holdfast_tls::pem;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
-use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use rustls_pki_types::CertificateDer;
 
 /// The lowest protocol version taken.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -154,11 +155,7 @@ fn configuration(files: &TlsFiles, options: &TlsOptions) -> Result<ServerConfig,
         reason,
     };
     let certificates = certificates(&files.certificate)?;
-    let key = PrivateKeyDer::from_pem_file(&files.key).map_err(|error| TlsError::File {
-        what: "private key",
-        path: files.key.clone(),
-        reason: error.to_string(),
-    })?;
+    let key = read("private key", &files.key, pem::private_key)?;
     let provider = Arc::new(options.provider().map_err(refused)?);
     let versions: &[&rustls::SupportedProtocolVersion] = match files.version_min {
         TlsVersion::Tls12 if options.without_tls13 => &[&rustls::version::TLS12],
@@ -201,17 +198,25 @@ fn configuration(files: &TlsFiles, options: &TlsOptions) -> Result<ServerConfig,
     Ok(configuration)
 }
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let failed = |reason: String| TlsError::File {
-        what: "certificates",
-        path: path.to_owned(),
-        reason,
-    };
-    let certificates = CertificateDer::pem_file_iter(path)
-        .and_then(Iterator::collect::<Result<Vec<_>, _>>)
-        .map_err(|error| failed(error.to_string()))?;
-    if certificates.is_empty() {
-        return Err(failed("the file contains no certificate".into()));
-    }
-    Ok(certificates)
+pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    read("certificates", path, |text| {
+        match pem::certificates(text)? {
+            none if none.is_empty() => Err("the file contains no certificate".into()),
+            certificates => Ok(certificates),
+        }
+    })
+}
+
+fn read<T>(
+    what: &'static str,
+    path: &Path,
+    parse: fn(&str) -> Result<T, String>,
+) -> Result<T, TlsError> {
+    let text = text::read(path).map_err(|error| error.to_string());
+    text.and_then(|text| parse(&text))
+        .map_err(|reason| TlsError::File {
+            what,
+            path: path.to_owned(),
+            reason,
+        })
 }

@@ -1,6 +1,8 @@
 //! Custom certificate verifiers for rustls. A [`Policy`] decides which certificates to accept,
 //! and [`Verifier`] checks that the other side holds the certificate's private key.
 
+pub mod pem;
+
 use std::fmt::Debug;
 use std::sync::Arc;
 

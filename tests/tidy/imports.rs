@@ -231,6 +231,7 @@ fn forbidden(file: &TextFile) -> Vec<String> {
         };
         inside(module)
             || inside(&"error::chain")
+            || inside(&"text")
             || allowed.iter().any(inside)
             || EXCEPTIONS.iter().any(|exception| excepted(&exception))
     };

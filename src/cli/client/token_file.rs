@@ -11,8 +11,8 @@ use crate::cli::named_file::Output;
 
 /// Empty if there is no readable file; many requests need no token.
 pub fn read() -> Zeroizing<String> {
-    let text = path().and_then(|path| std::fs::read_to_string(path).ok());
-    Zeroizing::new(Zeroizing::new(text.unwrap_or_default()).trim().to_owned())
+    let text = path().and_then(|path| holdfast_formats::text::read(path).ok());
+    Zeroizing::new(text.unwrap_or_default().trim().to_owned())
 }
 
 /// Replaces the file atomically with one of mode 0600, and returns its path.

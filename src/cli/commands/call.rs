@@ -104,7 +104,9 @@ impl Call {
     /// The given secret; standard input for `-`; or else the answer to a hidden prompt.
     pub fn secret(&self, given: Option<&str>, name: &str) -> anyhow::Result<Zeroizing<String>> {
         let secret = Zeroizing::new(match given {
-            Some("-") => input::stdin()?.trim().to_owned(),
+            Some("-") => input::stdin(holdfast_formats::text::decode)?
+                .trim()
+                .to_owned(),
             Some(given) => given.to_owned(),
             None if self.is_set("non-interactive") || !std::io::stdin().is_terminal() => {
                 return Err(Exit::local(format!(

@@ -1,6 +1,7 @@
 //! `policy`: ACL policies.
 
 use anyhow::Context;
+use holdfast_formats::text::decode_hcl;
 use http::Method;
 use serde_json::{Value, json};
 
@@ -64,8 +65,8 @@ fn read(call: &Call) -> Outcome {
 fn write(call: &Call) -> Outcome {
     let name = call.path().to_lowercase();
     let rules = match call.arguments[1].as_str() {
-        "-" => input::stdin()?,
-        path => std::fs::read_to_string(path).with_context(|| format!("read {path}"))?,
+        "-" => input::stdin(decode_hcl)?,
+        path => input::read(Some(path), decode_hcl).with_context(|| format!("read {path}"))?,
     };
     let response = call.put(&format!("{API}/{name}"), &json!({"policy": rules}))?;
     confirm(&response, &format!("Uploaded policy: {name}"))

@@ -8,13 +8,12 @@ use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, Error, RootCertStore};
-use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use super::Report;
 use crate::config::{Config, Extras};
 use crate::discovery::Origin;
-use crate::http::tls::ReloadableTls;
+use crate::http::tls::{ReloadableTls, certificates};
 
 const DAY_SECONDS: u64 = 24 * 3600;
 const RENEWAL_DAYS: u64 = 30;
@@ -64,7 +63,7 @@ pub(super) fn check(report: &mut Report, config: &Config, extras: &Extras) {
 
 /// Reports on the validity period of the file's first certificate, and returns it.
 fn check_validity(report: &mut Report, path: &Path) -> Option<CertificateDer<'static>> {
-    let leaf = CertificateDer::from_pem_file(path).ok()?;
+    let leaf = certificates(path).ok()?.into_iter().next()?;
     let (path, now) = (path.display(), UnixTime::now().as_secs());
     match validity(&leaf) {
         None => report.warn(

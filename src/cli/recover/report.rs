@@ -153,7 +153,8 @@ impl Report {
         if FILE_BYTES_MAX < file.read_to_end(&mut bytes)? as u64 {
             bail!("the file exceeds the limit for a report, {FILE_BYTES_MAX} bytes");
         }
-        let report: Self = serde_json::from_slice(&bytes)
+        let report: Self = holdfast_formats::text::decode(&bytes)
+            .and_then(|text| Ok(serde_json::from_str(&text)?))
             .context("expected a data directory or a file written by -report")?;
         if report.version != VERSION {
             bail!("unsupported version {}: expected {VERSION}", report.version);

@@ -39,7 +39,8 @@ impl Dialer {
         let mut config = host.clone();
         // Read for each connection, so that a rotated password needs no restart.
         if let (None, Some(path)) = (host.get_password(), &self.address.passfile) {
-            match tokio::fs::read_to_string(path).await.map(Zeroizing::new) {
+            let bytes = tokio::fs::read(path).await.map(Zeroizing::new);
+            match bytes.and_then(|bytes| holdfast_formats::text::decode(&bytes)) {
                 Ok(text) => {
                     if let Some(password) = text.lines().find_map(|line| password_in(line, host)) {
                         config.password(&*password);

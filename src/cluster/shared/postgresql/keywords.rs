@@ -99,7 +99,7 @@ impl Keywords {
         let header = format!("[{service}]");
         for path in own.into_iter().chain(system.map(PathBuf::from)) {
             let failed = |reason: &str| format!("service file {}: {reason}", path.display());
-            let text = std::fs::read_to_string(&path).map(Zeroizing::new);
+            let text = holdfast_formats::text::read(&path);
             let text = text.map_err(|error| failed(&error.to_string()))?;
             let mut lines = text.lines().map(str::trim);
             if !lines.any(|line| line == header) {

@@ -3,15 +3,15 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use holdfast_tls::{Policy, Presented, Signed, Verifier, algorithms};
+use holdfast_formats::text;
+use holdfast_tls::{Policy, Presented, Signed, Verifier, algorithms, pem};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier as _;
 use rustls::crypto::{CryptoProvider, verify_tls13_signature_with_raw_key};
 use rustls::server::ParsedCertificate;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, ClientConfig, Error, RootCertStore};
-use rustls_pki_types::pem::PemObject as _;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use rustls_pki_types::CertificateDer;
 
 use super::address::{Check, Tls};
 use super::certificate;
@@ -46,9 +46,7 @@ pub(super) fn configure(tls: &Tls) -> Result<ClientConfig, String> {
 fn identity(chain: &Path, key: &Path) -> Result<SingleCertAndKey, String> {
     let failed = |error: Error| format!("sslcert and sslkey: {error}");
     let chain = read_certificates(chain)?;
-    // The library's word might quote the key.
-    let key = PrivateKeyDer::from_pem_file(key)
-        .map_err(|_| format!("{}: cannot read an unencrypted private key", key.display()))?;
+    let key = read(key, pem::private_key)?;
     let key = rustls::crypto::aws_lc_rs::sign::any_supported_type(&key).map_err(failed)?;
     let leaf = certificate::parse(&chain[0]).map_err(failed)?;
     if key.public_key().as_deref() != Some(leaf.public_key().raw) {
@@ -58,14 +56,16 @@ fn identity(chain: &Path, key: &Path) -> Result<SingleCertAndKey, String> {
 }
 
 fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let failed = |reason: String| format!("{}: {reason}", path.display());
-    let parsed = CertificateDer::pem_file_iter(path).map_err(|error| failed(error.to_string()))?;
-    let parsed: Result<Vec<_>, _> = parsed.collect();
-    match parsed {
-        Ok(chain) if !chain.is_empty() => Ok(chain),
-        Ok(_) => Err(failed("the file contains no certificate".to_owned())),
-        Err(error) => Err(failed(error.to_string())),
-    }
+    read(path, |text| match pem::certificates(text)? {
+        none if none.is_empty() => Err("the file contains no certificate".to_owned()),
+        chain => Ok(chain),
+    })
+}
+
+fn read<T>(path: &Path, parse: fn(&str) -> Result<T, String>) -> Result<T, String> {
+    let text = text::read(path).map_err(|error| error.to_string());
+    let parsed = text.and_then(|text| parse(&text));
+    parsed.map_err(|reason| format!("{}: {reason}", path.display()))
 }
 
 #[derive(Debug)]

@@ -12,8 +12,9 @@ const EXAMPLE: &str = r#"[{"id": "node1", "address": "host:8201", "non_voter": f
 
 /// The servers that the file lists, or what is wrong with it.
 pub(super) fn parse(bytes: &[u8]) -> Result<Vec<Listed>, String> {
-    let text = decode(bytes).ok_or("the file is neither valid UTF-8 nor UTF-16")?;
-    let text = text.trim_start_matches('\u{feff}');
+    let text = holdfast_formats::text::decode(bytes);
+    let text = text.map_err(|_| "the file is neither valid UTF-8 nor UTF-16")?;
+    let text = text.as_str();
     let mut values = serde_json::Deserializer::from_str(text).into_iter();
     let servers: Vec<Map<String, Value>> = match values.next() {
         Some(Ok(servers)) => servers,
@@ -28,18 +29,6 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Vec<Listed>, String> {
     numbered
         .map(|(fields, number)| server(fields).map_err(|error| format!("server {number}: {error}")))
         .collect()
-}
-
-/// Windows PowerShell writes UTF-16. Without a byte order mark, the zero byte of
-/// the first (ASCII) character gives the byte order.
-fn decode(bytes: &[u8]) -> Option<String> {
-    let unit = match bytes {
-        [0xff, 0xfe, ..] | [_, 0, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] | [0, ..] => u16::from_be_bytes,
-        _ => return String::from_utf8(bytes.to_vec()).ok(),
-    };
-    let units = bytes.chunks(2).map(|pair| pair.try_into().ok().map(unit));
-    String::from_utf16(&units.collect::<Option<Vec<_>>>()?).ok()
 }
 
 fn server(fields: &Map<String, Value>) -> Result<Listed, String> {
