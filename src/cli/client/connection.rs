@@ -1,6 +1,5 @@
 //! The flags and variables that select a server and say how to trust it.
 
-use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -53,10 +52,8 @@ impl Connection {
             value.filter(|value| !value.is_empty())
         };
         let file = |flag, name, label| {
-            let read = |path| {
-                let text =
-                    fs::read_to_string(&path).with_context(|| format!("{label}: read {path}"));
-                text.map(|text| Pem::new(label, text))
+            let read = |path: String| {
+                Pem::read(label, &path).with_context(|| format!("{label}: read {path}"))
             };
             setting(flag, name).map(read).transpose()
         };
@@ -72,7 +69,8 @@ impl Connection {
         ) {
             (Some(pem), _) => Some(pem),
             (None, Some(path)) => {
-                Some(concatenate(&path).with_context(|| format!("-ca-path {path}"))?)
+                let pem = Pem::read_directory("-ca-path", &path);
+                Some(pem.with_context(|| format!("-ca-path {path}"))?)
             }
             (None, None) => variable("CACERT_BYTES").map(|text| Pem::new("BAO_CACERT_BYTES", text)),
         };
@@ -115,17 +113,4 @@ pub(in crate::cli) fn variable(suffix: &str) -> Option<String> {
         .iter()
         .filter_map(|prefix| std::env::var(format!("{prefix}_{suffix}")).ok())
         .find(|value| !value.is_empty())
-}
-
-fn concatenate(directory: &str) -> anyhow::Result<Pem> {
-    let mut pem = String::new();
-    for entry in fs::read_dir(directory)? {
-        let path = entry?.path();
-        if path.is_file() {
-            pem += &String::from_utf8_lossy(&fs::read(path)?);
-            pem.push('\n');
-        }
-    }
-    ensure!(!pem.is_empty(), "the directory contains no files");
-    Ok(Pem::new("-ca-path", pem))
 }

@@ -4,20 +4,19 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
-use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
+use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::path::Path;
-use object_store::{ClientOptions, ObjectStore, RetryConfig};
+use object_store::{ClientOptions, ObjectStore};
 use zeroize::Zeroizing;
 
 use super::bucket::Bucket;
 use super::destination::endpoint;
-use super::{AwsS3, AzureBlob, DepotError, Destination, GoogleGcs, Place};
-use crate::discovery::aws;
-use crate::outbound::{Environment, Origin, Transport};
+use super::{AwsS3, AzureBlob, DepotError, Destination, GoogleGcs, Place, identities};
+use crate::discovery::credentials::aws;
+use crate::outbound::{Environment, Origin, Transport, retry};
 
 /// Secrets by the names that the API gives them.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -103,10 +102,7 @@ fn s3(place: &AwsS3, credentials: &Credentials, transport: &Transport) -> Opened
     if let Some(token) = credentials.get("aws_session_token") {
         builder = builder.with_token(token);
     }
-    let (source, environment) = (
-        builder.clone().with_retry(retries()),
-        Environment::of_process(),
-    );
+    let (source, environment) = (builder.clone(), Environment::of_process());
     let provider = aws::credentials(source, &place.aws_s3_region, &environment, transport)?;
     // Buckets with Object Lock refuse uploads without a checksum.
     if builder
@@ -145,8 +141,10 @@ fn s3(place: &AwsS3, credentials: &Credentials, transport: &Transport) -> Opened
         // credentials only.
         .with_config(AmazonS3ConfigKey::S3Endpoint, endpoint)
         .with_virtual_hosted_style_request(has_bucket_in_host)
+        // Not every S3-compatible store has `DeleteObjects`.
+        .with_disable_bulk_delete(true)
         .with_client_options(options(&url))
-        .with_retry(retries())
+        .with_retry(retry::for_object_store())
         .with_http_connector(transport.clone())
         .build();
     let store = store.map_err(|_| "invalid aws-s3 credentials or settings")?;
@@ -190,13 +188,13 @@ fn gcs(place: &GoogleGcs, credentials: &Credentials, transport: &Transport) -> O
     } else if let Some(key) = credentials.get("google_service_account_key") {
         GoogleCloudStorageBuilder::new().with_service_account_key(key)
     } else {
-        GoogleCloudStorageBuilder::from_env()
+        identities::of_google(transport)
     };
     let store = builder
         .with_bucket_name(&place.google_gcs_bucket)
         .with_base_url(&base)
         .with_client_options(options(&base))
-        .with_retry(retries())
+        .with_retry(retry::for_object_store())
         .with_http_connector(transport.clone())
         .build();
     let store = store.map_err(|_| "invalid google-gcs credentials")?;
@@ -228,29 +226,15 @@ fn azure(place: &AzureBlob, credentials: &Credentials, transport: &Transport) ->
             let text = "azure_endpoint without TLS needs azure_account_key: tokens are not sent";
             return Err(text.to_owned());
         }
-        ("managed", _) => {
-            let kind = AzureConfigKey::CredentialType;
-            let builder = MicrosoftAzureBuilder::new().with_config(kind, "managed_identity");
-            let builder = identified_by_machine(builder);
-            match place.azure_client_id.as_str() {
-                // The machine has only one.
-                "" => builder,
-                id => builder.with_client_id(id),
-            }
-        }
-        _ => {
-            let builder = identified_by_machine(MicrosoftAzureBuilder::from_env());
-            let given = builder.get_config_value(&AzureConfigKey::AuthorityHost);
-            let authority = given.as_deref().unwrap_or(cloud.authority);
-            builder.with_authority_host(authority.trim_end_matches('/'))
-        }
+        ("managed", _) => identities::of_azure_machine(&place.azure_client_id, transport),
+        _ => identities::of_azure(cloud.authority, transport),
     };
     let store = builder
         .with_account(account)
         .with_container_name(&place.azure_container_name)
         .with_endpoint(url.clone())
         .with_client_options(options(&url))
-        .with_retry(retries())
+        .with_retry(retry::for_object_store())
         .with_http_connector(transport.clone())
         .build();
     let store = store.map_err(|_| "invalid azure-blob credentials or settings")?;
@@ -260,31 +244,8 @@ fn azure(place: &AzureBlob, credentials: &Credentials, transport: &Transport) ->
     ))
 }
 
-/// Names the token endpoint of the machine's own identity, where it
-/// is not the usual one: the variables are those of Azure's own libraries.
-fn identified_by_machine(builder: MicrosoftAzureBuilder) -> MicrosoftAzureBuilder {
-    let set = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
-    if let Some(url) = set("IDENTITY_ENDPOINT") {
-        builder.with_msi_endpoint(url)
-    } else if let Some(host) = set("AZURE_POD_IDENTITY_AUTHORITY_HOST") {
-        let host = host.trim_end_matches('/');
-        builder.with_msi_endpoint(format!("{host}/metadata/identity/oauth2/token"))
-    } else {
-        builder
-    }
-}
-
 fn options(url: &str) -> ClientOptions {
     ClientOptions::new().with_allow_http(url.starts_with("http://"))
-}
-
-/// The next attempt of the schedule is never far.
-fn retries() -> RetryConfig {
-    RetryConfig {
-        max_retries: 4,
-        retry_timeout: Duration::from_secs(120),
-        ..RetryConfig::default()
-    }
 }
 
 fn without_tls(origin: Origin, disabled: bool) -> Origin {

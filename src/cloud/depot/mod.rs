@@ -9,6 +9,7 @@ mod bucket;
 mod clouds;
 mod destination;
 mod folder;
+mod identities;
 
 use std::io::{self, Read, Write};
 

@@ -7,8 +7,8 @@
 //! opens the challenge and joins).
 
 pub mod auto_join;
-pub(crate) mod aws;
 pub mod client;
+pub(crate) mod credentials;
 mod pod;
 pub mod target;
 

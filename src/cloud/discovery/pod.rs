@@ -12,7 +12,7 @@ use zeroize::Zeroizing;
 
 use super::auto_join::service::{Service, encoded};
 use super::{Environment, FindError};
-use crate::outbound::{Pem, Trust, read_bounded};
+use crate::outbound::{Pem, Trust};
 
 /// Sets labels on a pod and keeps its other labels. `namespace` defaults to that of
 /// the service account.
@@ -48,12 +48,12 @@ impl Pods {
         let account = environment.first(&["HOLDFAST_K8S_ACCOUNT_PATH"], ACCOUNT);
         let read = |name: &str| {
             let path = Path::new(&account).join(name);
-            read_bounded(&path)
+            holdfast_formats::text::read(&path)
                 .map_err(|error| FindError::Unprepared(format!("read {}: {error}", path.display())))
         };
         let mut api = Service::at("the Kubernetes API", &url)?;
-        api.remote.tls.trust = Trust::Authorities(Pem::new("ca.crt", read("ca.crt")?));
-        let token = Zeroizing::new(read("token")?);
+        api.remote.tls.trust = Trust::Authorities(Pem::new("ca.crt", read("ca.crt")?.as_str()));
+        let token = read("token")?;
         let bearer = Zeroizing::new(format!("Bearer {}", token.trim()));
         let mut bearer = HeaderValue::from_str(&bearer).map_err(|_| {
             FindError::Unprepared("the service account token is invalid".to_owned())

@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
 use super::{Encrypted, Error, KeyService, Parameters, decode, text};
-use crate::discovery::auto_join::aws::{AccessKeys, Account, is_region};
+use crate::discovery::Environment;
 use crate::discovery::auto_join::service::Service;
-use crate::discovery::{Environment, aws};
+use crate::discovery::credentials::aws::{self, AccessKeys, Account, is_region};
 
 const NAME: &str = "AWS KMS";
 
@@ -46,11 +46,7 @@ pub fn open(parameters: &Parameters) -> Result<Box<dyn KeyService>, Error> {
         Service::at(NAME, endpoint)?;
     }
     Ok(Box::new(AwsKms {
-        account: Account {
-            region,
-            given,
-            environment: Environment::of_process(),
-        },
+        account: Account::new(region, given, Environment::of_process()),
         endpoint,
         key_id: parameters.required("kms_key_id")?,
     }))
@@ -58,8 +54,7 @@ pub fn open(parameters: &Parameters) -> Result<Box<dyn KeyService>, Error> {
 
 impl AwsKms {
     async fn call(&self, action: &str, body: Value) -> Result<Value, Error> {
-        let region = self.account.region().await?;
-        let keys = self.account.keys(&region).await?;
+        let (region, keys) = self.account.region_and_keys().await?;
         let default = aws::endpoint("kms", &region);
         let api = Service::at(NAME, self.endpoint.as_ref().unwrap_or(&default))?;
         // The signer panics on a URL that this parser refuses.

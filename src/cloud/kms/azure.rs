@@ -2,24 +2,21 @@
 
 use async_trait::async_trait;
 use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use http::Request;
 use http::header::AUTHORIZATION;
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
 use super::{Encrypted, Error, KeyService, Parameters, UNEXPECTED, decode, send, text};
-use crate::discovery::auto_join::azure::{Client, managed_identity, metadata_url};
-use crate::discovery::auto_join::service::{Service, bearer, encoded};
+use crate::discovery::auto_join::service::{Service, encoded};
+use crate::discovery::credentials::azure::{Identity, Proof, Settings};
 use crate::outbound::Environment;
 
 struct KeyVault {
     api: Service,
     key: String,
-    resource: String,
-    client: Option<Client>,
-    client_id: Option<String>,
-    metadata_url: String,
+    identity: Identity,
 }
 
 /// Validates the parameters without contacting Azure.
@@ -40,30 +37,56 @@ pub fn open(parameters: &Parameters) -> Result<Box<dyn KeyService>, Error> {
     let domain = optional("resource").unwrap_or_else(|| domain.to_owned());
     let name = encoded(&parameters.required("vault_name")?);
     let url = optional("endpoint").unwrap_or_else(|| format!("https://{name}.{domain}"));
-    let environment = Environment::of_process();
-    let [tenant, id, secret] = ["tenant_id", "client_id", "client_secret"].map(optional);
-    if secret.is_some() && (tenant.is_none() || id.is_none()) {
-        return Err("client_secret requires tenant_id and client_id".into());
-    }
     Ok(Box::new(KeyVault {
         api: Service::at("Azure Key Vault", &url)?,
         key: encoded(&parameters.required("key_name")?),
-        resource: format!("https://{domain}"),
-        client: Client::new(tenant, id.clone(), secret, authority, &environment),
-        client_id: id,
-        metadata_url: metadata_url(&environment),
+        identity: identity(parameters, authority, &format!("https://{domain}"))?,
     }))
+}
+
+/// Fails rather than sign in as another identity than the stanza describes.
+fn identity(parameters: &Parameters, authority: &str, resource: &str) -> Result<Identity, Error> {
+    let (optional, environment) = (|name| parameters.optional(name), Environment::of_process());
+    let secret = optional("client_secret").map(|secret| Proof::Secret(secret.into()));
+    let certificate = optional("cert_bytes").map(|text| {
+        let decoded = STANDARD
+            .decode(&text)
+            .ok()
+            .and_then(|pem| String::from_utf8(pem).ok());
+        Proof::Certificate(decoded.unwrap_or(text).into())
+    });
+    let certificate = certificate.or(optional("cert_path").map(Proof::CertificateFile));
+    let mut settings = Settings {
+        tenant: optional("tenant_id"),
+        client_id: optional("client_id"),
+        proof: None,
+        selector: optional("resource_id").map(|id| ("msi_res_id", id)),
+    };
+    let method = optional("auth_method").unwrap_or_default().to_lowercase();
+    settings.proof = match method.as_str() {
+        "managed_identity" => return Ok(Identity::managed(settings, resource, &environment)),
+        "" | "default" | "environment" => secret.or(certificate),
+        "client_secret" => Some(secret.ok_or("client_secret is required")?),
+        "certificate" => Some(certificate.ok_or("cert_path or cert_bytes is required")?),
+        "workload_identity" => {
+            Some(Proof::of_workload(&environment).ok_or("AZURE_FEDERATED_TOKEN_FILE is not set")?)
+        }
+        _ => return Err("auth_method is not a known method".into()),
+    };
+    let needs_application = settings.proof.is_some() || method == "environment";
+    match Identity::new(settings, authority, resource, &environment) {
+        identity if needs_application && identity.is_managed() => {
+            Err("an application needs tenant_id, client_id, and a secret or certificate".into())
+        }
+        identity => Ok(identity),
+    }
 }
 
 impl KeyVault {
     async fn call(&self, operation: &str, value: &[u8]) -> Result<Value, Error> {
-        let client_id = self.client_id.as_deref();
-        let token = match &self.client {
-            Some(client) => client.token(&self.resource).await?,
-            None => managed_identity(&self.metadata_url, &self.resource, client_id).await?,
-        };
+        let token = self.identity.token().await?;
         let path = format!("/keys/{}/{operation}?api-version=7.4", self.key);
-        let request = Request::post(path).header(AUTHORIZATION, bearer(&token)?);
+        let request = Request::post(path).header(AUTHORIZATION, token.bearer());
         let body = json!({"alg": "RSA-OAEP-256", "value": URL_SAFE_NO_PAD.encode(value)});
         Ok(send(&self.api, request, body).await?)
     }

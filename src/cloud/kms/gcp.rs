@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
 use super::{Encrypted, Error, KeyService, Parameters, decode, send, text};
-use crate::discovery::auto_join::gce::credentials::{Credentials, Metadata};
 use crate::discovery::auto_join::service::{Service, encoded};
+use crate::discovery::credentials::google::{Identity, Source};
 use crate::outbound::Environment;
 
 const ENDPOINT: &str = "https://cloudkms.googleapis.com";
@@ -19,8 +19,7 @@ const SCOPE: &str = "https://www.googleapis.com/auth/cloudkms";
 struct CloudKms {
     api: Service,
     key_path: String,
-    credentials: Credentials,
-    metadata: Metadata,
+    identity: Identity,
 }
 
 /// Validates the parameters without contacting Google Cloud.
@@ -28,11 +27,12 @@ pub fn open(parameters: &Parameters) -> Result<Box<dyn KeyService>, Error> {
     let environment = Environment::of_process();
     let segment = |name| parameters.required(name).map(|value| encoded(&value));
     let endpoint = parameters.optional("endpoint");
-    let file = parameters.optional("credentials");
-    // Errors name the file, so an inline key must not be taken for a path.
-    if file.as_ref().is_some_and(|file| file.contains('{')) {
-        return Err("credentials must be the path of a service account key file".into());
-    }
+    let given = ["credentials", "credentials_json"].map(|name| parameters.optional(name));
+    let source = match given {
+        [Some(_), Some(_)] => return Err("set only one of credentials and credentials_json".into()),
+        [Some(path), None] if !path.contains('{') => Some(Source::File(path)),
+        [one, other] => one.or(other).map(|json| Source::Json(json.into())),
+    };
     Ok(Box::new(CloudKms {
         api: Service::at("Cloud KMS", endpoint.as_deref().unwrap_or(ENDPOINT))?,
         key_path: format!(
@@ -42,14 +42,13 @@ pub fn open(parameters: &Parameters) -> Result<Box<dyn KeyService>, Error> {
             segment("key_ring")?,
             segment("crypto_key")?
         ),
-        credentials: Credentials::new(file, &environment),
-        metadata: Metadata::new(&environment),
+        identity: Identity::new(source, SCOPE, &environment),
     }))
 }
 
 impl CloudKms {
     async fn call(&self, method: &str, body: Value) -> Result<Value, Error> {
-        let token = self.credentials.token(&self.metadata, SCOPE).await?;
+        let token = self.identity.token().await?.bearer();
         let request = Request::post(format!("{}:{method}", self.key_path));
         Ok(send(&self.api, request.header(AUTHORIZATION, token), body).await?)
     }

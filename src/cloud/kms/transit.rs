@@ -12,15 +12,23 @@ use zeroize::Zeroizing;
 use super::{Encrypted, Error, KeyService, Parameters, UNEXPECTED, decode, send, text};
 use crate::discovery::FindError;
 use crate::discovery::auto_join::service::{Service, encoded};
-use crate::outbound::{Pem, Trust};
+use crate::outbound::{ClientError, Pem, Trust};
 
-const FILES: [&str; 3] = ["tls_ca_cert", "tls_client_cert", "tls_client_key"];
+/// The parameter that holds `*_TLS_SERVER_NAME`. No stanza can set it.
+pub const AMBIENT_SERVER_NAME: &str = "ambient server name";
+const FILES: [&str; 4] = [
+    "tls_ca_cert",
+    "tls_ca_path",
+    "tls_client_cert",
+    "tls_client_key",
+];
 
 struct Transit {
     address: String,
     server_name: Option<String>,
+    ambient_server_name: Option<String>,
     /// The paths that [`FILES`] hold.
-    files: [String; 3],
+    files: [String; 4],
     headers: HeaderMap,
     mount: String,
     key: String,
@@ -47,6 +55,7 @@ pub fn open(parameters: &Parameters) -> Result<Box<dyn KeyService>, Error> {
     let transit = Transit {
         address: parameters.required("address")?,
         server_name: Some(optional("tls_server_name")).filter(|name| !name.is_empty()),
+        ambient_server_name: parameters.optional(AMBIENT_SERVER_NAME),
         files: FILES.map(optional),
         renews: headers.contains_key("x-vault-token") && optional("disable_renewal") != "true",
         headers,
@@ -61,14 +70,24 @@ pub fn open(parameters: &Parameters) -> Result<Box<dyn KeyService>, Error> {
 impl Transit {
     /// Reads the certificate files each time, so that renewed ones take effect.
     fn api(&self) -> Result<Service, FindError> {
-        let mut api = Service::at("the transit server", &self.address)?;
+        let socket = self.address.strip_prefix("unix://");
+        let url = socket.map_or(&*self.address, |_| "http://localhost");
+        let mut api = Service::at("the transit server", url)?;
+        api.remote.socket = socket.map(str::to_owned);
         let read = |file: usize| {
             let path = &self.files[file];
-            let pem = (!path.is_empty()).then(|| Pem::read(FILES[file], path));
+            let pem = (!path.is_empty()).then(|| match FILES[file] {
+                name @ "tls_ca_path" => Pem::read_directory(name, path),
+                name => Pem::read(name, path),
+            });
             (pem.transpose())
                 .map_err(|error| FindError::Unprepared(format!("read {path}: {error}")))
         };
-        let (authorities, certificates, key) = (read(0)?, read(1)?, read(2)?);
+        let authorities = read(0)
+            .transpose()
+            .or_else(|| read(1).transpose())
+            .transpose()?;
+        let (certificates, key) = (read(2)?, read(3)?);
         if certificates.is_some() != key.is_some() {
             let reason = "tls_client_cert and tls_client_key must be set together";
             return Err(FindError::Unprepared(reason.to_owned()));
@@ -80,11 +99,33 @@ impl Transit {
     }
 
     async fn put(&self, path: &str, body: Value) -> Result<Value, FindError> {
-        let mut request = Request::put(format!("/v1/{path}")).header("x-vault-request", "true");
-        for (name, value) in &self.headers {
-            request = request.header(name, value);
+        let request = || {
+            let request = Request::put(format!("/v1/{path}")).header("x-vault-request", "true");
+            let headers = self.headers.iter();
+            headers.fold(request, |request, (name, value)| {
+                request.header(name, value)
+            })
+        };
+        let mut api = self.api()?;
+        match send(&api, request(), body.clone()).await {
+            // The variable may be meant for the CLI on this host, so it is the second choice.
+            Err(
+                error @ FindError::Unreachable {
+                    source: ClientError::Tls { .. },
+                    ..
+                },
+            ) if self.server_name.is_none() && self.ambient_server_name.is_some() => {
+                api.remote
+                    .tls
+                    .server_name
+                    .clone_from(&self.ambient_server_name);
+                match send(&api, request(), body).await {
+                    Err(FindError::Unreachable { .. }) => Err(error),
+                    result => result,
+                }
+            }
+            result => result,
         }
-        send(&self.api()?, request, body).await
     }
 }
 
@@ -114,8 +155,10 @@ impl KeyService for Transit {
             return Ok(None);
         }
         let seconds = match self.put("auth/token/renew-self", json!({})).await {
-            // The token is not renewable.
-            Err(FindError::Refused { status: 400, .. }) => None,
+            // The token is not renewable, may not renew itself, or is invalid.
+            Err(FindError::Refused {
+                status: 400 | 403, ..
+            }) => None,
             response => response?["auth"]["lease_duration"].as_u64(),
         };
         Ok(seconds

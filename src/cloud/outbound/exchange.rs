@@ -12,7 +12,7 @@ use http_body_util::Full;
 use hyper::body::{Body, Incoming};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 
 use super::proxy::Proxy;
@@ -34,9 +34,18 @@ pub async fn exchange(
     request: Request<Bytes>,
     body_bytes_max: usize,
 ) -> Result<Response<Vec<u8>>, ClientError> {
-    let origin = &remote.origin;
+    let response = send(remote, request.map(Full::new));
+    receive(&remote.origin, response, body_bytes_max).await
+}
+
+/// Waits a bounded time for a whole response.
+pub(super) async fn receive(
+    origin: &Origin,
+    response: impl Future<Output = Result<Response<Incoming>, ClientError>>,
+    body_bytes_max: usize,
+) -> Result<Response<Vec<u8>>, ClientError> {
     let exchange = async {
-        let (head, body) = send(remote, request.map(Full::new)).await?.into_parts();
+        let (head, body) = response.await?.into_parts();
         let bytes = body::read(body, body_bytes_max).await;
         let bytes = bytes.map_err(|source| ClientError::Body {
             origin: origin.clone(),
@@ -68,6 +77,9 @@ pub async fn dial(remote: &Remote) -> Result<Box<dyn Stream>, ClientError> {
             origin: origin.clone(),
             source,
         };
+        if let Some(path) = &remote.socket {
+            return Ok(Box::new(UnixStream::connect(path).await.map_err(failed)?) as _);
+        }
         // A proxy could read an unverified connection.
         let proxy = match remote.tls.trust {
             Trust::Unverified => None,
@@ -160,9 +172,16 @@ pub async fn send_over<B>(
 where
     B: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
 {
+    address_to(origin, &mut request)?;
+    let response = send_verbatim(stream, request).await;
     let origin = origin.clone();
+    response.map_err(|source| ClientError::Http { origin, source })
+}
+
+/// Sets the headers and the form of URI that a server expects.
+pub(super) fn address_to<B>(origin: &Origin, request: &mut Request<B>) -> Result<(), ClientError> {
     let Ok(host) = HeaderValue::from_str(&origin.host_header()) else {
-        let what = "host of the request";
+        let (origin, what) = (origin.clone(), "host of the request");
         return Err(ClientError::Shape { origin, what });
     };
     let agent = HeaderValue::from_static(concat!("holdfast/", env!("CARGO_PKG_VERSION")));
@@ -170,8 +189,7 @@ where
     request.headers_mut().entry(USER_AGENT).or_insert(agent);
     let path = request.uri().path_and_query().cloned();
     *request.uri_mut() = path.map(Uri::from).unwrap_or_default();
-    let response = send_verbatim(stream, request).await;
-    response.map_err(|source| ClientError::Http { origin, source })
+    Ok(())
 }
 
 pub(super) async fn send_verbatim<B>(

@@ -1,24 +1,23 @@
 //! A server to contact, and the TLS settings for it.
 
-use std::path::Path;
 use std::{fmt, io};
 
+use holdfast_formats::text;
 use zeroize::Zeroizing;
 
 use super::Origin;
-
-/// The largest certificate, key or credential file, in bytes.
-const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// A server to contact, and how to verify it.
 #[derive(Clone)]
 pub struct Remote {
     pub(crate) origin: Origin,
     pub(crate) tls: Tls,
+    /// A Unix socket to connect to instead of `origin`.
+    pub(crate) socket: Option<String>,
 }
 
 /// The TLS settings for a server. The default verifies it against the system's roots.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, PartialEq)]
 pub struct Tls {
     /// Expected in the server's certificate instead of the origin's host.
     pub server_name: Option<String>,
@@ -29,7 +28,7 @@ pub struct Tls {
 }
 
 /// Which server certificates to accept.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, PartialEq)]
 pub enum Trust {
     /// Those of the public and system authorities.
     #[default]
@@ -41,7 +40,7 @@ pub enum Trust {
 }
 
 /// Certificates or a key.
-#[derive(Clone)]
+#[derive(Clone, PartialEq)]
 pub struct Pem {
     /// What errors call it: the flag or setting that supplied it.
     pub(crate) setting: &'static str,
@@ -71,7 +70,11 @@ impl fmt::Debug for Remote {
 impl Tls {
     /// The server at `origin`, with these settings.
     pub fn at(self, origin: Origin) -> Remote {
-        Remote { origin, tls: self }
+        Remote {
+            origin,
+            tls: self,
+            socket: None,
+        }
     }
 }
 
@@ -82,20 +85,34 @@ impl Pem {
         Self { setting, text }
     }
 
+    /// Fails unless the text holds a certificate that could be trusted.
+    pub fn check_authorities(&self) -> Result<(), String> {
+        let trusted = super::tls::authorities(self);
+        trusted.map(drop).map_err(|error| error.to_string())
+    }
+
     /// Reads the text from a file of at most 1 MiB. Blocks.
     pub fn read(setting: &'static str, path: &str) -> io::Result<Self> {
-        Ok(Self::new(setting, read_bounded(path.as_ref())?))
+        let text = text::read(path)?;
+        Ok(Self { setting, text })
     }
-}
 
-/// Reads a small text file.
-pub(crate) fn read_bounded(path: &Path) -> io::Result<String> {
-    use std::io::Read as _;
-    let mut text = String::new();
-    let file = std::fs::File::open(path)?;
-    let read = file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text)?;
-    if FILE_BYTES_MAX < read as u64 {
-        return Err(io::Error::other("the file is too large"));
+    /// Reads the text files of a directory. Blocks.
+    pub fn read_directory(setting: &'static str, directory: &str) -> io::Result<Self> {
+        let mut pem = String::new();
+        for entry in std::fs::read_dir(directory)? {
+            let path = entry?.path();
+            match path.is_file().then(|| text::read(path)) {
+                Some(Ok(text)) => pem.extend([&text, "\n"]),
+                Some(Err(error)) if error.kind() != io::ErrorKind::InvalidData => {
+                    return Err(error);
+                }
+                _ => {}
+            }
+        }
+        match pem.is_empty() {
+            true => Err(io::Error::other("the directory contains no files")),
+            false => Ok(Self::new(setting, pem)),
+        }
     }
-    Ok(text)
 }

@@ -4,15 +4,15 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use holdfast_tls::{AnyCertificate, Verifier};
+use holdfast_formats::text;
+use holdfast_tls::{AnyCertificate, Verifier, pem};
+use rustls::ClientConfig;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::{ClientConfig, RootCertStore};
 use rustls_native_certs::load_certs_from_paths;
-use rustls_pki_types::pem::PemObject as _;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls_pki_types::{CertificateDer, ServerName};
 
-use super::self_signed::NamedOrIssued;
-use super::{Remote, Trust, read_bounded};
+use super::verify::Trusted;
+use super::{Pem, Remote, Trust};
 
 /// TLS that cannot be set up for a server.
 #[derive(Debug, thiserror::Error)]
@@ -50,15 +50,10 @@ pub(super) fn configure(
     remote: &Remote,
 ) -> Result<(Arc<ClientConfig>, ServerName<'static>), TlsSetupError> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let mut roots = RootCertStore::empty();
-    let named = match &remote.tls.trust {
-        Trust::System => Some(add_system_roots(&mut roots)?),
-        Trust::Authorities(pem) => Some(add(&mut roots, pem.setting, &pem.text)?),
-        Trust::Unverified => None,
-    };
-    let verifier: Arc<dyn ServerCertVerifier> = match named {
-        Some(named) => Verifier::new(NamedOrIssued::new(named, roots, Arc::clone(&provider))?),
-        None => Verifier::new(AnyCertificate),
+    let verifier: Arc<dyn ServerCertVerifier> = match &remote.tls.trust {
+        Trust::System => Verifier::new(system_roots()?),
+        Trust::Authorities(pem) => Verifier::new(authorities(pem)?),
+        Trust::Unverified => Verifier::new(AnyCertificate),
     };
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
@@ -69,13 +64,9 @@ pub(super) fn configure(
         None => builder.with_no_client_auth(),
         Some((chain, key)) => {
             let chain = certificates(chain.setting, &chain.text)?;
-            let key = PrivateKeyDer::from_pem_slice(key.text.as_bytes()).map_err(|_| {
-                // The library's word might quote the key.
-                TlsSetupError::Pem {
-                    what: key.setting,
-                    reason: "not a private key".to_owned(),
-                }
-            })?;
+            let what = key.setting;
+            let key = pem::private_key(&key.text)
+                .map_err(|reason| TlsSetupError::Pem { what, reason })?;
             builder
                 .with_client_auth_cert(chain, key)
                 .map_err(TlsSetupError::Configuration)?
@@ -92,19 +83,15 @@ pub(super) fn configure(
     Ok((Arc::new(config), server_name))
 }
 
-/// Adds the built-in public roots and the system trust store; returns the latter.
+/// The built-in public roots and the system trust store.
 /// As in Go, `SSL_CERT_FILE` replaces the system's bundle and `SSL_CERT_DIR` its
 /// directories. Unreadable entries of a directory are skipped.
-fn add_system_roots(
-    roots: &mut RootCertStore,
-) -> Result<Vec<CertificateDer<'static>>, TlsSetupError> {
-    roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
+fn system_roots() -> Result<Trusted, TlsSetupError> {
     let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
     let system = openssl_probe::probe();
     let mut trusted = match variable("SSL_CERT_FILE").map(PathBuf::from) {
         Some(path) => {
-            let pem =
-                read_bounded(&path).map_err(|source| TlsSetupError::Roots { path, source })?;
+            let pem = text::read(&path).map_err(|source| TlsSetupError::Roots { path, source })?;
             certificates("SSL_CERT_FILE", &pem)?
         }
         None => load_certs_from_paths(system.cert_file.as_deref(), None).certs,
@@ -113,33 +100,20 @@ fn add_system_roots(
     for directory in directories.unwrap_or(system.cert_dir) {
         trusted.extend(load_certs_from_paths(None, Some(&directory)).certs);
     }
-    roots.add_parsable_certificates(trusted.iter().cloned());
-    Ok(trusted)
+    let trusted = Trusted::new(trusted, webpki_roots::TLS_SERVER_ROOTS);
+    trusted.ok_or(TlsSetupError::Empty("the system's trust store"))
 }
 
-/// Adds the certificates of a PEM text; returns them.
-fn add(
-    roots: &mut RootCertStore,
-    what: &'static str,
-    pem: &str,
-) -> Result<Vec<CertificateDer<'static>>, TlsSetupError> {
-    let named = certificates(what, pem)?;
-    let (added, _ignored) = roots.add_parsable_certificates(named.iter().cloned());
-    if added == 0 {
-        return Err(TlsSetupError::Empty(what));
-    }
-    Ok(named)
+pub(super) fn authorities(pem: &Pem) -> Result<Trusted, TlsSetupError> {
+    let named = certificates(pem.setting, &pem.text)?;
+    Trusted::new(named, &[]).ok_or(TlsSetupError::Empty(pem.setting))
 }
 
 fn certificates(
     what: &'static str,
-    pem: &str,
+    text: &str,
 ) -> Result<Vec<CertificateDer<'static>>, TlsSetupError> {
-    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
-    let chain = parsed.map_err(|error| TlsSetupError::Pem {
-        what,
-        reason: error.to_string(),
-    })?;
+    let chain = pem::certificates(text).map_err(|reason| TlsSetupError::Pem { what, reason })?;
     if chain.is_empty() {
         return Err(TlsSetupError::Empty(what));
     }

@@ -18,7 +18,8 @@ use object_store::client::{
 };
 use tokio::time::timeout;
 
-use super::{ClientError, Origin, Remote, chain, read_body, send};
+use super::body::BodyError;
+use super::{ClientError, Origin, Remote, chain, pool, read_body};
 
 /// Makes clients that share one memory of what went wrong.
 #[derive(Clone, Debug, Default)]
@@ -55,6 +56,15 @@ impl Transport {
         self.trouble.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Remembers why credentials could not be obtained.
+    pub(crate) fn unauthenticated(&self, reason: String) -> object_store::Error {
+        *self.trouble() = Some(reason.clone());
+        object_store::Error::Unauthenticated {
+            path: String::new(),
+            source: reason.into(),
+        }
+    }
+
     fn fail(&self, kind: HttpErrorKind, reason: String) -> HttpError {
         *self.trouble() = Some(reason.clone());
         HttpError::new_boxed(kind, reason.into())
@@ -69,7 +79,7 @@ impl Transport {
             return refuse(format!("refusing to contact {origin} without TLS"));
         }
         let remote = Remote::of(origin.clone());
-        let (kind, reason) = match timeout(REQUEST_LIMIT, send(&remote, request)).await {
+        let (kind, reason) = match timeout(REQUEST_LIMIT, pool::send(&remote, request)).await {
             Ok(Ok(response)) => return Ok(response),
             Ok(Err(error @ ClientError::Http { .. })) => {
                 (HttpErrorKind::Interrupted, chain(&error))
@@ -103,9 +113,13 @@ impl HttpService for Transport {
         }
         let text = match timeout(PAUSE_LIMIT, read_body(body, BUFFERED_BYTES_MAX)).await {
             Ok(Ok(text)) => text,
-            _ if parts.status.is_success() => {
-                let reason = "the response is incomplete or too large".to_owned();
-                return Err(self.fail(HttpErrorKind::Interrupted, reason));
+            failure if parts.status.is_success() => {
+                // object_store retries only an interrupted response.
+                let kind = match failure {
+                    Ok(Err(BodyError::TooLarge { .. })) => HttpErrorKind::Decode,
+                    _ => HttpErrorKind::Interrupted,
+                };
+                return Err(self.fail(kind, "the response is incomplete or too large".to_owned()));
             }
             _ => Vec::new(),
         };

@@ -4,24 +4,20 @@
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::Request;
-use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
+use http::header::AUTHORIZATION;
 use serde_json::Value;
-use zeroize::Zeroizing;
 
-use super::service::{Service, bearer, encoded, form};
+use super::service::{Service, encoded};
 use super::syntax::Keys;
 use super::{AskedBy, AutoJoinError, Environment, FindError, Host, Provider, required};
-use crate::outbound::read_bounded;
+use crate::discovery::credentials::azure::{Identity, Proof, Settings};
 
 struct Azure {
     subscription: String,
     wanted: Wanted,
-    client: Option<Client>,
     /// URL of the resource manager; tokens are for it.
     manager: String,
-    /// URL of the metadata service that gives tokens of the machine's own
-    /// identity.
-    identity: String,
+    identity: Identity,
 }
 
 enum Wanted {
@@ -29,21 +25,8 @@ enum Wanted {
     ScaleSet { group: String, name: String },
 }
 
-/// An application that signs in to Entra ID.
-pub(crate) struct Client {
-    tenant: String,
-    id: String,
-    proof: Proof,
-    authority: String,
-}
-
-enum Proof {
-    Secret(Zeroizing<String>),
-    /// Workload identity. Kubernetes rotates the file, so each sign-in reads it.
-    TokenFile(String),
-}
-
 const NAME: &str = "the Azure resource manager";
+const AUTHORITY: &str = "https://login.microsoftonline.com";
 const MANAGER: &str = "https://management.azure.com/";
 /// Pages that are read.
 const PAGES_MAX: usize = 20;
@@ -76,13 +59,13 @@ pub(super) fn open(
         });
     }
     let or = |value: Option<String>, name: &str| value.or_else(|| environment.get(name));
-    let client = Client::new(
-        or(tenant, "ARM_TENANT_ID"),
-        or(id, "ARM_CLIENT_ID"),
-        or(secret, "ARM_CLIENT_SECRET"),
-        "https://login.microsoftonline.com/",
-        environment,
-    );
+    let settings = Settings {
+        tenant: or(tenant, "ARM_TENANT_ID"),
+        client_id: or(id, "ARM_CLIENT_ID"),
+        proof: or(secret, "ARM_CLIENT_SECRET").map(|secret| Proof::Secret(secret.into())),
+        selector: None,
+    };
+    let manager = environment.first(&["AZURE_RESOURCE_MANAGER_URL"], MANAGER);
     let wanted = match (tag, scale_set) {
         ([Some(name), Some(value)], [None, None]) => Wanted::Tagged { name, value },
         ([None, None], [Some(group), Some(name)]) => Wanted::ScaleSet { group, name },
@@ -99,9 +82,8 @@ pub(super) fn open(
     Ok(Box::new(Azure {
         subscription: required("azure", "subscription_id", subscription)?,
         wanted,
-        client,
-        manager: environment.first(&["AZURE_RESOURCE_MANAGER_URL"], MANAGER),
-        identity: metadata_url(environment),
+        identity: Identity::new(settings, AUTHORITY, &manager, environment),
+        manager,
     }))
 }
 
@@ -113,7 +95,7 @@ impl Provider for Azure {
 
 impl Azure {
     async fn interfaces(&self) -> Result<Vec<Host>, FindError> {
-        let token = self.token().await?;
+        let token = self.identity.token().await?.bearer();
         let manager = Service::at(NAME, &self.manager)?;
         let subscription = format!("/subscriptions/{}", encoded(&self.subscription));
         let mut path = match &self.wanted {
@@ -154,83 +136,6 @@ impl Azure {
                 tag.and_then(Value::as_str) == Some(value)
             }
         }
-    }
-
-    async fn token(&self) -> Result<HeaderValue, FindError> {
-        let answer = match &self.client {
-            Some(client) => client.token(&self.manager).await?,
-            None => managed_identity(&self.identity, &self.manager, None).await?,
-        };
-        bearer(&answer)
-    }
-}
-
-pub(crate) fn metadata_url(environment: &Environment) -> String {
-    environment.first(
-        &["AZURE_POD_IDENTITY_AUTHORITY_HOST"],
-        "http://169.254.169.254",
-    )
-}
-
-/// Requests a token for the machine's identity; `client_id` selects a user-assigned one.
-pub(crate) async fn managed_identity(
-    url: &str,
-    resource: &str,
-    client_id: Option<&str>,
-) -> Result<Value, FindError> {
-    let service = Service::at("the Azure metadata service", url)?;
-    let mut query = vec![("api-version", "2018-02-01"), ("resource", resource)];
-    query.extend(client_id.map(|id| ("client_id", id)));
-    let path = format!("/metadata/identity/oauth2/token?{}", form(&query));
-    let request = Request::get(path).header("metadata", "true");
-    service.json(request, Bytes::new()).await
-}
-
-impl Client {
-    /// Returns `None` unless the arguments and the environment name a complete credential.
-    pub(crate) fn new(
-        tenant: Option<String>,
-        id: Option<String>,
-        secret: Option<String>,
-        authority: &str,
-        environment: &Environment,
-    ) -> Option<Self> {
-        let secret = secret.map(|secret| Proof::Secret(secret.into()));
-        let token_file = environment.get("AZURE_FEDERATED_TOKEN_FILE");
-        Some(Self {
-            tenant: tenant.or_else(|| environment.get("AZURE_TENANT_ID"))?,
-            id: id.or_else(|| environment.get("AZURE_CLIENT_ID"))?,
-            proof: secret.or(token_file.map(Proof::TokenFile))?,
-            authority: environment.first(&["AZURE_AUTHORITY_HOST"], authority),
-        })
-    }
-
-    pub(crate) async fn token(&self, manager: &str) -> Result<Value, FindError> {
-        let scope = format!("{}/.default", manager.trim_end_matches('/'));
-        let mut fields = vec![
-            ("grant_type", "client_credentials"),
-            ("client_id", &self.id),
-        ];
-        let token;
-        match &self.proof {
-            Proof::Secret(secret) => fields.push(("client_secret", secret)),
-            Proof::TokenFile(path) => {
-                token = read_bounded(path.as_ref())
-                    .map(Zeroizing::new)
-                    .map_err(|error| {
-                        FindError::Unprepared(format!("read AZURE_FEDERATED_TOKEN_FILE: {error}"))
-                    })?;
-                let kind = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
-                fields.push(("client_assertion_type", kind));
-                fields.push(("client_assertion", token.trim()));
-            }
-        }
-        fields.push(("scope", &scope));
-        let body = form(&fields);
-        let service = Service::at("the Azure token endpoint", &self.authority)?;
-        let path = format!("/{}/oauth2/v2.0/token", encoded(&self.tenant));
-        let request = Request::post(path).header(CONTENT_TYPE, "application/x-www-form-urlencoded");
-        service.json(request, Bytes::from(body)).await
     }
 }
 

@@ -8,7 +8,6 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -20,7 +19,6 @@ use tokio::time::timeout;
 
 use super::syntax::Keys;
 use super::{AskedBy, AutoJoinError, Environment, FindError, Host, Provider, required};
-use crate::outbound::read_bounded;
 
 enum Dns {
     Addresses(String),
@@ -184,7 +182,7 @@ fn random() -> io::Result<[u8; 2]> {
 
 /// Those of `/etc/resolv.conf`; this machine's, if it names none.
 fn configured_servers() -> Vec<SocketAddr> {
-    let text = read_bounded(Path::new("/etc/resolv.conf")).unwrap_or_default();
+    let text = holdfast_formats::text::read("/etc/resolv.conf").unwrap_or_default();
     servers_in(&text)
 }
 

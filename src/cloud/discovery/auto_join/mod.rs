@@ -8,11 +8,11 @@
 //! credentials of this machine go only where its own configuration or the
 //! provider's own names say, whoever asks (see [`AskedBy`]).
 
-pub(crate) mod aws;
-pub(crate) mod azure;
+mod aws;
+mod azure;
 mod dns;
 mod error;
-pub(crate) mod gce;
+mod gce;
 mod k8s;
 mod mdns;
 pub(crate) mod service;

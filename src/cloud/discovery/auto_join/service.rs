@@ -3,14 +3,12 @@
 //! was sent.
 
 use bytes::Bytes;
-use http::header::HeaderValue;
 use http::{Request, Response, request};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
-use zeroize::Zeroizing;
 
 use super::FindError;
-use crate::outbound::{ClientError, Origin, Remote, exchange};
+use crate::outbound::{ClientError, Origin, Remote, call};
 
 /// The largest answer read, in bytes: a page of some hundred servers.
 const BODY_BYTES_MAX: usize = 8 << 20;
@@ -40,17 +38,17 @@ impl Service {
         })
     }
 
-    /// The API behind one URL, and the path of that URL.
+    /// The API behind one URL, and the path and query of that URL.
     ///
     /// # Errors
     /// As [`Self::at`].
     pub fn of(what: &'static str, url: &str) -> Result<(Self, String), FindError> {
         let mut service = Self::at(what, url)?;
-        let path = std::mem::take(&mut service.base);
-        let path = if path.is_empty() {
-            "/".to_owned()
-        } else {
-            path
+        service.base.clear();
+        let uri: http::Uri = url.trim().parse().map_err(|_| service.unexpected())?;
+        let path = match uri.query() {
+            Some(query) => format!("{}?{query}", uri.path()),
+            None => uri.path().to_owned(),
         };
         Ok((service, path))
     }
@@ -87,7 +85,7 @@ impl Service {
             })
         })?;
         let request = Request::from_parts(head, body);
-        let answer = exchange(&self.remote, request, BODY_BYTES_MAX).await;
+        let answer = call(&self.remote, request, BODY_BYTES_MAX).await;
         answer.map_err(unreachable)
     }
 
@@ -158,16 +156,6 @@ fn code_of(answer: &Value) -> Option<&str> {
         &answer["__type"],
     ];
     words.into_iter().find_map(Value::as_str)
-}
-
-/// The `access_token` of an answer as OAuth 2 has it.
-pub(crate) fn bearer(answer: &Value) -> Result<HeaderValue, FindError> {
-    let token = answer["access_token"].as_str();
-    let bearer = token.map(|token| Zeroizing::new(format!("Bearer {token}")));
-    let bearer = bearer.and_then(|bearer| HeaderValue::from_str(&bearer).ok());
-    let mut bearer = bearer.ok_or(FindError::Unexpected("the token endpoint"))?;
-    bearer.set_sensitive(true);
-    Ok(bearer)
 }
 
 /// Pairs as a query or a form has them.

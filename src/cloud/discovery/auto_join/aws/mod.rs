@@ -1,21 +1,16 @@
 //! `provider=aws`: instances of EC2 with a tag.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::Request;
 use http::header::CONTENT_TYPE;
-use object_store::RetryConfig;
-use object_store::aws::{AmazonS3Builder, AwsAuthorizer, AwsCredential};
+use object_store::aws::{AwsAuthorizer, AwsCredential};
 use quick_xml::events::Event;
-use zeroize::Zeroizing;
 
 use super::service::{Service, form};
 use super::syntax::Keys;
 use super::{AskedBy, AutoJoinError, Environment, FindError, Host, Provider, required};
-use crate::discovery::aws;
-use crate::outbound::Transport;
+use crate::discovery::credentials::aws::{self, AccessKeys, Account, is_region};
 
 struct Aws {
     account: Account,
@@ -23,19 +18,6 @@ struct Aws {
     tag_value: String,
     addresses: AddressKind,
     endpoint: Option<String>,
-}
-
-/// The configured region and keys; the environment supplies what is absent.
-pub(crate) struct Account {
-    pub region: Option<String>,
-    pub given: Option<AccessKeys>,
-    pub environment: Environment,
-}
-
-pub(crate) struct AccessKeys {
-    pub access_key_id: String,
-    pub secret_access_key: Zeroizing<String>,
-    pub session_token: Option<Zeroizing<String>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,22 +88,12 @@ pub(super) fn open(
     let configured = ["AWS_ENDPOINT_URL_EC2", "AWS_ENDPOINT_URL"];
     let configured = || configured.iter().find_map(|name| environment.get(name));
     Ok(Box::new(Aws {
-        account: Account {
-            region,
-            given,
-            environment: environment.clone(),
-        },
+        account: Account::new(region, given, environment.clone()),
         tag_key: required("aws", "tag_key", tag_key)?,
         tag_value: required("aws", "tag_value", tag_value)?,
         addresses,
         endpoint: endpoint.or_else(configured),
     }))
-}
-
-/// It becomes part of a host's name.
-pub(crate) fn is_region(text: &str) -> bool {
-    let fine = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
-    (1..=32).contains(&text.len()) && text.chars().all(fine)
 }
 
 /// Excludes labels such as `s3`: `sts.s3.amazonaws.com` is a customer's bucket,
@@ -136,63 +108,9 @@ impl Provider for Aws {
     }
 }
 
-impl Account {
-    pub async fn region(&self) -> Result<String, FindError> {
-        let environment = &self.environment;
-        let configured = (self.region.clone())
-            .or_else(|| environment.get("AWS_REGION"))
-            .or_else(|| environment.get("AWS_DEFAULT_REGION"))
-            .or_else(|| Some(aws::profile(environment).ok()?.get("region")?.to_string()));
-        if let Some(region) = configured.filter(|region| is_region(region)) {
-            return Ok(region);
-        }
-        let metadata = Service::at(
-            "the EC2 metadata service",
-            &aws::metadata_endpoint(environment),
-        )?;
-        let request =
-            Request::put("/latest/api/token").header("x-aws-ec2-metadata-token-ttl-seconds", "60");
-        let token = metadata.line(request).await?;
-        let request = Request::get("/latest/meta-data/placement/region")
-            .header("x-aws-ec2-metadata-token", token);
-        let region = metadata.line(request).await?;
-        is_region(&region)
-            .then_some(region)
-            .ok_or_else(|| metadata.unexpected())
-    }
-
-    pub async fn keys(&self, region: &str) -> Result<Arc<AwsCredential>, FindError> {
-        // The join loop retries.
-        let mut builder = AmazonS3Builder::new().with_retry(RetryConfig {
-            max_retries: 0,
-            ..RetryConfig::default()
-        });
-        if let Some(given) = &self.given {
-            builder = builder
-                .with_access_key_id(&given.access_key_id)
-                .with_secret_access_key(&*given.secret_access_key);
-            if let Some(token) = &given.session_token {
-                builder = builder.with_token(token.as_str());
-            }
-        }
-        let transport = Transport::default();
-        let provider = aws::credentials(builder, region, &self.environment, &transport)
-            .map_err(FindError::Unprepared)?;
-        // object_store's own error may quote a token.
-        provider.get_credential().await.map_err(|_| {
-            let reason = transport.last_trouble();
-            let reason = reason
-                .as_deref()
-                .unwrap_or("malformed keys or unreadable token file");
-            FindError::Unprepared(format!("failed to get AWS credentials: {reason}"))
-        })
-    }
-}
-
 impl Aws {
     async fn instances(&self) -> Result<Vec<Host>, FindError> {
-        let region = self.account.region().await?;
-        let keys = self.account.keys(&region).await?;
+        let (region, keys) = self.account.region_and_keys().await?;
         let api = match &self.endpoint {
             Some(endpoint) => Service::at(NAME, endpoint)?,
             None => Service::at(NAME, &aws::endpoint("ec2", &region))?,

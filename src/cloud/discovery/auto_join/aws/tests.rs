@@ -131,10 +131,25 @@ fn keys_of_this_machine_go_only_where_this_machine_says() {
         assert_eq!(error.to_string(), reason);
     }
     configured(&format!("{tag} endpoint=https://ec2.internal"), &[]);
-    assert_eq!(
-        aws::endpoint("ec2", "cn-north-1"),
-        "https://ec2.cn-north-1.amazonaws.com.cn"
-    );
+}
+
+#[test]
+fn each_partition_has_its_own_domain() {
+    for (region, domain) in [
+        ("us-gov-west-1", "amazonaws.com"),
+        ("cn-north-1", "amazonaws.com.cn"),
+        ("eusc-de-east-1", "amazonaws.eu"),
+        ("us-iso-east-1", "c2s.ic.gov"),
+        ("us-isob-east-1", "sc2s.sgov.gov"),
+        ("us-isof-south-1", "csp.hci.ic.gov"),
+        ("eu-isoe-west-1", "cloud.adc-e.uk"),
+    ] {
+        assert!(is_aws_region(region));
+        assert_eq!(
+            aws::endpoint("kms", region),
+            format!("https://kms.{region}.{domain}")
+        );
+    }
 }
 
 /// The request that EC2 receives, or the error. The metadata service refuses.

@@ -1,7 +1,5 @@
 //! `provider=gce`: instances of a Google Cloud project with a network tag.
 
-pub(crate) mod credentials;
-
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
@@ -13,18 +11,18 @@ use serde_json::Value;
 use super::service::{Service, encoded, form};
 use super::syntax::Keys;
 use super::{AskedBy, AutoJoinError, Environment, FindError, Host, Provider, required};
-use credentials::{Credentials, Metadata};
+use crate::discovery::credentials::google::{Identity, Source};
 
 struct Gce {
     project: Option<String>,
     tag: String,
     zone_pattern: Option<String>,
     endpoint: String,
-    credentials: Credentials,
-    metadata: Metadata,
+    identity: Identity,
 }
 
 const NAME: &str = "the Compute Engine API";
+const SCOPE: &str = "https://www.googleapis.com/auth/compute.readonly";
 /// Pages of at most 500 instances that are read.
 const PAGES_MAX: usize = 40;
 
@@ -51,8 +49,7 @@ pub(super) fn open(
         tag: required("gce", "tag_value", tag)?,
         zone_pattern,
         endpoint: environment.first(&endpoint, "https://compute.googleapis.com/compute/v1/"),
-        credentials: Credentials::new(file, environment),
-        metadata: Metadata::new(environment),
+        identity: Identity::new(file.map(Source::File), SCOPE, environment),
     }))
 }
 
@@ -64,13 +61,10 @@ impl Provider for Gce {
 
 impl Gce {
     async fn instances(&self) -> Result<Vec<Host>, FindError> {
-        let token = self
-            .credentials
-            .token(&self.metadata, credentials::SCOPE)
-            .await?;
+        let token = self.identity.token().await?.bearer();
         let project = match &self.project {
             Some(project) => project.clone(),
-            None => self.metadata.project().await?,
+            None => self.identity.project().await?,
         };
         let api = Api {
             service: Service::at(NAME, &self.endpoint)?,

@@ -1,12 +1,11 @@
-//! The AWS credential chain for discovery and S3: explicit keys, environment
-//! keys, web identity, profile, container endpoint, instance role.
-//!
-//! Errors never quote a value: an unauthenticated join request can read them.
+//! The AWS credential chain: explicit keys, environment keys, web identity, profile,
+//! container endpoint, instance role.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use http::Request;
 use http::header::{AUTHORIZATION, HeaderValue};
 use object_store::CredentialProvider;
 use object_store::aws::{
@@ -15,7 +14,100 @@ use object_store::aws::{
 use object_store::client::{HttpRequestBody, HttpService as _};
 use zeroize::Zeroizing;
 
-use crate::outbound::{Environment, Transport, read_bounded};
+use super::{Cached, REUSE_MAX};
+use crate::discovery::FindError;
+use crate::discovery::auto_join::service::Service;
+use crate::outbound::{Environment, Transport, retry};
+
+/// The configured region and keys; the environment supplies what is absent.
+pub(crate) struct Account {
+    region: Option<String>,
+    given: Option<AccessKeys>,
+    environment: Environment,
+    /// The provider renews temporary keys by itself.
+    selected: Cached<(String, AwsCredentialProvider)>,
+    transport: Transport,
+}
+
+pub(crate) struct AccessKeys {
+    pub access_key_id: String,
+    pub secret_access_key: Zeroizing<String>,
+    pub session_token: Option<Zeroizing<String>>,
+}
+
+impl Account {
+    pub fn new(
+        region: Option<String>,
+        given: Option<AccessKeys>,
+        environment: Environment,
+    ) -> Self {
+        Self {
+            region,
+            given,
+            environment,
+            selected: Cached::new(),
+            transport: Transport::default(),
+        }
+    }
+
+    pub async fn region_and_keys(&self) -> Result<(String, Arc<AwsCredential>), FindError> {
+        let select = async {
+            let region = self.region().await?;
+            let provider = self.provider(&region).map_err(FindError::Unprepared)?;
+            Ok(((region, provider), REUSE_MAX))
+        };
+        let (region, provider) = self.selected.get(select).await?;
+        // object_store's own error may quote a token.
+        let keys = provider.get_credential().await.map_err(|_| {
+            let reason = self.transport.last_trouble();
+            let reason = reason
+                .as_deref()
+                .unwrap_or("malformed keys or unreadable token file");
+            FindError::Unprepared(format!("failed to get AWS credentials: {reason}"))
+        })?;
+        Ok((region, keys))
+    }
+
+    async fn region(&self) -> Result<String, FindError> {
+        let environment = &self.environment;
+        let configured = (self.region.clone())
+            .or_else(|| environment.get("AWS_REGION"))
+            .or_else(|| environment.get("AWS_DEFAULT_REGION"))
+            .or_else(|| Some(profile(environment).ok()?.get("region")?.to_string()));
+        if let Some(region) = configured.filter(|region| is_region(region)) {
+            return Ok(region);
+        }
+        let metadata = Service::at("the EC2 metadata service", &metadata_endpoint(environment))?;
+        let request =
+            Request::put("/latest/api/token").header("x-aws-ec2-metadata-token-ttl-seconds", "60");
+        let token = metadata.line(request).await?;
+        let request = Request::get("/latest/meta-data/placement/region")
+            .header("x-aws-ec2-metadata-token", token);
+        let region = metadata.line(request).await?;
+        is_region(&region)
+            .then_some(region)
+            .ok_or_else(|| metadata.unexpected())
+    }
+
+    fn provider(&self, region: &str) -> Result<AwsCredentialProvider, String> {
+        let mut builder = AmazonS3Builder::new();
+        if let Some(given) = &self.given {
+            builder = builder
+                .with_access_key_id(&given.access_key_id)
+                .with_secret_access_key(&*given.secret_access_key);
+            if let Some(token) = &given.session_token {
+                builder = builder.with_token(token.as_str());
+            }
+        }
+        credentials(builder, region, &self.environment, &self.transport)
+    }
+}
+
+/// A region becomes part of a host name.
+pub(crate) fn is_region(text: &str) -> bool {
+    let fine = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
+    (1..=32).contains(&text.len()) && text.chars().all(fine)
+}
 
 /// Selects the first configured source. Keys already set in `builder` win.
 /// Reads the profile files, but makes no request.
@@ -63,6 +155,7 @@ pub(crate) fn credentials(
             // object_store exposes its providers only through a bucket client.
             _ => {
                 let builder = builder.with_bucket_name("unused").with_s3_express(false);
+                let builder = builder.with_retry(retry::for_object_store());
                 let store = builder.with_http_connector(transport).build();
                 Arc::clone(
                     store
@@ -91,11 +184,22 @@ const ENDPOINT_KEYS: [Key; 4] = [
 
 /// The default URL of a regional service.
 pub(crate) fn endpoint(service: &str, region: &str) -> String {
-    let china = if region.starts_with("cn-") { ".cn" } else { "" };
-    format!("https://{service}.{region}.amazonaws.com{china}")
+    const PARTITIONS: [(&str, &str); 6] = [
+        ("cn-", "amazonaws.com.cn"),
+        ("eusc-", "amazonaws.eu"),
+        ("us-iso-", "c2s.ic.gov"),
+        ("us-isob-", "sc2s.sgov.gov"),
+        ("us-isof-", "csp.hci.ic.gov"),
+        ("eu-isoe-", "cloud.adc-e.uk"),
+    ];
+    let partition = PARTITIONS
+        .iter()
+        .find(|(prefix, _)| region.starts_with(prefix));
+    let domain = partition.map_or("amazonaws.com", |(_, domain)| domain);
+    format!("https://{service}.{region}.{domain}")
 }
 
-pub(super) fn metadata_endpoint(environment: &Environment) -> String {
+fn metadata_endpoint(environment: &Environment) -> String {
     let names = ["AWS_METADATA_ENDPOINT", "AWS_EC2_METADATA_SERVICE_ENDPOINT"];
     let url = environment.first(&names, "http://169.254.169.254");
     url.trim_end_matches('/').to_owned()
@@ -105,7 +209,7 @@ type Profile = BTreeMap<String, Zeroizing<String>>;
 
 /// The settings of the selected profile. The credentials file overrides the
 /// config file; like the AWS SDKs, this skips a file that it cannot read.
-pub(super) fn profile(environment: &Environment) -> Result<Profile, String> {
+fn profile(environment: &Environment) -> Result<Profile, String> {
     let name = environment.first(&["AWS_PROFILE", "AWS_DEFAULT_PROFILE"], "default");
     let (mut profile, mut is_found) = (Profile::new(), name == "default");
     for (variable, file) in [
@@ -114,9 +218,9 @@ pub(super) fn profile(environment: &Environment) -> Result<Profile, String> {
     ] {
         let in_home = || Some(format!("{}/.aws/{file}", environment.get("HOME")?));
         let path = environment.get(variable).or_else(in_home);
-        let text = path.and_then(|path| read_bounded(path.as_ref()).ok());
+        let text = path.and_then(|path| holdfast_formats::text::read(path).ok());
         let mut is_selected = false;
-        for line in Zeroizing::new(text.unwrap_or_default()).lines() {
+        for line in text.unwrap_or_default().lines() {
             let line = line.split(['#', ';']).next().unwrap_or_default().trim();
             if let Some(section) = line.strip_prefix('[') {
                 let section = section.trim_end_matches(']').trim();
@@ -169,7 +273,7 @@ impl CredentialProvider for Container {
 
     async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
         let fetch = async {
-            let mut request = http::Request::get(&self.url)
+            let mut request = Request::get(&self.url)
                 .body(HttpRequestBody::empty())
                 .ok()?;
             request
