@@ -1,8 +1,8 @@
 //! `seal` stanzas and their environment variables.
 
 use std::fmt;
-use std::io::Read as _;
 
+use holdfast_formats::text;
 use zeroize::Zeroizing;
 
 use super::ConfigError;
@@ -10,6 +10,7 @@ use super::draft::Environment;
 use super::section::Section;
 use crate::barrier::KEY_BYTES;
 use crate::http::boolean_word;
+use crate::kms::transit::AMBIENT_SERVER_NAME;
 use crate::kms::{self, Parameters};
 use crate::vault::{Seals, Wrapper};
 
@@ -30,6 +31,7 @@ pub(super) fn read(top: &mut Section<'_>) -> Result<Vec<SealStanza>, ConfigError
         stanza.is_disabled = section.is_true("disabled")?;
         for &(name, ..) in stanza.kind.parameters {
             let value = match name {
+                AMBIENT_SERVER_NAME => None,
                 DISABLE_RENEWAL => section.boolean(name)?.map(|value| value.to_string()),
                 _ => section.nonempty(name)?,
             };
@@ -41,11 +43,9 @@ pub(super) fn read(top: &mut Section<'_>) -> Result<Vec<SealStanza>, ConfigError
         if section.is_true("tls_skip_verify")? {
             return Err(section.invalid("tls_skip_verify", "false; set tls_ca_cert instead"));
         }
-        for name in UNSUPPORTED {
-            section.refuse(
-                name,
-                "this source of credentials is not supported in a seal stanza",
-            )?;
+        if !matches!(stanza.kind.name, SHAMIR | "static") {
+            let reason = "it could select credentials, and this seal does not support it";
+            section.refuse_unknown(&CREDENTIAL_WORDS, reason)?;
         }
         section.finish()?;
         if stanza.kind.name != SHAMIR {
@@ -105,7 +105,14 @@ impl SealStanza {
                 .find_map(variable)
                 .map(Zeroizing::new)
         };
+        let has_ca_path = self.parameters.0.contains_key("tls_ca_path");
         for &(name, overrides, defaults) in self.kind.parameters {
+            // A CA file takes precedence, but not one from the environment over the stanza.
+            let defaults = if name == "tls_ca_cert" && has_ca_path {
+                ""
+            } else {
+                defaults
+            };
             let written = self.parameters.0.remove(name);
             // Variables must not turn the old seal of a migration into the new one.
             let value = match self.is_disabled {
@@ -139,13 +146,10 @@ impl fmt::Debug for SealStanza {
 }
 
 fn read_file(parameter: &str, path: &str) -> Result<Zeroizing<String>, kms::Error> {
-    const BYTES_MAX: usize = 64 << 10;
-    let mut bytes = Zeroizing::new(Vec::with_capacity(BYTES_MAX));
-    let mut file = std::fs::File::open(path)?.take(BYTES_MAX as u64);
-    let text = match (parameter, file.read_to_end(&mut bytes)?) {
-        (_, BYTES_MAX) => return Err("the file is too large".into()),
+    let bytes = text::bytes(std::fs::File::open(path)?, 64 << 10)?;
+    let text = match (parameter, bytes.len()) {
         ("current_key" | "previous_key", KEY_BYTES) => hex::encode(&bytes),
-        _ => std::str::from_utf8(&bytes)
+        _ => text::decode(&bytes)
             .map_err(|_| "expected text or a 32-byte key")?
             .trim()
             .to_owned(),
@@ -164,19 +168,27 @@ const SHAMIR: &str = "shamir";
 const DISABLE_RENEWAL: &str = "disable_renewal";
 const EXPECTED: &str = "shamir, static, transit, awskms, gcpckms or azurekeyvault";
 
-/// Ignoring one of these would use another identity or trust other certificates.
-const UNSUPPORTED: [&str; 11] = [
-    "role_arn",
-    "web_identity_token_file",
-    "shared_creds_filename",
-    "shared_creds_profile",
-    "auth_method",
-    "cert_path",
-    "resource_id",
-    "tls_ca_path",
-    "tls_ca_cert_dir",
-    "tls_ca_cert_bytes",
-    "tls_client_cert_bytes",
+/// Ignoring a key with one of these could use another identity, or trust other certificates.
+const CREDENTIAL_WORDS: [&str; 19] = [
+    "access",
+    "account",
+    "auth",
+    "cert",
+    "client",
+    "cred",
+    "env",
+    "identit",
+    "impersonat",
+    "password",
+    "profile",
+    "resource",
+    "role",
+    "secret",
+    "session",
+    "tenant",
+    "tls",
+    "token",
+    "web",
 ];
 
 static KINDS: [Kind; 6] = [
@@ -221,12 +233,14 @@ static KINDS: [Kind; 6] = [
                 "TRANSIT_WRAPPER_DISABLE_RENEWAL *TRANSIT_SEAL_DISABLE_RENEWAL",
                 "",
             ),
-            ("namespace", "*NAMESPACE", ""),
+            ("namespace", "", "*NAMESPACE"),
             ("key_id_prefix", "", ""),
             ("tls_ca_cert", "", "*CACERT"),
+            ("tls_ca_path", "", "*CAPATH"),
             ("tls_client_cert", "", "*CLIENT_CERT"),
             ("tls_client_key", "", "*CLIENT_KEY"),
-            ("tls_server_name", "", "*TLS_SERVER_NAME"),
+            ("tls_server_name", "", ""),
+            (AMBIENT_SERVER_NAME, "", "*TLS_SERVER_NAME"),
         ],
     },
     Kind {
@@ -252,6 +266,7 @@ static KINDS: [Kind; 6] = [
         name: "gcpckms",
         parameters: &[
             ("credentials", "GOOGLE_CREDENTIALS", ""),
+            ("credentials_json", "", ""),
             ("project", "GOOGLE_PROJECT", ""),
             ("region", "GOOGLE_REGION", ""),
             (
@@ -283,6 +298,10 @@ static KINDS: [Kind; 6] = [
             ("tenant_id", "AZURE_TENANT_ID", ""),
             ("client_id", "AZURE_CLIENT_ID", ""),
             ("client_secret", "AZURE_CLIENT_SECRET", ""),
+            ("auth_method", "*AZUREKEYVAULT_AUTH_METHOD", ""),
+            ("cert_path", "*AZUREKEYVAULT_CERTIFICATE_PATH", ""),
+            ("cert_bytes", "", ""),
+            ("resource_id", "", ""),
             ("environment", "AZURE_ENVIRONMENT", ""),
             ("resource", "AZURE_AD_RESOURCE", ""),
             ("endpoint", "", ""),

@@ -422,6 +422,18 @@ impl<'a> Section<'a> {
         }
     }
 
+    /// Fails if a key that nobody asked for contains one of `words`.
+    pub(super) fn refuse_unknown(&self, words: &[&str], reason: &str) -> Result<(), ConfigError> {
+        let is_refused = |entry: &&Entry| {
+            let key = entry.key.to_ascii_lowercase();
+            !self.known.contains(key.as_str()) && words.iter().any(|word| key.contains(word))
+        };
+        match self.entries.iter().find(is_refused) {
+            Some(entry) => Err(self.invalid(&entry.key, &format!("to be removed: {reason}"))),
+            None => Ok(()),
+        }
+    }
+
     /// A complaint about one key.
     pub fn error(&self, line: usize, key: &str, expected: &str) -> ConfigError {
         let place = match self.place.as_str() {

@@ -439,3 +439,11 @@ def test_crash_at_any_step_of_a_migration_loses_nothing(source, target, single, 
         crash(steps - 1, fail_writes)
         for seconds in (0.002, 0.005, 0.015, 0.05):
             crash(steps - 1, kill_after(seconds))
+
+
+def test_save_fails_if_the_key_version_of_the_root_key_is_gone(single, openbao):
+    cluster, node = single(transit(openbao, "trimmed"))
+    save(cluster)
+    write(openbao, "transit/keys/trimmed/rotate")
+    write(openbao, "transit/keys/trimmed/config", min_decryption_version=2)
+    assert node.request("GET", SNAPSHOT, cluster.root_token).status_code == 500

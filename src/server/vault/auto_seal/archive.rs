@@ -19,7 +19,7 @@ impl ArchiveSeal {
     pub(crate) fn seal(&self, plaintext: &[u8]) -> Result<Vec<u8>> {
         match self {
             Self::Shamir(key) => Ok(key.seal(plaintext)),
-            Self::Auto(seal, runtime) => runtime.block_on(seal.seal(plaintext)),
+            Self::Auto(seal, runtime) => runtime.block_on(seal.seal_archive(plaintext)),
         }
     }
 

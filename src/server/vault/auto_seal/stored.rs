@@ -40,7 +40,10 @@ impl Seals {
             let Some(seal) = seal.clone().filter(|seal| seal.kind == config.kind) else {
                 continue;
             };
-            match seal.open(blob.as_deref().unwrap_or_default()).await {
+            match seal
+                .open_root_key(blob.as_deref().unwrap_or_default())
+                .await
+            {
                 Ok(json) => {
                     let root_key = decode_root_key(&json).map_err(decryption_failed)?;
                     return Ok(Some(Unwrapped {

@@ -1,7 +1,7 @@
 //! One auto seal: a key service, and OpenBao's `BlobInfo` format around its ciphertexts.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aws_lc_rs::aead::NONCE_LEN;
@@ -13,12 +13,35 @@ use crate::barrier::envelope::EntryKey;
 use crate::barrier::{KEY_BYTES, random_bytes};
 use crate::kms;
 use crate::kms::{Encrypted, KeyService, Parameters};
-use crate::vault::VaultError;
+use crate::vault::{VaultError, lock};
 
 /// For one operation, including the request for credentials.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Blobs also arrive in snapshots and join challenges. Real ones are under 1 KiB.
 const BLOB_BYTES_MAX: usize = 16 << 10;
+
+/// The parameters that select a key. The others say how to reach it.
+const KEY_PARAMETERS: [&str; 19] = [
+    "address",
+    "crypto_key",
+    "current_key",
+    "current_key_id",
+    "endpoint",
+    "environment",
+    "key_id_prefix",
+    "key_name",
+    "key_ring",
+    "kms_key_id",
+    "mount_path",
+    "namespace",
+    "previous_key",
+    "previous_key_id",
+    "project",
+    "region",
+    "resource",
+    "tls_server_name",
+    "vault_name",
+];
 
 /// A configured `seal` stanza.
 #[derive(Clone)]
@@ -26,10 +49,14 @@ pub struct Wrapper {
     pub(crate) kind: &'static str,
     layout: Layout,
     service: Arc<dyn KeyService>,
+    /// The values of [`KEY_PARAMETERS`].
+    key: Vec<Option<Zeroizing<String>>>,
+    /// The stored root key, if this seal decrypted it at the last attempt.
+    proven: Arc<Mutex<Option<Vec<u8>>>>,
 }
 
 #[derive(Clone, Copy)]
-enum Layout {
+pub(super) enum Layout {
     /// The service encrypts the data; its ciphertext starts with an IV of this length.
     Direct { iv_bytes: usize },
     /// The service encrypts a one-time AES-GCM key. Blobs of another mechanism are direct.
@@ -49,11 +76,24 @@ impl Wrapper {
             "azurekeyvault" => (kms::azure::open(parameters)?, envelope(0)),
             _ => return Err("unknown seal type".into()),
         };
-        Ok(Self {
+        Ok(Self::over(kind, service.into(), layout, parameters))
+    }
+
+    pub(super) fn over(
+        kind: &'static str,
+        service: Arc<dyn KeyService>,
+        layout: Layout,
+        parameters: &Parameters,
+    ) -> Self {
+        Self {
             kind,
             layout,
-            service: service.into(),
-        })
+            service,
+            key: KEY_PARAMETERS
+                .map(|name| parameters.0.get(name).cloned())
+                .into(),
+            proven: Arc::default(),
+        }
     }
 
     /// Encrypts, and checks that the result decrypts: credentials that may only
@@ -61,6 +101,23 @@ impl Wrapper {
     #[doc(hidden)]
     pub async fn seal(&self, plaintext: &[u8]) -> Result<Vec<u8>, VaultError> {
         let blob = self.call("encrypt", self.encrypt(plaintext)).await?;
+        self.verified(blob, plaintext).await
+    }
+
+    /// As [`Self::seal`], but in one call if that key version has decrypted the root key.
+    pub(crate) async fn seal_archive(&self, plaintext: &[u8]) -> Result<Vec<u8>, VaultError> {
+        let blob = self.call("encrypt", self.encrypt(plaintext)).await?;
+        let key_id = |blob: &[u8]| Some(BlobInfo::decode(blob).ok()?.key_info.key_id);
+        let root_key = lock(&self.proven).clone().unwrap_or_default();
+        if !root_key.is_empty() && key_id(&root_key) == key_id(&blob) {
+            return Ok(blob);
+        }
+        // The key was rotated, and the version that protects the archive's root key may be gone.
+        self.open_root_key(&root_key).await?;
+        self.verified(blob, plaintext).await
+    }
+
+    async fn verified(&self, blob: Vec<u8>, plaintext: &[u8]) -> Result<Vec<u8>, VaultError> {
         if *self.open(&blob).await? != plaintext {
             return Err(self.error("encrypt", "the result decrypts to other data".into()));
         }
@@ -69,6 +126,25 @@ impl Wrapper {
 
     pub(crate) async fn open(&self, blob: &[u8]) -> Result<Zeroizing<Vec<u8>>, VaultError> {
         self.call("decrypt", self.decrypt(blob)).await
+    }
+
+    /// As [`Self::open`], and remembers the outcome for [`Self::has_opened`].
+    pub(crate) async fn open_root_key(
+        &self,
+        blob: &[u8],
+    ) -> Result<Zeroizing<Vec<u8>>, VaultError> {
+        let opened = self.open(blob).await;
+        *lock(&self.proven) = opened.is_ok().then(|| blob.to_vec());
+        opened
+    }
+
+    pub(crate) fn has_opened(&self, root_key: &[u8]) -> bool {
+        lock(&self.proven).as_deref() == Some(root_key)
+    }
+
+    /// Whether the two stanzas differ only in their credentials.
+    pub(crate) fn has_key_of(&self, other: &Self) -> bool {
+        (self.kind, &self.key) == (other.kind, &other.key)
     }
 
     /// Whether the service still encrypts with the key version of `blob`.

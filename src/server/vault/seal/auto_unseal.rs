@@ -40,6 +40,8 @@ pub struct AutoSealStatus {
 #[derive(Default)]
 pub(super) struct AutoSealState {
     seals: Seals,
+    /// How often the credentials of `seals` were replaced.
+    reloads: u64,
     /// After `sys/seal` the node waits for recovery keys or a restart.
     pub(super) is_sealed_on_request: bool,
     /// The node was unsealed with `-migrate`.
@@ -49,15 +51,16 @@ pub(super) struct AutoSealState {
     pub(super) warning: Option<String>,
 }
 
-/// The stored root key, when the keyring was opened, whether the node is active, and whether it
-/// may unseal itself. A change of any of them calls for maintenance.
-type Inputs = (Option<StoredValue>, Option<Instant>, bool, bool);
+/// The stored root key, when the keyring was opened, whether the node is active, whether it may
+/// unseal itself, and the count of reloads. A change of any of them calls for maintenance.
+type Inputs = (Option<StoredValue>, Option<Instant>, bool, bool, u64);
 
 /// When a seal's credentials are renewed next; `None` if they never expire.
 struct Renewal {
     backoff: Backoff,
     due: Option<Instant>,
     is_failing: bool,
+    reloads: u64,
 }
 
 impl Default for Renewal {
@@ -66,18 +69,29 @@ impl Default for Renewal {
             backoff: Backoff::default(),
             due: Some(Instant::now()),
             is_failing: false,
+            reloads: 0,
         }
     }
 }
 
 impl Renewal {
-    async fn step(&mut self, seal: Wrapper) -> Result<()> {
-        if self.due.is_none_or(|due| Instant::now() < due) {
+    /// `slot` is the seal's position in [`Seals::iter`].
+    async fn step(&mut self, owner: &Seal, slot: usize) -> Result<()> {
+        let reloads = owner.reloads();
+        let fresh = Self {
+            reloads,
+            ..Self::default()
+        };
+        let Some(seal) = owner.seals().iter().nth(slot).cloned() else {
+            return Ok(());
+        };
+        if self.reloads == reloads && self.due.is_none_or(|due| Instant::now() < due) {
             return Ok(());
         }
+        self.reloads = reloads;
         let pause = match seal.renew().await {
             Ok(lifetime) => {
-                *self = Self::default();
+                *self = fresh;
                 lifetime.map(|lifetime| lifetime / 3)
             }
             Err(error) => {
@@ -95,20 +109,42 @@ impl Renewal {
 impl Seal {
     /// Installs the configured seals and starts unsealing.
     pub(crate) fn start_auto_unseal(self: &Arc<Self>, seals: Seals, tasks: &Tasks) {
-        for seal in seals.iter() {
-            let seal = seal.clone();
-            let task = ("seal credentials", When::Always, Wake::Every(POLL));
-            tasks.spawn(task, self, move |_, renewal: &mut Renewal| {
-                Box::pin(renewal.step(seal.clone()))
-            });
-        }
         // Without a stanza the only work is to report a missing one.
         let interval = if seals.is_empty() { 20 * POLL } else { POLL };
+        let count = seals.iter().count();
         lock(&self.auto_seal).seals = seals;
+        for slot in 0..count {
+            let task = ("seal credentials", When::Always, Wake::Every(POLL));
+            tasks.spawn(task, self, move |seal, renewal: &mut Renewal| {
+                Box::pin(renewal.step(seal, slot))
+            });
+        }
         let task = ("auto-unseal", When::Always, Wake::Every(interval));
         tasks.spawn(task, self, |seal, state| {
             Box::pin(seal.maintain_if_due(state))
         });
+    }
+
+    /// Takes the credentials of each stanza that still names the same key. Another key or
+    /// type needs a restart, which checks that it opens storage.
+    pub(crate) fn reload_credentials(&self, mut new: Seals) {
+        let mut state = lock(&self.auto_seal);
+        state.reloads += 1;
+        let Seals { current, disabled } = &mut state.seals;
+        for (held, new) in [
+            (current, new.current.take()),
+            (disabled, new.disabled.take()),
+        ] {
+            match (held, new) {
+                (Some(held), Some(new)) if held.has_key_of(&new) => *held = new,
+                (None, None) => {}
+                _ => tracing::warn!("the seal stanza names another key; restart to apply it"),
+            }
+        }
+    }
+
+    fn reloads(&self) -> u64 {
+        lock(&self.auto_seal).reloads
     }
 
     async fn maintain_if_due(
@@ -122,6 +158,7 @@ impl Seal {
             opened_at,
             self.storage.is_active(),
             self.may_auto_unseal(),
+            self.reloads(),
         );
         if last
             .as_ref()
@@ -196,6 +233,11 @@ impl Seal {
 
     /// The seal for archives of the storage in `session`.
     pub(crate) async fn archive_seal(&self, session: &Session) -> Result<ArchiveSeal> {
+        let stored = session.stored(STORED_ROOT_KEY_PATH).await?;
+        let has_opened = |seal: &&Wrapper| stored.as_deref().is_some_and(|it| seal.has_opened(it));
+        if let Some(seal) = self.seals().iter().find(has_opened) {
+            return Ok(ArchiveSeal::Auto(seal.clone(), Handle::current()));
+        }
         Ok(match self.seal_in_use(session).await? {
             Some(seal) => ArchiveSeal::Auto(seal, Handle::current()),
             None => ArchiveSeal::Shamir(session.unsealed.unseal_key.clone()),
