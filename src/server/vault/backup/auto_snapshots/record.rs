@@ -25,6 +25,9 @@ pub(super) struct Record {
     /// Why surplus snapshots were not removed.
     #[serde(default)]
     retention_error: String,
+    /// Consecutive failures to remove them. Unlike failed attempts, they cause no early retry.
+    #[serde(default)]
+    retention_errors: u32,
     /// Oldest first.
     snapshots: Vec<Snapshot>,
 }
@@ -153,6 +156,10 @@ impl Record {
         self.snapshots
             .retain(|snapshot| !gone.contains(&snapshot.name));
         retention_error.clone_into(&mut self.retention_error);
+        self.retention_errors = match retention_error {
+            "" => 0,
+            _ => self.retention_errors.saturating_add(1),
+        };
     }
 
     /// Of the last snapshot that was stored and verified.
@@ -163,6 +170,7 @@ impl Record {
 
     pub(super) fn consecutive_errors(&self) -> u32 {
         self.consecutive_errors
+            .saturating_add(self.retention_errors)
     }
 
     /// Seconds since 1970.
@@ -185,7 +193,7 @@ impl Record {
             })
             .collect();
         object(json!({
-            "consecutive_errors": self.consecutive_errors,
+            "consecutive_errors": self.consecutive_errors(),
             "last_snapshot_start": time(last.map(|last| last.started)),
             "last_snapshot_end": time(last.map(|last| last.ended)),
             "last_snapshot_error": last.map_or("", |last| &last.error),
