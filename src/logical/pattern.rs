@@ -13,14 +13,16 @@ impl Params {
     }
 }
 
-/// How a route normalizes its first parameter. The ACL must allow both spellings, so a
-/// deny covers every way to name an object and Holdfast never grants more than OpenBao.
+/// How a route normalizes its first parameter. The ACL judges both spellings, so a deny
+/// covers every way to name an object and Holdfast never grants more than OpenBao.
 #[derive(Clone, Copy)]
 pub struct Name {
     /// The name that the handler gets; `None` rejects the path.
     pub canonical: fn(&str) -> Option<String>,
     /// The name that OpenBao's ACL checks; `None` if OpenBao has no route for it.
     pub reference: fn(&str) -> Option<String>,
+    /// Names that differ only in case are the same object.
+    pub ignores_case: bool,
 }
 
 impl Name {
@@ -28,6 +30,7 @@ impl Name {
     pub const VERBATIM: Self = Self {
         canonical: |name| Some(name.to_owned()),
         reference: |name| Some(name.to_owned()),
+        ignores_case: false,
     };
     /// A name for which [`is_generic_name`] holds.
     pub const GENERIC: Self = Self {

@@ -207,6 +207,20 @@ impl<C> Route<C> {
         Self { name, ..self }
     }
 
+    /// The positions of the name's segments in a path below `prefix`, if the name ignores case.
+    pub fn caseless_segments(&self, prefix: &str) -> Option<(usize, usize)> {
+        let (before, name) = (self.pattern.split_once('{')).filter(|_| self.name.ignores_case)?;
+        let first = prefix.matches('/').count() + before.matches('/').count();
+        Some((
+            first,
+            if name.starts_with('*') {
+                usize::MAX
+            } else {
+                first
+            },
+        ))
+    }
+
     /// Forwards reads to the active node too. Writes are always forwarded.
     pub fn on_active(mut self) -> Self {
         self.reads_on_active = true;

@@ -10,7 +10,13 @@ use crate::logical::{
 /// Role names are case-insensitive.
 pub(super) const NAME: Name = Name {
     canonical: |name| is_generic_name(name).then(|| name.to_lowercase()),
+    ignores_case: true,
     ..Name::VERBATIM
+};
+/// The same, where OpenBao checks its ACL against the lowercase name.
+pub(super) const LOWERCASE_NAME: Name = Name {
+    reference: NAME.canonical,
+    ..NAME
 };
 
 pub(super) fn key(name: &str) -> String {

@@ -38,7 +38,7 @@ pub(super) fn routes() -> Vec<Route<Context>> {
             .list("app-role-list-roles", "List the roles.")
             .run(roles::list),
         Route::new("role/{role_name}")
-            .name(roles::NAME)
+            .name(roles::LOWERCASE_NAME)
             .stored_at(|params| roles::key(params.get("role_name")))
             .read("app-role-read-role", "Read a role.")
             .returns(ROLE)

@@ -134,7 +134,7 @@ impl Role {
 
 pub(super) fn route() -> Route<Context> {
     Route::new("role/{name}")
-        .name(roles::NAME)
+        .name(roles::LOWERCASE_NAME)
         .stored_at(|params| roles::key(params.get("name")))
         .read("kubernetes-read-auth-role", "Read a role.")
         .returns(Schema::OBJECT)

@@ -44,10 +44,12 @@ static HASHING: Semaphore = Semaphore::const_new(1);
 const USERNAME: Name = Name {
     canonical: canonical_name,
     reference: |name| is_generic_name(name).then(|| name.to_lowercase()),
+    ignores_case: true,
 };
 /// Below `users/NAME/`, OpenBao checks the name as it was sent.
 const OWNER: Name = Name {
     canonical: canonical_name,
+    ignores_case: true,
     ..Name::VERBATIM
 };
 

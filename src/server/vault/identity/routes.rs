@@ -33,6 +33,7 @@ pub(crate) fn routes() -> Vec<Route> {
 
 const NOT_EMPTY: Name = Name {
     canonical: |name| (!name.is_empty()).then(|| name.to_owned()),
+    ignores_case: true,
     ..Name::VERBATIM
 };
 

@@ -9,7 +9,7 @@ use super::Pipeline;
 use super::host::storage_prefix;
 use super::routing::Target;
 use crate::logical::{Access, bad, is_scan};
-use crate::vault::policies::{Acl, Ask, Operation};
+use crate::vault::policies::{Acl, Ask, Operation, fold_case};
 use crate::vault::replication::Admission;
 use crate::vault::storage::Session;
 use crate::vault::tokens::{Token, Visitor};
@@ -101,7 +101,7 @@ fn check_request(acl: &Acl, target: &Target, request: &Request, creates: bool) -
         check(acl, &Ask::new(Operation::Read, source), Access::Token)?;
     }
     let parameters = parameters(request);
-    let check_as = |rest: &str, creates: bool| {
+    let check_in = |acl: &Acl, mut path: String, creates: bool| {
         let operation = match request.method {
             Method::Read | Method::Help => Operation::Read,
             Method::List if is_scan(request) => Operation::Scan,
@@ -111,7 +111,6 @@ fn check_request(acl: &Acl, target: &Target, request: &Request, creates: bool) -
             Method::Update | Method::Recover if creates => Operation::Create,
             Method::Update | Method::Recover => Operation::Update,
         };
-        let mut path = format!("{}{rest}", target.prefix);
         if request.method == Method::List && !path.ends_with('/') {
             path.push('/');
         }
@@ -127,12 +126,27 @@ fn check_request(acl: &Acl, target: &Target, request: &Request, creates: bool) -
         }
         Ok(page_max)
     };
+    let whole = |rest: &str| format!("{}{rest}", target.prefix);
+    let check_as = |rest: &str, creates: bool| check_in(acl, whole(rest), creates);
     let sent = &path[target.prefix.len()..];
     let Some(matched) = &target.matched else {
         return check_as(sent, false);
     };
-    let page_max = check_as(&matched.canonical, creates)?;
-    if matched.reference.as_ref() != Some(&matched.canonical) {
+    let is_list = request.method == Method::List;
+    let is_canonical = matched.reference.as_ref() == Some(&matched.canonical);
+    let caseless = (matched.route.caseless_segments(&target.prefix)).map(|name| {
+        (
+            acl.caseless(name),
+            fold_case(&whole(&matched.canonical), name),
+        )
+    });
+    let page_max = match caseless {
+        Some((acl, path)) if acl.denies(&path, is_list) => return Err(VaultError::NotAllowed),
+        // The narrowest rule for any spelling applies too.
+        Some((acl, path)) if !is_canonical => check_in(&acl, path, creates)?,
+        _ => check_as(&matched.canonical, creates)?,
+    };
+    if !is_canonical {
         // Without a route, OpenBao checks the path as it was sent, and every write as an update.
         let reference = matched.reference.as_deref();
         check_as(reference.unwrap_or(sent), creates && reference.is_some())?;

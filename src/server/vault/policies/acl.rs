@@ -9,6 +9,7 @@
 use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde_json::{Map, Value, json};
@@ -85,6 +86,7 @@ pub(crate) struct Acl {
     pattern_bytes_max: usize,
     /// Upper limits by glob: they grant nothing, and deny what they do not allow.
     unresolved: BTreeMap<String, Permissions>,
+    caseless: Mutex<BTreeMap<Segments, Arc<Self>>>,
 }
 
 impl Acl {
@@ -108,12 +110,7 @@ impl Acl {
                 Pattern::Unresolved(glob) => (&mut acl.unresolved, glob),
             };
             acl.pattern_bytes_max = acl.pattern_bytes_max.max(path.len());
-            match table.get_mut(path) {
-                Some(known) => known.merge(&rule.permissions),
-                None => {
-                    table.insert(path.clone(), rule.permissions.clone());
-                }
-            }
+            add(table, path.clone(), &rule.permissions);
         }
         acl
     }
@@ -152,6 +149,39 @@ impl Acl {
             page_max: pages.filter(|max| 0 < *max).min().unwrap_or(0),
             unenforceable: permissions.withheld(ask.operation),
         }
+    }
+
+    /// The same rules with the segments of a name that ignores case in lowercase.
+    pub(crate) fn caseless(&self, name: Segments) -> Arc<Self> {
+        let fold = |table: &BTreeMap<String, Permissions>| {
+            let mut folded = BTreeMap::new();
+            for (path, permissions) in table {
+                add(&mut folded, fold_case(path, name), permissions);
+            }
+            folded
+        };
+        let mut known = crate::vault::lock(&self.caseless);
+        Arc::clone(known.entry(name).or_insert_with(|| {
+            Arc::new(Self {
+                is_root: self.is_root,
+                exact: fold(&self.exact),
+                prefixes: fold(&self.prefixes),
+                segments: fold(&self.segments),
+                // A lowercase letter may take more bytes.
+                pattern_bytes_max: 2 * self.pattern_bytes_max,
+                unresolved: fold(&self.unresolved),
+                caseless: Mutex::default(),
+            })
+        }))
+    }
+
+    /// Whether the rule that decides about `path` is a `deny`.
+    pub(crate) fn denies(&self, path: &str, is_list: bool) -> bool {
+        let mut rules = self
+            .deciding(path, is_list)
+            .into_iter()
+            .chain(self.limits(path));
+        rules.any(|rule| rule.capabilities.has(Capabilities::DENY))
     }
 
     /// Whether a client that may write `path` may also recover it from a snapshot.
@@ -286,6 +316,29 @@ impl Acl {
             .max_by(|(one, _), (other, _)| one.cmp(other))
             .map(|(_, permissions)| permissions)
     }
+}
+
+/// The positions of a name's first and last segment in a path.
+type Segments = (usize, usize);
+
+/// Lowercases each character of the name to exactly one character, as Go does.
+pub(crate) fn fold_case(path: &str, (first, last): Segments) -> String {
+    let mut segment = 0;
+    let fold = |letter: char| {
+        segment += usize::from(letter == '/');
+        match (first..=last).contains(&segment) {
+            true => letter.to_lowercase().next(),
+            false => Some(letter),
+        }
+    };
+    path.chars().filter_map(fold).collect()
+}
+
+fn add(table: &mut BTreeMap<String, Permissions>, path: String, permissions: &Permissions) {
+    let entry = table
+        .entry(path)
+        .and_modify(|known| known.merge(permissions));
+    entry.or_insert_with(|| permissions.clone());
 }
 
 fn longest_prefix<'t>(

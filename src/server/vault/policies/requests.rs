@@ -23,6 +23,7 @@ enum Generation {
 
 const NAME: Name = Name {
     canonical: |name| Some(name.trim().to_lowercase()).filter(|_| !name.starts_with('/')),
+    ignores_case: true,
     reference: |name| {
         let parts: Vec<&str> = name
             .trim()

@@ -19,6 +19,7 @@ const PATH: Name = Name {
 };
 const HEADER: Name = Name {
     canonical: |name| (!name.is_empty()).then(|| name.to_lowercase()),
+    ignores_case: true,
     ..Name::VERBATIM
 };
 

@@ -29,6 +29,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .name(Name {
                 canonical: generic,
                 reference: generic,
+                ignores_case: false,
             })
             .read("rate-limit-quotas-read", "Read a rate-limit quota.")
             .returns(QUOTA)
