@@ -1,6 +1,6 @@
 //! The `token_bound_cidrs` field.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
 
@@ -32,6 +32,26 @@ pub fn update(
         *deprecated = current.clone().filter(|_| is_deprecated);
     }
     Ok(())
+}
+
+/// Checks a client against `cidrs`; an empty list admits every client.
+pub fn check(client: Option<IpAddr>, cidrs: &[String]) -> Result<(), VaultError> {
+    if cidrs.is_empty() {
+        return Ok(());
+    }
+    let client = known(client)?;
+    let mut networks = cidrs.iter().filter_map(|cidr| network(cidr));
+    match networks.any(|network| network.contains(&client)) {
+        true => Ok(()),
+        false => Err(VaultError::PermissionDenied),
+    }
+}
+
+/// The client's address, for a restriction that cannot do without it.
+pub fn known(client: Option<IpAddr>) -> Result<IpAddr, VaultError> {
+    client.ok_or(VaultError::Forbidden(
+        "permission denied: bound CIDRs cannot be checked because the client's address is unknown",
+    ))
 }
 
 /// Parses an address or a CIDR block.

@@ -70,6 +70,8 @@ pub struct Environment {
     pub client_address: Option<IpAddr>,
     /// The part of a list that the client asked for and may see.
     pub page: Page,
+    /// The login is repeated in order to renew its token.
+    pub is_renewal: bool,
 }
 
 /// One authorized request to a backend. It does not expose the client's token.
@@ -134,6 +136,11 @@ impl Context {
     /// The client's address. A rule that needs it must deny when it is unknown.
     pub fn client_address(&self) -> Option<IpAddr> {
         self.environment.client_address
+    }
+
+    /// Whether the server repeats a login in order to renew its token.
+    pub fn is_renewal(&self) -> bool {
+        self.environment.is_renewal
     }
 
     /// The requested page of a LIST or SCAN. `folder` lists one folder, given its path

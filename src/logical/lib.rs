@@ -8,6 +8,7 @@ mod backend;
 pub mod cidrs;
 mod context;
 mod error;
+pub mod fairness;
 pub mod fields;
 pub mod glob;
 mod listing;

@@ -64,6 +64,7 @@ impl TestMount {
             leases,
             now: self.now,
             page: Page::ALL,
+            is_renewal: false,
             client_address: Some([127, 0, 0, 1].into()),
         };
         let context = Context::new(Arc::new(request), params, storage.clone(), environment);

@@ -5,11 +5,14 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
-use holdfast_cloud::outbound::{Origin, Pem, Tls, Trust, chain, exchange};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use holdfast_cloud::outbound::{Origin, Pem, Tls, Trust, call, chain};
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, LOCATION};
+use percent_encoding::percent_decode_str;
 use serde_json::Value;
-use tokio::sync::Semaphore;
 
+use crate::logical::fairness::{FairQueue, Source};
 use crate::logical::{BoxFuture, Context, Handler, Reply, Suspended, VaultError};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -33,29 +36,55 @@ pub(super) fn suspend<T: Clone + Send + Sync + 'static>(
 }
 
 /// Bounds all the requests of one login together, including their time in queues.
-pub(super) async fn bounded<T>(work: impl Future<Output = Result<T, String>>) -> Result<T, String> {
+pub(super) async fn bounded<T, E: From<String>>(
+    work: impl Future<Output = Result<T, E>>,
+) -> Result<T, E> {
     let result = tokio::time::timeout(TIMEOUT, work).await;
     result.map_err(|_| format!("no response within {TIMEOUT:?}"))?
 }
 
-/// A JSON client. Its errors quote neither the request nor the response.
+/// A failed request. It quotes neither the request nor the response.
+pub(super) struct Failure {
+    pub(super) reason: String,
+    /// The server has answered with a client error, so trying again would not help.
+    pub(super) is_final: bool,
+}
+
+impl From<String> for Failure {
+    fn from(reason: String) -> Self {
+        Self {
+            reason,
+            is_final: false,
+        }
+    }
+}
+
+impl From<Failure> for String {
+    fn from(failure: Failure) -> Self {
+        failure.reason
+    }
+}
+
+/// A JSON client.
 pub(super) struct Client<'a> {
     /// The trusted certificates; the system's if empty.
     pub(super) ca_pem: &'a str,
     /// A client with a token follows no redirect.
     pub(super) bearer: Option<&'a str>,
+    /// The client for which it waits for a connection.
+    pub(super) source: Source,
 }
 
 impl Client<'_> {
     /// Sends a GET, or a POST if there is a body.
-    pub(super) async fn json(&self, url: &str, body: Option<&Value>) -> Result<Value, String> {
+    pub(super) async fn json(&self, url: &str, body: Option<&Value>) -> Result<Value, Failure> {
         let mut url = url::Url::parse(url).map_err(|error| format!("invalid URL: {error}"))?;
         for _ in 0..=REDIRECTS_MAX {
-            let response = self.send(url.as_str(), body).await?;
+            let response = self.send(url.clone(), body).await?;
             let status = response.status();
             if status.is_success() {
                 return serde_json::from_slice(response.body())
-                    .map_err(|_| "the response is not JSON".to_owned());
+                    .map_err(|_| "the response is not JSON".to_owned().into());
             }
             url = response
                 .headers()
@@ -63,20 +92,26 @@ impl Client<'_> {
                 .filter(|_| status.is_redirection() && self.bearer.is_none())
                 .and_then(|location| url.join(location.to_str().ok()?).ok())
                 .filter(|next| [url.scheme(), "https"].contains(&next.scheme()))
-                .ok_or_else(|| format!("the server responded with {status}"))?;
+                .ok_or_else(|| Failure {
+                    reason: format!("the server responded with {status}"),
+                    is_final: status.is_client_error() && ![408, 429].contains(&status.as_u16()),
+                })?;
         }
-        Err("too many redirects".to_owned())
+        Err("too many redirects".to_owned().into())
     }
 
     async fn send(
         &self,
-        url: &str,
+        mut url: url::Url,
         body: Option<&Value>,
     ) -> Result<http::Response<Vec<u8>>, String> {
         let mut tls = Tls::default();
         if !self.ca_pem.is_empty() {
             tls.trust = Trust::Authorities(Pem::new("the CA bundle", self.ca_pem));
         }
+        let user = format!("{}:{}", url.username(), url.password().unwrap_or_default());
+        let _ = (url.set_username(""), url.set_password(None));
+        let url = url.as_str();
         let remote = tls.at(Origin::parse(url).ok_or("not an http or https URL")?);
         let mut request = match body {
             Some(_) => http::Request::post(url).header(CONTENT_TYPE, "application/json"),
@@ -84,26 +119,30 @@ impl Client<'_> {
         };
         if let Some(token) = self.bearer {
             request = request.header(AUTHORIZATION, format!("Bearer {}", token.trim()));
+        } else if user != ":" {
+            let user = STANDARD.encode(percent_decode_str(&user).collect::<Vec<u8>>());
+            request = request.header(AUTHORIZATION, format!("Basic {user}"));
         }
         let request = request
             .header(ACCEPT, "application/json, */*")
             .body(body.map(Value::to_string).unwrap_or_default().into())
             .map_err(|_| "the bearer token is not a valid header value")?;
-        let _permit = connections(remote.origin()).acquire_owned().await;
-        let response = exchange(&remote, request, RESPONSE_BYTES_MAX).await;
+        let queue = connections(remote.origin());
+        let _slot = queue.enter(self.source).await;
+        let response = call(&remote, request, RESPONSE_BYTES_MAX).await;
         response.map_err(|error| chain(&error))
     }
 }
 
 /// Each origin has its own limit, so one that hangs does not delay the others.
-fn connections(origin: &Origin) -> Arc<Semaphore> {
-    static LIMITS: Mutex<BTreeMap<Origin, Weak<Semaphore>>> = Mutex::new(BTreeMap::new());
+fn connections(origin: &Origin) -> Arc<FairQueue> {
+    static LIMITS: Mutex<BTreeMap<Origin, Weak<FairQueue>>> = Mutex::new(BTreeMap::new());
     let mut limits = LIMITS.lock().unwrap_or_else(PoisonError::into_inner);
     limits
         .get(origin)
         .and_then(Weak::upgrade)
         .unwrap_or_else(|| {
-            let limit = Arc::new(Semaphore::new(CONNECTIONS_PER_ORIGIN));
+            let limit = Arc::new(FairQueue::new(CONNECTIONS_PER_ORIGIN));
             limits.retain(|_, limit| 0 < limit.strong_count());
             limits.insert(origin.clone(), Arc::downgrade(&limit));
             limit

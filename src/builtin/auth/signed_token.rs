@@ -9,7 +9,9 @@ use aws_lc_rs::signature::{ECDSA_P521_SHA512_FIXED, UnparsedPublicKey};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use jsonwebtoken::DecodingKey;
-use serde_json::Value;
+use serde::Deserializer as _;
+use serde::de::{Error as _, MapAccess, Visitor};
+use serde_json::{Map, Value};
 use x509_parser::oid_registry::{
     OID_KEY_TYPE_EC_PUBLIC_KEY, OID_PKCS1_RSAENCRYPTION, OID_SIG_ED25519,
 };
@@ -24,6 +26,7 @@ pub(super) const ALGORITHMS: [&str; 10] = [
     "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA",
 ];
 const TOKEN_BYTES_MAX: usize = 64 << 10;
+const MALFORMED: &str = "malformed JWT";
 
 pub(super) struct PublicKey {
     /// The `kid` of a key from a key set. A PEM key matches any.
@@ -41,7 +44,8 @@ impl PublicKey {
     }
 
     fn from_pem(text: &str) -> Option<Self> {
-        let (_, pem) = parse_x509_pem(text.trim().as_bytes()).ok()?;
+        let (_, pem) =
+            parse_x509_pem(text.trim_start_matches('\u{feff}').trim().as_bytes()).ok()?;
         let info = match pem.parse_x509() {
             Ok(certificate) => certificate.tbs_certificate.subject_pki,
             Err(_) => SubjectPublicKeyInfo::from_der(&pem.contents).ok()?.1,
@@ -54,6 +58,19 @@ impl PublicKey {
             _ => return None,
         };
         Some(Self { id: None, key })
+    }
+
+    /// The public signing keys of a JSON Web Key Set.
+    pub(super) fn from_set(document: &Value) -> Result<Vec<Self>, String> {
+        const KEYS_MAX: usize = 1024;
+        match document["keys"].as_array() {
+            Some(keys) if keys.len() <= KEYS_MAX => {
+                Ok(keys.iter().filter_map(Self::from_jwk).collect())
+            }
+            _ => Err(format!(
+                "the response is not a set of at most {KEYS_MAX} keys"
+            )),
+        }
     }
 
     /// `None` for anything but a public signing key.
@@ -91,52 +108,56 @@ pub(super) struct Expected<'a> {
     pub(super) allows_timeless: bool,
 }
 
-/// A parsed token, not yet verified.
+/// A token that is not yet verified. Decoded claims can take a hundred times the size of their
+/// text, so a login that waits keeps only this.
 pub(super) struct SignedToken {
     pub(super) text: Zeroizing<String>,
     pub(super) algorithm: &'static str,
-    pub(super) claims: Value,
-    pub(super) audiences: Vec<String>,
     key_id: Option<String>,
 }
 
+/// The decoded claims of a token.
+pub(super) struct Claims {
+    pub(super) all: Value,
+    pub(super) audiences: Vec<String>,
+}
+
 impl SignedToken {
+    /// Decodes only the header.
     pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
-        const MALFORMED: &str = "malformed JWT";
         if TOKEN_BYTES_MAX < text.len() {
             return Err("the JWT is longer than 64 KiB");
         }
         let text = text.trim();
-        let [header, claims, _] = text.split('.').collect::<Vec<_>>()[..] else {
+        let [header, _, _] = text.splitn(4, '.').collect::<Vec<_>>()[..] else {
             return Err(MALFORMED);
         };
-        let decode = |part| {
-            serde_json::from_slice(&BASE64.decode(part).ok()?)
-                .ok()
-                .map(Value::Object)
-        };
-        let (header, claims) = decode(header).zip(decode(claims)).ok_or(MALFORMED)?;
+        let header = decode(header)?;
         if !header["crit"].is_null() {
             return Err("unsupported critical (crit) header");
         }
-        let is_text = |name: &str| claims[name].is_null() || claims[name].is_string();
-        if !["iss", "sub", "jti"].into_iter().all(is_text) {
-            return Err("the iss, sub and jti claims must be strings");
-        }
         let algorithm = ALGORITHMS.into_iter().find(|name| header["alg"] == *name);
-        let audiences = values(&claims["aud"])
-            .iter()
-            .map(|name| name.as_str().map(str::to_owned));
         Ok(Self {
             text: text.to_owned().into(),
             algorithm: algorithm.ok_or("unsupported signing algorithm")?,
-            audiences: audiences.collect::<Option<_>>().ok_or(MALFORMED)?,
             key_id: header["kid"]
                 .as_str()
                 .filter(|id| !id.is_empty())
                 .map(str::to_owned),
-            claims,
         })
+    }
+
+    pub(super) fn claims(&self) -> Result<Claims, &'static str> {
+        let all = decode(self.text.split('.').nth(1).unwrap_or_default())?;
+        let is_text = |name: &str| all[name].is_null() || all[name].is_string();
+        if !["iss", "sub", "jti"].into_iter().all(is_text) {
+            return Err("the iss, sub and jti claims must be strings");
+        }
+        let audiences = values(&all["aud"])
+            .iter()
+            .map(|name| name.as_str().map(str::to_owned));
+        let audiences = audiences.collect::<Option<_>>().ok_or(MALFORMED)?;
+        Ok(Claims { all, audiences })
     }
 
     pub(super) fn is_signed_by(&self, keys: &[PublicKey]) -> bool {
@@ -164,16 +185,18 @@ impl SignedToken {
         )
         .ok()
     }
+}
 
+impl Claims {
     pub(super) fn check(
         &self,
         expected: &Expected<'_>,
         now: SystemTime,
     ) -> Result<(), &'static str> {
-        if !expected.issuer.is_empty() && self.claims["iss"] != expected.issuer {
+        if !expected.issuer.is_empty() && self.all["iss"] != expected.issuer {
             return Err("invalid issuer (iss) claim");
         }
-        if !expected.subject.is_empty() && self.claims["sub"] != expected.subject {
+        if !expected.subject.is_empty() && self.all["sub"] != expected.subject {
             return Err("invalid subject (sub) claim");
         }
         if !expected.audiences.is_empty()
@@ -190,7 +213,7 @@ impl SignedToken {
     }
 
     fn check_times(&self, expected: &Expected<'_>, now: SystemTime) -> Result<(), &'static str> {
-        let time = |name: &str| match &self.claims[name] {
+        let time = |name: &str| match &self.all[name] {
             Value::Null => Ok(None),
             value => match value
                 .as_f64()
@@ -228,6 +251,35 @@ impl SignedToken {
         }
         Ok(())
     }
+}
+
+/// The header or the claims. Parsers disagree on which of two equal names counts, so
+/// neither does.
+fn decode(part: &str) -> Result<Value, &'static str> {
+    struct Unique;
+
+    impl<'de> Visitor<'de> for Unique {
+        type Value = Value;
+
+        fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            formatter.write_str("an object")
+        }
+
+        fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<Value, A::Error> {
+            let mut object = Map::new();
+            while let Some((name, value)) = members.next_entry()? {
+                if object.insert(name, value).is_some() {
+                    return Err(A::Error::custom("duplicate name"));
+                }
+            }
+            Ok(object.into())
+        }
+    }
+
+    let json = BASE64.decode(part).map_err(|_| MALFORMED)?;
+    let mut parser = serde_json::Deserializer::from_slice(&json);
+    let object = parser.deserialize_map(Unique).map_err(|_| MALFORMED)?;
+    parser.end().map(|()| object).map_err(|_| MALFORMED)
 }
 
 /// A claim as a list. A single value is a list of one.

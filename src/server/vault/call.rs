@@ -66,6 +66,7 @@ impl<O> Call<O> {
             now: SystemTime::now(),
             client_address: self.session.client.address,
             page: self.page.clone(),
+            is_renewal: false,
         }
     }
 

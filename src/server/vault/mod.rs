@@ -58,6 +58,7 @@ pub use api::*;
 pub use auto_seal::{Seals, Wrapper};
 pub use backup::{AcceptedSnapshot, PreparedSnapshot, Scratch, ScratchError, SnapshotSource};
 
+pub use crate::logical::fairness::Source;
 pub use join::{JoinFailure, LeaderApi, LeaderApiError, MemberSeal};
 pub use pipeline::RequestContext;
 #[doc(hidden)]

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use super::role::Role;
-use crate::auth::signed_token::{SignedToken, values};
+use crate::auth::signed_token::{Claims, values};
 use crate::logical::{Grant, VaultError, bad, glob};
 
-pub(super) fn grant(role: &Role, name: &str, token: &SignedToken) -> Result<Grant, VaultError> {
-    let claims = &token.claims;
+pub(super) fn grant(role: &Role, name: &str, token: &Claims) -> Result<Grant, VaultError> {
+    let claims = &token.all;
     if role.audiences().is_empty() && !token.audiences.is_empty() {
         return bad("audience claim found in JWT but no audiences bound to the role");
     }
@@ -49,6 +49,12 @@ fn check_bound(role: &Role, claims: &Value) -> Result<(), VaultError> {
     let matches =
         |bound: &Value, given: &Value| match (role.bound_claims_type.as_str(), bound, given) {
             ("glob", Value::String(bound), Value::String(given)) => glob::matches(bound, given),
+            // `7.0` is `7`. Two integers are compared exactly.
+            ("" | "string", Value::Number(bound), Value::Number(given))
+                if bound.is_f64() || given.is_f64() =>
+            {
+                bound.as_f64().is_some() && bound.as_f64() == given.as_f64()
+            }
             ("" | "string", Value::String(_) | Value::Bool(_) | Value::Number(_), _) => {
                 bound == given
             }

@@ -1,7 +1,7 @@
 //! Fetches and caches the public keys of identity providers.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
@@ -11,11 +11,15 @@ use super::BAD_SIGNATURE;
 use crate::auth::remote::{Client, bounded};
 use crate::auth::signed_token::{PublicKey, SignedToken};
 
+/// From this age on, a login refreshes the keys in the background.
+const REFRESH_AGE: Duration = Duration::from_secs(10 * 60);
 /// How long a key that its provider has withdrawn may still be trusted.
 const AGE_MAX: Duration = Duration::from_secs(15 * 60);
+/// The same while the provider does not respond.
+const OUTAGE_AGE_MAX: Duration = Duration::from_secs(60 * 60);
 /// Any client can cause a fetch by presenting an unknown key.
 const FETCH_INTERVAL: Duration = Duration::from_millis(500);
-const KEYS_MAX: usize = 256;
+const BACKGROUND_INTERVAL: Duration = Duration::from_secs(15);
 pub(super) const WELL_KNOWN: &str = ".well-known/openid-configuration";
 
 type Keys = Arc<[PublicKey]>;
@@ -32,28 +36,74 @@ pub(super) struct Source {
 
 #[derive(Default)]
 struct Cache {
-    keys: Mutex<Option<(Instant, Keys)>>,
+    known: Mutex<Option<Known>>,
     /// When the last fetch started, and its result. Locked during a fetch.
     last_fetch: tokio::sync::Mutex<Option<(Instant, Option<Fetched>)>>,
 }
 
+struct Known {
+    keys: Keys,
+    fetched: Instant,
+    next_refresh: Instant,
+    /// A fetch has failed since these keys became due.
+    is_provider_down: bool,
+}
+
+impl Known {
+    fn new(keys: Keys, fetched: Instant) -> Self {
+        Self {
+            keys,
+            fetched,
+            next_refresh: fetched + REFRESH_AGE,
+            is_provider_down: false,
+        }
+    }
+}
+
 impl Cache {
-    fn fresh(&self) -> Option<Keys> {
-        let (fetched, keys) = self
-            .keys
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()?;
-        (fetched.elapsed() < AGE_MAX).then_some(keys)
+    fn known(&self) -> MutexGuard<'_, Option<Known>> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn trusted(&self) -> Option<Keys> {
+        let known = self.known();
+        let known = known.as_ref()?;
+        let age_max = if known.is_provider_down {
+            OUTAGE_AGE_MAX
+        } else {
+            AGE_MAX
+        };
+        (known.fetched.elapsed() < age_max).then(|| Arc::clone(&known.keys))
     }
 }
 
 impl Source {
-    /// Never waits for a fetch.
+    /// Never waits for a fetch, but starts one if the keys are due.
     pub(super) fn has_cached_key_of(&self, token: &SignedToken) -> bool {
-        self.cache()
-            .fresh()
-            .is_some_and(|keys| token.is_signed_by(&keys))
+        let (cache, now) = (self.cache(), Instant::now());
+        let Some(keys) = cache.trusted() else {
+            return false;
+        };
+        if let Some(known) = cache.known().as_mut().filter(|it| it.next_refresh <= now) {
+            known.next_refresh = now + BACKGROUND_INTERVAL;
+            let source = self.clone();
+            tokio::spawn(async move { source.refresh_or_note_outage().await.is_ok() });
+        }
+        token.is_signed_by(&keys)
+    }
+
+    async fn refresh_or_note_outage(&self) -> Fetched {
+        let (result, cache) = (bounded(self.refresh()).await, self.cache());
+        if let (Err(error), Some(known)) = (&result, &mut *cache.known())
+            && REFRESH_AGE <= known.fetched.elapsed()
+            && !std::mem::replace(&mut known.is_provider_down, true)
+        {
+            tracing::warn!(
+                error,
+                "failed to refresh a JWT key set; using its known keys"
+            );
+        }
+        result
     }
 
     /// The result of a fetch that starts after this call. Concurrent callers share it.
@@ -70,8 +120,7 @@ impl Source {
         *last = Some((started, None));
         let result = self.fetch().await;
         if let Ok(keys) = &result {
-            *cache.keys.lock().unwrap_or_else(PoisonError::into_inner) =
-                Some((started, Arc::clone(keys)));
+            *cache.known() = Some(Known::new(Arc::clone(keys), started));
         }
         *last = Some((started, Some(result.clone())));
         result
@@ -81,6 +130,7 @@ impl Source {
         let client = Client {
             ca_pem: &self.ca_pem,
             bearer: None,
+            source: Default::default(),
         };
         let mut url = self.url.clone();
         if self.is_issuer {
@@ -95,14 +145,7 @@ impl Source {
                 .ok_or("the discovery document has no jwks_uri")?
                 .to_owned();
         }
-        match client.json(&url, None).await?["keys"].as_array() {
-            Some(keys) if keys.len() <= KEYS_MAX => {
-                Ok(keys.iter().filter_map(PublicKey::from_jwk).collect())
-            }
-            _ => Err(format!(
-                "the response is not a set of at most {KEYS_MAX} keys"
-            )),
-        }
+        PublicKey::from_set(&client.json(&url, None).await?).map(Keys::from)
     }
 
     fn cache(&self) -> Arc<Cache> {
@@ -110,7 +153,7 @@ impl Source {
         const EVICT_ABOVE: usize = 64;
         let mut caches = CACHES.lock().unwrap_or_else(PoisonError::into_inner);
         if EVICT_ABOVE < caches.len() && !caches.contains_key(self) {
-            caches.retain(|_, cache| 1 < Arc::strong_count(cache) || cache.fresh().is_some());
+            caches.retain(|_, cache| 1 < Arc::strong_count(cache) || cache.trusted().is_some());
         }
         Arc::clone(caches.entry(self.clone()).or_default())
     }
@@ -123,15 +166,54 @@ pub(super) async fn find_signer(
 ) -> Result<Source, String> {
     let mut fetches = FuturesUnordered::new();
     for source in sources {
-        fetches.push(async move { (bounded(source.refresh()).await, source) });
+        fetches.push(async move { (source.refresh_or_note_outage().await, source) });
     }
     let mut reason = BAD_SIGNATURE.to_owned();
     while let Some((keys, source)) = fetches.next().await {
         match keys {
             Ok(keys) if token.is_signed_by(&keys) => return Ok(source),
             Ok(_) => {}
+            Err(_) if source.has_cached_key_of(token) => return Ok(source),
             Err(error) => reason = format!("failed to fetch the key set: {error}"),
         }
     }
     Err(reason)
+}
+
+#[cfg(test)]
+mod tests {
+    use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
+    use base64::Engine as _;
+    use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+    use serde_json::json;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn known_keys_outlast_an_outage_for_a_bounded_time() {
+        let pair = Ed25519KeyPair::generate().unwrap();
+        let jwk = json!({"kty": "OKP", "x": BASE64.encode(pair.public_key())});
+        let keys: Keys = [PublicKey::from_jwk(&jwk).unwrap()].into();
+        let message = format!("{}.e30", BASE64.encode(r#"{"alg":"EdDSA"}"#));
+        let signature = BASE64.encode(pair.sign(message.as_bytes()));
+        let token = SignedToken::parse(&format!("{message}.{signature}")).unwrap();
+        let refusing = tokio::net::TcpSocket::new_v4().unwrap();
+        refusing.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        for (seconds, is_trusted) in [(905, true), (3605, false)] {
+            let source = Source {
+                url: format!("http://{}/{seconds}", refusing.local_addr().unwrap()),
+                ca_pem: String::new(),
+                is_issuer: false,
+            };
+            let fetched = Instant::now() - Duration::from_secs(seconds);
+            *source.cache().known() = Some(Known::new(Arc::clone(&keys), fetched));
+            assert!(
+                !source.has_cached_key_of(&token),
+                "it asks the provider first"
+            );
+            let found = find_signer(vec![source.clone()], &token).await;
+            assert_eq!(found.is_ok(), is_trusted);
+            assert_eq!(source.has_cached_key_of(&token), is_trusted);
+        }
+    }
 }

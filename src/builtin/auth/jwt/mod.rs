@@ -90,6 +90,7 @@ fn login(cx: Context, signer: Option<Source>) -> remote::Resumable {
                 .iter()
                 .any(|source| signer.as_ref() == Some(source) || source.has_cached_key_of(&token));
         if is_verified {
+            let token = token.claims().map_err(invalid)?;
             token
                 .check(&role.expected(&config.bound_issuer), cx.now())
                 .map_err(invalid)?;

@@ -1,5 +1,6 @@
 //! `config`: how to reach the Kubernetes API.
 
+use holdfast_cloud::outbound::Pem;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use zeroize::Zeroizing;
@@ -112,8 +113,12 @@ async fn write(cx: Context) -> Result<(), VaultError> {
         return bad("no host provided");
     }
     PublicKey::from_pems(&config.pem_keys)?;
-    if config.ca_pem().await.or_else(bad)?.is_empty() {
-        return bad("kubernetes_ca_cert must be given when disable_local_ca_jwt is true");
+    // Without one, the system's roots apply.
+    let pem = config.ca_pem().await.or_else(bad)?;
+    if !pem.is_empty() {
+        Pem::new("kubernetes_ca_cert", pem)
+            .check_authorities()
+            .or_else(bad)?;
     }
     config.put(cx.storage(), KEY);
     Ok(())

@@ -17,7 +17,7 @@ use super::signed_token::{Expected, PublicKey, SignedToken};
 use super::stored::{Stored, refuse_unknown_restrictions};
 use crate::logical::{
     Access, AuthMethod, Backend, Class, Context, Credential, Grant, Issued, Route, Schema, Storage,
-    VaultError, bad,
+    VaultError, bad, cidrs,
 };
 use account::Account;
 use config::Config;
@@ -36,6 +36,9 @@ pub const BACKEND: Backend = Backend {
     }),
     routes,
 };
+
+/// A login keeps them while it waits for the API server.
+const AUDIENCES_MAX: usize = 100;
 
 fn routes() -> Vec<Route<Context>> {
     vec![
@@ -61,10 +64,17 @@ fn login(cx: Context, passed: Option<(Review, Labels)>) -> Resumable {
         let Some(role) = roles::for_login::<Role>(&cx, &name).await? else {
             return bad(format!("invalid role name {name:?}"));
         };
+        let (client, is_renewal) = (cx.client_address(), cx.is_renewal());
+        if !is_renewal {
+            cidrs::check(client, &role.token.grant()?.bound_cidrs)?;
+        }
         let review = prepare(&cx, &role, &text).await?;
         let Some((_, mut alias_metadata)) = passed.filter(|(passed, _)| *passed == review) else {
             return Ok(suspend(
-                async { review.run().await.map(|metadata| (review, metadata)) },
+                async move {
+                    let metadata = review.run(client.into(), is_renewal).await?;
+                    Ok((review, metadata))
+                },
                 login,
             ));
         };
@@ -97,8 +107,12 @@ async fn prepare(cx: &Context, role: &Role, text: &str) -> Result<Review, VaultE
     if !keys.is_empty() && !token.is_signed_by(&keys) {
         return Err(VaultError::PermissionDenied);
     }
+    let claims = token.claims().map_err(VaultError::Forbidden)?;
     let audiences = match role.audience.as_str() {
-        "" => token.audiences.clone(),
+        "" if AUDIENCES_MAX < claims.audiences.len() => {
+            return Err(VaultError::Forbidden("the JWT has more than 100 audiences"));
+        }
+        "" => claims.audiences.clone(),
         audience => vec![audience.to_owned()],
     };
     let expected = Expected {
@@ -111,10 +125,10 @@ async fn prepare(cx: &Context, role: &Role, text: &str) -> Result<Review, VaultE
         allows_timeless: true,
         ..Expected::default()
     };
-    token
+    claims
         .check(&expected, cx.now())
         .map_err(VaultError::Forbidden)?;
-    let account = Account::of(&token.claims)?;
+    let account = Account::of(&claims.all)?;
     Ok(Review {
         namespace_labels: role.admit(&account)?,
         token: token.text,

@@ -7,9 +7,10 @@ use zeroize::Zeroizing;
 
 use super::account::Account;
 use super::config::Config;
-use crate::auth::remote::{Client, bounded};
+use crate::auth::remote::{Client, Failure, bounded};
 use crate::auth::signed_token::values;
 use crate::logical::VaultError;
+use crate::logical::fairness::Source;
 
 const ANNOTATION_PREFIX: &str = "vault.hashicorp.com/alias-metadata-";
 pub(super) const WRONG_NAMESPACE: VaultError = VaultError::Forbidden("namespace not authorized");
@@ -29,24 +30,27 @@ pub(super) struct Review {
 
 impl Review {
     /// Returns the alias metadata from the account's annotations.
-    pub(super) async fn run(&self) -> Result<Labels, VaultError> {
-        bounded(self.verdict()).await.unwrap_or_else(|error| {
-            tracing::warn!(
-                error,
-                "a request to the Kubernetes API failed during a login"
-            );
-            Err(VaultError::Forbidden(
-                "permission denied: the request to the Kubernetes API failed; see the server log",
-            ))
+    pub(super) async fn run(&self, source: Source, is_renewal: bool) -> Result<Labels, VaultError> {
+        bounded(self.verdict(source)).await.unwrap_or_else(|failure| {
+            let error = failure.reason;
+            tracing::warn!(error, "a request to the Kubernetes API failed during a login");
+            Err(match is_renewal && !failure.is_final {
+                // After a 403, a client gives its token up.
+                true => VaultError::Internal("the Kubernetes API is unavailable: try again".into()),
+                false => VaultError::Forbidden(
+                    "permission denied: the request to the Kubernetes API failed; see the server log",
+                ),
+            })
         })
     }
 
     /// The outer error is a failed request, and the inner one a refusal.
-    async fn verdict(&self) -> Result<Result<Labels, VaultError>, String> {
+    async fn verdict(&self, source: Source) -> Result<Result<Labels, VaultError>, Failure> {
         let (ca_pem, reviewer) = (self.config.ca_pem().await?, self.config.reviewer().await);
         let client = Client {
             ca_pem: &ca_pem,
             bearer: Some(reviewer.as_ref().unwrap_or(&self.token)),
+            source,
         };
         let host = self.config.host.trim_end_matches('/');
         let request = json!({
@@ -61,7 +65,10 @@ impl Review {
         let url = format!("{host}/api/v1/namespaces/{}", self.account.namespace);
         if let Some(wanted) = &self.namespace_labels {
             if reviewer.is_none() {
-                return Err("a namespace selector needs token_reviewer_jwt".to_owned());
+                return Err(Failure {
+                    reason: "a namespace selector needs token_reviewer_jwt".to_owned(),
+                    is_final: true,
+                });
             }
             let labels = &client.json(&url, None).await?["metadata"]["labels"];
             if wanted.iter().any(|(key, value)| labels[key] != *value) {

@@ -4,6 +4,7 @@
 
 mod user;
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use tokio::sync::Semaphore;
@@ -33,7 +34,9 @@ const NAME_BYTES_MAX: usize = 256;
 const PASSWORD_BYTES_MAX: usize = 72;
 /// As OpenBao's.
 const COST: u32 = 10;
-/// Beyond it, one login would take minutes.
+/// What OpenBao accepts in a new hash.
+const NEW_COSTS: RangeInclusive<u32> = 5..=12;
+/// Of a stored hash. Beyond it, one login would take minutes.
 const COST_MAX: u32 = 16;
 /// Of a password that nobody knows: an unknown name takes as long as a known one.
 const NOBODY: &str = "$2a$10$7EqJtq98hPqEX7fNZaFWoOhi5Y2yB8q0nIBxWzqzK1GZQ4pGmOZ8y";
@@ -121,8 +124,11 @@ async fn write(cx: Context, changes: Changes) -> Result<(), VaultError> {
             (true, true) => {}
             (false, false) => return bad("provide either password or password_hash"),
             (false, true) => user.set_hash(&hashed(password).await?),
-            (true, false) if is_hash(&hash) => user.set_hash(&hash),
-            (true, false) => return bad("password_hash is not a valid bcrypt hash"),
+            (true, false) => match cost(&hash) {
+                Some(cost) if NEW_COSTS.contains(&cost) => user.set_hash(&hash),
+                Some(_) => return bad("password_hash must have a bcrypt cost from 5 to 12"),
+                None => return bad("password_hash is not a valid bcrypt hash"),
+            },
         }
     }
     user.put(cx.storage(), &key);
@@ -145,7 +151,7 @@ async fn login(cx: Context) -> Result<Reply, VaultError> {
     let hash = user
         .as_ref()
         .and_then(User::hash)
-        .filter(|hash| is_hash(hash));
+        .filter(|hash| cost(hash).is_some_and(|cost| cost <= COST_MAX));
     let is_known = hash.is_some();
     let verify = move || {
         bcrypt::verify(password.as_bytes(), hash.as_deref().unwrap_or(NOBODY)).unwrap_or(false)
@@ -206,9 +212,8 @@ fn internal(error: impl ToString) -> VaultError {
     VaultError::Internal(error.to_string())
 }
 
-fn is_hash(text: &str) -> bool {
-    let parts = text.parse::<bcrypt::HashParts>();
-    parts.is_ok_and(|parts| parts.get_cost() <= COST_MAX)
+fn cost(hash: &str) -> Option<u32> {
+    Some(hash.parse::<bcrypt::HashParts>().ok()?.get_cost())
 }
 
 const USER: Schema = schema!(

@@ -10,6 +10,9 @@ use crate::vault::Result;
 use crate::vault::mounts::MountEntry;
 use crate::vault::storage::{Batch, Session, Storage};
 
+/// As much as a JWT can hold. Many entities share one storage entry.
+const METADATA_BYTES_MAX: usize = 48 << 10;
+
 /// The identity of a login. Adds to `batch` only what has changed since the last one.
 pub(crate) async fn identity_of_grant(
     storage: &Storage,
@@ -97,7 +100,16 @@ impl Edit {
                 (self.new_entity(), alias)
             }
         };
-        input::check_metadata_size(metadata)?;
+        if METADATA_BYTES_MAX
+            < metadata
+                .iter()
+                .map(|(key, text)| key.len() + text.len())
+                .sum()
+        {
+            return bad(format!(
+                "the login's metadata exceeds {METADATA_BYTES_MAX} bytes"
+            ));
+        }
         alias.metadata.clone_from(metadata);
         alias.updated = Some(Time::now());
         entity.set_alias(alias);

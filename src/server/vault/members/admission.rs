@@ -1,6 +1,7 @@
 //! The active node's side of the join protocol: two unauthenticated routes. A joiner that can
 //! decrypt the challenge holds the unseal key, and is admitted.
 
+use std::collections::HashMap;
 use std::time::Instant;
 
 use aws_lc_rs::hmac;
@@ -9,6 +10,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Map, Value, json};
 
 use super::{Members, Route, lineage};
+use crate::logical::fairness::Source;
 use crate::logical::{Access, Body, Schema, Secondary, bad, data};
 use crate::membership::challenge::{Claim, SERVER_ID_BYTES_MAX};
 use crate::membership::{ChallengeKey, Keyring};
@@ -34,7 +36,11 @@ pub(crate) fn routes() -> Vec<Route> {
             .takes(CHALLENGE_REQUEST)
             .returns(CHALLENGE)
             .responds(429, Body::ERRORS)
-            .run(async |call| call.owner.raft_challenge(&call.request).await),
+            .run(async |call| {
+                call.owner
+                    .raft_challenge(&call.request, call.session.client.address.into())
+                    .await
+            }),
         Route::new("storage/raft/bootstrap/answer")
             .on_secondary(Secondary::Served)
             .access(Access::Unauthenticated)
@@ -54,7 +60,7 @@ impl Members {
     }
 
     // Stateless: the leader derives the answer again when the joiner returns it.
-    async fn raft_challenge(&self, request: &Request) -> Result<Response> {
+    async fn raft_challenge(&self, request: &Request, source: Source) -> Result<Response> {
         let nothing = Map::new();
         let body = request.body.as_ref().unwrap_or(&nothing);
         let server_id = text_field(body, "server_id");
@@ -64,7 +70,7 @@ impl Members {
         if SERVER_ID_BYTES_MAX < server_id.len() {
             return bad("server id exceeds max length");
         }
-        if !lock(&self.challenge_rate).allows(Instant::now()) {
+        if !lock(&self.challenge_rates).allows(source, Instant::now()) {
             return Err(VaultError::TooMany("too many raft challenges in flight"));
         }
         let session = self.storage.session().await?;
@@ -182,8 +188,22 @@ fn proven(body: &Map<String, Value>, key: &ChallengeKey) -> Result<JoinRequest> 
     })
 }
 
-/// A token bucket for challenges, which are unauthenticated and cost a linearizable read each.
-pub(crate) struct Rate {
+/// Limits challenges, which are unauthenticated and cost a linearizable read each.
+#[derive(Default)]
+pub(crate) struct Rates(HashMap<Source, Rate>);
+
+impl Rates {
+    fn allows(&mut self, source: Source, now: Instant) -> bool {
+        const SOURCES_MAX: usize = 1024;
+        if SOURCES_MAX <= self.0.len() {
+            self.0.clear();
+        }
+        self.0.entry(source).or_default().allows(now)
+    }
+}
+
+/// A token bucket.
+struct Rate {
     left: f64,
     at: Option<Instant>,
 }

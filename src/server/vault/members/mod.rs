@@ -24,7 +24,7 @@ use crate::vault::events::{Event, Subscriber};
 use crate::vault::storage::Storage;
 use crate::vault::tasks::{TICK, Tasks, Wake, When};
 use crate::vault::{Result, VaultOptions, lock};
-use admission::Rate;
+use admission::Rates;
 use peer_keyring::PeerKeyringState;
 
 type Call = crate::vault::call::Call<Arc<Members>>;
@@ -37,7 +37,7 @@ pub(super) struct Members {
     generate_peer_keyring: fn() -> Vec<u8>,
     peer_keyring: Mutex<PeerKeyringState>,
     challenge_seed: Zeroizing<[u8; 32]>,
-    challenge_rate: Mutex<Rate>,
+    challenge_rates: Mutex<Rates>,
     /// The configuration file's settings, which apply until storage holds some.
     autopilot_initial: AutopilotConfig,
     /// The stored entry that is in force. Locked while it is read and applied.
@@ -59,7 +59,7 @@ impl Members {
             generate_peer_keyring,
             peer_keyring: Mutex::default(),
             challenge_seed: random_bytes(),
-            challenge_rate: Mutex::default(),
+            challenge_rates: Mutex::default(),
             autopilot_initial: storage.backend().autopilot(),
             autopilot: tokio::sync::Mutex::default(),
             labels: Mutex::default(),

@@ -4,23 +4,22 @@ pub(super) mod tidy;
 
 use std::sync::Arc;
 
-use tokio::sync::{Notify, Semaphore, SemaphorePermit};
+use tokio::sync::{Notify, SemaphorePermit};
 
 use super::Call;
 use super::lockout::Failures;
+use crate::logical::fairness::{FairQueue, Source};
 use crate::logical::{BoxFuture, Credential, Reply, bad};
 use crate::vault::mounts::MountStorage;
 use crate::vault::{Result, VaultError};
 
 /// Checking a password takes a core for a tenth of a second, and needs no token.
 const RUNNING_MAX: usize = 2;
-const WAITING_MAX: usize = 64;
 const NAME_BYTES_MAX: usize = 4096;
 
 /// The active node's state for logins.
 pub(super) struct Logins {
-    running: Semaphore,
-    waiting: Semaphore,
+    running: FairQueue,
     pub(super) failures: Failures,
     pub(super) tidy_wanted: Arc<Notify>,
 }
@@ -28,8 +27,7 @@ pub(super) struct Logins {
 impl Default for Logins {
     fn default() -> Self {
         Self {
-            running: Semaphore::new(RUNNING_MAX),
-            waiting: Semaphore::new(WAITING_MAX),
+            running: FairQueue::new(RUNNING_MAX),
             failures: Failures::default(),
             tidy_wanted: Arc::default(),
         }
@@ -37,11 +35,9 @@ impl Default for Logins {
 }
 
 impl Logins {
-    /// Waits until another password login may run.
-    pub(super) async fn admit(&self) -> Result<SemaphorePermit<'_>> {
-        const TOO_MANY: VaultError = VaultError::TooMany("too many concurrent logins: try again");
-        let _place = self.waiting.try_acquire().map_err(|_| TOO_MANY)?;
-        self.running.acquire().await.map_err(|_| TOO_MANY)
+    /// Waits until another password login may run. The HTTP layer bounds how many wait.
+    pub(super) async fn admit(&self, source: Source) -> SemaphorePermit<'_> {
+        self.running.enter(source).await
     }
 }
 

@@ -162,7 +162,7 @@ impl Pipeline {
             if matches!(access, Access::Login(Credential::Password(_))) && login_turn.is_none() {
                 // The view may be stale after the wait.
                 drop(session);
-                login_turn = Some(self.logins.admit().await?);
+                login_turn = Some(self.logins.admit(context.client.address.into()).await);
                 continue;
             }
             let mount = target

@@ -7,8 +7,8 @@ use super::identity::with_policies;
 use super::lease::Terms;
 use super::new_token::NewToken;
 use super::policies::{check_assignable, sanitized};
-use super::{TokenEntry, Tokens, cidrs, present_salt};
-use crate::logical::{Grant, bad};
+use super::{TokenEntry, Tokens, present_salt};
+use crate::logical::{Grant, bad, cidrs};
 use crate::vault::identity::{IdentityStore, identity_of_grant};
 use crate::vault::mounts::StoredMount;
 use crate::vault::storage::{Batch, Session};
@@ -31,10 +31,10 @@ impl Tokens {
         }
         check_assignable(&policies)?;
         if !grant.allows_any_login_address || grant.binds_client {
-            cidrs::check_client(session, &grant.bound_cidrs)?;
+            cidrs::check(session.client.address, &grant.bound_cidrs)?;
         }
         let bound_cidrs = match grant.binds_client {
-            true => vec![cidrs::known_client(session)?.to_string()],
+            true => vec![cidrs::known(session.client.address)?.to_string()],
             false => grant.bound_cidrs.clone(),
         };
         let identity =

@@ -17,7 +17,6 @@ mod accessors;
 mod acl;
 mod batch_token;
 pub(super) mod capabilities;
-mod cidrs;
 mod creation;
 pub(super) mod cubbyhole;
 mod expiry;
@@ -416,7 +415,7 @@ impl Tokens {
         if let Some(reason) = found.entry.unenforceable() {
             return Err(VaultError::Forbidden(reason));
         }
-        cidrs::check_client(session, found.entry.cidrs())?;
+        crate::logical::cidrs::check(session.client.address, found.entry.cidrs())?;
         Ok(found)
     }
 

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::policies::{lowercase, matches, sanitized};
-use super::{Call, Route, cidrs, object, seconds};
+use super::{Call, Route, object, seconds};
 use crate::logical::{Fields, Name, Schema, bad, data};
 use crate::vault::storage::Session;
 use crate::vault::{Response, Result, VaultError};
@@ -111,7 +111,9 @@ impl Role {
     /// The addresses that a token created by the current client is bound to.
     pub(super) fn cidrs(&self, session: &Session) -> Result<Option<Vec<String>>> {
         if self.token_strictly_bind_ip && listed(self.token_bound_cidrs.as_ref()).is_empty() {
-            return Ok(Some(vec![cidrs::known_client(session)?.to_string()]));
+            return Ok(Some(vec![
+                crate::logical::cidrs::known(session.client.address)?.to_string(),
+            ]));
         }
         Ok(self.token_bound_cidrs.clone())
     }

@@ -46,7 +46,7 @@ struct Wrapped<'a> {
     /// The path of the original request.
     path: &'a str,
     display_name: &'a str,
-    /// The accessor of a token in the response.
+    /// The accessor of a token or an AppRole secret ID in the response.
     accessor: Option<String>,
 }
 
@@ -201,6 +201,9 @@ impl Tokens {
             return Ok(response);
         }
         let accessor = response.auth.as_ref().and_then(|auth| auth.get("accessor"));
+        let is_secret_id = request.path.starts_with("auth/") && request.path.ends_with("secret-id");
+        let data = response.data.as_ref().filter(|_| is_secret_id);
+        let accessor = accessor.or_else(|| data?.get("secret_id_accessor"));
         let accessor = accessor.and_then(Value::as_str).map(str::to_owned);
         let body = match request.path.as_str() {
             UNWRAP => response.data.unwrap_or_default(),

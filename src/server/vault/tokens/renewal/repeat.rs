@@ -34,7 +34,8 @@ impl Call {
             token: None,
             ..*self.request
         };
-        let environment = self.environment(mount);
+        let mut environment = self.environment(mount);
+        environment.is_renewal = true;
         handler(Context::new(
             Arc::new(request),
             Params::default(),

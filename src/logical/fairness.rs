@@ -1,0 +1,97 @@
+//! Shares costly work fairly between client addresses.
+
+use std::collections::HashMap;
+use std::net::{IpAddr, Ipv6Addr};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+/// Who is charged for a request: an IPv4 address, or the /64 that an IPv6 host controls.
+/// All clients with an unknown address are one source.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Source(Option<IpAddr>);
+
+impl From<Option<IpAddr>> for Source {
+    fn from(address: Option<IpAddr>) -> Self {
+        Self(address.map(|address| match address.to_canonical() {
+            IpAddr::V6(host) => Ipv6Addr::from_bits(host.to_bits() >> 64 << 64).into(),
+            v4 => v4,
+        }))
+    }
+}
+
+/// A semaphore that serves the waiting sources in turn, however many requests each has.
+pub struct FairQueue {
+    slots: Semaphore,
+    /// Only the request that holds its source's gate waits for a slot.
+    gates: Mutex<HashMap<Source, Weak<Gate>>>,
+}
+
+type Gate = tokio::sync::Mutex<()>;
+
+impl FairQueue {
+    /// At most `slots` requests run at once.
+    pub fn new(slots: usize) -> Self {
+        Self {
+            slots: Semaphore::new(slots),
+            gates: Mutex::default(),
+        }
+    }
+
+    /// Waits for a slot, which is free again when the result is dropped.
+    pub async fn enter(&self, source: Source) -> SemaphorePermit<'_> {
+        let gate = self.gate(source);
+        let _first_of_source = gate.lock().await;
+        self.slots.acquire().await.expect("it is never closed")
+    }
+
+    fn gate(&self, source: Source) -> Arc<Gate> {
+        let mut gates = self.gates.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(gate) = gates.get(&source).and_then(Weak::upgrade) {
+            return gate;
+        }
+        if gates.len() == gates.capacity() {
+            gates.retain(|_, gate| 0 < gate.strong_count());
+        }
+        let gate = Arc::default();
+        gates.insert(source, Arc::downgrade(&gate));
+        gate
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn source(text: &str) -> Source {
+        text.parse().ok().into()
+    }
+
+    #[tokio::test]
+    async fn latecomer_waits_for_one_request_of_a_busy_source() {
+        let (queue, served) = (Arc::new(FairQueue::new(1)), Arc::<Mutex<Vec<_>>>::default());
+        let held = queue.enter(Source::default()).await;
+        let mut tasks = tokio::task::JoinSet::new();
+        for client in ["10.0.0.1"; 20].into_iter().chain(["10.0.0.2"]) {
+            let (queue, served) = (Arc::clone(&queue), Arc::clone(&served));
+            tasks.spawn(async move {
+                let _slot = queue.enter(source(client)).await;
+                served.lock().unwrap().push(client);
+            });
+            tokio::task::yield_now().await;
+        }
+        drop(held);
+        tasks.join_all().await;
+        assert_eq!(
+            served.lock().unwrap()[..3],
+            ["10.0.0.1", "10.0.0.2", "10.0.0.1"]
+        );
+    }
+
+    #[test]
+    fn ipv6_hosts_are_grouped_by_prefix() {
+        assert_eq!(source("2001:db8::1"), source("2001:db8::ffff:2"));
+        assert_ne!(source("2001:db8::1"), source("2001:db8:0:1::1"));
+        assert_ne!(source("::ffff:10.0.0.1"), source("::ffff:10.0.0.2"));
+    }
+}
