@@ -3,7 +3,7 @@
 use serde_json::{Map, Value, json};
 
 use super::schema::Field;
-use super::{Access, Body, Method, Operation, Route, Schema, object};
+use super::{Access, Body, Method, Operation, Route, Schema, Secondary, object};
 
 const ENVELOPE: &str = "
     request_id      string!
@@ -235,7 +235,10 @@ fn responses<C>(route: &Route<C>, operation: &Operation) -> Vec<(u16, Body)> {
     let is_checked = route.access != Access::Unauthenticated;
     let errors = [
         (400, true),
-        (403, is_checked),
+        (
+            403,
+            is_checked || route.secondary == Secondary::PreferringToken,
+        ),
         (
             404,
             route.pattern.contains('{') || route.handler(Method::List).is_ok(),

@@ -58,6 +58,8 @@ pub enum Secondary {
     Served,
     /// The same, but only POST and PUT.
     WriteOnly,
+    /// It serves the route without a token, and tells the handler if the client has a valid one.
+    PreferringToken,
 }
 
 /// Work outside the server, which yields the handler that continues the request.

@@ -371,3 +371,32 @@ def test_primary_remembers_a_forced_promotion_until_that_cluster_returns(single)
     post(west, PROMOTE, dr_operation_token=token, force=True)
     post(east, DEMOTE)
     assert '"again" has taken over' in refusal(north, PROMOTE, 503, dr_operation_token=token)
+
+
+def test_attempt_with_a_token_cannot_be_disturbed_without_one(single):
+    primary, secondary = single(), single()
+    token, node = replicate(primary, secondary), secondary.nodes[0]
+    path = DR + "secondary/generate-operation-token/"
+
+    def ask(method, route, token=None, **body):
+        return node.request(method, path + route, token, json=body)
+
+    assert ask("PUT", "attempt").ok
+    attempt = ask("PUT", "attempt", token).json()
+    weak = post(primary, "auth/token/create", policies=["default"])["auth"]["client_token"]
+    await_sync(primary, secondary)
+    for stranger in (None, "s.invalid", weak):
+        assert ask("DELETE", "attempt", stranger).status_code == 403
+        answers = [ask(method, "attempt", stranger) for method in ("GET", "PUT")]
+        answers.append(ask("PUT", "update", stranger, key=primary.keys[0], nonce="guess"))
+        assert [answer.status_code for answer in answers] == [200, 400, 400]
+        assert not [answer for answer in answers if attempt["nonce"] in answer.text]
+    # Key holders need only the nonce.
+    done = [ask("PUT", "update", key=key, nonce=attempt["nonce"]) for key in primary.keys]
+    assert done[-1].json()["complete"]
+
+    node.listener(disable_unauthed_dr_operation_token_endpoints=True)
+    restart(node, primary.keys)
+    refused = await_that("a refusal", lambda: ask("PUT", "attempt").json().get("errors"))
+    assert "disable_unauthed_dr_operation_token_endpoints" in refused[0]
+    assert ask("PUT", "attempt", token).ok and ask("DELETE", "attempt", primary.root_token).ok

@@ -6,7 +6,7 @@ use crate::files::{self, TextFile};
 use crate::source::{is_test_file, product_code_of};
 
 /// What finds out whose token it is, and who calls that.
-const FINDERS: [&str; 2] = [".authenticate(", ".identify("];
+const FINDERS: [&str; 3] = [".authenticate(", ".identify(", ".identify_without_use("];
 const ENTRANCES: [&str; 1] = ["src/server/vault/pipeline/authorization.rs"];
 
 fn bypasses(file: &TextFile) -> Vec<String> {

@@ -15,8 +15,14 @@ use crate::vault::storage::Session;
 use crate::vault::tokens::{Token, Visitor};
 use crate::vault::{Method, Request, Result, VaultError, replication};
 
+const NEEDS_TOKEN: &str = "permission denied: this listener sets \
+                           disable_unauthed_dr_operation_token_endpoints, so send a valid token";
 const NEEDS_RECOVER: &str = "permission denied: the policy constrains this path's parameters, so \
                              recovering it needs the recover capability";
+
+/// A listener adds this header to close the tokenless DR routes, so that it survives forwarding.
+/// A client that sends it only restricts itself.
+pub const REQUIRES_TOKEN: &str = "x-holdfast-requires-token";
 
 /// The result of authorizing one attempt.
 #[derive(Default)]
@@ -25,6 +31,8 @@ pub(super) struct Permit {
     pub(super) acl: Arc<Acl>,
     /// The entry that the write was allowed to create, and so must not overwrite.
     pub(super) creates: Option<String>,
+    /// A route that only prefers a token got a valid one.
+    pub(super) has_preferred_token: bool,
 }
 
 impl Pipeline {
@@ -35,6 +43,10 @@ impl Pipeline {
         request: &Request,
         visitor: &mut Visitor,
     ) -> Result<Permit> {
+        if target.prefers_token() && request.method != Method::Help {
+            return Box::pin(self.authorize_preferring_token(session, target, request, visitor))
+                .await;
+        }
         let with_batch_token = match session.unsealed.dr_role.is_secondary() {
             false => None,
             true => {
@@ -61,11 +73,15 @@ impl Pipeline {
         if !needs_token {
             return Ok(Permit::default());
         }
-        let token = self
-            .owners
-            .tokens
-            .identify(session, request, visitor)
-            .await?;
+        let tokens = &self.owners.tokens;
+        // The CLI asks these routes before the real request, so they spend no use.
+        let is_preflight = matches!(access, Access::AnyToken | Access::OptionalToken)
+            && request.method != Method::Help
+            && request.wrap_ttl.is_none();
+        let token = match is_preflight {
+            true => (tokens.identify_without_use(session, request, visitor)).await?,
+            false => tokens.identify(session, request, visitor).await?,
+        };
         let acl = token.entry.acl(session).await?;
         if !acl.is_root() && request.path.split('/').any(|segment| segment == ".") {
             return bad("relative paths not supported");
@@ -84,6 +100,38 @@ impl Pipeline {
             token: Some(token),
             acl,
             creates,
+            has_preferred_token: false,
+        })
+    }
+
+    /// An invalid token counts as none, because the CLI sends whichever one it has.
+    async fn authorize_preferring_token(
+        &self,
+        session: &Session,
+        target: &Target,
+        request: &Request,
+        visitor: &mut Visitor,
+    ) -> Result<Permit> {
+        if !session.unsealed.dr_role.is_secondary() {
+            return Ok(Permit::default());
+        }
+        replication::admit(session, target.system_route(), request).await?;
+        let tokens = &self.owners.tokens;
+        let mut is_valid = replication::has_operation_token(session, request).await?;
+        // A secondary cannot count uses.
+        if !is_valid
+            && let Ok(token) = tokens.identify_without_use(session, request, visitor).await
+            && !token.entry.is_limited()
+            && let Ok(acl) = token.entry.acl(session).await
+        {
+            is_valid = check_request(&acl, target, request, false).is_ok();
+        }
+        if visitor.needs_token && !is_valid {
+            return Err(VaultError::Forbidden(NEEDS_TOKEN));
+        }
+        Ok(Permit {
+            has_preferred_token: is_valid,
+            ..Permit::default()
         })
     }
 }

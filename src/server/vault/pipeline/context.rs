@@ -26,6 +26,11 @@ impl RequestContext {
         self.client.address = address.map(|address| address.to_canonical());
         self
     }
+
+    pub(super) fn has_header(&self, name: &str) -> bool {
+        let exchange = self.exchange.as_ref();
+        exchange.is_some_and(|exchange| exchange.headers.contains_key(name))
+    }
 }
 
 /// One HTTP request, through all attempts on this node.

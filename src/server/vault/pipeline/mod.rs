@@ -40,6 +40,7 @@ use crate::vault::tasks::{TICK, Tasks, Wake, When};
 use crate::vault::tokens::{Tokens, Visitor};
 use crate::vault::{Method, Request, Response, Result, VaultError, is_for_others};
 use authorization::Permit;
+pub use authorization::REQUIRES_TOKEN;
 pub use context::{Exchange, RequestContext};
 pub use endpoint_routes::Endpoint;
 use login::{Logins, tidy};
@@ -159,6 +160,7 @@ impl Pipeline {
                 .admit(&self.owners.controls, context, &session, &target, request)
                 .await?;
             let access = target.access(request.method);
+            visitor.needs_token = target.prefers_token() && context.has_header(REQUIRES_TOKEN);
             if matches!(access, Access::Login(Credential::Password(_))) && login_turn.is_none() {
                 // The view may be stale after the wait.
                 drop(session);

@@ -8,8 +8,8 @@ use crate::logical::{Handler, Reply};
 use crate::physical::RaftRole;
 use crate::vault::backup::{auto_snapshots, loaded_snapshot};
 use crate::vault::members::{admission, autopilot_paths, member_paths, raft_paths};
-use crate::vault::seal::root_generation::OperationTokens;
-use crate::vault::seal::{Seal, key_rotation, new_shares, root_generation, root_key};
+use crate::vault::seal::root_generation::Issuer;
+use crate::vault::seal::{key_rotation, new_shares, root_generation, root_key};
 use crate::vault::system::{mount_paths, remount, sys_paths, tools};
 use crate::vault::tokens::{Caller, capabilities, cubbyhole, lease_paths, wrapping};
 use crate::vault::{Result, VaultError, backup, controls, identity, policies, replication, tokens};
@@ -80,9 +80,13 @@ fn caller(dispatch: Dispatch) -> Caller {
     }
 }
 
-fn issuers(dispatch: Dispatch) -> (Arc<Seal>, Arc<dyn OperationTokens>) {
+fn issuers(dispatch: Dispatch) -> Issuer {
     let owners = &dispatch.pipeline.owners;
-    (owners.seal.clone(), owners.replication.clone())
+    Issuer {
+        seal: owners.seal.clone(),
+        operation_tokens: owners.replication.clone(),
+        has_token: dispatch.permit.has_preferred_token,
+    }
 }
 
 async fn with_raft(call: Call, handler: Handler<Call>) -> Result<Reply> {

@@ -6,7 +6,7 @@ use super::host::hosted;
 use super::recovery::is_about_snapshot;
 use super::{Call, Pipeline, Route, routes};
 use crate::builtin::REGISTRY;
-use crate::logical::{Access, Backend, Class, Matched, Params, find_route};
+use crate::logical::{Access, Backend, Class, Matched, Params, Secondary, find_route};
 use crate::physical::reserve::first_view;
 use crate::vault::mounts::{MountEntry, MountStorage, MountTable, StoredMount, unserved};
 use crate::vault::storage::Session;
@@ -90,6 +90,12 @@ impl Target {
     pub(super) fn system_route(&self) -> Option<&'static Route> {
         let matched = self.matched.as_ref().filter(|it| !it.has_extra_slash)?;
         (self.prefix == "sys/").then_some(matched.route)
+    }
+
+    /// See [`Secondary::PreferringToken`].
+    pub(super) fn prefers_token(&self) -> bool {
+        let route = self.system_route();
+        route.is_some_and(|route| route.secondary == Secondary::PreferringToken)
     }
 
     pub(super) fn is_recoverable(&self) -> bool {

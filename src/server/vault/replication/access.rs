@@ -35,7 +35,7 @@ pub(crate) async fn admit<C>(
 ) -> Result<Admission> {
     let is_served = |route: &&logical::Route<C>| match route.secondary {
         Secondary::Disabled => false,
-        Secondary::Served => request.method != Method::Help,
+        Secondary::Served | Secondary::PreferringToken => request.method != Method::Help,
         Secondary::WriteOnly => request.method == Method::Update,
     };
 
@@ -47,14 +47,10 @@ pub(crate) async fn admit<C>(
         Some(route) if route.access == Access::Unauthenticated => return Ok(Admission::Granted),
         Some(_) => {}
     }
-    let token = operation_token(request)?;
-    if State::read(session)
-        .await?
-        .operation_tokens
-        .contains(&Blob::sha256(token.as_bytes()))
-    {
+    if has_operation_token(session, request).await? {
         return Ok(Admission::Granted);
     }
+    let token = operation_token(request)?;
     // Without key shares, a stored token may be the only way in.
     if !token.starts_with("b.") && !token.starts_with("hvb.") && has_shares(session).await? {
         return Err(VaultError::Forbidden(
@@ -72,6 +68,12 @@ pub(crate) async fn admit<C>(
         token: Some(token),
         ..*request
     })))
+}
+
+/// Whether the request presents a token that was made from key shares.
+pub(crate) async fn has_operation_token(session: &Session, request: &Request) -> Result<bool> {
+    let hash = Blob::sha256(operation_token(request)?.as_bytes());
+    Ok(State::read(session).await?.operation_tokens.contains(&hash))
 }
 
 /// From the body, or else from the token header.

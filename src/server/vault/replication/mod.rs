@@ -32,7 +32,7 @@ use crate::vault::storage::Storage;
 use crate::vault::storage::dr::Role;
 use crate::vault::tasks::{Tasks, Wake, When};
 use crate::vault::{VaultError, VaultOptions, lock};
-pub(super) use access::{Admission, admit};
+pub(super) use access::{Admission, admit, has_operation_token};
 pub(super) use health::problem;
 pub(super) use routes::routes;
 pub(super) use scope::without_dr_state;

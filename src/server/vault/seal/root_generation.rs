@@ -23,8 +23,19 @@ use crate::vault::storage::{Committed, Session};
 use crate::vault::tokens::ROOT_TOKEN_BYTES;
 use crate::vault::{Response, Result, VaultError, lock, object, random_text, tokens};
 
-type Call = crate::vault::call::Call<(Arc<Seal>, Arc<dyn OperationTokens>)>;
+type Call = crate::vault::call::Call<Issuer>;
 type Route = crate::logical::Route<Call>;
+
+const PROTECTED: &str =
+    "permission denied: this attempt was started with a token, so only a valid token can cancel it";
+
+/// What the pipeline lends to these routes.
+pub(crate) struct Issuer {
+    pub(crate) seal: Arc<Seal>,
+    pub(crate) operation_tokens: Arc<dyn OperationTokens>,
+    /// The client of a DR secondary has presented a valid token.
+    pub(crate) has_token: bool,
+}
 
 /// Issues the token that takes the place of a root token on a DR secondary.
 pub(crate) trait OperationTokens: Send + Sync {
@@ -39,8 +50,17 @@ pub(crate) struct RootGeneration {
     /// The threshold was reached, and further shares are rejected: a second token under the same
     /// password would reveal both.
     is_being_made: bool,
-    /// Started on a DR secondary, without a token, so it must never yield a root token.
+    /// Started on a DR secondary, perhaps without a token, so it must never yield a root token.
     is_for_dr: bool,
+    /// Started there with a token. A client without one can neither cancel it nor learn its
+    /// nonce, with which it could submit false shares.
+    has_token: bool,
+}
+
+impl RootGeneration {
+    fn is_hidden_from(&self, call: &Call) -> bool {
+        self.has_token && !call.owner.has_token && call.session.unsealed.dr_role.is_secondary()
+    }
 }
 
 /// The same operations under OpenBao's paths and under Vault's.
@@ -54,15 +74,15 @@ macro_rules! generation_routes {
                 .read(concat!($name, "-read-progress"), "Read the progress.")
                 .responds(200, $body)
                 .responds(405, Body::ERRORS)
-                .run(async |call| call.owner.0.root_generation_status(&call.session, "").await)
+                .run(async |call| call.owner.seal.root_generation_status(&call, "").await)
                 .write(concat!($name, "-initialize"), "Start generating the token.")
                 .takes(ROOT_GENERATION_REQUEST)
                 .responds(200, $body)
                 .responds(405, Body::ERRORS)
-                .run(async |call| call.owner.0.begin_root_generation(&call).await)
+                .run(async |call| call.owner.seal.begin_root_generation(&call).await)
                 .delete(concat!($name, "-cancel"), "Cancel the attempt.")
                 .responds(405, Body::ERRORS)
-                .run(async |call| call.owner.0.cancel_root_generation()),
+                .run(async |call| call.owner.seal.cancel_root_generation(&call)),
             Route::new(concat!($path, "/update"))
                 .write(concat!($name, "-update"), "Submit a key share.")
                 .takes(SHARE_REQUEST)
@@ -70,10 +90,7 @@ macro_rules! generation_routes {
                 .responds(405, Body::ERRORS)
                 .run(async |call| {
                     let given = GivenShare::of(&call.request, Purpose::RootToken)?;
-                    call.owner
-                        .0
-                        .consent_to_root_token(&call.session, &given, &*call.owner.1)
-                        .await
+                    call.owner.seal.consent_to_root_token(&call, &given).await
                 }),
         ]
     };
@@ -91,7 +108,7 @@ pub(crate) fn routes() -> Vec<Route> {
     .map(|route| {
         route
             .access(Access::Unauthenticated)
-            .on_secondary(Secondary::Served)
+            .on_secondary(Secondary::PreferringToken)
             .around(require_secondary)
             .around(in_vault_format)
     });
@@ -132,8 +149,14 @@ async fn in_vault_format(mut call: Call, handler: Handler<Call>) -> Result<Reply
 }
 
 impl Seal {
-    fn cancel_root_generation(&self) -> Result<Response> {
+    fn cancel_root_generation(&self, call: &Call) -> Result<Response> {
         let generation = &mut lock(&self.consents).root_generation;
+        if generation
+            .as_ref()
+            .is_some_and(|now| now.is_hidden_from(call))
+        {
+            return Err(VaultError::Forbidden(PROTECTED));
+        }
         if generation.as_ref().is_some_and(|now| now.is_being_made) {
             return refuse_while_done();
         }
@@ -143,10 +166,10 @@ impl Seal {
 
     async fn root_generation_status(
         &self,
-        session: &Session,
+        call: &Call,
         one_time_password: &str,
     ) -> Result<Response> {
-        let required = stored_seal_config(session).await?.secret_threshold;
+        let required = stored_seal_config(&call.session).await?.secret_threshold;
         let consents = lock(&self.consents);
         let generation = consents.root_generation.as_ref();
         let mut status = object(json!({
@@ -157,7 +180,7 @@ impl Seal {
             "otp": one_time_password,
             "otp_length": ROOT_TOKEN_BYTES,
         }));
-        if let Some(generation) = generation {
+        if let Some(generation) = generation.filter(|now| !now.is_hidden_from(call)) {
             status.insert("nonce".to_owned(), json!(generation.consent.nonce()));
             status.insert("pgp_fingerprint".to_owned(), json!(""));
         }
@@ -186,6 +209,10 @@ impl Seal {
         let required = stored_seal_config(session).await?.secret_threshold;
         {
             let mut consents = self.consents_to_begin()?;
+            // An attempt without a token must not block one that has a token.
+            let has_token = call.owner.has_token;
+            (consents.root_generation)
+                .take_if(|now| has_token && !now.has_token && !now.is_being_made);
             if consents.root_generation.is_some() {
                 return bad("root generation already in progress for this namespace");
             }
@@ -194,20 +221,17 @@ impl Seal {
                 one_time_password,
                 is_being_made: false,
                 is_for_dr: session.unsealed.dr_role.is_secondary(),
+                has_token,
             });
         }
         tracing::info!("root token generation started");
-        self.root_generation_status(session, &told).await
+        self.root_generation_status(call, &told).await
     }
 
     // Rejects shares with 400. Vault and OpenBao use 500 on the routes that need a token, which
     // makes their client send the same share again.
-    async fn consent_to_root_token(
-        &self,
-        session: &Session,
-        given: &GivenShare,
-        dr: &dyn OperationTokens,
-    ) -> Result<Response> {
+    async fn consent_to_root_token(&self, call: &Call, given: &GivenShare) -> Result<Response> {
+        let (session, dr) = (&*call.session, &*call.owner.operation_tokens);
         let (combined, count, required, one_time_password) = {
             let mut consents = lock(&self.consents);
             let is_for_dr = session.unsealed.dr_role.is_secondary();
@@ -219,6 +243,9 @@ impl Seal {
             };
             if generation.is_being_made {
                 return refuse_while_done();
+            }
+            if generation.is_hidden_from(call) && given.nonce != generation.consent.nonce() {
+                return bad("incorrect nonce supplied");
             }
             let consent = &mut generation.consent;
             let combined = consent.give(given)?;

@@ -232,7 +232,7 @@ impl TokenEntry {
     }
 
     /// Whether the token has a use limit.
-    fn is_limited(&self) -> bool {
+    pub(crate) fn is_limited(&self) -> bool {
         self.num_uses != 0
     }
 

@@ -35,6 +35,8 @@ pub(crate) struct Visitor {
     pub(crate) page_max: u64,
     // Keeps a retry from counting the use again.
     pub(crate) is_counted: bool,
+    /// The client's listener requires a token where the route only prefers one.
+    pub(crate) needs_token: bool,
 }
 
 impl Visitor {
@@ -73,6 +75,18 @@ impl Tokens {
         }
         visitor.token = Some(token.clone());
         Ok(token)
+    }
+
+    /// Returns the request's valid token.
+    pub(crate) async fn identify_without_use(
+        &self,
+        session: &Session,
+        request: &Request,
+        visitor: &mut Visitor,
+    ) -> Result<Token> {
+        let text = request.token.as_ref().map(|text| text.as_str());
+        let token = self.presented(session, text).await?;
+        Ok(visitor.token.insert(token).clone())
     }
 
     async fn count_use(&self, name: &str) -> Result<Token> {
