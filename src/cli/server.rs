@@ -200,8 +200,8 @@ impl Server {
         })
     }
 
-    /// Reads certificates, audit devices and the log level again; what cannot be read leaves
-    /// things as they are.
+    /// Reads certificates, audit devices, seal credentials and the log level again; what cannot
+    /// be read leaves things as they are.
     fn reload(&self, flags: &ServerFlags, level: &LogLevel) {
         systemd::reloading();
         for tls in &self.tls {
@@ -216,7 +216,10 @@ impl Server {
             .map(|(_, extras)| extras.settings.audit.clone());
         self.vault.reload_audit(audit.ok());
         match loaded {
-            Ok((config, _)) => level.set(config.log_level),
+            Ok((config, extras)) => {
+                level.set(config.log_level);
+                holdfast_server::vault::reload_seal_credentials(&self.vault, extras.seals);
+            }
             Err(error) => tracing::error!(%error, "failed to reload configuration"),
         }
         systemd::ready();

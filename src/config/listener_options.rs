@@ -35,6 +35,7 @@ pub(super) fn read(section: &mut Section<'_>) -> Result<ListenerOptions, ConfigE
         response_headers: response_headers(section)?,
         require_request_header: section.is_true("require_request_header")?,
         hides_replication_status: section.is_true("disable_replication_status_endpoints")?,
+        closes_dr_routes: section.is_true("disable_unauthed_dr_operation_token_endpoints")?,
         serves_ui: false,
         metrics_path: None,
         redacted,

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use holdfast_server::vault::REQUIRES_TOKEN;
 use http_body_util::BodyExt;
+use hyper::header::HeaderValue;
 use hyper::{HeaderMap, Method, Request, StatusCode};
 use serde_json::{Map, Value};
 
@@ -31,6 +33,8 @@ pub(crate) struct ListenerOptions {
     /// Serves the cluster page at `/ui/`.
     pub(crate) serves_ui: bool,
     pub(crate) hides_replication_status: bool,
+    /// Generating a DR operation token needs a token.
+    pub(crate) closes_dr_routes: bool,
     /// Replaces `/v1/sys/metrics` on a listener that serves only metrics.
     pub(crate) metrics_path: Option<String>,
     /// Fields to blank in unauthenticated status responses.
@@ -118,6 +122,10 @@ impl ListenerOptions {
                 .filter(|_| request.uri().path() == path)
                 .unwrap_or_default();
         }
+        if self.closes_dr_routes {
+            let value = HeaderValue::from_static("true");
+            request.headers_mut().insert(REQUIRES_TOKEN, value);
+        }
         if self.json_limits != JsonLimits::default() {
             request.extensions_mut().insert(self.json_limits);
         }
@@ -195,7 +203,7 @@ mod tests {
     use std::sync::Arc;
     use std::time::Instant;
 
-    use hyper::header::{CONTENT_SECURITY_POLICY, HeaderValue, X_FRAME_OPTIONS};
+    use hyper::header::{CONTENT_SECURITY_POLICY, X_FRAME_OPTIONS};
 
     use super::*;
     use crate::http::entrance::Before;

@@ -265,3 +265,46 @@ def test_controls_move_both_ways_and_a_broken_device_can_be_replaced(fresh_clust
     back = fresh_cluster(1, False, kind="openbao").form(1, 1)
     restore(ours, back)
     assert state(back) == state(ours)
+
+
+def test_head_is_audited_and_times_stay_readable(audited):
+    node, root = audited.await_active(), audited.root_token
+    node.request("HEAD", "kv/head", root)
+    assert records(node.trail, "kv/head")[0]["request"]["operation"] == "header"
+    put(audited, "sys/mounts/timed", type="kv-v2")
+    await_that("the mount", lambda: node.request("GET", "timed/config", root).ok)
+    written = put(audited, "timed/data/a", data={"expiry_time": "soon"})["data"]
+    record = records(node.trail, "timed/data/a")[-1]
+    assert record["response"]["data"]["created_time"] == written["created_time"]
+    assert record["request"]["data"]["data"] == {"expiry_time": hashed(audited, "soon")}
+
+
+def test_standby_without_a_device_forwards_while_the_active_node_audits(fresh_cluster):
+    cluster = fresh_cluster(2, formed=False, performance_multiplier=4)
+    active, standby = cluster.nodes
+    plain, trail = active.config.read_text(), active.directory / "trail"
+    configure(active, stanza("main", trail))
+    cluster.form(1, 1).mount_kv()
+    assert standby.read("kv/a", cluster.root_token) == 404
+    assert len(records(trail, "kv/a")) == 2
+    assert standby.request("GET", "sys/storage/raft/snapshot", cluster.root_token).status_code < 400
+    if active.kind == "holdfast":
+        assert len(records(trail, "sys/storage/raft/snapshot")) == 2
+        active.config.write_text(plain)
+        active.process.send_signal(signal.SIGHUP)
+        await_that("a warning", lambda: "no longer audits" in active.log.read_text())
+
+
+@pytest.mark.beyond_openbao("its syslog device has no socket_path")
+def test_syslog_has_local_time(fresh_cluster, tmp_path_factory):
+    cluster, path = fresh_cluster(1, formed=False), str(tmp_path_factory.mktemp("s") / "log")
+    cluster.nodes[0].environment["TZ"] = "EAST-9"
+    configure(cluster.nodes[0], ALLOW)
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as server:
+        server.bind(path)
+        server.settimeout(30)
+        put(cluster.form(1, 1), "sys/audit/syslog", type="syslog", options={"socket_path": path})
+        head, line = server.recv(65536).decode().split(": ", 1)
+    hours = int(head.split()[2][:2]) - int(json.loads(line)["time"][11:13])
+    # The hour may turn between the two clock readings.
+    assert hours % 24 in (9, 10)

@@ -63,11 +63,14 @@ pub use join::{JoinFailure, LeaderApi, LeaderApiError, MemberSeal};
 pub use pipeline::RequestContext;
 #[doc(hidden)]
 pub use pipeline::{Endpoint, Exchange};
+pub use pipeline::{REQUIRES_TOKEN, Refusal};
 pub use seal::{AutoSealStatus, MIGRATION, refuse_migrating};
 #[doc(hidden)]
 pub use service::ambient::{client_address, with_client_address};
 #[doc(hidden)]
-pub use service::{bootstrap_with_share, problems::problems};
+pub use service::{
+    bootstrap_with_share, note_refusal, problems::problems, reload_seal_credentials,
+};
 #[doc(hidden)]
 pub use settings::{AuditDevice, AuditSettings, Settings, UserLockout};
 pub use tokens::wrapping::wrap_ttl;

@@ -33,6 +33,7 @@ pub(crate) struct Loaded {
     applied_index: u64,
     settings: Arc<Settings>,
     pub(crate) audit: audit::Broker,
+    is_audit_required: bool,
     pub(crate) quotas: quotas::Quotas,
     cors: cors::Cors,
 }
@@ -43,6 +44,7 @@ pub(crate) struct Controls {
     newest: ArcSwapOption<Loaded>,
     loading: tokio::sync::Mutex<()>,
     is_outdated: Arc<Notify>,
+    is_marker_outdated: Arc<Notify>,
 }
 
 impl Call {
@@ -57,6 +59,7 @@ impl Subscriber for Controls {
             Event::Sealed => self.newest.store(None),
             // Reloading replaces the keys, and keeps the counters of unchanged quotas.
             Event::StateReplaced => self.is_outdated.notify_one(),
+            Event::BecameActive => self.is_marker_outdated.notify_one(),
             _ => {}
         }
     }
@@ -81,6 +84,7 @@ impl Controls {
             newest: ArcSwapOption::empty(),
             loading: tokio::sync::Mutex::default(),
             is_outdated: Arc::default(),
+            is_marker_outdated: Arc::default(),
         })
     }
 
@@ -91,6 +95,11 @@ impl Controls {
             self,
             |controls, ()| Box::pin(controls.follow_replacement()),
         );
+        let wake = Wake::OnSignal(Arc::clone(&self.is_marker_outdated), TICK);
+        let task = ("audit coverage", When::ServingClients, wake);
+        tasks.spawn(task, self, |controls, checked| {
+            Box::pin(controls.update_marker(checked))
+        });
     }
 
     async fn follow_replacement(&self) -> Result<()> {
@@ -105,9 +114,9 @@ impl Controls {
         self.newest.load().as_deref().is_some_and(test)
     }
 
-    /// Whether a device is enabled, as far as this node knows without reading storage.
-    pub(crate) fn audits(&self) -> bool {
-        self.cached_satisfy(|held| held.audit.is_enabled())
+    /// Whether there is a device or a quota, as far as this node knows without reading storage.
+    pub(crate) fn apply(&self) -> bool {
+        self.cached_satisfy(|held| held.audit.is_enabled() || !held.quotas.is_empty())
             || !self.storage.settings().audit.devices.is_empty()
     }
 
@@ -151,6 +160,7 @@ impl Controls {
             restore_epoch: session.reader.restore_epoch(),
             applied_index: session.reader.applied_index(),
             audit: audit::Broker::load(session, &settings.audit, open).await?,
+            is_audit_required: session.stored(audit::coverage::MARKER).await?.is_some(),
             quotas: quotas::Quotas::load(session, counted).await?,
             cors: read(session, cors::CONFIG).await?.unwrap_or_default(),
             settings,

@@ -18,6 +18,17 @@ use crate::vault::{Endpoint, Method, Request, Response, VaultError, lock};
 const UNCOUNTABLE: &str =
     "permission denied: only the active node accepts a limited-use token for this path";
 
+/// Why a request never reached the pipeline.
+#[derive(Clone, Copy, Debug)]
+pub enum Refusal {
+    /// Its body needs a valid token.
+    Denied(Method),
+    /// No logical path serves HEAD.
+    Head,
+    /// It cannot be parsed, or exceeds a limit. It is not audited.
+    Malformed,
+}
+
 /// A restore is authorized before and after its upload, but counted and audited once.
 #[derive(Default)]
 pub(super) struct Progress {
@@ -107,6 +118,10 @@ impl Pipeline {
                 return Ok(());
             }
             let (request, target) = (exchange.request(method, sent, token), target_of(sent)?);
+            if !Endpoint::is_at(sent, Endpoint::is_node_local) {
+                let controls = &self.owners.controls;
+                controls.require_audit(&*controls.of(session).await?, &request)?;
+            }
             trail
                 .admit(&self.owners.controls, context, session, &target, &request)
                 .await?;
@@ -136,29 +151,47 @@ impl Pipeline {
         admitted
     }
 
-    /// Audits the current request, which was denied before it reached the pipeline.
-    pub(crate) async fn audit_denial(
+    /// Applies the quota and audit steps to a request that the HTTP layer has refused.
+    pub(crate) async fn note_refusal(
         &self,
         context: &RequestContext,
-        method: Method,
+        refusal: Refusal,
         token: Option<&str>,
     ) {
-        if let Some(exchange) = &context.exchange {
-            let request = exchange.request(method, &exchange.path, token);
-            self.audit_refusal(context, &request, &VaultError::PermissionDenied)
-                .await;
-        }
+        let Some(exchange) = &context.exchange else {
+            return;
+        };
+        let (method, error, trail) = match refusal {
+            Refusal::Denied(method) => {
+                (method, Some(VaultError::PermissionDenied), Trail::default())
+            }
+            Refusal::Head => (
+                Method::Read,
+                Some(VaultError::UnsupportedOperation),
+                Trail::of_head(),
+            ),
+            // These are never limited.
+            Refusal::Malformed if Endpoint::is_at(&exchange.path, Endpoint::precedes_tokens) => {
+                return;
+            }
+            Refusal::Malformed => (Method::Update, None, Trail::default()),
+        };
+        let request = exchange.request(method, &exchange.path, token);
+        self.trace_refusal(context, &request, trail, error.as_ref())
+            .await;
     }
 
-    /// The request has failed already, so a failure to audit it changes nothing.
-    pub(super) async fn audit_refusal(
+    /// Counts the request, and audits it if `error` is given. It has failed already, so a
+    /// failure here changes nothing.
+    pub(super) async fn trace_refusal(
         &self,
         context: &RequestContext,
         request: &Request,
-        error: &VaultError,
+        mut trail: Trail,
+        error: Option<&VaultError>,
     ) {
-        // An anonymous client must not cause database queries unless auditing is on.
-        if self.storage.backend().raft_role() != RaftRole::Storage && !self.owners.controls.audits()
+        // An anonymous client must not cause database queries unless a control needs them.
+        if self.storage.backend().raft_role() != RaftRole::Storage && !self.owners.controls.apply()
         {
             return;
         }
@@ -166,13 +199,14 @@ impl Pipeline {
             let session = self.storage.local_session().await?;
             let session = session.for_client(&context.client);
             let target = Target::find(&session, &request.path).await?;
-            let mut trail = Trail::default();
             trail
                 .admit(&self.owners.controls, context, &session, &target, request)
                 .await?;
-            trail
-                .log_request(&session, &target, request, &Visitor::default(), Some(error))
-                .await?;
+            if error.is_some() {
+                trail
+                    .log_request(&session, &target, request, &Visitor::default(), error)
+                    .await?;
+            }
             trail.log_response(&Ok(Response::default())).await
         };
         if let Err(error) = Box::pin(logged).await {

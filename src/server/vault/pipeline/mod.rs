@@ -42,6 +42,7 @@ use crate::vault::{Method, Request, Response, Result, VaultError, is_for_others}
 use authorization::Permit;
 pub use authorization::REQUIRES_TOKEN;
 pub use context::{Exchange, RequestContext};
+pub use endpoint::Refusal;
 pub use endpoint_routes::Endpoint;
 use login::{Logins, tidy};
 use recovery::{is_about_snapshot, serve_from_snapshot};
@@ -134,7 +135,7 @@ impl Pipeline {
         if let Err(error @ VaultError::BadRequest(_)) = &result
             && !trail.is_admitted()
         {
-            Box::pin(self.audit_refusal(&context, &request, error)).await;
+            Box::pin(self.trace_refusal(&context, &request, Trail::default(), Some(error))).await;
         }
         trail.log_response(&result).await.and(result)
     }
@@ -157,7 +158,7 @@ impl Pipeline {
                 .map_err(|error| visitor.failure(error))?;
             let session = session.for_client(&context.client);
             trail
-                .admit(&self.owners.controls, context, &session, &target, request)
+                .admit_or_forward(&self.owners.controls, context, (&session, &target), request)
                 .await?;
             let access = target.access(request.method);
             visitor.needs_token = target.prefers_token() && context.has_header(REQUIRES_TOKEN);

@@ -30,11 +30,36 @@ pub(super) struct Trail {
     exchange: Weak<Exchange>,
     /// The request's record, once a device has accepted it.
     logged: Option<Arc<Record>>,
+    is_head: bool,
 }
 
 impl Trail {
+    /// For a HEAD request, which has no [`Method`].
+    pub(super) fn of_head() -> Self {
+        Self {
+            is_head: true,
+            ..Self::default()
+        }
+    }
+
     pub(super) fn is_admitted(&self) -> bool {
         self.controls.is_some()
+    }
+
+    /// As [`Self::admit`], but first sends a request that this node cannot audit elsewhere.
+    pub(super) async fn admit_or_forward(
+        &mut self,
+        controls: &Controls,
+        context: &RequestContext,
+        (session, target): (&Session, &Target),
+        request: &Request,
+    ) -> Result<()> {
+        if self.is_admitted() {
+            return Ok(());
+        }
+        let loaded = controls.of(session).await?;
+        controls.require_audit(&loaded, request)?;
+        self.charge(loaded, context, session, target, request).await
     }
 
     /// Finds the audit devices and applies the rate-limit quota.
@@ -49,7 +74,19 @@ impl Trail {
         if self.is_admitted() {
             return Ok(());
         }
-        let quotas = &self.controls.insert(controls.of(session).await?).quotas;
+        let loaded = controls.of(session).await?;
+        self.charge(loaded, context, session, target, request).await
+    }
+
+    async fn charge(
+        &mut self,
+        loaded: Arc<Loaded>,
+        context: &RequestContext,
+        session: &Session,
+        target: &Target,
+        request: &Request,
+    ) -> Result<()> {
+        let quotas = &self.controls.insert(loaded).quotas;
         let exchange = context.exchange.clone().unwrap_or_default();
         self.exchange = Arc::downgrade(&exchange);
         if exchange.quota_headers.get().is_some() {
@@ -101,6 +138,9 @@ impl Trail {
             Box::pin(describe(session, target, request, visitor.token.as_ref())).await?;
         let exchange = self.exchange.upgrade().unwrap_or_default();
         add_headers(&mut record, broker, &exchange);
+        if self.is_head {
+            record.entry["request"]["operation"] = "header".into();
+        }
         record.entry["request"]["id"] = exchange.id().into();
         record.entry["error"] = json!(denial.map(ToString::to_string));
         record.entry["auth"]["policy_results"] = json!({"allowed": denial.is_none()});

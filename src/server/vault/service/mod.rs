@@ -13,7 +13,7 @@ use crate::peer::link::Acceptor;
 use crate::physical::PhysicalError;
 use crate::vault::auto_seal::Seals;
 use crate::vault::controls::cors::Cors;
-use crate::vault::pipeline::RequestContext;
+use crate::vault::pipeline::{Refusal, RequestContext};
 use crate::vault::policies::Operation;
 use crate::vault::settings::Settings;
 use crate::vault::storage::Session;
@@ -146,7 +146,7 @@ impl Vault {
     #[doc(hidden)]
     pub async fn audit_denial(&self, method: Method, token: Option<&str>) {
         self.pipeline
-            .audit_denial(&ambient::current(), method, token)
+            .note_refusal(&ambient::current(), Refusal::Denied(method), token)
             .await;
     }
 
@@ -207,4 +207,15 @@ impl Vault {
 #[doc(hidden)]
 pub async fn bootstrap_with_share(vault: &Vault, key: &str) -> Result<(usize, usize), VaultError> {
     vault.seal.bootstrap_with_share(key).await
+}
+
+/// Applies the credentials of the `seal` stanzas after the configuration was reloaded.
+pub fn reload_seal_credentials(vault: &Vault, seals: Seals) {
+    vault.seal.reload_credentials(seals);
+}
+
+/// Applies the quota and audit steps to the current request, which the HTTP layer has refused.
+pub async fn note_refusal(vault: &Vault, refusal: Refusal, token: Option<&str>) {
+    let context = ambient::current();
+    vault.pipeline.note_refusal(&context, refusal, token).await;
 }

@@ -1,5 +1,6 @@
 //! Audit devices: those in storage, and those in this node's configuration.
 
+pub(super) mod coverage;
 mod options;
 mod paths;
 mod record;
@@ -180,6 +181,7 @@ impl Controls {
         let mut settings = Settings::clone(&self.storage.settings());
         settings.audit = audit.unwrap_or(settings.audit);
         self.storage.configure(settings);
+        self.is_marker_outdated.notify_one();
         tracing::info!("audit devices reloaded");
     }
 }

@@ -145,7 +145,10 @@ impl Serialize for Rendered<'_> {
                 );
                 for (name, value) in fields {
                     if !(omits_empty && is_empty(value)) {
-                        let part = self.part_of(part, name);
+                        let part = match self.part_of(part, name) {
+                            Part::Hashed(_) if is_timestamp(name, value) => Part::Plain,
+                            part => part,
+                        };
                         object.serialize_entry(
                             name,
                             &Self {
@@ -161,6 +164,12 @@ impl Serialize for Rendered<'_> {
             (_, value) => value.serialize(serializer),
         }
     }
+}
+
+/// OpenBao shows every timestamp. One under another name could be a secret, so it is hashed.
+fn is_timestamp(name: &str, value: &Value) -> bool {
+    let parses = |text| chrono::DateTime::parse_from_rfc3339(text).is_ok();
+    name.ends_with("_time") && value.as_str().is_some_and(parses)
 }
 
 fn length(value: &Value) -> Option<usize> {

@@ -9,7 +9,7 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt};
 use std::os::unix::net::{UnixDatagram, UnixStream};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, mpsc};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
@@ -122,7 +122,7 @@ impl Destination {
 
     fn write(&self, open: &mut Option<File>, mut line: String) -> io::Result<()> {
         if let Self::Syslog { priority, tag, .. } = self {
-            let time = chrono::DateTime::<chrono::Utc>::from(SystemTime::now()).format("%b %e %T");
+            let time = chrono::Local::now().format("%b %e %T");
             line = format!("<{priority}>{time} {tag}[{}]: {line}", std::process::id());
         }
         if let Some(mut file) = open.take().filter(|file| self.is_connected(file)) {

@@ -82,10 +82,8 @@ impl Rule {
 
 impl Config {
     fn exempts(&self, path: &str) -> bool {
-        let covers = |pattern: &str| match pattern.ends_with(['*', '/']) {
-            true => path.starts_with(pattern.trim_end_matches('*')),
-            false => path.trim_end_matches('/') == pattern,
-        };
+        let covers =
+            |pattern: &str| !pattern.is_empty() && path.starts_with(pattern.trim_end_matches('*'));
         let lists = [
             &self.rate_limit_exempt_paths,
             &self.absolute_rate_limit_exempt_paths,
@@ -124,6 +122,10 @@ impl Quotas {
             ..Config::default()
         });
         Ok(Self { config, by_mount })
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_mount.is_empty()
     }
 
     fn of(&self, mount: &str) -> &[Arc<Quota>] {
