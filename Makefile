@@ -236,6 +236,12 @@ differential: server $(VENV)/installed
 	DIFFERENTIAL_SEEDS=$(or $(DIFFERENTIAL_SEEDS),0..1000) \
 	    $(PYTEST) --capture=no tests/clients/test_differential.py
 
+## Floods each tokenless route and login for FLOOD_SECONDS, and prints the memory that it took.
+## A short run is among the client tests.
+.PHONY: floods
+floods: server $(VENV)/installed
+	FLOOD_SECONDS=$(or $(FLOOD_SECONDS),3) $(PYTEST) --capture=no tests/clients/test_floods.py
+
 .PHONY: dr dr-runbook dr-bench
 ## Two replicating clusters under kills, partitions and promotions. DR passes options.
 dr: server harness

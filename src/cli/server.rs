@@ -180,6 +180,7 @@ impl Server {
         let non_voter = config.storage.retry_join_as_non_voter;
         vault.start_retry_join(targets?, non_voter).await;
         let router = open_router(&config, &opened, &vault, Spool::over(scratch));
+        router.limit_unauthenticated_memory(extras.unauthenticated_bytes_max);
         if let Some(path) = &config.pid_file {
             std::fs::write(path, format!("{}\n", std::process::id()))
                 .with_context(|| format!("failed to write pid file {}", path.display()))?;

@@ -26,6 +26,7 @@ pub(crate) struct Extras {
     pub(crate) size_limits: SizeLimits,
     pub(crate) log_file: LogFileConfig,
     pub(crate) disable_core_dumps: bool,
+    pub(crate) unauthenticated_bytes_max: Option<usize>,
     pub(crate) seals: Seals,
     /// The pod to label, with `service_registration "kubernetes"`.
     pub(crate) pod: Option<Pod>,
@@ -93,6 +94,11 @@ impl Extras {
         replace(
             &mut self.request_time_max,
             top.timeout("default_max_request_duration")?,
+        );
+        let bytes = top.integer("max_unauthenticated_memory", 8 << 20, 1 << 40)?;
+        replace(
+            &mut self.unauthenticated_bytes_max,
+            bytes.map(|bytes| bytes as usize),
         );
         if let Some(disabled) = top.boolean("disable_core_dumps")? {
             self.disable_core_dumps = disabled;

@@ -1,10 +1,12 @@
-//! Bounds the memory of request bodies over all connections.
+//! Bounds the memory of requests over all connections, before a body is decoded.
 //!
-//! A small body is always read. Beyond that, the token decides how large the body
-//! may be and which of two pools it is charged to, so unauthenticated clients
-//! cannot take memory from authenticated ones. A body is charged for the bytes
-//! received, not those declared, and a slow sender is rejected when another
-//! request waits for its pool.
+//! | Request | Counted in |
+//! |---|---|
+//! | small, and it presents a token or asks for the node's status | nothing |
+//! | large, with a valid token | the authenticated [`Pool`], for which it waits |
+//! | any other, which includes logins | the [`Budget`], which refuses it at once |
+//!
+//! So clients without a token cannot take memory from those that have one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,27 +16,34 @@ use http_body_util::BodyExt;
 use hyper::body::Body as _;
 use hyper::header::{AUTHORIZATION, HeaderValue};
 use hyper::{HeaderMap, Method, StatusCode, Uri};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::Instant;
 
 use super::body::{Body, ReadError};
+use super::budget::{Budget, SMALL_BYTES, Share};
+use super::complexity::{Complexity, JsonLimits};
 use super::errors::{self, Spelling};
+use super::pool::{Loan, Pool};
 use super::reply::{self, Reply};
-use super::request::{Arrival, BufferedCall, Call, token};
+use super::request::{Arrival, BufferedCall, Call, is_form, token};
 use super::router::Router;
-use crate::vault::{Endpoint, VaultError};
+use crate::vault::{Endpoint, VaultError, client_address};
 
-/// Read without a token check or a charge: about what a connection costs anyway.
+/// Read before any check: about what a connection costs anyway.
 const FREE_BYTES: usize = 16 << 10;
 /// The largest body without a valid token. A join request has three PEM texts.
 const ANONYMOUS_BYTES_MAX: usize = 256 << 10;
-/// A decoded value takes up to a hundred times the bytes that were sent for it.
 const ANONYMOUS_VALUES_MAX: usize = 256;
 const ANONYMOUS_POOL_BYTES: usize = 4 << 20;
 const AUTHENTICATED_POOL_BYTES: usize = 64 << 20;
 /// A sender is slow once the server has waited this long for it in total.
 const SLOW_AFTER: Duration = Duration::from_secs(2);
-const EVICTION_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The futures and buffers of a request that waits.
+const REQUEST_BYTES: usize = 32 << 10;
+/// Text is held as received, decoded, by a login's handler, and in an audit record.
+const TEXT_COPIES: usize = 4;
+/// A header or query parameter, in all of its copies.
+const PARAMETER_BYTES: usize = 384;
 
 /// On a forwarded `sys/health`: validate the token instead. An older active node
 /// ignores it and responds 200, and then only the pool bounds the body.
@@ -45,80 +54,192 @@ tokio::task_local! {
     pub(super) static CHARGE: Option<Arc<Charge>>;
 }
 
-/// The body memory of one server.
-pub(super) struct Pools {
+/// The request memory of one server.
+pub(super) struct Memory {
+    pub(super) budget: Arc<Budget>,
+    /// Holds a large body of the budget while it arrives, so that a slow sender gives way.
     anonymous: Pool,
     authenticated: Pool,
 }
 
-impl Default for Pools {
+impl Default for Memory {
     fn default() -> Self {
         Self {
+            budget: Arc::default(),
             anonymous: Pool::new(ANONYMOUS_POOL_BYTES),
             authenticated: Pool::new(AUTHENTICATED_POOL_BYTES),
         }
     }
 }
 
-/// Reads the body of `call`. The error is the response that rejects it.
-pub(super) async fn read(
-    router: &Router,
-    call: &mut Call,
-    arrival: &Arrival,
-) -> Result<(Bytes, Option<Arc<Charge>>), Box<Reply>> {
-    let declared = usize::try_from(call.body.size_hint().lower()).unwrap_or(usize::MAX);
-    let mut bytes = Vec::new();
-    while declared.max(bytes.len()) <= FREE_BYTES.min(arrival.body_bytes_max) {
-        match next(&mut call.body).await? {
-            Some(data) => bytes.extend_from_slice(&data),
-            None => return Ok((bytes.into(), None)),
+/// Memory that is released on drop.
+#[derive(Default)]
+pub(super) struct Charge {
+    loan: Loan,
+    share: Option<Share>,
+}
+
+type Refusable<T> = Result<T, Box<Reply>>;
+
+/// One request on its way in.
+pub(super) struct Admission<'a> {
+    router: &'a Router,
+    arrival: &'a Arrival,
+    call: &'a mut Call,
+    charge: Charge,
+    /// `None` until the token is checked. The error is the response to a body that needs one.
+    verdict: Option<Refusable<()>>,
+}
+
+impl<'a> Admission<'a> {
+    pub(super) fn new(router: &'a Router, arrival: &'a Arrival, call: &'a mut Call) -> Self {
+        Self {
+            router,
+            arrival,
+            call,
+            charge: Charge::default(),
+            verdict: None,
         }
     }
-    let too_large = || Box::new(errors::unread(&ReadError::TooLarge));
-    if arrival.body_bytes_max < declared.max(bytes.len()) {
-        return Err(too_large());
-    }
-    let mut denial = match Endpoint::is_at(&call.path, Endpoint::precedes_tokens) {
-        true => {
-            let text = format!("request body too large or too complex for {}", call.path);
-            Some(Box::new(reply::errors(StatusCode::BAD_REQUEST, &[text])))
+
+    /// Reads the body.
+    pub(super) async fn read(&mut self) -> Refusable<Bytes> {
+        let declared = usize::try_from(self.call.body.size_hint().lower()).unwrap_or(usize::MAX);
+        let mut bytes = Vec::new();
+        while declared.max(bytes.len()) <= FREE_BYTES.min(self.arrival.body_bytes_max) {
+            match next(&mut self.call.body).await? {
+                Some(data) => bytes.extend_from_slice(&data),
+                None => return Ok(bytes.into()),
+            }
         }
-        false => Some(Box::new(check_token(router, &call.headers, arrival).await)),
-    };
-    denial.take_if(|reply| reply.status().is_success());
-    let pool = match denial {
-        Some(_) => &router.pools.anonymous,
-        None => &router.pools.authenticated,
-    };
-    let (mut charge, mut grace) = (Charge::default(), SLOW_AFTER);
-    let mut data = Bytes::from(std::mem::take(&mut bytes));
-    loop {
-        let length = declared.max(bytes.len() + data.len());
-        if arrival.body_bytes_max < length {
-            return Err(too_large());
-        } else if let Some(denial) = denial.take_if(|_| ANONYMOUS_BYTES_MAX < length) {
-            return Err(denial);
-        }
-        pool.charge(&mut charge, data.len()).await;
-        bytes.extend_from_slice(&std::mem::take(&mut data));
-        let asked = Instant::now();
-        let received = tokio::select! {
-            biased;
-            received = next(&mut call.body) => received?,
-            refusal = pool.eviction(grace) => return Err(refusal),
-        };
-        grace = grace.saturating_sub(asked.elapsed());
-        let Some(received) = received else { break };
-        data = received;
+        Box::pin(self.read_large(bytes.into(), declared)).await
     }
-    let values = || bytes.iter().filter(|byte| b"{[,&".contains(byte)).count();
-    match denial {
-        Some(denial) if ANONYMOUS_VALUES_MAX < values() => Err(denial),
-        _ => Ok((bytes.into(), Some(Arc::new(charge)))),
+
+    async fn read_large(&mut self, mut data: Bytes, declared: usize) -> Refusable<Bytes> {
+        let (memory, mut bytes, mut grace) = (&self.router.memory, Vec::new(), SLOW_AFTER);
+        let mut arriving = Loan::default();
+        loop {
+            let length = declared.max(bytes.len() + data.len());
+            if self.arrival.body_bytes_max < length {
+                return Err(Box::new(errors::unread(&ReadError::TooLarge)));
+            }
+            let (pool, loan) = if self.is_authenticated().await {
+                (&memory.authenticated, &mut self.charge.loan)
+            } else {
+                self.deny_if(ANONYMOUS_BYTES_MAX < length)?;
+                self.take_share(self.cost(bytes.len() + data.len()))?;
+                (&memory.anonymous, &mut arriving)
+            };
+            pool.lend(loan, data.len()).await;
+            bytes.extend_from_slice(&std::mem::take(&mut data));
+            let asked = Instant::now();
+            let received = tokio::select! {
+                biased;
+                received = next(&mut self.call.body) => received?,
+                refusal = pool.eviction(grace) => return Err(refusal),
+            };
+            grace = grace.saturating_sub(asked.elapsed());
+            let Some(received) = received else { break };
+            data = received;
+        }
+        let values = || bytes.iter().filter(|byte| b"{[,&".contains(byte)).count();
+        let is_anonymous = !self.is_authenticated().await;
+        self.deny_if(is_anonymous && ANONYMOUS_VALUES_MAX < values())?;
+        Ok(bytes.into())
+    }
+
+    /// Applies the limits to `body`, and charges what the decoded request will take.
+    pub(super) async fn finish(
+        mut self,
+        body: &[u8],
+        limits: JsonLimits,
+    ) -> Refusable<Option<Arc<Charge>>> {
+        let complexity = Complexity::of(body, is_form(&self.call.headers, body), limits)
+            .map_err(|text| Box::new(reply::errors(StatusCode::BAD_REQUEST, &[text])))?;
+        // The audit record has a second tree.
+        let cost = self.cost(body.len()) + 2 * complexity.tree_bytes();
+        let is_small = self.verdict.is_none() && cost <= SMALL_BYTES;
+        if is_small && !self.may_wait_without_token() {
+            return Ok(None);
+        }
+        let may_use_pool = !is_small && self.presents_token() && !self.is_login();
+        if may_use_pool && Box::pin(self.is_authenticated()).await {
+            // The text of a large body is in the loan already.
+            let rest = self.cost(body.len().min(FREE_BYTES)) + complexity.tree_bytes();
+            let pool = &self.router.memory.authenticated;
+            pool.lend(&mut self.charge.loan, rest).await;
+        } else {
+            self.take_share(cost)?;
+        }
+        Ok(Some(Arc::new(self.charge)))
+    }
+
+    /// A request with a bad token for any other path ends as soon as the token is checked.
+    fn may_wait_without_token(&self) -> bool {
+        let path = &self.call.path;
+        match self.presents_token() {
+            true => self.is_login() || Endpoint::is_at(path, Endpoint::precedes_tokens),
+            false => !Endpoint::is_at(path, Endpoint::is_status),
+        }
+    }
+
+    fn presents_token(&self) -> bool {
+        let headers = &self.call.headers;
+        headers.contains_key("x-vault-token") || headers.contains_key(AUTHORIZATION)
+    }
+
+    /// A login waits for its turn whatever token it presents.
+    fn is_login(&self) -> bool {
+        let mut segments = self.call.path.split('/');
+        segments.next() == Some("auth") && segments.any(|segment| segment == "login")
+    }
+
+    fn cost(&self, body_bytes: usize) -> usize {
+        let (uri, headers) = (&self.call.uri, &self.call.headers);
+        let query = uri.query().unwrap_or_default();
+        let parameters = headers.len() + query.bytes().filter(|byte| *byte == b'&').count();
+        let lengths = headers
+            .iter()
+            .map(|(name, value)| name.as_str().len() + value.len());
+        let text = uri.path().len() + query.len() + lengths.sum::<usize>() + body_bytes;
+        REQUEST_BYTES + TEXT_COPIES * text + PARAMETER_BYTES * parameters
+    }
+
+    async fn is_authenticated(&mut self) -> bool {
+        if self.verdict.is_none() {
+            let (path, headers) = (&self.call.path, &self.call.headers);
+            let reply = if Endpoint::is_at(path, Endpoint::precedes_tokens) {
+                let text = format!("request body too large or too complex for {path}");
+                reply::errors(StatusCode::BAD_REQUEST, &[text])
+            } else {
+                check_token(self.router, headers, self.arrival).await
+            };
+            let is_valid = reply.status().is_success();
+            self.verdict = Some(is_valid.then_some(()).ok_or_else(|| Box::new(reply)));
+        }
+        matches!(self.verdict, Some(Ok(())))
+    }
+
+    fn deny_if(&mut self, needs_token: bool) -> Refusable<()> {
+        self.verdict.take_if(|_| needs_token).unwrap_or(Ok(()))
+    }
+
+    fn take_share(&mut self, bytes: usize) -> Refusable<()> {
+        const EXHAUSTED: VaultError = VaultError::TooMany(
+            "too many requests without a valid token from this address are in progress \
+             (max_unauthenticated_memory): try again",
+        );
+        let share = (self.charge.share)
+            .get_or_insert_with(|| self.router.memory.budget.share(client_address().into()));
+        if share.grow_to(bytes) {
+            return Ok(());
+        }
+        self.router.memory.anonymous.evict_slow_senders();
+        Err(Box::new(errors::reply(&EXHAUSTED, Spelling::Bare)))
     }
 }
 
-async fn next(body: &mut Body) -> Result<Option<Bytes>, Box<Reply>> {
+async fn next(body: &mut Body) -> Refusable<Option<Bytes>> {
     match body.frame().await.transpose() {
         Ok(frame) => Ok(frame.map(|frame| frame.into_data().unwrap_or_default())),
         Err(error) => Err(Box::new(errors::unread(&ReadError::Broken(
@@ -153,67 +274,6 @@ pub(super) async fn check_token(router: &Router, headers: &HeaderMap, arrival: &
     router
         .answer(&probe, arrival, Spelling::Logical, attempt)
         .await
-}
-
-struct Pool {
-    bytes: Arc<Semaphore>,
-    /// Lets one body exceed the pool. Otherwise partial bodies could fill it and
-    /// wait for each other.
-    overdraft: Arc<Semaphore>,
-    contended: Notify,
-}
-
-/// Memory that returns to its pool on drop.
-#[derive(Default)]
-pub(super) struct Charge {
-    bytes: Option<OwnedSemaphorePermit>,
-    overdraft: Option<OwnedSemaphorePermit>,
-}
-
-impl Pool {
-    fn new(bytes: usize) -> Self {
-        Self {
-            bytes: Arc::new(Semaphore::new(bytes)),
-            overdraft: Arc::new(Semaphore::new(1)),
-            contended: Notify::new(),
-        }
-    }
-
-    /// Adds `bytes` to `charge`, evicting slow senders while it waits.
-    async fn charge(&self, charge: &mut Charge, bytes: usize) {
-        if charge.overdraft.is_some() {
-            return;
-        }
-        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-        let mut acquired = std::pin::pin!(async {
-            tokio::select! {
-                biased;
-                Ok(more) = Arc::clone(&self.bytes).acquire_many_owned(bytes) => {
-                    match &mut charge.bytes {
-                        Some(held) => held.merge(more),
-                        None => charge.bytes = Some(more),
-                    }
-                }
-                turn = Arc::clone(&self.overdraft).acquire_owned() => charge.overdraft = turn.ok(),
-            }
-        });
-        while timeout(EVICTION_INTERVAL, &mut acquired).await.is_err() {
-            self.contended.notify_waiters();
-        }
-    }
-
-    /// Completes when `grace` has passed and another request waits for memory.
-    async fn eviction(&self, grace: Duration) -> Box<Reply> {
-        if !grace.is_zero() {
-            sleep(grace).await;
-        }
-        self.contended.notified().await;
-        let text = "request body arrived too slowly while other requests waited for memory; retry";
-        Box::new(reply::errors(
-            StatusCode::SERVICE_UNAVAILABLE,
-            &[text.into()],
-        ))
-    }
 }
 
 #[cfg(test)]

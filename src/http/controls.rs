@@ -5,6 +5,7 @@ use std::sync::Arc;
 use hyper::header::{self, HeaderMap, HeaderValue};
 use hyper::{Method, StatusCode};
 
+use super::admission::CHARGE;
 use super::body::empty;
 use super::complexity::JsonLimits;
 use super::errors::{self, Spelling};
@@ -18,7 +19,7 @@ const METHODS: &str = "DELETE,GET,OPTIONS,PATCH,POST,PUT,LIST,SCAN";
 
 pub(super) async fn serve(
     router: &Router,
-    call: Call,
+    mut call: Call,
     arrival: &Arrival,
     limits: Option<JsonLimits>,
 ) -> Reply {
@@ -33,13 +34,18 @@ pub(super) async fn serve(
             Err(reply) => return *reply,
         }
     }
-    let query = urlencoded::query(call.uri.query().unwrap_or_default());
+    let admitted = router.admit(&mut call, arrival, limits).await;
+    // Decoding the query takes memory too, so it follows the admission.
+    let query = call.uri.query().filter(|_| admitted.is_ok());
+    let query = urlencoded::query(query.unwrap_or_default());
     let exchange = Exchange::new(call.path.clone(), query, call.headers.clone());
-    let mut reply = Exchange::scope(
-        Some(Arc::clone(&exchange)),
-        router.admit(call, arrival, limits),
-    )
-    .await;
+    let served = async {
+        match admitted {
+            Ok(charge) => CHARGE.scope(charge, router.api(call, arrival)).await,
+            Err(reply) => router.refuse(&call.method, &call.headers, reply).await,
+        }
+    };
+    let mut reply = Exchange::scope(Some(Arc::clone(&exchange)), served).await;
     if let Err(error) = exchange.finish(reply.status()).await {
         reply = errors::reply(&error, Spelling::Logical);
     }

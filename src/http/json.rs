@@ -19,8 +19,8 @@ pub const DEPTH_MAX: usize = 100;
 /// What a body may become in memory, in units of some 64 bytes: a value takes one,
 /// the name of a member another. An object takes few bytes to send and hundreds to
 /// keep.
-const COST_MAX: usize = 1 << 20;
-const OBJECT_COST: usize = 10;
+pub(super) const COST_MAX: usize = 1 << 20;
+pub(super) const OBJECT_COST: usize = 10;
 
 /// Names that serde's own numbers and raw values go by when they are read again:
 /// an object with such a member is stored as one thing and comes back as another,

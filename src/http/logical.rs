@@ -19,7 +19,7 @@ use crate::vault::{self, Method, Request};
 pub(super) async fn serve(router: &Router, call: Call, arrival: &Arrival) -> Reply {
     let operation = match Operation::parse(&call) {
         Ok(operation) => operation,
-        Err(refusal) => return *refusal,
+        Err(refusal) => return router.refuse(&call.method, &call.headers, refusal).await,
     };
     let call = match call.buffer(arrival).await {
         Ok(call) => call,
@@ -27,7 +27,7 @@ pub(super) async fn serve(router: &Router, call: Call, arrival: &Arrival) -> Rep
     };
     let mut body = match operation.body(&call) {
         Ok(body) => Some(body),
-        Err(refusal) => return *refusal,
+        Err(refusal) => return router.refuse(&call.method, &call.headers, refusal).await,
     };
     let attempt = || {
         // The first attempt takes the decoded body; another decodes anew.

@@ -7,6 +7,7 @@
 
 mod admission;
 mod body;
+mod budget;
 mod complexity;
 mod controls;
 mod entrance;
@@ -22,6 +23,7 @@ mod metrics;
 mod options;
 mod path;
 mod patience;
+mod pool;
 mod proxy;
 mod raft;
 mod reply;

@@ -123,6 +123,24 @@ impl<S> Impatient<S> {
     }
 }
 
+/// hyper doubles a connection's buffer whenever a read fills it, up to 400 KiB that no budget
+/// counts. Shorter reads stop that at 64 KiB, and still let a longer head through.
+fn read_some(
+    stream: &mut (impl AsyncRead + Unpin),
+    context: &mut Context<'_>,
+    buffer: &mut ReadBuf<'_>,
+) -> Poll<io::Result<()>> {
+    const BYTES_MAX: usize = 60 << 10;
+    if buffer.remaining() <= BYTES_MAX {
+        return Pin::new(stream).poll_read(context, buffer);
+    }
+    let mut part = ReadBuf::new(buffer.initialize_unfilled_to(BYTES_MAX));
+    let result = Pin::new(stream).poll_read(context, &mut part);
+    let length = part.filled().len();
+    buffer.advance(length);
+    result
+}
+
 impl<S: AsyncRead + Unpin> AsyncRead for Impatient<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
@@ -139,10 +157,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Impatient<S> {
             this.restart(idle);
         }
         let before = buffer.filled().len();
-        if Pin::new(&mut this.stream)
-            .poll_read(context, buffer)?
-            .is_ready()
-        {
+        if read_some(&mut this.stream, context, buffer)?.is_ready() {
             let progressed = buffer.filled().len() > before;
             if progressed && in_flight == 0 && !this.head_begun {
                 this.head_begun = true;

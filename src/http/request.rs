@@ -176,29 +176,13 @@ impl BufferedCall {
             let error = JsonError("the body is UTF-16 or UTF-32: encode it as UTF-8".into());
             return Err(Box::new(errors::malformed(&error)));
         }
-        if self.is_form(body) {
+        if is_form(&self.headers, &self.body) {
             return urlencoded::form(body).map(Some).map_err(|text| {
                 let status = hyper::StatusCode::BAD_REQUEST;
                 Box::new(super::reply::errors(status, &[text.to_owned()]))
             });
         }
         json::decode_object(body).map_err(|error: JsonError| Box::new(errors::malformed(&error)))
-    }
-
-    /// `curl -d` calls everything a form, so what looks like JSON is JSON.
-    fn is_form(&self, body: &[u8]) -> bool {
-        let declared = self
-            .headers
-            .get(CONTENT_TYPE)
-            .and_then(|value| value.to_str().ok())
-            .and_then(|value| value.split(';').next())
-            .is_some_and(|media| {
-                media
-                    .trim()
-                    .eq_ignore_ascii_case("application/x-www-form-urlencoded")
-            });
-        let first = body.iter().find(|byte| !byte.is_ascii_whitespace());
-        declared && !matches!(first, None | Some(b'{' | b'['))
     }
 
     /// The request as it is sent to the active node.
@@ -220,6 +204,22 @@ impl BufferedCall {
         }
         Ok(request)
     }
+}
+
+/// `curl -d` calls everything a form, so what looks like JSON is JSON.
+pub(super) fn is_form(headers: &HeaderMap, body: &[u8]) -> bool {
+    let declared = headers
+        .get(CONTENT_TYPE)
+        .and_then(|value| value.to_str().ok())
+        .and_then(|value| value.split(';').next())
+        .is_some_and(|media| {
+            media
+                .trim()
+                .eq_ignore_ascii_case("application/x-www-form-urlencoded")
+        });
+    let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
+    let first = body.iter().find(|byte| !byte.is_ascii_whitespace());
+    declared && !matches!(first, None | Some(b'{' | b'['))
 }
 
 /// `X-Vault-Token`, or else `Authorization: Bearer`.

@@ -6,12 +6,14 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::FutureExt;
+use holdfast_server::vault::{Refusal, note_refusal};
 use hyper::{HeaderMap, Method, Request, StatusCode};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use super::admission::{self, CHARGE, CHECK_TOKEN, Pools};
+use super::admission::{self, Admission, CHARGE, CHECK_TOKEN, Charge, Memory};
 use super::body::{Body, empty, full, within};
 use super::complexity::JsonLimits;
 use super::errors::Spelling;
@@ -51,7 +53,7 @@ pub struct Router {
     pub(super) identity: Identity,
     pub(super) spool: Spool,
     pub(super) uploads: Uploads,
-    pub(super) pools: Pools,
+    pub(super) memory: Memory,
     /// To send an archive to a node without a cluster, which anybody may: one at a
     /// time, lest strangers fill its disk.
     pub(super) founding: Arc<Semaphore>,
@@ -75,10 +77,15 @@ impl Router {
             identity,
             spool,
             uploads: Uploads::default(),
-            pools: Pools::default(),
+            memory: Memory::default(),
             founding: Arc::new(Semaphore::new(1)),
             hold_time_max,
         })
+    }
+
+    /// Applies `max_unauthenticated_memory`; `None` selects the default.
+    pub(crate) fn limit_unauthenticated_memory(&self, bytes: Option<usize>) {
+        self.memory.budget.set_limit(bytes);
     }
 
     /// Answers one request; never fails.
@@ -117,49 +124,61 @@ impl Router {
         }
     }
 
-    /// Buffers the body within the server's memory bounds, then serves the call.
+    /// Buffers the body, and charges the request to the server's memory bounds.
     pub(super) async fn admit(
         &self,
-        mut call: Call,
+        call: &mut Call,
         arrival: &Arrival,
         limits: Option<JsonLimits>,
-    ) -> Reply {
+    ) -> Result<Option<Arc<Charge>>, Box<Reply>> {
         let is_buffered = match call.method {
             Method::PUT | Method::POST => !is_streamed(&call.path),
             Method::PATCH => true,
             _ => false,
         };
-        let mut charge = None;
+        let mut admission = Admission::new(self, arrival, call);
+        let bytes = match is_buffered {
+            true => within(arrival.body_time_max, Box::pin(admission.read()))
+                .await
+                .map_err(|error| Box::new(errors::unread(&error)))??,
+            false => Bytes::new(),
+        };
+        let charge = admission.finish(&bytes, limits.unwrap_or_default()).await?;
         if is_buffered {
-            let read = Box::pin(admission::read(self, &mut call, arrival));
-            let bytes;
-            (bytes, charge) = match within(arrival.body_time_max, read).await {
-                Ok(Ok(admitted)) => admitted,
-                Ok(Err(refusal)) => {
-                    if refusal.status() == StatusCode::FORBIDDEN
-                        && let Some(vault) = self.vault.as_vault()
-                    {
-                        let method = match call.method {
-                            Method::PATCH => crate::vault::Method::Patch,
-                            _ => crate::vault::Method::Update,
-                        };
-                        let token = token(&call.headers);
-                        let token = token.as_deref().map(String::as_str);
-                        Box::pin(vault.audit_denial(method, token)).await;
-                    }
-                    return *refusal;
-                }
-                Err(error) => return errors::unread(&error),
-            };
-            if let Some(Err(text)) = limits.map(|limits| limits.check(&bytes)) {
-                return reply::errors(StatusCode::BAD_REQUEST, &[text]);
-            }
             call.body = full(bytes);
         }
-        CHARGE.scope(charge, self.api(call, arrival)).await
+        Ok(charge)
     }
 
-    async fn api(&self, call: Call, arrival: &Arrival) -> Reply {
+    /// Counts a request that never reaches the pipeline against its quota, and audits it if
+    /// OpenBao would.
+    pub(super) async fn refuse(
+        &self,
+        method: &Method,
+        headers: &HeaderMap,
+        reply: Box<Reply>,
+    ) -> Reply {
+        let refusal = match (reply.status(), method) {
+            (StatusCode::TOO_MANY_REQUESTS, _) => return *reply,
+            (StatusCode::FORBIDDEN, &Method::PATCH) => Refusal::Denied(crate::vault::Method::Patch),
+            (StatusCode::FORBIDDEN, _) => Refusal::Denied(crate::vault::Method::Update),
+            (_, &Method::HEAD) => Refusal::Head,
+            (status, _) if status.is_client_error() => Refusal::Malformed,
+            _ => return *reply,
+        };
+        if let Some(vault) = self.vault.as_vault() {
+            let token = token(headers);
+            Box::pin(note_refusal(
+                vault,
+                refusal,
+                token.as_deref().map(String::as_str),
+            ))
+            .await;
+        }
+        *reply
+    }
+
+    pub(super) async fn api(&self, call: Call, arrival: &Arrival) -> Reply {
         if namespace(&call.headers).is_some()
             && let Some(refusal) = refuse_namespace(&call.path)
         {

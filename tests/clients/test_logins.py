@@ -1,5 +1,6 @@
 """The AppRole, JWT and Kubernetes auth methods, and the token fields that all methods share."""
 
+import contextlib
 import hmac
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -26,6 +27,12 @@ def openbao(tmp_path_factory):
 
 @pytest.fixture
 def provider(tls):
+    with serving_provider(tls) as provider:
+        yield provider
+
+
+@contextlib.contextmanager
+def serving_provider(tls):
     with Provider(tls) as provider:
         user = {"username": "system:serviceaccount:prod:web", "uid": "u1"}
         provider.documents = {

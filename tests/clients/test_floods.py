@@ -1,0 +1,158 @@
+"""One address without a token can exhaust neither memory nor the other clients' turn."""
+
+import os
+import re
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from conftest import running
+from floods import (
+    BYSTANDER,
+    FLOODER,
+    NESTED,
+    Flood,
+    Memory,
+    compact,
+    costliest,
+    forged,
+    request,
+    send,
+)
+from logins import Key
+from servers import REPOSITORY, Cluster
+from test_logins import KEY, Ready, serving_provider
+from waiting import await_that
+
+SECONDS = float(os.environ.get("FLOOD_SECONDS", "0"))
+CLIENTS = 300
+# The build that the tests use is too slow for `make floods`' load on every route.
+FLOODERS = CLIENTS if SECONDS else 36
+GROWTH_MAX = 100_000_000
+
+
+@pytest.fixture
+def provider(tls):
+    with serving_provider(tls) as provider:
+        yield provider
+
+
+@pytest.fixture
+def single(fresh_cluster):
+    return fresh_cluster(1, formed=False).form(1, 1)
+
+
+def auth_methods():
+    """Every backend that the server can mount under sys/auth."""
+    kinds = re.findall(r"auth::(\w+)::BACKEND", (REPOSITORY / "src/builtin/lib.rs").read_text())
+    assert "userpass" in kinds
+    return kinds
+
+
+def tokenless_operations(node, token):
+    """From the OpenAPI document, which the server derives from its route table."""
+    paths = node.request("GET", "sys/internal/specs/openapi", token).json()["paths"]
+    for path, item in paths.items():
+        for method in item.keys() & {"get", "head", "post", "delete"}:
+            if item.get("x-vault-unauthenticated"):
+                yield method.upper(), re.sub(r"\{\w+\}", "r", path[1:])
+
+
+def costly_credentials(mount):
+    """Credentials that fail only after all the work."""
+    account = {"namespace": "prod", "serviceaccount": {"name": "web", "uid": "other"}}
+    wrong = {"password": "wrong", "secret_id": "wrong"}
+    wrong["jwt"] = forged(KEY, **{"kubernetes.io": account})
+    return {name: wrong.get(name, value) for name, value in mount.credentials.items()}
+
+
+@pytest.mark.beyond_openbao("it has no budget for memory")
+def test_every_tokenless_route_withstands_a_flood(tmp_path, provider):
+    cluster = Cluster(tmp_path, performance_multiplier=5)
+    for node in cluster.nodes:
+        node.listener(disable_unauthed_generate_root_endpoints=False)
+        node.environment["VAULT_DISABLE_USER_LOCKOUT"] = "true"
+    with running(cluster):
+        cluster.form(1, 1).mount_kv()
+        mounts = [Ready(cluster, kind, provider) for kind in auth_methods()]
+        node, token = cluster.await_active(), cluster.root_token
+        operations = sorted(tokenless_operations(node, token))
+        assert {("POST", f"{it.path}/{it.login_path}") for it in mounts} < set(operations)
+        since, memory = node.request("GET", "sys/leader").json()["active_time"], Memory(node)
+        for method, path in operations:
+            own = [mount for mount in mounts if path.startswith(f"{mount.path}/")]
+            fields = costly_credentials(own[0]) if own else {}
+            other = own[0] if own else mounts[0]
+            memory.reset_peak()
+            with Flood(node, costliest(method, path, fields), FLOODERS) as flood:
+                await_that("responses", lambda flood=flood: flood.statuses.total() >= FLOODERS / 3)
+                time.sleep(SECONDS)
+                login = f"{other.path}/{other.login_path}"
+                assert send(node, BYSTANDER, "POST", login, other.credentials)[0] == 200, path
+                assert send(node, BYSTANDER, "POST", "kv/a", {"a": "b"}, token)[0] == 204, path
+            print(f"{memory.growth() / 1e6:4.0f} MB  {method} {path} {dict(flood.statuses)}")
+            assert memory.growth() < GROWTH_MAX, path
+            assert node.request("GET", "sys/leader").json()["active_time"] == since, path
+
+
+def test_password_logins_wait_and_addresses_take_turns(single):
+    node, mount = single.nodes[0], Ready(single, "userpass")
+    finished = []
+
+    def log_in(source):
+        status, _ = send(node, source, "POST", f"{mount.path}/login/r", mount.credentials)
+        finished.append(source)
+        return status
+
+    with ThreadPoolExecutor(86) as pool:
+        crowd = [pool.submit(log_in, FLOODER) for _ in range(80)]
+        await_that("the first login", lambda: finished)
+        others = [pool.submit(log_in, BYSTANDER) for _ in range(6)]
+    assert [login.result() for login in crowd + others] == [200] * 86
+    if node.kind == "holdfast":
+        assert finished[-10:] == [FLOODER] * 10
+
+
+@pytest.mark.beyond_openbao("it has no budget for memory")
+def test_logins_that_wait_for_a_key_set_keep_only_their_text(single, provider):
+    node, mount = single.nodes[0], Ready(single, "jwt", provider)
+    body, memory = {"role": "r", "jwt": Key().token(nested=NESTED[:1200])}, Memory(node)
+    provider.responsive.clear()
+    with ThreadPoolExecutor(CLIENTS) as pool:
+        login = (node, FLOODER, "POST", f"{mount.path}/login", body)
+        logins = [pool.submit(send, *login) for _ in range(CLIENTS)]
+        await_that("every login to start", lambda: all(it.running() or it.done() for it in logins))
+        assert mount.attempt() == 200
+        time.sleep(1)
+        provider.responsive.set()
+    assert {login.result()[0] for login in logins} == {400}
+    assert memory.growth() < GROWTH_MAX
+
+
+@pytest.mark.beyond_openbao("it has no budget for memory")
+def test_refusal_names_the_setting_and_spares_tokens_and_health(fresh_cluster, tls):
+    cluster = fresh_cluster(1, formed=False)
+    (node,) = cluster.nodes
+    node.config.write_text(node.config.read_text() + "max_unauthenticated_memory = 8388608\n")
+    cluster.form(1, 1).mount_kv()
+    with serving_provider(tls) as issuer:
+        path = f"{Ready(cluster, 'jwt', issuer).path}/login"
+        issuer.responsive.clear()
+        body = {"role": "r", "jwt": forged(KEY)}
+        with Flood(node, [request("POST", path, compact(body))], 40) as flood:
+            await_that("a refusal", lambda: flood.statuses[429])
+            status, text = send(node, FLOODER, "POST", path, body)
+            assert status == 429 and "max_unauthenticated_memory" in text
+            assert send(node, FLOODER, "POST", path, body, cluster.root_token)[0] == 429
+            assert send(node, FLOODER, "GET", "sys/health")[0] == 200
+            assert send(node, FLOODER, "POST", "kv/a", body, cluster.root_token)[0] == 204
+
+
+def test_form_with_millions_of_fields_is_refused_before_it_is_decoded(single):
+    node = single.nodes[0]
+    made = node.request("POST", "auth/token/create", single.root_token, json={"policies": ["a"]})
+    token, memory = made.json()["auth"]["client_token"], Memory(node)
+    form = {"Content-Type": "application/x-www-form-urlencoded"}
+    body = "&".join(map(str, range(3_000_000)))
+    assert node.request("POST", "sys/mounts/a", token, data=body, headers=form).status_code == 400
+    assert memory.growth() < GROWTH_MAX
