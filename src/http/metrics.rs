@@ -68,7 +68,13 @@ fn reads_exposition(headers: &HeaderMap) -> bool {
     let accepted = headers.get_all(ACCEPT).iter();
     let mut accepted = accepted.filter_map(|value| value.to_str().ok());
     accepted.any(|value| {
-        value.starts_with("application/openmetrics-text") || value.contains("prometheus/telemetry")
+        // Clients that list JSON first, as many libraries do by default, keep getting it.
+        let types = [
+            "application/openmetrics-text",
+            "application/vnd.google.protobuf",
+            "text/plain",
+        ];
+        types.iter().any(|name| value.starts_with(name)) || value.contains("prometheus/telemetry")
     })
 }
 
@@ -245,7 +251,7 @@ vault_silent_count 0
         assert!(asked(
             "application/openmetrics-text;version=1.0.0,*/*;q=0.1"
         ));
-        assert!(asked("prometheus/telemetry"));
-        assert!(!asked("*/*") && !asked("text/plain"));
+        assert!(asked("prometheus/telemetry") && asked("text/plain"));
+        assert!(!asked("*/*"));
     }
 }

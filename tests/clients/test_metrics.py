@@ -82,6 +82,9 @@ def test_formats_and_tokens_are_those_of_real_servers(cluster):
         assert (refused.status_code, refused.json()) == (403, {"errors": ["permission denied"]})
     accept = {"Accept": "application/openmetrics-text;version=1.0.0;q=0.5,text/plain;version=0.0.4;q=0.4"}
     assert node.request("GET", METRICS, token, headers=accept).text.startswith("# HELP ")
+    for kind in ("text/plain", "application/vnd.google.protobuf;encoding=delimited"):
+        assert node.request("GET", METRICS, token, headers={"Accept": kind}).text.startswith("# HELP ")
+    assert node.request("GET", METRICS, token, headers={"Accept": "application/json, text/plain"}).json()
 
 
 @pytest.mark.beyond_openbao("it is asked for what is ours")

@@ -55,3 +55,13 @@ def test_server_survives_stray_signals_and_a_missing_notify_socket(fresh_cluster
         assert node.health() == 501, name
     node.process.terminate()
     assert node.process.wait(timeout=60) == 0
+
+
+def test_notify_socket_may_be_abstract(fresh_cluster):
+    (node,) = fresh_cluster(size=1, formed=False).nodes
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        systemd.bind(f"\0holdfast-test-{node.port}")
+        systemd.settimeout(20)
+        node.environment["NOTIFY_SOCKET"] = f"@holdfast-test-{node.port}"
+        node.start()
+        assert receive(systemd)["READY"] == "1"

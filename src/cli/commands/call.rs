@@ -208,5 +208,5 @@ pub(super) fn has_status(error: &anyhow::Error, status: StatusCode) -> bool {
 }
 
 pub(super) fn trimmed(path: &str) -> &str {
-    path.trim().trim_matches('/')
+    path.trim_matches('/')
 }

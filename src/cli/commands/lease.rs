@@ -60,7 +60,7 @@ fn revoke(call: &Call) -> Outcome {
         (true, false) => ("revoke-prefix", "Revoked any leases with prefix"),
         (true, true) => ("revoke-force", "Force revoked any leases with prefix"),
     };
-    let (id, sync) = (call.arguments[0].trim(), call.is_set("sync"));
+    let (id, sync) = (call.arguments[0].as_str(), call.is_set("sync"));
     let is_forced = call.is_set("force");
     let body = if is_forced {
         json!({})

@@ -106,7 +106,14 @@ pub(super) async fn run(mut matches: &ArgMatches) -> anyhow::Result<Option<ExitC
         return Ok(None);
     };
     let matches = matches.clone();
-    let handler = move || (command.run)(&Call::new(command, matches)?);
+    let handler = move || {
+        let call = Call::new(command, matches).map_err(|error| match command.usage {
+            // There, code 2 means sealed.
+            "status" => Exit::local(error),
+            _ => error,
+        });
+        (command.run)(&call?)
+    };
     let Err(error) = tokio::task::spawn_blocking(handler).await? else {
         return Ok(Some(ExitCode::SUCCESS));
     };

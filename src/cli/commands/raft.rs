@@ -132,7 +132,7 @@ fn list_peers(call: &Call) -> Outcome {
 
 fn change(call: &Call, path: &str, success: &str) -> Outcome {
     let mut body = call.body(CHANGE);
-    body["server_id"] = call.arguments[0].trim().into();
+    body["server_id"] = call.arguments[0].as_str().into();
     let response = request(call, Method::PUT, path, &body)?;
     if call.is_set("dry-run") {
         return show(&call.output, &response);
