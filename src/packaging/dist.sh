@@ -39,6 +39,7 @@ cp holdfast.service "$usr/lib/systemd/system"
 cp holdfast.hcl monitoring/{alerts.yml,dashboard.json} kubernetes/values.yaml "$usr/share/holdfast"
 cp -r ../../{*.md,docs} "$doc"
 cp ../../LICENSE "$doc/copyright"
+./notices.sh > "$doc/THIRD-PARTY-NOTICES"
 chmod -R u=rwX,go=rX "$root"
 
 tarball=holdfast-$version-linux-$(uname -m)
@@ -60,7 +61,7 @@ Version: $deb_version
 Architecture: $architecture
 Maintainer: ${DEB_MAINTAINER:-Holdfast project}
 Installed-Size: $(du -sk --apparent-size "$usr" | cut -f 1)
-Depends: libc6 (>= $glibc), libgcc-s1, passwd
+Depends: libc6 (>= $glibc), libgcc-s1, init-system-helpers, passwd
 Section: admin
 Priority: optional
 Description: highly available secrets store

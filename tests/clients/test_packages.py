@@ -30,6 +30,10 @@ def test_deb_and_tarball_hold_a_stripped_binary_and_its_files(tmp_path):
     ):
         assert "holdfast" in (root / "usr" / name).read_text()
     assert "Apache License" in (root / "usr/share/doc/holdfast/copyright").read_text()
+    notices = (root / "usr/share/doc/holdfast/THIRD-PARTY-NOTICES").read_text()
+    for text in ("==== tokio v", "==== aws-lc-sys v", "Permission is hereby granted"):
+        assert text in notices
+    assert "deb-systemd-invoke stop" in (root / "DEBIAN/prerm").read_text()
 
     unit = (root / "usr/lib/systemd/system/holdfast.service").read_text()
     program, config = re.search(r"ExecStart=/(\S+) server -config=/(\S+)", unit).groups()
