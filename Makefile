@@ -38,6 +38,14 @@ export PATH := $(CURDIR)/$(VENV)/bin:$(PATH)
 FUZZ_SECONDS ?= 600
 FUZZ_CORPUS ?= target/fuzz-corpus
 FUZZ_TARGETS := $(basename $(notdir $(wildcard fuzz/fuzz_targets/*.rs)))
+FUZZ_BUILD := fuzz/target
+ifdef FUZZ_SANITIZER
+# The targets that reach src/disk, which has the only unsafe code.
+FUZZ_TARGETS := batch operations peers snapshot wal
+# Cargo does not see the flags that a wrapper adds.
+FUZZ_BUILD := fuzz/target/$(FUZZ_SANITIZER)
+export FUZZ_SANITIZER
+endif
 
 # Tests, lints and docs use the dev profile, which has debug assertions and overflow checks.
 # They all select the whole workspace, because another selection changes the features.
@@ -371,6 +379,7 @@ storage: server harness
 
 ## Each of FUZZ_TARGETS for FUZZ_SECONDS, JOBS at a time, then a table. Resumes from
 ## the inputs in FUZZ_CORPUS and saves findings in fuzz/artifacts. Needs g++.
+## FUZZ_SANITIZER=address runs the targets that reach src/disk under AddressSanitizer.
 fuzz: fuzz-build
 	@trap 'awk -f fuzz/table.awk $(FUZZ_TARGETS:%=$(FUZZ_CORPUS)/%.log)' EXIT; \
 	$(MAKE) --no-print-directory --keep-going --jobs $(JOBS) --assume-old=fuzz-build \
@@ -378,7 +387,8 @@ fuzz: fuzz-build
 
 fuzz-build:
 	RUSTC_WRAPPER=$(CURDIR)/fuzz/instrument.sh CARGO_PROFILE_RELEASE_DEBUG=line-tables-only \
-	    cargo build --release --manifest-path fuzz/Cargo.toml --target-dir fuzz/target
+	    cargo build --release --manifest-path fuzz/Cargo.toml --target-dir $(FUZZ_BUILD) \
+	    $(FUZZ_TARGETS:%=--bin %)
 
 # With this target's many features, the entropic schedule costs a third of the executions.
 fuzz-operations: FUZZ_FLAGS = -entropic=0
@@ -386,7 +396,7 @@ fuzz-operations: FUZZ_FLAGS = -entropic=0
 fuzz-%: fuzz-build
 	@mkdir -p $(FUZZ_CORPUS)/$* fuzz/artifacts
 	@echo "fuzzing $* for $(FUZZ_SECONDS) s; log: $(FUZZ_CORPUS)/$*.log"
-	@{ time -p fuzz/target/release/$* $(FUZZ_CORPUS)/$* fuzz/corpus/$* $(FUZZ_FLAGS) \
+	@{ time -p $(FUZZ_BUILD)/release/$* $(FUZZ_CORPUS)/$* fuzz/corpus/$* $(FUZZ_FLAGS) \
 	    $(addprefix -dict=,$(wildcard fuzz/dictionaries/$*.dict)) -artifact_prefix=fuzz/artifacts/$*- \
 	    -max_total_time=$(FUZZ_SECONDS) -timeout=60 -rss_limit_mb=2048 -print_funcs=0 -print_final_stats=1; \
 	} > $(FUZZ_CORPUS)/$*.log 2>&1 || { tail -n 60 $(FUZZ_CORPUS)/$*.log; exit 1; }

@@ -25,7 +25,7 @@ use holdfast::wal::{Identity, Wal, WalOptions};
 
 type Target = (&'static str, fn(&[u8]));
 
-const TARGETS: [Target; 18] = [
+const TARGETS: [Target; 23] = [
     ("frame", targets::frame),
     ("message", targets::message),
     ("entry", targets::entry),
@@ -44,6 +44,11 @@ const TARGETS: [Target; 18] = [
     ("peers", targets::peers),
     ("address", targets::address),
     ("raft", targets::raft),
+    ("form", targets::form),
+    ("jwt", targets::jwt),
+    ("jwks", targets::jwks),
+    ("replication", targets::replication),
+    ("seal", targets::seal),
 ];
 
 fn corpus(target: &str) -> PathBuf {
@@ -86,7 +91,7 @@ fn corpora_are_decoded_or_refused() {
 fn cut_and_changed_inputs_are_decoded_or_refused() {
     for (target, run) in TARGETS {
         // These start a server or a cluster for each input.
-        let is_slow = ["request", "policy", "join", "raft"].contains(&target);
+        let is_slow = ["request", "policy", "join", "raft", "form"].contains(&target);
         for (_, bytes) in inputs(target) {
             let step = bytes.len().div_ceil(if is_slow { 4 } else { 200 }).max(1);
             for position in (0..bytes.len()).step_by(step) {

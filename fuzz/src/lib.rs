@@ -6,6 +6,7 @@
 //! through the same functions in a plain `cargo test`.
 
 mod address;
+mod form;
 mod join;
 mod json;
 mod peers;
@@ -31,6 +32,8 @@ use holdfast::types::{
 use holdfast::wal::{Identity, Wal, WalOptions};
 
 pub use address::address;
+pub use form::form;
+pub use holdfast_builtin::fuzzing::{jwks, jwt};
 pub use join::join;
 pub use json::json;
 pub use peers::peers;
@@ -38,6 +41,16 @@ pub use policy::policy;
 pub use raft::raft;
 pub use request::request;
 pub use storage::{batch, operations, snapshot};
+
+/// The frames and activation tokens of DR replication.
+pub fn replication(bytes: &[u8]) {
+    server::runtime().block_on(holdfast_server::vault::fuzz_replication(bytes));
+}
+
+/// What a seal has encrypted.
+pub fn seal(bytes: &[u8]) {
+    server::runtime().block_on(holdfast_server::vault::fuzz_seal(bytes));
+}
 
 /// A frame between nodes: header, then payload.
 pub fn frame(bytes: &[u8]) {

@@ -6,6 +6,8 @@ mod secrets {
     pub mod kv2;
 }
 
+#[doc(hidden)]
+pub use auth::fuzzing;
 use holdfast_logical::{self as logical, Backend};
 
 /// Every backend that can be mounted.

@@ -57,6 +57,8 @@ pub use api::*;
 #[doc(hidden)]
 pub use auto_seal::{Seals, Wrapper};
 pub use backup::{AcceptedSnapshot, PreparedSnapshot, Scratch, ScratchError, SnapshotSource};
+#[doc(hidden)]
+pub use {auto_seal::fuzzing::fuzz_seal, replication::fuzzing::fuzz_replication};
 
 pub use crate::logical::fairness::Source;
 pub use join::{JoinFailure, LeaderApi, LeaderApiError, MemberSeal};

@@ -8,6 +8,7 @@
 //! key rotation or become active.
 
 mod archive;
+pub(super) mod fuzzing;
 mod static_key;
 mod stored;
 

@@ -9,6 +9,7 @@ mod access;
 mod activation;
 mod copy;
 mod follower;
+pub(super) mod fuzzing;
 mod health;
 mod history;
 mod keys;
