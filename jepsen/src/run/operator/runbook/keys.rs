@@ -181,16 +181,26 @@ impl Operator<'_> {
     }
 
     pub(super) async fn rotate_wrapping_key(&self, at: usize) -> anyhow::Result<()> {
-        if self.cluster(at).stored.seal.uses_service() {
+        const CLAIM: &str = "the stored keys are not rewrapped";
+        let rewraps = || -> usize {
+            let logs = self.site.hosts[at].iter().map(|host| host.log());
+            logs.map(|log| log.matches("rewrapped the stored keys").count())
+                .sum()
+        };
+        let (before, uses_service) = (rewraps(), self.cluster(at).stored.seal.uses_service());
+        if uses_service {
             self.site.key_services[at].rotate();
         } else {
             self.restart_in_turn(at).await?;
         }
-        // A secondary takes no such command, but rewraps when a node becomes active.
         if !self.cluster(at).is_secondary() {
             let rewrap = async || self.trigger(at, "sys/rotate/root").await;
-            self.eventually("the stored keys are not rewrapped", rewrap)
-                .await?;
+            self.eventually(CLAIM, rewrap).await?;
+        } else if !uses_service {
+            // A secondary takes no such command, but rewraps when a node becomes active. A change
+            // from its primary can do so first and logs nothing, so the next rotation decides.
+            let is_logged = async || (before < rewraps()).then_some(()).context("not logged");
+            let _ = self.eventually(CLAIM, is_logged).await;
         }
         Ok(())
     }
