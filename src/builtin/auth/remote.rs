@@ -65,6 +65,9 @@ impl From<Failure> for String {
     }
 }
 
+/// Builds a request's body once it has a connection, so that a waiting login holds no copy.
+type Body<'a> = &'a (dyn Fn() -> Value + Sync);
+
 /// A JSON client.
 pub(super) struct Client<'a> {
     /// The trusted certificates; the system's if empty.
@@ -77,7 +80,7 @@ pub(super) struct Client<'a> {
 
 impl Client<'_> {
     /// Sends a GET, or a POST if there is a body.
-    pub(super) async fn json(&self, url: &str, body: Option<&Value>) -> Result<Value, Failure> {
+    pub(super) async fn json(&self, url: &str, body: Option<Body<'_>>) -> Result<Value, Failure> {
         let mut url = url::Url::parse(url).map_err(|error| format!("invalid URL: {error}"))?;
         for _ in 0..=REDIRECTS_MAX {
             let response = self.send(url.clone(), body).await?;
@@ -103,7 +106,7 @@ impl Client<'_> {
     async fn send(
         &self,
         mut url: url::Url,
-        body: Option<&Value>,
+        body: Option<Body<'_>>,
     ) -> Result<http::Response<Vec<u8>>, String> {
         let mut tls = Tls::default();
         if !self.ca_pem.is_empty() {
@@ -113,6 +116,8 @@ impl Client<'_> {
         let _ = (url.set_username(""), url.set_password(None));
         let url = url.as_str();
         let remote = tls.at(Origin::parse(url).ok_or("not an http or https URL")?);
+        let queue = connections(remote.origin());
+        let _slot = queue.enter(self.source).await;
         let mut request = match body {
             Some(_) => http::Request::post(url).header(CONTENT_TYPE, "application/json"),
             None => http::Request::get(url),
@@ -125,10 +130,12 @@ impl Client<'_> {
         }
         let request = request
             .header(ACCEPT, "application/json, */*")
-            .body(body.map(Value::to_string).unwrap_or_default().into())
+            .body(
+                body.map(|body| body().to_string())
+                    .unwrap_or_default()
+                    .into(),
+            )
             .map_err(|_| "the bearer token is not a valid header value")?;
-        let queue = connections(remote.origin());
-        let _slot = queue.enter(self.source).await;
         let response = call(&remote, request, RESPONSE_BYTES_MAX).await;
         response.map_err(|error| chain(&error))
     }

@@ -53,11 +53,13 @@ impl Review {
             source,
         };
         let host = self.config.host.trim_end_matches('/');
-        let request = json!({
-            "apiVersion": "authentication.k8s.io/v1",
-            "kind": "TokenReview",
-            "spec": {"token": *self.token, "audiences": self.audiences},
-        });
+        let request = || {
+            json!({
+                "apiVersion": "authentication.k8s.io/v1",
+                "kind": "TokenReview",
+                "spec": {"token": *self.token, "audiences": self.audiences},
+            })
+        };
         let url = format!("{host}/apis/authentication.k8s.io/v1/tokenreviews");
         if !self.is_confirmed_by(&client.json(&url, Some(&request)).await?["status"]) {
             return Ok(Err(VaultError::PermissionDenied));
