@@ -100,7 +100,8 @@ pub(super) fn use_huge_pages_once_large() {
 }
 
 async fn enable_huge_pages_once_large() {
-    const RESIDENT_KIB_MIN: u64 = 96 << 10;
+    // Above what a flood of requests takes, which huge pages would enlarge and keep.
+    const RESIDENT_KIB_MIN: u64 = 160 << 10;
     let resident_kib = || {
         let status = fs::read_to_string("/proc/self/status").ok()?;
         let (_, rest) = status.split_once("RssAnon:")?;
