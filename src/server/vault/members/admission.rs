@@ -190,15 +190,21 @@ fn proven(body: &Map<String, Value>, key: &ChallengeKey) -> Result<JoinRequest> 
 
 /// Limits challenges, which are unauthenticated and cost a linearizable read each.
 #[derive(Default)]
-pub(crate) struct Rates(HashMap<Source, Rate>);
+pub(crate) struct Rates {
+    by_source: HashMap<Source, Rate>,
+    total: Rate,
+}
 
 impl Rates {
     fn allows(&mut self, source: Source, now: Instant) -> bool {
+        /// This many addresses together can use up the total.
+        const SHARES: f64 = 8.0;
         const SOURCES_MAX: usize = 1024;
-        if SOURCES_MAX <= self.0.len() {
-            self.0.clear();
+        if SOURCES_MAX <= self.by_source.len() {
+            self.by_source.clear();
         }
-        self.0.entry(source).or_default().allows(now)
+        self.by_source.entry(source).or_default().take(1.0, now)
+            && self.total.take(1.0 / SHARES, now)
     }
 }
 
@@ -221,13 +227,13 @@ impl Default for Rate {
 }
 
 impl Rate {
-    fn allows(&mut self, now: Instant) -> bool {
+    fn take(&mut self, tokens: f64, now: Instant) -> bool {
         let since = self.at.replace(now);
         let since = since.map_or(0.0, |at| now.saturating_duration_since(at).as_secs_f64());
         self.left = BURST.min(self.left + since * PER_SECOND);
-        let allows = 1.0 <= self.left;
+        let allows = tokens <= self.left;
         if allows {
-            self.left -= 1.0;
+            self.left -= tokens;
         }
         allows
     }
@@ -288,17 +294,28 @@ const PEER: Schema = Schema::new(
 
 #[cfg(test)]
 mod tests {
+    use std::net::Ipv4Addr;
     use std::time::Duration;
 
     use super::*;
 
+    /// How many of 5,000 requests from `addresses` addresses are allowed.
+    fn allowed(rates: &mut Rates, addresses: u32, now: Instant) -> usize {
+        let source = |number| Some(Ipv4Addr::from_bits(number % addresses).into()).into();
+        (0..5000)
+            .filter(|number| rates.allows(source(*number), now))
+            .count()
+    }
+
     #[test]
-    fn rate_gives_a_burst_and_then_as_time_goes() {
+    fn challenges_are_limited_for_each_address_and_in_total() {
         let start = Instant::now();
-        let mut rate = Rate::default();
-        let mut given = |at: Duration| (0..1000).filter(|_| rate.allows(start + at)).count();
-        assert_eq!(given(Duration::ZERO), 100);
-        assert_eq!(given(Duration::from_secs(1)), 25);
-        assert_eq!(given(Duration::from_secs(60)), 100);
+        for (addresses, shares) in [(1, 1), (2, 2), (5000, 8)] {
+            let mut rates = Rates::default();
+            for (seconds, each) in [(0, 100), (1, 25), (60, 100)] {
+                let now = start + Duration::from_secs(seconds);
+                assert_eq!(allowed(&mut rates, addresses, now), shares * each);
+            }
+        }
     }
 }
