@@ -110,6 +110,7 @@ def test_requests_that_read_twice_do_not_exhaust_the_connection_pool(shared, pat
 
     def create(parent, **body):
         answer = active.request("POST", "auth/token/create", parent, json=body)
+        assert answer.ok, answer.text
         return answer.json()["auth"]["client_token"]
 
     def prepare(_):
