@@ -48,8 +48,9 @@ impl Complexity {
     }
 
     fn add_json(&mut self, body: &[u8]) -> Result<(), String> {
-        let (mut bytes, mut depth) = (body.iter().copied().peekable(), 0_usize);
-        while let Some(first) = bytes.next() {
+        let (mut rest, mut depth) = (body, 0_usize);
+        while let [first, after @ ..] = rest {
+            rest = after;
             depth += usize::from(matches!(first, b'{' | b'['));
             match first {
                 b'{' => self.add(OBJECT_COST, 88, 0)?,
@@ -57,13 +58,12 @@ impl Complexity {
                 // The decoder ignores what follows the first value.
                 b'}' | b']' if depth <= 1 => break,
                 b'}' | b']' => depth -= 1,
-                b'"' => self.add(1, 32 + skip_string(&mut bytes), 1)?,
+                b'"' => self.add(1, 32 + skip_string(&mut rest), 1)?,
                 b't' | b'f' | b'n' => self.add(1, 17, 0)?,
                 b'-' | b'0'..=b'9' => {
-                    while bytes
-                        .next_if(|byte| b"0123456789+-.eE".contains(byte))
-                        .is_some()
-                    {}
+                    while let [b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E', after @ ..] = rest {
+                        rest = after;
+                    }
                     self.add(1, 24, 0)?;
                 }
                 _ => {}
@@ -99,13 +99,17 @@ impl Complexity {
 }
 
 /// Consumes the rest of a string and returns its length.
-fn skip_string(bytes: &mut impl Iterator<Item = u8>) -> u64 {
+fn skip_string(rest: &mut &[u8]) -> u64 {
     let mut length = 0;
-    while let Some(byte) = bytes.next().filter(|byte| *byte != b'"') {
-        if byte == b'\\' {
-            bytes.next();
+    loop {
+        match *rest {
+            [] => return length,
+            [b'"', after @ ..] => {
+                *rest = after;
+                return length;
+            }
+            [b'\\', _, after @ ..] | [_, after @ ..] => *rest = after,
         }
         length += 1;
     }
-    length
 }

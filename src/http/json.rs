@@ -275,9 +275,7 @@ impl Parser<'_> {
         let mut text = String::new();
         loop {
             let start = self.offset;
-            while self.peek().is_some_and(is_plain) {
-                self.offset += 1;
-            }
+            self.offset += plain_length(&self.bytes[start..]);
             let plain = std::str::from_utf8(&self.bytes[start..self.offset]).map_err(|error| {
                 let offset = start + error.valid_up_to();
                 JsonError(format!(
@@ -373,8 +371,12 @@ impl Parser<'_> {
     }
 }
 
-fn is_plain(byte: u8) -> bool {
-    byte >= b' ' && byte != b'"' && byte != b'\\'
+fn plain_length(bytes: &[u8]) -> usize {
+    let mut rest = bytes;
+    while let [b' ' | b'!' | b'#'..=b'[' | b']'..=u8::MAX, after @ ..] = rest {
+        rest = after;
+    }
+    bytes.len() - rest.len()
 }
 
 fn unexpected_end() -> JsonError {
