@@ -54,10 +54,10 @@ def send(node, source, method, path, body=None, token=None):
 
 
 class Flood:
-    """`clients` connections from FLOODER that each repeat one of `requests`."""
+    """`clients` connections from FLOODER that each repeat one of `requests`, or send it once."""
 
-    def __init__(self, node, requests, clients):
-        self.statuses, self.is_over = collections.Counter(), False
+    def __init__(self, node, requests, clients, once=False):
+        self.statuses, self.is_over, self.once = collections.Counter(), False, once
         self.thread = threading.Thread(target=asyncio.run, args=[self.run(node, requests, clients)])
 
     def __enter__(self):
@@ -84,6 +84,7 @@ class Flood:
                 reader, writer = await streams
                 with contextlib.closing(writer):
                     await self.repeat(reader, writer, sent)
+                    return
 
     async def repeat(self, reader, writer, sent):
         while True:
@@ -93,6 +94,8 @@ class Flood:
             length = re.search(rb"content-length: (\d+)", head)
             if length and not sent.startswith(b"HEAD"):
                 await reader.readexactly(int(length[1]))
+            if self.once:
+                return
 
 
 class Memory:

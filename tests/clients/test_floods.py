@@ -26,7 +26,7 @@ from waiting import await_that
 
 SECONDS = float(os.environ.get("FLOOD_SECONDS", "0"))
 CLIENTS = 300
-# The build that the tests use is too slow for `make floods`' load on every route.
+# The tests' build is too slow for `make floods`' load, so each route gets one small burst.
 FLOODERS = CLIENTS if SECONDS else 36
 GROWTH_MAX = 100_000_000
 
@@ -84,7 +84,7 @@ def test_every_tokenless_route_withstands_a_flood(tmp_path, provider):
             fields = costly_credentials(own[0]) if own else {}
             other = own[0] if own else mounts[0]
             memory.reset_peak()
-            with Flood(node, costliest(method, path, fields), FLOODERS) as flood:
+            with Flood(node, costliest(method, path, fields), FLOODERS, once=not SECONDS) as flood:
                 await_that("responses", lambda flood=flood: flood.statuses.total() >= FLOODERS / 3)
                 time.sleep(SECONDS)
                 login = f"{other.path}/{other.login_path}"
