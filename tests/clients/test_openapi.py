@@ -122,6 +122,9 @@ def test_answers_of_a_sealed_node_are_documented(document, cluster):
     run(document, node, cluster.root_token, *sealing, examples="1", checks=checks)
     assert node.seal_status()["sealed"]
     others = ("--exclude-path-regex", "/join$")
+    if "OPENAPI_EXAMPLES" not in os.environ:
+        # A sealed node refuses a request before it reads the fields, so the slice varies none.
+        others += ("--phases", "fuzzing")
     run(document, node, cluster.root_token, *others, examples="1", checks=checks)
     node.unseal(cluster.keys[:3])
 
