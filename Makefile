@@ -34,6 +34,8 @@ VAULTRS := target/vaultrs/debug/vaultrs-calls
 
 # The reference server comes with its command line client from PyPI.
 export PATH := $(CURDIR)/$(VENV)/bin:$(PATH)
+# pip compiles nothing, so the first import must cache its bytecode for the later ones.
+unexport PYTHONDONTWRITEBYTECODE
 
 FUZZ_SECONDS ?= 600
 FUZZ_CORPUS ?= target/fuzz-corpus
