@@ -81,7 +81,7 @@ def test_every_tokenless_route_withstands_a_flood(tmp_path, provider):
         since, memory = node.request("GET", "sys/leader").json()["active_time"], Memory(node)
         for method, path in operations:
             own = [mount for mount in mounts if path.startswith(f"{mount.path}/")]
-            fields = costly_credentials(own[0]) if own else {}
+            fields = costly_credentials(own[0]) if own else {"server_id": "x"}
             other = own[0] if own else mounts[0]
             memory.reset_peak()
             with Flood(node, costliest(method, path, fields), FLOODERS, once=not SECONDS) as flood:
