@@ -198,6 +198,40 @@ def test_read_only_rule_covers_every_spelling(cluster):
         assert not writes(cluster, token, folder + name, body)
 
 
+@pytest.mark.beyond_openbao("another spelling gets around its deny")
+@pytest.mark.parametrize("kind", NAMED)
+def test_narrower_rule_lifts_a_deny_only_for_what_it_grants(cluster, kind):
+    folder, body = folder_of(cluster, kind)
+    rules = {"*": "create update", "PROD-*": "deny", "PROD-A": "read"}
+    token = token_with(cluster, {folder + name: rule for name, rule in rules.items()})
+    assert not writes(cluster, token, f"{folder}prod-a", body)
+
+
+@pytest.mark.beyond_openbao("its user names are ASCII")
+@pytest.mark.parametrize("denied, name", [("ΝΙΚΟΣ*", "Νικος"), ("İpek", "İPEK")])
+def test_deny_covers_letters_with_two_lowercase_forms(cluster, denied, name):
+    folder, body = folder_of(cluster, "userpass")
+    token = token_with(cluster, {f"{folder}*": "create update", folder + denied: "deny"})
+    assert writes(cluster, token, f"{folder}Ωmega", body)
+    assert not writes(cluster, token, folder + name, body)
+
+
+@pytest.mark.beyond_openbao("it checks one spelling")
+def test_rule_for_another_spelling_lifts_no_pagination_limit(cluster):
+    mount = Ready(cluster, "approle")
+    for _ in range(3):
+        mount.put("role/r/secret-id")
+    rules = {
+        f"{mount.path}/role/+/secret-id": {"capabilities": ["list"], "pagination_limit": 2},
+        f"{mount.path}/role/r/secret-id": {"capabilities": ["list"]},
+    }
+    put(cluster, "sys/policies/acl/pages", policy=json.dumps({"path": rules}))
+    token = put(cluster, "auth/token/create", policies=["pages"])["auth"]["client_token"]
+    url = f"{cluster.nodes[0].address}/v1/{mount.path}/role/R/secret-id?limit=max"
+    page = requests.request("LIST", url, headers={"X-Vault-Token": token}, timeout=30)
+    assert len(page.json()["data"]["keys"]) == 2
+
+
 def test_only_the_name_ignores_case(cluster):
     folder, body = folder_of(cluster, "group")
     token = token_with(cluster, {f"{folder}*": "create update", f"{folder.upper()}*": "deny"})

@@ -182,23 +182,22 @@ fn check_request(acl: &Acl, target: &Target, request: &Request, creates: bool) -
     };
     let is_list = request.method == Method::List;
     let is_canonical = matched.reference.as_ref() == Some(&matched.canonical);
-    let caseless = (matched.route.caseless_segments(&target.prefix)).map(|name| {
-        (
-            acl.caseless(name),
-            fold_case(&whole(&matched.canonical), name),
-        )
-    });
-    let page_max = match caseless {
-        Some((acl, path)) if acl.denies(&path, is_list) => return Err(VaultError::NotAllowed),
+    let mut own_max = 0;
+    if let Some(name) = matched.route.caseless_segments(&target.prefix) {
+        let caseless = acl.caseless(name);
+        let path = fold_case(&whole(&matched.canonical), name);
         // The narrowest rule for any spelling applies too.
-        Some((acl, path)) if !is_canonical => check_in(&acl, path, creates)?,
-        _ => check_as(&matched.canonical, creates)?,
-    };
-    if !is_canonical {
-        // Without a route, OpenBao checks the path as it was sent, and every write as an update.
-        let reference = matched.reference.as_deref();
-        check_as(reference.unwrap_or(sent), creates && reference.is_some())?;
+        if !is_canonical || caseless.has_denial(&path, is_list) {
+            own_max = check_in(&caseless.rules, path, creates)?;
+        }
+    } else if !is_canonical {
+        own_max = check_as(&matched.canonical, creates)?;
     }
+    // Without a route, OpenBao checks the path as it was sent, and every write as an update.
+    let reference = matched.reference.as_deref();
+    let reference_max = check_as(reference.unwrap_or(sent), creates && reference.is_some())?;
+    let limits = [own_max, reference_max].into_iter().filter(|max| 0 < *max);
+    let page_max = limits.min().unwrap_or(0);
     match matched.has_extra_slash {
         true => Err(VaultError::UnsupportedPath),
         false => Ok(page_max),

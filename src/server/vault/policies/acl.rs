@@ -86,7 +86,23 @@ pub(crate) struct Acl {
     pattern_bytes_max: usize,
     /// Upper limits by glob: they grant nothing, and deny what they do not allow.
     unresolved: BTreeMap<String, Permissions>,
-    caseless: Mutex<BTreeMap<Segments, Arc<Self>>>,
+    /// A glob can span segments, so a [`Caseless`] copy folds all of it, and all of a path.
+    has_folded_globs: bool,
+    caseless: Mutex<BTreeMap<Segments, Arc<Caseless>>>,
+}
+
+/// A token's rules, with the segments of a name that ignores case in lowercase.
+#[derive(Debug)]
+pub(crate) struct Caseless {
+    pub(crate) rules: Acl,
+    denials: Acl,
+}
+
+impl Caseless {
+    /// Whether any `deny` matches `path`, even if a narrower rule decides.
+    pub(crate) fn has_denial(&self, path: &str, is_list: bool) -> bool {
+        self.denials.deciding(path, is_list).is_some() || self.denials.limits(path).next().is_some()
+    }
 }
 
 impl Acl {
@@ -151,37 +167,36 @@ impl Acl {
         }
     }
 
-    /// The same rules with the segments of a name that ignores case in lowercase.
-    pub(crate) fn caseless(&self, name: Segments) -> Arc<Self> {
-        let fold = |table: &BTreeMap<String, Permissions>| {
-            let mut folded = BTreeMap::new();
-            for (path, permissions) in table {
-                add(&mut folded, fold_case(path, name), permissions);
-            }
-            folded
-        };
+    /// `name` locates a name that ignores case.
+    pub(crate) fn caseless(&self, name: Segments) -> Arc<Caseless> {
         let mut known = crate::vault::lock(&self.caseless);
         Arc::clone(known.entry(name).or_insert_with(|| {
-            Arc::new(Self {
-                is_root: self.is_root,
-                exact: fold(&self.exact),
-                prefixes: fold(&self.prefixes),
-                segments: fold(&self.segments),
-                // A lowercase letter may take more bytes.
-                pattern_bytes_max: 2 * self.pattern_bytes_max,
-                unresolved: fold(&self.unresolved),
-                caseless: Mutex::default(),
+            Arc::new(Caseless {
+                rules: self.folded(name, |_| true),
+                denials: self.folded(name, |rule| rule.capabilities.has(Capabilities::DENY)),
             })
         }))
     }
 
-    /// Whether the rule that decides about `path` is a `deny`.
-    pub(crate) fn denies(&self, path: &str, is_list: bool) -> bool {
-        let mut rules = self
-            .deciding(path, is_list)
-            .into_iter()
-            .chain(self.limits(path));
-        rules.any(|rule| rule.capabilities.has(Capabilities::DENY))
+    fn folded(&self, name: Segments, keeps: fn(&Permissions) -> bool) -> Self {
+        let fold = |table: &BTreeMap<String, Permissions>, segments| {
+            let mut folded = BTreeMap::new();
+            for (path, permissions) in table.iter().filter(|(_, rule)| keeps(rule)) {
+                add(&mut folded, fold_case(path, segments), permissions);
+            }
+            folded
+        };
+        Self {
+            is_root: self.is_root,
+            exact: fold(&self.exact, name),
+            prefixes: fold(&self.prefixes, name),
+            segments: fold(&self.segments, name),
+            // A lowercase letter may take more bytes.
+            pattern_bytes_max: 2 * self.pattern_bytes_max,
+            unresolved: fold(&self.unresolved, ALL_SEGMENTS),
+            has_folded_globs: true,
+            caseless: Mutex::default(),
+        }
     }
 
     /// Whether a client that may write `path` may also recover it from a snapshot.
@@ -245,8 +260,12 @@ impl Acl {
 
     fn limits(&self, path: &str) -> impl Iterator<Item = &Permissions> {
         let path = path.trim_start_matches('/');
+        let path = match self.has_folded_globs && !self.unresolved.is_empty() {
+            true => Cow::Owned(fold_case(path, ALL_SEGMENTS)),
+            false => Cow::Borrowed(path),
+        };
         let covers =
-            move |glob| matches_glob(glob, path) || matches_glob(glob, path.trim_end_matches('/'));
+            move |glob| matches_glob(glob, &path) || matches_glob(glob, path.trim_end_matches('/'));
         self.unresolved
             .iter()
             .filter_map(move |(glob, limit)| covers(glob).then_some(limit))
@@ -320,15 +339,19 @@ impl Acl {
 
 /// The positions of a name's first and last segment in a path.
 type Segments = (usize, usize);
+const ALL_SEGMENTS: Segments = (0, usize::MAX);
 
-/// Lowercases each character of the name to exactly one character, as Go does.
+/// Gives all spellings of a name one form, whether its route lowercases as Go or as Rust does.
+/// Rust turns a final `Σ` into `ς`, and `İ` into `i` and a combining dot.
 pub(crate) fn fold_case(path: &str, (first, last): Segments) -> String {
     let mut segment = 0;
     let fold = |letter: char| {
         segment += usize::from(letter == '/');
-        match (first..=last).contains(&segment) {
-            true => letter.to_lowercase().next(),
-            false => Some(letter),
+        match letter {
+            _ if !(first..=last).contains(&segment) => Some(letter),
+            'ς' => Some('σ'),
+            '\u{307}' => None,
+            _ => letter.to_lowercase().next(),
         }
     };
     path.chars().filter_map(fold).collect()
