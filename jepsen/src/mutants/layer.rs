@@ -357,8 +357,8 @@ fn failed_seed(output: &str) -> Option<u64> {
 
 /// Of a panic's words, as many are shown.
 const COMPLAINT_CHARS_MAX: usize = 70;
-/// As many seeds are tried.
-const SEEDS_MAX: &str = "1000";
+/// The seeds that `make test` runs too.
+const SEEDS_MAX: &str = "100";
 /// Address space of a test binary.
 const MEMORY_KIB: u64 = 6 << 20;
 
