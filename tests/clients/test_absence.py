@@ -1,5 +1,6 @@
 """A member returns after the cluster's keys changed without it."""
 
+import gzip
 import json
 import time
 
@@ -27,6 +28,7 @@ from waiting import await_that
 
 pytestmark = pytest.mark.beyond_openbao("its peer key rotation waits for every member")
 
+LABELS = b"core/raft/autopilot/members"
 SECOND_KEY = static("second", previous_key_id="first", previous_key=key_named("first"))
 
 
@@ -49,6 +51,8 @@ def with_absentee(fresh_cluster):
         away.unseal([] if seal else cluster.keys)
         write(cluster, "kv/secret", **SECRET)
         cluster.await_everywhere("kv/secret", SECRET)
+        # Until then a restarted active node does not know the absentee's feature level.
+        await_that("the stored member labels", lambda: LABELS in gzip.decompress(save(cluster)))
         away.kill()
         return cluster, away
 
