@@ -73,7 +73,7 @@ JEPSEN_SECONDS ?= 120
 SEED ?= 1
 
 .PHONY: test test-rest basic-tools venv clients-bao clients-rest
-.PHONY: check lint lint-ui lint-standalone docs audit server harness unit-build unit tools system-tools
+.PHONY: check lint lint-ui lint-packages lint-standalone docs audit server harness unit-build unit tools system-tools
 .PHONY: jepsen jepsen-short server-mutants
 .PHONY: clients openapi kills-short kills lag bench storage fuzz fuzz-build calibrate clean compat differential histories
 .PHONY: enumerations archive archive-short postgresql sim sim-short model mutants mutants-short cargo-mutants loom faults unsafe
@@ -96,12 +96,16 @@ lint: $(VENV)/installed
 lint-ui: | system-tools
 	tests/lint-ui.sh
 
-## The server without `sim`, and the packages outside the workspace. The fuzz targets
-## reuse its dependencies and are not linked, so libFuzzer need not be compiled.
-lint-standalone: target/dev.toml
-	cargo clippy --locked --package holdfast -- -D warnings
+## The loom models and the peer benchmarks. They have build directories of their own, so they
+## need not wait for the other lints.
+lint-packages:
 	cargo clippy --locked --manifest-path tests/loom/Cargo.toml --target-dir target/loom -- -D warnings
 	cargo clippy --locked --manifest-path jepsen/peers/Cargo.toml --target-dir target/peers -- -D warnings
+
+## The server without `sim`, and the fuzz targets. They reuse its dependencies and are not
+## linked, so libFuzzer need not be compiled.
+lint-standalone: target/dev.toml
+	cargo clippy --locked --package holdfast -- -D warnings
 	CUSTOM_LIBFUZZER_PATH=unused/libfuzzer.a cargo clippy --config target/dev.toml \
 	    --manifest-path fuzz/Cargo.toml --target-dir target -- -D warnings
 

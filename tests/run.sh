@@ -43,7 +43,7 @@ test)
     untimed() { stages 19 ${BESIDE:-} loom sim-short; }
     ;;
 test-rest)
-    timed() { stages 0 tools clients-rest lint-ui audit mutants-short; }
+    timed() { stages 0 tools clients-rest lint-ui audit mutants-short lint-packages; }
     untimed() { stages 19 lint docs lint-standalone; }
     ;;
 *)
