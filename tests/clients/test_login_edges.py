@@ -218,18 +218,55 @@ def test_deny_covers_letters_with_two_lowercase_forms(cluster, denied, name):
 
 @pytest.mark.beyond_openbao("it checks one spelling")
 def test_rule_for_another_spelling_lifts_no_pagination_limit(cluster):
-    mount = Ready(cluster, "approle")
-    for _ in range(3):
-        mount.put("role/r/secret-id")
+    folder, body = folder_of(cluster, "policy")
+    for name in "abc":
+        put(cluster, f"{folder}paged/{name}", **body)
     rules = {
-        f"{mount.path}/role/+/secret-id": {"capabilities": ["list"], "pagination_limit": 2},
-        f"{mount.path}/role/r/secret-id": {"capabilities": ["list"]},
+        f"{folder}*": {"capabilities": ["list"], "pagination_limit": 2},
+        "sys/*": {"capabilities": ["deny"]},
+        f"{folder}Paged/": {"capabilities": ["list"]},
     }
     put(cluster, "sys/policies/acl/pages", policy=json.dumps({"path": rules}))
     token = put(cluster, "auth/token/create", policies=["pages"])["auth"]["client_token"]
-    url = f"{cluster.nodes[0].address}/v1/{mount.path}/role/R/secret-id?limit=max"
+    url = f"{cluster.nodes[0].address}/v1/{folder}paged/?limit=max"
     page = requests.request("LIST", url, headers={"X-Vault-Token": token}, timeout=30)
     assert len(page.json()["data"]["keys"]) == 2
+
+
+@pytest.mark.parametrize("below", ["secret-id", "token-ttl"])
+def test_paths_below_an_approle_role_are_checked_in_lowercase(cluster, below):
+    folder, body = folder_of(cluster, "approle")
+    assert writes(cluster, cluster.root_token, f"{folder}ab", body)
+    for spelling in ("Ab", "ab"):
+        token = token_with(cluster, {f"{folder}{spelling}/*": "create update"})
+        assert writes(cluster, token, f"{folder}Ab/{below}", body) == (spelling == "ab")
+
+
+@pytest.mark.beyond_openbao("another spelling gets around its rule")
+@pytest.mark.parametrize("kind", ["group", "entity"])
+def test_write_by_name_keeps_the_stored_spelling(cluster, kind):
+    folder, body = folder_of(cluster, kind)
+    made = put(cluster, f"{folder}Boss", **body)["data"]
+    put(cluster, f"{folder}boss", id=made["id"])
+    assert cluster.nodes[0].read(f"{folder}boss", cluster.root_token)["name"] == "Boss"
+
+
+@pytest.mark.beyond_openbao("another spelling gets around its deny")
+@pytest.mark.parametrize("granted, name", [("σ", "ς"), ("z", "z\u0307")])
+def test_rule_for_a_similar_name_lifts_no_deny(cluster, granted, name):
+    folder, body = folder_of(cluster, "group")
+    rules = {"*": "create update", "prod-*": "deny", f"prod-{granted}": "create update"}
+    token = token_with(cluster, {folder + name: rule for name, rule in rules.items()})
+    assert writes(cluster, token, f"{folder}prod-{granted}", body)
+    assert not writes(cluster, token, f"{folder}PROD-{name}", body)
+
+
+def test_rule_with_capitals_does_not_restrict_a_list_of_policies(cluster):
+    folder, body = folder_of(cluster, "policy")
+    put(cluster, f"{folder}team/a", **body)
+    token = token_with(cluster, {f"{folder}*": "list", f"{folder}Team/*": "read"})
+    url = f"{cluster.nodes[0].address}/v1/{folder}team/"
+    assert requests.request("LIST", url, headers={"X-Vault-Token": token}, timeout=30).ok
 
 
 def test_only_the_name_ignores_case(cluster):

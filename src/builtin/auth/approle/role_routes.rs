@@ -14,7 +14,7 @@ type Setting = &'static [&'static str];
 macro_rules! setting {
     (read $path:literal, $fields:expr) => {
         Route::new(concat!("role/{role_name}/", $path))
-            .name(roles::NAME)
+            .name(roles::LOWERCASE_NAME)
             .read(concat!("app-role-read-", $path), "Read this setting of a role.")
             .returns(Schema::OBJECT)
             .run(|cx| read_setting(cx, &$fields))

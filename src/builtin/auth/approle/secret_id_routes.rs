@@ -24,7 +24,7 @@ const ID: &str = "secret_id";
 const ACCESSOR: &str = "secret_id_accessor";
 
 pub(super) fn routes() -> Vec<Route<Context>> {
-    let route = |pattern| Route::new(pattern).name(roles::NAME);
+    let route = |pattern| Route::new(pattern).name(roles::LOWERCASE_NAME);
     vec![
         route("role/{role_name}/secret-id")
             .list("app-role-list-secret-ids", "List the secret ID accessors.")

@@ -89,7 +89,8 @@ impl Input<'_> {
     ) -> Result<()> {
         let given = self.text("name")?;
         // Policies refer to the stored spelling, so only a write by id changes it.
-        if !given.is_empty() && (is_new || !self.text("id")?.is_empty()) {
+        let is_by_id = !self.text("id")?.is_empty() && self.call.param("name").is_empty();
+        if !given.is_empty() && (is_new || is_by_id) {
             *name = given;
         }
         if let Some(given) = self.set("policies")? {

@@ -9,7 +9,7 @@ use super::Pipeline;
 use super::host::storage_prefix;
 use super::routing::Target;
 use crate::logical::{Access, bad, is_scan};
-use crate::vault::policies::{Acl, Ask, Operation, fold_case};
+use crate::vault::policies::{Acl, Ask, Fold, Operation};
 use crate::vault::replication::Admission;
 use crate::vault::storage::Session;
 use crate::vault::tokens::{Token, Visitor};
@@ -181,14 +181,21 @@ fn check_request(acl: &Acl, target: &Target, request: &Request, creates: bool) -
         return check_as(sent, false);
     };
     let is_list = request.method == Method::List;
-    let is_canonical = matched.reference.as_ref() == Some(&matched.canonical);
+    // A list has the same rules with and without its final slash.
+    let slash: &[char] = if is_list { &['/'] } else { &[] };
+    let is_canonical = matched.reference.as_ref().is_some_and(|reference| {
+        reference.trim_end_matches(slash) == matched.canonical.trim_end_matches(slash)
+    });
     let mut own_max = 0;
     if let Some(name) = matched.route.caseless_segments(&target.prefix) {
-        let caseless = acl.caseless(name);
-        let path = fold_case(&whole(&matched.canonical), name);
-        // The narrowest rule for any spelling applies too.
-        if !is_canonical || caseless.has_denial(&path, is_list) {
-            own_max = check_in(&caseless.rules, path, creates)?;
+        // The narrowest rule for any spelling applies too. The first fold keeps a grant on
+        // a similar name from lifting a deny.
+        for (fold, is_due) in [(Fold::Letters, false), (Fold::Variants, !is_canonical)] {
+            let caseless = acl.caseless(name, fold);
+            let path = fold.apply(&whole(&matched.canonical), name);
+            if is_due || caseless.has_denial(&path, is_list) {
+                own_max = check_in(&caseless.rules, path, creates)?;
+            }
         }
     } else if !is_canonical {
         own_max = check_as(&matched.canonical, creates)?;

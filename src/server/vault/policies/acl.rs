@@ -87,8 +87,8 @@ pub(crate) struct Acl {
     /// Upper limits by glob: they grant nothing, and deny what they do not allow.
     unresolved: BTreeMap<String, Permissions>,
     /// A glob can span segments, so a [`Caseless`] copy folds all of it, and all of a path.
-    has_folded_globs: bool,
-    caseless: Mutex<BTreeMap<Segments, Arc<Caseless>>>,
+    glob_fold: Option<Fold>,
+    caseless: Mutex<BTreeMap<(Segments, Fold), Arc<Caseless>>>,
 }
 
 /// A token's rules, with the segments of a name that ignores case in lowercase.
@@ -168,21 +168,21 @@ impl Acl {
     }
 
     /// `name` locates a name that ignores case.
-    pub(crate) fn caseless(&self, name: Segments) -> Arc<Caseless> {
+    pub(crate) fn caseless(&self, name: Segments, fold: Fold) -> Arc<Caseless> {
         let mut known = crate::vault::lock(&self.caseless);
-        Arc::clone(known.entry(name).or_insert_with(|| {
+        Arc::clone(known.entry((name, fold)).or_insert_with(|| {
             Arc::new(Caseless {
-                rules: self.folded(name, |_| true),
-                denials: self.folded(name, |rule| rule.capabilities.has(Capabilities::DENY)),
+                rules: self.folded(name, fold, |_| true),
+                denials: self.folded(name, fold, |rule| rule.capabilities.has(Capabilities::DENY)),
             })
         }))
     }
 
-    fn folded(&self, name: Segments, keeps: fn(&Permissions) -> bool) -> Self {
+    fn folded(&self, name: Segments, kind: Fold, keeps: fn(&Permissions) -> bool) -> Self {
         let fold = |table: &BTreeMap<String, Permissions>, segments| {
             let mut folded = BTreeMap::new();
             for (path, permissions) in table.iter().filter(|(_, rule)| keeps(rule)) {
-                add(&mut folded, fold_case(path, segments), permissions);
+                add(&mut folded, kind.apply(path, segments), permissions);
             }
             folded
         };
@@ -194,7 +194,7 @@ impl Acl {
             // A lowercase letter may take more bytes.
             pattern_bytes_max: 2 * self.pattern_bytes_max,
             unresolved: fold(&self.unresolved, ALL_SEGMENTS),
-            has_folded_globs: true,
+            glob_fold: Some(kind),
             caseless: Mutex::default(),
         }
     }
@@ -260,9 +260,9 @@ impl Acl {
 
     fn limits(&self, path: &str) -> impl Iterator<Item = &Permissions> {
         let path = path.trim_start_matches('/');
-        let path = match self.has_folded_globs && !self.unresolved.is_empty() {
-            true => Cow::Owned(fold_case(path, ALL_SEGMENTS)),
-            false => Cow::Borrowed(path),
+        let path = match self.glob_fold.filter(|_| !self.unresolved.is_empty()) {
+            Some(fold) => Cow::Owned(fold.apply(path, ALL_SEGMENTS)),
+            None => Cow::Borrowed(path),
         };
         let covers =
             move |glob| matches_glob(glob, &path) || matches_glob(glob, path.trim_end_matches('/'));
@@ -341,20 +341,30 @@ impl Acl {
 type Segments = (usize, usize);
 const ALL_SEGMENTS: Segments = (0, usize::MAX);
 
-/// Gives all spellings of a name one form, whether its route lowercases as Go or as Rust does.
-/// Rust turns a final `Σ` into `ς`, and `İ` into `i` and a combining dot.
-pub(crate) fn fold_case(path: &str, (first, last): Segments) -> String {
-    let mut segment = 0;
-    let fold = |letter: char| {
-        segment += usize::from(letter == '/');
-        match letter {
-            _ if !(first..=last).contains(&segment) => Some(letter),
-            'ς' => Some('σ'),
-            '\u{307}' => None,
-            _ => letter.to_lowercase().next(),
-        }
-    };
-    path.chars().filter_map(fold).collect()
+/// A way to give the spellings of a name one form.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Fold {
+    /// Lowercases each letter, as Go does.
+    Letters,
+    /// Also covers routes that lowercase as Rust does, which turns a final `Σ` into `ς`, and `İ`
+    /// into `i` and a combining dot. Some distinct names get the same form.
+    Variants,
+}
+
+impl Fold {
+    pub(crate) fn apply(self, path: &str, (first, last): Segments) -> String {
+        let mut segment = 0;
+        let fold = |letter: char| {
+            segment += usize::from(letter == '/');
+            match (self, letter) {
+                _ if !(first..=last).contains(&segment) => Some(letter),
+                (Self::Variants, 'ς') => Some('σ'),
+                (Self::Variants, '\u{307}') => None,
+                _ => letter.to_lowercase().next(),
+            }
+        };
+        path.chars().filter_map(fold).collect()
+    }
 }
 
 fn add(table: &mut BTreeMap<String, Permissions>, path: String, permissions: &Permissions) {

@@ -12,7 +12,7 @@ mod rules;
 pub(super) mod store;
 mod template;
 
-pub(super) use acl::{Acl, Ask, Operation, fold_case};
+pub(super) use acl::{Acl, Ask, Fold, Operation};
 
 pub(super) use requests::routes;
 pub(super) use store::{policy_exists, put_built_in, unenforceable_policies};

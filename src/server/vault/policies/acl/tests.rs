@@ -333,7 +333,7 @@ fn unresolved_deny_covers_every_spelling_when_its_glob_spans_segments() {
     let text = r#"path "auth/*" { capabilities = ["deny"] }"#;
     let mut rule = Policy::parse(text).unwrap().rules.remove(0);
     rule.pattern = Pattern::Unresolved("auth/*/role/Prod".to_owned());
-    let caseless = Acl::of([&rule]).caseless((4, 4));
+    let caseless = Acl::of([&rule]).caseless((4, 4), Fold::Letters);
     assert!(caseless.has_denial("auth/EU/approle/role/prod", false));
     assert!(!caseless.has_denial("auth/EU/approle/role/test", false));
 }
