@@ -150,20 +150,11 @@ fn check_request(acl: &Acl, target: &Target, request: &Request, creates: bool) -
     }
     let parameters = parameters(request);
     let check_in = |acl: &Acl, mut path: String, creates: bool| {
-        let operation = match request.method {
-            Method::Read | Method::Help => Operation::Read,
-            Method::List if is_scan(request) => Operation::Scan,
-            Method::List => Operation::List,
-            Method::Delete => Operation::Delete,
-            Method::Patch => Operation::Patch,
-            Method::Update | Method::Recover if creates => Operation::Create,
-            Method::Update | Method::Recover => Operation::Update,
-        };
         if request.method == Method::List && !path.ends_with('/') {
             path.push('/');
         }
         let ask = Ask {
-            operation,
+            operation: operation_of(request, creates),
             path: &path,
             parameters: Cow::Borrowed(&parameters),
             wrap_ttl: request.wrap_ttl,
@@ -208,6 +199,18 @@ fn check_request(acl: &Acl, target: &Target, request: &Request, creates: bool) -
     match matched.has_extra_slash {
         true => Err(VaultError::UnsupportedPath),
         false => Ok(page_max),
+    }
+}
+
+fn operation_of(request: &Request, creates: bool) -> Operation {
+    match request.method {
+        Method::Read | Method::Help => Operation::Read,
+        Method::List if is_scan(request) => Operation::Scan,
+        Method::List => Operation::List,
+        Method::Delete => Operation::Delete,
+        Method::Patch => Operation::Patch,
+        Method::Update | Method::Recover if creates => Operation::Create,
+        Method::Update | Method::Recover => Operation::Update,
     }
 }
 
