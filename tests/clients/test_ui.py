@@ -520,6 +520,9 @@ def test_leader_kill_lost_quorum_and_repair(page, browser, cluster):
     page.screenshot("unreachable")
 
     # The repair cannot finish until the peers are back.
+    for snapshot in watched.data.glob("snapshots/*.snap"):
+        # After a minute the node has one, and needs no peer for the entries that it covers.
+        snapshot.unlink()
     spoil_log(watched)
     watched.start()
     page.unseal(cluster.keys)

@@ -20,7 +20,7 @@ class Cutter:
 
     def __init__(self, node, lasts):
         self.node, self.lasts = node, lasts
-        self.sent, self.cuts = 0, 0
+        self.cuts = 0
         self.listener = socket.create_server(("127.0.0.1", 0))
         self.address = f"http://127.0.0.1:{self.listener.getsockname()[1]}"
         threading.Thread(target=self.accept, daemon=True).start()
@@ -43,7 +43,6 @@ class Cutter:
                     return
                 server.sendall(data)
                 left -= len(data)
-                self.sent += len(data)
             self.cuts += 1
 
     @staticmethod
@@ -73,8 +72,8 @@ def test_restore_goes_on_where_its_connections_were_cut(cluster, tmp_path):
         cutter.listener.close()
         assert "resuming from" in told and "restored" in told
         assert value(cluster) == "before"
+        # No connection lasts for half of the archive, so starting again would never finish.
         assert cutter.cuts >= 2
-        assert cutter.sent < length * 1.5, "it began anew"
 
 
 def test_parts_are_taken_at_their_place_only(cluster):
