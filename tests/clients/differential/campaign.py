@@ -42,6 +42,13 @@ def is_respelled(path: str) -> bool:
     return bool(re.match(r"identity/\w+/name/(?!Boss$).*[A-Z]", path))
 
 
+def denies_respelled(caller: Caller, path: str) -> bool:
+    """Whether a deny with capitals names the path, or a folder above it, in another case."""
+    denied = [rule.path for rule in caller.rules if "deny" in rule.capabilities]
+    literals = [re.split(r"[+*]", pattern)[0] for pattern in denied]
+    return any(not it.islower() and f"{path.lower()}/".startswith(it.lower()) for it in literals)
+
+
 def expected_refusal(caller: Caller, request: Request, ours: Outcome) -> str | None:
     """Why Holdfast refuses a request that OpenBao serves; see docs/auth/policies.md."""
     if request.query == "help=1":
@@ -54,6 +61,8 @@ def expected_refusal(caller: Caller, request: Request, ours: Outcome) -> str | N
     is_lowered = re.search("/(role|request-headers)/[^/]*[A-Z]", path)
     if ours.status == 403 and (is_respelled(path) or is_lowered):
         return "stricter: the stored spelling of the name is denied"
+    if ours.status == 403 and request.area == "policies" and denies_respelled(caller, path):
+        return "stricter: a deny covers every spelling"
     if (
         ours.status == 403
         and any(isinstance(v, list | int) or "," in str(v) for v in request.body.values())
