@@ -269,6 +269,23 @@ def test_rule_with_capitals_does_not_restrict_a_list_of_policies(cluster):
     assert requests.request("LIST", url, headers={"X-Vault-Token": token}, timeout=30).ok
 
 
+@pytest.mark.beyond_openbao("it checks one spelling")
+@pytest.mark.parametrize("route", ["metadata", "detailed-metadata"])
+def test_extra_slashes_lift_no_deny_on_a_list(cluster, route):
+    put(cluster, f"sys/mounts/{route}-kv", type="kv-v2")
+    folder = f"{route}-kv/{route}/"
+    for name in ("hr", "open"):
+        put(cluster, f"{route}-kv/data/{name}/a", data={"a": 1})
+    token = token_with(cluster, {f"{folder}*": "list", f"{folder}hr/": "deny"})
+
+    def lists(name):
+        url = f"{cluster.nodes[0].address}/v1/{folder}{name}"
+        return requests.request("LIST", url, headers={"X-Vault-Token": token}, timeout=30).ok
+
+    assert lists("open")
+    assert [count for count in range(5) if lists("hr" + "%2F" * count)] == []
+
+
 def test_only_the_name_ignores_case(cluster):
     folder, body = folder_of(cluster, "group")
     token = token_with(cluster, {f"{folder}*": "create update", f"{folder.upper()}*": "deny"})

@@ -173,9 +173,12 @@ fn check_request(acl: &Acl, target: &Target, request: &Request, creates: bool) -
     };
     let is_list = request.method == Method::List;
     // A list has the same rules with and without its final slash.
-    let slash: &[char] = if is_list { &['/'] } else { &[] };
+    let as_checked = |path: &str| match is_list && !path.ends_with('/') {
+        true => format!("{path}/"),
+        false => path.to_owned(),
+    };
     let is_canonical = matched.reference.as_ref().is_some_and(|reference| {
-        reference.trim_end_matches(slash) == matched.canonical.trim_end_matches(slash)
+        *reference == matched.canonical || as_checked(reference) == as_checked(&matched.canonical)
     });
     let mut own_max = 0;
     if let Some(name) = matched.route.caseless_segments(&target.prefix) {
