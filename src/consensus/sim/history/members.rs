@@ -106,7 +106,7 @@ impl Members {
         })
     }
 
-    /// LiveKept: a name is taken over only from a silent member.
+    /// LiveKept: a name or an address is taken over only from a silent member.
     pub(super) fn replaces(
         &self,
         step: &Step<'_>,
@@ -118,28 +118,26 @@ impl Members {
         for id in before.members.keys().filter(reborn) {
             self.put_out((step.life, step.now), *id, NAME_KEPT_FOR)?;
         }
+        for (id, member) in &after.members {
+            let former = before.members.get(id).map(|former| &former.address);
+            if member.address.is_empty() || former == Some(&member.address) {
+                continue;
+            }
+            let holders = after.members.iter();
+            for (other, _) in holders.filter(|it| it.0 != id && it.1.address == member.address) {
+                self.put_out((step.life, step.now), *other, NAME_KEPT_FOR)?;
+            }
+        }
         Ok(())
     }
 }
 
-/// JoinCommitted: a membership says something new, and of each address whose it
-/// is: joining twice changes nothing.
+/// JoinCommitted: a membership says something new: joining twice changes nothing.
 pub(super) fn is_news(life: Life, (before, after): (&Membership, &Membership)) -> Verdict {
-    let addresses = after.members.values().map(|member| member.address.as_str());
-    let mut addresses: Vec<&str> = addresses.filter(|one| !one.is_empty()).collect();
-    let count = addresses.len();
-    addresses.sort_unstable();
-    addresses.dedup();
-    let named = addresses.len() == count;
-    Violation::unless(
-        before != after && named,
-        Property::JoinCommitted,
-        life,
-        || {
-            let members = |one: &Membership| format!("{:?}", one.members);
-            (members(before), format!("then {}", members(after)))
-        },
-    )
+    Violation::unless(before != after, Property::JoinCommitted, life, || {
+        let members = |one: &Membership| format!("{:?}", one.members);
+        (members(before), format!("then {}", members(after)))
+    })
 }
 
 /// VotersOnly: whoever campaigns has a vote in a membership that may count.

@@ -63,7 +63,7 @@ pub(super) fn joined_twice() -> Verdict {
 }
 
 pub(super) fn two_of_one_address() -> Verdict {
-    let mut teller = with_member();
+    let mut teller = with_live_member();
     let mut crowded = with_learner(4);
     crowded.learners.insert(NodeId(5));
     crowded.members.insert(NodeId(5), learner(5));

@@ -104,9 +104,9 @@ fn stories(property: Property) -> Vec<(&'static str, Story)> {
             ),
             ("another life is told", members::joined_in_another_life),
             ("a join repeated is a change", members::joined_twice),
-            ("two members of one address", members::two_of_one_address),
         ],
         Property::LiveKept => vec![
+            ("the address of a live member", members::two_of_one_address),
             ("the name of a live member", members::live_member_replaced),
             ("a live member is removed", members::live_member_removed),
         ],
