@@ -277,6 +277,11 @@ impl Testbed {
     /// agrees on the leader and the configuration.
     pub async fn converge(&self) -> anyhow::Result<()> {
         eventually("the healed cluster to converge", || async {
+            // A workload may be wiping a node, which must not be started meanwhile.
+            let mut owners = Vec::new();
+            for node in &self.nodes {
+                owners.push(node.owner.lock().await);
+            }
             self.revive_all(&Vec::from_iter(self.all())).await?;
             let mut views = Vec::new();
             for node in self.all() {
