@@ -71,6 +71,8 @@ pub(super) struct Progress {
     /// many entries it carries is not known here.
     pub(super) disk_read_at: Option<Millis>,
     pub(super) last_contact: Option<Millis>,
+    /// It has installed a snapshot and has not yet applied the log up to the trailing entries.
+    pub(super) is_catching_up: bool,
     /// The highest commit index that was sent.
     pub(super) commit_sent: LogIndex,
     /// The highest read context that came back.
@@ -95,6 +97,7 @@ impl Progress {
             inflight_bytes: 0,
             disk_read_at: None,
             last_contact: None,
+            is_catching_up: false,
             commit_sent: LogIndex(0),
             acked_context: 0,
             departure: None,

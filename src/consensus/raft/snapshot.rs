@@ -58,7 +58,28 @@ impl Raft {
             term: meta.term,
         });
         let trailing = LogIndex(meta.index.0.saturating_sub(self.config.trailing_entries));
-        self.compact(trailing);
+        let through = self.spare_peers_catching_up(trailing);
+        self.compact(through);
+    }
+
+    /// Lowers `trailing` for the peers that respond and are catching up from a snapshot. A large
+    /// one may take longer than the trailing entries last, so they would need one after another.
+    fn spare_peers_catching_up(&mut self, trailing: LogIndex) -> LogIndex {
+        let (now, timeout, base) = (self.now, self.config.election_timeout_max, self.log.base());
+        let State::Leader(lead) = &mut self.state else {
+            return trailing;
+        };
+        lead.peers.values_mut().fold(trailing, |through, peer| {
+            // The log may be there long before the snapshot is loaded; a digest proves both.
+            let applied = peer.checkpoints.last().map(|checkpoint| checkpoint.index);
+            peer.is_catching_up &= applied < Some(trailing)
+                && base <= peer.match_index
+                && peer.heard_within(now, timeout);
+            match peer.is_catching_up {
+                true => through.min(peer.match_index),
+                false => through,
+            }
+        })
     }
 
     /// Lets go of entries up to `wanted`: at most up to the snapshot before the
@@ -182,7 +203,7 @@ impl Raft {
             return;
         }
         if let Some(peer) = self.heard_from(from) {
-            peer.matched(match_index);
+            peer.is_catching_up |= peer.matched(match_index);
         }
     }
 }
@@ -239,6 +260,61 @@ mod tests {
             assert!(matches!(effects[..], [Effect::Purge { through }] if through.0 == purged));
         }
         assert!(stage.step(Input::Compact(LogIndex(5))).is_empty());
+    }
+
+    /// Node 3 has installed the snapshot at 4. The leader has entries up to 8.
+    fn catching_up() -> Stage {
+        let eager = Config {
+            trailing_entries: 0,
+            ..config()
+        };
+        let mut stage = Stage::leading(eager, membership(1, 2));
+        for text in ["a", "b", "c", "d", "e", "f"] {
+            stage.propose(text);
+        }
+        taken(&mut stage, 4);
+        let (term, match_index) = (Term(2), LogIndex(4));
+        stage.hear(
+            NodeId(3),
+            Message::InstallSnapshotResponse { term, match_index },
+        );
+        taken(&mut stage, 6);
+        assert_eq!(stage.core.log.base(), match_index);
+        stage
+    }
+
+    #[test]
+    fn log_is_kept_for_a_peer_that_catches_up_from_a_snapshot() {
+        let mut stage = catching_up();
+        stage.hold(NodeId(3), 5);
+        taken(&mut stage, 7);
+        assert_eq!(stage.core.log.base(), LogIndex(5));
+        stage.step(Input::Compact(LogIndex(6)));
+        assert_eq!(stage.core.log.base(), LogIndex(6), "the disk comes first");
+        taken(&mut stage, 8);
+        assert_eq!(stage.core.log.base(), LogIndex(7));
+    }
+
+    #[test]
+    fn log_is_not_kept_once_the_peer_has_applied_it() {
+        let mut stage = catching_up();
+        let State::Leader(lead) = &mut stage.core.state else {
+            panic!("it leads");
+        };
+        let (index, digest) = (LogIndex(7), 0);
+        let peer = lead.peers.get_mut(&NodeId(3)).unwrap();
+        peer.checkpoints
+            .push(crate::types::Checkpoint { index, digest });
+        taken(&mut stage, 7);
+        assert_eq!(stage.core.log.base(), LogIndex(6));
+    }
+
+    #[test]
+    fn log_is_not_kept_for_a_peer_that_stops_responding() {
+        let mut stage = catching_up();
+        stage.now = Millis(stage.now.0 + config().election_timeout_max.0);
+        taken(&mut stage, 7);
+        assert_eq!(stage.core.log.base(), LogIndex(6));
     }
 
     // It was taken of a wrong state: nothing may be forgotten for its sake.
