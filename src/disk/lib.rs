@@ -15,6 +15,8 @@ mod direct;
 
 mod mapped;
 
+mod paged;
+
 mod lock;
 
 mod memory;
@@ -122,6 +124,11 @@ pub trait Disk: Send + Sync + 'static {
     fn segment_io(&self, path: &Path, mode: AppendMode) -> DiskResult<Box<dyn SegmentIo>>;
     /// The whole file, read-only; nobody may write to it any more.
     fn map(&self, path: &Path) -> DiskResult<Arc<dyn Mapped>>;
+    /// Opens a file that nobody writes any more, for many small reads at random offsets.
+    /// [`RealDisk`] serves them from a memory map.
+    fn open_mapped(&self, path: &Path) -> DiskResult<Box<dyn File>> {
+        self.open(path)
+    }
     /// Takes the lock of a data directory, released on drop or process end.
     /// Held elsewhere: an error of kind `WouldBlock` naming the holder's pid.
     fn lock(&self, path: &Path) -> DiskResult<Box<dyn Send + Sync>>;

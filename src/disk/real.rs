@@ -7,13 +7,14 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use memmap2::{Advice, Mmap};
+use memmap2::{Advice, Mmap, MmapOptions};
 use rustix::fs::{Advice as CacheAdvice, FallocateFlags, fadvise, fallocate, statvfs};
 use rustix::io::Errno;
 
 use super::append::RealSegment;
 use super::direct::{is_refusal, open_direct, read_direct, write_direct};
 use super::lock::DirectoryLock;
+use super::paged::PagedFile;
 use super::{AppendMode, BLOCK_BYTES, Disk, DiskError, DiskResult, File, Mapped, SegmentIo};
 
 /// The operating system's file system. Files are created with mode 0600,
@@ -135,6 +136,14 @@ impl Disk for RealDisk {
         // Advice only: a kernel that refuses it reads just as well.
         let _ = map.advise(Advice::Sequential);
         Ok(Arc::new(RealMap(map)))
+    }
+
+    fn open_mapped(&self, path: &Path) -> DiskResult<Box<dyn File>> {
+        let fail = |error| DiskError::new("map", path, error);
+        let file = fs::File::open(path).map_err(fail)?;
+        let map = MmapOptions::new().map_raw_read_only(&file).map_err(fail)?;
+        let paged = PagedFile::new(RealFile::boxed(file, path), map, path);
+        Ok(Box::new(paged.map_err(fail)?))
     }
 
     fn lock(&self, path: &Path) -> DiskResult<Box<dyn Send + Sync>> {
