@@ -265,6 +265,22 @@ impl Wal {
         options: WalOptions,
         see: &mut dyn FnMut(Reading<'_>),
     ) -> Result<(Self, Opened), WalError> {
+        Self::open_trimmed(disk, dir, expected, options, &mut |read| {
+            see(read);
+            0
+        })
+    }
+
+    /// As [`Self::open_seen`], but `see` returns how many of the oldest entries to drop from
+    /// memory. Later readings and [`Opened::entries`] lack them; the log on disk keeps them.
+    #[doc(hidden)]
+    pub fn open_trimmed(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        expected: Option<Identity>,
+        options: WalOptions,
+        see: &mut dyn FnMut(Reading<'_>) -> usize,
+    ) -> Result<(Self, Opened), WalError> {
         check_options(&options);
         let recovered = recover(&*disk, dir, expected, see)?;
         let verdict = recovered.verdict;

@@ -126,7 +126,7 @@ pub(super) fn recover(
     disk: &dyn Disk,
     dir: &Path,
     expected: Option<Identity>,
-    see: &mut dyn FnMut(Reading<'_>),
+    see: &mut dyn FnMut(Reading<'_>) -> usize,
 ) -> Result<Recovered, WalError> {
     read_log(disk, dir, expected, Keep::Entries, see)
 }
@@ -140,7 +140,7 @@ pub(super) fn judge_log(
     dir: &Path,
     expected: Option<Identity>,
 ) -> Result<Verdict, WalError> {
-    let recovered = read_log(disk, dir, expected, Keep::Shape, &mut |_| {});
+    let recovered = read_log(disk, dir, expected, Keep::Shape, &mut |_| 0);
     recovered.map(|recovered| recovered.verdict)
 }
 
@@ -149,7 +149,7 @@ fn read_log(
     dir: &Path,
     expected: Option<Identity>,
     keep: Keep,
-    see: &mut dyn FnMut(Reading<'_>),
+    see: &mut dyn FnMut(Reading<'_>) -> usize,
 ) -> Result<Recovered, WalError> {
     let LogSegments {
         mut segments,
@@ -187,7 +187,7 @@ fn read_segments(
     segments: &Segments,
     walk: &mut Walk,
     headers: &mut Vec<SegmentHeader>,
-    see: &mut dyn FnMut(Reading<'_>),
+    see: &mut dyn FnMut(Reading<'_>) -> usize,
 ) -> Result<(Place, Option<Remains>), WalError> {
     let keep = walk.keep();
     let mut intake = Intake {
@@ -272,7 +272,7 @@ struct Intake<'a> {
     walk: &'a mut Walk,
     /// Of the segments up to the one being read.
     headers: &'a mut Vec<SegmentHeader>,
-    see: &'a mut dyn FnMut(Reading<'_>),
+    see: &'a mut dyn FnMut(Reading<'_>) -> usize,
 }
 
 impl Intake<'_> {
@@ -305,7 +305,8 @@ impl Intake<'_> {
                 )
             })?;
             // While the next one is read.
-            (self.see)(Reading::new(&header, self.walk));
+            let unwanted = (self.see)(Reading::new(&header, self.walk));
+            self.walk.entries.drain(..unwanted);
             match end {
                 None => {}
                 Some(SegmentEnd::Sealed) => {

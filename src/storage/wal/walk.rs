@@ -323,7 +323,8 @@ impl Iterator for Pieces<'_> {
         if self.is_end {
             return None;
         }
-        let end = self.offset + u64::from(self.segment.header.segment_bytes) / PIECES;
+        let piece = u64::from(self.segment.header.segment_bytes) / PIECES;
+        let end = self.offset + piece.min(AHEAD_BYTES as u64);
         let mut batches = Vec::new();
         while !self.is_end && self.offset < end {
             let Some(batch) = self.batch() else {
