@@ -15,7 +15,7 @@ const TABLE: &[(&str, &[&str])] = &[
     ("store", &["types", "codec"]),
     ("membership", &["types", "codec", "duration", "timestamp"]),
     ("wal", &["types", "sync", "codec", "disk"]),
-    ("snapshot", &["types", "sync", "codec", "disk"]),
+    ("snapshot", &["types", "sync", "codec", "disk", "store"]),
     ("peer", &["types", "codec", "raft::message", "membership"]),
     ("outbound", &[]),
     ("discovery", &["duration", "timestamp", "outbound"]),

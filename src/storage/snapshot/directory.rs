@@ -4,14 +4,17 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::disk::{Disk, File};
+use crate::disk::{BlockBuffer, Disk, File};
 use crate::types::{ClusterId, LogIndex, SnapshotMeta, StateHeader, Term};
 
-use super::format::Header;
+use super::export::Export;
+use super::format::{Header, VERSION_OF_MANIFESTS};
+use super::manifest::Manifest;
 use super::output::Output;
 use super::pace::{LogWrites, Pace};
 use super::reader::meta_of;
 use super::receiver::{SnapshotReceiver, StagedSnapshot};
+use super::table::TableFiles;
 use super::temporary::TemporaryFile;
 use super::{SnapshotError, SnapshotInfo, SnapshotReader, SnapshotWriter};
 
@@ -26,6 +29,7 @@ struct Shared {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     contents: Mutex<Contents>,
+    tables: TableFiles,
     /// Numbers temporary files.
     temporary_count: AtomicU64,
 }
@@ -41,12 +45,21 @@ struct Contents {
     used: Option<u64>,
     /// The file last begun; gone under this name once it is published or given up.
     begun: Option<PathBuf>,
+    /// No snapshot was published since the last quarantine, so it may hold the only copy.
+    may_need_quarantined: bool,
+    /// Manifests that may be on disk without being listed. Their tables stay until a restart.
+    in_doubt: Vec<Arc<Manifest>>,
 }
 
 struct Listed {
     info: SnapshotInfo,
     hold: Hold,
+    /// `None` for a full snapshot.
+    manifest: Option<Arc<Manifest>>,
 }
+
+/// A snapshot file's description, and its open tables if it is a manifest.
+type Listing = (SnapshotInfo, Option<Arc<Manifest>>);
 
 /// Shared by the list and all who read a file: it is written over only when
 /// nobody else has it.
@@ -74,6 +87,7 @@ impl SnapshotDirectory {
         disk.create_dir_all(path).map_err(SnapshotError::Disk)?;
         let directory = Self {
             shared: Arc::new(Shared {
+                tables: TableFiles::new(Arc::clone(&disk), path),
                 disk,
                 path: path.to_owned(),
                 contents: Mutex::default(),
@@ -83,6 +97,8 @@ impl SnapshotDirectory {
         for name in directory.disk().list(path).map_err(SnapshotError::Disk)? {
             directory.take_in(&name)?;
         }
+        let has_broken = !directory.broken().is_empty();
+        directory.set_may_need_quarantined(has_broken);
         directory.sync()?;
         Ok(directory)
     }
@@ -127,7 +143,7 @@ impl SnapshotDirectory {
     }
 
     /// Room that the next snapshot has already, in bytes: the file of a pruned one,
-    /// and what is being written.
+    /// what is being written, and the tables that the newest snapshot does not need.
     #[must_use]
     pub fn allotted_bytes(&self) -> u64 {
         let (used, begun) = {
@@ -135,7 +151,13 @@ impl SnapshotDirectory {
             (contents.used, contents.begun.clone())
         };
         let begun = begun.and_then(|path| self.disk().open(&path).ok()?.length().ok());
-        used.unwrap_or(0) + begun.unwrap_or(0)
+        let newest = self.newest().and_then(|info| self.manifest(&info.path));
+        let needed = newest.map_or(0, |it| it.tables().map(|table| table.file_bytes()).sum());
+        let spare = match self.tables().is_enabled() {
+            true => self.tables().bytes().saturating_sub(needed),
+            false => 0,
+        };
+        used.unwrap_or(0) + begun.unwrap_or(0) + spare
     }
 
     /// Removes the file that is kept for the next snapshot: others lack the room.
@@ -218,12 +240,12 @@ impl SnapshotDirectory {
     }
 
     /// Opens a snapshot. The file stays readable while the reader lives, even
-    /// when it is pruned meanwhile.
+    /// when it is pruned meanwhile. For a manifest, the first call reads the whole state.
     ///
     /// # Errors
     /// The disk failed, or header or footer are damaged.
     pub fn reader(&self, info: &SnapshotInfo) -> Result<SnapshotReader, SnapshotError> {
-        let (file, hold) = self.open_file(&info.path)?;
+        let (file, hold) = self.open_full(&info.path)?;
         Ok(SnapshotReader::open(file, &info.path)?.holding(hold))
     }
 
@@ -233,7 +255,7 @@ impl SnapshotDirectory {
     /// # Errors
     /// The disk failed.
     pub fn bytes(&self, info: &SnapshotInfo) -> Result<SnapshotBytes, SnapshotError> {
-        let (file, hold) = self.open_file(&info.path)?;
+        let (file, hold) = self.open_full(&info.path)?;
         Ok(SnapshotBytes {
             file,
             length: info.bytes,
@@ -246,7 +268,7 @@ impl SnapshotDirectory {
     /// # Errors
     /// The first flaw, or a failing disk.
     pub fn verify(&self, info: &SnapshotInfo) -> Result<(), SnapshotError> {
-        self.verify_file(&info.path).map(|_| ())
+        self.verify_listing(&info.path).map(|_| ())
     }
 
     /// Begins to receive a snapshot of `expected_bytes` from another node.
@@ -284,6 +306,7 @@ impl SnapshotDirectory {
         contents.snapshots.remove(position);
         let broken = self.rename_broken(&info.path, error.to_string())?;
         contents.broken.push(broken);
+        contents.may_need_quarantined = true;
         drop(contents);
         self.sync()
     }
@@ -299,7 +322,11 @@ impl SnapshotDirectory {
     ) -> Result<bool, SnapshotError> {
         let mut is_found = false;
         for broken in self.broken() {
-            let Some(mut info) = self.verify_file(&broken.path).ok().filter(&is_wanted) else {
+            let listing = self.read_listing(&broken.path).ok();
+            let wanted = listing.filter(|(info, _)| is_wanted(info));
+            let Some((mut info, manifest)) =
+                wanted.and_then(|_| self.verify_listing(&broken.path).ok())
+            else {
                 continue;
             };
             info.path
@@ -309,7 +336,7 @@ impl SnapshotDirectory {
             self.sync()?;
             tracing::warn!(path = %info.path.display(), "a quarantined snapshot now passes verification");
             self.contents().broken.retain(|it| it.path != broken.path);
-            self.enlist(info);
+            self.enlist(info, manifest);
             is_found = true;
         }
         Ok(is_found)
@@ -328,7 +355,8 @@ impl SnapshotDirectory {
         if excess.is_empty() {
             return Ok(());
         }
-        let unread = (0..excess.len()).filter(|&it| excess[it].hold.is_last());
+        let is_reusable = |listed: &Listed| listed.hold.is_last() && listed.manifest.is_none();
+        let unread = (0..excess.len()).filter(|&it| is_reusable(&excess[it]));
         let unread = unread.max_by_key(|&it| excess[it].info.bytes);
         if let Some(unread) = unread
             && contents.used.is_none()
@@ -341,9 +369,9 @@ impl SnapshotDirectory {
             contents.used = Some(info.bytes);
         }
         drop(contents);
-        for Listed { info, .. } in excess {
-            let removed = self.disk().remove(&info.path);
-            removed.map_err(SnapshotError::Disk)?;
+        // A manifest's tables stay in use until its file is gone.
+        for Listed { info, .. } in &excess {
+            self.remove_if_there(&info.path)?;
         }
         self.sync()
     }
@@ -356,6 +384,37 @@ impl SnapshotDirectory {
     /// Reads a whole file from the disk, past the cache.
     pub(super) fn verify_file(&self, path: &Path) -> Result<SnapshotInfo, SnapshotError> {
         self.open_uncached(path)?.verify()
+    }
+
+    /// As [`Self::verify_file`], for a manifest and its tables too.
+    fn verify_listing(&self, path: &Path) -> Result<Listing, SnapshotError> {
+        let (info, manifest) = self.read_uncached_listing(path)?;
+        match &manifest {
+            Some(manifest) => manifest.verify_tables()?,
+            None => drop(self.verify_file(path)?),
+        }
+        Ok((info, manifest))
+    }
+
+    /// As [`Self::read_listing`], past the cache.
+    pub(super) fn read_uncached_listing(&self, path: &Path) -> Result<Listing, SnapshotError> {
+        let (file, _hold) = self.open_file(path)?;
+        file.drop_cache().map_err(SnapshotError::Disk)?;
+        self.read_listing(path)
+    }
+
+    /// Reads the header and footer of a full snapshot, or a manifest and its tables' indexes.
+    pub(super) fn read_listing(&self, path: &Path) -> Result<Listing, SnapshotError> {
+        match SnapshotReader::open(self.open_file(path)?.0, path) {
+            Err(SnapshotError::Unsupported {
+                version: VERSION_OF_MANIFESTS,
+                ..
+            }) => {
+                let manifest = Manifest::read(&*self.open_file(path)?.0, path, self.tables())?;
+                Ok((manifest.info(path), Some(manifest)))
+            }
+            reader => Ok((reader?.info().clone(), None)),
+        }
     }
 
     /// As [`SnapshotDirectory::reader`], past the cache.
@@ -376,17 +435,77 @@ impl SnapshotDirectory {
     pub(super) fn publish_file(
         &self,
         file: TemporaryFile,
-        mut info: SnapshotInfo,
+        info: SnapshotInfo,
+    ) -> Result<SnapshotInfo, SnapshotError> {
+        self.publish_listing(file, (info, None))
+    }
+
+    /// Writes, verifies and lists a manifest. It replaces a snapshot of the same position.
+    pub(super) fn publish_manifest(&self, manifest: Arc<Manifest>) -> Result<(), SnapshotError> {
+        let mut bytes = BlockBuffer::default();
+        bytes.extend_from_slice(&manifest.encode());
+        let mut output = Output::here(self.disk(), self.used_or_new("manifest")?)?;
+        output.write(bytes)?;
+        let file = output.finish()?;
+        let info = manifest.info(file.path());
+        self.publish_listing(file, (info, Some(manifest))).map(drop)
+    }
+
+    fn publish_listing(
+        &self,
+        file: TemporaryFile,
+        (mut info, manifest): Listing,
     ) -> Result<SnapshotInfo, SnapshotError> {
         info.path = self
             .shared
             .path
             .join(file_name(info.meta.index, info.meta.term));
-        file.rename(&info.path)?;
-        self.sync()?;
-        self.enlist(info.clone());
-        self.contents().published_count += 1;
+        let renamed = file.rename(&info.path).and_then(|()| self.sync());
+        if let Err(error) = renamed {
+            // The name may lead to either file now, and after a crash too.
+            self.contents().in_doubt.extend(manifest);
+            return Err(error);
+        }
+        self.enlist(info.clone(), manifest);
+        let mut contents = self.contents();
+        contents.published_count += 1;
+        contents.may_need_quarantined = false;
         Ok(info)
+    }
+
+    /// The listed manifest at `path`.
+    pub(super) fn manifest(&self, path: &Path) -> Option<Arc<Manifest>> {
+        let contents = self.contents();
+        let listed = contents.snapshots.iter().find(|it| it.info.path == path);
+        listed?.manifest.clone()
+    }
+
+    /// All listed manifests, ascending by index.
+    pub(super) fn manifests(&self) -> Vec<Arc<Manifest>> {
+        let contents = self.contents();
+        let listed = contents.snapshots.iter();
+        listed.filter_map(|it| it.manifest.clone()).collect()
+    }
+
+    pub(super) fn tables(&self) -> &TableFiles {
+        &self.shared.tables
+    }
+
+    pub(super) fn may_need_quarantined(&self) -> bool {
+        self.contents().may_need_quarantined
+    }
+
+    pub(super) fn set_may_need_quarantined(&self, may_need: bool) {
+        self.contents().may_need_quarantined = may_need;
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.shared.path
+    }
+
+    /// 0 if the disk does not say.
+    pub(super) fn free_bytes(&self) -> u64 {
+        self.disk().free_bytes(self.path()).unwrap_or(0)
     }
 
     /// Sorts one name found at the start.
@@ -406,15 +525,17 @@ impl SnapshotDirectory {
             self.contents().broken.push(BrokenSnapshot { path, reason });
             return Ok(());
         }
+        if self.tables().take_in(name) {
+            return Ok(());
+        }
         if !name.ends_with(SNAPSHOT_SUFFIX) {
             tracing::warn!(path = %path.display(), "unknown file among the snapshots");
             return Ok(());
         }
-        let reason = match SnapshotReader::open(self.open_file(&path)?.0, &path) {
-            Ok(reader) => {
-                let info = reader.info().clone();
+        let reason = match self.read_listing(&path) {
+            Ok((info, manifest)) => {
                 if name == file_name(info.meta.index, info.meta.term) {
-                    self.enlist(info);
+                    self.enlist(info, manifest);
                     return Ok(());
                 }
                 "the file name does not match the snapshot header".to_owned()
@@ -440,16 +561,25 @@ impl SnapshotDirectory {
         })
     }
 
-    fn enlist(&self, info: SnapshotInfo) {
+    fn enlist(&self, info: SnapshotInfo, manifest: Option<Arc<Manifest>>) {
         let place = |info: &SnapshotInfo| (info.meta.index, info.meta.term);
         let snapshots = &mut self.contents().snapshots;
         let position = snapshots.partition_point(|other| place(&other.info) < place(&info));
         match snapshots.get_mut(position) {
             // Whoever opened this name since it was replaced has the same hold.
-            Some(other) if place(&other.info) == place(&info) => other.info = info,
+            Some(other) if place(&other.info) == place(&info) => {
+                (other.info, other.manifest) = (info, manifest);
+            }
             _ => {
                 let hold = Hold::default();
-                snapshots.insert(position, Listed { info, hold });
+                snapshots.insert(
+                    position,
+                    Listed {
+                        info,
+                        hold,
+                        manifest,
+                    },
+                );
             }
         }
     }
@@ -475,8 +605,16 @@ impl SnapshotDirectory {
         self.shared.path.join(USED_NAME)
     }
 
+    /// As [`Self::open_file`], but presents a manifest as a full snapshot.
+    fn open_full(&self, path: &Path) -> Result<(Box<dyn File>, Hold), SnapshotError> {
+        match self.manifest(path) {
+            Some(manifest) => Ok((Box::new(Export::open(manifest, path)?), Hold::default())),
+            None => self.open_file(path),
+        }
+    }
+
     /// Opens it, and keeps it from being written over if it is a snapshot.
-    fn open_file(&self, path: &Path) -> Result<(Box<dyn File>, Hold), SnapshotError> {
+    pub(super) fn open_file(&self, path: &Path) -> Result<(Box<dyn File>, Hold), SnapshotError> {
         let contents = self.contents();
         let mut listed = contents.snapshots.iter();
         let listed = listed.find(|listed| listed.info.path == path);

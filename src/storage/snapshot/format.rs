@@ -57,7 +57,7 @@ impl Header {
         self.encode_as(VERSION)
     }
 
-    fn encode_as(&self, version: u16) -> Vec<u8> {
+    pub(super) fn encode_as(&self, version: u16) -> Vec<u8> {
         let membership = codec::encode(self.meta.membership.as_ref());
         let header_bytes = header_bytes(membership.len());
         assert!(header_bytes <= HEADER_BYTES_MAX);
@@ -108,13 +108,21 @@ impl Header {
     /// The inverse of [`Header::encode`], and the format version; `bytes` has the
     /// length that [`Header::length`] gave.
     pub fn decode(bytes: &[u8]) -> Result<(Self, u16), FormatError> {
+        match Self::decode_any(bytes)? {
+            (_, VERSION_OF_MANIFESTS) => Err(FormatError::UnknownVersion(VERSION_OF_MANIFESTS)),
+            decoded => Ok(decoded),
+        }
+    }
+
+    /// As [`Header::decode`], but also accepts the header of a manifest.
+    pub(super) fn decode_any(bytes: &[u8]) -> Result<(Self, u16), FormatError> {
         let (content, crc) = bytes.split_at(bytes.len() - CRC_BYTES);
         if codec::crc32(0, content).to_le_bytes() != crc {
             return Err(FormatError::Damaged("header checksum mismatch"));
         }
         let mut fields = Fields(&content[MAGIC.len()..]);
         let version = fields.number_u16();
-        if !(VERSION_WITHOUT_DIGESTS..=VERSION).contains(&version) {
+        if !(VERSION_WITHOUT_DIGESTS..=VERSION_OF_MANIFESTS).contains(&version) {
             return Err(FormatError::UnknownVersion(version));
         }
         let state_machine_version = fields.number_u16();
@@ -385,10 +393,12 @@ const HEADER_FIXED_BYTES: usize = 128;
 const HEADER_BYTES_MAX: usize = 1 << 20;
 const CHUNK_ROW_BYTES: usize = 16;
 const DIGEST_BYTES: usize = 16;
-/// The version written, and the newest read.
+/// The version of a full snapshot.
 pub const VERSION: u16 = 2;
 /// Its SHA-256 is of all bytes: one core's work for longer than the writing.
 pub const VERSION_WITHOUT_DIGESTS: u16 = 1;
+/// The file names tables instead of holding records.
+pub(super) const VERSION_OF_MANIFESTS: u16 = 3;
 const FLAG_RESTORE: u32 = 1;
 const MAGIC: &[u8; 8] = b"HFSNAP01";
 const CHUNK_MAGIC: &[u8; 4] = b"HFSC";

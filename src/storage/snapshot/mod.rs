@@ -24,6 +24,9 @@
 //! SHA-256 to find divergence. Version 1, which is read too, had the SHA-256 of
 //! all bytes in place of the digests.
 //!
+//! A large state is saved incrementally instead: its snapshot file is a `manifest`, which names
+//! the `table` files that hold the records. `export` presents one in the format above.
+//!
 //! A crash leaves at most a `.tmp` file, removed at the next start. A file
 //! found bad is renamed to `.broken` and kept for inspection.
 //!
@@ -31,21 +34,31 @@
 //! and writes too.
 
 pub mod archive;
+mod checkpoints;
 mod directory;
+mod export;
 pub mod format;
+mod manifest;
+mod merge;
 mod output;
 mod pace;
 mod reader;
 mod receiver;
 mod scrub;
+mod table;
+mod table_care;
 mod temporary;
 mod writer;
 
+pub use checkpoints::{Checkpoints, Merging};
 pub use directory::{BrokenSnapshot, SnapshotBytes, SnapshotDirectory};
+pub use export::open_any;
 pub use pace::LogWrites;
 pub use reader::SnapshotReader;
 pub use receiver::{SnapshotReceiver, StagedSnapshot};
 pub use scrub::{SnapshotScrub, SnapshotScrubbed};
+pub use table::fuzzing;
+pub use table_care::TableCare;
 pub use writer::SnapshotWriter;
 
 use std::path::PathBuf;
@@ -62,9 +75,9 @@ pub struct SnapshotInfo {
     pub state: StateHeader,
     /// Whose state.
     pub cluster: ClusterId,
-    /// Length of the file.
+    /// Length of the file, or of the full snapshot that a manifest stands for.
     pub bytes: u64,
-    /// The footer's: names the content.
+    /// The file's own. For a manifest, [`SnapshotDirectory::reader`] has that of the full snapshot.
     pub sha256: [u8; 32],
     /// Where it is.
     pub path: PathBuf,

@@ -259,11 +259,15 @@ impl Content {
 pub(super) fn meta_of(file: &dyn File, path: &Path) -> Result<SnapshotMeta, SnapshotError> {
     let length = file.length().map_err(SnapshotError::Disk)?;
     let header = read_header(file, path, length)?;
-    let (header, _) = Header::decode(&header).map_err(|error| flaw(path, 0, error))?;
+    let (header, _) = Header::decode_any(&header).map_err(|error| flaw(path, 0, error))?;
     Ok(header.meta)
 }
 
-fn read_header(file: &dyn File, path: &Path, length: u64) -> Result<Vec<u8>, SnapshotError> {
+pub(super) fn read_header(
+    file: &dyn File,
+    path: &Path,
+    length: u64,
+) -> Result<Vec<u8>, SnapshotError> {
     if length < (format::BLOCK_BYTES + format::footer_bytes_max(0)) as u64 {
         return Err(flaw(
             path,
@@ -309,7 +313,7 @@ fn read_footer(
 }
 
 /// Callers stay below the length of the file, so whatever fails is the disk.
-fn read_at(
+pub(super) fn read_at(
     file: &dyn File,
     path: &Path,
     offset: u64,
@@ -323,7 +327,7 @@ fn read_at(
         })
 }
 
-fn flaw(path: &Path, offset: u64, error: FormatError) -> SnapshotError {
+pub(super) fn flaw(path: &Path, offset: u64, error: FormatError) -> SnapshotError {
     let path = path.to_owned();
     match error {
         FormatError::Damaged(reason) => SnapshotError::Damaged {

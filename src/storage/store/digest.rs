@@ -13,7 +13,10 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 use crate::codec;
 use crate::types::{Membership, Pair};
 
-use super::{Applied, Entries, Shadow};
+use super::{Applied, Layered, Shadow};
+
+/// The one folder that has its own digest.
+pub(super) const POLICIES: &str = "sys/policy/";
 
 /// The sum over a set of entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -36,26 +39,67 @@ impl Sum {
     }
 }
 
+/// What a set of entries adds up to, maintained with each change.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Totals {
+    /// The number of entries.
+    pub count: u64,
+    /// The length of all keys and values.
+    pub bytes: u64,
+    /// The wrapping sum of the entries' hashes.
+    pub digest: u128,
+    /// The XOR of the hashes of the policies.
+    pub policy_digest: u128,
+}
+
+impl Totals {
+    /// Counts an entry whose hash is `sum`.
+    pub fn add(&mut self, pair: &Pair, sum: Sum) {
+        self.count = self.count.wrapping_add(1);
+        self.bytes = self.bytes.wrapping_add(pair.content().len() as u64);
+        self.digest = self.digest.wrapping_add(sum.0);
+        self.toggle_policy(pair, sum);
+    }
+
+    pub(super) fn subtract(&mut self, pair: &Pair) {
+        let sum = Sum::of(pair);
+        self.count = self.count.saturating_sub(1);
+        self.bytes = self.bytes.saturating_sub(pair.content().len() as u64);
+        self.digest = self.digest.wrapping_sub(sum.0);
+        self.toggle_policy(pair, sum);
+    }
+
+    pub(super) fn sum(&self) -> Sum {
+        Sum(self.digest)
+    }
+
+    fn toggle_policy(&mut self, pair: &Pair, sum: Sum) {
+        if pair.content().starts_with(POLICIES.as_bytes()) {
+            self.policy_digest ^= sum.0;
+        }
+    }
+}
+
 impl super::View {
     /// The sum over the entries, without the position and the membership.
     #[doc(hidden)]
     #[must_use]
     pub fn entries_digest(&self) -> u128 {
-        self.entries.sum().0
+        self.entries.totals().digest
     }
 }
 
 /// Of everything replicated: the entries, a restore in progress, the position
 /// and the membership.
-pub(super) fn state(entries: &Entries, shadow: Option<&Shadow>, applied: &Applied) -> u128 {
+pub(super) fn state(entries: &Layered, shadow: Option<&Shadow>, applied: &Applied) -> u128 {
     let mut hash = Xxh3::new();
     let mut number = |number: u128| hash.update(&number.to_le_bytes());
-    number(entries.sum().0);
+    number(entries.totals().digest);
     number(shadow.is_some().into());
     if let Some(shadow) = shadow {
         number(shadow.progress.id);
         number(shadow.progress.chunk_count.into());
-        number(shadow.entries.sum().0);
+        number(shadow.entries.totals().digest);
     }
     number(applied.index.0.into());
     number(applied.term.0.into());

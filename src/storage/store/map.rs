@@ -1,6 +1,4 @@
-//! The ordered map the state lives in, behind a trait: one implementation for
-//! production, one as the oracle of tests, room for another if trust in the
-//! first should fail (D-002).
+//! The ordered maps of [`Entries`](super::Entries), and the key type that the store shares.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -35,6 +33,20 @@ pub trait StateMap: Clone + Default {
 #[derive(Clone, Debug)]
 pub struct ByKey(Pair);
 
+impl ByKey {
+    /// Shares a small pair's allocation. See [`PersistentMap`].
+    pub(super) fn of(pair: &Pair) -> Self {
+        Self(match pair.value().len() <= VALUE_WITH_KEY_MAX {
+            true => pair.clone(),
+            false => Pair::new(pair.key(), &[]),
+        })
+    }
+
+    pub(super) fn bytes(&self) -> &[u8] {
+        self.0.key_bytes()
+    }
+}
+
 impl PartialEq for ByKey {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other) == Ordering::Equal
@@ -61,7 +73,7 @@ impl Borrow<[u8]> for ByKey {
     }
 }
 
-/// The production map: a persistent B+ tree whose clone takes microseconds.
+/// A persistent B+ tree whose clone takes microseconds.
 /// Its `diff` and `==` are not used: releases before 7.0.2 got them wrong.
 ///
 /// A pair is its own key and its own value, in one allocation, so that one
@@ -84,11 +96,7 @@ impl StateMap for PersistentMap {
     }
 
     fn set(&mut self, pair: Pair) -> Option<Pair> {
-        let key = match pair.value().len() <= VALUE_WITH_KEY_MAX {
-            true => pair.clone(),
-            false => Pair::new(pair.key(), &[]),
-        };
-        self.pairs.insert(ByKey(key), pair)
+        self.pairs.insert(ByKey::of(&pair), pair)
     }
 
     fn unset(&mut self, key: &str) -> Option<Pair> {

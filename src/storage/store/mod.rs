@@ -13,15 +13,26 @@
 //!
 //! Point-in-time pictures ([`View`]) cost microseconds, because the map is
 //! persistent (D-002): the snapshotter and readers never stop the applier.
+//!
+//! A large state keeps only its recent changes in that map, and reads the rest through the
+//! [`Tables`] trait. A read that fails is an error, and never an outcome.
 
+mod cursor;
 mod digest;
 mod entries;
+mod incremental;
+mod layered;
 mod map;
 mod ready;
+mod recent;
 mod restore;
 mod view;
 
+pub use cursor::{Cursor, Head, Merged, ReadError};
+pub use digest::{Sum, Totals};
 pub use entries::{Entries, Scan};
+pub use incremental::{Layers, from_tables, make_incremental, rebase, try_apply};
+pub use layered::{Layered, Saved, Tables};
 pub use map::{ByKey, PersistentMap, StateMap};
 pub use ready::{Ready, ReadyRecord};
 pub use view::View;
@@ -30,10 +41,11 @@ use std::sync::Arc;
 
 use crate::codec;
 use crate::types::{
-    Checkpoint, Command, Entry, LogIndex, Membership, Outcome, Pair, PreconditionRef, RestoreStep,
-    SnapshotMeta, StateHeader, Term,
+    Checkpoint, Command, Entry, LogIndex, Membership, Outcome, Pair, RestoreStep, SnapshotMeta,
+    StateHeader, Term,
 };
 
+use incremental::or_panic;
 use ready::{Change, Demand, Edit, Edits};
 use restore::{Shadow, Step};
 
@@ -44,7 +56,7 @@ pub const STATE_MACHINE_VERSION: u16 = 1;
 /// The state machine. One owner applies; others read [`View`]s.
 #[derive(Clone, Default)]
 pub struct Store {
-    entries: Entries,
+    entries: Layered,
     shadow: Option<Shadow>,
     applied: Applied,
 }
@@ -111,7 +123,8 @@ impl Store {
     ///
     /// # Panics
     /// When the entry does not follow the last one applied, or its term is
-    /// lower: the caller is broken, and going on would make replicas differ.
+    /// lower: the caller is broken, and going on would make replicas differ. Also when a
+    /// file that holds the state is corrupt.
     pub fn apply(&mut self, entry: &Entry) -> Option<Outcome> {
         self.apply_ready(Ready::new(entry))
     }
@@ -121,23 +134,7 @@ impl Store {
     /// # Panics
     /// As [`Self::apply`].
     pub fn apply_ready(&mut self, ready: Ready<'_>) -> Option<Outcome> {
-        let Ready { entry, demand } = ready;
-        assert_eq!(entry.index, self.applied.index.next());
-        assert!(self.applied.term <= entry.term);
-        self.applied.index = entry.index;
-        self.applied.term = entry.term;
-        match demand {
-            Demand::Nothing => None,
-            Demand::Membership(membership) => {
-                self.applied.membership = Arc::clone(membership);
-                self.applied.membership_index = entry.index;
-                None
-            }
-            Demand::Change(change) => Some(self.transact(change)),
-            Demand::Restore(step) => Some(self.restore(step)),
-            Demand::Large(command) => Some(self.execute(command)),
-            Demand::Undecodable => Some(UNDECODABLE),
-        }
+        or_panic(self.execute(ready))
     }
 
     /// A picture of the state as it is now.
@@ -170,8 +167,8 @@ impl Store {
                 known: STATE_MACHINE_VERSION,
             });
         }
-        let mut entries = Entries::default();
-        let mut staged = Entries::default();
+        let mut entries = Layered::default();
+        let mut staged = Layered::default();
         for record in records {
             let ReadyRecord { record, sum } = record.map_err(RestoreError::Records)?.into();
             let target = if record.staged {
@@ -179,9 +176,9 @@ impl Store {
             } else {
                 &mut entries
             };
-            target.put_summed(record.pair, sum);
+            target.put(record.pair, sum, None);
         }
-        let (entry_count, staged_count) = (entries.count() as u64, staged.count() as u64);
+        let (entry_count, staged_count) = (entries.totals().count, staged.totals().count);
         if (entry_count, staged_count) != (header.entry_count, header.staged_count)
             || (header.restore.is_none() && staged_count != 0)
         {
@@ -193,20 +190,7 @@ impl Store {
                 staged_expected: header.staged_count,
             });
         }
-        let restored = Store {
-            entries,
-            shadow: header.restore.map(|progress| Shadow {
-                progress,
-                entries: staged,
-            }),
-            applied: Applied {
-                index: meta.index,
-                term: meta.term,
-                restore_epoch: header.restore_epoch,
-                membership: Arc::clone(&meta.membership),
-                membership_index: meta.membership_index,
-            },
-        };
+        let restored = incremental::assemble(meta, header, entries, staged);
         Ok(std::mem::replace(self, restored))
     }
 
@@ -247,7 +231,7 @@ impl Store {
     #[doc(hidden)]
     #[must_use]
     pub fn contains(&self, key: &str) -> bool {
-        self.entries.pair(key).is_some()
+        or_panic(self.entries.pair(key)).is_some()
     }
 
     /// Committed restores so far.
@@ -256,50 +240,79 @@ impl Store {
         self.applied.restore_epoch
     }
 
-    fn execute(&mut self, command: &[u8]) -> Outcome {
+    fn execute(
+        &mut self,
+        Ready { entry, demand }: Ready<'_>,
+    ) -> Result<Option<Outcome>, ReadError> {
+        assert_eq!(entry.index, self.applied.index.next());
+        assert!(self.applied.term <= entry.term);
+        let outcome = match demand {
+            Demand::Nothing => None,
+            Demand::Membership(membership) => {
+                self.applied.membership = Arc::clone(membership);
+                self.applied.membership_index = entry.index;
+                None
+            }
+            Demand::Change(change) => Some(self.transact(change)?),
+            Demand::Restore(step) => Some(self.restore(step)?),
+            Demand::Large(command) => Some(self.decode_and_execute(command)?),
+            Demand::Undecodable => Some(UNDECODABLE),
+        };
+        self.applied.index = entry.index;
+        self.applied.term = entry.term;
+        Ok(outcome)
+    }
+
+    fn decode_and_execute(&mut self, command: &[u8]) -> Result<Outcome, ReadError> {
         match codec::decode_command(command) {
             Ok(Command::Transaction(transaction)) => {
                 self.transact(Change::new(transaction.borrowed()))
             }
             Ok(Command::Restore(step)) => self.restore(step),
-            Err(_) => UNDECODABLE,
+            Err(_) => Ok(UNDECODABLE),
         }
     }
 
-    fn transact(&mut self, change: Change<'_>) -> Outcome {
-        let mut preconditions = change.preconditions.iter();
-        if let Some(broken) = preconditions.find(|it| !self.holds(it)) {
-            let key = broken.key.to_owned();
-            return Outcome::PreconditionFailed { key };
+    fn transact(&mut self, change: Change<'_>) -> Result<Outcome, ReadError> {
+        for precondition in &change.preconditions {
+            let pair = self.entries.pair(precondition.key)?;
+            if pair.as_ref().map(Pair::value) != precondition.expected {
+                let key = precondition.key.to_owned();
+                return Ok(Outcome::PreconditionFailed { key });
+            }
         }
         match change.edits {
-            Edits::One(edit) => self.edit(edit),
-            Edits::Any(edits) => edits.into_iter().for_each(|edit| self.edit(edit)),
+            Edits::One(edit) => {
+                let replaced = self.entries.replaced_by(edit.key())?;
+                self.edit(edit, replaced);
+            }
+            Edits::Any(edits) => {
+                let replaced = edits.iter().map(|it| self.entries.replaced_by(it.key()));
+                let replaced = replaced.collect::<Result<Vec<_>, _>>()?;
+                for (edit, replaced) in edits.into_iter().zip(replaced) {
+                    self.edit(edit, replaced);
+                }
+            }
         }
-        Outcome::Applied
+        Ok(Outcome::Applied)
     }
 
-    fn edit(&mut self, edit: Edit<'_>) {
+    fn edit(&mut self, edit: Edit<'_>, replaced: Option<Pair>) {
         match edit {
-            Edit::Put(pair, sum) => self.entries.put_summed(pair, sum),
-            Edit::Delete(key) => self.entries.delete(key),
+            Edit::Put(pair, sum) => self.entries.put(pair, sum, replaced),
+            Edit::Delete(key) => self.entries.delete(key, replaced),
         }
     }
 
-    fn holds(&self, precondition: &PreconditionRef<'_>) -> bool {
-        let pair = self.entries.pair(precondition.key);
-        pair.map(Pair::value) == precondition.expected
-    }
-
-    fn restore(&mut self, step: RestoreStep) -> Outcome {
-        match restore::step(&mut self.shadow, step) {
+    fn restore(&mut self, step: RestoreStep) -> Result<Outcome, ReadError> {
+        Ok(match restore::step(&mut self.shadow, step)? {
             Step::Done(outcome) => outcome,
             Step::Replace(entries) => {
                 self.entries = entries;
                 self.applied.restore_epoch += 1;
                 Outcome::Applied
             }
-        }
+        })
     }
 }
 

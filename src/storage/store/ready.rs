@@ -94,6 +94,13 @@ impl<'a> Change<'a> {
 }
 
 impl<'a> Edit<'a> {
+    pub fn key(&self) -> &str {
+        match self {
+            Self::Put(pair, _) => pair.key(),
+            Self::Delete(key) => key,
+        }
+    }
+
     fn new(operation: OperationRef<'a>) -> Self {
         match operation {
             OperationRef::Put { key, value } => {

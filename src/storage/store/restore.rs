@@ -3,7 +3,9 @@
 
 use crate::types::{Outcome, Pair, RestoreProgress, RestoreStep};
 
-use super::entries::Entries;
+use super::cursor::ReadError;
+use super::digest::Sum;
+use super::layered::Layered;
 
 /// What a restore has gathered.
 #[derive(Clone, Default)]
@@ -11,7 +13,7 @@ pub struct Shadow {
     /// Which restore, and how many chunks of it came.
     pub progress: RestoreProgress,
     /// The entries so far.
-    pub entries: Entries,
+    pub entries: Layered,
 }
 
 /// What a step asks of the store.
@@ -19,16 +21,16 @@ pub enum Step {
     /// The shadow changed, or nothing did.
     Done(Outcome),
     /// These entries replace the state.
-    Replace(Entries),
+    Replace(Layered),
 }
 
 /// Takes one step. A refused step changes nothing.
-pub fn step(shadow: &mut Option<Shadow>, step: RestoreStep) -> Step {
-    match step {
+pub fn step(shadow: &mut Option<Shadow>, step: RestoreStep) -> Result<Step, ReadError> {
+    Ok(match step {
         RestoreStep::Begin { id } => {
             *shadow = Some(Shadow {
                 progress: RestoreProgress { id, chunk_count: 0 },
-                entries: Entries::default(),
+                entries: Layered::default(),
             });
             Step::Done(Outcome::Applied)
         }
@@ -36,7 +38,7 @@ pub fn step(shadow: &mut Option<Shadow>, step: RestoreStep) -> Step {
             id,
             sequence,
             entries,
-        } => Step::Done(gather(shadow, id, sequence, entries)),
+        } => Step::Done(gather(shadow, id, sequence, entries)?),
         RestoreStep::Commit { id, chunk_count } => commit(shadow, id, chunk_count),
         RestoreStep::Abort { id } => match in_progress(shadow, id) {
             None => refused(NOT_IN_PROGRESS),
@@ -45,7 +47,7 @@ pub fn step(shadow: &mut Option<Shadow>, step: RestoreStep) -> Step {
                 Step::Done(Outcome::Applied)
             }
         },
-    }
+    })
 }
 
 fn gather(
@@ -53,22 +55,28 @@ fn gather(
     id: u128,
     sequence: u64,
     entries: Vec<(String, Vec<u8>)>,
-) -> Outcome {
+) -> Result<Outcome, ReadError> {
     let Some(shadow) = in_progress(shadow, id) else {
-        return Outcome::RestoreRefused {
+        return Ok(Outcome::RestoreRefused {
             reason: NOT_IN_PROGRESS,
-        };
+        });
     };
     if sequence != shadow.progress.chunk_count {
-        return Outcome::RestoreRefused {
+        return Ok(Outcome::RestoreRefused {
             reason: OUT_OF_SEQUENCE,
-        };
+        });
     }
-    for (key, value) in entries {
-        shadow.entries.put(Pair::new(&key, &value));
+    let replaced = entries
+        .iter()
+        .map(|(key, _)| shadow.entries.replaced_by(key));
+    let replaced = replaced.collect::<Result<Vec<_>, _>>()?;
+    for ((key, value), replaced) in entries.into_iter().zip(replaced) {
+        let pair = Pair::new(&key, &value);
+        let sum = Sum::of(&pair);
+        shadow.entries.put(pair, sum, replaced);
     }
     shadow.progress.chunk_count += 1;
-    Outcome::Applied
+    Ok(Outcome::Applied)
 }
 
 fn commit(shadow: &mut Option<Shadow>, id: u128, chunk_count: u64) -> Step {

@@ -6,16 +6,21 @@ use crate::types::{
     LogIndex, Membership, Pair, Record, SnapshotMeta, StateHeader, StoredValue, Term,
 };
 
-use super::entries::{Entries, Scan};
+use super::entries::Scan;
+use super::incremental::or_panic;
+use super::layered::Layered;
 use super::restore::Shadow;
 use super::{Applied, STATE_MACHINE_VERSION};
 
 /// The state at one applied index. Cheap to clone, never changes, may be read
 /// from any thread. Dropping the last view of an old state frees it, which
 /// takes a while for a large one: do that off the threads that must not wait.
+///
+/// A view of a node's state may read from files. Its methods panic if one is corrupt;
+/// `physical::Reader` returns an error instead.
 #[derive(Clone)]
 pub struct View {
-    pub(super) entries: Entries,
+    pub(super) entries: Layered,
     pub(super) shadow: Option<Shadow>,
     pub(super) applied: Applied,
 }
@@ -24,39 +29,39 @@ impl View {
     /// The value at `key`.
     #[must_use]
     pub fn value(&self, key: &str) -> Option<StoredValue> {
-        self.entries.pair(key).map(Pair::stored)
+        or_panic(self.entries.pair(key)).as_ref().map(Pair::stored)
     }
 
     /// Names directly below `prefix` (which ends in `/` or is empty),
     /// ascending; a name with more below it appears once and ends in `/`.
     #[must_use]
     pub fn list(&self, prefix: &str) -> Vec<String> {
-        self.entries.list(prefix)
+        self.list_from(prefix, "", usize::MAX)
     }
 
     /// The first `limit` names of [`Self::list`] that do not sort before `from`.
     #[must_use]
     pub fn list_from(&self, prefix: &str, from: &str, limit: usize) -> Vec<String> {
-        self.entries.list_from(prefix, from, limit)
+        or_panic(self.entries.list(prefix, from, limit))
     }
 
     /// A digest of the entries below `prefix`, if the store maintains one.
     #[doc(hidden)]
     #[must_use]
     pub fn folder_digest(&self, prefix: &str) -> Option<u128> {
-        (prefix == super::entries::POLICIES).then_some(self.entries.policy_digest)
+        (prefix == super::digest::POLICIES).then_some(self.entries.totals().policy_digest)
     }
 
     /// All entries in key order; the walk owns its picture.
     #[must_use]
     pub fn scan(&self) -> Scan {
-        self.entries.scan()
+        Scan(Box::new(self.entries.scan().map(or_panic)))
     }
 
     /// Number of entries.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.entries.count()
+        self.entries.totals().count as usize
     }
 
     /// Whether there are no entries.
@@ -68,7 +73,7 @@ impl View {
     /// Length of all keys and values, in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        self.entries.bytes()
+        self.entries.totals().bytes
     }
 
     /// Length of the keys and values a restore in progress has gathered.
@@ -76,7 +81,7 @@ impl View {
     pub fn staged_bytes(&self) -> u64 {
         self.shadow
             .as_ref()
-            .map_or(0, |shadow| shadow.entries.bytes())
+            .map_or(0, |shadow| shadow.entries.totals().bytes)
     }
 
     /// Last log position this picture includes.
@@ -128,8 +133,8 @@ impl View {
             state_machine_version: STATE_MACHINE_VERSION,
             restore_epoch: self.applied.restore_epoch,
             restore: staged.map(|shadow| shadow.progress),
-            entry_count: self.entries.count() as u64,
-            staged_count: staged.map_or(0, |shadow| shadow.entries.count() as u64),
+            entry_count: self.entries.totals().count,
+            staged_count: staged.map_or(0, |shadow| shadow.entries.totals().count),
         }
     }
 
@@ -140,6 +145,6 @@ impl View {
         let staged = self.shadow.as_ref().map(|shadow| shadow.entries.scan());
         self.scan()
             .map(record(false))
-            .chain(staged.into_iter().flatten().map(record(true)))
+            .chain(staged.into_iter().flatten().map(or_panic).map(record(true)))
     }
 }

@@ -5,18 +5,21 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use crate::sync::{Mutex, MutexGuard};
-use crate::types::{ClusterId, Record, SnapshotMeta, StateHeader};
+use crate::store::{Saved, Store, View};
+use crate::types::{ClusterId, LogIndex, Record, SnapshotMeta, StateHeader};
 
 /// See the production type.
 pub type LogWrites = Arc<dyn Fn() -> u64 + Send + Sync>;
 
 /// See the production type.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct SnapshotInfo {
     /// What it covers.
     pub meta: SnapshotMeta,
     /// What else it says.
     pub state: StateHeader,
+    /// Its length.
+    pub bytes: u64,
     /// Where it would be.
     pub path: PathBuf,
     records: Arc<Vec<Record>>,
@@ -45,9 +48,9 @@ impl SnapshotError {
 }
 
 /// A folder.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct SnapshotDirectory {
-    all: Mutex<Vec<SnapshotInfo>>,
+    all: Arc<Mutex<Vec<SnapshotInfo>>>,
 }
 
 /// A received snapshot before it has its name.
@@ -67,6 +70,7 @@ impl StagedSnapshot {
         Self(SnapshotInfo {
             path: PathBuf::from(format!("{}", meta.index)),
             meta,
+            bytes: 0,
             state: StateHeader::default(),
             records: Arc::default(),
         })
@@ -139,6 +143,16 @@ impl SnapshotDirectory {
         Ok(())
     }
 
+    /// The last one.
+    pub fn newest(&self) -> Option<SnapshotInfo> {
+        self.list().last().cloned()
+    }
+
+    /// There is no such file here.
+    pub fn give_up_used(&self) -> Result<(), SnapshotError> {
+        Ok(())
+    }
+
     /// Keeps the newest.
     pub fn prune(&self, keep: usize) -> Result<(), SnapshotError> {
         let mut all = self.list();
@@ -167,3 +181,81 @@ impl SnapshotWriter<'_> {
         self.directory.publish(staged).map(drop)
     }
 }
+
+/// The models' states are small, so they never use tables.
+pub struct Checkpoints;
+
+/// See the production type.
+pub enum Merging {
+    Idle,
+    Busy,
+    Done(Vec<Saved>),
+}
+
+impl Checkpoints {
+    pub fn new(_directory: SnapshotDirectory, _log_writes: Option<LogWrites>) -> Self {
+        Self
+    }
+
+    pub fn load(&mut self, _info: &SnapshotInfo) -> Option<Store> {
+        None
+    }
+
+    pub fn note_full(&mut self, _index: LogIndex) {}
+
+    pub fn reset(&mut self, _index: LogIndex) {}
+
+    pub fn import(&mut self, _info: &SnapshotInfo, _count: impl Fn()) -> Result<(), SnapshotError> {
+        unreachable!("no model enables tables")
+    }
+
+    pub fn write(
+        &mut self,
+        _cluster: ClusterId,
+        _view: &View,
+        _is_stopping: impl Fn() -> bool,
+    ) -> Result<Vec<Saved>, SnapshotError> {
+        unreachable!("no model enables tables")
+    }
+
+    pub fn purge_dead_records(&mut self) {}
+
+    pub fn is_behind(&self) -> bool {
+        false
+    }
+
+    pub fn merge(&mut self, _bytes: u64) -> Result<Merging, SnapshotError> {
+        Ok(Merging::Idle)
+    }
+}
+
+/// See the production trait.
+pub trait TableCare {
+    fn has_enabled_tables(&self) -> bool {
+        false
+    }
+
+    fn enable_tables(&self) -> Result<(), SnapshotError> {
+        unreachable!("no model enables tables")
+    }
+
+    fn has_room_to_import(&self, _info: &SnapshotInfo) -> bool {
+        true
+    }
+
+    fn release_quarantined(&self) {}
+
+    fn remove_unused_tables(&self) -> Result<(), SnapshotError> {
+        Ok(())
+    }
+
+    fn is_manifest(&self, _info: &SnapshotInfo) -> bool {
+        false
+    }
+
+    fn needs_damaged_table(&self, _info: &SnapshotInfo) -> bool {
+        false
+    }
+}
+
+impl TableCare for SnapshotDirectory {}

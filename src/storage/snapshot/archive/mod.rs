@@ -19,7 +19,7 @@ mod writer;
 
 pub use entry::ENTRY_BYTES_MAX;
 pub use reader::{ArchiveEntries, ArchiveReader};
-pub use writer::ArchiveWriter;
+pub use writer::{ArchiveWriter, try_measure};
 
 use std::io;
 

@@ -76,14 +76,7 @@ where
     /// When `entries` gave other entries than the first time.
     #[must_use]
     pub fn measure(&self, modified: u64) -> (u64, [u8; 32]) {
-        let measure = Measure {
-            bytes: 0,
-            sha256: digest::Context::new(&digest::SHA256),
-        };
-        let measure = self
-            .try_write(measure, modified)
-            .expect("a measure takes every byte");
-        (measure.bytes, sha256_of(measure.sha256))
+        try_measure(self, modified).expect("the entries are the same")
     }
 
     /// Writes the archive; `modified` is the time of its members in seconds
@@ -91,10 +84,7 @@ where
     /// output does.
     ///
     /// # Errors
-    /// The output failed.
-    ///
-    /// # Panics
-    /// When `entries` gave other entries than the first time.
+    /// The output failed, or `entries` gave other entries than the first time.
     pub fn write<W: Write>(self, output: W, modified: u64) -> Result<W, ArchiveError> {
         self.try_write(output, modified)
             .map_err(ArchiveError::Write)
@@ -110,7 +100,9 @@ where
             bytes: 0,
         };
         write_entries(&mut counted, (self.entries)())?;
-        assert_eq!(counted.bytes, self.state_bytes);
+        if counted.bytes != self.state_bytes {
+            return Err(io::Error::other("failed to read the same entries again"));
+        }
         pad(&mut tar, self.state_bytes)?;
         write_member(&mut tar, SUMS, &self.sums, modified)?;
         write_member(&mut tar, SEALED_SUMS, &self.sealed_sums, modified)?;
@@ -119,6 +111,20 @@ where
         output.flush()?;
         Ok(output)
     }
+}
+
+/// As [`ArchiveWriter::measure`], with an error if the entries differ.
+pub fn try_measure<F, I>(archive: &ArchiveWriter<F>, modified: u64) -> io::Result<(u64, [u8; 32])>
+where
+    F: Fn() -> I,
+    I: Iterator<Item = Pair>,
+{
+    let measure = Measure {
+        bytes: 0,
+        sha256: digest::Context::new(&digest::SHA256),
+    };
+    let measure = archive.try_write(measure, modified)?;
+    Ok((measure.bytes, sha256_of(measure.sha256)))
 }
 
 fn write_entries(output: &mut impl Write, entries: impl Iterator<Item = Pair>) -> io::Result<()> {

@@ -1,0 +1,121 @@
+//! What a node asks about a folder's tables without waiting for [`Checkpoints`](super::Checkpoints).
+
+use std::path::PathBuf;
+
+use super::manifest::Manifest;
+use super::{SnapshotDirectory, SnapshotError, SnapshotInfo};
+use crate::store::{self, ReadError, Saved, Store};
+
+/// Methods of [`SnapshotDirectory`] that are not part of the public API.
+pub trait TableCare {
+    /// Whether this folder has switched to tables.
+    fn has_enabled_tables(&self) -> bool;
+
+    /// Switches it, durably.
+    fn enable_tables(&self) -> Result<(), SnapshotError>;
+
+    /// Whether a snapshot is a manifest.
+    fn is_manifest(&self, info: &SnapshotInfo) -> bool;
+
+    /// Whether a snapshot needs a table that is corrupt beyond local repair.
+    fn needs_damaged_table(&self, info: &SnapshotInfo) -> bool;
+
+    /// The tables in which a page did not verify, with the first flaw of each.
+    fn flawed_tables(&self) -> Vec<(PathBuf, ReadError)>;
+
+    /// All files that a copy of this snapshot needs.
+    fn files_of(&self, info: &SnapshotInfo) -> Vec<PathBuf>;
+
+    /// The disk space that removing `info` would free, if only `kept` stays.
+    fn bytes_beyond(&self, info: &SnapshotInfo, kept: &SnapshotInfo) -> u64;
+
+    /// Removes the tables that nothing uses. Blocks.
+    fn remove_unused_tables(&self) -> Result<(), SnapshotError>;
+
+    /// Says that the node has a valid state, so the quarantined manifests' tables may go.
+    fn release_quarantined(&self);
+
+    /// Whether the disk has space to copy this full snapshot into tables.
+    fn has_room_to_import(&self, info: &SnapshotInfo) -> bool;
+
+    /// What opens of the newest quarantined manifest. It may be incomplete or outdated,
+    /// but it usually has the keys that a node needs to unseal and ask its peers for repair.
+    fn remnant(&self) -> Option<Store>;
+}
+
+impl TableCare for SnapshotDirectory {
+    fn has_enabled_tables(&self) -> bool {
+        self.tables().is_enabled()
+    }
+
+    fn enable_tables(&self) -> Result<(), SnapshotError> {
+        self.tables().enable().map_err(SnapshotError::Disk)
+    }
+
+    fn is_manifest(&self, info: &SnapshotInfo) -> bool {
+        self.manifest(&info.path).is_some()
+    }
+
+    fn needs_damaged_table(&self, info: &SnapshotInfo) -> bool {
+        let manifest = self.manifest(&info.path);
+        manifest.is_some_and(|manifest| manifest.damage().is_some())
+    }
+
+    fn flawed_tables(&self) -> Vec<(PathBuf, ReadError)> {
+        let tables = self.tables().all().into_iter();
+        let flawed = tables.filter_map(|it| Some((it.path().to_owned(), it.flaw()?.clone())));
+        flawed.collect()
+    }
+
+    fn files_of(&self, info: &SnapshotInfo) -> Vec<PathBuf> {
+        let mut files = vec![info.path.clone()];
+        if let Some(manifest) = self.manifest(&info.path) {
+            files.extend(manifest.tables().map(|table| table.path().to_owned()));
+        }
+        files.extend(self.has_enabled_tables().then(|| self.tables().marker()));
+        files
+    }
+
+    fn bytes_beyond(&self, info: &SnapshotInfo, kept: &SnapshotInfo) -> u64 {
+        let Some(manifest) = self.manifest(&info.path) else {
+            return info.bytes;
+        };
+        let kept = self.files_of(kept);
+        let own = manifest
+            .tables()
+            .filter(|it| kept.iter().all(|kept| kept != it.path()));
+        own.map(|table| table.file_bytes()).sum()
+    }
+
+    fn remove_unused_tables(&self) -> Result<(), SnapshotError> {
+        match self.may_need_quarantined() {
+            true => Ok(()),
+            false => self.tables().remove_unused().map_err(SnapshotError::Disk),
+        }
+    }
+
+    fn release_quarantined(&self) {
+        self.set_may_need_quarantined(false);
+    }
+
+    fn has_room_to_import(&self, info: &SnapshotInfo) -> bool {
+        info.bytes.saturating_add(info.bytes / 16) <= self.free_bytes()
+    }
+
+    fn remnant(&self) -> Option<Store> {
+        let opened = self.broken().into_iter().filter_map(|broken| {
+            let (file, _) = self.open_file(&broken.path).ok()?;
+            Manifest::read_with(&*file, &broken.path, &|it| Ok(self.tables().open(it).ok())).ok()
+        });
+        let manifest = opened.max_by_key(|manifest| manifest.header.meta.index)?;
+        let parts = manifest.parts.iter();
+        let parts: Vec<Saved> = parts
+            .map(|it| Saved::loaded(it.totals, it.stack.clone()))
+            .collect();
+        Some(store::from_tables(
+            &manifest.header.meta,
+            &manifest.header.state,
+            &parts,
+        ))
+    }
+}
