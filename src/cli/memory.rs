@@ -100,8 +100,8 @@ pub(super) fn use_huge_pages_once_large() {
 }
 
 async fn enable_huge_pages_once_large() {
-    // Above what a flood of requests takes, which huge pages would enlarge and keep.
-    const RESIDENT_KIB_MIN: u64 = 160 << 10;
+    // Above what a flood of requests or a restore takes, which huge pages would enlarge and keep.
+    const RESIDENT_KIB_MIN: u64 = 384 << 10;
     let resident_kib = || {
         let status = fs::read_to_string("/proc/self/status").ok()?;
         let (_, rest) = status.split_once("RssAnon:")?;

@@ -436,8 +436,11 @@ pub(super) fn value_bytes(value: u64) -> Vec<u8> {
     format!("{value:0>40}").into_bytes()
 }
 
-pub(super) fn value_of(view: &View, key: u64) -> ClientValue {
-    number_at(view, &key_name(key))
+/// `None` if the view's tables are unreadable, as after its server has lost power.
+pub(super) fn value_of(view: &View, key: u64) -> Option<ClientValue> {
+    let path = key_name(key);
+    crate::store::Layers::state(view).pair(&path).ok()?;
+    Some(number_at(view, &path))
 }
 
 pub(super) fn number_at(view: &View, path: &str) -> Option<u64> {

@@ -132,7 +132,7 @@ marks! {
 }
 
 marks! {
-    /// Something that a campaign must have seen of tentative and batched requests.
+    /// Something that a campaign must have seen of requests and tables.
     #[doc(hidden)]
     #[non_exhaustive]
     enum PathMark;
@@ -147,6 +147,13 @@ marks! {
     BatchOfWrites: "batch with several writes",
     BatchOfReads: "batch with several reads",
     BatchLost: "process ended while it held a batch",
+    TablesWritten: "checkpoint written to tables",
+    TablesLoaded: "node restarted from tables",
+    TablesImported: "received snapshot copied into tables",
+    TablesMerged: "step of a merge",
+    PowerCutInMerge: "power failed with a merge under way",
+    TableRewritten: "table with a corrupt page rewritten from parity",
+    TableLost: "state discarded for a table that parity cannot restore",
 }
 
 /// How often each mark was hit.

@@ -29,6 +29,7 @@ mod server;
 
 mod processes;
 mod repairs;
+mod tables;
 
 mod network;
 

@@ -1,13 +1,13 @@
 //! The life of processes: starting, the turns of their threads, ending.
 
 use crate::membership::challenge::ChallengeKey;
-use crate::node::manual::{Happening, ManualNode, create_directory};
+use crate::node::manual::{Happening, ManualNode, create_directory, merge_tables};
 use crate::node::{IdentityError, NodeError};
 use crate::raft::{Effect, Input, Recovered, Role, Status};
 use crate::types::{Membership, MembershipChange, Millis, NodeId, Term};
 use crate::wal::WalError;
 
-use super::coverage::Mark;
+use super::coverage::{Mark, PathMark};
 use super::dice::Dice;
 use super::history::Step as CoreStep;
 use super::network::Letter;
@@ -15,6 +15,9 @@ use super::operator::Wishes;
 use super::server::{Ambush, DEAD_SECONDS, Presence, Server};
 use super::tale;
 use super::world::{Event, Failure, Step, World};
+
+/// About as many disk calls as a checkpoint makes.
+const CHECKPOINT_CALLS: u64 = 18;
 
 /// What the world remembers of cores from step to step.
 #[derive(Default)]
@@ -134,6 +137,7 @@ impl World {
                     },
                 );
                 self.servers[seat].writes = 0;
+                self.begin_tables(seat, salt);
                 self.settle(seat)
             }
             Err(error) => self.refused_to_start(seat, &error),
@@ -228,6 +232,9 @@ impl World {
             } else {
                 self.storage_failed(seat, &reason)
             };
+        }
+        if self.discards_damaged_state(seat)? {
+            return Ok(());
         }
         self.poll(seat)?;
         self.look_after_joiners(seat)?;
@@ -373,8 +380,11 @@ impl World {
         let executed = node.apply_turn();
         let snapshots = node.begin_snapshot();
         let run = server.run;
+        if matches!(executed, Ok(Some(_))) && self.discards_damaged_state(seat)? {
+            return Ok(());
+        }
         if let Ok(Some(executed)) = executed {
-            server.apply_is_due = true;
+            self.servers[seat].apply_is_due = true;
             let (first, last) = (executed.first, executed.last);
             if first <= last {
                 let digest = tale::digest(&executed.view);
@@ -382,6 +392,7 @@ impl World {
             } else if executed.is_restored {
                 let digest = tale::digest(&executed.view);
                 self.hit(Mark::SnapshotRestored);
+                self.hit_if_incremental(seat, PathMark::TablesImported);
                 self.check(seat, |history| history.executed(life, first, last, digest))?;
             }
             self.look_for_archives(seat, &executed)?;
@@ -426,6 +437,10 @@ impl World {
             } else {
                 Mark::SnapshotGivenUp
             });
+            if written {
+                self.hit_if_incremental(seat, PathMark::TablesWritten);
+                self.plan_merge(seat);
+            }
             if written && is_half_a_restore {
                 self.hit(Mark::RestorePictured);
             }
@@ -623,9 +638,16 @@ impl World {
             }
         }
         if node.is_snapshotting() && !disk.is_off() {
-            disk.power_off_at(disk.calls() + dice.below(6));
+            disk.power_off_at(disk.calls() + dice.below(CHECKPOINT_CALLS));
             node.finish_snapshot();
             self.coverage.hit(Mark::PowerCutInSnapshot);
+        }
+        if std::mem::take(&mut server.is_merging) && !disk.is_off() {
+            disk.power_off_at(disk.calls() + dice.below(2 * CHECKPOINT_CALLS));
+            merge_tables(&node, u64::MAX);
+            if disk.is_off() {
+                self.coverage.hit_path(PathMark::PowerCutInMerge);
+            }
         }
         let survivor = match ending {
             Ending::AnyDisk => disk.crash_seeded(dice.roll()),

@@ -117,7 +117,10 @@ impl World {
         }
         let folder = Path::new("/data/snapshots");
         for name in server.disk.list(folder).unwrap_or_default() {
-            let _ = server.disk.overwrite(&folder.join(name), 5000, &[0xA5; 64]);
+            let _ = server
+                .disk
+                .overwrite(&folder.join(&name), 5000, &[0xA5; 64]);
+            server.rotten_tables.insert(folder.join(name));
         }
     }
 

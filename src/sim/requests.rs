@@ -125,8 +125,10 @@ impl World {
         let (view, fate) = match &mut request.stage {
             Stage::Reading(ticket) => match ticket.poll() {
                 Some(Answer::Done(view)) => {
-                    let read = ClientAction::Read(Some(value_of(&view, request.key)));
-                    (view, Fate::Done(read))
+                    let Some(value) = value_of(&view, request.key) else {
+                        return Ok(Some(Fate::Refused));
+                    };
+                    (view, Fate::Done(ClientAction::Read(Some(value))))
                 }
                 answer => return Ok(answer.map(|_| Fate::Refused)),
             },
@@ -288,7 +290,7 @@ fn write_of(key: u64, action: ClientAction) -> Option<Command> {
 
 /// A check-and-set that fails on the view, or a delete of what the view does not hold.
 fn result_without_commit(request: &Request, view: &View) -> Option<ClientAction> {
-    let (value, succeeded) = (value_of(view, request.key), false);
+    let (value, succeeded) = (value_of(view, request.key)?, false);
     match request.action {
         ClientAction::Cas { from, to, .. } if from != value => Some(ClientAction::Cas {
             from,

@@ -91,6 +91,10 @@ pub(super) struct Server {
     pub stalled_until: Moment,
     /// Something on its disk was made to decay.
     pub is_rotten: bool,
+    /// The tables that have a corrupt page.
+    pub rotten_tables: std::collections::BTreeSet<std::path::PathBuf>,
+    /// Its snapshotter has a step of a merge ahead.
+    pub is_merging: bool,
     /// The disk has failed a call on purpose, or has no room.
     pub is_faulty: bool,
     /// Nothing on the disk could be mistaken for a torn write when it decays.
@@ -169,6 +173,8 @@ impl Server {
             deferred: Vec::new(),
             stalled_until: Moment(0),
             is_rotten: false,
+            rotten_tables: Default::default(),
+            is_merging: false,
             is_faulty: false,
             is_marked: true,
             is_impostor: false,

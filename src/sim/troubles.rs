@@ -345,6 +345,11 @@ impl World {
         let Some((path, blocks)) = some_file(&server.disk, folder, dice) else {
             return Ok(());
         };
+        let is_table = path.extension().is_some_and(|it| it == "tbl");
+        let is_known = is_table && !self.servers[seat].rotten_tables.insert(path.clone());
+        if is_known || (is_table && dice.percent(30)) {
+            return self.destroy_table(seat, &path, blocks);
+        }
         let offset = dice.below(blocks) * BLOCK_BYTES as u64;
         let bytes = if dice.percent(50) {
             self.hit(Mark::Rotten);

@@ -33,6 +33,8 @@ pub(super) enum Event {
     Apply { seat: usize, run: u64 },
     /// A snapshotter has written.
     SnapshotEnds { seat: usize, run: u64 },
+    /// A snapshotter merges tables for a while.
+    Merge { seat: usize, run: u64 },
     /// The power fails while something is being written.
     PowerFails { seat: usize, run: u64 },
     /// Members that left are no longer spoken with.
@@ -155,6 +157,19 @@ impl World {
         Ok(())
     }
 
+    fn hear_refusal(&mut self, seat: usize, peer: NodeId, goodbye: &Goodbye) -> Step {
+        let server = &self.servers[seat];
+        if let Some(repair) = &server.repair {
+            repair.refused(peer, goodbye);
+            return self.repair_turn(seat);
+        }
+        if let Some(node) = &server.node {
+            node.refused(peer, goodbye);
+        }
+        self.request_turn(seat);
+        Ok(())
+    }
+
     fn happen(&mut self, event: Event) -> Step {
         // A process that stands still does nothing; its time comes later.
         if let Some((seat, run)) = event.process() {
@@ -173,6 +188,7 @@ impl World {
             Event::Idle { seat, writes, .. } => self.idle(seat, writes),
             Event::Apply { seat, .. } => self.apply(seat),
             Event::SnapshotEnds { seat, .. } => self.snapshot_ends(seat),
+            Event::Merge { seat, .. } => self.merge(seat),
             Event::PowerFails { seat, .. } => self.power_fails(seat),
             Event::Forget { seat, .. } => {
                 self.hang_up_on_departed(seat);
@@ -188,18 +204,7 @@ impl World {
                 peer,
                 goodbye,
                 ..
-            } => {
-                let server = &self.servers[seat];
-                if let Some(repair) = &server.repair {
-                    repair.refused(peer, &goodbye);
-                    return self.repair_turn(seat);
-                }
-                if let Some(node) = &server.node {
-                    node.refused(peer, &goodbye);
-                }
-                self.request_turn(seat);
-                Ok(())
-            }
+            } => self.hear_refusal(seat, peer, &goodbye),
             Event::Stream(number) => self.stream_goes_on(number),
             Event::StreamFailed { seat, to, .. } => {
                 if let Some(node) = &self.servers[seat].node {
@@ -289,6 +294,7 @@ impl Event {
             | Self::Idle { seat, run, .. }
             | Self::Apply { seat, run }
             | Self::SnapshotEnds { seat, run }
+            | Self::Merge { seat, run }
             | Self::Forget { seat, run }
             | Self::PowerFails { seat, run }
             | Self::Serve { seat, run }

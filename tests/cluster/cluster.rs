@@ -52,6 +52,8 @@ pub struct Shape {
     pub trailing_entries: u64,
     pub segment_bytes: u64,
     pub in_memory: bool,
+    /// Otherwise a state of any size is written whole, as during an upgrade.
+    pub has_tables: bool,
 }
 
 impl Default for Shape {
@@ -61,6 +63,7 @@ impl Default for Shape {
             trailing_entries: 8192,
             segment_bytes: 4 << 20,
             in_memory: false,
+            has_tables: true,
         }
     }
 }
@@ -112,6 +115,9 @@ impl Cluster {
             entries: shape.snapshot_entries,
             bytes: 64 << 20,
         };
+        if !shape.has_tables {
+            options.label.program = "0.2.0+level.2".into();
+        }
         options.trailing_entries = shape.trailing_entries;
         options.wal = WalOptions {
             segment_bytes: shape.segment_bytes,

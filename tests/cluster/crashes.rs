@@ -10,6 +10,7 @@ const IN_MEMORY: Shape = Shape {
     trailing_entries: 10,
     segment_bytes: 64 << 10,
     in_memory: true,
+    has_tables: true,
 };
 
 /// Power fails on all three at once, in the middle of writing; unsynced blocks

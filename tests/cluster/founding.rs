@@ -13,6 +13,7 @@ const SHAPE: Shape = Shape {
     trailing_entries: 8192,
     segment_bytes: 64 << 10,
     in_memory: true,
+    has_tables: true,
 };
 
 fn entries() -> RestoreEntries {

@@ -17,6 +17,7 @@ const SHAPE: Shape = Shape {
     trailing_entries: 10,
     segment_bytes: 64 << 10,
     in_memory: false,
+    has_tables: true,
 };
 const VALUES: usize = 75;
 const BLOCK: usize = 4096;
@@ -149,7 +150,7 @@ async fn damaged_snapshots_come_from_a_peer() {
     let victim = cluster.followers().await[0];
     cluster.down(victim).await;
     // All but the oldest, so that the log does not reach back to a good one.
-    let snapshots = files(&cluster, victim, "snapshots", "");
+    let snapshots = files(&cluster, victim, "snapshots", ".snap");
     for snapshot in snapshots.iter().skip(1) {
         change(snapshot, |bytes| {
             let middle = bytes.len() / 2;
@@ -242,7 +243,7 @@ async fn snapshot_that_decays_is_replaced_while_the_node_runs() {
     let mut cluster = scrubbed().await;
     let victim = cluster.followers().await[0];
     let newest = files(&cluster, victim, "snapshots", ".snap").pop().unwrap();
-    flip_in_place(&newest, 5000);
+    flip_in_place(&newest, 100);
     let node = Arc::clone(cluster.members[victim].node());
     eventually("it is set aside", async || {
         node.scrub_status().repaired == 1

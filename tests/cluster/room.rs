@@ -363,7 +363,11 @@ async fn one_of_several_racing_clean_ups_wins() {
 /// The disk held two large snapshots, and had no space for a third, smaller one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn older_snapshot_makes_way_for_the_next() {
-    let mut cluster = Cluster::of(1, small_segments(8192)).await;
+    let shape = Shape {
+        has_tables: false,
+        ..small_segments(8192)
+    };
+    let mut cluster = Cluster::of(1, shape).await;
     let keys = (0..100).map(|number| format!("key-{number}"));
     for key in keys.clone() {
         cluster.write(&key, &"x".repeat(50_000)).await;

@@ -10,6 +10,7 @@ const TINY: Shape = Shape {
     trailing_entries: 5,
     segment_bytes: 64 << 10,
     in_memory: false,
+    has_tables: true,
 };
 
 /// A value large enough that a few of them fill a log segment.
@@ -177,7 +178,11 @@ async fn what_a_leader_began_to_send_is_continued_by_the_next() {
 // again and again, and the follower refused it each time.
 #[tokio::test(flavor = "multi_thread")]
 async fn rotten_snapshot_that_a_follower_refuses_is_set_aside_and_another_taken() {
-    let mut cluster = Cluster::of(3, TINY).await;
+    let shape = Shape {
+        has_tables: false,
+        ..TINY
+    };
+    let mut cluster = Cluster::of(3, shape).await;
     let follower = cluster.followers().await[0];
     cluster.down(follower).await;
     for number in 0..150 {

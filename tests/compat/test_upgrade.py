@@ -27,6 +27,7 @@ from released import (
 from servers import Cluster, program_of
 from test_fail_closed import rule
 from test_identity import BROAD, Admin, deny_own
+from test_tables import SECRETS, SMALL, await_secrets, push_out, tables
 from waiting import await_that
 
 
@@ -253,3 +254,34 @@ def test_rolling_downgrade_and_restore_of_a_new_snapshot(release, tmp_path, use)
         replicas.restore(cluster, archive)
         cluster.await_everywhere("kv/node1/0", 404)
         check(node, root, {"early": filled["early"]})
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_tables_wait_for_all_and_snapshots_go_both_ways(release, tmp_path, use):
+    with running(Cluster(tmp_path, size=1, **SMALL)) as cluster:
+        use("old")
+        first, root = cluster.form(1, 1).nodes[0], cluster.root_token
+        cluster.mount_kv()
+        for path, secret in SECRETS.items():
+            call(first, root, "PUT", path, **secret)
+        push_out(cluster)
+
+        def join(name, which):
+            use(which)
+            cluster.join([cluster.node(name)], 1)
+            await_secrets(cluster, cluster.nodes[-1])
+            push_out(cluster)
+            return cluster.nodes[-1]
+
+        new = join("new", "new")
+        assert not tables(new)
+        replicas.restart(first, cluster.keys)
+        await_that("tables", lambda: push_out(cluster) or (tables(first) and tables(new)))
+        assert not tables(join("old", "old"))
+
+        first.stop()
+        files = sorted((first.data / "snapshots").iterdir())
+        command = [os.environ["HOLDFAST_RELEASED"], "server", f"-config={first.config}"]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+        assert done.returncode != 0 and "version 3" in done.stderr
+        assert {it for it in files if it.suffix != ".tmp"} <= set(first.data.glob("snapshots/*"))

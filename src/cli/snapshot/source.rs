@@ -214,7 +214,11 @@ pub(super) fn input(name: &Path) -> anyhow::Result<Rereadable> {
 }
 
 fn open_file(input: &Rereadable, name: &Path) -> anyhow::Result<SnapshotReader> {
-    SnapshotReader::open(open_read_only(input.path())?, name).map_err(snapshot_error)
+    let (open, disk) = (
+        || open_read_only(input.path()),
+        std::sync::Arc::new(crate::disk::RealDisk::new()),
+    );
+    holdfast_storage::snapshot::open_any(open, disk, name).map_err(snapshot_error)
 }
 
 fn archive_error(error: ArchiveError) -> anyhow::Error {

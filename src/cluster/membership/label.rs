@@ -30,6 +30,17 @@ pub struct Label {
 /// Labels by `node_id`.
 pub type Labels = BTreeMap<String, Label>;
 
+/// The feature level at which a member can keep its state in tables.
+pub const LEVEL_OF_TABLES: u32 = 3;
+
+/// The feature level that a member announces; the operator's `upgrade_version` does not count.
+/// `docs/internals/requests.md` lists the levels.
+#[must_use]
+pub fn level_of(label: &Label) -> u32 {
+    let level = label.program.split_once("+level.");
+    level.and_then(|(_, level)| level.parse().ok()).unwrap_or(0)
+}
+
 impl Label {
     /// The text for a greeting.
     #[must_use]

@@ -7,6 +7,7 @@
 
 mod joining;
 mod repair;
+mod tables;
 mod writes;
 
 use std::collections::BTreeMap;
@@ -60,6 +61,7 @@ use crate::node::status::standing::StatusBoard;
 pub use crate::node::runtime::event::ConductedRestore;
 pub use joining::{Admission, Admitted, remember_join};
 pub use repair::ManualRepair;
+pub use tables::{discard_state, enable_tables, flawed_tables, merge_tables};
 pub use writes::{Batch, TentativeView};
 
 /// What a node is opened with.
@@ -175,7 +177,7 @@ impl ManualNode {
         let witness = WitnessFile::open(Arc::clone(disk), directory);
         let snapshots = SnapshotDirectory::open(Arc::clone(disk), &directory.join("snapshots"))
             .map_err(NodeError::Snapshots)?;
-        let snapshots = Arc::new(Snapshots::new(snapshots));
+        let snapshots = Arc::new(Snapshots::new(snapshots).with_tables_above(0));
         let mut store = Store::new();
         let path = wal_path(directory);
         let (wal, nobody) = (&options.wal, OpeningBoard::default());
@@ -436,8 +438,9 @@ impl ManualNode {
     /// The newest snapshot, for a peer that needs at least this much.
     pub fn newest_snapshot(&self, least: LogIndex) -> Option<Arc<dyn SnapshotSource>> {
         let info = self.snapshots.newest_covering(least)?;
-        let directory = self.snapshots.directory().clone();
-        Some(Arc::new(Outgoing::new(directory, info)))
+        Some(Arc::new(
+            Outgoing::open(self.snapshots.directory(), info).ok()?,
+        ))
     }
 
     /// What the files cover, newest first.

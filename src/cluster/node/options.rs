@@ -93,7 +93,7 @@ impl NodeOptions {
             autopilot_is_off: false,
             label: Label {
                 // The feature level is semver build metadata, which autopilot ignores.
-                program: concat!(env!("CARGO_PKG_VERSION"), "+level.2").to_owned(),
+                program: concat!(env!("CARGO_PKG_VERSION"), "+level.3").to_owned(),
                 ..Label::default()
             },
             wal: WalOptions::default(),
@@ -180,6 +180,16 @@ pub struct SnapshotThresholds {
     pub entries: u64,
     /// And after so many bytes of entries since the last position of either kind.
     pub bytes: u64,
+}
+
+impl SnapshotThresholds {
+    /// The largest state that is still written whole. That costs up to 1 KiB for each log entry,
+    /// and keeps two independent copies.
+    pub(crate) fn full_bytes_max(self) -> u64 {
+        self.entries
+            .saturating_mul(1 << 10)
+            .min(Self::default().bytes)
+    }
 }
 
 impl Default for SnapshotThresholds {

@@ -233,10 +233,23 @@ pub trait Reader: Send + Sync {
         None
     }
 
-    /// All entries in key order; `None` unless raft holds them.
+    /// All entries in key order; `None` unless raft holds them. Panics at a corrupt table.
     #[doc(hidden)]
     fn entries(&self) -> Option<EntryIterator> {
         None
+    }
+
+    /// As [`Self::entries`], but ends with an error at a corrupt table.
+    #[doc(hidden)]
+    fn try_entries(&self) -> Option<Scanned<Pair>> {
+        Some(Box::new(self.entries()?.map(Ok)))
+    }
+
+    /// As [`Self::try_entries`], with only the length of each value.
+    #[doc(hidden)]
+    fn sizes(&self) -> Option<Scanned<(String, usize)>> {
+        let size = |pair: Pair| Ok((pair.key().to_owned(), pair.value().len()));
+        Some(Box::new(self.entries()?.map(size)))
     }
 }
 
@@ -382,12 +395,15 @@ pub struct ArchiveSource {
     pub servers: Vec<ServerInfo>,
     /// Position of that membership.
     pub membership_index: u64,
-    /// Entries; cheap to clone and to walk more than once.
+    /// Entries; cheap to clone and to walk more than once. A walk panics at a corrupt table.
     pub entries: Arc<dyn Fn() -> EntryIterator + Send + Sync>,
 }
 
 /// Keys and values in key order.
 pub type EntryIterator = Box<dyn Iterator<Item = Pair> + Send>;
+
+/// Items in key order. An error is the last one.
+pub type Scanned<T> = Box<dyn Iterator<Item = Result<T, PhysicalError>> + Send>;
 
 /// Statistics for status pages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -480,6 +496,18 @@ pub trait Backend: Physical {
     #[doc(hidden)]
     fn take_bootstrap_permit(&self) -> BoxFuture<'_, Result<bool, PhysicalError>> {
         Box::pin(async { Ok(false) })
+    }
+
+    /// Whether this node has switched to tables, for which every member had the feature level.
+    #[doc(hidden)]
+    fn has_enabled_tables(&self) -> bool {
+        false
+    }
+
+    /// Durably switches a joiner to tables, because its cluster has switched.
+    #[doc(hidden)]
+    fn enable_tables(&self) -> BoxFuture<'_, Result<(), PhysicalError>> {
+        Box::pin(async { Ok(()) })
     }
 
     /// Reports the term that last wrote to shared storage. Called before `start`: a recovery

@@ -19,6 +19,7 @@ use crate::physical::{
     RestoreEntries, ServerInfo,
 };
 use crate::raft::{Role, Status};
+use crate::snapshot::TableCare;
 use crate::store::View;
 use crate::sync::oneshot;
 use crate::types::{Command, LogIndex, Outcome, Term, Transaction};
@@ -143,6 +144,7 @@ impl Inner {
         term: Option<Term>,
         transaction: Transaction,
     ) -> Result<Outcome, PhysicalError> {
+        self.await_checkpoint().await;
         let _reservation = self.space.admit(&transaction, &self.board)?;
         let voters = self.check_room_of_voters();
         let is_short = voters.is_err() || self.space.is_low();
@@ -231,7 +233,19 @@ impl Inner {
             self.check_room_of_voters()
         };
         check(0)?;
-        super::restore::restore(events, entries, &check).await
+        super::restore::restore(self, events, entries, &check).await
+    }
+
+    /// Slows writes to the speed of checkpoints, so that memory stays bounded.
+    pub(super) async fn await_checkpoint(&self) {
+        let mut pauses = 0..BACKLOG_PAUSES_MAX;
+        while self
+            .snapshots
+            .has_backlog(&self.board.newest(), UNSAVED_BYTES_MAX)
+            && pauses.next().is_some()
+        {
+            tokio::time::sleep(BACKLOG_PAUSE).await;
+        }
     }
 
     fn arriving_snapshot(&self) -> Option<ArrivingSnapshot> {
@@ -469,6 +483,20 @@ impl Backend for RaftNode {
         self.inner().metrics()
     }
 
+    fn has_enabled_tables(&self) -> bool {
+        self.inner().snapshots.directory().has_enabled_tables()
+    }
+
+    fn enable_tables(&self) -> BoxFuture<'_, Result<(), PhysicalError>> {
+        let files = self.inner().snapshots.directory().clone();
+        Box::pin(async move {
+            let failed = |reason| PhysicalError::Unavailable { reason };
+            let enabled = tokio::task::spawn_blocking(move || files.enable_tables()).await;
+            let enabled = enabled.map_err(|error| failed(error.to_string()))?;
+            enabled.map_err(|error| failed(holdfast_formats::error::chain(&error)))
+        })
+    }
+
     fn problems(&self) -> Vec<Problem> {
         self.inner().problems()
     }
@@ -592,3 +620,8 @@ const READ_WAIT: Duration = Duration::from_secs(5);
 const READ_PAUSE: Duration = Duration::from_millis(50);
 /// For a commit's outcome to be known.
 const COMMIT_WAIT: Duration = Duration::from_secs(10);
+/// Writes wait for a checkpoint while more than this is only in memory and the log.
+const UNSAVED_BYTES_MAX: u64 = 32 << 20;
+/// A write waits for a checkpoint for two seconds at most.
+const BACKLOG_PAUSE: Duration = Duration::from_millis(10);
+const BACKLOG_PAUSES_MAX: usize = 200;

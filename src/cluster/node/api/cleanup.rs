@@ -11,9 +11,10 @@ use tokio::time::{Instant, sleep};
 
 use super::handle::Inner;
 use crate::node::data::space::takes_room;
+use crate::node::runtime::board::value_in;
 use crate::physical::PhysicalError;
 use crate::physical::bounds::check_bounds;
-use crate::store::View;
+use crate::store::{Layers, View};
 use crate::types::{Command, Operation, Outcome, Term, Transaction};
 
 /// The WAL pads every write to this size, so smaller preconditions cost nothing.
@@ -35,6 +36,7 @@ impl Inner {
         transaction: Transaction,
         is_short: bool,
     ) -> Result<Outcome, PhysicalError> {
+        check_readable(&transaction, &self.board.newest())?;
         let is_bulky = BLOCK_BYTES < expected_bytes(&transaction);
         if !is_short || transaction.operations.is_empty() {
             if is_bulky
@@ -74,7 +76,7 @@ impl Inner {
         if term.is_some_and(|term| term != state_term) {
             return Ok(None);
         }
-        let command = Command::Transaction(equivalent(transaction, &state));
+        let command = Command::Transaction(equivalent(transaction, &state)?);
         drop(state);
         let events = self.running()?.events.clone();
         let answer = events.propose_after(position, state_term, &command)?;
@@ -106,6 +108,18 @@ impl Inner {
     }
 }
 
+/// An entry that the node cannot apply would stop it, so a corrupt table must fail the write
+/// before it is proposed. This also takes the page faults off the apply thread.
+fn check_readable(transaction: &Transaction, state: &View) -> Result<(), PhysicalError> {
+    if state.unsaved_bytes().is_none() {
+        return Ok(());
+    }
+    let written = transaction.operations.iter();
+    let written = written.map(|(Operation::Put { key, .. } | Operation::Delete { key })| key);
+    let mut keys = written.chain(transaction.preconditions.iter().map(|it| &it.key));
+    keys.try_for_each(|key| value_in(state, key).map(drop))
+}
+
 fn expected_bytes(transaction: &Transaction) -> usize {
     let preconditions = transaction.preconditions.iter();
     preconditions
@@ -115,16 +129,17 @@ fn expected_bytes(transaction: &Transaction) -> usize {
 
 /// A smaller transaction with the same effect and outcome on `state`. A conflict is logged
 /// too, because callers take any outcome as proof that this node was the leader.
-fn equivalent(transaction: &Transaction, state: &View) -> Transaction {
-    let mut preconditions = transaction.preconditions.iter();
-    match preconditions.find(|it| state.value(&it.key).as_deref() != it.expected.as_deref()) {
-        Some(failed) => Transaction {
-            preconditions: vec![failed.clone()],
-            operations: Vec::new(),
-        },
-        None => Transaction {
-            preconditions: Vec::new(),
-            operations: transaction.operations.clone(),
-        },
+fn equivalent(transaction: &Transaction, state: &View) -> Result<Transaction, PhysicalError> {
+    for precondition in &transaction.preconditions {
+        if value_in(state, &precondition.key)?.as_deref() != precondition.expected.as_deref() {
+            return Ok(Transaction {
+                preconditions: vec![precondition.clone()],
+                operations: Vec::new(),
+            });
+        }
     }
+    Ok(Transaction {
+        preconditions: Vec::new(),
+        operations: transaction.operations.clone(),
+    })
 }

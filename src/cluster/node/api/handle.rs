@@ -17,6 +17,7 @@ use tokio::task::AbortHandle;
 use crate::disk::{Disk, MemoryDisk, RealDisk};
 use crate::membership::Labels;
 use crate::membership::autopilot::AutopilotConfig;
+use crate::membership::label::{LEVEL_OF_TABLES, level_of};
 use crate::membership::{KeyringDigest, PeerKeys};
 use crate::node::data::sizing;
 use crate::node::peering::runtime::{PeerRuntime, on_current_runtime};
@@ -220,7 +221,10 @@ fn read_directory(
         error = chain(&error),
         "the data directory is corrupt; it will be repaired from peers after unsealing"
     );
-    let patient = examine(disk, wal_path, identity, wal, snapshots, store)?;
+    let mut patient = examine(disk, wal_path, identity, wal, snapshots, store)?;
+    if let Some(remnant) = patient.remnant.take() {
+        *store = remnant;
+    }
     if store.applied_index() == LogIndex(0) {
         let reason = "nothing is left to unseal from".into();
         return Err(NodeError::Unrepairable(reason));
@@ -234,12 +238,17 @@ fn open_snapshots(
     disk: &Arc<dyn Disk>,
     directory: &Path,
     tally: &Arc<Tally>,
+    options: &NodeOptions,
 ) -> Result<Arc<Snapshots>, NodeError> {
     let folder = SnapshotDirectory::open(Arc::clone(disk), &directory.join(SNAPSHOT_FOLDER));
     let folder = folder.map_err(NodeError::Snapshots)?;
     let tally = Arc::clone(tally);
     let log_writes = Arc::new(move || tally.log_writes.count());
-    Ok(Arc::new(Snapshots::overlapped(folder, log_writes)))
+    let snapshots = Snapshots::overlapped(folder, log_writes);
+    Ok(Arc::new(match level_of(&options.label) {
+        LEVEL_OF_TABLES.. => snapshots.with_tables_above(options.snapshot.full_bytes_max()),
+        _ => snapshots,
+    }))
 }
 
 impl RaftNode {
@@ -390,7 +399,7 @@ impl Inner {
         clear_unfinished(disk.as_ref(), &directory)?;
         let identity = renaming::open_identity(&*disk, &directory, &options.node_id)?;
         let tally = former.map_or_else(Arc::default, |former| Arc::clone(&former.tally));
-        let snapshots = open_snapshots(&disk, &directory, &tally)?;
+        let snapshots = open_snapshots(&disk, &directory, &tally, &options)?;
         let wal_path = directory.join(WAL_FOLDER);
         let mut store = Store::new();
         let read = read_directory(
@@ -438,7 +447,8 @@ impl Inner {
             facts: Mutex::new(facts),
             running: ArcSwapOption::empty(),
             lifecycle: AsyncMutex::new(Lifecycle::Stopped {
-                store: Box::new(store),
+                // A damaged directory is read again at the start; its state served only to unseal.
+                store: Box::new(recovery.as_ref().map_or_else(Store::new, |_| store)),
                 recovery: recovery.map(Box::new),
             }),
             forward,

@@ -11,6 +11,7 @@ use crate::physical::bounds::VALUE_BYTES_CEILING;
 use crate::physical::{KEY_BYTES_MAX, PhysicalError, RestoreEntries};
 use crate::types::{Command, Outcome, RestoreStep};
 
+use super::handle::Inner;
 use crate::node::runtime::event::{EventSender, OrderedProposal, ProposalResult};
 
 /// Whether there is room for a state of so many bytes, beside the present one.
@@ -24,6 +25,7 @@ type Check<'a> = &'a (dyn Fn(u64) -> Result<(), PhysicalError> + Sync);
 /// `OutcomeUnknown` when the last step's fate is; else what the entries or the
 /// log say. Except for `OutcomeUnknown` the old state stays.
 pub(crate) async fn restore(
+    node: &Inner,
     events: EventSender,
     entries: RestoreEntries,
     check: Check<'_>,
@@ -34,7 +36,7 @@ pub(crate) async fn restore(
         events,
         outstanding: VecDeque::new(),
     };
-    let prepared = prepare(&mut pipeline, id, entries, check).await;
+    let prepared = prepare(node, &mut pipeline, id, entries, check).await;
     let chunk_count = match prepared {
         Ok(chunk_count) => chunk_count,
         Err(error) => {
@@ -51,6 +53,7 @@ pub(crate) async fn restore(
 
 /// Begins and sends all chunks; how many there were, once all are applied.
 async fn prepare(
+    node: &Inner,
     pipeline: &mut Pipeline,
     id: u128,
     entries: RestoreEntries,
@@ -66,6 +69,7 @@ async fn prepare(
         let sizes = entries.iter().map(|(key, value)| key.len() + value.len());
         gathered += sizes.sum::<usize>() as u64;
         check(gathered)?;
+        node.await_checkpoint().await;
         let step = RestoreStep::Chunk {
             id,
             sequence,

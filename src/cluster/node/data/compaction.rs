@@ -5,8 +5,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::snapshot::file_bytes_max;
-use crate::store::View;
+use crate::snapshot::{TableCare, file_bytes_max};
+use crate::store::{Layers, View};
 use crate::types::{Command, LogIndex, Transaction};
 use crate::wal::WalReader;
 
@@ -72,7 +72,7 @@ impl Compaction {
     pub fn bound_log(&self) {
         if let Some(through) = self.log.last_beyond(self.trailing_bytes) {
             let floor = self.snapshots.purge_floor();
-            self.events.send(Event::Compact(through.min(floor)));
+            self.events.send(Event::BoundLog(through.min(floor)));
         }
     }
 
@@ -90,7 +90,14 @@ impl Compaction {
         // The log takes space a segment at a time, and prepares the next one ahead.
         let (free, margin) = (space.free_bytes(), 2 * space.segment_bytes());
         // Nothing goes before there are two.
-        let needed = if files.is_empty() { 2 * bytes } else { bytes };
+        let needed = match state.unsaved_bytes() {
+            // A checkpoint, and the merge that frees the space of a state that has become small.
+            Some(unsaved) => {
+                file_bytes_max(0, unsaved + unsaved / 16) + bytes.min(SMALL_STATE_BYTES)
+            }
+            None if files.is_empty() => 2 * bytes,
+            None => bytes,
+        };
         if self.snapshots.is_writing() {
             let available = free.saturating_add(self.snapshots.directory().allotted_bytes());
             return space.set_allowance(available.saturating_sub(needed + margin));
@@ -99,7 +106,8 @@ impl Compaction {
         let frees_segment = self.log.last_beyond(0).is_some_and(|last| floor < last);
         let fallback = files.get(1).filter(|_| self.next_give_up <= Instant::now());
         let reserved = self.reserve.offer(needed);
-        let available = free.saturating_add(fallback.map_or(0, |file| file.bytes) + reserved);
+        let freed = fallback.map(|file| self.snapshots.directory().bytes_beyond(file, &files[0]));
+        let available = free.saturating_add(freed.unwrap_or(0) + reserved);
         let Some(spare) = available.checked_sub(needed) else {
             // Only more deletes can make a snapshot fit.
             return space.set_allowance(u64::MAX);
@@ -173,6 +181,8 @@ impl Compaction {
     }
 }
 
+/// A state up to this size gets space from the reserve for its merge.
+const SMALL_STATE_BYTES: u64 = 1 << 20;
 /// Between two requests for a snapshot, and at first between two empty entries.
 const PAUSE: Duration = Duration::from_secs(2);
 /// Between two attempts to delete the older snapshot.

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use crate::disk::{Disk, DiskError, RealDisk};
 use crate::peer::Seen;
-use crate::snapshot::{SnapshotDirectory, SnapshotError};
+use crate::snapshot::{SnapshotDirectory, SnapshotError, TableCare};
 use crate::store::{Store, View};
 use crate::types::{ClusterId, Incarnation, LogIndex, NodeId, SnapshotMeta};
 use crate::wal::WalOptions;
@@ -158,11 +158,21 @@ impl DataDirectory {
             prepare_in_background: false,
             ..WalOptions::default()
         };
+        // Tables are verified as they are read, but the tools need to know before they begin.
+        let files = snapshots.directory();
+        let verify = |info: Option<_>| match info.filter(|info| files.is_manifest(info)) {
+            Some(info) => files.verify(&info).map_err(NodeError::Snapshots),
+            None => Ok(()),
+        };
+        let newest = files.newest();
+        verify(newest.clone())?;
         let mut store = Store::new();
         let unwatched = OpeningBoard::default();
         let recovered = recover(
             &self.disk, &wal, owner, &options, &snapshots, &mut store, &unwatched,
         )?;
+        // Recovery may have fallen back to the older snapshot.
+        verify(files.newest().filter(|info| Some(info) != newest.as_ref()))?;
         Ok(recovered.map(|recovery| (recovery, store, snapshots)))
     }
 

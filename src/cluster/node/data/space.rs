@@ -16,7 +16,7 @@ use crate::store::View;
 use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use crate::types::{Membership, NodeId, Operation, Transaction};
 
-use crate::node::runtime::board::Board;
+use crate::node::runtime::board::{Board, value_in};
 
 /// For what the first unseal of a founded cluster writes: its peer keyring and id.
 const FIRST_BYTES: u64 = 64 << 10;
@@ -256,7 +256,7 @@ fn difference(transaction: &Transaction, state: &View) -> (u64, u64) {
     let (mut added, mut removed) = (0, 0);
     for operation in &transaction.operations {
         let (Operation::Put { key, .. } | Operation::Delete { key }) = operation;
-        if let Some(former) = state.value(key) {
+        if let Ok(Some(former)) = value_in(state, key) {
             removed += (key.len() + former.len()) as u64;
         }
         if let Operation::Put { key, value } = operation {

@@ -158,6 +158,8 @@ impl Upkeep {
     pub fn run(mut self) {
         let mut next_scrub = Instant::now() + self.options.pause;
         while self.stop.recv_timeout(INTERVAL) == Err(Nothing::Yet) {
+            // First, because a slow step below may outlast this run of the node.
+            self.replacing.look_after_tables();
             self.measure();
             self.replacing.look();
             let first = self.compaction.first_index();

@@ -46,7 +46,7 @@ impl ManualRepair {
         let identity = DirectoryIdentity::open_or_create(disk.as_ref(), directory, &options.name)?;
         let snapshots = SnapshotDirectory::open(Arc::clone(disk), &directory.join("snapshots"))
             .map_err(NodeError::Snapshots)?;
-        let snapshots = Arc::new(Snapshots::new(snapshots));
+        let snapshots = Arc::new(Snapshots::new(snapshots).with_tables_above(0));
         let path = wal_path(directory);
         let mut store = Store::new();
         let patient = examine(disk, &path, &identity, &options.wal, &snapshots, &mut store)?;
@@ -144,8 +144,9 @@ impl ManualRepair {
     /// The newest snapshot, for a peer that needs at least this much.
     pub fn newest_snapshot(&self, least: LogIndex) -> Option<Arc<dyn SnapshotSource>> {
         let info = self.snapshots.newest_covering(least)?;
-        let directory = self.snapshots.directory().clone();
-        Some(Arc::new(Outgoing::new(directory, info)))
+        Some(Arc::new(
+            Outgoing::open(self.snapshots.directory(), info).ok()?,
+        ))
     }
 
     /// As of a node.

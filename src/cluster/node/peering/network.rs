@@ -1,10 +1,11 @@
 //! The other members, as the raft thread sees them, and what they say to us.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
+use holdfast_formats::error::chain;
 
 use crate::membership::Label;
 use crate::peer::link::Acceptor;
@@ -144,6 +145,8 @@ pub(crate) struct Connected {
     pub greetings: Greetings,
     pub runtime: tokio::runtime::Handle,
     pub departures: Departures,
+    /// The peers that a snapshot is being prepared for or sent to.
+    pub streams: Arc<Mutex<BTreeSet<NodeId>>>,
 }
 
 /// Who is spoken with: whom the active membership names, and whom the committed
@@ -243,33 +246,37 @@ impl Peers for Connected {
             });
             return;
         };
-        let snapshots = Arc::clone(&self.snapshots);
-        let meta = info.meta.clone();
-        let directory = self.snapshots.directory().clone();
-        let source = Arc::new(Outgoing::new(directory, info.clone()));
-        self.transport
-            .send_snapshot_in_background(to, source, move |outcome| match outcome {
-                Ok(()) => {
-                    events.send(Event::SnapshotStreamed {
-                        to,
-                        delivered: Some(meta),
-                    });
-                }
-                Err(error) => {
-                    tracing::warn!(%to, %error, "snapshot stream failed");
+        // A peer that repairs itself asks every second, and newer snapshots would keep replacing
+        // the one on its way. The end of that stream is reported to the core in any case.
+        if !self
+            .streams
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(to)
+        {
+            return;
+        }
+        let (snapshots, transport) = (Arc::clone(&self.snapshots), Arc::clone(&self.transport));
+        let streams = Arc::clone(&self.streams);
+        self.runtime.spawn(async move {
+            let delivered = match deliver(transport, &snapshots, to, info.clone()).await {
+                Ok(()) => Some(info.meta),
+                Err((error, casts_doubt)) => {
+                    tracing::warn!(%to, error, "snapshot stream failed");
                     // The core may ask again at once: not in a hot loop.
-                    tokio::spawn(async move {
-                        tokio::time::sleep(STREAM_RETRY_PAUSE).await;
-                        if error.casts_doubt_on_the_file() && is_set_aside(snapshots, info).await {
-                            events.send(Event::TakeSnapshot);
-                        }
-                        events.send(Event::SnapshotStreamed {
-                            to,
-                            delivered: None,
-                        });
-                    });
+                    tokio::time::sleep(STREAM_RETRY_PAUSE).await;
+                    if casts_doubt && is_set_aside(snapshots, info).await {
+                        events.send(Event::TakeSnapshot);
+                    }
+                    None
                 }
-            });
+            };
+            streams
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .remove(&to);
+            events.send(Event::SnapshotStreamed { to, delivered });
+        });
     }
 
     fn set_members(&self, index: LogIndex, membership: &Membership) {
@@ -305,6 +312,26 @@ impl Peers for Connected {
     fn has_room(&self, id: NodeId) -> bool {
         self.transport.has_room(id) == Some(true)
     }
+}
+
+/// Sends a snapshot. An error says whether the file may be the reason.
+async fn deliver(
+    transport: Arc<Transport>,
+    snapshots: &Snapshots,
+    to: NodeId,
+    info: SnapshotInfo,
+) -> Result<(), (String, bool)> {
+    let directory = snapshots.directory().clone();
+    let opened = tokio::task::spawn_blocking(move || Outgoing::open(&directory, info)).await;
+    let source = opened.map_err(|error| (chain(&error), false))?;
+    let source = source.map_err(|error| (chain(&error), false))?;
+    let (done, outcome) = tokio::sync::oneshot::channel();
+    transport.send_snapshot_in_background(to, Arc::new(source), |it| drop(done.send(it)));
+    drop(transport);
+    let outcome = outcome
+        .await
+        .map_err(|_| ("the node is stopping".to_owned(), false))?;
+    outcome.map_err(|error| (error.to_string(), error.casts_doubt_on_the_file()))
 }
 
 /// Whether a snapshot that a peer could not stage turns out to be damaged

@@ -7,6 +7,9 @@
 //! damaged, and written anew behind the snapshot before consensus begins. Peers
 //! are asked only for what the snapshot does not cover, which is nothing, unless
 //! the newest entries decay in the same moment.
+//!
+//! A table that parity cannot restore is repaired by the same restart, but the node first discards
+//! its state. It then recovers from an older snapshot and the log, or from its peers.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -18,12 +21,14 @@ use tokio::time::{Instant, sleep};
 
 use crate::node::data::sizing;
 use crate::physical::PhysicalError;
+use crate::store::Layers;
 use crate::types::LogIndex;
 use crate::wal::{Damage, Position, rehearse};
 
 use crate::node::api::handle::{Inner, Running};
 use crate::node::data::upkeep::Finding;
 use crate::node::runtime::event::Event;
+use crate::node::startup::lifecycle::Lifecycle;
 
 impl Inner {
     /// Mends the log whenever a flaw is found in it, until the node stops.
@@ -68,26 +73,93 @@ impl Inner {
         let running = self.running().map_err(text)?;
         self.cover_log(&running).await?;
         self.rehearse().await?;
+        self.restart(running, "rewrite the log").await
+    }
+
+    /// Repairs the state whenever one of its tables is damaged, until this run of Raft ends.
+    pub(crate) fn watch_tables(self: &Arc<Self>) {
+        let (node, run) = (
+            Arc::downgrade(self),
+            self.running.load().as_ref().map(Arc::downgrade),
+        );
+        // Boxed: a repair starts the node, which calls this.
+        let watch: BoxFuture<'static, ()> = Box::pin(async move {
+            let (mut pause, mut retry) = (WATCH_INTERVAL, RETRY_PAUSE_MIN);
+            loop {
+                sleep(pause).await;
+                let Some((node, running)) =
+                    node.upgrade().zip(run.as_ref().and_then(Weak::upgrade))
+                else {
+                    return;
+                };
+                if node.board.newest().damage().is_some()
+                    && let Err(reason) = node.mend_state(running).await
+                {
+                    tracing::warn!(reason, retry_in = ?retry, "failed to repair a corrupt table; will retry");
+                    (pause, retry) = (retry, (2 * retry).min(RETRY_PAUSE_MAX));
+                }
+            }
+        });
+        tokio::spawn(watch);
+    }
+
+    /// Without another copy the node goes on, and only reads of the corrupt pages fail.
+    async fn mend_state(self: &Arc<Self>, running: Arc<Running>) -> Result<(), String> {
+        if !self.snapshots.has_undamaged() {
+            // A leader has the whole state. A joiner, or a peer that repairs itself, may have none.
+            self.hand_over(&running).await?;
+            let leader = self.status.newest().0.leader;
+            if leader.is_none_or(|leader| leader == self.identity.id) {
+                return Err("no other voter leads, and every snapshot needs that table".into());
+            }
+        }
+        self.restart(running, "reload the state").await
+    }
+
+    /// Stops Raft and starts it again, which repairs what recovery finds corrupt.
+    async fn restart(self: &Arc<Self>, running: Arc<Running>, purpose: &str) -> Result<(), String> {
         self.hand_over(&running).await?;
         let mut lifecycle = self.lifecycle.lock().await;
         let Some(network) = &running.network else {
             return Err("the node has no cluster transport".into());
         };
         self.check_runs(&running)?;
-        tracing::warn!("pausing raft to rewrite the log");
+        tracing::warn!("pausing raft to {purpose}");
         let keys = network.tls.keys();
         let keys = keys.ok_or("the node is being sealed")?;
         drop(running);
         self.stop_threads(&mut lifecycle).await;
-        let started = self.start_network(&mut lifecycle, keys, &[]).await;
+        let started = match self.discard_if_damaged(&mut lifecycle).await {
+            Ok(()) => self
+                .start_network(&mut lifecycle, keys, &[])
+                .await
+                .map_err(|it| chain(&it)),
+            failed => failed,
+        };
         if let Err(error) = started {
             // It took itself out of service: it must not stay so unnoticed.
-            let reason = format!("failed to restart for log repair: {}", chain(&error));
+            let reason = format!("failed to restart to {purpose}: {error}");
             self.failure.report(&reason);
             return Err(reason);
         }
         self.scrub.add_repaired();
         Ok(())
+    }
+
+    async fn discard_if_damaged(&self, lifecycle: &mut Lifecycle) -> Result<(), String> {
+        let Lifecycle::Stopped { store, .. } = lifecycle else {
+            return Ok(());
+        };
+        if store.damage().is_none() {
+            return Ok(());
+        }
+        let (mut damaged, snapshots) = (std::mem::take(store), Arc::clone(&self.snapshots));
+        self.board.feed.clear();
+        let discarded = tokio::task::spawn_blocking(move || snapshots.discard(&mut damaged));
+        discarded
+            .await
+            .map_err(|it| chain(&it))?
+            .map_err(|it| chain(&it))
     }
 
     /// Whether this is still what runs.
@@ -203,6 +275,7 @@ impl Inner {
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Tries to find the log between two writes.
 const REHEARSALS_MAX: usize = 10;
+const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 const PAUSE: Duration = Duration::from_millis(50);
 /// Each attempt may take a snapshot, and copies the log.
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(10);

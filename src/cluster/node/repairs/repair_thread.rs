@@ -12,8 +12,8 @@ use holdfast_formats::error::chain;
 
 use crate::disk::Disk;
 use crate::raft::Recovered;
-use crate::snapshot::{SnapshotError, SnapshotInfo};
-use crate::store::Store;
+use crate::snapshot::{SnapshotError, SnapshotInfo, TableCare};
+use crate::store::{self, Layers, Ready, Store};
 use crate::sync::queue::{Nothing, Receiver};
 use crate::sync::{Mutex, MutexGuard};
 use crate::types::{
@@ -38,6 +38,8 @@ pub(crate) struct Patient {
     pub members: (LogIndex, Membership),
     /// What is known of the log: of its entries, the memberships.
     pub known: Recovered,
+    /// A state to unseal from, if the snapshots are quarantined for a corrupt table.
+    pub remnant: Option<Store>,
 }
 
 impl Patient {
@@ -102,7 +104,16 @@ pub(crate) fn examine(
         let reason = format!("the log is valid up to entry {last}, and names no other member");
         return Err(NodeError::Unrepairable(reason));
     }
+    let remnant = (position == NO_SNAPSHOT).then(|| snapshots.directory().remnant());
+    let mut remnant = remnant
+        .flatten()
+        .filter(|it| store.applied_index() < it.applied_index());
+    if let Some(remnant) = &mut remnant {
+        let position = (remnant.applied_index(), remnant.applied_term());
+        apply_certain(&salvage, position, remnant);
+    }
     Ok(Patient {
+        remnant,
         repair: Repair::new(salvage, position, peers.into_iter())
             .of_member_since(identity.member_since),
         cluster: owner.cluster,
@@ -130,31 +141,34 @@ fn newest_snapshot(
     snapshots: &Snapshots,
     store: &mut Store,
 ) -> Result<Option<SnapshotMeta>, NodeError> {
-    let mut newest = None;
+    let mut sound = Vec::new();
     for info in snapshots.newest_first() {
         match keep_if_sound(snapshots, &info) {
-            Ok(true) => {}
-            Ok(false) => continue,
-            Err(error) if newest.is_some() => {
+            Ok(is_sound) => sound.extend(is_sound.then_some(info)),
+            Err(error) if !sound.is_empty() => {
                 tracing::warn!(error = chain(&error), "failed to verify an older snapshot");
-                continue;
             }
             Err(error) => return Err(NodeError::Snapshots(error)),
         }
-        if newest.is_none() && store.applied_index() < info.meta.index {
-            match snapshots.load_into(store, &info.meta) {
-                Ok(_former) => {}
-                Err(error) if error.is_damage() => {
-                    let set_aside = snapshots.set_aside(&info, error);
-                    set_aside.map_err(NodeError::Snapshots)?;
-                    continue;
-                }
-                Err(error) => return Err(NodeError::Load(chain(&error))),
-            }
-        }
-        newest.get_or_insert(info.meta);
     }
-    Ok(newest)
+    // Verifying may have found the store's own tables corrupt.
+    if store.damage().is_some() {
+        snapshots.discard(store).map_err(NodeError::Snapshots)?;
+    }
+    for info in sound {
+        if info.meta.index <= store.applied_index() {
+            return Ok(Some(info.meta));
+        }
+        match snapshots.load_into(store, &info.meta) {
+            Ok(_former) => return Ok(Some(info.meta)),
+            Err(error) if error.is_damage() => {
+                let set_aside = snapshots.set_aside(&info, error);
+                set_aside.map_err(NodeError::Snapshots)?;
+            }
+            Err(error) => return Err(NodeError::Load(chain(&error))),
+        }
+    }
+    Ok(None)
 }
 
 /// Whether a snapshot is sound to the last byte; one that is not is set aside.
@@ -179,7 +193,9 @@ fn apply_certain(salvage: &Salvage, snapshot: Position, store: &mut Store) {
     while store.applied_index() < commit
         && let Some(entry) = salvage.entry(store.applied_index().next())
     {
-        store.apply(entry);
+        if store::try_apply(store, Ready::new(entry)).is_err() {
+            return;
+        }
     }
 }
 

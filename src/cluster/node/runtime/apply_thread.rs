@@ -9,7 +9,7 @@ use holdfast_formats::error::chain;
 
 use crate::physical::feed::DR_STATE_PATH;
 use crate::raft::Recovered;
-use crate::store::{Store, View};
+use crate::store::{self, Layers, ReadError, Ready, Saved, Store, View};
 use crate::sync::queue::{Receiver, Sender};
 use crate::types::{Entry, EntryPayload, LogIndex, Outcome, SnapshotMeta};
 
@@ -35,6 +35,8 @@ pub(crate) enum ApplyCommand {
     },
     /// Take a snapshot, due or not.
     TakeSnapshot,
+    /// A checkpoint or a merge has put these entries in tables.
+    Rebase(Vec<Saved>),
     /// The snapshotter is free again.
     SnapshotEnded,
     /// The raft thread has ended: nothing follows.
@@ -71,6 +73,8 @@ pub(crate) struct ApplyState {
     /// A snapshot is asked for, due or not.
     is_wanted: bool,
     stopping: bool,
+    /// The published view keeps changes or tables that the store no longer needs.
+    is_rebased: bool,
     reads: BTreeMap<LogIndex, Vec<ReadReply>>,
     /// Answers due once the picture is published.
     answers: Vec<(ProposalReply, Outcome)>,
@@ -85,6 +89,7 @@ impl ApplyState {
             snapshot_index: covered.map_or(LogIndex(0), |meta| meta.index),
             ..Self::default()
         };
+        let thresholds = in_effect(thresholds, store.is_incremental());
         // From as far back as the log goes: the snapshot may be of another position.
         let entries = recovered.entries.iter();
         for entry in entries.take_while(|entry| entry.index <= store.applied_index()) {
@@ -140,7 +145,7 @@ impl ApplyThread {
     /// all, and answers.
     ///
     /// # Errors
-    /// A snapshot that the log begins after cannot be loaded.
+    /// A snapshot that the log begins after cannot be loaded, or a table cannot be read.
     pub fn turn(&mut self, first: ApplyCommand, commands_max: usize) -> Result<(), String> {
         let mut next = Some(first);
         let mut count = 0;
@@ -159,22 +164,30 @@ impl ApplyThread {
 
     fn handle(&mut self, command: ApplyCommand) -> Result<(), String> {
         match command {
-            ApplyCommand::Apply { entries, waiters } => self.apply(&entries, waiters),
+            ApplyCommand::Apply { entries, waiters } => {
+                let applied = self.apply(&entries, waiters);
+                applied.map_err(|error| self.give_up(&error))?;
+            }
             ApplyCommand::Restore(meta) => self.restore(&meta)?,
             ApplyCommand::Read { index, replies } => {
                 self.state.reads.entry(index).or_default().extend(replies);
                 self.state.forget_abandoned();
             }
             ApplyCommand::TakeSnapshot => self.state.is_wanted = true,
+            ApplyCommand::Rebase(saved) => {
+                store::rebase(&mut self.store, &saved);
+                self.state.is_rebased = true;
+            }
             ApplyCommand::SnapshotEnded => self.state.snapshotting = false,
             ApplyCommand::Stop => self.state.stopping = true,
         }
         Ok(())
     }
 
-    fn apply(&mut self, entries: &[Entry], waiters: DueWaiters) {
+    fn apply(&mut self, entries: &[Entry], waiters: DueWaiters) -> Result<(), ReadError> {
         let mut waiters = waiters.into_iter().peekable();
-        let feeds = self.store.contains(DR_STATE_PATH);
+        let thresholds = in_effect(self.thresholds, self.needs_tables());
+        let feeds = self.store.state().pair(DR_STATE_PATH)?.is_some();
         if !feeds {
             self.board.feed.clear();
         }
@@ -184,24 +197,54 @@ impl ApplyThread {
             if entry.index <= self.store.applied_index() {
                 continue;
             }
-            let restore_epoch = self.store.restore_epoch();
-            let outcome = self.store.apply(entry).unwrap_or(Outcome::Applied);
+            let (restore_epoch, staged) = (self.store.restore_epoch(), staged_bytes(&self.store));
+            let outcome = store::try_apply(&mut self.store, Ready::new(entry))?;
+            let outcome = outcome.unwrap_or(Outcome::Applied);
+            let is_restored = restore_epoch != self.store.restore_epoch();
             // A restore leaves a gap in the feed, which no secondary can stream across.
-            if feeds && restore_epoch == self.store.restore_epoch() {
+            if feeds && !is_restored {
                 let command = match (&entry.payload, &outcome) {
                     (EntryPayload::Command(command), Outcome::Applied) => Some(command),
                     _ => None,
                 };
+                // Its chunks would only fill the feed.
+                let command = command.filter(|_| staged == staged_bytes(&self.store));
                 self.board.feed.record(entry.index.0, command);
             }
-            if self.state.is_shared_after(entry, self.thresholds) {
-                self.state.due = Some(self.store.view());
+            // The last checkpoint before a restore holds both states, and joiners would get both.
+            let is_shared = self.state.is_shared_after(entry, thresholds);
+            if is_shared || (is_restored && self.store.is_incremental()) {
+                self.state.due = Some(self.capture());
             }
             self.tell_checkpoint();
             while let Some((_, reply)) = waiters.next_if(|(index, _)| *index == entry.index) {
                 self.state.answers.push((reply, outcome.clone()));
             }
         }
+        Ok(())
+    }
+
+    /// Makes sure that the next start repairs the state instead of failing at the same entry.
+    fn give_up(&self, error: &ReadError) -> String {
+        let mut damaged = self.store.clone();
+        if damaged.damage().is_some()
+            && let Err(error) = self.snapshots.discard(&mut damaged)
+        {
+            tracing::warn!(error = chain(&error), "failed to quarantine a snapshot");
+        }
+        format!("failed to apply a log entry: {error}")
+    }
+
+    fn needs_tables(&self) -> bool {
+        self.store.is_incremental() || self.snapshots.wants_tables(self.store.content_bytes())
+    }
+
+    /// A view for the snapshotter.
+    fn capture(&mut self) -> View {
+        if self.needs_tables() {
+            store::make_incremental(&mut self.store);
+        }
+        self.store.view()
     }
 
     /// At positions that every replica shares the core is told what the state
@@ -225,7 +268,7 @@ impl ApplyThread {
             .snapshots
             .load_into(&mut self.store, meta)
             .map_err(|error| chain(&error))?;
-        let count = former.view().len();
+        let count = changes_in_memory(&former);
         drop_aside(former, count);
         self.tell_checkpoint();
         self.state.snapshot_index = self.state.snapshot_index.max(meta.index);
@@ -235,14 +278,15 @@ impl ApplyThread {
     }
 
     fn publish(&mut self) {
-        if self.board.applied() == self.store.applied_index() {
+        let is_rebased = std::mem::take(&mut self.state.is_rebased);
+        if self.board.applied() == self.store.applied_index() && !is_rebased {
             return;
         }
         let view = Arc::new(self.store.view());
         let epoch = view.restore_epoch();
         let old = self.board.publish(view);
-        if old.restore_epoch() != epoch {
-            let count = old.len();
+        if old.restore_epoch() != epoch || is_rebased {
+            let count = changes_in_memory(&*old);
             drop_aside(old, count);
         }
     }
@@ -270,7 +314,7 @@ impl ApplyThread {
         }
         let due = self.state.due.take();
         let view = match self.state.is_wanted {
-            true => Some(self.store.view()).filter(|view| view.applied_index() > LogIndex(0)),
+            true => Some(self.capture()).filter(|view| view.applied_index() > LogIndex(0)),
             // One that was asked for may reach further.
             false => due.filter(|view| view.applied_index() > self.state.snapshot_index),
         };
@@ -282,6 +326,23 @@ impl ApplyThread {
             self.state.snapshot_index = index;
         }
     }
+}
+
+/// A checkpoint in tables is cheap, so it comes after fewer bytes and keeps less in memory.
+fn in_effect(thresholds: SnapshotThresholds, has_tables: bool) -> SnapshotThresholds {
+    let bytes = thresholds.bytes / if has_tables { 4 } else { 1 };
+    SnapshotThresholds {
+        bytes,
+        ..thresholds
+    }
+}
+
+fn staged_bytes(store: &Store) -> u64 {
+    store.staged().map_or(0, |staged| staged.totals().bytes)
+}
+
+fn changes_in_memory(layers: &impl Layers) -> usize {
+    layers.parts().map(|part| part.recent_count()).sum()
 }
 
 /// Frees something of that many entries where nobody waits.

@@ -4,22 +4,22 @@
 use std::sync::Arc;
 
 use crate::physical::feed::Feed;
-use crate::physical::{BoxFuture, EntryIterator, PhysicalError, Reader};
-use crate::store::View;
+use crate::physical::{BoxFuture, EntryIterator, PhysicalError, Reader, Scanned};
+use crate::store::{Layers, ReadError, View};
 use crate::sync::ArcSwap;
 use crate::sync::atomic::{AtomicU64, Ordering};
-use crate::types::{LogIndex, StoredValue, Term};
+use crate::types::{LogIndex, Pair, StoredValue, Term};
 
 impl Reader for View {
     fn value<'a>(
         &'a self,
         key: &'a str,
     ) -> BoxFuture<'a, Result<Option<StoredValue>, PhysicalError>> {
-        Box::pin(std::future::ready(Ok(View::value(self, key))))
+        Box::pin(std::future::ready(value_in(self, key)))
     }
 
     fn list<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<String>, PhysicalError>> {
-        Box::pin(std::future::ready(Ok(View::list(self, prefix))))
+        Reader::list_from(self, prefix, "", usize::MAX)
     }
 
     fn list_from<'a>(
@@ -28,9 +28,8 @@ impl Reader for View {
         from: &'a str,
         limit: usize,
     ) -> BoxFuture<'a, Result<Vec<String>, PhysicalError>> {
-        Box::pin(std::future::ready(Ok(View::list_from(
-            self, prefix, from, limit,
-        ))))
+        let names = self.state().list(prefix, from, limit);
+        Box::pin(std::future::ready(names.map_err(unreadable)))
     }
 
     fn folder_digest(&self, prefix: &str) -> Option<u128> {
@@ -60,6 +59,31 @@ impl Reader for View {
     fn entries(&self) -> Option<EntryIterator> {
         Some(Box::new(self.scan()))
     }
+
+    fn try_entries(&self) -> Option<Scanned<Pair>> {
+        Some(Box::new(
+            self.state().scan().map(|it| it.map_err(unreadable)),
+        ))
+    }
+
+    fn sizes(&self) -> Option<Scanned<(String, usize)>> {
+        Some(Box::new(
+            self.state().sizes().map(|it| it.map_err(unreadable)),
+        ))
+    }
+}
+
+/// As [`View::value`], with an error for a corrupt table.
+pub(crate) fn value_in(view: &View, key: &str) -> Result<Option<StoredValue>, PhysicalError> {
+    let pair = view.state().pair(key).map_err(unreadable)?;
+    Ok(pair.as_ref().map(Pair::stored))
+}
+
+/// The log names the file. A client only needs to know that another node may do better.
+fn unreadable(error: ReadError) -> PhysicalError {
+    tracing::debug!(%error, "failed to read the state");
+    let reason = "this node failed to read stored data: try again or use another node".into();
+    PhysicalError::Unavailable { reason }
 }
 
 /// Where the newest picture is found.

@@ -62,6 +62,8 @@ pub(crate) enum Event {
     TakeSnapshot,
     /// From the upkeep: the log up to here takes too much room.
     Compact(LogIndex),
+    /// From the upkeep: the log up to here exceeds its byte limit, but the disk has space.
+    BoundLog(LogIndex),
     /// From the transport.
     SnapshotStreamed {
         to: NodeId,

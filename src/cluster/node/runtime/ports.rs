@@ -1,7 +1,7 @@
 //! The real world behind the driver's traits: queues to the WAL and apply
 //! threads, the transport, and those who wait for answers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use holdfast_formats::error::chain;
@@ -45,14 +45,52 @@ pub(crate) struct RuntimePorts {
 
 impl RuntimePorts {
     /// Whether the core may see this message now: a snapshot is installed only
-    /// once it is here.
-    pub fn acceptable(&self, message: &Message) -> bool {
+    /// once it is here. Entries are dropped while earlier ones pile up in memory, which slows the
+    /// leader as a lossy network would.
+    pub fn acceptable(&mut self, message: &Message) -> bool {
         match message {
             Message::InstallSnapshot { meta, .. } => {
                 self.snapshots.claim(meta, self.board.applied())
             }
+            Message::AppendEntries { entries, .. } if !entries.is_empty() => {
+                let view = self.board.newest();
+                self.pending.unapplied.bytes_after(view.applied_index()) <= UNAPPLIED_BYTES_MAX
+                    && !self.snapshots.has_backlog(&view, UNSAVED_BYTES_MAX)
+            }
             _ => true,
         }
+    }
+}
+
+/// A follower's limits. The second is above the leader's, so that the leader usually waits first.
+const UNAPPLIED_BYTES_MAX: usize = 16 << 20;
+const UNSAVED_BYTES_MAX: u64 = 48 << 20;
+
+/// The entries that wait for the apply thread, which may be importing a snapshot.
+#[derive(Default)]
+struct Unapplied {
+    /// The last index and the size of each group.
+    groups: VecDeque<(LogIndex, usize)>,
+    bytes: usize,
+}
+
+impl Unapplied {
+    fn add(&mut self, entries: &[Entry]) {
+        let bytes = entries.iter().map(Entry::size).sum();
+        self.groups
+            .extend(entries.last().map(|last| (last.index, bytes)));
+        self.bytes += bytes;
+    }
+
+    /// Forgets the groups up to `applied`, and returns the size of the rest.
+    fn bytes_after(&mut self, applied: LogIndex) -> usize {
+        while let Some(&(last, bytes)) = self.groups.front()
+            && last <= applied
+        {
+            self.groups.pop_front();
+            self.bytes -= bytes;
+        }
+        self.bytes
     }
 }
 
@@ -72,6 +110,7 @@ pub(crate) struct Pending {
     waiters: BTreeMap<LogIndex, Vec<Waiter>>,
     rounds: BTreeMap<RequestId, Vec<ReadReply>>,
     transfers: BTreeMap<RequestId, oneshot::Sender<Result<NodeId, Rejection>>>,
+    unapplied: Unapplied,
 }
 
 impl Pending {
@@ -231,6 +270,8 @@ impl driver::Network for RuntimePorts {
 
 impl driver::Machine for RuntimePorts {
     fn apply(&mut self, entries: Vec<Entry>) {
+        self.pending.unapplied.bytes_after(self.board.applied());
+        self.pending.unapplied.add(&entries);
         let waiters = self.pending.due(&entries);
         let _ = self.apply.send(ApplyCommand::Apply { entries, waiters });
     }

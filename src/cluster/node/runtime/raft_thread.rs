@@ -27,12 +27,14 @@ use super::clock::Clock;
 use super::event::{Change, Event, Proposal, ProposalReply, ReadReply, Wish};
 use super::ports::RuntimePorts;
 use super::replacements::Replacements;
+use crate::membership::label::{LEVEL_OF_TABLES, level_of};
 use crate::node::data::identity::node_number;
 use crate::node::driver::{Driver, Requests};
 use crate::node::peering::belonging::Belonging;
 use crate::node::repairs::repair;
 use crate::node::status::standing::{Standing, StatusBoard, leadership_of};
 use crate::node::status::transitions::{self, TransitionLog};
+use crate::types::Membership;
 
 /// Everything the thread owns.
 pub(crate) struct RaftThread {
@@ -73,6 +75,8 @@ pub(crate) struct Progress {
     changes: Vec<Change>,
     /// Proposals of this batch that must directly follow an index.
     positioned: Vec<(LogIndex, Proposal)>,
+    /// The log up to here exceeds its byte limit.
+    excess: Option<LogIndex>,
     /// Last position the core was told of.
     applied: LogIndex,
     /// The restore that this node conducts, perhaps from an earlier term on.
@@ -133,6 +137,12 @@ impl RaftThread {
         self.tell_applied();
         self.begin_reads();
         self.driver.step(now, &mut self.ports);
+        // After the messages, one of which may end a snapshot's hold on the log.
+        if let Some(through) = self.progress.excess.take() {
+            let through = through.min(self.needed_after(now));
+            self.driver.push(Input::Compact(through));
+            self.driver.step(now, &mut self.ports);
+        }
         self.propose_positioned(now);
         self.change_judged(now);
         // After the messages: a late tick must not depose a leader that spoke.
@@ -188,6 +198,7 @@ impl RaftThread {
             Event::Checkpoint(checkpoint) => Input::Checkpoint(checkpoint),
             Event::TakeSnapshot => return self.ports.take_snapshot(),
             Event::Compact(through) => Input::Compact(through),
+            Event::BoundLog(through) => return self.progress.excess = Some(through),
             Event::PeersChanged => {
                 // Features that need an upgraded cluster wait for the peer's version.
                 self.policy.next_look = Millis(0);
@@ -243,6 +254,9 @@ impl RaftThread {
     fn receive(&mut self, from: NodeId, incarnation: Incarnation, message: Message) {
         if !self.ports.acceptable(&message) {
             return;
+        }
+        if let Message::InstallSnapshot { meta, .. } = &message {
+            self.note_feature_levels(&meta.membership);
         }
         if self.driver.raft().conflicts_with_commit(&message) {
             // This node can never catch up, and its state is not the cluster's.
@@ -386,6 +400,7 @@ impl RaftThread {
     fn look_after_members(&mut self, now: Millis) {
         self.policy.next_look = Millis(now.0 + LOOK_INTERVAL.0);
         let status = self.driver.status();
+        self.note_feature_levels(&status.membership);
         let step = self.observe_members(now, &status);
         if let Some(replaced) = self.policy.replacements.removal(now, &status)
             && self.is_made(now, vec![replaced])
@@ -420,6 +435,36 @@ impl RaftThread {
             if self.is_made(now, changes) {
                 return;
             }
+        }
+    }
+
+    /// The index after which responding followers still need the log. Purging those entries would
+    /// cost a snapshot, and during that the log grows again.
+    fn needed_after(&self, now: Millis) -> LogIndex {
+        let (status, first) = (self.driver.status(), self.ports.log.bounds().0);
+        let is_recent = |at: Millis| now.0.saturating_sub(at.0) < RESPONSE_AGE_MAX.0;
+        let responding = status
+            .peers
+            .values()
+            .filter(|it| it.last_contact.is_some_and(is_recent));
+        let matched = responding.map(|peer| peer.match_index);
+        let served = matched.filter(|index| first <= index.next());
+        served.min().unwrap_or(status.last_index)
+    }
+
+    /// Tables keep this node from being downgraded, so it writes none before the upgrade is complete.
+    fn note_feature_levels(&self, membership: &Membership) {
+        let (peers, own) = (self.ports.peers.as_ref(), self.driver.raft().id());
+        let is_supported = membership.members.iter().all(|(id, member)| {
+            let said = peers.label(*id, member.incarnation);
+            let label = said.as_ref().or(self.policy.recorded.get(&member.name));
+            *id == own || label.is_some_and(|label| LEVEL_OF_TABLES <= level_of(label))
+        });
+        // A joiner's first memberships are old ones, which may lack a member of an older release.
+        if membership.members.contains_key(&own) {
+            self.ports
+                .snapshots
+                .set_members_support_tables(is_supported);
         }
     }
 
@@ -572,6 +617,8 @@ impl RaftThread {
     }
 }
 
+/// The log's byte limit spares a follower that has responded this recently.
+const RESPONSE_AGE_MAX: Millis = Millis(5000);
 /// Events handled before their effects are carried out, at most.
 const BATCH_EVENTS_MAX: usize = 512;
 /// How old a published status may be while nothing important changes.

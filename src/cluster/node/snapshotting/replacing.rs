@@ -1,13 +1,15 @@
 //! Setting aside snapshots that scrubbing found decayed, and having others
 //! taken of the state in memory.
 
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use holdfast_formats::error::chain;
 
-use crate::snapshot::{SnapshotDirectory, SnapshotError, SnapshotInfo};
+use crate::snapshot::{SnapshotDirectory, SnapshotError, SnapshotInfo, TableCare};
 use crate::types::LogIndex;
 
 use crate::node::data::upkeep::{Finding, ScrubBoard};
@@ -23,6 +25,8 @@ pub(crate) struct Replacing {
     awaited: Option<(SnapshotInfo, u64)>,
     /// When it was last looked whether there are two.
     looked_at: Instant,
+    /// The tables that wait to be rewritten.
+    flawed: BTreeSet<PathBuf>,
 }
 
 impl Replacing {
@@ -33,6 +37,7 @@ impl Replacing {
             events,
             awaited: None,
             looked_at: Instant::now(),
+            flawed: BTreeSet::new(),
         }
     }
 
@@ -92,6 +97,33 @@ impl Replacing {
             // The next round asks again.
             Some(_) => {}
             None => self.scrub.add_repaired(),
+        }
+    }
+
+    /// Removes unused tables, and reports flawed ones. A snapshot starts the merge that rewrites them.
+    pub fn look_after_tables(&mut self) {
+        if let Err(error) = self.files.remove_unused_tables() {
+            tracing::warn!(error = chain(&error), "failed to remove an unused table");
+        }
+        let flawed = self.files.flawed_tables();
+        let paths = flawed.iter().map(|(path, _)| path.clone()).collect();
+        let known = std::mem::replace(&mut self.flawed, paths);
+        known
+            .difference(&self.flawed)
+            .for_each(|_| self.scrub.add_repaired());
+        for (path, flaw) in flawed.into_iter().filter(|(path, _)| !known.contains(path)) {
+            let newest = self
+                .files
+                .newest()
+                .map(|info| info.meta)
+                .unwrap_or_default();
+            self.scrub.add(Finding::Snapshot {
+                path,
+                index: newest.index,
+                term: newest.term,
+                reason: flaw.to_string(),
+            });
+            self.events.send(Event::TakeSnapshot);
         }
     }
 

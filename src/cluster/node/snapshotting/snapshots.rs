@@ -6,8 +6,11 @@ use std::sync::PoisonError;
 
 use holdfast_formats::error::chain;
 
-use crate::snapshot::{LogWrites, SnapshotDirectory, SnapshotError, SnapshotInfo, StagedSnapshot};
-use crate::store::{RestoreError, Store, View};
+use crate::snapshot::{
+    Checkpoints, LogWrites, Merging, SnapshotDirectory, SnapshotError, SnapshotInfo,
+    StagedSnapshot, TableCare,
+};
+use crate::store::{Layers, RestoreError, STATE_MACHINE_VERSION, Saved, Store, View};
 use crate::sync::atomic::{AtomicBool, Ordering};
 use crate::sync::{Mutex, MutexGuard};
 use crate::types::{ClusterId, LogIndex, SnapshotMeta, Term};
@@ -16,6 +19,8 @@ use crate::node::startup::replaying::restore_all;
 
 /// Snapshots kept: the newest, and one to fall back to.
 const KEPT_COUNT: usize = 2;
+/// A larger snapshot that cannot be copied into tables stops the node instead of filling its memory.
+const IN_MEMORY_BYTES_MAX: u64 = 64 << 20;
 
 /// Shared by all threads of a node.
 pub(crate) struct Snapshots {
@@ -23,6 +28,12 @@ pub(crate) struct Snapshots {
     /// Set where they are written by threads beside, at a pace that leaves the
     /// disk to the log.
     log_writes: Option<LogWrites>,
+    /// A larger state is kept in tables.
+    full_bytes_max: u64,
+    /// Every member has the feature level for tables.
+    members_support_tables: AtomicBool,
+    /// Held for as long as a checkpoint, an import or a step of a merge takes.
+    checkpoints: Mutex<Checkpoints>,
     state: Mutex<State>,
 }
 
@@ -30,6 +41,10 @@ pub(crate) struct Snapshots {
 struct State {
     cluster: ClusterId,
     is_writing: bool,
+    /// Merges hold up the next checkpoint.
+    is_behind: bool,
+    /// The apply thread waits for `checkpoints`, so merges must let go of it.
+    is_loading: bool,
     /// Received and verified; the next one replaces it.
     staged: Option<StagedSnapshot>,
     /// Handed to the core, which may have decided to begin its log after it:
@@ -64,18 +79,44 @@ impl LoadError {
 impl Snapshots {
     pub fn new(directory: SnapshotDirectory) -> Self {
         Self {
+            checkpoints: Mutex::new(Checkpoints::new(directory.clone(), None)),
             directory,
             log_writes: None,
+            full_bytes_max: u64::MAX,
+            members_support_tables: AtomicBool::new(false),
             state: Mutex::default(),
         }
     }
 
     /// Snapshots are written by two threads: one encodes, one writes.
     pub fn overlapped(directory: SnapshotDirectory, log_writes: LogWrites) -> Self {
+        let checkpoints = Checkpoints::new(directory.clone(), Some(log_writes.clone()));
         Self {
             log_writes: Some(log_writes),
+            checkpoints: Mutex::new(checkpoints),
             ..Self::new(directory)
         }
+    }
+
+    /// Keeps a state of more than `bytes` in tables. Without this, as in the offline tools, a full
+    /// snapshot is always loaded into memory.
+    pub fn with_tables_above(self, bytes: u64) -> Self {
+        Self {
+            full_bytes_max: bytes,
+            ..self
+        }
+    }
+
+    /// Sets whether every member has the feature level for tables.
+    pub fn set_members_support_tables(&self, is_supported: bool) {
+        self.members_support_tables
+            .store(is_supported, Ordering::Relaxed);
+    }
+
+    /// Whether a state of this size belongs in tables. A folder that has switched stays so.
+    pub fn wants_tables(&self, bytes: u64) -> bool {
+        let is_supported = || self.members_support_tables.load(Ordering::Relaxed);
+        self.full_bytes_max < bytes && (is_supported() || self.directory.has_enabled_tables())
     }
 
     /// The folder itself.
@@ -163,11 +204,7 @@ impl Snapshots {
     pub fn publish_claimed(&self, meta: &SnapshotMeta) -> Result<(), String> {
         let claimed = self.state().claimed.remove(&position(meta));
         match claimed {
-            Some(staged) => self
-                .directory
-                .publish(staged)
-                .map(|_| ())
-                .map_err(|error| chain(&error)),
+            Some(staged) => self.publish(staged).map(drop),
             None if self.published(meta).is_some() => Ok(()),
             None => Err(format!(
                 "install snapshot at index {}: it is not staged here",
@@ -186,9 +223,19 @@ impl Snapshots {
         let Some(staged) = staged.filter(|staged| after < staged.info().meta.index) else {
             return Ok(None);
         };
-        let published = self.directory.publish(staged);
-        let info = published.map_err(|error| chain(&error))?;
-        Ok(Some(info.meta))
+        self.publish(staged).map(|info| Some(info.meta))
+    }
+
+    /// Switches to tables first, so that a restart does not load the snapshot into memory.
+    fn publish(&self, staged: StagedSnapshot) -> Result<SnapshotInfo, String> {
+        if self.wants_tables(staged.info().bytes) {
+            self.directory
+                .enable_tables()
+                .map_err(|error| chain(&error))?;
+        }
+        self.directory
+            .publish(staged)
+            .map_err(|error| chain(&error))
     }
 
     /// Replaces the store's state; gives back the former one.
@@ -210,12 +257,87 @@ impl Snapshots {
         count: impl Fn() + Send,
     ) -> Result<Store, LoadError> {
         let info = self.published(meta).ok_or(LoadError::Missing(meta.index))?;
+        let (found, known) = (info.state.state_machine_version, STATE_MACHINE_VERSION);
+        if known < found {
+            let index = meta.index;
+            return Err(RestoreError::Version {
+                index,
+                found,
+                known,
+            }
+            .into());
+        }
+        let mut checkpoints = self.interrupt_merges();
+        if !self.directory.is_manifest(&info) && self.wants_tables(info.bytes) {
+            match self.import(&mut checkpoints, &info, &count) {
+                Ok(()) => {}
+                Err(error) if error.is_about_content() || IN_MEMORY_BYTES_MAX < info.bytes => {
+                    return Err(RestoreError::Records(error).into());
+                }
+                Err(error) => tracing::warn!(
+                    error = chain(&error),
+                    "failed to copy a snapshot into tables; loading it into memory"
+                ),
+            }
+        }
+        if let Some(loaded) = checkpoints.load(&info) {
+            return Ok(std::mem::replace(store, loaded));
+        }
         let reader = self
             .directory
             .reader(&info)
             .map_err(RestoreError::Records)?;
         let reader = reader.inspect(move |_| count());
-        Ok(restore_all(store, reader, &info.meta, &info.state)?)
+        let former = restore_all(store, reader, &info.meta, &info.state)?;
+        checkpoints.reset(meta.index);
+        Ok(former)
+    }
+
+    /// On a short disk, first removes the older snapshots. A running node's views keep their
+    /// tables, so it may fail here and succeed after its restart.
+    fn import(
+        &self,
+        checkpoints: &mut Checkpoints,
+        info: &SnapshotInfo,
+        count: impl Fn(),
+    ) -> Result<(), SnapshotError> {
+        let files = &self.directory;
+        if !files.has_room_to_import(info) && files.newest().as_ref() == Some(info) {
+            files.verify(info)?;
+            files.prune(1)?;
+            files.give_up_used()?;
+            files.release_quarantined();
+            files.remove_unused_tables()?;
+        }
+        checkpoints.import(info, count)
+    }
+
+    /// Whether a snapshot is left that needs no damaged table.
+    pub fn has_undamaged(&self) -> bool {
+        let all = self.directory.all();
+        all.iter()
+            .any(|info| !self.directory.needs_damaged_table(info))
+    }
+
+    /// Empties a store whose tables are damaged, and quarantines the snapshots that need them.
+    /// Recovery then starts from an older snapshot, or from a peer's.
+    ///
+    /// # Errors
+    /// The disk failed.
+    pub fn discard(&self, store: &mut Store) -> Result<(), SnapshotError> {
+        *store = Store::new();
+        self.interrupt_merges().reset(LogIndex(0));
+        for info in self.newest_first() {
+            if self.directory.needs_damaged_table(&info) {
+                let error = SnapshotError::Damaged {
+                    path: info.path.clone(),
+                    offset: 0,
+                    reason: "one of its tables is corrupt",
+                };
+                self.directory.set_aside(&info, &error)?;
+            }
+        }
+        Ok(())
     }
 
     /// Renames a snapshot that does not verify, so that nobody takes it for one
@@ -236,20 +358,65 @@ impl Snapshots {
     }
 
     /// Writes a picture, verified and durable, and removes what is older than
-    /// the one before it.
+    /// the one before it. Returns what it saved in tables.
     ///
     /// # Errors
     /// The disk failed, or the node is stopping.
-    pub fn write(&self, view: View, stopping: &AtomicBool) -> Result<(), String> {
+    pub fn write(&self, view: View, stopping: &AtomicBool) -> Result<Vec<Saved>, String> {
         self.state().is_writing = true;
-        let written = self.write_file(view, stopping);
+        let written = match view.is_incremental() {
+            true => self.write_tables(&view, stopping),
+            false => self.write_file(view, stopping).map(|()| Vec::new()),
+        };
+        if written.is_ok()
+            && let Err(error) = self.directory.prune(KEPT_COUNT)
+        {
+            tracing::warn!(error = chain(&error), "failed to remove an old snapshot");
+        }
         self.state().is_writing = false;
         written
+    }
+
+    /// Merges about `bytes` of tables, if that is due.
+    ///
+    /// # Errors
+    /// A table is corrupt, or the disk failed.
+    pub fn merge(&self, bytes: u64) -> Result<Merging, SnapshotError> {
+        if self.state().is_loading {
+            self.state().is_behind = false;
+            return Ok(Merging::Idle);
+        }
+        let mut checkpoints = self.checkpoints();
+        let merged = checkpoints.merge(bytes);
+        let goes_on = matches!(merged, Ok(Merging::Busy | Merging::Done(_)));
+        self.state().is_behind = goes_on && checkpoints.is_behind();
+        merged
+    }
+
+    /// See [`Checkpoints::purge_dead_records`].
+    pub fn purge_dead_records(&self) {
+        self.checkpoints().purge_dead_records();
+    }
+
+    /// Whether merges must catch up before the next checkpoint.
+    pub fn is_behind(&self) -> bool {
+        self.state().is_behind
+    }
+
+    /// Whether more than `bytes` of changes are in memory, and a checkpoint is about to free them.
+    pub fn has_backlog(&self, view: &View, bytes: u64) -> bool {
+        Some(bytes) < view.unsaved_bytes() && (self.is_writing() || self.is_behind())
     }
 
     /// Whether one is being written now.
     pub fn is_writing(&self) -> bool {
         self.state().is_writing
+    }
+
+    fn write_tables(&self, view: &View, stopping: &AtomicBool) -> Result<Vec<Saved>, String> {
+        let (cluster, is_stopping) = (self.state().cluster, || stopping.load(Ordering::Relaxed));
+        let written = self.checkpoints().write(cluster, view, is_stopping);
+        written.map_err(|error| chain(&error))
     }
 
     fn write_file(&self, view: View, stopping: &AtomicBool) -> Result<(), String> {
@@ -267,9 +434,8 @@ impl Snapshots {
             writer.add(&record).map_err(|error| chain(&error))?;
         }
         writer.finish().map_err(|error| chain(&error))?;
-        self.directory
-            .prune(KEPT_COUNT)
-            .map_err(|error| chain(&error))
+        self.checkpoints().note_full(view.applied_index());
+        Ok(())
     }
 
     /// The log must be kept after this position: the end of the older of the
@@ -287,6 +453,19 @@ impl Snapshots {
             .all()
             .into_iter()
             .find(|info| position(&info.meta) == position(meta))
+    }
+
+    fn interrupt_merges(&self) -> MutexGuard<'_, Checkpoints> {
+        self.state().is_loading = true;
+        let checkpoints = self.checkpoints();
+        self.state().is_loading = false;
+        checkpoints
+    }
+
+    fn checkpoints(&self) -> MutexGuard<'_, Checkpoints> {
+        self.checkpoints
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

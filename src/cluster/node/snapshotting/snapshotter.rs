@@ -1,10 +1,14 @@
 //! The thread that writes pictures of the store as snapshot files. One at a
 //! time, never in the way of applying; a failure is reported and the log kept.
+//! Between them it merges tables.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use crate::store::View;
+use holdfast_formats::error::chain;
+
+use crate::snapshot::Merging;
+use crate::store::{Saved, View};
 use crate::sync::atomic::{AtomicBool, Ordering};
 use crate::sync::queue::{Receiver, Sender};
 
@@ -12,6 +16,11 @@ use super::snapshots::Snapshots;
 use crate::node::runtime::apply_thread::ApplyCommand;
 use crate::node::runtime::event::{Event, EventSender};
 use crate::node::status::tally::Tally;
+
+/// A merge looks for a due snapshot this often.
+const MERGE_STEP_BYTES: u64 = 1 << 20;
+/// Limits how long a replaced key or a destroyed secret stays in the oldest table.
+const PURGE_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 /// Everything the thread owns. It ends when the apply thread does.
 pub(crate) struct Snapshotter {
@@ -26,11 +35,48 @@ pub(crate) struct Snapshotter {
 
 impl Snapshotter {
     pub fn run(self) {
-        while let Some(view) = self.views.recv() {
-            if self.stopping.load(Ordering::Relaxed) {
-                break;
+        let mut purged = Instant::now();
+        loop {
+            if PURGE_INTERVAL < purged.elapsed() {
+                self.snapshots.purge_dead_records();
+                purged = Instant::now();
             }
-            self.write(view);
+            let is_merging = !self.stopping.load(Ordering::Relaxed) && self.merge(MERGE_STEP_BYTES);
+            let view = match is_merging {
+                true if self.snapshots.is_behind() => continue,
+                true => self.views.try_recv().ok(),
+                false => self.views.recv(),
+            };
+            match view {
+                _ if self.stopping.load(Ordering::Relaxed) => break,
+                Some(view) => self.write(view),
+                None if is_merging => {}
+                None => break,
+            }
+        }
+    }
+
+    /// Merges about `bytes` of tables. Returns whether there may be more to do.
+    pub fn merge(&self, bytes: u64) -> bool {
+        match self.snapshots.merge(bytes) {
+            Ok(Merging::Idle) => return false,
+            Ok(Merging::Busy) => {}
+            Ok(Merging::Done(saved)) => self.rebase(saved),
+            Err(error) => {
+                let error = chain(&error);
+                tracing::warn!(
+                    error,
+                    "failed to merge tables; will retry after the next snapshot"
+                );
+                return false;
+            }
+        }
+        true
+    }
+
+    fn rebase(&self, saved: Vec<Saved>) {
+        if !saved.is_empty() {
+            let _ = self.apply.send(ApplyCommand::Rebase(saved));
         }
     }
 
@@ -39,7 +85,8 @@ impl Snapshotter {
         let meta = view.meta();
         let begun = Instant::now();
         match self.snapshots.write(view, &self.stopping) {
-            Ok(()) => {
+            Ok(saved) => {
+                self.rebase(saved);
                 self.tally.snapshot_writes.note_since(begun);
                 tracing::info!(index = meta.index.0, term = meta.term.0, "snapshot written");
                 self.events.send(Event::SnapshotTaken(meta));

@@ -8,26 +8,35 @@ use holdfast_formats::error::chain;
 use crate::peer::{
     SinkError, SnapshotId, SnapshotOffer, SnapshotSink, SnapshotSource, SourceError,
 };
-use crate::snapshot::{SnapshotBytes, SnapshotDirectory, SnapshotInfo, SnapshotReceiver};
+use crate::snapshot::format::TAIL_BYTES;
+use crate::snapshot::{
+    SnapshotBytes, SnapshotDirectory, SnapshotError, SnapshotInfo, SnapshotReceiver, TableCare,
+};
 use crate::types::SnapshotMeta;
 
 use super::snapshots::Snapshots;
 
-/// A snapshot being sent; opened at the first read, and readable from then on
-/// even when it is pruned.
+/// A snapshot being sent. It stays readable even when it is pruned.
 pub(crate) struct Outgoing {
-    directory: SnapshotDirectory,
     info: SnapshotInfo,
-    opened: Mutex<Option<SnapshotBytes>>,
+    bytes: SnapshotBytes,
 }
 
 impl Outgoing {
-    pub fn new(directory: SnapshotDirectory, info: SnapshotInfo) -> Self {
-        Self {
-            directory,
-            info,
-            opened: Mutex::new(None),
+    /// For a manifest, this reads the whole state to compute the digest that the offer names.
+    pub fn open(
+        directory: &SnapshotDirectory,
+        mut info: SnapshotInfo,
+    ) -> Result<Self, SnapshotError> {
+        let is_manifest = directory.is_manifest(&info);
+        let bytes = directory.bytes(&info)?;
+        if is_manifest {
+            let tail = bytes.read(info.bytes - TAIL_BYTES as u64, TAIL_BYTES)?;
+            info.sha256 = *tail
+                .first_chunk()
+                .expect("the tail begins with the SHA-256");
         }
+        Ok(Self { info, bytes })
     }
 }
 
@@ -45,18 +54,8 @@ impl SnapshotSource for Outgoing {
     }
 
     fn read(&self, offset: u64, buffer: &mut [u8]) -> Result<(), SourceError> {
-        let failed = |error: &dyn std::error::Error| SourceError(chain(error));
-        let mut opened = self.opened.lock().unwrap_or_else(PoisonError::into_inner);
-        if opened.is_none() {
-            let bytes = self.directory.bytes(&self.info);
-            *opened = Some(bytes.map_err(|error| failed(&error))?);
-        }
-        let Some(bytes) = opened.as_ref() else {
-            return Err(SourceError("the snapshot is not open".into()));
-        };
-        let read = bytes
-            .read(offset, buffer.len())
-            .map_err(|error| failed(&error))?;
+        let read = self.bytes.read(offset, buffer.len());
+        let read = read.map_err(|error| SourceError(chain(&error)))?;
         if read.len() != buffer.len() {
             return Err(SourceError(format!(
                 "snapshot ends at {}, {} bytes wanted from {offset}",

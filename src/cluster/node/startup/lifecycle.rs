@@ -16,7 +16,7 @@ use crate::node::data::sizing;
 use crate::node::peering::network::{Alone, Connected, Departures, Greetings, PeerHandler};
 use crate::peer::{DurableEnd, Hello, PeerTls, Transport, TransportOptions};
 use crate::physical::{JoinGrant, PhysicalError};
-use crate::snapshot::SnapshotScrub;
+use crate::snapshot::{SnapshotScrub, TableCare};
 use crate::store::Store;
 use crate::sync::queue::{self, Receiver, Sender};
 use crate::sync::thread::Builder;
@@ -37,6 +37,7 @@ use crate::node::peering::belonging::OwnDirectory;
 use crate::node::peering::peers::Peers;
 use crate::node::peering::refusals::Refusals;
 use crate::node::repairs::repair_thread::{Ending, Patient, RepairThread, examine, is_damage};
+use crate::node::runtime::board::Board;
 use crate::node::runtime::event::{Event, EventSender};
 use crate::node::runtime::threads::{Foundation, Threads, config, durable_end};
 use crate::node::snapshotting::replacing::Replacing;
@@ -212,7 +213,7 @@ impl Inner {
         self.durable.set(durable_end(&recovery.1.recovered));
         let own = self.hello(recovery.1.cluster);
         let (events, receiver) = EventSender::new();
-        let (network, connected) = match self.open_port(own, tls, &events) {
+        let (network, connected) = match self.open_port(own, tls, &events, &self.board) {
             Ok(opened) => opened,
             Err(error) => {
                 let (store, recovery) = recovery;
@@ -231,6 +232,7 @@ impl Inner {
         let foundation = self.foundation(timings, connected, events, flaws);
         self.run(lifecycle, foundation, receiver, recovery, Some(network))?;
         tokio::spawn(Self::mend(Arc::downgrade(self), found));
+        self.watch_tables();
         Ok(())
     }
 
@@ -240,6 +242,7 @@ impl Inner {
         own: Hello,
         tls: Arc<PeerTls>,
         events: &EventSender,
+        board: &Arc<Board>,
     ) -> Result<(Network, Connected), PhysicalError> {
         let greetings = Greetings::new(&own);
         let runtime = self
@@ -249,7 +252,7 @@ impl Inner {
         let handler = PeerHandler {
             events: events.clone(),
             snapshots: Arc::clone(&self.snapshots),
-            board: Arc::clone(&self.board),
+            board: Arc::clone(board),
             greetings: greetings.clone(),
             forward: Arc::clone(&self.forward),
             incoming: Incoming::default(),
@@ -275,6 +278,7 @@ impl Inner {
             greetings,
             runtime,
             departures: Departures::default(),
+            streams: Arc::default(),
         };
         let keeper = tokio::spawn(Arc::clone(&self.witness_file).keep());
         let network = Network {
@@ -302,7 +306,9 @@ impl Inner {
         });
         let (events, receiver) = EventSender::new();
         let own = self.hello(patient.cluster);
-        let opened = self.open_port(own, Arc::clone(&tls), &events);
+        // The published view may be newer but damaged, and must not make a snapshot seem needless.
+        let board = Arc::new(Board::new(store.view()));
+        let opened = self.open_port(own, Arc::clone(&tls), &events, &board);
         let (network, connected) = match opened {
             Ok(opened) => opened,
             Err(error) => {
@@ -502,6 +508,7 @@ impl Inner {
 
     /// Starts measuring and scrubbing; it ends when what it gives is dropped.
     fn begin_upkeep(&self, recovery: &Recovery, foundation: &Foundation) -> Sender<()> {
+        self.snapshots.directory().release_quarantined();
         let (sender, receiver) = queue::channel();
         let upkeep = Upkeep {
             disk: Arc::clone(&self.disk),
@@ -675,13 +682,17 @@ impl Inner {
             sizing::initial(self.options.wal),
             Arc::clone(&self.snapshots),
         );
+        let served = self.board.newest();
         let recovered = tokio::task::spawn_blocking(move || {
             let nobody = OpeningBoard::default();
             let recovered = recover(
                 &disk, &path, &identity, &options, &snapshots, &mut store, &nobody,
             );
             match recovered {
-                Ok(Some(recovery)) => Ok(Ok(Reading::Whole(store, Box::new(recovery)))),
+                Ok(Some(mut recovery)) => {
+                    recovery.catch_up(&mut store, &served)?;
+                    Ok(Ok(Reading::Whole(store, Box::new(recovery))))
+                }
                 Ok(None) => Ok(Err(store)),
                 Err(error) if is_damage(&error) => {
                     tracing::error!(error = chain(&error), "the log will be repaired from peers");
@@ -695,8 +706,13 @@ impl Inner {
         let recovered = recovered.await.map_err(|error| failed(&error))?;
         match recovered {
             Ok(Ok(reading)) => {
-                let (Reading::Whole(store, _) | Reading::Damaged(store, _)) = &reading;
-                self.board.publish(Arc::new(store.view()));
+                match &reading {
+                    // Until the repair ends, the keys come from what is readable of the old state.
+                    Reading::Damaged(store, _) if store.applied_index() < self.board.applied() => {}
+                    Reading::Whole(store, _) | Reading::Damaged(store, _) => {
+                        self.board.publish(Arc::new(store.view()));
+                    }
+                }
                 Ok(reading)
             }
             Ok(Err(store)) => {

@@ -16,14 +16,14 @@ use holdfast_formats::error::chain;
 use crate::disk::Disk;
 use crate::raft::Recovered;
 use crate::snapshot::SnapshotInfo;
-use crate::store::Store;
+use crate::store::{Layers, Store, View};
 use crate::types::{
     ClusterId, Entry, EntryPayload, HardState, Incarnation, LogIndex, LogWrite, NodeId,
     SnapshotMeta, Term,
 };
 use crate::wal::{Opened, Reading, Verdict, Wal, WalError, WalOptions, owner};
 
-use super::replaying::apply_all;
+use super::replaying::try_apply_all;
 use super::survivors::Forced;
 use crate::node::data::identity::DirectoryIdentity;
 use crate::node::error::NodeError;
@@ -58,6 +58,18 @@ impl Recovery {
         Ok(())
     }
 
+    /// Applies the log as far as `served`, a view that this process published before it had to
+    /// load its state again. The WAL may not have recorded that those entries are committed.
+    pub fn catch_up(&mut self, store: &mut Store, served: &View) -> Result<(), NodeError> {
+        let (log, last) = (&mut self.recovered, served.applied_index());
+        let is_last = |entry: &Entry| (entry.index, entry.term) == (last, served.applied_term());
+        if store.applied_index() < last && log.entries.iter().any(is_last) {
+            replay(store, &log.entries, last, &OpeningBoard::default())?;
+            (log.hard_state.commit_index, log.applied_index) = (last, last);
+        }
+        Ok(())
+    }
+
     /// Whether anything of a cluster has arrived here.
     pub fn has_storage(&self) -> bool {
         !self.recovered.entries.is_empty() || self.recovered.snapshot.is_some()
@@ -87,6 +99,26 @@ impl Recovery {
 /// # Errors
 /// Damage, another node's log, a gap between snapshot and log, the disk.
 pub(crate) fn recover(
+    disk: &Arc<dyn Disk>,
+    directory: &Path,
+    identity: &DirectoryIdentity,
+    options: &WalOptions,
+    snapshots: &Snapshots,
+    store: &mut Store,
+    board: &OpeningBoard,
+) -> Result<Option<Recovery>, NodeError> {
+    loop {
+        match recover_once(disk, directory, identity, options, snapshots, store, board) {
+            // Replay has met a corrupt table. An older snapshot may do without it.
+            Err(NodeError::Load(_)) if store.damage().is_some() => {
+                snapshots.discard(store).map_err(NodeError::Snapshots)?;
+            }
+            recovered => return recovered,
+        }
+    }
+}
+
+fn recover_once(
     disk: &Arc<dyn Disk>,
     directory: &Path,
     identity: &DirectoryIdentity,
@@ -204,9 +236,10 @@ fn read_log(
         store,
         board,
         loaded: None,
+        kept_bytes: KEPT_SEGMENTS * options.segment_bytes,
     };
     let disk = Arc::clone(disk);
-    match Wal::open_seen(disk, directory, None, *options, &mut |read| {
+    match Wal::open_trimmed(disk, directory, None, *options, &mut |read| {
         early.see(&read)
     }) {
         Ok((wal, opened)) => {
@@ -226,13 +259,19 @@ struct Early<'a> {
     store: &'a mut Store,
     board: &'a OpeningBoard,
     loaded: Option<Loaded>,
+    /// How much of the log before the older snapshot stays available to followers.
+    kept_bytes: u64,
 }
 
+/// 32 MiB with the segments that a node starts with.
+const KEPT_SEGMENTS: u64 = 8;
+
 impl Early<'_> {
-    fn see(&mut self, read: &Reading<'_>) {
+    /// Returns how many of the oldest entries need not stay in memory.
+    fn see(&mut self, read: &Reading<'_>) -> usize {
         let owner = (read.identity.node, read.identity.incarnation);
         if owner != self.own || read.entries.is_empty() {
-            return;
+            return 0;
         }
         let (since, _) = read.base;
         let known = self.loaded.take().filter(|(begin, _)| *begin == since);
@@ -240,15 +279,30 @@ impl Early<'_> {
             let loaded = load_snapshot(self.snapshots, self.store, since, self.board);
             (since, loaded)
         }));
-        let continues = match loaded {
-            Ok(Some(meta)) => contains(read.entries, read.base, meta),
-            Ok(None) => true,
-            Err(_) => false,
+        let (continues, covered) = match loaded {
+            Ok(Some(meta)) => (contains(read.entries, read.base, meta), meta.index),
+            Ok(None) => (true, LogIndex(0)),
+            Err(_) => (false, LogIndex(0)),
         };
         if continues {
             // A gap is told when all is read.
             let _ = replay(self.store, read.entries, read.commit_index, self.board);
         }
+        if !self.store.is_incremental() {
+            return 0;
+        }
+        // A state in tables may exceed the memory, and so may the log that a transfer has pinned.
+        // One entry before the floor always stays, so that the core can still purge up to it.
+        let floor = self.snapshots.purge_floor().min(covered);
+        let count = read
+            .entries
+            .partition_point(|entry| entry.index.next() < floor);
+        let mut bytes = 0;
+        let beyond = read.entries[..count].iter().rposition(|entry| {
+            bytes += entry.size() as u64;
+            self.kept_bytes < bytes
+        });
+        beyond.map_or(0, |last| last + 1)
     }
 }
 
@@ -320,7 +374,8 @@ fn contains(entries: &[Entry], base: (LogIndex, Term), meta: &SnapshotMeta) -> b
     if base == (meta.index, meta.term) {
         return true;
     }
-    let Some(offset) = meta.index.0.checked_sub(base.0.0 + 1) else {
+    let first = entries.first().map_or(base.0.next(), |entry| entry.index);
+    let Some(offset) = meta.index.0.checked_sub(first.0) else {
         return false;
     };
     usize::try_from(offset)
@@ -383,8 +438,8 @@ fn replay(
             broken: "none".into(),
         });
     }
-    apply_all(store, entries, || board.count());
-    Ok(())
+    let applied = try_apply_all(store, entries, || board.count());
+    applied.map_err(|error| NodeError::Load(error.to_string()))
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 use std::sync::mpsc::sync_channel;
 use std::thread;
 
-use crate::store::{Ready, ReadyRecord, RestoreError, Store};
+use crate::store::{self, ReadError, Ready, ReadyRecord, RestoreError, Store};
 use crate::types::{Entry, Record, SnapshotMeta, StateHeader};
 
 /// Applies consecutive committed entries; `each` is called after each of them.
@@ -12,14 +12,20 @@ use crate::types::{Entry, Record, SnapshotMeta, StateHeader};
 ///
 /// # Panics
 /// As [`Store::apply`].
-pub fn apply_all(store: &mut Store, entries: &[Entry], mut each: impl FnMut()) {
+pub fn apply_all(store: &mut Store, entries: &[Entry], each: impl FnMut()) {
+    try_apply_all(store, entries, each).expect("the state's tables are readable");
+}
+
+/// As [`apply_all`], with an error for a corrupt table. The entries before it stay applied.
+pub(crate) fn try_apply_all(
+    store: &mut Store,
+    entries: &[Entry],
+    mut each: impl FnMut(),
+) -> Result<(), ReadError> {
     let (first, rest) = entries.split_at(entries.len().min(CHUNK));
-    let mut apply = |ready| {
-        store.apply_ready(ready);
-        each();
-    };
+    let mut apply = |ready| store::try_apply(store, ready).map(|_| each());
     if rest.is_empty() {
-        return first.iter().map(Ready::new).for_each(apply);
+        return first.iter().map(Ready::new).try_for_each(apply);
     }
     thread::scope(|scope| {
         let (sender, coming) = sync_channel(CHUNKS_AHEAD);
@@ -36,12 +42,12 @@ pub fn apply_all(store: &mut Store, entries: &[Entry], mut each: impl FnMut()) {
         };
         let thread = thread::Builder::new().name("replay".into());
         let beside = thread.spawn_scoped(scope, make_ready);
-        first.iter().map(Ready::new).for_each(&mut apply);
+        first.iter().map(Ready::new).try_for_each(&mut apply)?;
         if beside.is_err() {
-            rest.iter().map(Ready::new).for_each(&mut apply);
+            rest.iter().map(Ready::new).try_for_each(&mut apply)?;
         }
-        coming.iter().flatten().for_each(apply);
-    });
+        coming.into_iter().flatten().try_for_each(apply)
+    })
 }
 
 /// How many of these entries are handed over at once.

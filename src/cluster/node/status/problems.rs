@@ -6,6 +6,7 @@ use crate::node::api::handle::Inner;
 use crate::peer::Rejection;
 use crate::physical::Problem;
 use crate::raft::Role;
+use crate::store::Layers;
 
 /// Reconnecting to a leader that has restarted takes less.
 const UNREACHABLE_MAX: Duration = Duration::from_secs(10);
@@ -16,6 +17,10 @@ const ONE_WAY: &str = "this node hears the active node but cannot connect to it:
                        active node's cluster_addr is reachable from here";
 const REPAIRING: &str = "this node is repairing its corrupt log from the other members: make sure \
                          that they are running and unsealed";
+const DAMAGED: &str = "some of this node's stored data is corrupt, and reading it fails. The node \
+                       repairs it from another voter. If it cannot be unsealed, remove it and join \
+                       it again with an empty data directory. If there is no other voter, keep \
+                       the directory and restore a snapshot";
 const STALE_KEYS: &str = "the other members refuse this node's raft TLS keys. It requests the \
                           current keys from them. If this persists while they serve without it, \
                           remove it and join it again with an empty data directory";
@@ -37,7 +42,19 @@ impl Inner {
         let is_invalid = self.facts_mut().peers_file_error.is_some();
         let peers_file = is_invalid.then(|| Problem::outage(PEERS_FILE));
         let (rejection, link) = (self.rejection(), self.one_way_link());
-        let all = [repair, rejection, link, peers_file, self.lack_of_space()];
+        let damage = self
+            .board
+            .newest()
+            .damage()
+            .map(|_| Problem::warning(DAMAGED));
+        let all = [
+            repair,
+            rejection,
+            link,
+            peers_file,
+            damage,
+            self.lack_of_space(),
+        ];
         all.into_iter().flatten().collect()
     }
 

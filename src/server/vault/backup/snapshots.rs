@@ -12,7 +12,8 @@ use super::archived::{Archived, PeerKeyringAfter};
 use super::kept_keys::kept_keys;
 use super::{Backups, unsupported};
 use crate::logical::data;
-use crate::physical::{ArchiveSource, EntryIterator, RestoreEntries};
+use crate::physical::{ArchiveSource, Backend, EntryIterator, PhysicalError, RestoreEntries};
+use crate::snapshot::archive::try_measure;
 use crate::snapshot::archive::{ArchiveMeta, ArchiveServer, ArchiveWriter};
 use crate::vault::auto_seal::{ArchiveSeal, Seals};
 use crate::vault::members::lineage;
@@ -22,16 +23,47 @@ use crate::vault::storage::restore_status::{Progress, RestoreTurn, Restoring};
 use crate::vault::storage::seal_config::SealConfig;
 use crate::vault::storage::{PEER_KEYRING, SUCCESSION, Session, Unsealed};
 use crate::vault::{Response, Result, VaultError, blocking, object};
+use std::sync::OnceLock;
 
 /// An archive that is not written yet. It holds a read view, which is cheap.
 pub struct SnapshotSource {
     source: ArchiveSource,
     seal: ArchiveSeal,
+    /// Why a walk of the entries ended early.
+    failure: Arc<OnceLock<PhysicalError>>,
+}
+
+/// The state for an archive. A walk of its entries ends early at a corrupt table, and says so.
+pub(crate) struct Captured {
+    pub(crate) source: ArchiveSource,
+    failure: Arc<OnceLock<PhysicalError>>,
+}
+
+impl Captured {
+    pub(crate) async fn from(backend: &dyn Backend) -> Result<Self> {
+        // The released `ArchiveSource` cannot report an error, so it supplies only the members.
+        let (mut source, reader) = (backend.archive_source().await?, backend.confirmed().await?);
+        let failure = Arc::<OnceLock<_>>::default();
+        if let (Some(term), Some(_)) = (reader.applied_term(), reader.try_entries()) {
+            (source.index, source.term) = (reader.applied_index(), term.0);
+            let failure = Arc::clone(&failure);
+            source.entries = Arc::new(move || {
+                let (entries, failure) =
+                    (reader.try_entries().into_iter().flatten(), failure.clone());
+                Box::new(entries.map_while(move |it| it.map_err(|error| failure.set(error)).ok()))
+            });
+        }
+        Ok(Self { source, failure })
+    }
 }
 
 impl SnapshotSource {
-    pub(crate) fn new(source: ArchiveSource, seal: ArchiveSeal) -> Self {
-        Self { source, seal }
+    pub(crate) fn new(Captured { source, failure }: Captured, seal: ArchiveSeal) -> Self {
+        Self {
+            source,
+            seal,
+            failure,
+        }
     }
 
     #[cfg(test)]
@@ -45,6 +77,7 @@ impl SnapshotSource {
                 entries: std::sync::Arc::new(|| Box::new(std::iter::empty())),
             },
             seal: ArchiveSeal::Shamir(crate::barrier::UnsealKey::generate()),
+            failure: Arc::default(),
         }
     }
 
@@ -70,7 +103,11 @@ impl SnapshotSource {
         let archive = ArchiveWriter::prepare(&meta, entries, seal).map_err(io::Error::other)?;
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         let modified = now.unwrap_or_default().as_secs();
-        let (bytes, sha256) = archive.measure(modified);
+        let measured = try_measure(&archive, modified);
+        if let Some(error) = self.failure.get() {
+            return Err(io::Error::other(error.clone()));
+        }
+        let (bytes, sha256) = measured?;
         Ok(PreparedSnapshot {
             bytes,
             sha256,
@@ -106,11 +143,11 @@ impl PreparedSnapshot {
 impl Backups {
     pub(crate) async fn save(&self, session: &Session) -> Result<SnapshotSource> {
         self.storage.needs_raft_storage()?;
-        let source = self.backend.archive_source().await?;
-        Ok(SnapshotSource {
+        let source = Captured::from(&*self.backend).await?;
+        Ok(SnapshotSource::new(
             source,
-            seal: self.seal.archive_seal(session).await?,
-        })
+            self.seal.archive_seal(session).await?,
+        ))
     }
 
     pub(crate) async fn accept(&self, spooled: File, force: bool) -> Result<AcceptedSnapshot> {

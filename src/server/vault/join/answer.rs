@@ -138,15 +138,29 @@ impl Joiner {
         });
         let reply = self.leader_api.put(&held.from, ANSWER_PATH, body);
         let granted = match reply.await {
-            Ok(reply) => grant(unseal_key, &reply, claim.incarnation).ok_or_else(|| {
-                let text = "unexpected response to the challenge answer".to_owned();
-                (JoinFailure::Protocol, text)
-            }),
+            Ok(reply) => self.accept(unseal_key, &reply, claim.incarnation).await,
             Err(error) => Err(told((JoinFailure::of(&error), error.to_string()))),
         };
         let failure = granted.as_ref().err().cloned();
         lock(&self.trace).note(&shown(&held.from.leader_api_addr), failure);
         granted.map_err(|(_, reason)| reason)
+    }
+
+    /// Opens the leader's reply, and switches to tables if its cluster has.
+    async fn accept(
+        &self,
+        unseal_key: &UnsealKey,
+        reply: &Map<String, Value>,
+        incarnation: u64,
+    ) -> Result<JoinGrant, (JoinFailure, String)> {
+        let failed = |text: String| (JoinFailure::Protocol, text);
+        let unexpected = || failed("unexpected response to the challenge answer".to_owned());
+        let grant = grant(unseal_key, reply, incarnation).ok_or_else(unexpected)?;
+        if reply.get("tables") == Some(&Value::Bool(true)) {
+            let enabled = self.backend.enable_tables().await;
+            enabled.map_err(|error| failed(error.to_string()))?;
+        }
+        Ok(grant)
     }
 
     // Waits for storage to arrive; `false` if the join was canceled. With shared storage only the

@@ -125,6 +125,8 @@ impl Members {
         let mut answer = object(json!({
             "cluster_id": hex::encode(cluster_id),
             "member_since_sealed": BASE64.encode(since),
+            // The joiner learns the members' feature levels only after its first snapshot.
+            "tables": self.backend.has_enabled_tables(),
             "peers": servers.iter().map(peer_json).collect::<Vec<_>>(),
             "tls_keyring_sealed": BASE64.encode(sealed),
         }));
@@ -282,6 +284,7 @@ const ADMISSION: Schema = Schema::new(
     "Admission",
     "cluster_id          string!
      peers               [Peer]!
+     tables              boolean  Whether the cluster keeps a large state in tables.
      tls_keyring_sealed  string!  Encrypted with the unseal key, in base64.",
 )
 .with(&[PEER]);

@@ -9,7 +9,9 @@ use aws_lc_rs::digest::{SHA256, digest};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use serde::{Deserialize, Serialize};
+use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout_at};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::lineage;
 use super::lineage::{Lineage, PublicKey};
@@ -93,7 +95,12 @@ impl KeyNotice {
 
 /// Serves notices while the node is unsealed.
 pub(crate) fn source(storage: Weak<Storage>) -> NoticeSource {
-    Arc::new(move |anchor, channel| Box::pin(sign(storage.clone(), anchor, channel)))
+    // On the API's runtime, because reading storage may wait for the disk.
+    let runtime = Handle::current();
+    Arc::new(move |anchor, channel| {
+        let task = AbortOnDropHandle::new(runtime.spawn(sign(storage.clone(), anchor, channel)));
+        Box::pin(async { task.await.ok()? })
+    })
 }
 
 async fn sign(storage: Weak<Storage>, anchor: PublicKey, channel: [u8; 32]) -> Option<Vec<u8>> {

@@ -7,7 +7,7 @@ use super::state::{IDENTITY, Point, new_fence, to_json};
 use super::{Replication, failed};
 use crate::logical::bad;
 use crate::physical::feed::DR_STATE_PATH;
-use crate::physical::{EntryIterator, RestoreEntries};
+use crate::physical::{RestoreEntries, Scanned};
 use crate::types::{Operation, Pair};
 use crate::vault::Result;
 use crate::vault::storage::dr::{DISABLED, Role, is_local, key_of};
@@ -35,9 +35,14 @@ pub(super) async fn local_entries(session: &Session) -> Result<Vec<Pair>> {
     Ok(entries)
 }
 
-pub(super) fn replicated_entries(session: &Session) -> Result<EntryIterator> {
-    let entries = session.reader.entries().ok_or_else(|| failed(NEEDS_RAFT))?;
-    Ok(Box::new(entries.filter(|pair| !is_local(pair.key()))))
+pub(super) fn replicated_entries(session: &Session) -> Result<Scanned<Pair>> {
+    let entries = session
+        .reader
+        .try_entries()
+        .ok_or_else(|| failed(NEEDS_RAFT))?;
+    Ok(Box::new(entries.filter(|it| {
+        !it.as_ref().is_ok_and(|pair| is_local(pair.key()))
+    })))
 }
 
 /// One entry's term in `Reader::digest`.

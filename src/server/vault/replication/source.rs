@@ -35,20 +35,22 @@ const UNKNOWN: &str = "the secondary was revoked, or its activation token has ex
 struct Listener {
     replication: Weak<Replication>,
     connections: Semaphore,
-    /// The API's runtime, so that a copy does not delay Raft messages.
+    /// The API's runtime, so that neither a copy nor a read from disk delays Raft messages.
     runtime: Handle,
 }
 
 impl Acceptor for Listener {
     fn trust(&self) -> BoxFuture<'_, Option<Trust>> {
-        Box::pin(async {
-            let replication = self.replication.upgrade()?;
+        let replication = self.replication.clone();
+        let task = self.runtime.spawn(async move {
+            let replication = replication.upgrade()?;
             replication.storage.needs_raft_storage().ok()?;
             let session = replication.storage.local_session().await.ok()?;
             let secondaries = State::read(&session).await.ok()?.source?.secondaries;
             let identity = Identity::read(&session).await.ok()?;
             Some(identity.trusting(secondaries.values().map(|known| &known.certificate)))
-        })
+        });
+        Box::pin(async { AbortOnDropHandle::new(task).await.ok()? })
     }
 
     fn serve(&self, stream: PeerStream, certificate: Vec<u8>) -> BoxFuture<'_, ()> {
@@ -357,7 +359,7 @@ impl Connection<'_> {
         while entries.peek().is_some() {
             let (mut operations, mut bytes) = (Vec::new(), 0);
             while bytes < BATCH_BYTES
-                && let Some(pair) = entries.next()
+                && let Some(pair) = entries.next().transpose()?
             {
                 let put = Operation::Put {
                     key: pair.key().to_owned(),

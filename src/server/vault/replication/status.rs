@@ -233,9 +233,9 @@ fn is_corrupt(position: &Position, digest: u128) -> bool {
 
 /// Hashes every replicated entry again, and compares the result with the primary's digest.
 pub(super) async fn merkle_check(call: Call) -> Result<Response> {
-    let entries = replicated_entries(&call.session)?;
-    let digest =
-        blocking(|| Ok(entries.map(|pair| hash(&pair)).fold(0, u128::wrapping_add))).await?;
+    let mut entries = replicated_entries(&call.session)?;
+    let add_up = move || entries.try_fold(0_u128, |sum, pair| Ok(sum.wrapping_add(hash(&pair?))));
+    let digest = blocking(add_up).await?;
     let position = Position::read(&call.session).await?;
     let is_corrupt =
         is_corrupt(&position, digest) || point_of(&call.session).await?.digest != digest;

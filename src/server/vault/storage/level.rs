@@ -1,15 +1,8 @@
 //! Keeps a feature off until every member supports it.
 
 use super::Storage;
-use crate::membership::Label;
+pub(crate) use crate::membership::label::level_of;
 use crate::vault::{Result, VaultError};
-
-/// The feature level that a member announces; the operator's `upgrade_version` does not count.
-/// `docs/internals/requests.md` lists the levels.
-pub(crate) fn level_of(label: &Label) -> u32 {
-    let level = label.program.split_once("+level.");
-    level.and_then(|(_, level)| level.parse().ok()).unwrap_or(0)
-}
 
 impl Storage {
     /// As [`Self::require_level`], for the features of level 1.

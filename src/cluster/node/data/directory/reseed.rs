@@ -16,6 +16,7 @@ use std::sync::Arc;
 use super::{DataDirectory, SNAPSHOT_FOLDER, WAL_FOLDER};
 use crate::disk::{Disk, DiskResult};
 use crate::raft::Recovered;
+use crate::snapshot::TableCare;
 use crate::types::{Entry, HardState, LogIndex, LogWrite, Term};
 use crate::wal::{Identity, Wal, WalOptions};
 
@@ -61,9 +62,11 @@ impl DataDirectory {
         self.disk.create_dir_all(&folder).map_err(Error::other)?;
         for info in snapshots.newest_first() {
             if Some(&info.meta) == recovery.recovered.snapshot.as_ref() {
-                let copy = folder.join(info.path.file_name().unwrap_or_default());
-                fs::copy(&info.path, &copy)?;
-                fs::File::open(copy)?.sync_all()?;
+                for file in snapshots.directory().files_of(&info) {
+                    let copy = folder.join(file.file_name().unwrap_or_default());
+                    fs::copy(&file, &copy)?;
+                    fs::File::open(copy)?.sync_all()?;
+                }
             }
         }
         fs::File::open(folder)?.sync_all()?;

@@ -49,3 +49,17 @@ fn write_in_the_log_of_a_stopped_node_is_unknown() {
         Ok(Err(PhysicalError::NotRunning))
     ));
 }
+
+#[test]
+fn entries_count_as_unapplied_until_their_whole_group_is_applied() {
+    let entry = |index| Entry {
+        index: LogIndex(index),
+        term: Term(1),
+        payload: crate::types::EntryPayload::Command(vec![0; 1000].into()),
+    };
+    let (mut unapplied, size) = (Unapplied::default(), entry(1).size());
+    unapplied.add(&[entry(1), entry(2)]);
+    unapplied.add(&[entry(3)]);
+    let left = [1, 2, 9].map(|applied| unapplied.bytes_after(LogIndex(applied)));
+    assert_eq!(left, [3 * size, size, 0]);
+}

@@ -169,6 +169,38 @@ fn own_snapshot_is_loaded_and_the_log_after_it_applied() {
 }
 
 #[test]
+fn long_log_before_tables_is_not_held_in_memory() {
+    let directory = Directory::new();
+    let mut log = entries(900, 2);
+    for entry in &mut log[1..] {
+        let (key, value) = (format!("k/{}", entry.index), vec![1; 4096]);
+        entry.payload = EntryPayload::Command(encode_command(&Command::Transaction(Transaction {
+            preconditions: Vec::new(),
+            operations: vec![Operation::Put { key, value }],
+        })));
+    }
+    let mut wal = directory.write_log(&[], 0);
+    write_each(&mut wal, &log);
+    drop(wal);
+    let mut saved = Store::new();
+    crate::store::make_incremental(&mut saved);
+    for part in [&log[..800], &log[800..850]] {
+        part.iter().for_each(|entry| drop(saved.apply(entry)));
+        let written = directory
+            .snapshots
+            .write(saved.view(), &AtomicBool::new(false));
+        written.unwrap();
+    }
+    let (store, recovery) = directory.recover().unwrap();
+    assert_eq!(store.checkpoint(), saved.checkpoint());
+    // Eight segments of 64 KiB before the older snapshot, and everything from it on.
+    let kept = recovery.recovered.entries;
+    assert!((220..230).contains(&kept.len()), "{}", kept.len());
+    assert!(log.ends_with(&kept));
+    assert_eq!(recovery.wal.reader().bounds().0, LogIndex(1));
+}
+
+#[test]
 fn whoever_waits_is_told_how_far_it_is() {
     let directory = Directory::new();
     drop(directory.write_log(&entries(9, 2), 8));

@@ -19,6 +19,7 @@ use crate::depot::{Depot, DepotError, Parcel, Place};
 use crate::snapshot::archive::ArchiveReader;
 use crate::vault::auto_seal::ArchiveSeal;
 use crate::vault::backup::Backups;
+use crate::vault::backup::snapshots::Captured;
 use crate::vault::storage::Committed;
 use crate::vault::{PreparedSnapshot, Result, SnapshotSource, VaultError, internal};
 
@@ -86,7 +87,7 @@ impl Backups {
         };
         let seal = self.seal.archive_seal(&session).await;
         drop(session);
-        let source = self.backend.archive_source().await?;
+        let captured = Captured::from(&*self.backend).await?;
         let started = SystemTime::now();
         let since = started
             .duration_since(SystemTime::UNIX_EPOCH)
@@ -122,7 +123,7 @@ impl Backups {
         }
         let stored = match seal {
             Ok(seal) => {
-                let source = SnapshotSource::new(source, seal.clone());
+                let source = SnapshotSource::new(captured, seal.clone());
                 store(&depot, source, &file, seal, stop).await
             }
             Err(error) => Err(DepotError::Settings(error.to_string())),
