@@ -43,7 +43,7 @@ FUZZ_TARGETS := $(basename $(notdir $(wildcard fuzz/fuzz_targets/*.rs)))
 FUZZ_BUILD := fuzz/target
 ifdef FUZZ_SANITIZER
 # The targets that reach src/disk, which has the only unsafe code.
-FUZZ_TARGETS := batch operations peers snapshot wal
+FUZZ_TARGETS := batch operations peers snapshot table wal
 # Cargo does not see the flags that a wrapper adds.
 FUZZ_BUILD := fuzz/target/$(FUZZ_SANITIZER)
 export FUZZ_SANITIZER
@@ -344,8 +344,8 @@ target/checked.toml: Makefile $(wildcard src/*/Cargo.toml)
 	        printf '%s\n' 'opt-level = 0' 'codegen-units = 256'; \
 	done; } > $@
 
-## 5 GB restored and saved: time, and memory beyond the state. Needs the state
-## in memory, and four times as much on disk. ARCHIVE passes options.
+## 5 GB restored and saved: time, and memory beyond that of an idle node. Needs four
+## times the state on disk. ARCHIVE passes options.
 archive: server harness
 	$(JEPSEN) archive $(ARCHIVE)
 

@@ -25,7 +25,7 @@ use holdfast::wal::{Identity, Wal, WalOptions};
 
 type Target = (&'static str, fn(&[u8]));
 
-const TARGETS: [Target; 23] = [
+const TARGETS: [Target; 24] = [
     ("frame", targets::frame),
     ("message", targets::message),
     ("entry", targets::entry),
@@ -34,6 +34,7 @@ const TARGETS: [Target; 23] = [
     ("wal", targets::wal),
     ("batch", targets::batch),
     ("snapshot", targets::snapshot),
+    ("table", targets::table),
     ("operations", targets::operations),
     ("configuration", targets::configuration),
     ("shares", targets::shares),
@@ -170,6 +171,7 @@ fn seeds() -> Vec<(&'static str, Vec<Vec<u8>>)> {
         ),
         ("batch", batches()),
         ("snapshot", snapshots()),
+        ("table", holdfast_storage::snapshot::fuzzing::seeds()),
         ("operations", (0..4).map(operations).collect()),
         ("configuration", vec![HCL.into(), JSON.into()]),
         ("shares", vec![shares(2, 2), shares(5, 3)]),

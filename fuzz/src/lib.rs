@@ -34,6 +34,7 @@ use holdfast::wal::{Identity, Wal, WalOptions};
 pub use address::address;
 pub use form::form;
 pub use holdfast_builtin::fuzzing::{jwks, jwt};
+pub use holdfast_storage::snapshot::fuzzing::table;
 pub use join::join;
 pub use json::json;
 pub use peers::peers;

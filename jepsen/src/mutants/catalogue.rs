@@ -26,7 +26,7 @@ const CHAPTERS: [(&str, u32); 6] = [
     ("E", 20),
     ("R", 20),
     ("M", 16),
-    ("S", 14),
+    ("S", 24),
     ("C", 11),
     ("W", 15),
 ];
@@ -183,8 +183,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn catalogue_has_ninety_six_numbers() {
-        assert_eq!(all_ids().len(), 96);
+    fn catalogue_has_all_its_numbers() {
+        assert_eq!(all_ids().len(), 106);
     }
 
     // Also run by `make test`: every bug has a patch that fits the tree as it

@@ -204,7 +204,8 @@ pub struct BitFlips {
 impl BitFlips {
     async fn run(self) -> anyhow::Result<Verdict> {
         let nemeses = "corrupt:closed-segment,corrupt:tail,corrupt:last-batch,corrupt:hard-state,\
-                       corrupt:headers,corrupt:snapshot,corrupt:all-snapshots";
+                       corrupt:headers,corrupt:snapshot,corrupt:all-snapshots,corrupt:tables,\
+                       corrupt:lost-table";
         let mut verdict = Verdict::Valid;
         for wal_io in self.wal_io {
             let options = Options {

@@ -16,7 +16,7 @@ use crate::run::Options;
 use crate::run::testbed::{Stuck, Testbed, eventually};
 use target::Target;
 
-const TARGETS: [(&str, Target); 7] = [
+const TARGETS: [(&str, Target); 9] = [
     ("tail", Target::Tail),
     ("closed-segment", Target::ClosedSegment),
     ("last-batch", Target::LastBatch),
@@ -24,6 +24,8 @@ const TARGETS: [(&str, Target); 7] = [
     ("headers", Target::SegmentHeaders),
     ("snapshot", Target::Snapshot),
     ("all-snapshots", Target::EverySnapshot),
+    ("tables", Target::Tables),
+    ("lost-table", Target::LostTable),
 ];
 
 pub struct Corrupt;
@@ -34,7 +36,11 @@ impl Nemesis for Corrupt {
         ensure!(2 < options.voters(), "it needs three voters");
         let is_possible = |target: Target| match target {
             Target::ClosedSegment => 0 < options.large_writes,
-            Target::Snapshot | Target::EverySnapshot if options.is_ha_only() => false,
+            Target::Snapshot | Target::EverySnapshot | Target::Tables | Target::LostTable
+                if options.is_ha_only() =>
+            {
+                false
+            }
             // It looks like a torn write, so a second fault could lose the acknowledged batch.
             Target::LastBatch => options.is_serial(),
             _ => true,
@@ -97,11 +103,22 @@ async fn recovers(bed: &Testbed, position: usize) -> anyhow::Result<bool> {
             sleep(Duration::from_millis(50)).await;
         }
     };
+    // Without its keys a node can reach no peer, so the operator must replace it.
+    let has_lost_keys = async {
+        loop {
+            sleep(Duration::from_secs(2)).await;
+            let unsealed = bed.unseal(position).await;
+            if unsealed.is_err_and(|it| format!("{it:#}").contains("failed to read stored data")) {
+                return;
+            }
+        }
+    };
     node.allow_exit(true);
     tokio::select! {
         biased;
         served = serves => drop(served?),
         () = exits => {}
+        () = has_lost_keys => node.stop(Signal::KILL).await?,
     }
     node.allow_exit(false);
     Ok(node.is_running())

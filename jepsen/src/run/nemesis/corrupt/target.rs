@@ -25,6 +25,10 @@ pub enum Target {
     Snapshot,
     /// All snapshots.
     EverySnapshot,
+    /// One bit in every table, which parity corrects.
+    Tables,
+    /// Every second page of one table, which only peers can replace.
+    LostTable,
 }
 
 impl Target {
@@ -34,8 +38,23 @@ impl Target {
     pub fn is_repairable(self) -> bool {
         !matches!(
             self,
-            Target::LastBatch | Target::SegmentHeaders | Target::EverySnapshot
+            Target::LastBatch | Target::SegmentHeaders | Target::EverySnapshot | Target::LostTable
         )
+    }
+
+    fn flip_in_tables(self, folder: &Path, rng: &mut Rng) -> anyhow::Result<Vec<String>> {
+        let tables = files(folder, ".tbl")?;
+        ensure!(!tables.is_empty(), "no table to hit");
+        if self == Target::Tables {
+            let hit = |path: &PathBuf| flip_within(path, 0, fs::metadata(path)?.len(), rng);
+            return tables.iter().map(hit).collect();
+        }
+        let path = &tables[rng.usize(..tables.len())];
+        // The index is near the end, so the table opens and a later read finds the damage.
+        let offsets = (0..fs::metadata(path)?.len() / 2).step_by(2 * BLOCK as usize);
+        offsets
+            .map(|at| flip_within(path, at, at + BLOCK, rng))
+            .collect()
     }
 
     /// Flips bits below a data directory; says where.
@@ -51,6 +70,9 @@ impl Target {
             }
             let hit = |path: &PathBuf| flip_within(path, 0, fs::metadata(path)?.len(), rng);
             return snapshots.iter().map(hit).collect();
+        }
+        if let Target::Tables | Target::LostTable = self {
+            return self.flip_in_tables(&data.join("snapshots"), rng);
         }
         let mut segments = Vec::new();
         for path in files(&data.join("wal"), ".wal")? {
@@ -92,7 +114,9 @@ impl Target {
                     flip_within(newest, copy, copy + 248, rng)?,
                 ])
             }
-            Target::Snapshot | Target::EverySnapshot => unreachable!("handled above"),
+            Target::Snapshot | Target::EverySnapshot | Target::Tables | Target::LostTable => {
+                unreachable!("handled above")
+            }
         }
     }
 }
