@@ -1,4 +1,4 @@
-//! Membership and leadership. `join` and `snapshot` have modules of their own.
+//! Membership, leadership and storage usage. `join` and `snapshot` have modules of their own.
 
 use http::Method;
 use serde_json::{Value, json};
@@ -85,6 +85,12 @@ pub(super) const COMMANDS: &[Command] = &[
         flags: &[],
         run: members,
     },
+    Command {
+        usage: "operator usage",
+        about: "Show the size of each mount and the number of tokens of each role",
+        flags: &[],
+        run: usage,
+    },
 ];
 
 /// Calls `sys/storage/raft/<path>`, with the DR operation token if there is one.
@@ -169,4 +175,30 @@ fn members(call: &Call) -> Outcome {
     call.output.data(&json!({"Nodes": nodes}), || {
         table(&COLUMNS.map(|(title, _)| title), rows)
     })
+}
+
+fn usage(call: &Call) -> Outcome {
+    let response = call.get("sys/storage/raft/usage")?;
+    if !call.output.is_table() {
+        return show(&call.output, &response);
+    }
+    let data = &response["data"];
+    let section = |name: &str, titles: [&str; 3]| {
+        let cells = |row: &Value| {
+            titles
+                .map(|title| cell(&row[title.to_lowercase()]))
+                .to_vec()
+        };
+        table(
+            &titles,
+            data[name].as_array().into_iter().flatten().map(cells),
+        )
+    };
+    let tokens = section("tokens", ["Mount", "Role", "Count"]);
+    let tokens = format!("Tokens:\n\n{tokens}");
+    let Some(time) = data["measured_at"].as_str() else {
+        return print(&tokens);
+    };
+    let mounts = section("mounts", ["Mount", "Entries", "Bytes"]);
+    print(&format!("Storage at {time}:\n\n{mounts}\n\n{tokens}"))
 }

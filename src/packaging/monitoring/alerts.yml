@@ -91,6 +91,26 @@ groups:
           summary: "{{ $labels.instance }} is rejecting writes."
           description: Check free disk space, memory_quota_bytes and the write load.
 
+      - alert: HoldfastTokensGrowing
+        expr: >-
+          max by (job, mount, role) (holdfast_usage_tokens{job=~"holdfast.*"} > 10000)
+          > 2 * min by (job, mount, role) (min_over_time(holdfast_usage_tokens[1d]))
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The tokens of {{ $labels.mount }} {{ $labels.role }} have more than doubled within a day."
+          description: Run holdfast operator usage, make the client reuse its token, and set a lease-count quota.
+
+      - alert: HoldfastLeaseQuotaNearlyFull
+        expr: vault_quota_lease_count_counter{job=~"holdfast.*"} >= 0.9 * vault_quota_lease_count_max
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The lease-count quota {{ $labels.name }} is at least 90% full."
+          description: Logins fail once it is full. Revoke unused tokens, or raise max_leases.
+
       - alert: HoldfastCorruption
         expr: holdfast_scrub_flaws{job=~"holdfast.*"} > 0
         labels:

@@ -146,7 +146,8 @@ impl Vault {
         let seal = Seal::new(&storage, &members, &joiner, &clock);
         let replication = Replication::new(&storage, &seal, &clock);
         let backups = Backups::new(&storage, &seal, &replication, parts.scratch);
-        let (controls, tokens) = (Controls::new(&storage), Tokens::new(&storage, &clock));
+        let controls = Controls::new(&storage);
+        let tokens = Tokens::new(&storage, &controls, &clock);
         let owners = Owners {
             controls: controls.clone(),
             tokens: tokens.clone(),

@@ -7,6 +7,7 @@ mod growth;
 mod ha_only;
 mod join;
 mod join_pace;
+mod lease_quotas;
 mod lifecycle;
 mod loaded_snapshot;
 mod openbao;

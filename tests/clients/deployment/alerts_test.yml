@@ -30,6 +30,13 @@ tests:
       - {series: 'holdfast_state_bytes{job="holdfast", instance="n2"}', values: 1e6x20}
       - {series: 'holdfast_writes_refused{job="holdfast-faulty", instance="n1"}', values: 0+1x20}
       - {series: 'holdfast_writes_refused{job="holdfast", instance="n2"}', values: 7x20}
+      - {series: 'holdfast_usage_tokens{job="holdfast-faulty", instance="n1", mount="auth/a/", role="r"}', values: 100 20000x19}
+      - {series: 'holdfast_usage_tokens{job="holdfast", instance="n2", mount="auth/a/", role="large"}', values: 50000+100x20}
+      - {series: 'holdfast_usage_tokens{job="holdfast", instance="n2", mount="auth/a/", role="small"}', values: 1+100x20}
+      - {series: 'vault_quota_lease_count_counter{job="holdfast-faulty", instance="n1", name="q"}', values: 95x20}
+      - {series: 'vault_quota_lease_count_counter{job="holdfast", instance="n2", name="q"}', values: 50x20}
+      - {series: 'vault_quota_lease_count_max{job="holdfast-faulty", instance="n1", name="q"}', values: 100x20}
+      - {series: 'vault_quota_lease_count_max{job="holdfast", instance="n2", name="q"}', values: 100x20}
       - {series: 'holdfast_scrub_flaws{job="holdfast-faulty", instance="n1"}', values: 1x20}
       - {series: 'holdfast_scrub_flaws{job="holdfast", instance="n2"}', values: 0x20}
       - {series: 'holdfast_autosnapshots_consecutive_errors{job="holdfast-faulty", instance="n1"}', values: 1x20}
@@ -56,6 +63,8 @@ tests:
           - {labels: '{alertname="HoldfastSlowDisk", job="holdfast-faulty"}', value: 1}
           - {labels: '{alertname="HoldfastDiskSpaceLow", job="holdfast-faulty"}', value: 1}
           - {labels: '{alertname="HoldfastWritesRejected", job="holdfast-faulty"}', value: 1}
+          - {labels: '{alertname="HoldfastTokensGrowing", job="holdfast-faulty"}', value: 1}
+          - {labels: '{alertname="HoldfastLeaseQuotaNearlyFull", job="holdfast-faulty"}', value: 1}
           - {labels: '{alertname="HoldfastCorruption", job="holdfast-faulty"}', value: 1}
           - {labels: '{alertname="HoldfastBackupFailing", job="holdfast-faulty"}', value: 1}
           - {labels: '{alertname="HoldfastBackupStale", job="holdfast-faulty"}', value: 1}

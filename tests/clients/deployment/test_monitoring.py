@@ -9,7 +9,7 @@ import pytest
 import requests
 import yaml
 from packages import PACKAGING
-from replicas import replicate
+from replicas import post, replicate
 from servers import free_port, start_process
 from waiting import await_that
 
@@ -63,6 +63,8 @@ class Prometheus:
 def clusters(fresh_cluster, tmp_path):
     primary, secondary = fresh_cluster(snapshot_threshold=16), fresh_cluster(size=1)
     primary.mount_kv()
+    post(primary, "sys/quotas/lease-count/global", max_leases=100)
+    post(primary, "auth/token/create", policies=["default"])
     schedule = {"interval": "24h", "storage_type": "local", "local_max_space": 1 << 30}
     schedule["path_prefix"] = str(tmp_path)
     path = "sys/storage/raft/snapshot-auto/config/daily"

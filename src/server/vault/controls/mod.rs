@@ -1,4 +1,4 @@
-//! What applies to every request: audit devices, rate-limit quotas and CORS.
+//! What applies to every request: audit devices, quotas and CORS.
 //!
 //! Every change to them also rewrites `core/audit`, so one lookup in a request's own
 //! view validates the cached copy of all three.
@@ -18,9 +18,10 @@ use crate::types::StoredValue;
 use crate::vault::events::{Event, Subscriber};
 use crate::vault::storage::{AUDIT, Batch, Session, Storage, malformed};
 use crate::vault::tasks::{TICK, Tasks, Wake, When};
-use crate::vault::{Response, Result, Settings};
+use crate::vault::{Response, Result, Settings, call};
+use quotas::lease_count::LeaseQuotas;
 
-type Call = crate::vault::call::Call<Arc<Controls>>;
+type Call = call::Call<Arc<Controls>>;
 type Route = crate::logical::Route<Call>;
 
 const AUDIT_FAILING: &str = "no audit device accepted the last record, so requests fail: repair a \
@@ -35,6 +36,7 @@ pub(crate) struct Loaded {
     pub(crate) audit: audit::Broker,
     is_audit_required: bool,
     pub(crate) quotas: quotas::Quotas,
+    pub(crate) lease_quotas: Arc<LeaseQuotas>,
     cors: cors::Cors,
 }
 
@@ -162,6 +164,7 @@ impl Controls {
             audit: audit::Broker::load(session, &settings.audit, open).await?,
             is_audit_required: session.stored(audit::coverage::MARKER).await?.is_some(),
             quotas: quotas::Quotas::load(session, counted).await?,
+            lease_quotas: Arc::new(LeaseQuotas::load(session).await?),
             cors: read(session, cors::CONFIG).await?.unwrap_or_default(),
             settings,
         });
@@ -199,7 +202,10 @@ async fn fence(session: &Session, batch: &mut Batch<'_>) -> Result<()> {
 }
 
 /// Commits a change to the controls; `None` asks for a retry.
-async fn change(call: &Call, write: impl FnOnce(&mut Batch<'_>)) -> Result<Option<Response>> {
+async fn change<O>(
+    call: &call::Call<O>,
+    write: impl FnOnce(&mut Batch<'_>),
+) -> Result<Option<Response>> {
     let mut batch = call.session.batch();
     fence(&call.session, &mut batch).await?;
     write(&mut batch);

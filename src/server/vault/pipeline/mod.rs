@@ -37,6 +37,7 @@ use crate::vault::replication::Replication;
 use crate::vault::seal::Seal;
 use crate::vault::storage::{ATTEMPTS_MAX, Session, Storage};
 use crate::vault::tasks::{TICK, Tasks, Wake, When};
+use crate::vault::tokens::quotas::{EXCEEDED, is_counting};
 use crate::vault::tokens::{Tokens, Visitor};
 use crate::vault::{Method, Request, Response, Result, VaultError, is_for_others};
 use authorization::Permit;
@@ -137,7 +138,14 @@ impl Pipeline {
         {
             Box::pin(self.trace_refusal(&context, &request, Trail::default(), Some(error))).await;
         }
-        trail.log_response(&result).await.and(result)
+        let result = trail.log_response(&result).await.and(result);
+        if let (Err(VaultError::TooMany(EXCEEDED)), Some(exchange)) = (&result, &context.exchange) {
+            // Vault's text, which the released error type cannot hold.
+            let path = &request.path;
+            let text = format!("1 error occurred:\n\t* request path {path:?}: {EXCEEDED}\n\n");
+            exchange.quota_error.get_or_init(|| text);
+        }
+        result
     }
 
     async fn serve(
@@ -146,7 +154,7 @@ impl Pipeline {
         context: &RequestContext,
         trail: &mut Trail,
     ) -> Result<Response> {
-        let (mut visitor, mut login_turn) = (Visitor::default(), None);
+        let (mut visitor, mut login_turn, mut has_waited) = (Visitor::default(), None, false);
         let mut suspended: Option<(Option<String>, Handler<Context>)> = None;
         for _ in 0..ATTEMPTS_MAX {
             if let Some(turn) = &context.client.turn {
@@ -175,14 +183,23 @@ impl Pipeline {
             // Another mount may have taken the path during the wait.
             suspended.take_if(|(on, _)| *on != mount);
             let resumed = suspended.as_ref().map(|(_, handler)| Arc::clone(handler));
-            let tentative = session.tentative.clone();
+            let (tentative, counted_mount) = (session.tentative.clone(), target.mount.clone());
             let mut reply = self
                 .attempt(session, target, request, &mut visitor, trail, resumed)
                 .await;
             if let Some(view) = tentative {
                 reply = view.confirm(&self.storage, reply).await;
             }
-            let mut response = match reply.map_err(|error| visitor.failure(error))? {
+            if reply.as_ref().is_err_and(is_counting) {
+                login_turn = None;
+                context.client.turn.as_deref().inspect(|turn| turn.leave());
+                // The mount's own leases may be enough. A global quota needs all of them.
+                let path = counted_mount.filter(|_| !std::mem::replace(&mut has_waited, true));
+                let path = path.map(|mount| mount.entry.api_path()).unwrap_or_default();
+                let counted = Box::pin(self.owners.tokens.await_count(&path)).await;
+                reply = counted.map(|()| Reply::Retry);
+            }
+            let response = match reply.map_err(|error| visitor.failure(error))? {
                 Reply::Response(response) => response,
                 Reply::Suspend(work) => {
                     context.client.turn.as_deref().inspect(|turn| turn.leave());
@@ -191,22 +208,34 @@ impl Pipeline {
                 }
                 _ => continue,
             };
-            if request.method == Method::List {
-                take_page(&mut response, &Page::of(request, visitor.page_max)?);
-            }
-            return match request
-                .wrap_ttl
-                .filter(|_| access != Access::Unauthenticated)
-            {
-                Some(ttl) => {
-                    let wrapped =
-                        Box::pin(self.owners.tokens.wrap(request, &visitor, response, ttl)).await;
-                    wrapped.map_err(|error| reply_lost(request, error))
-                }
-                None => Ok(response),
-            };
+            return self
+                .page_and_wrap(request, access, &visitor, response)
+                .await;
         }
         Err(PhysicalError::Busy.into())
+    }
+
+    async fn page_and_wrap(
+        &self,
+        request: &Request,
+        access: Access,
+        visitor: &Visitor,
+        mut response: Response,
+    ) -> Result<Response> {
+        if request.method == Method::List {
+            take_page(&mut response, &Page::of(request, visitor.page_max)?);
+        }
+        match request
+            .wrap_ttl
+            .filter(|_| access != Access::Unauthenticated)
+        {
+            Some(ttl) => {
+                let wrapped =
+                    Box::pin(self.owners.tokens.wrap(request, visitor, response, ttl)).await;
+                wrapped.map_err(|error| reply_lost(request, error))
+            }
+            None => Ok(response),
+        }
     }
 
     async fn attempt(

@@ -10,8 +10,8 @@ use crate::vault::backup::{auto_snapshots, loaded_snapshot};
 use crate::vault::members::{admission, autopilot_paths, member_paths, raft_paths};
 use crate::vault::seal::root_generation::Issuer;
 use crate::vault::seal::{key_rotation, new_shares, root_generation, root_key};
-use crate::vault::system::{mount_paths, remount, sys_paths, tools};
-use crate::vault::tokens::{Caller, capabilities, cubbyhole, lease_paths, wrapping};
+use crate::vault::system::{mount_paths, remount, sys_paths, tools, usage};
+use crate::vault::tokens::{Caller, capabilities, cubbyhole, lease_paths, quotas, wrapping};
 use crate::vault::{Result, VaultError, backup, controls, identity, policies, replication, tokens};
 
 /// Makes a folder's routes ones that the pipeline can run, by lending them their owner.
@@ -43,6 +43,7 @@ static SYSTEM: LazyLock<Vec<Route>> = LazyLock::new(|| {
         lend!(@ drop, policies::routes()),
         lend!(@ caller, capabilities::routes(), lease_paths::routes()),
         lend!(@ caller, wrapping::routes(), tools::routes()),
+        lend!(@ caller, quotas::routes(), usage::routes()),
         lend!(controls, controls::routes()),
         locked_users::routes(),
         lend!(seal, key_rotation::routes(), root_key::routes()),

@@ -7,6 +7,7 @@ use crate::physical::measure::Metric;
 use crate::physical::{RaftRole, RaftStatus};
 use crate::vault::policies::Operation;
 use crate::vault::seal::AutoSealStatus;
+use crate::vault::system::usage;
 use crate::vault::{Health, LeaderStatus, Method, SealStatus, Vault, VaultError, as_url};
 
 impl Vault {
@@ -87,6 +88,10 @@ impl Vault {
                 .await?;
         }
         let mut metrics = metrics::of_node(&self.storage, &self.members);
+        if let Some(session) = session.as_ref().filter(|_| self.storage.serves_clients()) {
+            metrics.extend(self.tokens.quota_metrics(session).await);
+            metrics.extend(usage::metrics(&self.storage, &self.tokens, session).await);
+        }
         let has_schedules = self.storage.is_active() && self.storage.needs_raft_storage().is_ok();
         if let Some(session) = session.filter(|_| has_schedules) {
             metrics.extend(self.backups.auto_snapshot_metrics(&session).await);

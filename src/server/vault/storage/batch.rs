@@ -7,13 +7,14 @@ use super::tentative::Tentative;
 use crate::barrier::Barrier;
 use crate::physical::Backend;
 use crate::physical::bounds::SizeLimits;
-use crate::types::{Operation, Precondition, Transaction};
+use crate::types::{Operation, Precondition, Term, Transaction};
 
 /// Writes that are applied atomically.
 pub(crate) struct Batch<'a> {
     barrier: &'a Barrier,
     pub(super) transaction: Transaction,
     pub(super) is_removal: bool,
+    pub(super) term: Option<Term>,
     pub(super) tentative: Option<&'a Tentative>,
     pub(super) key_usage: Option<&'a KeyUsage>,
     pub(super) turn: Option<&'a Turn>,
@@ -25,6 +26,7 @@ impl<'a> Batch<'a> {
             barrier,
             transaction: Transaction::default(),
             is_removal: false,
+            term: None,
             tentative: None,
             key_usage: None,
             turn: None,
@@ -40,6 +42,11 @@ impl<'a> Batch<'a> {
     /// Marks the batch as part of a deletion, which storage accepts even when it is full.
     pub(crate) fn begin_removal(&mut self) {
         self.is_removal = true;
+    }
+
+    /// Lets Raft storage append the batch only in the term of `session`.
+    pub(crate) fn bind_to_term(&mut self, session: &Session) {
+        self.term = session.reader.applied_term();
     }
 
     /// Encrypts `plaintext` and stores it.

@@ -85,10 +85,15 @@ pub(crate) trait Reopen: Send + Sync {
 /// Learns which leases the commits change.
 pub(crate) trait LeaseWatcher: Send + Sync {
     /// The leases that `transaction` writes or deletes.
-    fn leases_in(&self, transaction: &Transaction) -> Vec<String>;
-    fn written(&self, leases: Vec<String>);
+    fn leases_in(&self, transaction: &Transaction) -> Vec<LeaseChange>;
+    fn written(&self, leases: Vec<LeaseChange>);
     /// The outcome of their transaction is unknown.
-    fn in_doubt(&self, leases: &[String]);
+    fn in_doubt(&self, leases: &[LeaseChange]);
+}
+
+pub(crate) struct LeaseChange {
+    pub(crate) key: String,
+    pub(crate) is_deletion: bool,
 }
 
 impl Storage {
@@ -224,7 +229,10 @@ impl Storage {
         let outcome = match (batch.tentative, batch.is_removal) {
             (Some(view), is_removal) => view.commit(self, batch.transaction, is_removal).await,
             (None, true) => self.backend.commit_removal(batch.transaction).await,
-            (None, false) => self.backend.commit(batch.transaction).await,
+            (None, false) => match batch.term {
+                Some(term) => self.backend.commit_in(term, batch.transaction).await,
+                None => self.backend.commit(batch.transaction).await,
+            },
         };
         if let Err(PhysicalError::OutcomeUnknown { .. }) = outcome {
             watcher.in_doubt(&leases);

@@ -189,6 +189,11 @@ impl Storage {
         lock(&self.last_restore).is_under_way()
     }
 
+    /// Whether a verified archive may replace the state at any moment.
+    pub(crate) fn is_replacing(&self) -> bool {
+        lock(&self.last_restore).phase == RestorePhase::Restoring
+    }
+
     pub(crate) fn refuse_during_restore(&self) -> Result<()> {
         lock(&self.last_restore).refuse_if_under_way()
     }

@@ -5,3 +5,4 @@ pub(super) mod remount;
 pub(super) mod sys_paths;
 pub(super) mod tools;
 pub(super) mod unsupported;
+pub(super) mod usage;

@@ -4,6 +4,7 @@
 use serde::Serialize;
 
 use crate::vault::controls::audit::stored_devices;
+use crate::vault::controls::quotas::lease_count::LeaseQuotas;
 use crate::vault::identity::IdentityStore;
 use crate::vault::mounts::MountTable;
 use crate::vault::mounts::unserved::{described, namespaces};
@@ -12,12 +13,7 @@ use crate::vault::storage::Session;
 use crate::vault::{Result, VaultError};
 
 /// Storage folders in which every name is one item: prefix, kind and effect.
-const FOLDERS: [(&str, &str, &str); 5] = [
-    (
-        "sys/quotas/lease-count/",
-        "lease-count quota",
-        "not enforced",
-    ),
+const FOLDERS: [(&str, &str, &str); 4] = [
     ("sys/password_policy/", "password policy", "not used"),
     ("sys/config/", "system configuration", "not applied"),
     ("sys/ui/", "UI configuration", "not applied"),
@@ -25,7 +21,8 @@ const FOLDERS: [(&str, &str, &str); 5] = [
 ];
 
 /// Folders of `sys/` that are served, are reported under their own kind, or hold statistics.
-const KNOWN: [&str; 7] = [
+const KNOWN: [&str; 8] = [
+    "quotas/",
     "audited-headers-config/",
     "token/",
     "expire/",
@@ -158,6 +155,12 @@ async fn collect_settings(
                 &format!("accepts no record: {reason}"),
             );
         }
+    }
+    let quotas = LeaseQuotas::load(session).await?;
+    for quota in quotas.all().filter(|quota| quota.max_leases == 0) {
+        let effect =
+            "its limit is unreadable, so it refuses every token: write it again or delete it";
+        add("lease-count quota", &quota.name, effect);
     }
     // Storage does not record a wrapping token's format, so any pending one may be a JWT.
     if let Some(mount) = table.at("cubbyhole/")

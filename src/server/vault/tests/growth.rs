@@ -367,7 +367,7 @@ impl Reader for CountedReader {
     }
 
     fn restore_epoch(&self) -> u64 {
-        0
+        self.0.restore_epoch()
     }
 
     fn applied_index(&self) -> u64 {

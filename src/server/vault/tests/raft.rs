@@ -7,7 +7,7 @@ use crate::physical::Physical as _;
 const AUTOPILOT: &str = "sys/storage/raft/autopilot/configuration";
 
 /// A leader, and two members that do not vote.
-async fn three() -> Node {
+pub(super) async fn three() -> Node {
     let node = unsealed().await;
     for name in ["node2", "node3"] {
         let joiner = crate::physical::JoinRequest {

@@ -117,6 +117,7 @@ impl Tokens {
             .assign_entity_alias(session, fields, role, &mut entry)
             .await?;
         if is_batch {
+            self.admit_batch_token(session, &entry.path, "").await?;
             let response = sealed(session, entry, warnings);
             return match batch.is_empty() {
                 true => Ok(Some(response)),
@@ -147,13 +148,12 @@ impl Tokens {
         batch.expect(&parent.id_path(), parent.stored.as_deref());
         // Somebody may have chosen the same one.
         batch.expect(&id_path(&name_of(&salt, token.text())), None);
-        token.put(&mut batch, &salt);
         let response = Response {
             auth: Some(token.shown()),
             warnings,
             ..Response::default()
         };
-        self.storage.finish(batch, response).await
+        self.issue(session, (token, &salt), batch, response).await
     }
 }
 

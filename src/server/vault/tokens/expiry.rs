@@ -1,17 +1,25 @@
 //! The active node revokes expired tokens and finishes interrupted revocations.
 //!
-//! Memory holds only when to check each lease; storage decides what to do. The task checks each
-//! lease that is written, and all of them after a node becomes active or the state is replaced.
-//! Requests check a token's lease themselves, so a late revocation is safe.
+//! Memory holds only the [`Ledger`]; storage decides what to do. The task reads each lease that is
+//! written, and all of them after a node becomes active or the state is replaced. Requests check a
+//! token's lease themselves, so a late revocation is safe.
+//!
+//! Once the scan has passed a mount, the ledger has every stored lease of it that a quota counts:
+//! a request adds a lease before it proposes it, and removes it after its deletion is applied.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, SystemTime};
 
+use tokio::sync::Notify;
+
+use super::lease::{Holder, Lease};
+use super::ledger::{Due, Ledger, Origin};
 use super::{LEASES, Lifetime, Tokens, id_path, is_due};
 use crate::types::{Operation, Transaction};
-use crate::vault::storage::{Committed, LeaseWatcher, Session, keys_below};
-use crate::vault::{Result, lock};
+use crate::vault::storage::dr::key_of;
+use crate::vault::storage::{LeaseChange, LeaseWatcher, Session};
+use crate::vault::{Result, VaultError, lock};
 
 /// How many leases are handled at a time.
 const READ_MAX: usize = 512;
@@ -22,19 +30,40 @@ const PAUSE: Duration = Duration::from_secs(10);
 
 /// The schedule of lease checks.
 #[derive(Default)]
-pub(crate) struct Expiry(Mutex<Agenda>);
+pub(crate) struct Expiry {
+    agenda: Mutex<Agenda>,
+    /// Starts the task's next step early.
+    pub(super) wanted: Arc<Notify>,
+    /// Announces the progress of a scan.
+    pub(super) scanned: Notify,
+}
 
 #[derive(Default)]
-struct Agenda {
-    // The term and restore epoch of the schedule; `None` while the node is not active.
+pub(super) struct Agenda {
+    /// The term and restore epoch of the ledger; `None` while the node is not active.
     made_for: Option<(u64, u64)>,
-    times: BTreeSet<(SystemTime, Arc<str>)>,
-    // `times` indexed by lease, so that each lease is scheduled once.
-    by_lease: BTreeMap<Arc<str>, SystemTime>,
-    // Leases whose writes have an unknown outcome.
+    /// A scan has read every lease since then.
+    is_complete: bool,
+    is_scan_due: bool,
+    /// What is left to read, in turns, so that a large mount does not hold up a small one.
+    cursors: VecDeque<Cursor>,
+    has_warned: bool,
+    pub(super) ledger: Ledger,
+    /// Leases that were written since the task read them.
+    unread: BTreeSet<String>,
+    /// Leases that were deleted, and that the task's present view may still show.
+    deleted: BTreeSet<String>,
+    /// Leases whose writes have an unknown outcome.
     in_doubt: BTreeSet<String>,
     /// The names of the tokens that are being revoked.
     claimed: BTreeSet<String>,
+}
+
+/// A folder and the first name in it that has not been read, or a lease that failed to read.
+#[derive(Clone)]
+enum Cursor {
+    Folder(String, String),
+    Lease(String),
 }
 
 /// See [`Expiry::claim`].
@@ -42,7 +71,7 @@ pub(crate) struct Claim<'a>(&'a Expiry, &'a [String]);
 
 impl Drop for Claim<'_> {
     fn drop(&mut self) {
-        let mut agenda = lock(&self.0.0);
+        let mut agenda = self.0.agenda();
         for name in self.1 {
             agenda.claimed.remove(name);
         }
@@ -50,111 +79,166 @@ impl Drop for Claim<'_> {
 }
 
 impl Agenda {
-    /// Keeps the earlier time; that check reschedules the lease if necessary.
-    fn add(&mut self, time: SystemTime, lease: String) {
-        let lease = match self.by_lease.get_key_value(lease.as_str()) {
-            Some((_, known)) if *known <= time => return,
-            Some((lease, known)) => {
-                self.times.remove(&(*known, Arc::clone(lease)));
-                Arc::clone(lease)
-            }
-            None => lease.into(),
+    /// Whether the ledger has all leases below `path` in this term and restore epoch.
+    pub(super) fn has_counted(&self, state: (u64, u64), path: &str) -> bool {
+        let is_left = |(Cursor::Folder(key, _) | Cursor::Lease(key)): &Cursor| {
+            let id = key.strip_prefix(LEASES).unwrap_or_default();
+            id.starts_with(path) || path.starts_with(id)
         };
-        self.by_lease.insert(Arc::clone(&lease), time);
-        self.times.insert((time, lease));
+        self.made_for == Some(state)
+            && (self.is_complete || !(self.is_scan_due || self.cursors.iter().any(is_left)))
+    }
+
+    /// Ends the reservation of a lease. `is_stored` is `None` if the outcome is unknown.
+    pub(super) fn settle(&mut self, key: &str, is_stored: Option<bool>) {
+        if is_stored.is_none() {
+            self.in_doubt.insert(key.to_owned());
+        }
+        if self.ledger.due_of(key) == Some(Due::RESERVED) {
+            match is_stored != Some(false) && self.made_for.is_some() {
+                // It is unread or in doubt, so the task schedules it.
+                true => self.ledger.schedule(key, Due::NEVER),
+                false => self.ledger.remove(key),
+            }
+        }
+    }
+
+    fn reset(&mut self, made_for: Option<(u64, u64)>) {
+        (self.made_for, self.is_complete, self.is_scan_due) = (made_for, false, true);
+        self.ledger.clear();
+        self.cursors.clear();
+        self.has_warned = false;
+        self.unread.clear();
+        self.deleted.clear();
+    }
+
+    /// Records what the task's view shows at `key`, unless a later write has outdated that.
+    fn note(&mut self, key: &str, found: Option<(Origin, Due)>) {
+        match found {
+            _ if self.made_for.is_none() => {}
+            Some(_) if self.deleted.contains(key) => {}
+            Some((origin, due)) => self.ledger.insert(key, origin, due),
+            None if self.unread.contains(key) || self.in_doubt.contains(key) => {}
+            None if self.ledger.due_of(key) == Some(Due::RESERVED) => {}
+            None => self.ledger.remove(key),
+        }
+    }
+
+    /// Keeps what failed to read for a later turn.
+    fn retry(&mut self, cursor: Cursor, error: &VaultError) {
+        if !std::mem::replace(&mut self.has_warned, true) {
+            tracing::warn!(%error, "failed to read a lease; will retry");
+        }
+        self.cursors.push_back(cursor);
+    }
+
+    fn take_due(&mut self, now: SystemTime) -> Vec<String> {
+        let unread = std::iter::from_fn(|| self.unread.pop_first());
+        let mut due = unread.take(READ_MAX).collect();
+        self.ledger.take_due(Due::at(now), &mut due, READ_MAX);
+        due
     }
 }
 
 impl LeaseWatcher for Expiry {
-    fn leases_in(&self, transaction: &Transaction) -> Vec<String> {
+    fn leases_in(&self, transaction: &Transaction) -> Vec<LeaseChange> {
         let operations = transaction.operations.iter();
-        let leases = operations.filter_map(|operation| match operation {
-            Operation::Put { key, .. } | Operation::Delete { key } if key.starts_with(LEASES) => {
-                Some(key.clone())
-            }
-            _ => None,
-        });
-        leases.collect()
+        let leases = operations.filter(|operation| key_of(operation).starts_with(LEASES));
+        let change = |operation| LeaseChange {
+            key: key_of(operation).to_owned(),
+            is_deletion: matches!(operation, Operation::Delete { .. }),
+        };
+        leases.map(change).collect()
     }
 
-    /// Schedules them for the next step. A node that is not active finds them when it is.
-    fn written(&self, leases: Vec<String>) {
-        if !leases.is_empty() {
-            self.add(leases.into_iter().map(|key| (SystemTime::UNIX_EPOCH, key)));
+    /// A node that is not active finds the leases when it is.
+    fn written(&self, leases: Vec<LeaseChange>) {
+        if leases.is_empty() {
+            return;
+        }
+        let mut agenda = self.agenda();
+        if agenda.made_for.is_none() {
+            return;
+        }
+        for LeaseChange { key, is_deletion } in leases {
+            if is_deletion {
+                agenda.ledger.remove(&key);
+                agenda.deleted.insert(key);
+            } else {
+                agenda.deleted.remove(&key);
+                agenda.unread.insert(key);
+            }
         }
     }
 
-    fn in_doubt(&self, leases: &[String]) {
-        lock(&self.0).in_doubt.extend(leases.iter().cloned());
+    fn in_doubt(&self, leases: &[LeaseChange]) {
+        let keys = leases.iter().map(|lease| lease.key.clone());
+        self.agenda().in_doubt.extend(keys);
     }
 }
 
 impl Expiry {
-    fn add(&self, leases: impl Iterator<Item = (SystemTime, String)>) {
-        let mut agenda = lock(&self.0);
-        if agenda.made_for.is_some() {
-            leases.for_each(|(time, lease)| agenda.add(time, lease));
-        }
+    pub(super) fn agenda(&self) -> MutexGuard<'_, Agenda> {
+        lock(&self.agenda)
     }
 
     /// Keeps the expiry task from repeating the revocation of these tokens, whose leases are
     /// due while it runs. The task takes over if the claim is dropped before they are gone.
     pub(crate) fn claim<'a>(&'a self, names: &'a [String]) -> Claim<'a> {
-        lock(&self.0).claimed.extend(names.iter().cloned());
+        self.agenda().claimed.extend(names.iter().cloned());
         Claim(self, names)
     }
 
-    /// Drops the schedule, so that the next step scans all leases.
+    /// Drops the ledger, so that the next step scans all leases.
     pub(crate) fn begin_anew(&self) {
-        *lock(&self.0) = Agenda::default();
+        self.agenda().reset(None);
     }
 
-    fn due(&self, now: SystemTime) -> Vec<String> {
-        let mut agenda = lock(&self.0);
-        let mut due = Vec::new();
-        while due.len() < READ_MAX
-            && let Some(first) = agenda.times.first()
-            && first.0 < now
-        {
-            if let Some((_, lease)) = agenda.times.pop_first() {
-                agenda.by_lease.remove(&lease);
-                due.push((*lease).to_owned());
-            }
-        }
-        due
+    /// Makes the next step scan all leases, while quotas go on using the ledger.
+    pub(crate) fn scan_again(&self) {
+        let mut agenda = self.agenda();
+        agenda.is_scan_due |= agenda.is_complete;
     }
 }
 
 impl Tokens {
     pub(crate) async fn end_what_is_due(&self) -> Result<()> {
         loop {
+            self.follow_state();
             self.settle_doubts().await?;
-            self.find_leases().await?;
-            let due = self.expiry.due(self.clock.now());
-            let has_more = due.len() == READ_MAX;
-            if !due.is_empty() {
-                self.handle_due(due).await?;
-            }
+            let is_scanning = self.scan_some().await?;
+            let due = self.expiry.agenda().take_due(self.clock.now());
+            let has_more = is_scanning || due.len() == READ_MAX;
+            self.handle_due(due).await?;
             if !has_more || !self.storage.serves_clients() {
                 return Ok(());
             }
         }
     }
 
-    async fn handle_due(&self, due: Vec<String>) -> Result<()> {
-        let session = match self.storage.session().await {
-            Ok(session) => session,
-            Err(error) => {
-                self.expiry.written(due);
-                return Err(error);
-            }
-        };
-        let mut ended = Vec::new();
-        for key in due {
-            ended.extend(self.due_lease(&session, key).await);
-            tokio::task::consume_budget().await;
+    /// This node's term and restore epoch.
+    pub(super) fn state(&self) -> (u64, u64) {
+        let term = self.storage.backend().leadership().borrow().term;
+        (term, self.storage.backend().local().restore_epoch())
+    }
+
+    /// Begins a ledger once per term and restore epoch. It precedes the scan, so that concurrent
+    /// writes are recorded too.
+    fn follow_state(&self) {
+        self.storage.observe();
+        let (state, mut agenda) = (Some(self.state()), self.expiry.agenda());
+        agenda.deleted.clear();
+        if agenda.made_for != state {
+            agenda.reset(state);
         }
-        drop(session);
+    }
+
+    async fn handle_due(&self, due: Vec<String>) -> Result<()> {
+        if due.is_empty() {
+            return Ok(());
+        }
+        let ended = self.find_ended(&due).await;
+        let ended = ended.inspect_err(|_| self.expiry.agenda().unread.extend(due))?;
         if ended.is_empty() {
             return Ok(());
         }
@@ -165,80 +249,141 @@ impl Tokens {
                 let name = name_of(key).into_iter().collect();
                 if let Err(error) = self.revoke_trees(name, true).await {
                     tracing::warn!(%error, "failed to revoke expired token; will retry");
-                    let later = (self.clock.now() + PAUSE, key.clone());
-                    self.expiry.add([later].into_iter());
                 }
             }
         }
         self.forget_leases_without_token(&ended).await
     }
 
+    /// The leases to revoke now. Each stays scheduled, in case its revocation fails.
+    async fn find_ended(&self, keys: &[String]) -> Result<Vec<String>> {
+        let (session, mut ended) = (self.storage.session().await?, Vec::new());
+        for key in keys {
+            let (expires, now) = (self.read_lease(&session, key).await, self.clock.now());
+            let expires = expires.flatten();
+            if is_due(expires, now) {
+                let mut agenda = self.expiry.agenda();
+                let is_claimed = name_of(key).is_some_and(|name| agenda.claimed.contains(&name));
+                let wait = if is_claimed { CLAIM_WAIT } else { PAUSE };
+                agenda.ledger.schedule(key, Due::at(now + wait));
+                ended.extend((!is_claimed).then(|| key.clone()));
+            }
+        }
+        Ok(ended)
+    }
+
     /// Writes apply in order, so an empty commit settles every write whose outcome is unknown.
     async fn settle_doubts(&self) -> Result<()> {
-        let leases = Vec::from_iter(std::mem::take(&mut lock(&self.expiry.0).in_doubt));
+        let leases = std::mem::take(&mut self.expiry.agenda().in_doubt);
         if leases.is_empty() {
             return Ok(());
         }
         let behind = self.storage.backend().commit(Transaction::default()).await;
-        behind.inspect_err(|_| self.expiry.in_doubt(&leases))?;
-        self.expiry.written(leases);
-        Ok(())
+        match behind {
+            Ok(_) => self.expiry.agenda().unread.extend(leases),
+            Err(_) => self.expiry.agenda().in_doubt.extend(leases),
+        }
+        Ok(behind.map(drop)?)
     }
 
-    /// Schedules all stored leases, once per term and restore epoch.
-    async fn find_leases(&self) -> Result<()> {
-        let term = self.storage.backend().leadership().borrow().term;
-        let state = (term, self.storage.backend().local().restore_epoch());
-        {
-            let mut agenda = lock(&self.expiry.0);
-            if agenda.made_for == Some(state) {
-                return Ok(());
+    /// Reads about [`READ_MAX`] leases of the scan, from one view. Returns whether to go on at once.
+    async fn scan_some(&self) -> Result<bool> {
+        let turns = {
+            let mut agenda = self.expiry.agenda();
+            if std::mem::take(&mut agenda.is_scan_due) {
+                agenda.cursors = [Cursor::Folder(LEASES.to_owned(), String::new())].into();
             }
-            // Set before the scan, so that concurrent writes are scheduled too.
-            *agenda = Agenda {
-                made_for: Some(state),
-                in_doubt: std::mem::take(&mut agenda.in_doubt),
-                ..Agenda::default()
+            agenda.cursors.len()
+        };
+        if turns == 0 {
+            return Ok(false);
+        }
+        let (session, mut count) = (self.storage.session().await?, 0);
+        for _ in 0..turns.min(READ_MAX) {
+            // It stays in the queue until it is read, so that its mount does not seem counted.
+            let cursor = self.expiry.agenda().cursors.front().cloned();
+            let Some(cursor) = cursor.filter(|_| count < READ_MAX) else {
+                break;
             };
+            let done = match &cursor {
+                Cursor::Lease(key) => usize::from(self.read_lease(&session, key).await.is_some()),
+                Cursor::Folder(folder, from) => {
+                    let read = self.read_page(&session, folder, from).await;
+                    let read =
+                        read.inspect_err(|it| self.expiry.agenda().retry(cursor.clone(), it));
+                    read.unwrap_or(0)
+                }
+            };
+            self.expiry.agenda().cursors.pop_front();
+            count += done;
+            // A failed query may have cost the view its database connection.
+            if done == 0 && session.reader.applied_term().is_none() {
+                break;
+            }
         }
-        let found = match self.storage.session().await {
-            Ok(session) => keys_below(&session, LEASES.to_owned()).await,
-            Err(error) => Err(error),
-        };
-        for lease in found.inspect_err(|_| self.expiry.begin_anew())? {
-            self.expiry.written(vec![lease]);
-            tokio::task::consume_budget().await;
+        let mut agenda = self.expiry.agenda();
+        // An event may have dropped the ledger, and the queue with it.
+        let is_current = agenda.made_for.is_some();
+        agenda.is_complete |= is_current && agenda.cursors.is_empty();
+        // A waiting request would answer a step without progress by asking for the next at once.
+        if 0 < count {
+            self.expiry.scanned.notify_waiters();
         }
-        Ok(())
+        Ok(is_current && 0 < count && !agenda.cursors.is_empty())
     }
 
-    /// Returns the lease if it has expired; otherwise schedules it for its expiry.
-    async fn due_lease(&self, session: &Session, key: String) -> Option<String> {
-        let now = self.clock.now();
-        if name_of(&key).is_some_and(|name| lock(&self.expiry.0).claimed.contains(&name)) {
-            self.expiry.add([(now + CLAIM_WAIT, key)].into_iter());
-            return None;
+    /// Reads one page of a folder, and queues its subfolders and the rest. Returns the work done.
+    async fn read_page(&self, session: &Session, folder: &str, from: &str) -> Result<usize> {
+        let names = session.reader.list_from(folder, from, READ_MAX + 1);
+        let mut names = names.await?.into_iter();
+        let (count, mut later) = (names.len(), Vec::new());
+        for key in names
+            .by_ref()
+            .take(READ_MAX)
+            .map(|name| format!("{folder}{name}"))
+        {
+            match key.ends_with('/') && key != folder {
+                true => later.push(Cursor::Folder(key, String::new())),
+                false => drop(self.read_lease(session, &key).await),
+            }
         }
-        let lifetime = match session.value(&key).await {
-            Ok(Some(json)) => Lifetime::parse(&json),
-            Ok(None) => return None,
-            Err(error) => Err(error),
+        later.extend(
+            names
+                .next()
+                .map(|next| Cursor::Folder(folder.to_owned(), next)),
+        );
+        self.expiry.agenda().cursors.extend(later);
+        Ok(1 + count)
+    }
+
+    /// Updates the ledger's record of the lease at `key`, and returns when its token expires.
+    /// `None` if storage failed, in which case the scan tries again.
+    async fn read_lease(&self, session: &Session, key: &str) -> Option<Option<SystemTime>> {
+        tokio::task::consume_budget().await;
+        let stored = session.stored(key).await;
+        let retry = |error| {
+            self.expiry
+                .agenda()
+                .retry(Cursor::Lease(key.to_owned()), &error)
         };
-        match lifetime {
+        let stored = stored.map_err(retry).ok()?;
+        let lease = stored.map(|stored| Lease::parse(&session.decrypt(key, &stored)?));
+        let (found, expires) = match lease {
+            Some(Ok(lease)) if lease.auth.is_some() => {
+                let origin = Origin::new(key, lease.holder(), lease.role());
+                let expires = lease.expire_time.0;
+                (Some((origin, expires.map_or(Due::NEVER, Due::at))), expires)
+            }
             // Holdfast cannot revoke the secrets of engines that it does not serve.
-            Ok(lifetime) if !lifetime.is_tokens => None,
-            Ok(lifetime) if is_due(lifetime.expires, now) => Some(key),
-            Ok(lifetime) => {
-                let again = lifetime.expires.map(|end| (end, key));
-                self.expiry.add(again.into_iter());
-                None
-            }
-            Err(error) => {
+            Some(Ok(_)) | None => (None, None),
+            Some(Err(error)) => {
                 tracing::warn!(%error, "failed to read a lease");
-                self.expiry.add([(now + PAUSE, key)].into_iter());
-                None
+                let origin = Origin::new(key, Holder::Client, "");
+                (Some((origin, Due::at(self.clock.now() + PAUSE))), None)
             }
-        }
+        };
+        self.expiry.agenda().note(key, found);
+        Some(expires)
     }
 
     async fn forget_leases_without_token(&self, leases: &[String]) -> Result<()> {
@@ -256,10 +401,7 @@ impl Tokens {
             batch.expect(&id_path(&name), None);
             batch.expect(key, Some(&stored));
             batch.delete(key);
-            if self.storage.commit(batch).await? == Committed::Conflict {
-                let later = (self.clock.now() + PAUSE, key.clone());
-                self.expiry.add([later].into_iter());
-            }
+            self.storage.commit(batch).await?;
         }
         Ok(())
     }
@@ -274,6 +416,6 @@ pub(crate) fn name_of(lease: &str) -> Option<String> {
 #[cfg(test)]
 impl Tokens {
     pub(crate) fn scheduled_leases(&self) -> usize {
-        lock(&self.expiry.0).by_lease.len()
+        self.expiry.agenda().ledger.len()
     }
 }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Map, Value, json};
 
 use super::{
-    TYPE_SERVICE, Token, TokenCache, TokenEntry, Zeroized, cached, rfc3339, unix_seconds,
+    TYPE_SERVICE, Token, TokenCache, TokenEntry, Zeroized, cached, rfc3339, unix_seconds, wrapping,
     zeroized_json,
 };
 use crate::membership::timestamp::Timestamp;
@@ -97,7 +97,26 @@ pub(super) struct Terms {
     list_scan_response_keys_filter_path: String,
 }
 
+/// The kind of token that a lease belongs to. Quotas count only clients.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Holder {
+    Client,
+    Root,
+    /// A response-wrapping token.
+    Wrapper,
+    /// The lease no longer shows what it was.
+    Revoked,
+}
+
 impl Terms {
+    pub(super) fn holder(&self) -> Holder {
+        match self.policies.as_deref().unwrap_or_default() {
+            [only] if only == wrapping::POLICY => Holder::Wrapper,
+            all if all.iter().any(|policy| policy == "root") => Holder::Root,
+            _ => Holder::Client,
+        }
+    }
+
     /// What a token is given that is made now.
     pub(super) fn of(entry: &TokenEntry) -> Self {
         Self {
@@ -136,6 +155,13 @@ impl Terms {
     }
 }
 
+/// The role of a login, from what its auth method keeps for renewals. Every server stores that,
+/// whereas Vault may leave `login_role` empty.
+pub(super) fn role_of(internal_data: &Value) -> &str {
+    let field = |name| internal_data.get(name)?.as_str();
+    field("role_name").or(field("role")).unwrap_or_default()
+}
+
 impl Lease {
     /// Of a token that is made, or whose end nobody has written down yet.
     pub(super) fn new(
@@ -161,8 +187,22 @@ impl Lease {
         serde_json::from_slice(json).map_err(|_| malformed(LEASES))
     }
 
-    pub(super) fn put(&self, batch: &mut Batch<'_>) {
-        batch.put(&format!("{LEASES}{}", self.lease_id), &zeroized_json(self));
+    pub(super) fn holder(&self) -> Holder {
+        let is_ended = self.expire_time.0 == Some(SystemTime::UNIX_EPOCH);
+        let terms = self.auth.as_ref().filter(|_| !is_ended);
+        terms.map_or(Holder::Revoked, Terms::holder)
+    }
+
+    pub(super) fn role(&self) -> &str {
+        let terms = self.auth.as_ref();
+        terms.map_or("", |terms| role_of(&terms.internal_data))
+    }
+
+    /// Returns its storage key.
+    pub(super) fn put(&self, batch: &mut Batch<'_>) -> String {
+        let key = format!("{LEASES}{}", self.lease_id);
+        batch.put(&key, &zeroized_json(self));
+        key
     }
 }
 
@@ -267,12 +307,12 @@ pub(super) async fn put_ended(
         lease_id: &'a str,
         client_token: &'a str,
         path: &'a str,
-        auth: Holder<'a>,
+        auth: Bearer<'a>,
         expire_time: Moment,
         version: u8,
     }
     #[derive(Serialize)]
-    struct Holder<'a> {
+    struct Bearer<'a> {
         client_token: &'a str,
     }
     let (lease_id, client_token) = (token.lease_id(), token.entry.id.as_str());
@@ -280,7 +320,7 @@ pub(super) async fn put_ended(
         lease_id: &lease_id,
         client_token,
         path: &token.entry.path,
-        auth: Holder { client_token },
+        auth: Bearer { client_token },
         expire_time: Moment(Some(SystemTime::UNIX_EPOCH)),
         version: 1,
     });

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::creation::{Limits, sealed};
 use super::identity::with_policies;
-use super::lease::Terms;
+use super::lease::{Terms, role_of};
 use super::new_token::NewToken;
 use super::policies::{check_assignable, sanitized};
 use super::{TokenEntry, Tokens, present_salt};
@@ -60,6 +60,8 @@ impl Tokens {
             if entry.is_limited() {
                 return bad("batch tokens cannot have a limited use count");
             }
+            self.admit_batch_token(session, path, role_of(&grant.internal_data))
+                .await?;
             let response = with_policies(sealed(session, entry, warnings), &identity);
             return match batch.is_empty() {
                 true => Ok(Some(response)),
@@ -72,15 +74,13 @@ impl Tokens {
             .retain_group_aliases(mount.entry.accessor(), &mut grant.group_aliases);
         record_grant(&mut token.terms, mount, grant);
         let salt = present_salt(session).await?;
-        token.put(&mut batch, &salt);
         let response = Response {
             auth: Some(token.shown()),
             warnings,
             ..Response::default()
         };
-        self.storage
-            .finish(batch, with_policies(response, &identity))
-            .await
+        let response = with_policies(response, &identity);
+        self.issue(session, (&token, &salt), batch, response).await
     }
 }
 

@@ -23,11 +23,13 @@ mod expiry;
 mod identity;
 mod lease;
 pub(super) mod lease_paths;
+mod ledger;
 mod login;
 mod lookup;
 mod name_cache;
 mod new_token;
 mod policies;
+pub(super) mod quotas;
 mod renewal;
 mod revocation;
 mod roles;
@@ -47,8 +49,10 @@ use subtle::ConstantTimeEq;
 use zeroize::Zeroizing;
 
 use crate::logical::bad;
+use crate::physical::measure::Series;
 use crate::types::StoredValue;
 use crate::vault::clock::Clock;
+use crate::vault::controls::Controls;
 use crate::vault::events::{Event, Subscriber};
 use crate::vault::policies::{Acl, AclMemo, Ask, Operation};
 use crate::vault::storage::{Batch, LeaseWatcher, Session, Storage, TOKEN_SALT, malformed};
@@ -88,7 +92,10 @@ const CACHED_MAX: usize = 8192;
 pub(super) struct Tokens {
     storage: Arc<Storage>,
     clock: Arc<Clock>,
+    controls: Arc<Controls>,
     expiry: Arc<Expiry>,
+    /// Requests that a lease-count quota refused.
+    violations: Series,
     use_locks: UseLocks,
     tidy_turn: tokio::sync::Mutex<()>,
 }
@@ -389,18 +396,25 @@ pub(super) fn put_root_token(batch: &mut Batch<'_>, salt: &str) -> Zeroizing<Str
 }
 
 impl Tokens {
-    pub(super) fn new(storage: &Arc<Storage>, clock: &Arc<Clock>) -> Arc<Self> {
+    pub(super) fn new(
+        storage: &Arc<Storage>,
+        controls: &Arc<Controls>,
+        clock: &Arc<Clock>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             storage: Arc::clone(storage),
             clock: Arc::clone(clock),
+            controls: Arc::clone(controls),
             expiry: Arc::default(),
+            violations: Series::default(),
             use_locks: UseLocks::default(),
             tidy_turn: tokio::sync::Mutex::default(),
         })
     }
 
     pub(super) fn start(self: &Arc<Self>, tasks: &Tasks) {
-        let task = ("token expiry", When::ServingClients, Wake::Every(TICK));
+        let wake = Wake::OnSignal(Arc::clone(&self.expiry.wanted), TICK);
+        let task = ("token expiry", When::ServingClients, wake);
         tasks.spawn(task, self, |tokens, ()| Box::pin(tokens.end_what_is_due()));
     }
 

@@ -106,14 +106,14 @@ impl NewToken {
         self.terms.shown("service")
     }
 
-    /// All its entries.
-    pub(in crate::vault) fn put(&self, batch: &mut Batch<'_>, salt: &str) {
+    /// Adds all its entries, and returns the key of its lease.
+    pub(in crate::vault) fn put(&self, batch: &mut Batch<'_>, salt: &str) -> String {
         self.entry.put(batch, salt);
         let ttl = Duration::from_nanos(u64::try_from(self.entry.ttl).unwrap_or(0));
         let expires = (!ttl.is_zero()).then(|| self.now.checked_add(ttl));
         let name = name_of(salt, self.entry.id.as_str());
         let terms = self.terms.clone();
-        Lease::new(&self.entry, &name, terms, self.now, expires.flatten()).put(batch);
+        Lease::new(&self.entry, &name, terms, self.now, expires.flatten()).put(batch)
     }
 }
 

@@ -31,7 +31,7 @@ impl Tokens {
 
     async fn tidy(&self) -> Result<usize> {
         // The new scan also deletes expired leases that have no token.
-        self.expiry.begin_anew();
+        self.expiry.scan_again();
         let session = self.storage.session().await?;
         let salt = present_salt(&session).await?;
         let mut orphaned = Vec::new();

@@ -17,7 +17,7 @@ use crate::vault::{
 };
 
 /// The policy that only allows unwrapping.
-const POLICY: &str = "response-wrapping";
+pub(super) const POLICY: &str = "response-wrapping";
 /// The metadata that `sys/wrapping/lookup` returns.
 const ABOUT: &str = "wrapinfo";
 const INVALID: &str = "wrapping token is not valid or does not exist";

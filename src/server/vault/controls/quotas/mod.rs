@@ -1,5 +1,7 @@
 //! Rate-limit quotas. Each node counts the requests that it serves, by client address.
+//! Lease-count quotas share their stored form and their precedence.
 
+pub(crate) mod lease_count;
 mod limiter;
 mod paths;
 
@@ -16,6 +18,7 @@ use crate::vault::mounts::{MountEntry, MountStorage};
 use crate::vault::storage::{Batch, Session};
 use crate::vault::{Request, Result, lock};
 use limiter::{Limiter, Verdict};
+pub(crate) use paths::NAME;
 pub(super) use paths::routes;
 
 const CONFIG: &str = "sys/quotas/config";
@@ -44,9 +47,9 @@ pub(crate) struct Config {
 /// A stored quota. Intervals are in nanoseconds.
 #[derive(Default, PartialEq, Deserialize)]
 #[serde(default)]
-struct Rule {
+pub(crate) struct Rule {
     id: String,
-    name: String,
+    pub(crate) name: String,
     namespace_path: String,
     mount_path: String,
     path_suffix: String,
@@ -55,6 +58,7 @@ struct Rule {
     interval: u64,
     block_interval: u64,
     inheritable: bool,
+    pub(crate) max_leases: u64,
 }
 
 struct Quota {
@@ -69,6 +73,22 @@ pub(crate) struct Quotas {
 }
 
 impl Rule {
+    fn is_in_root_namespace(&self) -> bool {
+        matches!(&*self.namespace_path, "" | "root")
+    }
+
+    /// Empty for a global quota.
+    pub(crate) fn mount_path(&self) -> &str {
+        &self.mount_path
+    }
+
+    /// The `path` of its request.
+    fn path(&self) -> String {
+        let namespace = Some(&*self.namespace_path).filter(|path| *path != "root");
+        let namespace = namespace.unwrap_or_default();
+        format!("{namespace}{}{}", self.mount_path, self.path_suffix)
+    }
+
     /// How closely it matches a request to its mount; the highest rank applies.
     fn rank(&self, suffix: &str, role: &str) -> Option<usize> {
         match self.path_suffix.strip_suffix('*') {
@@ -100,8 +120,7 @@ impl Quotas {
         let mut by_mount = BTreeMap::<_, Vec<_>>::new();
         for name in session.reader.list(RULES).await? {
             let rule = read::<Rule>(session, &format!("{RULES}{name}")).await?;
-            let Some(rule) = rule.filter(|rule| matches!(&*rule.namespace_path, "" | "root"))
-            else {
+            let Some(rule) = rule.filter(Rule::is_in_root_namespace) else {
                 continue;
             };
             let known = held.and_then(|held| {
@@ -181,19 +200,26 @@ pub(crate) async fn follow_mount(
     from: &str,
     to: Option<&str>,
 ) -> Result<()> {
-    let quotas = Quotas::load(session, None).await?;
-    for quota in quotas.of(from) {
-        let path = format!("{RULES}{}", quota.rule.name);
-        match to.zip(read::<Map<String, Value>>(session, &path).await?) {
+    let (rates, leases) = (
+        Quotas::load(session, None).await?,
+        lease_count::LeaseQuotas::load(session).await?,
+    );
+    let rates = rates.of(from).iter().map(|quota| (RULES, &quota.rule.name));
+    let leases = (leases.of(from).iter()).map(|rule| (lease_count::RULES, &rule.name));
+    let paths: Vec<String> = (rates.chain(leases))
+        .map(|(folder, name)| format!("{folder}{name}"))
+        .collect();
+    for path in &paths {
+        match to.zip(read::<Map<String, Value>>(session, path).await?) {
             Some((to, mut stored)) => {
                 stored.insert("mount_path".to_owned(), json!(to));
-                put(batch, &path, &stored.into());
+                put(batch, path, &stored.into());
             }
-            None => batch.delete(&path),
+            None => batch.delete(path),
         }
     }
-    match quotas.of(from) {
-        [] => Ok(()),
-        _ => fence(session, batch).await,
+    match paths.is_empty() {
+        true => Ok(()),
+        false => fence(session, batch).await,
     }
 }

@@ -6,9 +6,14 @@ use super::{CONFIG, Config, RULES, Rule};
 use crate::logical::{Name, Schema, bad, data, keys, object};
 use crate::vault::controls::{Call, Route, change, put, read};
 use crate::vault::mounts::MountTable;
-use crate::vault::{Response, Result, VaultError, uuid};
+use crate::vault::{Response, Result, VaultError, call, uuid};
 
 const SECOND: u64 = 1_000_000_000;
+pub(crate) const NAME: Name = Name {
+    canonical: generic,
+    reference: generic,
+    ignores_case: false,
+};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
@@ -26,11 +31,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .list("rate-limit-quotas-list", "List the rate-limit quotas.")
             .run(|call: Call| async move { keys(call.session.reader.list(RULES).await?) }),
         Route::new("quotas/rate-limit/{name}")
-            .name(Name {
-                canonical: generic,
-                reference: generic,
-                ignores_case: false,
-            })
+            .name(NAME)
             .read("rate-limit-quotas-read", "Read a rate-limit quota.")
             .returns(QUOTA)
             .run(show)
@@ -82,13 +83,10 @@ async fn show(call: Call) -> Result<Response> {
     let rule: Rule = read(&call.session, &key(&call))
         .await?
         .ok_or(VaultError::NotFound)?;
-    let namespace = Some(&*rule.namespace_path)
-        .filter(|path| *path != "root")
-        .unwrap_or_default();
     Ok(data(object(json!({
         "type": "rate-limit",
         "name": rule.name,
-        "path": format!("{namespace}{}{}", rule.mount_path, rule.path_suffix),
+        "path": rule.path(),
         "role": rule.role,
         // As Go prints it: 10, not 10.0.
         "rate": rule.rate.to_string().parse::<Value>().ok(),
@@ -99,7 +97,7 @@ async fn show(call: Call) -> Result<Response> {
 }
 
 /// The mount and the path within it that a new quota covers.
-async fn scope(call: &Call, role: &str) -> Result<(String, String)> {
+pub(super) async fn scope<O>(call: &call::Call<O>, role: &str) -> Result<(String, String)> {
     let path = call.fields().text("path")?;
     let path = path.trim_matches('/');
     if path.is_empty() && role.is_empty() {
@@ -117,6 +115,21 @@ async fn scope(call: &Call, role: &str) -> Result<(String, String)> {
     Ok((mount.entry.api_path(), suffix.to_owned()))
 }
 
+/// Fails if another quota of the mount has this suffix and role.
+pub(super) fn refuse_duplicate<'a>(
+    mut others: impl Iterator<Item = &'a Rule>,
+    name: &str,
+    (suffix, role): (&str, &str),
+) -> Result<()> {
+    match others.find(|it| it.name != name && it.path_suffix == suffix && it.role == role) {
+        Some(other) => bad(format!(
+            "quota rule with similar properties exists under the name {:?}",
+            other.name
+        )),
+        None => Ok(()),
+    }
+}
+
 async fn write(call: Call) -> Result<Option<Response>> {
     let (fields, name) = (call.fields(), call.param("name"));
     let rate = call.request.body.as_ref().and_then(|body| body.get("rate"));
@@ -132,15 +145,8 @@ async fn write(call: Call) -> Result<Option<Response>> {
     let role = fields.text("role")?;
     let (mount, suffix) = scope(&call, &role).await?;
     let controls = call.controls().await?;
-    for quota in controls.quotas.of(&mount) {
-        let other = &quota.rule;
-        if other.name != name && other.path_suffix == suffix && other.role == role {
-            return bad(format!(
-                "quota rule with similar properties exists under the name {:?}",
-                other.name
-            ));
-        }
-    }
+    let others = controls.quotas.of(&mount).iter().map(|quota| &quota.rule);
+    refuse_duplicate(others, name, (&suffix, &role))?;
     let nanoseconds = |seconds: u64| seconds.saturating_mul(SECOND).min(i64::MAX.cast_unsigned());
     let stored = json!({
         "id": uuid(),
