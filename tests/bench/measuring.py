@@ -1,10 +1,12 @@
 """Load generation and process accounting for the benchmarks."""
 
 import contextlib
+import itertools
 import json
 import pathlib
 import re
 import resource
+import socket
 import subprocess
 import tempfile
 import time
@@ -70,6 +72,29 @@ def send_all(
 
     with ThreadPoolExecutor(clients) as pool:
         return sorted(ms for part in pool.map(client, range(clients)) for ms in part)
+
+
+def exchange(port: int, calls: Iterable[tuple[str, Call]], clients: int) -> list[bytes]:
+    """Sends each call with its token and returns the bodies. `http.client` would spend more
+    CPU on a request than the server does."""
+    bodies, calls = [], iter(calls)
+    with contextlib.ExitStack() as stack:
+        files = []
+        for _ in range(clients):
+            connection = stack.enter_context(socket.create_connection(("127.0.0.1", port), 300))
+            files.append(stack.enter_context(connection.makefile("rwb")))
+        while batch := list(zip(files, calls, strict=False)):
+            for file, (token, (method, path, body)) in batch:
+                data = json.dumps(body) if body else ""
+                headers = f"Host: vault\r\nX-Vault-Token: {token}\r\nContent-Length: {len(data)}"
+                file.write(f"{method} {path} HTTP/1.1\r\n{headers}\r\n\r\n{data}".encode())
+                file.flush()
+            for file, (_, call) in batch:
+                head = b"".join(itertools.takewhile(bytes.strip, file))
+                length = re.search(rb"(?i)content-length: (\d+)", head)
+                bodies.append(file.read(int(length[1]) if length else 0))
+                assert head.startswith(b"HTTP/1.1 2"), (call, head, bodies[-1])
+    return bodies
 
 
 def cpu_seconds(pid: int) -> float:

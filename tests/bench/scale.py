@@ -3,12 +3,9 @@
 Arguments select scenarios. SCALE_SIZE=0.1 divides the large counts by ten.
 """
 
-import contextlib
 import itertools
 import json
 import os
-import re
-import socket
 import statistics
 import subprocess
 import sys
@@ -18,11 +15,13 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
 
+import state
 from measuring import (
     VALUE,
     Call,
     counter,
     cpu_seconds,
+    exchange,
     heading,
     put,
     resident_mib,
@@ -53,29 +52,6 @@ def page_of(folder: str) -> Call:
 
 def puts(writes: Iterable[tuple[str, dict]]) -> Iterator[Call]:
     return (("PUT", f"/v1/{path}", body) for path, body in writes)
-
-
-def exchange(port: int, calls: Iterable[tuple[str, Call]], clients: int) -> list[bytes]:
-    """Sends each call with its token and returns the bodies. `http.client` would spend more
-    CPU on a request than the server does."""
-    bodies, calls = [], iter(calls)
-    with contextlib.ExitStack() as stack:
-        files = []
-        for _ in range(clients):
-            connection = stack.enter_context(socket.create_connection(("127.0.0.1", port), 300))
-            files.append(stack.enter_context(connection.makefile("rwb")))
-        while batch := list(zip(files, calls, strict=False)):
-            for file, (token, (method, path, body)) in batch:
-                data = json.dumps(body) if body else ""
-                headers = f"Host: vault\r\nX-Vault-Token: {token}\r\nContent-Length: {len(data)}"
-                file.write(f"{method} {path} HTTP/1.1\r\n{headers}\r\n\r\n{data}".encode())
-                file.flush()
-            for file, (_, call) in batch:
-                head = b"".join(itertools.takewhile(bytes.strip, file))
-                length = re.search(rb"(?i)content-length: (\d+)", head)
-                bodies.append(file.read(int(length[1]) if length else 0))
-                assert head.startswith(b"HTTP/1.1 2"), (call, head, bodies[-1])
-    return bodies
 
 
 class Vault:
@@ -337,8 +313,8 @@ def identities(vault: Vault) -> Iterator[Growth]:
 
 def connections(vault: Vault) -> None:
     def term() -> int:
-        state = vault.node.read("sys/storage/raft/autopilot/state", vault.root)
-        return max(server["last_term"] for server in state["servers"].values())
+        servers = vault.node.read("sys/storage/raft/autopilot/state", vault.root)["servers"]
+        return max(server["last_term"] for server in servers.values())
 
     before, idle = term(), resident_mib(vault.pid)
     load = wrk(vault.node.address, vault.root, [READ, WRITE], 5000, 60)
@@ -390,6 +366,12 @@ def main(wanted: list[str]) -> None:
     if not wanted or "volume" in wanted:
         volume(300)
         volume(100)
+    if not wanted or "state" in wanted:
+        state.sizes([scaled(10), scaled(100), scaled(1000)], scaled(10_240))
+    if not wanted or "million" in wanted:
+        state.tokens(scaled(1_000_000))
+    if not wanted or "capped" in wanted:
+        state.capped(scaled(1000))
 
 
 if __name__ == "__main__":
