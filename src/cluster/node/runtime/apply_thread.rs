@@ -69,6 +69,9 @@ pub(crate) struct ApplyState {
     due: Option<View>,
     /// Entry bytes applied since that position.
     bytes_since: u64,
+    /// The same for checkpoints in tables. Both always count, because replicas switch to tables at
+    /// different indexes.
+    bytes_since_checkpoint: u64,
     snapshotting: bool,
     /// A snapshot is asked for, due or not.
     is_wanted: bool,
@@ -89,12 +92,15 @@ impl ApplyState {
             snapshot_index: covered.map_or(LogIndex(0), |meta| meta.index),
             ..Self::default()
         };
-        let thresholds = in_effect(thresholds, store.is_incremental());
         // From as far back as the log goes: the snapshot may be of another position.
         let entries = recovered.entries.iter();
         for entry in entries.take_while(|entry| entry.index <= store.applied_index()) {
-            let is_shared = state.is_shared_after(entry, thresholds);
+            let is_shared = state.is_shared_after(entry, thresholds, store.is_incremental());
             state.is_wanted |= is_shared && state.snapshot_index < entry.index;
+            // Under large entries the log seldom reaches back to a multiple of the threshold.
+            if entry.index == state.snapshot_index {
+                state.bytes_since_checkpoint = 0;
+            }
         }
         state
     }
@@ -102,14 +108,28 @@ impl ApplyState {
     /// Counts an entry that was applied. Whether all replicas take a snapshot of
     /// the state after it: equal files, so that what one leader began to send to a
     /// peer the next one continues.
-    fn is_shared_after(&mut self, entry: &Entry, thresholds: SnapshotThresholds) -> bool {
-        self.bytes_since += entry.size() as u64;
-        let is_shared = entry.index.0.is_multiple_of(thresholds.entries)
-            || thresholds.bytes <= self.bytes_since;
-        if is_shared {
-            self.bytes_since = 0;
+    fn is_shared_after(
+        &mut self,
+        entry: &Entry,
+        every: SnapshotThresholds,
+        has_tables: bool,
+    ) -> bool {
+        let count = |since: &mut u64, bytes: u64| {
+            *since += entry.size() as u64;
+            let is_due = entry.index.0.is_multiple_of(every.entries) || bytes <= *since;
+            if is_due {
+                *since = 0;
+            }
+            is_due
+        };
+        let is_snapshot = count(&mut self.bytes_since, every.bytes);
+        // A checkpoint is cheap, so it comes after fewer bytes and keeps less in memory.
+        let is_checkpoint = count(&mut self.bytes_since_checkpoint, every.bytes / 4);
+        if has_tables {
+            is_checkpoint
+        } else {
+            is_snapshot
         }
-        is_shared
     }
 
     /// A node cut off from the leader never reaches the index: those who gave
@@ -186,7 +206,6 @@ impl ApplyThread {
 
     fn apply(&mut self, entries: &[Entry], waiters: DueWaiters) -> Result<(), ReadError> {
         let mut waiters = waiters.into_iter().peekable();
-        let thresholds = in_effect(self.thresholds, self.needs_tables());
         let feeds = self.store.state().pair(DR_STATE_PATH)?.is_some();
         if !feeds {
             self.board.feed.clear();
@@ -212,8 +231,14 @@ impl ApplyThread {
                 self.board.feed.record(entry.index.0, command);
             }
             // The last checkpoint before a restore holds both states, and joiners would get both.
-            let is_shared = self.state.is_shared_after(entry, thresholds);
-            if is_shared || (is_restored && self.store.is_incremental()) {
+            let has_tables = self.needs_tables();
+            let is_shared = self
+                .state
+                .is_shared_after(entry, self.thresholds, has_tables);
+            if is_restored {
+                self.state.bytes_since_checkpoint = 0;
+            }
+            if is_shared || (is_restored && has_tables) {
                 self.state.due = Some(self.capture());
             }
             self.tell_checkpoint();
@@ -273,7 +298,7 @@ impl ApplyThread {
         self.tell_checkpoint();
         self.state.snapshot_index = self.state.snapshot_index.max(meta.index);
         self.state.due = None;
-        self.state.bytes_since = 0;
+        (self.state.bytes_since, self.state.bytes_since_checkpoint) = (0, 0);
         Ok(())
     }
 
@@ -325,15 +350,6 @@ impl ApplyThread {
             self.state.is_wanted = false;
             self.state.snapshot_index = index;
         }
-    }
-}
-
-/// A checkpoint in tables is cheap, so it comes after fewer bytes and keeps less in memory.
-fn in_effect(thresholds: SnapshotThresholds, has_tables: bool) -> SnapshotThresholds {
-    let bytes = thresholds.bytes / if has_tables { 4 } else { 1 };
-    SnapshotThresholds {
-        bytes,
-        ..thresholds
     }
 }
 

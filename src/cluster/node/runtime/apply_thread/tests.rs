@@ -132,6 +132,44 @@ fn restart_moves_none_of_these_positions() {
     assert_eq!(views.try_recv().unwrap().applied_index(), LogIndex(18));
 }
 
+/// The indexes of the checkpoints up to 9, when one is due after every three entries.
+fn checkpoints(thread: &mut ApplyThread, views: &Receiver<View>) -> Vec<u64> {
+    store::make_incremental(&mut thread.store);
+    let later = thread.store.applied_index().0 + 1..=9;
+    let turn = |index| {
+        thread.turn(entries(index..=index), 1).unwrap();
+        thread.turn(ApplyCommand::SnapshotEnded, 1).unwrap();
+        Some(views.try_recv().ok()?.applied_index().0)
+    };
+    later.filter_map(turn).collect()
+}
+
+#[test]
+fn checkpoints_do_not_depend_on_when_a_replica_switched_to_tables() {
+    let (mut thread, views) = thread();
+    thread.thresholds.bytes = 12 * entry(1).size() as u64;
+    thread.turn(entries(1..=4), 1).unwrap();
+    assert_eq!(checkpoints(&mut thread, &views), [6, 9]);
+}
+
+#[test]
+fn checkpoints_do_not_depend_on_where_a_restarted_log_begins() {
+    let (mut thread, views) = thread();
+    thread.thresholds.bytes = 12 * entry(1).size() as u64;
+    (1..=4).for_each(|index| drop(thread.store.apply(&entry(index))));
+    store::make_incremental(&mut thread.store);
+    let recovered = Recovered {
+        snapshot: Some(SnapshotMeta {
+            index: LogIndex(3),
+            ..SnapshotMeta::default()
+        }),
+        entries: (3..=4).map(entry).collect(),
+        ..Recovered::default()
+    };
+    thread.state = ApplyState::after(&recovered, &thread.store, thread.thresholds);
+    assert_eq!(checkpoints(&mut thread, &views), [6, 9]);
+}
+
 #[test]
 fn snapshot_asked_for_moves_none_of_those_that_are_due() {
     let (mut thread, views) = thread();
