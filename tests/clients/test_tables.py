@@ -129,6 +129,27 @@ def test_lost_pages_of_a_single_node_are_never_served_or_saved(fresh_cluster):
     assert table.exists()
 
 
+def test_member_whose_keys_are_lost_says_so_and_stays_initialized(fresh_cluster):
+    cluster = filled(fresh_cluster(**SMALL))
+    node = cluster.standbys()[0]
+    # It could rebuild its state from a log that still has its first segment.
+    for _ in range(24):
+        call(cluster.await_active(), cluster.root_token, "PUT", "kv/pad", v="x" * 500_000)
+    push_out(cluster)
+    # A restore puts all entries in one table, in which the keys come first.
+    replicas.restore(cluster, replicas.save(cluster))
+    push_out(cluster)
+    node.stop()
+    push_out(cluster)
+    corrupt(node, range(16))
+    answer = node.start().request("PUT", "sys/unseal", json={"key": cluster.keys[0]})
+    assert (answer.status_code, "failed to read stored data" in answer.text) == (503, True)
+    node.await_warning("If it cannot be unsealed")
+    status = node.request("GET", "sys/seal-status")
+    assert status.json()["initialized"]
+    assert "keys changed" not in status.text
+
+
 @pytest.mark.parametrize("restarts", [False, True])
 def test_member_repairs_a_lost_table_from_its_peers(fresh_cluster, restarts):
     cluster = filled(fresh_cluster(**SMALL))

@@ -28,6 +28,9 @@ const TARGETS: [(&str, Target); 9] = [
     ("lost-table", Target::LostTable),
 ];
 
+/// What an unseal says if the keys are on a corrupt page, or in a table that does not open.
+const LOST_KEYS: [&str; 2] = ["failed to read stored data", "no usable seal configuration"];
+
 pub struct Corrupt;
 
 #[async_trait]
@@ -108,7 +111,11 @@ async fn recovers(bed: &Testbed, position: usize) -> anyhow::Result<bool> {
         loop {
             sleep(Duration::from_secs(2)).await;
             let unsealed = bed.unseal(position).await;
-            if unsealed.is_err_and(|it| format!("{it:#}").contains("failed to read stored data")) {
+            let reason = unsealed
+                .err()
+                .map(|it| format!("{it:#}"))
+                .unwrap_or_default();
+            if LOST_KEYS.iter().any(|text| reason.contains(text)) {
                 return;
             }
         }

@@ -78,7 +78,9 @@ impl KeyNotice {
 
     /// Whether that storage is newer than `local`, and sealed differently.
     pub(crate) async fn supersedes(&self, local: &dyn Reader) -> bool {
+        // Keys that are unreadable have not changed.
         local.applied_index() < self.index
+            && local.value(STORED_ROOT_KEY_PATH).await.is_ok()
             && stored_keys_digest(local).await.as_ref() != Some(&self.stored_keys_digest)
     }
 

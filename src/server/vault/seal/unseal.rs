@@ -15,6 +15,7 @@ use crate::membership::PeerKeys;
 use crate::physical::RaftRole;
 use crate::seal::{Progress, Provided};
 use crate::vault::storage::Unsealed;
+use crate::vault::storage::seal_config::SealConfig;
 use crate::vault::{Result, SealStatus, UnsealRequest, VaultError, internal, lock, uuid};
 
 /// The shortest share accepted: an AES-128 key.
@@ -101,10 +102,12 @@ impl Seal {
     }
 
     async fn provide(&self, share: Zeroizing<Vec<u8>>) -> Result<Option<Zeroizing<Vec<u8>>>> {
-        let config = self.seal_config().await;
-        let config = config.ok_or_else(|| {
-            VaultError::Internal("no usable seal configuration in storage".to_owned())
-        })?;
+        let Some(config) = self.seal_config().await else {
+            // Report a failed read as such.
+            SealConfig::read(self.backend.local().as_ref()).await?;
+            let text = "no usable seal configuration in storage";
+            return Err(VaultError::Internal(text.to_owned()));
+        };
         // A member that was away takes its own shares or the current ones, whose thresholds differ.
         let current = lock(&self.state).absence.seal().cloned();
         let mut configs = Vec::from_iter(current.into_iter().chain([config]));
