@@ -33,7 +33,8 @@ pub struct Checkpoints {
     index: LogIndex,
     /// Its parts. The next checkpoint continues them, even if their manifest was quarantined.
     parts: Vec<(Saved, Part)>,
-    /// The last one runs first, so that a long merge does not hold up those of newer tables.
+    /// The smallest runs first, so that a long merge holds up no other. If the newest did, a small
+    /// one could wait for all the data after it, and then cause that to be rewritten again.
     merges: Vec<Merge>,
     /// The next merge takes all tables if any record is dead.
     purges: bool,
@@ -190,16 +191,16 @@ impl Checkpoints {
             .parts
             .iter()
             .find_map(|(_, part)| Some((part, self.choose(part)?)));
-        let mut merge = match due {
-            Some((part, range)) => begin(self.directory.tables(), part.stack.tables(), range)?,
-            None => match self.merges.pop() {
-                Some(merge) => merge,
-                None => {
-                    self.purges = false;
-                    return Ok(Merging::Idle);
-                }
-            },
+        if let Some((part, range)) = due {
+            let merge = begin(self.directory.tables(), part.stack.tables(), range)?;
+            self.merges.push(merge);
+        }
+        let weights = self.merges.iter().map(Merge::weight).enumerate();
+        let Some((position, _)) = weights.min_by_key(|(_, weight)| *weight) else {
+            self.purges = false;
+            return Ok(Merging::Idle);
         };
+        let mut merge = self.merges.remove(position);
         self.purges &= !merge.is_full();
         let mut unhindered = Pace::unhindered();
         let pace = match self.is_behind() {
@@ -207,7 +208,7 @@ impl Checkpoints {
             false => &mut self.pace,
         };
         if !merge.step(bytes, pace)? {
-            self.merges.push(merge);
+            self.merges.insert(position, merge);
             return Ok(Merging::Busy);
         }
         let inputs = merge.inputs.clone();

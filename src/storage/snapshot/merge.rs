@@ -52,6 +52,11 @@ impl Merge {
         self.older.tables().is_empty()
     }
 
+    /// The weight of its inputs.
+    pub fn weight(&self) -> u64 {
+        self.inputs.iter().map(|table| table.weight()).sum()
+    }
+
     /// Copies about `bytes`. Returns whether all records are written.
     pub fn step(&mut self, bytes: u64, pace: &mut Pace) -> Result<bool, SnapshotError> {
         let mut done = 0;

@@ -455,6 +455,28 @@ fn failure_of_any_call_loses_nothing() {
 }
 
 #[test]
+fn merges_that_fell_behind_catch_up_in_a_few_passes() {
+    const CHECKPOINTS: usize = 200;
+    let mut node = Node::new();
+    // Each step merges as much as one checkpoint writes, which is too little to keep up.
+    let step = 10 * table::weight(1, 108);
+    for number in 0..CHECKPOINTS {
+        node.apply(&fill(10 * number..10 * number + 10, 100));
+        node.checkpoint();
+        node.step(&Step::Merge(step)).unwrap();
+        while node.checkpoints.is_behind() {
+            node.step(&Step::Merge(step)).unwrap();
+        }
+        assert!(node.checkpoints.merges.len() <= 8);
+    }
+    let mut steps = 0;
+    while !matches!(node.checkpoints.merge(step).unwrap(), Merging::Idle) {
+        steps += 1;
+    }
+    assert!(steps <= 4 * CHECKPOINTS, "{steps}");
+}
+
+#[test]
 fn eight_adjacent_bad_pages_are_restored_and_rewritten() {
     // One full stripe, and one of 20 pages.
     let sound = filled(1120, 1000);
