@@ -22,7 +22,7 @@ use crate::types::{ClusterId, LogIndex};
 const STEP_BYTES: u64 = 1 << 20;
 /// A larger checkpoint is not throttled, because changes pile up in memory behind it.
 const THROTTLED_BYTES_MAX: u64 = 8 << 20;
-/// With more tables than this, merges are not throttled and come before checkpoints.
+/// With more tables than this, merges are not throttled. See also [`Checkpoints::is_behind`].
 const TABLES_MAX: usize = 32;
 
 /// The only writer of a folder's tables and manifests. Every method blocks.
@@ -173,8 +173,12 @@ impl Checkpoints {
     pub fn is_behind(&self) -> bool {
         // The inputs of a merge count as one, or a long merge would hold up every checkpoint.
         let merged: usize = self.merges.iter().map(|merge| merge.inputs.len() - 1).sum();
+        self.has_more_tables_than(TABLES_MAX + merged)
+    }
+
+    fn has_more_tables_than(&self, count: usize) -> bool {
         let mut parts = self.parts.iter();
-        parts.any(|(_, part)| TABLES_MAX + merged < part.stack.tables().len())
+        parts.any(|(_, part)| count < part.stack.tables().len())
     }
 
     /// Merges about `bytes` of records.
@@ -203,7 +207,7 @@ impl Checkpoints {
         let mut merge = self.merges.remove(position);
         self.purges &= !merge.is_full();
         let mut unhindered = Pace::unhindered();
-        let pace = match self.is_behind() {
+        let pace = match self.has_more_tables_than(TABLES_MAX) {
             true => &mut unhindered,
             false => &mut self.pace,
         };

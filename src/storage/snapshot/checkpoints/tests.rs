@@ -1,6 +1,7 @@
 //! A store over tables must equal one in memory, whatever happens to the files.
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use proptest::prelude::*;
 
@@ -474,6 +475,27 @@ fn merges_that_fell_behind_catch_up_in_a_few_passes() {
         steps += 1;
     }
     assert!(steps <= 4 * CHECKPOINTS, "{steps}");
+}
+
+#[test]
+fn merge_is_throttled_only_while_the_tables_are_few() {
+    for (count, is_throttled) in [(TABLES_MAX, true), (TABLES_MAX + 1, false)] {
+        let (mut node, looks) = (Node::new(), Arc::new(AtomicU64::new(0)));
+        for number in 0..count {
+            node.apply(&fill(number..number + 1, 100));
+            node.checkpoint();
+            // This merge then waits for the smaller one of the last tables.
+            if number == count - 8 {
+                node.checkpoints.merge(1).unwrap();
+            }
+        }
+        let counter = Arc::clone(&looks);
+        let log_writes = move || counter.fetch_add(1, Ordering::Relaxed);
+        node.checkpoints.pace = Pace::beside(Arc::new(log_writes));
+        node.checkpoints.merge(u64::MAX).unwrap();
+        assert_eq!(node.checkpoints.merges.len(), 1);
+        assert_eq!(1 < looks.load(Ordering::Relaxed), is_throttled);
+    }
 }
 
 #[test]
