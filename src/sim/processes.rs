@@ -18,6 +18,8 @@ use super::world::{Event, Failure, Step, World};
 
 /// About as many disk calls as a checkpoint makes.
 const CHECKPOINT_CALLS: u64 = 18;
+/// How long a member must have been silent before a joiner at its address replaces it.
+const REPLACED_SECONDS: u64 = 5;
 
 /// What the world remembers of cores from step to step.
 #[derive(Default)]
@@ -468,7 +470,7 @@ impl World {
                 };
                 if self.servers[seat].is_judged() {
                     self.note_marks(seat, &inputs, &effects, &status);
-                    self.judge_policy(seat, now, &inputs, &effects)?;
+                    self.judge_policy(seat, &step)?;
                 }
                 if self.story.is_told() {
                     self.tell_step(seat, &inputs, &effects, &status);
@@ -565,26 +567,28 @@ impl World {
     }
 
     /// Policy proposes removals one by one; an operator's is known.
-    fn judge_policy(
-        &mut self,
-        seat: usize,
-        now: Millis,
-        inputs: &[Input],
-        effects: &[Effect],
-    ) -> Step {
-        let [Input::ChangeMembership { changes, .. }] = inputs else {
+    fn judge_policy(&mut self, seat: usize, step: &CoreStep<'_>) -> Step {
+        let [Input::ChangeMembership { changes, .. }] = step.inputs else {
             return Ok(());
         };
         let [MembershipChange::Remove(id)] = changes[..] else {
             return Ok(());
         };
         let is_made = |effect: &Effect| matches!(effect, Effect::ProposalAccepted { .. });
-        if self.watched.wishes.is_wished(changes) || !effects.iter().any(is_made) {
+        if self.watched.wishes.is_wished(changes) || !step.effects.iter().any(is_made) {
             return Ok(());
         }
-        self.hit(Mark::DeadRemoved);
-        let leader = (self.servers[seat].life(), now);
-        let silence = Millis(DEAD_SECONDS.unsigned_abs() * 1000);
+        // A joiner that has taken over the member's address shortens the wait.
+        let members = &step.status.committed_membership.members;
+        let address = members.get(&id).map(|member| &member.address);
+        let holders = members.values().filter(|it| Some(&it.address) == address);
+        let silence = if holders.count() > 1 {
+            Millis(REPLACED_SECONDS * 1000)
+        } else {
+            self.hit(Mark::DeadRemoved);
+            Millis(DEAD_SECONDS.unsigned_abs() * 1000)
+        };
+        let leader = (step.life, step.now);
         self.check(seat, |history| history.put_out(leader, id, silence))
     }
 
