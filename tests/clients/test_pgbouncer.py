@@ -38,7 +38,8 @@ def with_parameters(pooler, table):
 def pair(request, pooler, tmp_path):
     """Two servers on one table, the first one active. Without Raft, only the fence
     can stop a former writer."""
-    storage = request.param(pooler, tmp_path.name)
+    # Just after a restart of the database, PgBouncer may still drop a client.
+    storage = request.param(pooler, tmp_path.name).replace("\n}", "\n  max_connect_retries = 10\n}")
     with running(Cluster(tmp_path, size=0)) as cluster:
         cluster.nodes = [SharedNode(name, tmp_path, storage, elects=False) for name in "ab"]
         cluster.nodes[0].start()
