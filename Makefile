@@ -372,6 +372,11 @@ $(TOOLS)/etcd/bin/etcd:
 	micromamba create --quiet --yes --prefix $(CURDIR)/$(TOOLS)/etcd --override-channels \
 	    --channel conda-forge etcd=3.4
 
+## Instructions, allocations and copied bytes per request. COUNT passes options. Needs valgrind.
+.PHONY: count
+count: server $(VENV)/installed
+	PYTHONPATH=tests/clients $(VENV)/bin/python tests/bench/count.py $(COUNT) | tee target/count.md
+
 ## The cost of a request as the vault grows; SCALE selects scenarios. Needs wrk.
 .PHONY: scale
 scale: server $(VENV)/installed
