@@ -201,6 +201,13 @@ pub trait Reader: Send + Sync {
         None
     }
 
+    /// Readers with the same value have the same entries outside `logical/`. `None` unless it is
+    /// available in constant time.
+    #[doc(hidden)]
+    fn control_digest(&self) -> Option<u128> {
+        None
+    }
+
     /// Whether all reads see one state. The local reader of shared storage does not.
     #[doc(hidden)]
     fn is_consistent(&self) -> bool {

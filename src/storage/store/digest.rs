@@ -18,6 +18,9 @@ use super::{Applied, Layered, Shadow};
 /// The one folder that has its own digest.
 pub(super) const POLICIES: &str = "sys/policy/";
 
+/// The folder of the secrets engines' data.
+const SECRETS: &str = "logical/";
+
 /// The sum over a set of entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sum(u128);
@@ -61,8 +64,7 @@ impl Totals {
         self.toggle_policy(pair, sum);
     }
 
-    pub(super) fn subtract(&mut self, pair: &Pair) {
-        let sum = Sum::of(pair);
+    pub(super) fn subtract(&mut self, pair: &Pair, sum: Sum) {
         self.count = self.count.saturating_sub(1);
         self.bytes = self.bytes.saturating_sub(pair.content().len() as u64);
         self.digest = self.digest.wrapping_sub(sum.0);
@@ -80,7 +82,37 @@ impl Totals {
     }
 }
 
+/// The sum of the changes outside `logical/`, added to the digest of the state they started from.
+#[derive(Clone, Copy, Default)]
+pub(super) struct ControlDigest(Sum);
+
+impl ControlDigest {
+    pub(super) fn starting_from(totals: &Totals) -> Self {
+        Self(totals.sum())
+    }
+
+    pub(super) fn add(&mut self, pair: &Pair, sum: Sum) {
+        if !pair.key_bytes().starts_with(SECRETS.as_bytes()) {
+            self.0.add(sum);
+        }
+    }
+
+    pub(super) fn subtract(&mut self, pair: &Pair, sum: Sum) {
+        if !pair.key_bytes().starts_with(SECRETS.as_bytes()) {
+            self.0.subtract(sum);
+        }
+    }
+}
+
 impl super::View {
+    /// Views with the same value have the same entries outside `logical/`. Writes inside it do
+    /// not change the value. It is local to a node, and is not stored.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn control_digest(&self) -> u128 {
+        self.entries.control_digest.0.0
+    }
+
     /// The sum over the entries, without the position and the membership.
     #[doc(hidden)]
     #[must_use]

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use super::cursor::{Cursor, Merged, ReadError, walk};
-use super::digest::{Sum, Totals};
+use super::digest::{ControlDigest, Sum, Totals};
 use super::map::ByKey;
 use super::recent::{Change, Changes, Recent};
 use crate::types::Pair;
@@ -29,6 +29,7 @@ pub struct Layered {
     recent: Recent,
     tables: Option<Arc<dyn Tables>>,
     totals: Totals,
+    pub(super) control_digest: ControlDigest,
     /// Identifies this history of changes. A restore or a loaded snapshot starts another.
     lineage: Arc<()>,
     /// The bytes of all changes so far, so it grows with each.
@@ -76,6 +77,7 @@ impl From<&Saved> for Layered {
             recent: Recent::new(),
             tables: Some(Arc::clone(&saved.tables)),
             totals: saved.totals,
+            control_digest: ControlDigest::starting_from(&saved.totals),
             lineage: Arc::clone(&saved.lineage),
             version: saved.version,
             saved_version: saved.version,
@@ -214,6 +216,7 @@ impl Layered {
     /// Sets a key. `replaced` comes from [`Self::replaced_by`].
     pub(super) fn put(&mut self, pair: Pair, sum: Sum, replaced: Option<Pair>) {
         self.totals.add(&pair, sum);
+        self.control_digest.add(&pair, sum);
         self.record(ByKey::of(&pair), Some(pair), replaced);
     }
 
@@ -221,7 +224,7 @@ impl Layered {
     pub(super) fn delete(&mut self, key: &str, replaced: Option<Pair>) {
         if !self.is_incremental {
             if let Some(former) = self.recent.remove(key.as_bytes()).and_then(|it| it.pair) {
-                self.totals.subtract(&former);
+                self.subtract(&former);
             }
         } else if replaced.is_some() || self.recent.contains_key(key.as_bytes()) {
             self.record(ByKey::of(&Pair::new(key, &[])), None, replaced);
@@ -234,8 +237,14 @@ impl Layered {
         let version = self.version;
         let former = self.recent.insert(key, Change { pair, version });
         if let Some(former) = former.map_or(replaced, |change| change.pair) {
-            self.totals.subtract(&former);
+            self.subtract(&former);
         }
+    }
+
+    fn subtract(&mut self, former: &Pair) {
+        let sum = Sum::of(former);
+        self.totals.subtract(former, sum);
+        self.control_digest.subtract(former, sum);
     }
 
     fn cursor(&self) -> Merged {

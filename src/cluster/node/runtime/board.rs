@@ -36,6 +36,10 @@ impl Reader for View {
         View::folder_digest(self, prefix)
     }
 
+    fn control_digest(&self) -> Option<u128> {
+        Some(View::control_digest(self))
+    }
+
     fn restore_epoch(&self) -> u64 {
         View::restore_epoch(self)
     }

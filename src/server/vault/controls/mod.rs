@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 use crate::physical::Problem;
 use crate::types::StoredValue;
 use crate::vault::events::{Event, Subscriber};
-use crate::vault::storage::{AUDIT, Batch, Session, Storage, malformed};
+use crate::vault::storage::{AUDIT, Batch, Session, Storage, Validated, malformed};
 use crate::vault::tasks::{TICK, Tasks, Wake, When};
 use crate::vault::{Response, Result, Settings, call};
 use quotas::lease_count::LeaseQuotas;
@@ -32,6 +32,7 @@ pub(crate) struct Loaded {
     fence: Option<StoredValue>,
     restore_epoch: u64,
     applied_index: u64,
+    validated: Validated,
     settings: Arc<Settings>,
     pub(crate) audit: audit::Broker,
     is_audit_required: bool,
@@ -130,6 +131,12 @@ impl Controls {
 
     /// The controls in the view of `session`.
     pub(crate) async fn of(&self, session: &Session) -> Result<Arc<Loaded>> {
+        if let Some(held) = self
+            .newest()
+            .filter(|it| it.validated.covers(&*session.reader))
+        {
+            return Ok(held);
+        }
         let fence = session.stored(AUDIT).await?;
         match self.cached(session, &fence) {
             Some(held) => Ok(held),
@@ -137,11 +144,16 @@ impl Controls {
         }
     }
 
+    /// The cached controls, unless the configuration was reloaded since.
+    fn newest(&self) -> Option<Arc<Loaded>> {
+        let newest = self.newest.load_full();
+        newest.filter(|held| Arc::ptr_eq(&held.settings, &self.storage.settings()))
+    }
+
     fn cached(&self, session: &Session, fence: &Option<StoredValue>) -> Option<Arc<Loaded>> {
-        self.newest.load_full().filter(|held| {
-            held.fence == *fence
-                && session.accepts_epoch(held.restore_epoch)
-                && Arc::ptr_eq(&held.settings, &self.storage.settings())
+        self.newest().filter(|held| {
+            let is_current = held.fence == *fence && session.accepts_epoch(held.restore_epoch);
+            held.validated.record(&*session.reader, is_current)
         })
     }
 
@@ -159,6 +171,7 @@ impl Controls {
         let counted = held.as_ref().map(|held| &held.quotas);
         let loaded = Arc::new(Loaded {
             fence,
+            validated: Validated::default(),
             restore_epoch: session.reader.restore_epoch(),
             applied_index: session.reader.applied_index(),
             audit: audit::Broker::load(session, &settings.audit, open).await?,

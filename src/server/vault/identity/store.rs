@@ -15,7 +15,7 @@ use super::records::{Entity, Group, LocalAliases, MfaEnforcement, ROOT_NAMESPACE
 use super::table::Table;
 use crate::types::StoredValue;
 use crate::vault::mounts::MountTable;
-use crate::vault::storage::{Session, malformed};
+use crate::vault::storage::{Session, Validated, malformed};
 use crate::vault::{Result, lock};
 
 pub(super) const VERSIONS: &str = "core/identity-versions";
@@ -45,6 +45,7 @@ pub(crate) struct IdentityStore {
     /// Read from a single state. Otherwise it may mix two epochs, and serves only other
     /// inconsistent views.
     is_consistent: bool,
+    validated: Validated,
 }
 
 #[derive(Default)]
@@ -56,6 +57,17 @@ pub(crate) struct IdentityCache {
 
 impl IdentityStore {
     pub(crate) async fn read(session: &Session) -> Result<Arc<Self>> {
+        let is_current = |store: &&Arc<Self>| store.validated.covers(&*session.reader);
+        let recent = &session.cache::<IdentityCache>().recent;
+        if let Some(store) = lock(recent).iter().find(is_current) {
+            return Ok(Arc::clone(store));
+        }
+        let store = Box::pin(Self::find_or_build(session)).await?;
+        store.validated.record(&*session.reader, true);
+        Ok(store)
+    }
+
+    async fn find_or_build(session: &Session) -> Result<Arc<Self>> {
         let (cache, epoch) = (
             &session.cache::<IdentityCache>(),
             session.reader.restore_epoch(),

@@ -25,11 +25,16 @@ impl MountTable {
     }
 
     pub(super) async fn is_current(&self, session: &Session) -> Result<bool> {
+        if self.validated.covers(&*session.reader) {
+            return Ok(true);
+        }
         let Some(fence) = self.at("sys/").filter(|_| !self.is_legacy) else {
             return Ok(false);
         };
         let stored = session.stored(&fence.storage_path).await?;
-        Ok(session.accepts_epoch(self.restore_epoch) && stored.as_ref() == Some(&fence.stored))
+        let is_current =
+            session.accepts_epoch(self.restore_epoch) && stored.as_ref() == Some(&fence.stored);
+        Ok(self.validated.record(&*session.reader, is_current))
     }
 
     /// The mounts that were added or changed after `earlier`, if that is known.

@@ -28,7 +28,7 @@ use serde_json::{Map, Value, json};
 use crate::builtin::REGISTRY;
 use crate::logical::{AuthMethod, Backend, Class};
 use crate::types::StoredValue;
-use crate::vault::storage::{Batch, Session, malformed};
+use crate::vault::storage::{Batch, Session, Validated, malformed};
 use crate::vault::{Result, Settings, VaultError, object, random_hex, text_field, uuid};
 use changes::Changes;
 pub(crate) use mount_storage::MountStorage;
@@ -313,6 +313,7 @@ pub(crate) struct MountTable {
     path_bytes_max: usize,
     changes: Changes,
     restore_epoch: u64,
+    validated: Validated,
     /// Paths of restored namespaces, which are not served.
     namespaces: Arc<[String]>,
     /// Some table is still in Vault's form and must be converted before a change.

@@ -14,6 +14,7 @@ pub(crate) mod seal_config;
 mod session;
 mod tentative;
 mod unsealed;
+mod validity;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
@@ -37,6 +38,7 @@ pub(crate) use leadership::SERVING_WITHIN;
 use restore_status::RestoreTrace;
 pub(crate) use session::{Client, Session, keys_below};
 pub(crate) use unsealed::{ClusterInfo, Unsealed, plaintext};
+pub(crate) use validity::{Sources, Validated};
 
 /// Seal configuration: plain JSON.
 pub(crate) const SEAL_CONFIG: &str = "core/seal-config";

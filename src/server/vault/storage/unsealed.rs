@@ -10,7 +10,7 @@ use zeroize::Zeroizing;
 
 use super::dr::Role;
 use super::key_usage::KeyUsage;
-use super::{CLUSTER_INFO, decryption_failed, malformed};
+use super::{CLUSTER_INFO, Validated, decryption_failed, malformed};
 use crate::barrier::{Barrier, KEYRING_PATH, ROOT_KEY_PATH, UnsealKey};
 use crate::physical::Reader;
 use crate::types::StoredValue;
@@ -32,6 +32,7 @@ pub(crate) struct Unsealed {
     /// When this node opened the keyring.
     pub(crate) since: Instant,
     pub(super) caches: ArcSwap<Caches>,
+    validated: Validated,
 }
 
 /// One value per type. The types belong to the layers above, which validate their contents.
@@ -88,15 +89,20 @@ impl Unsealed {
             keyring_stored,
             since: Instant::now(),
             caches: Caches::new(reader.restore_epoch()).into(),
+            validated: Validated::default(),
         })
     }
 
     // Values are shared, not copied: almost always the pointers are equal.
     pub(crate) async fn fits(&self, reader: &dyn Reader) -> Result<bool> {
+        if self.validated.covers(reader) {
+            return Ok(true);
+        }
         let keyring = reader.value(KEYRING_PATH).await?;
         let fence = reader.value(self.fence.0).await?;
-        Ok(same(keyring.as_ref(), Some(&self.keyring_stored))
-            && same(fence.as_ref(), Some(&self.fence.1)))
+        let fits = same(keyring.as_ref(), Some(&self.keyring_stored))
+            && same(fence.as_ref(), Some(&self.fence.1));
+        Ok(self.validated.record(reader, fits))
     }
 }
 
