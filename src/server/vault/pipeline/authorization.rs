@@ -82,7 +82,11 @@ impl Pipeline {
             true => (tokens.identify_without_use(session, request, visitor)).await?,
             false => tokens.identify(session, request, visitor).await?,
         };
-        let acl = token.entry.acl(session).await?;
+        // A recovery also checks its source, which the client may name freely.
+        let acl = match target.is_backend() && request.method != Method::Recover {
+            true => token.entry.engine_acl(session).await?,
+            false => token.entry.acl(session).await?,
+        };
         if !acl.is_root() && request.path.split('/').any(|segment| segment == ".") {
             return bad("relative paths not supported");
         }

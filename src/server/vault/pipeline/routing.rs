@@ -98,6 +98,13 @@ impl Target {
         route.is_some_and(|route| route.secondary == Secondary::PreferringToken)
     }
 
+    /// Whether a backend serves the path, outside `identity/`.
+    pub(super) fn is_backend(&self) -> bool {
+        let mount = self.mount.as_ref();
+        mount.is_some_and(|mount| mount.entry.backend().is_some())
+            && !self.prefix.starts_with("identity/")
+    }
+
     pub(super) fn is_recoverable(&self) -> bool {
         self.matched
             .as_ref()

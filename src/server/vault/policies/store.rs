@@ -195,7 +195,7 @@ fn decrypted(session: &Session, path: &str, stored: &StoredValue) -> Result<Stor
 #[derive(Default)]
 struct AclCache {
     acls: Mutex<BTreeMap<AclKey, CachedAcl>>,
-    /// By name. Each entity has its own ACL, and these make one cheap to build.
+    /// By name. They make the ACL of each entity with templates cheap to build.
     policies: Mutex<BTreeMap<String, Arc<ParsedPolicy>>>,
 }
 
@@ -259,21 +259,13 @@ fn substituted(
     rule.resolved(record.last()?.2.as_ref()?)
 }
 
-/// The ACL of a token's `own` policies, and of those of its identity unless it excludes them.
+/// The ACL of these policies, of which only the first `granting` may grant. Templates are resolved
+/// for `identity`.
 pub(crate) async fn cached_acl(
     session: &Session,
-    own: &[String],
-    no_identity_policies: bool,
+    (policies, granting): (Vec<String>, usize),
     identity: Option<&Identity>,
 ) -> Result<CachedAcl> {
-    let mut policies = own.to_vec();
-    if !no_identity_policies {
-        policies.extend(identity.into_iter().flat_map(Identity::policies));
-    }
-    let granting = match identity.is_some_and(Identity::is_lost) {
-        true => own.len(),
-        false => policies.len(),
-    };
     let (now, digest) = (now(), session.reader.folder_digest(POLICIES));
     let key = (policies, granting, identity.map(Identity::cache_key));
     let cache = &session.cache::<AclCache>().acls;

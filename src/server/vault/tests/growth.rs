@@ -176,7 +176,7 @@ async fn one_pass_revokes_all_expired_tokens() {
     server.vault.tasks.stop();
     server.vault.tokens.end_what_is_due().await.unwrap();
     let session = server.vault.storage.session().await.unwrap();
-    let salt = crate::vault::tokens::salt(&session).await.unwrap().unwrap();
+    let salt = crate::vault::tokens::present_salt(&session).await.unwrap();
     let (mut batch, hour) = (session.batch(), Duration::from_secs(3600));
     let issued = std::time::SystemTime::now() - 2 * hour;
     for _ in 0..1100 {

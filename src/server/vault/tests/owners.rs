@@ -73,7 +73,7 @@ async fn busy_node() -> (Node, Vec<Watched>) {
         watched("ACL", &token.entry.acl(&session).await.unwrap()),
         watched(
             "salt",
-            &crate::vault::tokens::salt(&session).await.unwrap().unwrap(),
+            &crate::vault::tokens::present_salt(&session).await.unwrap(),
         ),
     ];
     drop((session, token, loaded));

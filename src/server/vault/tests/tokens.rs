@@ -612,7 +612,7 @@ async fn child_that_is_renewed_at_the_last_moment_ends_with_its_parent() {
     let mut names = Vec::new();
     for text in &family {
         let found = node.vault.tokens.live_token(&session, text).await.unwrap();
-        names.push(found.unwrap().name);
+        names.push(found.unwrap().name.to_string());
     }
     // Leaves the parent's lease due and the child's not.
     *node.backend.next_commit().await = Some(outcome_unknown());

@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Map, Value, json};
 
 use super::{
-    TYPE_SERVICE, Token, TokenCache, TokenEntry, Zeroized, cached, rfc3339, unix_seconds, wrapping,
+    TYPE_SERVICE, Token, TokenEntry, Zeroized, cache, rfc3339, unix_seconds, wrapping,
     zeroized_json,
 };
 use crate::membership::timestamp::Timestamp;
@@ -276,12 +276,7 @@ pub(super) async fn lifetime(session: &Session, token: &Token) -> Result<Option<
             path: entry.path.clone(),
         })));
     }
-    let path = format!("{LEASES}{}", token.lease_id());
-    let Some(stored) = session.stored(&path).await? else {
-        return Ok(None);
-    };
-    let cache = &session.cache::<TokenCache>().lifetimes;
-    cached(session, cache, &path, &stored, Lifetime::parse).map(Some)
+    cache::leased_lifetime(session, token).await
 }
 
 /// The lease itself, with the bytes it was read from.

@@ -16,6 +16,7 @@
 mod accessors;
 mod acl;
 mod batch_token;
+mod cache;
 pub(super) mod capabilities;
 mod creation;
 pub(super) mod cubbyhole;
@@ -26,7 +27,6 @@ pub(super) mod lease_paths;
 mod ledger;
 mod login;
 mod lookup;
-mod name_cache;
 mod new_token;
 mod policies;
 pub(super) mod quotas;
@@ -39,13 +39,12 @@ mod uses;
 pub(super) mod wrapping;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use aws_lc_rs::{digest, hmac};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
-use subtle::ConstantTimeEq;
 use zeroize::Zeroizing;
 
 use crate::logical::bad;
@@ -55,9 +54,11 @@ use crate::vault::clock::Clock;
 use crate::vault::controls::Controls;
 use crate::vault::events::{Event, Subscriber};
 use crate::vault::policies::{Acl, AclMemo, Ask, Operation};
-use crate::vault::storage::{Batch, LeaseWatcher, Session, Storage, TOKEN_SALT, malformed};
+use crate::vault::storage::{Batch, LeaseWatcher, Session, Storage, malformed};
 use crate::vault::tasks::{TICK, Tasks, Wake, When};
-use crate::vault::{Request, Result, VaultError, lock, object, rfc3339};
+use crate::vault::{Request, Result, VaultError, object, rfc3339};
+pub(super) use cache::present_salt;
+use cache::{LeaseMemo, find, find_named};
 use expiry::Expiry;
 pub(super) use lease::{LEASES, Lifetime};
 pub(super) use new_token::NewToken;
@@ -85,8 +86,6 @@ const REVOKED: i64 = -1;
 const TOKEN_BYTES_MAX: usize = 256;
 /// The deepest token hierarchy. Revocation takes one write per level.
 const GENERATIONS_MAX: usize = 256;
-/// The cache is cleared when it reaches this many entries.
-const CACHED_MAX: usize = 8192;
 
 /// Issues, checks, renews and revokes tokens.
 pub(super) struct Tokens {
@@ -175,6 +174,11 @@ pub(super) struct TokenEntry {
     cubbyhole_id: String,
     #[serde(skip)]
     pub(super) acl: AclMemo,
+    /// See [`Self::engine_acl`].
+    #[serde(skip)]
+    engine_acl: AclMemo,
+    #[serde(skip)]
+    lease: LeaseMemo,
 }
 
 /// Text that is wiped when dropped.
@@ -208,21 +212,10 @@ impl<'de> Deserialize<'de> for Zeroized {
 pub(super) struct Token {
     pub(super) entry: Arc<TokenEntry>,
     /// The hashed id in its storage keys; empty for a batch token.
-    pub(super) name: String,
+    pub(super) name: Arc<str>,
     /// The stored entry, for preconditions; `None` for a batch token.
     stored: Option<StoredValue>,
 }
-
-/// Decrypted entries beside the ciphertexts they came from.
-#[derive(Default)]
-struct TokenCache {
-    salt: Mutex<Option<Cached<Zeroizing<String>>>>,
-    entries: Mutex<BTreeMap<String, Cached<TokenEntry>>>,
-    lifetimes: Mutex<BTreeMap<String, Cached<Lifetime>>>,
-    names: name_cache::NameCache,
-}
-
-type Cached<T> = (StoredValue, Arc<T>);
 
 impl TokenEntry {
     pub(super) fn policies(&self) -> &[String] {
@@ -472,112 +465,6 @@ impl Tokens {
         let now = self.clock.now();
         Ok(lifetime.is_some_and(|lifetime| lifetime.lasts(now)))
     }
-}
-
-/// Looks up a token, whether or not it is still valid.
-async fn find(session: &Session, token: &str) -> Result<Option<Token>> {
-    if let Some(entry) = batch_token::open(&session.unsealed.barrier, token) {
-        return Ok(Some(Token {
-            entry: Arc::new(entry),
-            name: String::new(),
-            stored: None,
-        }));
-    }
-    let inner = signed_token::open(session, token).await?;
-    let token = inner.as_ref().map_or(token, |inner| inner.as_str());
-    // Tokens of other namespaces have a second dot.
-    let is_usable = match token.strip_prefix("s.").or(token.strip_prefix("hvs.")) {
-        Some(rest) => !rest.is_empty() && !rest.contains('.'),
-        None => !token.is_empty() && !token.contains('.'),
-    };
-    if !is_usable || TOKEN_BYTES_MAX < token.len() {
-        return Ok(None);
-    }
-    let Some(salt) = salt(session).await? else {
-        return Ok(None);
-    };
-    let names = &session.cache::<TokenCache>().names;
-    let found = find_named(session, &names.of(&salt, token)).await?;
-    let is_same = |found: &Token| {
-        let same = found.entry.id.as_str().as_bytes().ct_eq(token.as_bytes());
-        bool::from(same)
-    };
-    Ok(found.filter(is_same))
-}
-
-/// The token whose entries have this name.
-async fn find_named(session: &Session, name: &str) -> Result<Option<Token>> {
-    let path = id_path(name);
-    let Some(stored) = session.stored(&path).await? else {
-        return Ok(None);
-    };
-    let cache = &session.cache::<TokenCache>().entries;
-    let entry = cached(session, cache, &path, &stored, TokenEntry::parse)?;
-    Ok(Some(Token {
-        entry,
-        name: name.to_owned(),
-        stored: Some(stored),
-    }))
-}
-
-/// Like [`find_named`], for bulk work, which must not evict the tokens that are in use.
-async fn find_uncached(session: &Session, name: &str) -> Result<Option<Token>> {
-    tokio::task::consume_budget().await;
-    let path = id_path(name);
-    let Some(stored) = session.stored(&path).await? else {
-        return Ok(None);
-    };
-    Ok(Some(Token {
-        entry: Arc::new(TokenEntry::parse(&session.decrypt(&path, &stored)?)?),
-        name: name.to_owned(),
-        stored: Some(stored),
-    }))
-}
-
-/// Decrypts and parses an entry, or returns the cached result if its ciphertext is unchanged.
-fn cached<T>(
-    session: &Session,
-    cache: &Mutex<BTreeMap<String, Cached<T>>>,
-    path: &str,
-    stored: &StoredValue,
-    parse: impl FnOnce(&[u8]) -> Result<T>,
-) -> Result<Arc<T>> {
-    if let Some((ciphertext, value)) = lock(cache).get(path)
-        && (ciphertext.is_same(stored) || ciphertext == stored)
-    {
-        return Ok(Arc::clone(value));
-    }
-    let value = Arc::new(parse(&session.decrypt(path, stored)?)?);
-    let mut cached = lock(cache);
-    if CACHED_MAX <= cached.len() {
-        cached.clear();
-    }
-    cached.insert(path.to_owned(), (stored.clone(), Arc::clone(&value)));
-    Ok(value)
-}
-
-/// The salt of the hashes in token paths.
-pub(super) async fn salt(session: &Session) -> Result<Option<Arc<Zeroizing<String>>>> {
-    let Some(stored) = session.stored(TOKEN_SALT).await? else {
-        return Ok(None);
-    };
-    let cache = &session.cache::<TokenCache>().salt;
-    if let Some((ciphertext, salt)) = lock(cache).as_ref()
-        && *ciphertext == stored
-    {
-        return Ok(Some(Arc::clone(salt)));
-    }
-    let plaintext = session.decrypt(TOKEN_SALT, &stored)?;
-    let text = String::from_utf8(plaintext.to_vec()).map_err(|_| malformed(TOKEN_SALT))?;
-    let salt = Arc::new(Zeroizing::new(text));
-    *lock(cache) = Some((stored, Arc::clone(&salt)));
-    Ok(Some(salt))
-}
-
-/// As [`salt`], but a missing salt is an error.
-pub(super) async fn present_salt(session: &Session) -> Result<Arc<Zeroizing<String>>> {
-    let salt = salt(session).await?;
-    salt.ok_or_else(|| VaultError::Internal("the token salt is missing".to_owned()))
 }
 
 #[cfg(test)]

@@ -18,8 +18,7 @@ use super::lease::LEASES;
 use super::lookup::{ACCESSOR_REQUEST, TOKEN_LOOKUP};
 use super::{
     ACCESSOR_PREFIX, Batch, Call, PARENT_PREFIX, REVOKED, Route, Session, Token, Tokens,
-    VaultError, cubbyhole, find, find_uncached, lease, name_of, present_salt, salted,
-    zeroized_json,
+    VaultError, cubbyhole, find, find_named, lease, name_of, present_salt, salted, zeroized_json,
 };
 use crate::logical::{Body, Response, Schema, bad};
 use crate::vault::storage::{Committed, bounded_count, keys_below};
@@ -77,7 +76,7 @@ impl Tokens {
             return bad("batch tokens cannot be revoked");
         }
         let is_own = token.name == caller.name;
-        let names = [token.name];
+        let names = [token.name.to_string()];
         let _claim = self.expiry.claim(&names);
         let marked = self.mark_all(&names, Cause::Request).await?;
         match self.end_marked(marked).await {
@@ -153,7 +152,7 @@ impl Tokens {
                     break;
                 }
                 count += 1;
-                if let Some(token) = find_uncached(&session, name).await? {
+                if let Some(token) = find_named(&session, name).await? {
                     let (is_marked, if_due) =
                         (token.entry.num_uses == REVOKED, cause == Cause::Expiry);
                     // A token that was orphaned meanwhile is found only by its own lease.
@@ -198,7 +197,7 @@ impl Tokens {
                     break;
                 }
                 count += 1;
-                let found = find_uncached(&session, name).await?;
+                let found = find_named(&session, name).await?;
                 // A restore has brought back any token that is not marked.
                 let ended = found.filter(|token| token.entry.num_uses == REVOKED);
                 let Some(token) = ended else { continue };
@@ -258,7 +257,7 @@ impl Tokens {
                     break;
                 }
                 count += 1;
-                if let Some(token) = find_uncached(&session, name).await? {
+                if let Some(token) = find_named(&session, name).await? {
                     // An interrupted revocation finds a marked token through its parent, so
                     // keep that link.
                     if token.entry.num_uses == REVOKED {
@@ -409,7 +408,7 @@ mod tests {
         let session = vault.storage.session().await.unwrap();
         let token = find(&session, auth["client_token"].as_str().unwrap());
         let token = token.await.unwrap().unwrap();
-        let names = [token.name.clone()];
+        let names = [token.name.to_string()];
         vault.tokens.mark(&names, Cause::Ancestor).await.unwrap();
         let session = vault.storage.session().await.unwrap();
         assert!(!vault.tokens.has_time_left(&session, &token).await.unwrap());
