@@ -70,9 +70,48 @@ impl Table {
 pub(crate) struct MountEntry {
     pub(crate) table: Table,
     fields: Map<String, Value>,
+    summary: Summary,
+}
+
+/// What every request needs of a mount, computed once from its fields.
+#[derive(Clone, Default)]
+struct Summary {
+    kind: String,
+    backend: Option<&'static Backend>,
+    backend_uuid: Arc<str>,
+    data_prefix: Arc<str>,
+    is_tainted: bool,
+    default_lease_seconds: u64,
+    max_lease_seconds: u64,
 }
 
 impl MountEntry {
+    fn summarized(table: Table, fields: Map<String, Value>) -> Self {
+        let mut entry = Self {
+            table,
+            fields,
+            summary: Summary::default(),
+        };
+        let kind = text_field(&entry.fields, "type");
+        let options = entry.fields.get("options");
+        let version = options.and_then(|options| options["version"].as_str());
+        let data_prefix = match kind {
+            "token" => "sys/token/".to_owned(),
+            _ if table.is_auth() => format!("auth/{}/", entry.uuid()),
+            _ => format!("logical/{}/", entry.uuid()),
+        };
+        entry.summary = Summary {
+            kind: kind.to_owned(),
+            backend: find_backend(table.is_auth(), kind, version.unwrap_or_default()),
+            backend_uuid: text_field(&entry.fields, "backend_aware_uuid").into(),
+            data_prefix: data_prefix.into(),
+            is_tainted: entry.fields.get("tainted") == Some(&Value::Bool(true)),
+            default_lease_seconds: entry.setting_seconds("default_lease_ttl"),
+            max_lease_seconds: entry.setting_seconds("max_lease_ttl"),
+        };
+        entry
+    }
+
     pub(crate) fn new(table: Table, path: &str, kind: &str, description: &str) -> Self {
         let (name, accessor) = match table {
             Table::Auth | Table::LocalAuth => ("auth", format!("auth_{kind}_{}", random_hex())),
@@ -92,14 +131,11 @@ impl MountEntry {
             "seal_wrap": false,
             "namespace_id": "root",
         });
-        Self {
-            table,
-            fields: object(fields),
-        }
+        Self::summarized(table, object(fields))
     }
 
     pub(crate) fn of(table: Table, fields: Map<String, Value>) -> Option<Self> {
-        let entry = Self { table, fields };
+        let entry = Self::summarized(table, fields);
         let sound = entry.path().ends_with('/') && !entry.uuid().is_empty();
         sound.then_some(entry)
     }
@@ -107,7 +143,7 @@ impl MountEntry {
     #[must_use]
     pub(crate) fn with(mut self, field: &str, value: Value) -> Self {
         self.fields.insert(field.to_owned(), value);
-        self
+        Self::summarized(self.table, self.fields)
     }
 
     pub(crate) fn to_json(&self) -> Vec<u8> {
@@ -130,7 +166,7 @@ impl MountEntry {
     }
 
     pub(crate) fn kind(&self) -> &str {
-        text_field(&self.fields, "type")
+        &self.summary.kind
     }
 
     pub(crate) fn accessor(&self) -> &str {
@@ -143,7 +179,7 @@ impl MountEntry {
 
     /// Mounts from before Vault 0.10 have none until they are upgraded.
     pub(crate) fn backend_uuid(&self) -> &str {
-        text_field(&self.fields, "backend_aware_uuid")
+        &self.summary.backend_uuid
     }
 
     pub(crate) fn description(&self) -> &str {
@@ -156,15 +192,7 @@ impl MountEntry {
 
     /// The backend that serves this mount, unless the server itself does.
     pub(crate) fn backend(&self) -> Option<&'static Backend> {
-        let version = self
-            .fields
-            .get("options")
-            .and_then(|options| options["version"].as_str());
-        find_backend(
-            self.table.is_auth(),
-            self.kind(),
-            version.unwrap_or_default(),
-        )
+        self.summary.backend
     }
 
     /// Whether a backend or the server itself serves it.
@@ -204,7 +232,7 @@ impl MountEntry {
 
     /// Being removed: nothing may be read or written there.
     pub(crate) fn is_tainted(&self) -> bool {
-        self.fields.get("tainted") == Some(&Value::Bool(true))
+        self.summary.is_tainted
     }
 
     pub(crate) fn storage_path(&self) -> String {
@@ -213,18 +241,11 @@ impl MountEntry {
 
     /// Where its data is.
     pub(crate) fn data_prefix(&self) -> String {
-        if self.kind() == "token" {
-            return "sys/token/".to_owned();
-        }
-        let kind = match self.table {
-            Table::Auth | Table::LocalAuth => "auth",
-            Table::Secret | Table::LocalSecret => "logical",
-        };
-        format!("{kind}/{}/", self.uuid())
+        (*self.summary.data_prefix).to_owned()
     }
 
     pub(crate) fn default_lease_seconds(&self, server: &Settings) -> u64 {
-        match self.setting_seconds("default_lease_ttl") {
+        match self.summary.default_lease_seconds {
             0 => server
                 .default_lease_seconds()
                 .min(self.max_lease_seconds(server)),
@@ -233,7 +254,7 @@ impl MountEntry {
     }
 
     pub(crate) fn max_lease_seconds(&self, server: &Settings) -> u64 {
-        match self.setting_seconds("max_lease_ttl") {
+        match self.summary.max_lease_seconds {
             0 => server.max_lease_seconds(),
             seconds => seconds,
         }
@@ -348,7 +369,7 @@ impl MountTable {
     /// The mount that serves `path`, and the rest of the path below it. A mount's own
     /// path matches with and without its last slash.
     pub(crate) fn route<'p>(&self, path: &'p str) -> Option<(&Arc<StoredMount>, &'p str)> {
-        let folder = format!("{path}/");
+        let folder = [path, "/"].concat();
         let ends = folder.rmatch_indices('/').map(|(slash, _)| slash + 1);
         ends.filter(|end| *end <= self.path_bytes_max)
             .find_map(|end| {

@@ -15,34 +15,35 @@ use crate::vault::{Result, lock};
 /// The entries below one prefix, with the writes that a handler has made so far.
 pub(crate) struct MountStorage {
     session: Arc<Session>,
-    prefix: String,
-    backend_uuid: String,
+    prefix: Arc<str>,
+    backend_uuid: Arc<str>,
     pending: Mutex<Transaction>,
     is_removal: AtomicBool,
 }
 
 impl MountStorage {
     pub(crate) fn new(session: Arc<Session>, prefix: String) -> Arc<Self> {
-        Self::build(session, prefix, "")
+        Self::build(session, prefix.into(), Arc::default())
     }
 
     /// The storage of a mount whose entries all tokens share.
     pub(crate) fn of(session: Arc<Session>, mount: &MountEntry) -> Arc<Self> {
-        Self::build(session, mount.data_prefix(), mount.backend_uuid())
+        let (prefix, uuid) = (&mount.summary.data_prefix, &mount.summary.backend_uuid);
+        Self::build(session, Arc::clone(prefix), Arc::clone(uuid))
     }
 
-    pub(crate) fn build(session: Arc<Session>, prefix: String, backend_uuid: &str) -> Arc<Self> {
+    fn build(session: Arc<Session>, prefix: Arc<str>, backend_uuid: Arc<str>) -> Arc<Self> {
         Arc::new(Self {
             session,
             prefix,
-            backend_uuid: backend_uuid.to_owned(),
+            backend_uuid,
             pending: Mutex::default(),
             is_removal: AtomicBool::new(false),
         })
     }
 
     fn path(&self, key: &str) -> String {
-        format!("{}{key}", self.prefix)
+        [&self.prefix, key].concat()
     }
 
     /// Moves the pending writes into `batch`.
@@ -78,8 +79,10 @@ impl MountStorage {
 
     fn record(&self, write: impl FnOnce(&mut Batch<'_>)) {
         let mut batch = Batch::new(&self.session.unsealed.barrier);
+        let mut pending = lock(&self.pending);
+        batch.take_from(&mut pending);
         write(&mut batch);
-        batch.move_into(&mut lock(&self.pending));
+        batch.move_into(&mut pending);
     }
 }
 

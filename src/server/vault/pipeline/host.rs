@@ -51,9 +51,12 @@ async fn run(call: Call, handler: Handler<Context>) -> Result<Reply> {
 impl Call {
     /// The storage of the target's mount.
     pub(super) fn mount_storage(&self) -> Result<Arc<MountStorage>> {
-        let prefix = storage_prefix(self.mount()?, self.owner.permit.token.as_ref())?;
-        let uuid = self.mount()?.entry.backend_uuid();
-        Ok(MountStorage::build(Arc::clone(&self.session), prefix, uuid))
+        let (session, mount) = (Arc::clone(&self.session), self.mount()?);
+        let token = self.owner.permit.token.as_ref();
+        Ok(match mount.entry.is_per_token() {
+            true => MountStorage::new(session, storage_prefix(mount, token)?),
+            false => MountStorage::of(session, &mount.entry),
+        })
     }
 
     /// What a backend's handler sees of this call.

@@ -155,7 +155,7 @@ impl Pipeline {
         trail: &mut Trail,
     ) -> Result<Response> {
         let (mut visitor, mut login_turn, mut has_waited) = (Visitor::default(), None, false);
-        let mut suspended: Option<(Option<String>, Handler<Context>)> = None;
+        let mut suspended: Option<(Option<Arc<StoredMount>>, Handler<Context>)> = None;
         for _ in 0..ATTEMPTS_MAX {
             if let Some(turn) = &context.client.turn {
                 turn.wait().await;
@@ -176,14 +176,11 @@ impl Pipeline {
                 login_turn = Some(self.logins.admit(context.client.address.into()).await);
                 continue;
             }
-            let mount = target
-                .mount
-                .as_ref()
-                .map(|mount| mount.entry.uuid().to_owned());
+            let mount = target.mount.clone();
             // Another mount may have taken the path during the wait.
-            suspended.take_if(|(on, _)| *on != mount);
+            suspended.take_if(|(on, _)| uuid_of(on) != uuid_of(&mount));
             let resumed = suspended.as_ref().map(|(_, handler)| Arc::clone(handler));
-            let (tentative, counted_mount) = (session.tentative.clone(), target.mount.clone());
+            let tentative = session.tentative.clone();
             let mut reply = self
                 .attempt(session, target, request, &mut visitor, trail, resumed)
                 .await;
@@ -194,7 +191,9 @@ impl Pipeline {
                 login_turn = None;
                 context.client.turn.as_deref().inspect(|turn| turn.leave());
                 // The mount's own leases may be enough. A global quota needs all of them.
-                let path = counted_mount.filter(|_| !std::mem::replace(&mut has_waited, true));
+                let path = mount
+                    .as_ref()
+                    .filter(|_| !std::mem::replace(&mut has_waited, true));
                 let path = path.map(|mount| mount.entry.api_path()).unwrap_or_default();
                 let counted = Box::pin(self.owners.tokens.await_count(&path)).await;
                 reply = counted.map(|()| Reply::Retry);
@@ -288,6 +287,10 @@ impl Pipeline {
             false => route.handler(request.method)?(call).await,
         }
     }
+}
+
+fn uuid_of(mount: &Option<Arc<StoredMount>>) -> Option<&str> {
+    mount.as_ref().map(|mount| mount.entry.uuid())
 }
 
 /// Of a request that was carried out, and whose reply could not be kept: whoever gets

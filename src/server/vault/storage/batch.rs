@@ -168,8 +168,14 @@ impl<'a> Batch<'a> {
 }
 
 fn append(to: &mut Transaction, from: &mut Transaction) {
-    to.preconditions.append(&mut from.preconditions);
-    to.operations.append(&mut from.operations);
+    fn move_all<T>(to: &mut Vec<T>, from: &mut Vec<T>) {
+        match to.is_empty() {
+            true => std::mem::swap(to, from),
+            false => to.append(from),
+        }
+    }
+    move_all(&mut to.preconditions, &mut from.preconditions);
+    move_all(&mut to.operations, &mut from.operations);
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
