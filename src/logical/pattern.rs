@@ -1,9 +1,13 @@
 //! Path patterns. `{name}` matches one non-empty segment. `{*name}` matches any text,
 //! and only literal text may follow it.
 
+use std::sync::Arc;
+
 /// The values of a pattern's parameters.
 #[derive(Clone, Debug, Default)]
-pub struct Params(pub(super) Vec<(&'static str, String)>);
+pub struct Params(pub(super) Arc<Captures>);
+
+type Captures = Vec<(&'static str, String)>;
 
 impl Params {
     /// The value of `name`; empty if the pattern has no such parameter.
@@ -58,7 +62,11 @@ pub fn is_generic_name(name: &str) -> bool {
             .all(|letter| is_word(letter) || "-.".contains(letter))
 }
 
-pub(super) fn capture(mut pattern: &'static str, mut path: &str) -> Option<Params> {
+pub(super) fn capture(mut pattern: &'static str, mut path: &str) -> Option<Captures> {
+    // Most routes differ from the path in the first byte.
+    if !pattern.starts_with('{') && pattern.bytes().next() != path.bytes().next() {
+        return None;
+    }
     let mut params = Vec::new();
     while let Some((literal, rest)) = pattern.split_once('{') {
         path = path.strip_prefix(literal)?;
@@ -73,7 +81,7 @@ pub(super) fn capture(mut pattern: &'static str, mut path: &str) -> Option<Param
         params.push((name.trim_start_matches('*'), value.to_owned()));
         (pattern, path) = (rest, &path[value.len()..]);
     }
-    (pattern == path).then_some(Params(params))
+    (pattern == path).then_some(params)
 }
 
 #[cfg(test)]
@@ -93,7 +101,7 @@ mod tests {
             ("a/{*x}/tune", "a/b/tune/tune", Some("b/tune")),
             ("a/{*x}/tune", "a/tune", None),
         ] {
-            let params = capture(pattern, path);
+            let params = capture(pattern, path).map(|values| Params(values.into()));
             assert_eq!(
                 params.as_ref().map(|params| params.get("x")),
                 expected,

@@ -167,9 +167,9 @@ pub struct Matched<'r, C> {
     /// Canonical values; `None` if the route rejects the name.
     pub params: Option<Params>,
     /// The path with the canonical name.
-    pub canonical: String,
+    pub canonical: Arc<str>,
     /// The path that OpenBao's ACL checks; `None` if OpenBao has no route for it.
-    pub reference: Option<String>,
+    pub reference: Option<Arc<str>>,
     /// It matched only through [`Route::tolerate_slash`].
     pub has_extra_slash: bool,
 }
@@ -400,11 +400,15 @@ impl<C> Route<C> {
         let has_extra_slash = exact.is_none();
         let trimmed = self.tolerates_slash.then(|| path.trim_end_matches('/'));
         let mut params = exact.or_else(|| capture(self.pattern, trimmed?))?;
-        let (mut canonical, mut reference) = (Some(path.to_owned()), Some(path.to_owned()));
-        if let Some((_, value)) = params.0.first_mut() {
+        let sent = Arc::<str>::from(path);
+        let (mut canonical, mut reference) = (Some(Arc::clone(&sent)), Some(Arc::clone(&sent)));
+        if let Some((_, value)) = params.first_mut() {
             let (before, rest) = path.split_at(self.pattern.find('{')?);
             let after = &rest[value.len()..];
-            let respelled = |name: &str| format!("{before}{name}{after}");
+            let respelled = |name: &str| match name == value {
+                true => Arc::clone(&sent),
+                false => [before, name, after].concat().into(),
+            };
             let name = (self.name.canonical)(value);
             reference = (self.name.reference)(value).as_deref().map(respelled);
             canonical = name.as_deref().map(respelled);
@@ -412,8 +416,8 @@ impl<C> Route<C> {
         }
         Some(Matched {
             route: self,
-            params: canonical.is_some().then_some(params),
-            canonical: canonical.unwrap_or_else(|| path.to_owned()),
+            params: canonical.is_some().then(|| Params(params.into())),
+            canonical: canonical.unwrap_or(sent),
             reference,
             has_extra_slash,
         })

@@ -51,7 +51,7 @@ pub(crate) async fn canonicalize<C>(
             "entity/name/" => store.entities.named(name).map(|entity| entity.name.clone()),
             _ => store.groups.named(name).map(|group| group.name.clone()),
         };
-        matched.canonical = format!("{folder}{}", stored.unwrap_or_else(|| folded(name)));
+        matched.canonical = format!("{folder}{}", stored.unwrap_or_else(|| folded(name))).into();
     }
     Ok(())
 }

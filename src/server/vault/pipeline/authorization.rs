@@ -92,13 +92,8 @@ impl Pipeline {
         }
         let mut creates = None;
         if !acl.is_root() && !matches!(access, Access::AnyToken | Access::OptionalToken) {
-            if matches!(request.method, Method::Update | Method::Recover)
-                && let Some((mount, key)) = target.mount.as_ref().zip(target.locate(session).await?)
-            {
-                let key = storage_prefix(mount, Some(&token))? + &key;
-                creates = session.stored(&key).await?.is_none().then_some(key);
-            }
-            visitor.page_max = check_request(&acl, target, request, creates.is_some())?;
+            (visitor.page_max, creates) =
+                check_entry(session, &acl, target, request, &token).await?;
         }
         Ok(Permit {
             token: Some(token),
@@ -140,6 +135,29 @@ impl Pipeline {
     }
 }
 
+/// As [`check_request`]. Also returns the entry that a write may only create.
+async fn check_entry(
+    session: &Session,
+    acl: &Acl,
+    target: &Target,
+    request: &Request,
+    token: &Token,
+) -> Result<(u64, Option<String>)> {
+    let verdict = check_request(acl, target, request, false);
+    // A client that may both create and update needs no lookup.
+    if matches!(request.method, Method::Update | Method::Recover)
+        && let as_creation = check_request(acl, target, request, true)
+        && (verdict.is_err() || as_creation.is_err())
+        && let Some((mount, key)) = target.mount.as_ref().zip(target.locate(session).await?)
+    {
+        let key = storage_prefix(mount, Some(token))? + &key;
+        if session.stored(&key).await?.is_none() {
+            return Ok((as_creation?, Some(key)));
+        }
+    }
+    Ok((verdict?, None))
+}
+
 /// Checks both spellings of the path. Returns the page size for a list; 0 is unlimited.
 fn check_request(acl: &Acl, target: &Target, request: &Request, creates: bool) -> Result<u64> {
     let path = request.path.as_str();
@@ -153,9 +171,9 @@ fn check_request(acl: &Acl, target: &Target, request: &Request, creates: bool) -
         check(acl, &Ask::new(Operation::Read, source), Access::Token)?;
     }
     let parameters = parameters(request);
-    let check_in = |acl: &Acl, mut path: String, creates: bool| {
+    let check_in = |acl: &Acl, mut path: Cow<'_, str>, creates: bool| {
         if request.method == Method::List && !path.ends_with('/') {
-            path.push('/');
+            path.to_mut().push('/');
         }
         let ask = Ask {
             operation: operation_of(request, creates),
@@ -169,9 +187,12 @@ fn check_request(acl: &Acl, target: &Target, request: &Request, creates: bool) -
         }
         Ok(page_max)
     };
-    let whole = |rest: &str| format!("{}{rest}", target.prefix);
-    let check_as = |rest: &str, creates: bool| check_in(acl, whole(rest), creates);
     let sent = &path[target.prefix.len()..];
+    let whole = |rest: &str| match rest == sent {
+        true => Cow::Borrowed(path),
+        false => Cow::Owned(format!("{}{rest}", target.prefix)),
+    };
+    let check_as = |rest: &str, creates: bool| check_in(acl, whole(rest), creates);
     let Some(matched) = &target.matched else {
         return check_as(sent, false);
     };
@@ -192,7 +213,7 @@ fn check_request(acl: &Acl, target: &Target, request: &Request, creates: bool) -
             let caseless = acl.caseless(name, fold);
             let path = fold.apply(&whole(&matched.canonical), name);
             if is_due || caseless.has_denial(&path, is_list) {
-                own_max = check_in(&caseless.rules, path, creates)?;
+                own_max = check_in(&caseless.rules, path.into(), creates)?;
             }
         }
     } else if !is_canonical {

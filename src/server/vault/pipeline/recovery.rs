@@ -65,7 +65,7 @@ async fn recover(call: &Call, route: &Route, snapshot: Arc<Session>) -> Result<R
         // The ACL checked the source as it was sent, so no other spelling may name a secret.
         let matched = source.matched.as_ref().filter(|matched| {
             matched.route.pattern == route.pattern
-                && matched.canonical == path[source.prefix.len()..]
+                && *matched.canonical == path[source.prefix.len()..]
         });
         let Some(params) = matched.and_then(|matched| matched.params.clone()) else {
             return bad("the source must be a secret's data path, without empty segments");

@@ -93,7 +93,7 @@ impl Trail {
             return Ok(());
         }
         let mount = target.mount.as_ref().map(|mount| &mount.entry);
-        let canonical = target.matched.as_ref().map(|it| it.canonical.as_str());
+        let canonical = target.matched.as_ref().map(|it| &*it.canonical);
         let route = (mount, target.prefix.as_str(), canonical);
         let Some(verdict) = quotas.charge(session, route, request).await? else {
             return Ok(());

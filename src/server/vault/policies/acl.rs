@@ -9,6 +9,7 @@
 use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -82,8 +83,6 @@ pub(crate) struct Acl {
     prefixes: BTreeMap<String, Permissions>,
     /// With `+` for whole segments, and perhaps a `*` at the end.
     segments: BTreeMap<String, Permissions>,
-    /// The longest pattern, which bounds the cost of matching a long path.
-    pattern_bytes_max: usize,
     /// Upper limits by glob: they grant nothing, and deny what they do not allow.
     unresolved: BTreeMap<String, Permissions>,
     /// A glob can span segments, so a [`Caseless`] copy folds all of it, and all of a path.
@@ -125,7 +124,6 @@ impl Acl {
                 Pattern::Template(_) => continue,
                 Pattern::Unresolved(glob) => (&mut acl.unresolved, glob),
             };
-            acl.pattern_bytes_max = acl.pattern_bytes_max.max(path.len());
             add(table, path.clone(), &rule.permissions);
         }
         acl
@@ -191,8 +189,6 @@ impl Acl {
             exact: fold(&self.exact, name),
             prefixes: fold(&self.prefixes, name),
             segments: fold(&self.segments, name),
-            // A lowercase letter may take more bytes.
-            pattern_bytes_max: 2 * self.pattern_bytes_max,
             unresolved: fold(&self.unresolved, ALL_SEGMENTS),
             glob_fold: Some(kind),
             caseless: Mutex::default(),
@@ -324,7 +320,10 @@ impl Acl {
 
     /// The most specific pattern that fits.
     fn fitting(&self, path: &str) -> Option<&Permissions> {
-        let prefix = longest_prefix(&self.prefixes, path, self.pattern_bytes_max);
+        let prefix = longest_prefix(&self.prefixes, path);
+        if self.segments.is_empty() {
+            return prefix.map(|(_, permissions)| permissions);
+        }
         let prefix = prefix.map(|(prefix, permissions)| (Rank::of_prefix(prefix), permissions));
         let parts: Vec<&str> = path.split('/').collect();
         let segments = self.segment_candidates(&parts).into_iter();
@@ -374,15 +373,20 @@ fn add(table: &mut BTreeMap<String, Permissions>, path: String, permissions: &Pe
     entry.or_insert_with(|| permissions.clone());
 }
 
+/// A prefix of `path` sorts before it, and is also a prefix of every key in between.
 fn longest_prefix<'t>(
     table: &'t BTreeMap<String, Permissions>,
-    path: &str,
-    longest: usize,
+    mut path: &str,
 ) -> Option<(&'t str, &'t Permissions)> {
-    let ends = (0..=path.len().min(longest)).rev();
-    let mut beginnings = ends.filter_map(|end| path.get(..end));
-    let found = beginnings.find_map(|beginning| table.get_key_value(beginning));
-    found.map(|(prefix, permissions)| (prefix.as_str(), permissions))
+    loop {
+        let before = (Bound::Unbounded, Bound::Included(path));
+        let (key, permissions) = table.range::<str, _>(before).next_back()?;
+        let mut pairs = path.char_indices().zip(key.chars());
+        match pairs.find(|((_, one), other)| one != other) {
+            Some(((common, _), _)) => path = &path[..common],
+            None => return Some((key, permissions)),
+        }
+    }
 }
 
 /// `+` fits any one segment; a `*` at the end fits the rest.

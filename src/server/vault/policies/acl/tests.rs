@@ -337,3 +337,16 @@ fn unresolved_deny_covers_every_spelling_when_its_glob_spans_segments() {
     assert!(caseless.has_denial("auth/EU/approle/role/prod", false));
     assert!(!caseless.has_denial("auth/EU/approle/role/test", false));
 }
+
+proptest::proptest! {
+    #[test]
+    fn longest_prefix_is_that_of_a_linear_search(
+        keys in proptest::collection::vec("[abéè/]{0,4}", 0..30),
+        path in "[abéè/]{0,6}",
+    ) {
+        let table = keys.iter().map(|key| (key.clone(), Permissions::default())).collect();
+        let expected = keys.iter().filter(|key| path.starts_with(*key)).max();
+        let found = longest_prefix(&table, &path).map(|(key, _)| key);
+        proptest::prop_assert_eq!(found, expected.map(String::as_str));
+    }
+}
