@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_server::vault::Output;
 use hyper::StatusCode;
 use hyper::header::CONTENT_TYPE;
 use serde_json::{Map, Value};
@@ -12,7 +13,8 @@ use serde_json::{Map, Value};
 use super::errors::{self, Spelling};
 use super::reply::{self, Reply};
 use super::request::{Arrival, BufferedCall, Call, token};
-use super::router::{Router, to_its_end, wrong_method};
+use super::router::{Router, wrong_method};
+use super::uncancelled::Uncancelled;
 use super::urlencoded;
 use crate::vault::{self, Method, Request};
 
@@ -35,11 +37,14 @@ pub(super) async fn serve(router: &Router, call: Call, arrival: &Arrival) -> Rep
             Some(body) => body,
             None => operation.body(&call).unwrap_or_default(),
         };
-        let vault = Arc::clone(&router.vault);
         let request = operation.request(&call, body, arrival.forwarded);
+        let served = Uncancelled::new(Arc::clone(&router.vault).serve(request));
         let method = operation.method;
         async move {
-            let response = to_its_end(async move { vault.handle(request).await }).await?;
+            let response = match served.await? {
+                Output::Encoded(encoded) => return Ok(reply::encoded(&encoded)),
+                Output::Decoded(response) => response,
+            };
             Ok(match method {
                 Method::Help => reply::help(response),
                 Method::List if is_long_list(&response) => {

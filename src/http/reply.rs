@@ -4,6 +4,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use chrono::{DateTime, Utc};
+use holdfast_server::vault::Encoded;
 use hyper::header::{
     CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, STRICT_TRANSPORT_SECURITY,
 };
@@ -131,6 +132,19 @@ pub fn logical(response: vault::Response) -> Reply {
     bare(status, &envelope)
 }
 
+/// The same envelope around data that is already JSON.
+pub(super) fn encoded(response: &Encoded) -> Reply {
+    let mut text = Vec::with_capacity(response.data.len() + 192);
+    text.extend_from_slice(br#"{"request_id":""#);
+    text.extend_from_slice(vault::Exchange::request_id().as_bytes());
+    text.extend_from_slice(br#"","lease_id":"","renewable":false,"lease_duration":"#);
+    serde_json::to_writer(&mut text, &response.lease_duration).expect("numbers always encode");
+    text.extend_from_slice(br#","data":"#);
+    text.extend_from_slice(response.data.trim_ascii_end());
+    text.extend_from_slice(b",\"wrap_info\":null,\"warnings\":null,\"auth\":null}\n");
+    typed(StatusCode::OK, "application/json", full(text))
+}
+
 fn without_envelope(status: StatusCode, response: vault::Response) -> Reply {
     let mut fields = response.data.unwrap_or_default();
     if !response.warnings.is_empty() {
@@ -207,6 +221,23 @@ mod tests {
             let time = UNIX_EPOCH + Duration::new(seconds, nanoseconds);
             assert_eq!(rfc3339(time), text);
         }
+    }
+
+    #[tokio::test]
+    async fn encoded_data_has_the_same_envelope() {
+        use http_body_util::BodyExt;
+        let response = Encoded {
+            data: b"{\"a\":[1.0,\"b\"]}\n".to_vec().into(),
+            lease_duration: 7,
+        };
+        let both = async { [encoded(&response), logical(response.decode().unwrap())] };
+        let [one, other] = vault::Exchange::scope(Some(Default::default()), both).await;
+        assert_eq!(
+            (one.status(), one.headers()),
+            (other.status(), other.headers())
+        );
+        let text = async |reply: Reply| reply.collect().await.unwrap().to_bytes();
+        assert_eq!(text(one).await, text(other).await);
     }
 
     #[test]

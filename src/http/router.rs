@@ -2,18 +2,16 @@
 //! decides what happens when this node is not the one to answer.
 
 use std::future::Future;
-use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::FutureExt;
 use holdfast_server::vault::{Refusal, note_refusal};
 use hyper::{HeaderMap, Method, Request, StatusCode};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use super::admission::{self, Admission, CHARGE, CHECK_TOKEN, Charge, Memory};
+use super::admission::{self, Admission, CHECK_TOKEN, Charge, Memory};
 use super::body::{Body, empty, full, within};
 use super::complexity::JsonLimits;
 use super::errors::Spelling;
@@ -23,13 +21,13 @@ use super::reply::{self, NOT_DONE, Reply, add_common_headers};
 use super::request::{Arrival, BufferedCall, Call, flag, namespace, token};
 use super::service::VaultService;
 use super::spool::Spool;
-use super::uncancelled::Uncancelled;
+use super::uncancelled::{Uncancelled, in_current_context};
 use super::upload::Uploads;
 use super::{
     controls, errors, health, init, leader, logical, metrics, raft, seal, snapshot, upload,
 };
 use crate::physical::PhysicalError;
-use crate::vault::{Endpoint, Exchange, VaultError, client_address, with_client_address};
+use crate::vault::{Endpoint, VaultError};
 
 /// What status replies say of this server.
 #[derive(Clone, Debug)]
@@ -327,13 +325,8 @@ pub(super) fn finished(mut reply: Reply, head_only: bool, identity: &Identity) -
 /// nobody reads is cheaper than a change done by half.
 pub(super) fn to_its_end<T: Send + 'static>(
     request: impl Future<Output = Result<T, VaultError>> + Send + 'static,
-) -> Uncancelled<Result<T, VaultError>> {
-    let request = CHARGE.scope(CHARGE.try_with(Clone::clone).ok().flatten(), request);
-    let request = Exchange::scope(Exchange::current(), request);
-    let request = with_client_address(client_address(), request);
-    Uncancelled::new(AssertUnwindSafe(request).catch_unwind().map(|outcome| {
-        outcome.unwrap_or_else(|_| Err(VaultError::Internal("request handler stopped".into())))
-    }))
+) -> Uncancelled<T> {
+    Uncancelled::new(Box::pin(in_current_context(request)))
 }
 
 /// Marks a forwarded request's reply: not executed, try elsewhere.

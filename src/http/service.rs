@@ -5,9 +5,11 @@ use std::fs::File;
 use std::io::Write;
 use std::sync::Arc;
 
+use holdfast_server::vault::{Output, serve};
 use serde_json::{Map, Value};
 use zeroize::Zeroizing;
 
+use super::uncancelled::in_current_context;
 use crate::physical::BoxFuture;
 use crate::physical::measure::Metric;
 use crate::vault::{
@@ -36,6 +38,12 @@ pub type ArchiveWriter = Box<dyn FnOnce(&mut dyn Write) -> std::io::Result<()> +
 pub trait VaultService: Send + Sync + 'static {
     /// A logical path.
     fn handle(&self, request: Request) -> BoxFuture<'_, Result<Response, VaultError>>;
+    /// As [`Self::handle`], in the context of the current request wherever the future runs.
+    #[doc(hidden)]
+    fn serve(self: Arc<Self>, request: Request) -> BoxFuture<'static, Result<Output, VaultError>> {
+        let served = async move { self.handle(request).await.map(Output::Decoded) };
+        Box::pin(in_current_context(served))
+    }
     /// Validates a token without spending a use, before a large body is read.
     /// The default accepts every token and leaves the decision to `handle`.
     fn check_token(&self, _token: Token) -> BoxFuture<'_, Result<(), VaultError>> {
@@ -120,6 +128,10 @@ impl VaultService for Arc<Vault> {
 
     fn handle(&self, request: Request) -> BoxFuture<'_, Result<Response, VaultError>> {
         Box::pin(Vault::handle(self, request))
+    }
+
+    fn serve(self: Arc<Self>, request: Request) -> BoxFuture<'static, Result<Output, VaultError>> {
+        serve(Arc::clone(&*self), request)
     }
 
     fn check_token(&self, token: Token) -> BoxFuture<'_, Result<(), VaultError>> {

@@ -7,6 +7,7 @@
 mod backend;
 pub mod cidrs;
 mod context;
+mod encoded;
 mod error;
 pub mod fairness;
 pub mod fields;
@@ -22,6 +23,7 @@ mod upgrade;
 
 pub use backend::{AuthMethod, Backend, Class, Grant, Issued, LoginRole, Renew, TidyStep};
 pub use context::{Context, Environment, LeaseLimits, Storage};
+pub use encoded::{Encoded, Output};
 pub use error::{VaultError, bad, malformed};
 pub use fields::Fields;
 pub use listing::{NameCodec, Page, is_scan, page_response};

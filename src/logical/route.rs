@@ -4,7 +4,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use super::pattern::capture;
-use super::{Body, Context, Grant, Method, Name, Params, Response, Schema, Storage, VaultError};
+use super::{
+    Body, Context, Encoded, Grant, Method, Name, Params, Response, Schema, Storage, VaultError,
+};
 
 /// A future that owns its data.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -76,6 +78,8 @@ impl std::fmt::Debug for Suspended {
 pub enum Reply {
     /// The response for the client.
     Response(Response),
+    /// The same, for a read whose data is already JSON. The server commits nothing.
+    Encoded(Encoded),
     /// The credentials are valid; the server issues the token.
     Login(Box<Grant>),
     /// The credentials are wrong, which counts towards a lockout.

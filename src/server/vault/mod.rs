@@ -61,6 +61,7 @@ pub use backup::{AcceptedSnapshot, PreparedSnapshot, Scratch, ScratchError, Snap
 pub use {auto_seal::fuzzing::fuzz_seal, replication::fuzzing::fuzz_replication};
 
 pub use crate::logical::fairness::Source;
+pub use crate::logical::{Encoded, Output};
 pub use join::{JoinFailure, LeaderApi, LeaderApiError, MemberSeal};
 pub use pipeline::RequestContext;
 #[doc(hidden)]
@@ -71,7 +72,7 @@ pub use seal::{AutoSealStatus, MIGRATION, refuse_migrating};
 pub use service::ambient::{client_address, with_client_address};
 #[doc(hidden)]
 pub use service::{
-    bootstrap_with_share, note_refusal, problems::problems, reload_seal_credentials,
+    bootstrap_with_share, note_refusal, problems::problems, reload_seal_credentials, serve,
 };
 #[doc(hidden)]
 pub use settings::{AuditDevice, AuditSettings, Settings, UserLockout};

@@ -1,13 +1,14 @@
 //! KV version 1: one JSON object a path, stored as OpenBao's passthrough
 //! engine stores it.
 
+use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::{Map, Value};
-use zeroize::Zeroizing;
 
 use crate::logical::fields::seconds_of;
 use crate::logical::{
-    Backend, Class, Context, GoDuration, LeaseLimits, Response, Route, Schema, VaultError, bad,
-    malformed,
+    Backend, Class, Context, Encoded, GoDuration, LeaseLimits, Reply, Response, Route, Schema,
+    VaultError, bad, malformed,
 };
 
 pub const BACKEND: Backend = Backend {
@@ -43,20 +44,33 @@ fn routes() -> Vec<Route<Context>> {
     ]
 }
 
-async fn read(cx: Context) -> Result<Response, VaultError> {
+/// Which of the fields that [`lease`] reads a secret has.
+#[derive(Deserialize)]
+struct LeaseFields {
+    ttl: Option<IgnoredAny>,
+    lease: Option<IgnoredAny>,
+}
+
+async fn read(cx: Context) -> Result<Reply, VaultError> {
     let path = cx.param("path");
     if names_nothing(path) {
         return Err(VaultError::NotFound);
     }
     let json = cx.storage().get(path).await?.ok_or(VaultError::NotFound)?;
+    if Encoded::check(&json).is_some_and(|has: LeaseFields| has.ttl.or(has.lease).is_none()) {
+        return Ok(Reply::Encoded(Encoded {
+            data: json,
+            lease_duration: lease(cx.leases(), &Map::new()).0,
+        }));
+    }
     let data = serde_json::from_slice(&json).map_err(|_| malformed(cx.raw_path()))?;
     let (lease_duration, warnings) = lease(cx.leases(), &data);
-    Ok(Response {
+    Ok(Reply::Response(Response {
         data: Some(data),
         lease_duration,
         warnings,
         ..Response::default()
-    })
+    }))
 }
 
 async fn list(cx: Context) -> Result<Response, VaultError> {
@@ -73,8 +87,7 @@ async fn write(cx: Context) -> Result<(), VaultError> {
     let Some(body) = cx.body() else {
         return bad("missing data fields");
     };
-    let json = serde_json::to_vec(body).expect("JSON values always encode");
-    cx.storage().put(cx.param("path"), &Zeroizing::new(json));
+    cx.storage().put(cx.param("path"), &Encoded::json(body));
     Ok(())
 }
 

@@ -8,7 +8,7 @@ use super::context::RequestContext;
 use super::routing::Target;
 use super::trail::Trail;
 use super::{Exchange, Pipeline};
-use crate::logical::Access;
+use crate::logical::{Access, Output};
 use crate::physical::RaftRole;
 use crate::vault::policies::Operation;
 use crate::vault::storage::Session;
@@ -64,7 +64,7 @@ impl Exchange {
             return Ok(());
         };
         let result = match status.is_success() {
-            true => Ok(Response::default()),
+            true => Ok(Output::Decoded(Response::default())),
             false => Err(VaultError::Internal(status.to_string())),
         };
         progress.trail.log_response(&result).await
@@ -207,7 +207,9 @@ impl Pipeline {
                     .log_request(&session, &target, request, &Visitor::default(), error)
                     .await?;
             }
-            trail.log_response(&Ok(Response::default())).await
+            trail
+                .log_response(&Ok(Output::Decoded(Response::default())))
+                .await
         };
         if let Err(error) = Box::pin(logged).await {
             tracing::debug!(%error, "did not audit a refused request");

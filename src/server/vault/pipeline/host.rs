@@ -37,7 +37,7 @@ async fn run(call: Call, handler: Handler<Context>) -> Result<Reply> {
     }
     match handler(context).await? {
         Reply::Response(response) => call.commit(&storage, response).await,
-        reply @ (Reply::Retry | Reply::Suspend(_)) => Ok(reply),
+        reply @ (Reply::Encoded(_) | Reply::Retry | Reply::Suspend(_)) => Ok(reply),
         Reply::Tidy(response) => {
             call.owner.pipeline.logins.tidy_wanted.notify_one();
             Ok(response.into())

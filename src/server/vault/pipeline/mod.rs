@@ -25,7 +25,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use crate::logical::{Access, Context, Credential, Handler, Page, Reply, bad, is_scan};
+use crate::logical::{Access, Context, Credential, Handler, Output, Page, Reply, bad, is_scan};
 use crate::physical::PhysicalError;
 use crate::vault::backup::Backups;
 use crate::vault::controls::Controls;
@@ -119,10 +119,11 @@ impl Pipeline {
         self: &Arc<Self>,
         request: Request,
         mut context: RequestContext,
-    ) -> Result<Response> {
+    ) -> Result<Output> {
         if self.storage.is_sealed() {
             return Box::pin(self.owners.backups.founding_status(&request))
                 .await
+                .map(Output::Decoded)
                 .ok_or(VaultError::Sealed);
         }
         let is_read = matches!(request.method, Method::Read | Method::List | Method::Help);
@@ -153,7 +154,7 @@ impl Pipeline {
         request: &Arc<Request>,
         context: &RequestContext,
         trail: &mut Trail,
-    ) -> Result<Response> {
+    ) -> Result<Output> {
         let (mut visitor, mut login_turn, mut has_waited) = (Visitor::default(), None, false);
         let mut suspended: Option<(Option<Arc<StoredMount>>, Handler<Context>)> = None;
         for _ in 0..ATTEMPTS_MAX {
@@ -200,6 +201,8 @@ impl Pipeline {
             }
             let response = match reply.map_err(|error| visitor.failure(error))? {
                 Reply::Response(response) => response,
+                Reply::Encoded(encoded) if request.wrap_ttl.is_some() => encoded.decode()?,
+                Reply::Encoded(encoded) => return Ok(Output::Encoded(encoded)),
                 Reply::Suspend(work) => {
                     context.client.turn.as_deref().inspect(|turn| turn.leave());
                     suspended = Some((mount, work.0.await?));
@@ -209,7 +212,8 @@ impl Pipeline {
             };
             return self
                 .page_and_wrap(request, access, &visitor, response)
-                .await;
+                .await
+                .map(Output::Decoded);
         }
         Err(PhysicalError::Busy.into())
     }

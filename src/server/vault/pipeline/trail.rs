@@ -9,6 +9,7 @@ use super::Exchange;
 use super::context::RequestContext;
 use super::host::storage_prefix;
 use super::routing::Target;
+use crate::logical::Output;
 use crate::vault::controls::audit::{Broker, Record};
 use crate::vault::controls::{Controls, Loaded};
 use crate::vault::mounts::{MountEntry, MountTable};
@@ -153,14 +154,15 @@ impl Trail {
     }
 
     /// Records the result, on the devices that were enabled when the request arrived.
-    pub(super) async fn log_response(self, result: &Result<Response>) -> Result<()> {
+    pub(super) async fn log_response(self, result: &Result<Output>) -> Result<()> {
         let Some((controls, mut record)) = self.controls.zip(self.logged) else {
             return Ok(());
         };
         let entry = &mut Arc::make_mut(&mut record).entry;
         entry["type"] = json!("response");
         match result {
-            Ok(response) => entry["response"] = describe_response(response),
+            Ok(Output::Decoded(response)) => entry["response"] = describe_response(response),
+            Ok(Output::Encoded(json)) => entry["response"] = describe_response(&json.decode()?),
             Err(VaultError::NotFound) => {}
             Err(error) if entry["error"].is_null() => entry["error"] = json!(error.to_string()),
             Err(_) => {}

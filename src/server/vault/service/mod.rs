@@ -9,6 +9,7 @@ mod status;
 
 use std::sync::Arc;
 
+use crate::logical::Output;
 use crate::peer::link::Acceptor;
 use crate::physical::PhysicalError;
 use crate::vault::auto_seal::Seals;
@@ -29,7 +30,7 @@ impl Vault {
     /// See [`VaultError`]. `Standby` asks the caller to forward; a request
     /// that was forwarded already gets `NoActiveNode` instead.
     pub async fn handle(&self, request: Request) -> Result<Response, VaultError> {
-        self.pipeline.handle(request, ambient::current()).await
+        self.handle_with(request, ambient::current()).await
     }
 
     /// As [`Self::handle`], for the client that `context` describes.
@@ -38,7 +39,10 @@ impl Vault {
         request: Request,
         context: RequestContext,
     ) -> Result<Response, VaultError> {
-        self.pipeline.handle(request, context).await
+        self.pipeline
+            .handle(request, context)
+            .await?
+            .into_response()
     }
 
     /// `PUT sys/init`: returns the key shares and the root token, once. A Shamir node stays sealed.
@@ -200,6 +204,16 @@ impl Vault {
         self.authorize(&session, token, Operation::Update, &[path])
             .await
     }
+}
+
+/// As [`Vault::handle`], but the response may be encoded, and the future may outlive the scope of
+/// the current request.
+pub fn serve(
+    vault: Arc<Vault>,
+    request: Request,
+) -> crate::logical::BoxFuture<Result<Output, VaultError>> {
+    let context = ambient::current();
+    Box::pin(async move { vault.pipeline.handle(request, context).await })
 }
 
 /// Takes one key share for a forced bootstrap, and performs it with the last. Returns how many
