@@ -102,6 +102,8 @@ impl Complexity {
 fn skip_string(rest: &mut &[u8]) -> u64 {
     let mut length = 0;
     loop {
+        let plain = memchr::memchr2(b'"', b'\\', rest).unwrap_or(rest.len());
+        (*rest, length) = (&rest[plain..], length + plain as u64);
         match *rest {
             [] => return length,
             [b'"', after @ ..] => {

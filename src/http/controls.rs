@@ -1,5 +1,6 @@
 //! The HTTP side of CORS, rate-limit quotas and auditing.
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use hyper::header::{self, HeaderMap, HeaderValue};
@@ -23,14 +24,14 @@ pub(super) async fn serve(
     arrival: &Arrival,
     limits: Option<JsonLimits>,
 ) -> Reply {
-    let mut cors_headers = HeaderMap::new();
+    let mut cors_headers = None;
     if let Some(origin) = call
         .headers
         .get(header::ORIGIN)
         .filter(|origin| !origin.is_empty())
     {
         match Box::pin(cors(router, &call.method, &call.headers, origin)).await {
-            Ok(headers) => cors_headers = headers,
+            Ok(headers) => cors_headers = Some(headers),
             Err(reply) => return *reply,
         }
     }
@@ -39,12 +40,13 @@ pub(super) async fn serve(
     let query = call.uri.query().filter(|_| admitted.is_ok());
     let query = urlencoded::query(query.unwrap_or_default());
     let exchange = Exchange::new(call.path.clone(), query, call.headers.clone());
-    let served = async {
+    // A scope takes its future by value, so pinning it first saves a copy.
+    let served = pin!(async {
         match admitted {
-            Ok(charge) => CHARGE.scope(charge, router.api(call, arrival)).await,
+            Ok(charge) => CHARGE.scope(charge, pin!(router.api(call, arrival))).await,
             Err(reply) => router.refuse(&call.method, &call.headers, reply).await,
         }
-    };
+    });
     let mut reply = Exchange::scope(Some(Arc::clone(&exchange)), served).await;
     if let Err(error) = exchange.finish(reply.status()).await {
         reply = errors::reply(&error, Spelling::Logical);
@@ -55,7 +57,9 @@ pub(super) async fn serve(
     for &(name, value) in exchange.quota_headers.get().into_iter().flatten() {
         reply.headers_mut().entry(name).or_insert(value.into());
     }
-    reply.headers_mut().extend(cors_headers);
+    if let Some(headers) = cors_headers {
+        reply.headers_mut().extend(headers);
+    }
     reply
 }
 

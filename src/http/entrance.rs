@@ -98,10 +98,21 @@ impl Entrance {
             return refusal;
         }
         let present = self.state.borrow().clone();
-        let (before, seal_type) = match present {
-            State::Open(router) => return router.route(request, arrival).await,
-            State::Opening(before, seal_type) => (before, seal_type),
-        };
+        match present {
+            State::Open(router) => router.route(request, arrival).await,
+            State::Opening(before, seal_type) => {
+                Box::pin(self.route_while_opening(request, arrival, &before, seal_type)).await
+            }
+        }
+    }
+
+    async fn route_while_opening(
+        &self,
+        request: Request<Body>,
+        arrival: &Arrival,
+        before: &Before,
+        seal_type: &str,
+    ) -> Reply {
         let head_only = request.method() == Method::HEAD;
         let told = match target(request.uri().path()) {
             Target::Api(path) if Endpoint::is_at(&path, Endpoint::is_status) => Some(path),

@@ -371,12 +371,14 @@ impl Parser<'_> {
     }
 }
 
+/// The length of the text before the next quote, escape or control character.
 fn plain_length(bytes: &[u8]) -> usize {
-    let mut rest = bytes;
-    while let [b' ' | b'!' | b'#'..=b'[' | b']'..=u8::MAX, after @ ..] = rest {
-        rest = after;
+    let plain = &bytes[..memchr::memchr2(b'"', b'\\', bytes).unwrap_or(bytes.len())];
+    // Unlike a search, the minimum is vectorized.
+    match plain.iter().copied().min() {
+        Some(..b' ') => plain.iter().take_while(|byte| b' ' <= **byte).count(),
+        _ => plain.len(),
     }
-    bytes.len() - rest.len()
 }
 
 fn unexpected_end() -> JsonError {

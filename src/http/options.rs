@@ -53,7 +53,8 @@ impl ListenerOptions {
         arrival: &Arrival,
         peer: Option<IpAddr>,
     ) -> Reply {
-        let asset = Asset::at(request.uri().path()).filter(|_| self.is_page(&request, arrival));
+        let is_page = self.is_page(&request, arrival);
+        let asset = is_page.then(|| Asset::at(request.uri().path())).flatten();
         let routed = self.route(entrance, request, arrival, peer).await;
         let mut reply = routed.unwrap_or_else(|(status, text)| {
             let mut refusal = reply::errors(status, &[text]);
@@ -140,7 +141,8 @@ impl ListenerOptions {
         let redacts =
             !self.redacted.is_empty() && (path_is(is_status) || path_is(is_replication_status));
         let time_max = self.request_time_max.filter(|_| !path_is(is_streamed));
-        let routed = with_client_address(client, entrance.route(request, arrival));
+        let routed = std::pin::pin!(entrance.route(request, arrival));
+        let routed = with_client_address(client, routed);
         let reply = match time_max {
             None => routed.await,
             Some(limit) => tokio::time::timeout(limit, routed).await.map_err(|_| {
@@ -149,7 +151,7 @@ impl ListenerOptions {
             })?,
         };
         Ok(if redacts {
-            self.redact(reply).await
+            Box::pin(self.redact(reply)).await
         } else {
             reply
         })

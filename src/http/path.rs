@@ -23,6 +23,23 @@ pub enum Target {
 /// Judges a path as sent (no query).
 #[must_use]
 pub fn target(encoded: &str) -> Target {
+    if let Some(path) = encoded.strip_prefix("/v1/").filter(|path| is_plain(path)) {
+        return Target::Api(path.into());
+    }
+    decoded_target(encoded)
+}
+
+/// Whether neither decoding nor cleaning can change a path below `/v1/`.
+fn is_plain(path: &str) -> bool {
+    let mut previous = b'/';
+    let is_ordinary = |byte| match (std::mem::replace(&mut previous, byte), byte) {
+        (b'/', b'/' | b'.') | (_, b'%') => false,
+        _ => byte.is_ascii_graphic(),
+    };
+    path != "sys" && path.bytes().all(is_ordinary)
+}
+
+fn decoded_target(encoded: &str) -> Target {
     let decoded = match percent_decode(encoded, Plus::IsItself) {
         Ok(decoded) => decoded,
         Err(reason) => return Target::Malformed(reason),
@@ -102,6 +119,13 @@ pub fn percent_decode(text: &str, plus: Plus) -> Result<String, &'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn shortcut_agrees_with_decoding(path in "/v1/(sys|%2e|[a/./% \\t\\\\é]){0,6}") {
+            proptest::prop_assert_eq!(target(&path), decoded_target(&path));
+        }
+    }
 
     #[test]
     fn target_as_a_real_server_judges() {

@@ -240,7 +240,7 @@ impl Router {
             }
             if doer == Doer::ActiveNode {
                 if flag(&call.headers, "x-vault-no-request-forwarding") {
-                    return self.redirect_to_active(&call.uri).await;
+                    return Box::pin(self.redirect_to_active(&call.uri)).await;
                 }
                 if let Some(reply) = Box::pin(self.forward(call)).await {
                     return reply;

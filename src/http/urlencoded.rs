@@ -12,6 +12,9 @@ use super::path::{Plus, percent_decode};
 #[must_use]
 pub fn query(text: &str) -> BTreeMap<String, String> {
     let mut parameters: BTreeMap<String, String> = BTreeMap::new();
+    if text.is_empty() {
+        return parameters;
+    }
     for (name, value) in pairs(text).flatten() {
         parameters
             .entry(name)
