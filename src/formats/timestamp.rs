@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use chrono::{DateTime, Datelike as _, Utc};
+use chrono::{DateTime, Datelike as _, Timelike as _, Utc};
 
 /// Seconds and nanoseconds since 1970-01-01T00:00:00Z.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,12 +38,25 @@ impl fmt::Display for Timestamp {
         let (min, max) = (DateTime::<Utc>::MIN_UTC, DateTime::<Utc>::MAX_UTC);
         let limit = if self.seconds < 0 { min } else { max };
         let time = DateTime::from_timestamp(self.seconds, 0).unwrap_or(limit);
-        write!(f, "{:04}-{}", time.year(), time.format("%m-%dT%H:%M:%S"))?;
-        if self.nanoseconds != 0 {
-            let digits = format!("{:09}", self.nanoseconds);
-            write!(f, ".{}", digits.trim_end_matches('0'))?;
+        let mut text = *b"-00-00T00:00:00.000000000";
+        let (month, day) = (time.month(), time.day());
+        let (hour, minute, second) = (time.hour(), time.minute(), time.second());
+        let fields = [
+            (1..3, month),
+            (4..6, day),
+            (7..9, hour),
+            (10..12, minute),
+            (13..15, second),
+            (16..25, self.nanoseconds),
+        ];
+        for (place, mut number) in fields {
+            for digit in text[place].iter_mut().rev() {
+                (*digit, number) = (b'0' + (number % 10) as u8, number / 10);
+            }
         }
-        f.write_str("Z")
+        let text = str::from_utf8(&text).map_err(|_| fmt::Error)?;
+        let text = text.trim_end_matches('0').trim_end_matches('.');
+        write!(f, "{:04}{text}Z", time.year())
     }
 }
 

@@ -1,5 +1,6 @@
 //! What a backend's handler can reach.
 
+use std::any::Any;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -24,6 +25,12 @@ pub trait Storage: Send + Sync {
     /// Like `get`, and the transaction conflicts if the entry changes. The log carries
     /// the expected value, so use it only for read-modify-write.
     async fn get_for_update(&self, key: &str) -> Result<Option<Zeroizing<Vec<u8>>>, VaultError>;
+    /// What `parse` makes of the entry. The server reuses the result until the entry changes, so
+    /// use it for the few entries that most requests read, each with one parser.
+    async fn get_parsed(&self, key: &str, parse: Parse) -> Result<Option<Parsed>, VaultError> {
+        let parsed = |bytes: Zeroizing<Vec<u8>>| parse(&bytes).ok_or_else(|| malformed(key));
+        self.get(key).await?.map(parsed).transpose()
+    }
     /// The sorted names directly below `prefix`; those of folders end in `/`.
     async fn list(&self, prefix: &str) -> Result<Vec<String>, VaultError>;
     /// One page of `list`, at the cost of that page.
@@ -50,6 +57,12 @@ pub trait Storage: Send + Sync {
     /// that mark something as deleted, which a client cannot repeat.
     fn begin_removal(&self) {}
 }
+
+/// A result of [`Storage::get_parsed`].
+pub type Parsed = Arc<dyn Any + Send + Sync>;
+
+/// Parses an entry; `None` if it is malformed.
+pub type Parse = fn(&[u8]) -> Option<Parsed>;
 
 /// A mount's effective lease durations.
 #[derive(Clone, Copy, Debug)]

@@ -22,7 +22,7 @@ pub mod testing;
 mod upgrade;
 
 pub use backend::{AuthMethod, Backend, Class, Grant, Issued, LoginRole, Renew, TidyStep};
-pub use context::{Context, Environment, LeaseLimits, Storage};
+pub use context::{Context, Environment, LeaseLimits, Parse, Parsed, Storage};
 pub use encoded::{Encoded, Output};
 pub use error::{VaultError, bad, malformed};
 pub use fields::Fields;

@@ -1,5 +1,6 @@
 //! Converts and validates request fields.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
@@ -39,9 +40,13 @@ pub(super) fn query_integer(cx: &Context, name: &str) -> Result<i64, VaultError>
 }
 
 /// An object. As in Vault, null is an empty one and a list of objects is merged.
-pub(super) fn map(cx: &Context, name: &str) -> Result<Option<Map<String, Value>>, VaultError> {
+pub(super) fn map<'a>(
+    cx: &'a Context,
+    name: &str,
+) -> Result<Option<Cow<'a, Map<String, Value>>>, VaultError> {
     let parts = match field(cx, name) {
         None => return Ok(None),
+        Some(Value::Object(fields)) => return Ok(Some(Cow::Borrowed(fields))),
         Some(Value::Array(parts)) => parts,
         Some(one) => std::slice::from_ref(one),
     };
@@ -63,7 +68,7 @@ pub(super) fn map(cx: &Context, name: &str) -> Result<Option<Map<String, Value>>
              'map[string]interface {{}}', got unconvertible type '{kind}'"
         ));
     }
-    Ok(Some(merged))
+    Ok(Some(Cow::Owned(merged)))
 }
 
 /// A list, one number, or text with commas. Negative numbers become 0, which is no version.
@@ -118,7 +123,7 @@ pub(super) fn update_custom(
     }
     // OpenBao lets patches exceed the limit, so a restored secret may hold more.
     let keys_max = KEYS_MAX.max(custom.len());
-    for (key, value) in &given {
+    for (key, value) in &*given {
         if is_patch && value.is_null() {
             custom.remove(key);
             continue;

@@ -142,10 +142,8 @@ fn metadata_key(
     params: Params,
 ) -> BoxFuture<Result<String, VaultError>> {
     Box::pin(async move {
-        Ok(Store::open(&*storage, Mode::Read)
-            .await?
-            .locate(params.get("path"))?
-            .0)
+        let store = Store::open(&*storage, Mode::Read).await?;
+        Ok((*store.locate(params.get("path"))?).to_owned())
     })
 }
 

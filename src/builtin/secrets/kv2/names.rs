@@ -4,11 +4,15 @@
 //! folder's path. The nonce is the HMAC of the segment, so a name always encrypts the same.
 //! The stored segment is `1:` and base64(nonce, ciphertext), written as a number in base 62.
 
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::{hkdf, hmac};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use num_bigint::BigUint;
+use quick_cache::Weighter;
+use quick_cache::unsync::Cache;
 use serde::Deserialize;
 use serde_json::json;
 use zeroize::{Zeroize, Zeroizing};
@@ -43,7 +47,31 @@ pub(super) fn check(path: &str) -> Result<(), VaultError> {
 }
 
 /// The mount's key.
-pub(super) struct NameKey(hkdf::Prk);
+pub(super) struct NameKey {
+    key: hkdf::Prk,
+    /// By the plaintext storage key of the folder or the secret.
+    ciphers: Mutex<Cache<String, Arc<FolderCipher>, Bytes>>,
+    encrypted: Mutex<Cache<String, Arc<str>, Bytes>>,
+}
+
+fn lock<T>(cache: &Mutex<T>) -> MutexGuard<'_, T> {
+    cache.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[derive(Clone)]
+struct Bytes;
+
+impl Weighter<String, Arc<FolderCipher>> for Bytes {
+    fn weight(&self, folder: &String, _: &Arc<FolderCipher>) -> u64 {
+        (folder.len() + 4096) as u64
+    }
+}
+
+impl Weighter<String, Arc<str>> for Bytes {
+    fn weight(&self, path: &String, encrypted: &Arc<str>) -> u64 {
+        (path.len() + encrypted.len() + 128) as u64
+    }
+}
 
 impl NameKey {
     /// A new random key, as the JSON of OpenBao's key policy.
@@ -93,11 +121,41 @@ impl NameKey {
         first.key.zeroize();
         let is_known =
             (latest_version, first.convergent_version, key.len()) == (1, CONVERGENT_VERSION, 32);
-        is_known.then(|| Self(hkdf::Salt::new(hkdf::HKDF_SHA256, &[]).extract(&key)))
+        is_known.then(|| Self {
+            key: hkdf::Salt::new(hkdf::HKDF_SHA256, &[]).extract(&key),
+            ciphers: Cache::with_weighter(32, 128 << 10, Bytes).into(),
+            encrypted: Cache::with_weighter(1024, 384 << 10, Bytes).into(),
+        })
+    }
+
+    /// The storage key of `path` below the folder `root`.
+    pub fn encrypt(&self, root: &str, path: &str) -> Result<Arc<str>, VaultError> {
+        let plain = [root, "/", path].concat();
+        if let Some(key) = lock(&self.encrypted).get(&plain) {
+            return Ok(Arc::clone(key));
+        }
+        check(path)?;
+        let (mut key, mut context) = (root.to_owned(), root.to_owned());
+        for segment in segments(path) {
+            key.extend(["/", &self.folder(&context).encrypt(segment)]);
+            context.extend(["/", segment]);
+        }
+        let key = Arc::<str>::from(key);
+        lock(&self.encrypted).insert(plain, Arc::clone(&key));
+        Ok(key)
     }
 
     /// The cipher of the names in the folder whose plaintext storage key is `context`.
-    pub fn folder(&self, context: &str) -> FolderCipher {
+    pub fn folder(&self, context: &str) -> Arc<FolderCipher> {
+        let known = lock(&self.ciphers).get(context).cloned();
+        known.unwrap_or_else(|| {
+            let cipher = Arc::new(self.derive(context));
+            lock(&self.ciphers).insert(context.to_owned(), Arc::clone(&cipher));
+            cipher
+        })
+    }
+
+    fn derive(&self, context: &str) -> FolderCipher {
         struct TwoKeys;
         impl hkdf::KeyType for TwoKeys {
             fn len(&self) -> usize {
@@ -105,7 +163,7 @@ impl NameKey {
             }
         }
         let mut keys = Zeroizing::new([0; 64]);
-        self.0
+        self.key
             .expand(&[context.as_bytes()], TwoKeys)
             .and_then(|output| output.fill(&mut *keys))
             .expect("HKDF yields 64 bytes");

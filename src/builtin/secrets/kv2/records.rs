@@ -5,6 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use holdfast_formats::timestamp::Timestamp;
 use prost::Message;
+use serde::Serialize;
 use serde_json::{Map, Value, json};
 use zeroize::Zeroize;
 
@@ -146,11 +147,20 @@ impl Metadata {
     }
 
     /// The metadata that accompanies one version.
+    pub fn describe(&self, number: u64) -> Option<Description<'_>> {
+        let version = self.versions.get(&number)?;
+        Some(Description {
+            created_time: rfc3339(version.created_time),
+            custom_metadata: Some(&self.custom_metadata).filter(|custom| !custom.is_empty()),
+            deletion_time: rfc3339(version.deletion_time),
+            destroyed: version.destroyed,
+            version: number,
+        })
+    }
+
+    /// The same as a tree.
     pub fn version_json(&self, number: u64) -> Option<Value> {
-        let mut version = self.versions.get(&number)?.to_json();
-        version["version"] = json!(number);
-        version["custom_metadata"] = self.custom_json();
-        Some(version)
+        Some(json!(self.describe(number)?))
     }
 
     pub fn to_json(&self) -> Map<String, Value> {
@@ -172,6 +182,16 @@ impl Metadata {
     fn custom_json(&self) -> Value {
         json!(Some(&self.custom_metadata).filter(|custom| !custom.is_empty()))
     }
+}
+
+/// A version as clients see it.
+#[derive(Serialize)]
+pub(super) struct Description<'a> {
+    created_time: String,
+    custom_metadata: Option<&'a BTreeMap<String, String>>,
+    deletion_time: String,
+    destroyed: bool,
+    version: u64,
 }
 
 #[derive(Message)]

@@ -10,14 +10,16 @@
 //! | `metadata/<encrypted path>` | [`Metadata`] |
 //! | `versions/<SHA-256 of salt, path and number>` | [`Version`] |
 
+use std::any::Any;
+use std::sync::Arc;
+
 use aws_lc_rs::digest::{SHA256, digest};
 use prost::Message;
-use serde_json::{Map, Value};
 use zeroize::Zeroizing;
 
 use super::names::{self, NameKey};
 use super::records::{Config, Metadata, Time, UpgradeInfo, Version, VersionMetadata};
-use crate::logical::{Context, NameCodec, Page, Storage, VaultError, bad, malformed};
+use crate::logical::{Context, NameCodec, Page, Parse, Storage, VaultError, bad, malformed};
 
 pub(super) const UPGRADING: &str = "upgrading";
 pub(super) const CONFIG: &str = "config";
@@ -36,8 +38,8 @@ pub(super) enum Mode {
 pub(super) struct Store<'a> {
     storage: &'a dyn Storage,
     mode: Mode,
-    name_key: NameKey,
-    salt: Zeroizing<Vec<u8>>,
+    name_key: Arc<NameKey>,
+    salt: Arc<Zeroizing<Vec<u8>>>,
 }
 
 /// A secret's metadata and where it is stored.
@@ -45,11 +47,11 @@ pub(super) struct Secret {
     pub exists: bool,
     pub metadata: Metadata,
     path: String,
-    storage_key: String,
+    storage_key: Arc<str>,
 }
 
 pub(super) fn own_key(storage: &dyn Storage, name: &str) -> String {
-    format!("{}/{name}", storage.backend_uuid())
+    [storage.backend_uuid(), "/", name].concat()
 }
 
 pub(super) async fn load<M: Message + Default>(
@@ -76,28 +78,33 @@ pub(super) async fn upgrade_info(
 }
 
 /// An entry that never changes. OpenBao creates it with the first write, and so does this.
-async fn constant(
+async fn constant<T: Any + Send + Sync>(
     storage: &dyn Storage,
-    name: &str,
+    (name, parse): (&str, Parse),
     mode: Mode,
     generate: impl FnOnce() -> Zeroizing<Vec<u8>>,
-) -> Result<Zeroizing<Vec<u8>>, VaultError> {
+) -> Result<Arc<T>, VaultError> {
     let key = own_key(storage, name);
-    if let Some(value) = storage.get(&key).await? {
-        return Ok(value);
+    let mut parsed = storage.get_parsed(&key, parse).await?;
+    if parsed.is_none() {
+        let value = generate();
+        if mode == Mode::Write {
+            storage.get_for_update(&key).await?;
+            storage.put(&key, &value);
+        }
+        parsed = parse(&value);
     }
-    let value = generate();
-    if mode == Mode::Write {
-        storage.get_for_update(&key).await?;
-        storage.put(&key, &value);
-    }
-    Ok(value)
+    let parsed = parsed.and_then(|parsed| parsed.downcast().ok());
+    parsed.ok_or_else(|| malformed(name))
 }
 
 impl<'a> Store<'a> {
     /// The store for a request. It is unavailable during an upgrade.
     pub async fn of(cx: &'a Context, mode: Mode) -> Result<Self, VaultError> {
-        if upgrade_info(cx.storage(), Mode::Read).await?.done {
+        let parse: Parse = |bytes| Some(Arc::new(UpgradeInfo::decode(bytes).ok()?.done));
+        let key = own_key(cx.storage(), UPGRADING);
+        let is_done = cx.storage().get_parsed(&key, parse).await?;
+        if is_done.is_some_and(|is_done| is_done.downcast_ref() == Some(&true)) {
             return Self::open(cx.storage(), mode).await;
         }
         bad(
@@ -117,16 +124,15 @@ impl<'a> Store<'a> {
     }
 
     pub async fn open(storage: &'a dyn Storage, mode: Mode) -> Result<Self, VaultError> {
-        let policy = constant(storage, POLICY, mode, || {
-            NameKey::generate(storage.backend_uuid())
-        })
-        .await?;
+        let policy: Parse = |bytes| Some(Arc::new(NameKey::parse(bytes)?));
+        let salt: Parse = |bytes| Some(Arc::new(Zeroizing::new(bytes.to_vec())));
+        let new_policy = || NameKey::generate(storage.backend_uuid());
         let new_salt = || uuid::Uuid::new_v4().to_string().into_bytes().into();
         Ok(Self {
             storage,
             mode,
-            name_key: NameKey::parse(&policy).ok_or_else(|| malformed(POLICY))?,
-            salt: constant(storage, SALT, mode, new_salt).await?,
+            name_key: constant(storage, (POLICY, policy), mode, new_policy).await?,
+            salt: constant(storage, (SALT, salt), mode, new_salt).await?,
         })
     }
 
@@ -138,21 +144,15 @@ impl<'a> Store<'a> {
         )
     }
 
-    /// The storage key of the metadata at `path`, and the same key in plaintext.
-    pub fn locate(&self, path: &str) -> Result<(String, String), VaultError> {
-        names::check(path)?;
-        let mut key = own_key(self.storage, "metadata");
-        let mut context = key.clone();
-        for segment in names::segments(path) {
-            key.extend(["/", &self.name_key.folder(&context).encrypt(segment)]);
-            context.extend(["/", segment]);
-        }
-        Ok((key, context))
+    /// The storage key of the metadata at `path`.
+    pub fn locate(&self, path: &str) -> Result<Arc<str>, VaultError> {
+        self.name_key
+            .encrypt(&own_key(self.storage, "metadata"), path)
     }
 
     /// The secret at `path`, with empty metadata if there is none.
     pub async fn secret(&self, path: &str) -> Result<Secret, VaultError> {
-        let (storage_key, _) = self.locate(path)?;
+        let storage_key = self.locate(path)?;
         let stored = load(self.storage, &storage_key, self.mode).await?;
         Ok(Secret {
             exists: stored.is_some(),
@@ -187,16 +187,15 @@ impl<'a> Store<'a> {
         self.storage.put(&key, uuid::Uuid::new_v4().as_bytes());
     }
 
+    /// The JSON of a version.
     pub async fn read_version(
         &self,
         secret: &Secret,
         number: u64,
-    ) -> Result<Map<String, Value>, VaultError> {
+    ) -> Result<Zeroizing<Vec<u8>>, VaultError> {
         for key in self.version_keys(secret, number) {
-            if let Some(version) = load::<Version>(self.storage, &key, Mode::Read).await? {
-                let data: Option<_> =
-                    serde_json::from_slice(&version.data).map_err(|_| malformed(&key))?;
-                return Ok(data.unwrap_or_default());
+            if let Some(mut version) = load::<Version>(self.storage, &key, Mode::Read).await? {
+                return Ok(std::mem::take(&mut version.data).into());
             }
         }
         Err(VaultError::Internal(
@@ -250,27 +249,33 @@ impl<'a> Store<'a> {
     }
 
     /// OpenBao hashes the path as the writer spelled it, which may not be canonical.
-    fn version_keys(&self, secret: &Secret, number: u64) -> Vec<String> {
-        let mut paths = vec![&secret.path, &secret.metadata.key];
-        paths.dedup();
-        paths
-            .into_iter()
-            .map(|path| self.version_key(path, number))
-            .collect()
+    fn version_keys(&self, secret: &Secret, number: u64) -> impl Iterator<Item = String> {
+        let spelled = Some(&secret.metadata.key).filter(|key| **key != secret.path);
+        let paths = std::iter::once(&secret.path).chain(spelled);
+        paths.map(move |path| self.version_key(path, number))
     }
 
     fn version_key(&self, path: &str, number: u64) -> String {
-        let salted = [&self.salt, format!("{path}|{number}").as_bytes()].concat();
-        let hash = hex::encode(digest(&SHA256, &salted));
-        own_key(
-            self.storage,
-            &format!("versions/{}/{}", &hash[..3], &hash[3..]),
-        )
+        let salted = [
+            &self.salt,
+            path.as_bytes(),
+            b"|",
+            number.to_string().as_bytes(),
+        ]
+        .concat();
+        let mut digits = [0; 64];
+        hex::encode_to_slice(digest(&SHA256, &salted), &mut digits).expect("two digits per byte");
+        let (folder, name) = str::from_utf8(&digits)
+            .expect("digits are ASCII")
+            .split_at(3);
+        [self.storage.backend_uuid(), "/versions/", folder, "/", name].concat()
     }
 
     /// A page of the names in `folder`.
     pub async fn list(&self, folder: String, page: Page) -> Result<Vec<String>, VaultError> {
-        let (key, context) = self.locate(&folder)?;
+        let key = self.locate(&folder)?;
+        let mut context = own_key(self.storage, "metadata");
+        context.extend(names::segments(&folder).flat_map(|segment| ["/", segment]));
         let version_key = own_key(self.storage, NAMES_VERSION);
         let version = self.storage.get(&version_key).await?.unwrap_or_default();
         let cipher = self.name_key.folder(&context);

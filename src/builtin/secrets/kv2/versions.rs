@@ -1,17 +1,39 @@
 //! Reads, writes and deletes the versions of a secret.
 
+use std::borrow::Cow;
+
+use serde::de::IgnoredAny;
 use serde_json::{Map, Value, json};
+use zeroize::Zeroizing;
 
 use super::input;
 use super::records::{Config, Time};
 use super::store::{Mode, Secret, Store, upgrade_info};
-use crate::logical::{Context, Response, VaultError, bad, data, malformed, object};
+use crate::logical::{Context, Encoded, Reply, Response, VaultError, bad, data, malformed, object};
 
 type Data = Map<String, Value>;
+type Json = Zeroizing<Vec<u8>>;
 
-pub(super) async fn read(cx: Context) -> Result<Response, VaultError> {
-    let (metadata, data) = find(&cx).await?;
-    Ok(respond(metadata, "data", data))
+pub(super) async fn read(cx: Context) -> Result<Reply, VaultError> {
+    let (secret, number, json) = find(&cx).await?;
+    let is_object = |json: &&Json| Encoded::check::<IgnoredAny>(json).is_some();
+    let Some(json) = json.as_ref().filter(is_object) else {
+        let (metadata, data) = decode(&secret, number, json)?;
+        return Ok(respond(metadata, "data", data).into());
+    };
+    let metadata = serde_json::to_vec(&secret.metadata.describe(number));
+    let metadata = metadata.expect("plain fields always encode");
+    let parts = [
+        br#"{"data":"#,
+        json.trim_ascii_end(),
+        br#","metadata":"#,
+        &metadata,
+        b"}",
+    ];
+    Ok(Reply::Encoded(Encoded {
+        data: parts.concat().into(),
+        lease_duration: 0,
+    }))
 }
 
 pub(super) async fn subkeys(cx: Context) -> Result<Response, VaultError> {
@@ -19,7 +41,8 @@ pub(super) async fn subkeys(cx: Context) -> Result<Response, VaultError> {
         0 => i64::MAX,
         depth => depth,
     };
-    let (metadata, data) = find(&cx).await?;
+    let (secret, number, json) = find(&cx).await?;
+    let (metadata, data) = decode(&secret, number, json)?;
     Ok(respond(
         metadata,
         "subkeys",
@@ -27,8 +50,8 @@ pub(super) async fn subkeys(cx: Context) -> Result<Response, VaultError> {
     ))
 }
 
-/// The requested version's metadata, and its data unless it is deleted or destroyed.
-async fn find(cx: &Context) -> Result<(Value, Option<Data>), VaultError> {
+/// The secret, and the number and [`content`] of the requested version.
+async fn find(cx: &Context) -> Result<(Secret, u64, Option<Json>), VaultError> {
     let asked = input::query_integer(cx, "version")?;
     let store = Store::of(cx, Mode::Read).await?;
     let secret = store.secret(cx.param("path")).await?;
@@ -36,7 +59,33 @@ async fn find(cx: &Context) -> Result<(Value, Option<Data>), VaultError> {
         ..=0 => secret.metadata.current_version,
         number => number.cast_unsigned(),
     };
-    version(&store, &secret, number, cx.now().into()).await
+    let json = content(&store, &secret, number, cx.now().into()).await?;
+    Ok((secret, number, json))
+}
+
+/// A version's data, unless it is deleted or destroyed.
+async fn content(
+    store: &Store<'_>,
+    secret: &Secret,
+    number: u64,
+    now: Time,
+) -> Result<Option<Json>, VaultError> {
+    let version = secret.metadata.versions.get(&number);
+    match version.ok_or(VaultError::NotFound)?.is_readable(now) {
+        true => store.read_version(secret, number).await.map(Some),
+        false => Ok(None),
+    }
+}
+
+/// A version's metadata and [`content`] as trees.
+fn decode(
+    secret: &Secret,
+    number: u64,
+    json: Option<Json>,
+) -> Result<(Value, Option<Data>), VaultError> {
+    let data = json.map(|json| serde_json::from_slice(&json).map(Option::unwrap_or_default));
+    let data = data.transpose().map_err(|_| malformed("the secret"))?;
+    Ok((json!(secret.metadata.describe(number)), data))
 }
 
 async fn version(
@@ -45,14 +94,7 @@ async fn version(
     number: u64,
     now: Time,
 ) -> Result<(Value, Option<Data>), VaultError> {
-    let metadata = secret
-        .metadata
-        .version_json(number)
-        .ok_or(VaultError::NotFound)?;
-    match secret.metadata.versions[&number].is_readable(now) {
-        true => Ok((metadata, Some(store.read_version(secret, number).await?))),
-        false => Ok((metadata, None)),
-    }
+    decode(secret, number, content(store, secret, number, now).await?)
 }
 
 fn respond(metadata: Value, name: &str, content: Option<Data>) -> Response {
@@ -113,7 +155,7 @@ impl<'a> Write<'a> {
     }
 
     fn finish(mut self, content: &Data) -> Response {
-        let json = serde_json::to_vec(content).expect("JSON values always encode");
+        let json = std::mem::take(&mut *Encoded::json(content));
         self.store
             .add_version(&mut self.secret, &self.config, json, self.now);
         let metadata = &self.secret.metadata;
@@ -126,8 +168,8 @@ impl<'a> Write<'a> {
     }
 }
 
-fn data_and_cas(cx: &Context) -> Result<(Data, Option<Value>), VaultError> {
-    let cas = input::map(cx, "options")?.and_then(|mut options| options.remove("cas"));
+fn data_and_cas(cx: &Context) -> Result<(Cow<'_, Data>, Option<Value>), VaultError> {
+    let cas = input::map(cx, "options")?.and_then(|options| options.get("cas").cloned());
     match input::map(cx, "data")? {
         Some(data) => Ok((data, cas)),
         None => bad("no data provided"),
@@ -151,7 +193,7 @@ pub(super) async fn patch(cx: Context) -> Result<Response, VaultError> {
     let current = write.secret.metadata.current_version;
     Ok(
         match version(&write.store, &write.secret, current, write.now).await? {
-            (_, Some(content)) => write.finish(&merge_patch(content, changes)),
+            (_, Some(content)) => write.finish(&merge_patch(content, changes.into_owned())),
             (metadata, None) => Response {
                 status: Some(404),
                 ..data(object(metadata))

@@ -3,14 +3,24 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
+use quick_cache::sync::Cache;
 use zeroize::Zeroizing;
 
 use super::{MountEntry, listing};
 use crate::logical;
-use crate::logical::{NameCodec, Page};
-use crate::types::{Operation, Transaction};
+use crate::logical::{NameCodec, Page, Parse, Parsed, malformed};
+use crate::types::{Operation, StoredValue, Transaction};
 use crate::vault::storage::{Batch, Session};
 use crate::vault::{Result, lock};
+
+/// Parsed entries by storage path, beside the ciphertexts they came from.
+struct ParsedCache(Cache<String, (StoredValue, Parsed)>);
+
+impl Default for ParsedCache {
+    fn default() -> Self {
+        Self(Cache::new(512))
+    }
+}
 
 /// The entries below one prefix, with the writes that a handler has made so far.
 pub(crate) struct MountStorage {
@@ -99,6 +109,19 @@ impl logical::Storage for MountStorage {
         stored
             .map(|stored| self.session.decrypt(&path, &stored))
             .transpose()
+    }
+
+    async fn get_parsed(&self, key: &str, parse: Parse) -> Result<Option<Parsed>> {
+        let (path, cache) = (self.path(key), &self.session.cache::<ParsedCache>().0);
+        let Some(stored) = self.session.stored(&path).await? else {
+            return Ok(None);
+        };
+        if let Some((_, parsed)) = cache.get(&path).filter(|(known, _)| *known == stored) {
+            return Ok(Some(parsed));
+        }
+        let parsed = parse(&self.session.decrypt(&path, &stored)?).ok_or_else(|| malformed(key))?;
+        cache.insert(path, (stored, Arc::clone(&parsed)));
+        Ok(Some(parsed))
     }
 
     async fn list(&self, prefix: &str) -> Result<Vec<String>> {
