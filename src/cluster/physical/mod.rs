@@ -32,6 +32,10 @@ pub use problem::Problem;
 /// A boxed future, so that the traits stay object safe.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
+/// Identifies a view to the storage that made it.
+#[doc(hidden)]
+pub type ChangeMark = Arc<dyn std::any::Any + Send + Sync>;
+
 /// Signs a notice of the current seal, given a member's anchor and its connection's binding.
 #[doc(hidden)]
 pub type NoticeSource =
@@ -205,6 +209,24 @@ pub trait Reader: Send + Sync {
     /// available in constant time.
     #[doc(hidden)]
     fn control_digest(&self) -> Option<u128> {
+        None
+    }
+
+    /// This view, for a later [`Self::changed_since`]; `None` unless raft holds the entries.
+    #[doc(hidden)]
+    fn change_mark(&self) -> Option<ChangeMark> {
+        None
+    }
+
+    /// The names directly below `prefix` that may have appeared or gone since `mark`, if they are
+    /// known and there are at most `limit`.
+    #[doc(hidden)]
+    fn changed_since(
+        &self,
+        _mark: &ChangeMark,
+        _prefix: &str,
+        _limit: usize,
+    ) -> Option<Vec<String>> {
         None
     }
 

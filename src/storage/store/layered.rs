@@ -2,6 +2,7 @@
 //!
 //! Which entries are in which layer differs between replicas. Results never depend on it.
 
+use std::ops::Bound;
 use std::sync::Arc;
 
 use super::cursor::{Cursor, Merged, ReadError, walk};
@@ -47,6 +48,13 @@ pub struct Saved {
     version: u64,
     totals: Totals,
     tables: Arc<dyn Tables>,
+}
+
+/// A point in the history of a [`Layered`].
+#[derive(Clone)]
+pub struct ChangeMark {
+    lineage: Arc<()>,
+    version: u64,
 }
 
 impl Saved {
@@ -120,6 +128,47 @@ impl Layered {
             }
         }
         Ok(names)
+    }
+
+    /// The present point, for [`Self::changed_since`].
+    #[must_use]
+    pub fn mark(&self) -> ChangeMark {
+        ChangeMark {
+            lineage: Arc::clone(&self.lineage),
+            version: self.version,
+        }
+    }
+
+    /// The names directly below `prefix`, as in [`Self::list`], at or below which something was
+    /// written or deleted after `mark`. `None` if those changes are not all in memory, or if there
+    /// are more than `limit` names.
+    #[must_use]
+    pub fn changed_since(
+        &self,
+        mark: &ChangeMark,
+        prefix: &str,
+        limit: usize,
+    ) -> Option<Vec<String>> {
+        // Without tables a delete may leave no trace, and memory holds the whole folder.
+        let is_known = self.tables.is_some()
+            && Arc::ptr_eq(&self.lineage, &mark.lineage)
+            && (self.saved_version..=self.version).contains(&mark.version);
+        let from = (Bound::Included(prefix.as_bytes()), Bound::Unbounded);
+        let changes = is_known.then(|| self.recent.range::<_, [u8]>(from))?;
+        let mut names: Vec<String> = Vec::new();
+        for (key, change) in changes {
+            let Some(rest) = key.bytes().strip_prefix(prefix.as_bytes()) else {
+                break;
+            };
+            if mark.version < change.version
+                && let Some(name) = rest.split_inclusive(|byte| *byte == b'/').next()
+                && names.last().is_none_or(|last| last.as_bytes() != name)
+            {
+                (names.len() < limit)
+                    .then(|| names.push(String::from_utf8_lossy(name).into_owned()))?;
+            }
+        }
+        Some(names)
     }
 
     /// All entries in key order.
@@ -224,6 +273,7 @@ impl Layered {
     pub(super) fn delete(&mut self, key: &str, replaced: Option<Pair>) {
         if !self.is_incremental {
             if let Some(former) = self.recent.remove(key.as_bytes()).and_then(|it| it.pair) {
+                self.version += CHANGE_BYTES;
                 self.subtract(&former);
             }
         } else if replaced.is_some() || self.recent.contains_key(key.as_bytes()) {

@@ -32,7 +32,7 @@ pub use cursor::{Cursor, Head, Merged, ReadError};
 pub use digest::{Sum, Totals};
 pub use entries::{Entries, Scan};
 pub use incremental::{Layers, from_tables, make_incremental, rebase, try_apply};
-pub use layered::{Layered, Saved, Tables};
+pub use layered::{ChangeMark, Layered, Saved, Tables};
 pub use map::{ByKey, PersistentMap, StateMap};
 pub use ready::{Ready, ReadyRecord};
 pub use view::View;

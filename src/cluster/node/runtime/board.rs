@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use crate::physical::feed::Feed;
-use crate::physical::{BoxFuture, EntryIterator, PhysicalError, Reader, Scanned};
+use crate::physical::{BoxFuture, ChangeMark, EntryIterator, PhysicalError, Reader, Scanned};
 use crate::store::{Layers, ReadError, View};
 use crate::sync::ArcSwap;
 use crate::sync::atomic::{AtomicU64, Ordering};
@@ -38,6 +38,15 @@ impl Reader for View {
 
     fn control_digest(&self) -> Option<u128> {
         Some(View::control_digest(self))
+    }
+
+    fn change_mark(&self) -> Option<ChangeMark> {
+        Some(Arc::new(self.state().mark()))
+    }
+
+    fn changed_since(&self, mark: &ChangeMark, prefix: &str, limit: usize) -> Option<Vec<String>> {
+        self.state()
+            .changed_since(mark.downcast_ref()?, prefix, limit)
     }
 
     fn restore_epoch(&self) -> u64 {

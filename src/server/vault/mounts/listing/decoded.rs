@@ -5,11 +5,13 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex};
 
+use imbl::OrdSet;
 use tokio::sync::Semaphore;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::list_page;
 use crate::logical::{NameCodec, Page};
+use crate::physical::{ChangeMark, Reader};
 use crate::vault::storage::{Session, malformed};
 use crate::vault::{Result, VaultError, lock};
 
@@ -17,6 +19,8 @@ use crate::vault::{Result, VaultError, lock};
 const SMALL_NAMES_MAX: usize = 128;
 const SMALL_BYTES_MAX: usize = 16 << 10;
 const FOLDERS_MAX: usize = 256;
+/// After more changes than this, a folder is listed again.
+const CHANGES_MAX: usize = 256;
 
 /// Large folders take turns, so that decoding occupies one thread.
 static DECODING: Semaphore = Semaphore::const_new(1);
@@ -29,9 +33,12 @@ struct Folder {
     prefix: String,
     /// The restore epoch and [`NameCodec::version`] of the view that was listed.
     version: (u64, Vec<u8>),
-    /// The sorted names, each with the hash of its stored form.
-    names: Vec<(Arc<str>, u128)>,
+    mark: Option<ChangeMark>,
+    names: Names,
 }
+
+/// Decoded names, each with the hash of its stored form.
+type Names = OrdSet<(Arc<str>, u128)>;
 
 pub(crate) async fn list_decoded(
     session: &Session,
@@ -43,6 +50,19 @@ pub(crate) async fn list_decoded(
     let version = (reader.restore_epoch(), codec.version.clone());
     let current = || cache.get(&prefix).filter(|known| known.version == version);
     if let Some(folder) = current() {
+        return Ok(folder.page(page));
+    }
+    if let Some(known) = cache.get(&prefix)
+        && let Some(names) = known.updated(reader, &codec).await?
+    {
+        let mark = reader.change_mark();
+        let folder = Arc::new(Folder {
+            prefix,
+            version,
+            mark,
+            names,
+        });
+        cache.insert(Arc::clone(&folder));
         return Ok(folder.page(page));
     }
     let first = Page {
@@ -65,10 +85,11 @@ pub(crate) async fn list_decoded(
     // The task owns the turn and fills the cache, because it outlives a cancelled request.
     let decoding = tokio::task::spawn_blocking(move || {
         let (_turn, cache) = (turn, session.cache::<FolderCache>());
-        let known = cache.get(&prefix);
-        let known = known.as_ref().map_or(&[][..], |known| &known.names);
+        let known = cache.get(&prefix).map(|known| known.names.clone());
+        let known = &known.unwrap_or_default();
         let folder = Arc::new(Folder {
             names: decode(&stored, known, &codec).ok_or_else(|| malformed(&prefix))?,
+            mark: session.reader.change_mark(),
             prefix,
             version,
         });
@@ -79,28 +100,49 @@ pub(crate) async fn list_decoded(
 }
 
 /// Decodes only the names that `known` lacks.
-fn decode(
-    stored: &[String],
-    known: &[(Arc<str>, u128)],
-    codec: &NameCodec,
-) -> Option<Vec<(Arc<str>, u128)>> {
+fn decode(stored: &[String], known: &Names, codec: &NameCodec) -> Option<Names> {
     let hashed = stored.iter().map(|name| (xxh3_128(name.as_bytes()), name));
-    let mut new: HashMap<_, _> = hashed.collect();
-    let kept = known.iter().filter(|(_, hash)| new.remove(hash).is_some());
-    let mut names: Vec<_> = kept.cloned().collect();
-    for (hash, name) in new {
-        names.push(((codec.decode)(name)?.into(), hash));
+    let (mut new, mut names): (HashMap<_, _>, _) = (hashed.collect(), known.clone());
+    for gone in known.iter().filter(|(_, hash)| new.remove(hash).is_none()) {
+        names.remove(gone);
     }
-    // The stable sort merges the new names into the sorted run.
-    names.sort();
+    for (hash, name) in new {
+        names.insert(((codec.decode)(name)?.into(), hash));
+    }
     Some(names)
 }
 
 impl Folder {
     fn page(&self, page: &Page) -> Vec<String> {
-        let start = self.names.partition_point(|(name, _)| **name < *page.from);
-        let names = self.names[start..].iter().take(page.limit);
+        let start = (Arc::from(page.from.as_str()), 0);
+        let names = self.names.range(start..).take(page.limit);
         names.map(|(name, _)| (**name).to_owned()).collect()
+    }
+
+    /// The names in a later view, if storage can tell which of them may differ.
+    async fn updated(&self, reader: &dyn Reader, codec: &NameCodec) -> Result<Option<Names>> {
+        let since = |mark| reader.changed_since(mark, &self.prefix, CHANGES_MAX);
+        let is_small =
+            |names: &Vec<String>| names.iter().map(String::len).sum::<usize>() <= SMALL_BYTES_MAX;
+        let Some(changed) = self.mark.as_ref().and_then(since).filter(is_small) else {
+            return Ok(None);
+        };
+        let mut names = self.names.clone();
+        for stored in changed {
+            let path = format!("{}{stored}", self.prefix);
+            let exists = match stored.ends_with('/') {
+                true => !reader.list_from(&path, "", 1).await?.is_empty(),
+                false => reader.value(&path).await?.is_some(),
+            };
+            let name = (codec.decode)(&stored).ok_or_else(|| malformed(&self.prefix))?;
+            let name = (name.into(), xxh3_128(stored.as_bytes()));
+            match exists {
+                true => names.insert(name),
+                false => names.remove(&name),
+            };
+            tokio::task::consume_budget().await;
+        }
+        Ok(Some(names))
     }
 }
 
@@ -133,7 +175,12 @@ mod tests {
             version: Vec::new(),
             decode: Box::new(move |name| decodable.contains(name).then(|| name.to_uppercase())),
         };
-        let known = decode(&["c", "a", "d"].map(String::from), &[], &codec("acd")).unwrap();
+        let known = decode(
+            &["c", "a", "d"].map(String::from),
+            &Names::new(),
+            &codec("acd"),
+        )
+        .unwrap();
         let stored = ["d", "b", "a"].map(String::from);
         let names = decode(&stored, &known, &codec("b")).unwrap();
         let names: Vec<&str> = names.iter().map(|(name, _)| &**name).collect();
