@@ -9,6 +9,7 @@
 
 mod authorization;
 mod context;
+mod description;
 mod documentation;
 mod endpoint;
 mod endpoint_routes;

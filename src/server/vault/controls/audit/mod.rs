@@ -1,6 +1,7 @@
 //! Audit devices: those in storage, and those in this node's configuration.
 
 pub(super) mod coverage;
+mod fields;
 mod options;
 mod paths;
 mod record;
@@ -19,9 +20,11 @@ use super::{Controls, read};
 use crate::vault::mounts::legacy_tables;
 use crate::vault::storage::{AUDIT, LOCAL_AUDIT, Session, TOKEN_SALT, malformed};
 use crate::vault::{AuditDevice, AuditSettings, Result, Settings};
+pub(crate) use fields::Fields;
 use options::Format;
 pub(super) use paths::{header_routes, routes};
-pub(crate) use record::Record;
+use record::Hashes;
+pub(crate) use record::{Line, Record};
 use sink::Sink;
 
 const HEADERS: &str = "sys/audited-headers-config/audited-headers";
@@ -87,20 +90,28 @@ pub(crate) async fn stored_devices(session: &Session) -> Result<Vec<AuditDevice>
 }
 
 impl Device {
-    async fn log(self: Arc<Self>, record: Arc<Record>) -> Result<(), String> {
-        let (output, renderer) = (self.output.clone()?, self.output.clone()?);
-        let is_large = record.is_large();
-        let render = move || record.render(&renderer.0, &self.key);
-        let line = match is_large {
-            true => tokio::task::spawn_blocking(render).await,
-            false => Ok(render()),
-        };
+    async fn log(self: &Arc<Self>, line: &Arc<Line>, hashes: &Arc<Hashes>) -> Result<(), String> {
+        let output = self.output.as_ref()?;
+        if !line.is_large() {
+            return output
+                .1
+                .write(line.render(&output.0, &self.key, hashes))
+                .await;
+        }
+        let (device, renderer) = (Arc::clone(self), Arc::clone(output));
+        let (line, hashes) = (Arc::clone(line), Arc::clone(hashes));
+        let render = move || line.render(&renderer.0, &device.key, &hashes);
+        let text = tokio::task::spawn_blocking(render).await;
         output
             .1
-            .write(line.map_err(|error| error.to_string())?)
+            .write(text.map_err(|error| error.to_string())?)
             .await
     }
 }
+
+/// What each device has hashed of one request, in the broker's order.
+#[derive(Default)]
+pub(crate) struct Hashed(Vec<Arc<Hashes>>);
 
 impl Broker {
     /// Unchanged devices stay open as they are in `held`.
@@ -158,10 +169,11 @@ impl Broker {
     }
 
     /// Whether at least one device accepted the record.
-    pub(crate) async fn log(&self, record: &Arc<Record>) -> bool {
-        let mut writes = Vec::new();
-        for device in self.devices.values() {
-            writes.push(Arc::clone(device).log(Arc::clone(record)));
+    pub(crate) async fn log(&self, line: Line, hashed: &mut Hashed) -> bool {
+        hashed.0.resize_with(self.devices.len(), Arc::default);
+        let (line, mut writes) = (Arc::new(line), Vec::with_capacity(self.devices.len()));
+        for (device, hashes) in self.devices.values().zip(&hashed.0) {
+            writes.push(device.log(&line, hashes));
         }
         let is_logged = join_all(writes).await.iter().any(Result::is_ok);
         self.is_failing

@@ -152,17 +152,17 @@ async fn probe(call: &Call, new: &AuditDevice) -> Result<()> {
         key: new.key(&call.session).await?,
         output: new.open(),
     };
-    let request = json!({
-        "id": uuid(),
-        "operation": "update",
-        "namespace": {"id": "root"},
-        "path": "sys/audit/test",
+    let mut record = Record::default();
+    record.request.add("id", &uuid());
+    record.request.add("operation", "update");
+    record.request.add("namespace", &json!({"id": "root"}));
+    record.request.add("path", "sys/audit/test");
+    let line = Arc::new(super::Line {
+        record: Arc::new(record),
+        response: None,
+        error: None,
     });
-    let record = Record {
-        entry: json!({"type": "request", "request": request}),
-        ..Record::default()
-    };
-    let logged = Arc::new(device).log(Arc::new(record)).await;
+    let logged = Arc::new(device).log(&line, &Arc::default()).await;
     logged.or_else(|error| bad(format!("audit backend failed test message: {error}")))
 }
 

@@ -2,7 +2,7 @@
 //! must occupy neither the runtime nor the blocking pool, which storage needs.
 
 use std::fs::{DirBuilder, File, Permissions};
-use std::io::{self, Read, Write};
+use std::io::{self, IoSlice, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs, UdpSocket};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt};
@@ -17,6 +17,8 @@ use crate::vault::lock;
 
 /// The longest that a request waits for a device to accept one record.
 const WAIT_MAX: Duration = Duration::from_secs(5);
+/// The most records in one write.
+const BATCH_MAX: usize = 64;
 const BLOCKED: &str = "timed out writing the record";
 
 pub(super) enum Destination {
@@ -47,7 +49,7 @@ pub(super) enum Transport {
     UnixDatagram,
 }
 
-type Job = (String, oneshot::Sender<Result<(), String>>);
+type Job = (Vec<u8>, oneshot::Sender<Result<(), String>>);
 
 /// The thread ends when this is dropped.
 pub(super) struct Sink {
@@ -74,7 +76,7 @@ impl Sink {
         }
     }
 
-    pub(super) async fn write(&self, line: String) -> Result<(), String> {
+    pub(super) async fn write(&self, line: Vec<u8>) -> Result<(), String> {
         self.send(line).await.inspect_err(|error| {
             let mut last = lock(&self.last_logged);
             if last.is_none_or(|last| WAIT_MAX < last.elapsed()) {
@@ -88,7 +90,7 @@ impl Sink {
         })
     }
 
-    async fn send(&self, line: String) -> Result<(), String> {
+    async fn send(&self, line: Vec<u8>) -> Result<(), String> {
         // This also bounds the queue: nothing joins it behind a blocked write.
         if lock(&self.writing_since).is_some_and(|since| WAIT_MAX <= since.elapsed()) {
             return Err(BLOCKED.to_owned());
@@ -105,28 +107,44 @@ impl Sink {
 impl Destination {
     fn serve(&self, queue: &mpsc::Receiver<Job>, writing_since: &Mutex<Option<Instant>>) {
         let (mut open, mut paused_until) = (None, Instant::now());
-        for (line, done) in queue {
-            if done.is_closed() || Instant::now() < paused_until {
-                continue;
-            }
+        let mut jobs = Vec::new();
+        for first in queue {
+            jobs.push(first);
+            jobs.extend(queue.try_iter().take(BATCH_MAX - 1));
+            jobs.retain(|(_, done)| !done.is_closed());
             *lock(writing_since) = Some(Instant::now());
-            let written = self.write(&mut open, line);
-            *lock(writing_since) = None;
-            if written.as_ref().is_err_and(is_timeout) {
-                // Otherwise every request would wait for the same timeout.
-                paused_until = Instant::now() + WAIT_MAX;
+            let mut accepted = open.as_ref().map_or(0, |file| write_together(file, &jobs));
+            for (line, done) in jobs.drain(..) {
+                if let Some(rest) = accepted.checked_sub(line.len()) {
+                    accepted = rest;
+                    let _ = done.send(Ok(()));
+                    continue;
+                }
+                // Opening the file again ends a partial line.
+                open.take_if(|_| 0 < std::mem::take(&mut accepted));
+                if done.is_closed() || Instant::now() < paused_until {
+                    continue;
+                }
+                *lock(writing_since) = Some(Instant::now());
+                let written = self.write(&mut open, line);
+                if written.as_ref().is_err_and(is_timeout) {
+                    // Otherwise every request would wait for the same timeout.
+                    paused_until = Instant::now() + WAIT_MAX;
+                }
+                let _ = done.send(written.map_err(|error| error.to_string()));
             }
-            let _ = done.send(written.map_err(|error| error.to_string()));
+            *lock(writing_since) = None;
         }
     }
 
-    fn write(&self, open: &mut Option<File>, mut line: String) -> io::Result<()> {
+    fn write(&self, open: &mut Option<File>, mut line: Vec<u8>) -> io::Result<()> {
         if let Self::Syslog { priority, tag, .. } = self {
             let time = chrono::Local::now().format("%b %e %T");
-            line = format!("<{priority}>{time} {tag}[{}]: {line}", std::process::id());
+            let header = format!("<{priority}>{time} {tag}[{}]: ", std::process::id());
+            line.splice(..0, header.into_bytes());
         }
         if let Some(mut file) = open.take().filter(|file| self.is_connected(file)) {
-            match file.write_all(line.as_bytes()) {
+            match file.write_all(&line) {
                 Ok(()) => *open = Some(file),
                 Err(error) if is_timeout(&error) => return Err(error),
                 Err(_) => {}
@@ -134,7 +152,7 @@ impl Destination {
         }
         if open.is_none() {
             let mut file = self.open()?;
-            file.write_all(line.as_bytes())?;
+            file.write_all(&line)?;
             *open = Some(file);
         }
         Ok(())
@@ -178,6 +196,16 @@ impl Destination {
         };
         opened.map_err(|error| io::Error::new(error.kind(), format!("open {place}: {error}")))
     }
+}
+
+/// Appends several records with one call, and returns the bytes written. Only a regular file takes
+/// them: a pipe could interleave them with another writer's, and a datagram holds one record.
+fn write_together(mut file: &File, jobs: &[Job]) -> usize {
+    if jobs.len() < 2 || !file.metadata().is_ok_and(|about| about.is_file()) {
+        return 0;
+    }
+    let lines: Vec<_> = jobs.iter().map(|(line, _)| IoSlice::new(line)).collect();
+    file.write_vectored(&lines).unwrap_or(0)
 }
 
 fn is_timeout(error: &io::Error) -> bool {
