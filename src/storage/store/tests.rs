@@ -597,3 +597,22 @@ fn scan_walks_more_than_one_page_in_order() {
     let found: Vec<String> = scan.map(|pair| pair.key().to_owned()).collect();
     assert_eq!(found, keys);
 }
+
+#[test]
+fn control_digest_follows_every_entry_outside_logical() {
+    let mut applier = Applier::default();
+    let mut digest_after = |key, value: Option<&[u8]>| {
+        applier.command(&transaction(&[], &[(key, value)]));
+        applier.store.view().control_digest()
+    };
+    let first = digest_after("sys/token/id/a", Some(b"1"));
+    for value in [Some(&b"1"[..]), Some(b"2"), None] {
+        assert_eq!(digest_after("logical/a/b", value), first);
+    }
+    let mut seen = BTreeSet::from([first]);
+    for key in ["auth/a", "core/a", "logical", "sys/token/id/b"] {
+        assert!(seen.insert(digest_after(key, Some(b"1"))));
+        assert!(seen.insert(digest_after(key, Some(b"2"))));
+    }
+    assert!(seen.insert(digest_after("sys/token/id/a", None)));
+}

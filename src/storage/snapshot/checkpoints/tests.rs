@@ -679,3 +679,53 @@ fn remnant_has_the_tables_that_are_left() {
     assert_eq!(directory.newest(), None);
     assert_eq!(directory.remnant().unwrap().view().list("a/"), ["000003"]);
 }
+
+proptest! {
+    /// What the caches above rely on, between any two views of one node.
+    #[test]
+    fn changes_between_views_are_never_missed(steps in prop::collection::vec(any_step(), 0..40)) {
+        let (mut node, mut views) = (Node::new(), Vec::new());
+        for step in &steps {
+            node.step(step).unwrap();
+            views.push(node.store.view());
+        }
+        for (before, after) in views.iter().flat_map(|one| views.iter().map(move |other| (one, other))) {
+            if before.control_digest() == after.control_digest() {
+                prop_assert!(before.scan().eq(after.scan()));
+            }
+            if let Some(changed) = after.state().changed_since(&before.state().mark(), "a/", 3) {
+                let others = |view: &View| {
+                    let mut names = view.list("a/");
+                    names.retain(|name| !changed.contains(name));
+                    names
+                };
+                prop_assert_eq!(others(before), others(after));
+            }
+        }
+    }
+}
+
+#[test]
+fn changes_are_known_until_a_checkpoint_drops_them() {
+    let mut node = filled(3, 1);
+    let mark = node.store.state().mark();
+    let keys = ["a/000001", "a/b/c", "a/b/d", "b"];
+    node.apply(&write(
+        keys.map(|key| (key.to_owned(), (key != keys[0]).then(Vec::new))),
+    ));
+    let changed = |node: &Node, limit| node.store.state().changed_since(&mark, "a/", limit);
+    assert_eq!(changed(&node, 2).unwrap(), ["000001", "b/"]);
+    assert_eq!(changed(&node, 1), None);
+    node.checkpoint();
+    assert_eq!(changed(&node, 2), None);
+}
+
+#[test]
+fn delete_before_the_first_checkpoint_is_not_missed() {
+    let mut node = Node::new();
+    node.apply(&fill(0..2, 1));
+    let mark = node.store.state().mark();
+    node.apply(&write([("a/000000".to_owned(), None)]));
+    node.checkpoint();
+    assert_eq!(node.store.state().changed_since(&mark, "a/", 9), None);
+}
