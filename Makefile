@@ -361,11 +361,11 @@ kills: server harness
 lag: server harness
 	$(JEPSEN) lag
 
-## Holdfast beside OpenBao, etcd and a bare hyper server; BENCH passes options.
-## Needs wrk, and etcd or micromamba.
-bench: server $(VENV)/installed $(ETCD)
+## Holdfast beside OpenBao, Vault, etcd and a bare hyper server; BENCH passes options.
+## Needs wrk and micromamba.
+bench: server $(VENV)/installed $(ETCD) $(TOOLS)/vault/bin/vault
 	cargo build --release --locked --workspace --example ceiling
-	PATH=$(abspath $(dir $(ETCD))):$$PATH PYTHONPATH=tests/clients \
+	PATH=$(abspath $(dir $(ETCD))):$(CURDIR)/$(TOOLS)/vault/bin:$$PATH PYTHONPATH=tests/clients \
 	    $(VENV)/bin/python tests/bench/compare.py $(BENCH) | tee target/bench.md
 
 $(TOOLS)/etcd/bin/etcd:

@@ -1,4 +1,4 @@
-"""Measures Holdfast beside OpenBao, etcd and a bare hyper server, in alternating slices."""
+"""Measures Holdfast beside OpenBao, Vault, etcd and bare hyper, in alternating slices."""
 
 import argparse
 import contextlib
@@ -16,7 +16,7 @@ from contenders import Contender
 from measuring import VALUE, cpu_seconds, heading, resident_mib, row, send_all, wrk
 from waiting import await_that
 
-NAMES = ("Holdfast", "OpenBao", "etcd")
+NAMES = ("Holdfast", "OpenBao", "Vault", "etcd")
 # Label, calls, clients, and the port that takes them.
 WORKLOADS = [
     ("Writes, 1 client", "write", 1, "leader"),
@@ -99,20 +99,36 @@ def disk_mib(server: Contender) -> float:
     return sum(file.stat().st_blocks for file in server.data.rglob("*")) / 2048
 
 
-def failover_seconds(server: Contender) -> float:
+def failover_seconds(server: Contender, fault: signal.Signals) -> float:
+    """From a signal to the leader until another node acknowledges a write."""
+
+    def leader() -> int | None:
+        leaders = list(filter(server.leads, server.ports))
+        return leaders[0] if len(leaders) == 1 else None
+
+    position = server.ports.index(await_that("one leader", leader))
     method, path, body = server.calls["write"][0]
-    url, headers = f"http://127.0.0.1:{server.ports[1]}{path}", {"X-Vault-Token": server.token}
-    os.kill(server.pids[0], signal.SIGKILL)
-    killed = time.monotonic()
-    await_that(
-        "a write", lambda: requests.request(method, url, json=body, headers=headers, timeout=0.2).ok
-    )
-    return time.monotonic() - killed
+    url = f"http://127.0.0.1:{server.ports[position - 1]}{path}"
+    options = {"json": body, "headers": {"X-Vault-Token": server.token}, "timeout": 0.1}
+    os.kill(server.pids[position], fault)
+    start = time.monotonic()
+    while True:
+        assert time.monotonic() < start + 120, "no node took over"
+        with contextlib.suppress(requests.RequestException):
+            if requests.request(method, url, **options).ok:
+                break
+        time.sleep(0.01)
+    seconds = time.monotonic() - start
+    if fault == signal.SIGSTOP:
+        os.kill(server.pids[position], signal.SIGCONT)
+        # The former leader catches up before the next fault.
+        time.sleep(10)
+    return seconds
 
 
 def plot(rates: dict[str, list[float | None]]) -> str:
     """An SVG bar chart of requests per second."""
-    colours, shapes, y = ("#0072b2", "#e69f00", "#999"), [], 44
+    colours, shapes, y = ("#0072b2", "#e69f00", "#009e73", "#999"), [], 44
     scale = 440 / max(rate or 0 for values in rates.values() for rate in values)
     shapes.append('<text x="190" y="22" text-anchor="end">Requests per second</text>')
     for number, (name, colour) in enumerate(zip(NAMES, colours, strict=True)):
@@ -139,22 +155,23 @@ def main() -> None:
     parser.add_argument("--slices", type=int, default=3, help="slices per workload and server")
     parser.add_argument("--plot", type=pathlib.Path, default="target/bench.svg")
     arguments = parser.parse_args()
-    bench, kinds = Bench(arguments.seconds, arguments.slices), ("holdfast", "openbao")
+    bench = Bench(arguments.seconds, arguments.slices)
+    kinds = ("holdfast", "openbao", "vault")
     heading("Requests/s", *NAMES, "× OpenBao", *(f"CPU µs, {name}" for name in NAMES))
     with contextlib.ExitStack() as stack:
         bench.throughput([contenders.vault(stack, kind, audited=True) for kind in kinds], AUDITED)
     with contextlib.ExitStack() as stack:
         servers = [*(contenders.vault(stack, kind) for kind in kinds), contenders.etcd(stack)]
 
-        def each(measure: Callable) -> list:
-            return [measure(server) for server in servers]
+        def each(measure: Callable, *options: object) -> list:
+            return [measure(server, *options) for server in servers]
 
         bench.throughput(servers, WORKLOADS)
         # Before KV v2, where a faster server stores more versions.
         memory, disk = each(lambda server: resident_mib(server.pids[0])), each(disk_mib)
         bench.throughput(servers, VERSIONED)
         rate, cpu = bench.once(contenders.ceiling(stack), "read", 64, "leader")
-        row("Bare hyper server", rate, None, None, None, cpu, None, None)
+        row("Bare hyper server", rate, None, None, None, None, cpu, None, None, None)
         p50, p99 = zip(*each(bench.latencies), strict=True)
         bench.non_voters(servers[0])
         heading("", *NAMES, "× OpenBao")
@@ -163,7 +180,8 @@ def main() -> None:
             ("Write p99 ms at 100/s", p99),
             ("Leader's resident MiB", memory),
             ("Leader's disk MiB", disk),
-            ("Leader killed to next write, s", each(failover_seconds)),
+            ("Leader frozen to next write, s", each(failover_seconds, signal.SIGSTOP)),
+            ("Leader killed to next write, s", each(failover_seconds, signal.SIGKILL)),
         ]:
             row(label, *values, values[0] / values[1])
     arguments.plot.write_text(plot(bench.rates))

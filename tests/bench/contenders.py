@@ -5,6 +5,7 @@ import contextlib
 import pathlib
 import subprocess
 import tempfile
+from collections.abc import Callable
 from dataclasses import dataclass
 
 import requests
@@ -26,6 +27,8 @@ class Contender:
     tls_port: int = 0
     data: pathlib.Path | None = None
     cluster: Cluster | None = None
+    # Whether the node at a port leads now.
+    leads: Callable[[int], bool] | None = None
 
 
 def vault(stack: contextlib.ExitStack, kind: str, audited: bool = False) -> Contender:
@@ -39,8 +42,9 @@ def vault(stack: contextlib.ExitStack, kind: str, audited: bool = False) -> Cont
       tls_key_file = "{tls.key}"
     }}\n"""
     first.config.write_text(first.config.read_text() + extra)
-    audit = f'audit "file" "log" {{ options {{ file_path = "{first.directory}/audit" }} }}\n'
-    for node in cluster.nodes if audited else []:
+    log = f"{first.directory}/audit"
+    audit = f'audit "file" "log" {{ options {{ file_path = "{log}" }} }}\n'
+    for node in cluster.nodes if audited and kind != "vault" else []:
         node.config.write_text(node.config.read_text() + audit)
     cluster.form(1, 1).mount_kv()
     assert cluster.await_active() is first
@@ -52,12 +56,19 @@ def vault(stack: contextlib.ExitStack, kind: str, audited: bool = False) -> Cont
         "write v2": [("PUT", f"/v1/v2/data/{n}", {"data": VALUE}) for n in KEYS],
         "read v2": [("GET", f"/v1/v2/data/{n}", None) for n in KEYS],
     }
+    await_that("KV v2", lambda: first.request("GET", "v2/config", token).ok)
     send_all(first.port, token, calls["write"] + calls["write v2"])
+    if audited and kind == "vault":
+        put(first, token, "sys/audit/file", type="file", options={"file_path": log})
     if audited:
         put(first, token, "sys/policies/acl/app", policy=rule("kv/*"))
         token = put(first, token, "auth/token/create", policies=["app"])["auth"]["client_token"]
     ports, pids = zip(*((node.port, node.process.pid) for node in cluster.nodes), strict=True)
-    return Contender(list(ports), list(pids), calls, token, tls_port, first.data, cluster)
+
+    def leads(port: int) -> bool:
+        return cluster.nodes[ports.index(port)].health() == 200
+
+    return Contender(list(ports), list(pids), calls, token, tls_port, first.data, cluster, leads)
 
 
 def spawn(stack: contextlib.ExitStack, *command: str) -> int:
@@ -99,7 +110,8 @@ def etcd(stack: contextlib.ExitStack) -> Contender:
         "read": [("POST", "/v3/kv/range", encoded(key=n)) for n in KEYS],
     }
     send_all(ports[0], "none", calls["write"])
-    return Contender(ports, [pids[port] for port in ports], calls, data=directory / str(ports[0]))
+    data = directory / str(ports[0])
+    return Contender(ports, [pids[port] for port in ports], calls, data=data, leads=leads)
 
 
 def ceiling(stack: contextlib.ExitStack) -> Contender:

@@ -30,6 +30,8 @@ def program_of(kind):
     """The server program of a kind."""
     if kind == "openbao":
         return BAO
+    if kind == "vault":
+        return "vault"
     built = REPOSITORY / "target" / "release" / "holdfast"
     return os.environ.get("HOLDFAST_PROGRAM", str(built))
 
