@@ -318,10 +318,20 @@ impl Acl {
         found
     }
 
+    /// Whether any `+` pattern starts with a wildcard, or as `path` does.
+    fn may_match_segments(&self, path: &str) -> bool {
+        let first = path.chars().next().map_or(0, char::len_utf8);
+        ["+", &path[..first]].into_iter().any(|start| {
+            let from = (Bound::Included(start), Bound::Unbounded);
+            let next = self.segments.range::<str, _>(from).next();
+            next.is_some_and(|(pattern, _)| pattern.starts_with(start))
+        })
+    }
+
     /// The most specific pattern that fits.
     fn fitting(&self, path: &str) -> Option<&Permissions> {
         let prefix = longest_prefix(&self.prefixes, path);
-        if self.segments.is_empty() {
+        if !self.may_match_segments(path) {
             return prefix.map(|(_, permissions)| permissions);
         }
         let prefix = prefix.map(|(prefix, permissions)| (Rank::of_prefix(prefix), permissions));
