@@ -18,10 +18,10 @@ type Cost = (usize, usize);
 
 /// Method, path, and the highest cost without and with an audit device.
 const BUDGETS: [(&str, &str, [Cost; 2]); 4] = [
-    ("PUT", "v1/a", [(0, 0), (0, 0)]),
-    ("GET", "v1/a", [(0, 0), (0, 0)]),
-    ("PUT", "v2/data/a", [(0, 0), (0, 0)]),
-    ("GET", "v2/data/a", [(0, 0), (0, 0)]),
+    ("PUT", "v1/a", [(98, 56_000), (153, 70_000)]),
+    ("GET", "v1/a", [(53, 43_000), (103, 56_000)]),
+    ("PUT", "v2/data/a", [(167, 72_000), (245, 88_000)]),
+    ("GET", "v2/data/a", [(85, 49_000), (146, 64_000)]),
 ];
 
 struct Client {

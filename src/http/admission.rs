@@ -24,7 +24,7 @@ use super::complexity::{Complexity, JsonLimits};
 use super::errors::{self, Spelling};
 use super::pool::{Loan, Pool};
 use super::reply::{self, Reply};
-use super::request::{Arrival, BufferedCall, Call, is_form, token};
+use super::request::{Arrival, BufferedCall, Call, TOKEN, is_form, token};
 use super::router::Router;
 use crate::vault::{Endpoint, VaultError, client_address};
 
@@ -167,7 +167,7 @@ impl<'a> Admission<'a> {
             // The text of a large body is in the loan already.
             let rest = self.cost(body.len().min(FREE_BYTES)) + complexity.tree_bytes();
             let pool = &self.router.memory.authenticated;
-            pool.lend(&mut self.charge.loan, rest).await;
+            Box::pin(pool.lend(&mut self.charge.loan, rest)).await;
         } else {
             self.take_share(cost)?;
         }
@@ -185,7 +185,7 @@ impl<'a> Admission<'a> {
 
     fn presents_token(&self) -> bool {
         let headers = &self.call.headers;
-        headers.contains_key("x-vault-token") || headers.contains_key(AUTHORIZATION)
+        headers.contains_key(&TOKEN) || headers.contains_key(AUTHORIZATION)
     }
 
     /// A login waits for its turn whatever token it presents.

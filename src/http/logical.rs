@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use holdfast_server::vault::Output;
 use hyper::StatusCode;
-use hyper::header::CONTENT_TYPE;
+use hyper::header::{CONTENT_TYPE, HeaderName};
 use serde_json::{Map, Value};
 
 use super::errors::{self, Spelling};
@@ -63,10 +63,17 @@ pub(super) async fn serve(router: &Router, call: Call, arrival: &Arrival) -> Rep
 
 /// Headers that are also query parameters: from which loaded snapshot a secret
 /// is recovered, and where it was there.
-const RECOVERY_HEADERS: [(&str, &str); 2] = [
-    ("x-vault-recover-snapshot-id", "recover_snapshot_id"),
-    ("x-vault-recover-source-path", "recover_source_path"),
+static RECOVERY_HEADERS: [(HeaderName, &str); 2] = [
+    (
+        HeaderName::from_static("x-vault-recover-snapshot-id"),
+        "recover_snapshot_id",
+    ),
+    (
+        HeaderName::from_static("x-vault-recover-source-path"),
+        "recover_source_path",
+    ),
 ];
+static WRAP_TTL: HeaderName = HeaderName::from_static("x-vault-wrap-ttl");
 
 /// A verb and a query, understood.
 #[derive(Debug)]
@@ -80,10 +87,10 @@ struct Operation {
 impl Operation {
     fn parse(call: &Call) -> Result<Self, Box<Reply>> {
         let mut query = urlencoded::query(call.uri.query().unwrap_or_default());
-        for (header, parameter) in RECOVERY_HEADERS {
+        for (header, parameter) in &RECOVERY_HEADERS {
             if let Some(value) = call.headers.get(header) {
                 let value = String::from_utf8_lossy(value.as_bytes()).into_owned();
-                query.insert(parameter.to_owned(), value);
+                query.insert((*parameter).to_owned(), value);
             }
         }
         let recovers = query
@@ -206,16 +213,14 @@ fn check_patch_type(call: &Call) -> Result<(), Box<Reply>> {
 
 /// For how long the reply is to be kept for somebody else.
 fn wrap_ttl(call: &Call) -> Result<Option<Duration>, Box<Reply>> {
-    let header = |name| {
-        let value = call.headers.get(name)?;
-        Some(String::from_utf8_lossy(value.as_bytes()).into_owned())
-    };
-    let Some(asked) = header("x-vault-wrap-ttl") else {
+    let Some(asked) = call.headers.get(&WRAP_TTL) else {
         return Ok(None);
     };
+    let asked = String::from_utf8_lossy(asked.as_bytes());
+    let format = call.headers.get("x-vault-wrap-format");
     let bad = |text: &str| refusal(StatusCode::BAD_REQUEST, Some(text));
     let ttl = vault::wrap_ttl(&asked).map_err(|text| bad(&text))?;
-    if ttl.is_some() && header("x-vault-wrap-format").is_some_and(|format| format == "jwt") {
+    if ttl.is_some() && format.is_some_and(|format| format == "jwt") {
         return Err(bad("the jwt wrap format is not supported"));
     }
     Ok(ttl)

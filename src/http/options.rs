@@ -141,8 +141,8 @@ impl ListenerOptions {
         let redacts =
             !self.redacted.is_empty() && (path_is(is_status) || path_is(is_replication_status));
         let time_max = self.request_time_max.filter(|_| !path_is(is_streamed));
-        let routed = std::pin::pin!(entrance.route(request, arrival));
-        let routed = with_client_address(client, routed);
+        // Boxed here, this large future is not copied with each of the futures around it.
+        let routed = with_client_address(client, Box::pin(entrance.route(request, arrival)));
         let reply = match time_max {
             None => routed.await,
             Some(limit) => tokio::time::timeout(limit, routed).await.map_err(|_| {

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue};
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use hyper::{Method, Request, Uri, Version};
 use serde_json::{Map, Value};
 use zeroize::Zeroizing;
@@ -16,6 +16,10 @@ use super::metrics::MetricsAccess;
 use super::reply::Reply;
 use super::service::Token;
 use super::{errors, urlencoded};
+
+/// A lookup by text would parse the name each time.
+pub(super) static TOKEN: HeaderName = HeaderName::from_static("x-vault-token");
+static NAMESPACE: HeaderName = HeaderName::from_static("x-vault-namespace");
 
 /// Between nodes: nobody could listen to the client.
 const PRIVATE: &str = "x-holdfast-private";
@@ -225,7 +229,7 @@ pub(super) fn is_form(headers: &HeaderMap, body: &[u8]) -> bool {
 /// `X-Vault-Token`, or else `Authorization: Bearer`.
 #[must_use]
 pub fn token(headers: &HeaderMap) -> Token {
-    let direct = headers.get("x-vault-token").map(|value| value.as_bytes());
+    let direct = headers.get(&TOKEN).map(|value| value.as_bytes());
     let bearer = || {
         let value = headers.get(AUTHORIZATION)?.as_bytes();
         value.strip_prefix(b"Bearer ")
@@ -246,7 +250,7 @@ pub fn flag(headers: &HeaderMap, name: &str) -> bool {
 /// The namespace asked for, without slashes; the root namespace is `None`.
 #[must_use]
 pub fn namespace(headers: &HeaderMap) -> Option<String> {
-    let value = headers.get("x-vault-namespace")?;
+    let value = headers.get(&NAMESPACE)?;
     let name = String::from_utf8_lossy(value.as_bytes());
     let name = name.trim_matches('/');
     (!matches!(name, "" | "root")).then(|| name.to_owned())

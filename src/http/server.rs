@@ -340,13 +340,12 @@ impl Endpoint {
             let arrival = Arc::clone(&arrival);
             let in_flight = activity.begin();
             let request = received(request, activity.begin());
-            // hyper would copy the whole future twice.
-            Box::pin(async move {
+            async move {
                 let reply = options.serve(&entrance, request, &arrival, peer).await;
                 // The guard lives as long as the reply's body.
                 let reply: Response<_> = reply.map(|body| Guarded { body, in_flight });
                 Ok::<_, Infallible>(reply)
-            })
+            }
         });
         let builder = builder(protocol);
         let connection = builder.serve_connection(TokioIo::new(stream), service);

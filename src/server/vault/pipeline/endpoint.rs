@@ -67,7 +67,7 @@ impl Exchange {
             true => Ok(Output::Decoded(Response::default())),
             false => Err(VaultError::Internal(status.to_string())),
         };
-        progress.trail.log_response(&result).await
+        Box::pin(progress.trail.log_response(&result)).await
     }
 }
 

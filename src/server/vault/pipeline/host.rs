@@ -36,7 +36,7 @@ async fn run(call: Call, handler: Handler<Context>) -> Result<Reply> {
         return Box::pin(login::run(&call, credential, &storage, handler(context))).await;
     }
     match handler(context).await? {
-        Reply::Response(response) => call.commit(&storage, response).await,
+        Reply::Response(response) => Box::pin(call.commit(&storage, response)).await,
         reply @ (Reply::Encoded(_) | Reply::Retry | Reply::Suspend(_)) => Ok(reply),
         Reply::Tidy(response) => {
             call.owner.pipeline.logins.tidy_wanted.notify_one();
