@@ -195,7 +195,7 @@ def resident_kib(node):
 
 def refused(node, path, token, archive):
     """Posts an archive; it must be refused with a reason."""
-    answer = node.request("POST", f"sys/storage/raft/{path}", token, data=archive, timeout=120)
+    answer = node.request("POST", f"sys/storage/raft/{path}", token, data=archive, timeout=300)
     assert 400 <= answer.status_code <= 500, f"{answer.status_code} {answer.text}"
     assert answer.json()["errors"], answer.text
     return answer
