@@ -31,7 +31,7 @@ pub(super) struct Trail {
 }
 
 impl Trail {
-    /// For a HEAD request, which has no [`Method`].
+    /// For a HEAD request, which has no [`Method`](crate::vault::Method).
     pub(super) fn of_head() -> Self {
         Self {
             is_head: true,
