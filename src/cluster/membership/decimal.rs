@@ -47,11 +47,15 @@ impl Scalar {
             return Err(DecimalError::NotDecimal);
         }
         let mut scalar = Self([0; SCALAR_BYTES]);
-        for digit in text.bytes() {
-            if !digit.is_ascii_digit() {
+        // A byte times 10^16, plus a carry, fits in 64 bits.
+        for digits in text.as_bytes().chunks(16) {
+            if !digits.iter().all(u8::is_ascii_digit) {
                 return Err(DecimalError::NotDecimal);
             }
-            scalar.multiply_by_ten_and_add(digit - b'0')?;
+            let (factor, number) = digits.iter().fold((1, 0), |(factor, number), digit| {
+                (factor * 10, number * 10 + u64::from(digit - b'0'))
+            });
+            scalar.multiply_and_add(factor, number)?;
         }
         Ok(scalar)
     }
@@ -80,11 +84,10 @@ impl Scalar {
             .collect()
     }
 
-    fn multiply_by_ten_and_add(&mut self, digit: u8) -> Result<(), DecimalError> {
-        let mut carry = u16::from(digit);
+    fn multiply_and_add(&mut self, factor: u64, mut carry: u64) -> Result<(), DecimalError> {
         for byte in self.0.iter_mut().rev() {
-            let sum = u16::from(*byte) * 10 + carry;
-            *byte = sum.to_be_bytes()[1];
+            let sum = u64::from(*byte) * factor + carry;
+            *byte = sum.to_le_bytes()[0];
             carry = sum >> 8;
         }
         if carry == 0 {
