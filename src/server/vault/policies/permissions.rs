@@ -129,7 +129,7 @@ impl Permissions {
         if !self.required.iter().all(is_there) {
             return false;
         }
-        if given.is_empty() {
+        if given.is_empty() || self.allowed.is_empty() && self.denied.is_empty() {
             return true;
         }
         let is_denied = |(name, value): (&String, &Value)| {
