@@ -170,7 +170,8 @@ pub async fn serve(
         };
         match accepted {
             Ok((stream, slot)) => {
-                let connection = Arc::clone(&endpoint).connection(stream);
+                // Boxed, because spawning copies a future several times.
+                let connection = Box::pin(Arc::clone(&endpoint).connection(stream));
                 connections.spawn(async move {
                     connection.await;
                     drop(slot);
