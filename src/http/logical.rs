@@ -87,10 +87,13 @@ struct Operation {
 impl Operation {
     fn parse(call: &Call) -> Result<Self, Box<Reply>> {
         let mut query = urlencoded::query(call.uri.query().unwrap_or_default());
-        for (header, parameter) in &RECOVERY_HEADERS {
-            if let Some(value) = call.headers.get(header) {
-                let value = String::from_utf8_lossy(value.as_bytes()).into_owned();
-                query.insert((*parameter).to_owned(), value);
+        // A request has few headers, so one pass is cheaper than three lookups.
+        let mut wraps = false;
+        for name in call.headers.keys() {
+            wraps |= name == WRAP_TTL;
+            if let Some((_, parameter)) = RECOVERY_HEADERS.iter().find(|(it, _)| it == name) {
+                let value = String::from_utf8_lossy(call.headers[name].as_bytes());
+                query.insert((*parameter).to_owned(), value.into_owned());
             }
         }
         let recovers = query
@@ -117,7 +120,7 @@ impl Operation {
             }
             _ => return Err(Box::new(wrong_method())),
         };
-        let wrap_ttl = wrap_ttl(call)?;
+        let wrap_ttl = if wraps { wrap_ttl(call)? } else { None };
         let mut path = call.path.clone();
         if method == Method::List && !path.ends_with('/') {
             path.push('/');
