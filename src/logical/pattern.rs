@@ -68,9 +68,9 @@ pub(super) fn capture(mut pattern: &'static str, mut path: &str) -> Option<Captu
         return None;
     }
     let mut params = Vec::new();
-    while let Some((literal, rest)) = pattern.split_once('{') {
+    while let Some((literal, rest)) = split_at_byte(pattern, b'{') {
         path = path.strip_prefix(literal)?;
-        let (name, rest) = rest.split_once('}')?;
+        let (name, rest) = split_at_byte(rest, b'}')?;
         let value = match name.starts_with('*') {
             true => path.strip_suffix(rest)?,
             false => path
@@ -82,6 +82,12 @@ pub(super) fn capture(mut pattern: &'static str, mut path: &str) -> Option<Captu
         (pattern, path) = (rest, &path[value.len()..]);
     }
     (pattern == path).then_some(params)
+}
+
+/// As `split_once` for an ASCII delimiter, without a searcher's set-up cost.
+fn split_at_byte(text: &str, delimiter: u8) -> Option<(&str, &str)> {
+    let position = text.bytes().position(|byte| byte == delimiter)?;
+    Some((&text[..position], &text[position + 1..]))
 }
 
 #[cfg(test)]
