@@ -68,5 +68,6 @@ fn new_id() -> String {
     let key = RandomState::new();
     let bits = u128::from(key.hash_one(0)) << 64 | u128::from(key.hash_one(1));
     let id = uuid::Builder::from_random_bytes(bits.to_le_bytes()).into_uuid();
-    id.to_string()
+    let mut buffer = uuid::Uuid::encode_buffer();
+    id.hyphenated().encode_lower(&mut buffer).to_owned()
 }

@@ -45,6 +45,7 @@ impl Exchange {
 
     /// The id that the response and its audit records share.
     pub fn request_id() -> String {
-        Self::current().unwrap_or_default().id().to_owned()
+        let id = CONTEXT.try_with(|context| Some(context.exchange.as_ref()?.id().to_owned()));
+        (id.ok().flatten()).unwrap_or_else(|| Self::default().id().to_owned())
     }
 }
