@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use super::listener::{ListenerConfig, cluster_listen, default_address};
 use super::section::{Block, Section};
 use super::shared::SharedDraft;
-use super::storage::{StorageConfig, node_id, size_limits};
+use super::storage::{StorageConfig, leader_priority, node_id, size_limits};
 use super::{
     Config, ConfigError, Extras, FullListener, HostPort, LogFormat, SharedStorageConfig, log_level,
     sockaddr,
@@ -126,6 +126,7 @@ impl Draft {
                 (kind, &block),
                 &mut self.warnings,
             )?);
+            self.extras.leader_priority = leader_priority(&mut section)?;
             for key in section.ignored(&["max_entry_size", "max_transaction_size"]) {
                 self.warnings
                     .push(format!("ha_storage holds no entries: {key} has no effect"));
@@ -137,6 +138,7 @@ impl Draft {
             let storage = StorageConfig::read(top, (kind, &block), &mut self.warnings)?;
             (self.storage, self.shared) = (Some(storage), None);
             self.extras.size_limits = size_limits(&mut section)?;
+            self.extras.leader_priority = leader_priority(&mut section)?;
         }
         Ok(())
     }

@@ -179,6 +179,11 @@ fn count(section: &mut Section<'_>, key: &'static str) -> Result<Option<u64>, Co
     Ok(section.integer(key, 0, 1 << 40)?.map(|count| count.max(1)))
 }
 
+pub(super) fn leader_priority(section: &mut Section<'_>) -> Result<Option<u32>, ConfigError> {
+    let priority = section.integer("leader_priority", 0, u32::MAX.into())?;
+    Ok(priority.and_then(|priority| priority.try_into().ok()))
+}
+
 pub(super) fn size_limits(section: &mut Section<'_>) -> Result<SizeLimits, ConfigError> {
     let mut limits = SizeLimits::default();
     for (key, limit) in [
@@ -203,8 +208,8 @@ fn ignored(section: &mut Section<'_>, place: &str) -> Result<Vec<String>, Config
     section.duration("snapshot_interval")?;
     section.duration("autopilot_reconcile_interval")?;
     section.duration("autopilot_update_interval")?;
-    // `size_limits` reads these.
-    section.ignored(&["max_entry_size", "max_transaction_size"]);
+    // `size_limits` and `leader_priority` read these.
+    section.ignored(&["max_entry_size", "max_transaction_size", "leader_priority"]);
     let keys = section.ignored(IGNORED);
     let warning = |key: &str| format!("{place}: {key} has no effect");
     Ok(keys.into_iter().map(warning).collect())

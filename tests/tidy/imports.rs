@@ -108,7 +108,7 @@ const CRATES: [&str; 6] = [
 ];
 
 /// Imports beyond the table: (file, import, reason).
-const EXCEPTIONS: [(&str, &str, &str); 8] = [
+const EXCEPTIONS: [(&str, &str, &str); 9] = [
     (
         "src/cluster/membership/autopilot.rs",
         "raft::Role",
@@ -141,6 +141,11 @@ const EXCEPTIONS: [(&str, &str, &str); 8] = [
     ),
     (
         "src/cluster/membership/policy.rs",
+        "raft::Status",
+        "the policy judges what the core reports; it never calls the core",
+    ),
+    (
+        "src/cluster/membership/placement.rs",
         "raft::Status",
         "the policy judges what the core reports; it never calls the core",
     ),

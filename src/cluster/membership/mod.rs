@@ -15,6 +15,7 @@ pub mod losses;
 pub mod member_key;
 pub mod peer_keys;
 pub mod picture;
+pub mod placement;
 pub mod policy;
 pub mod rotation;
 pub mod settings;

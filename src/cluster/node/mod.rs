@@ -46,7 +46,7 @@ pub mod manual;
 #[doc(hidden)]
 pub mod fuzzing;
 
-pub use api::handle::{RaftNode, holds_only_elections};
+pub use api::handle::{RaftNode, holds_only_elections, set_leader_priority};
 pub use data::directory::{DataDirectory, DirectoryError, former_name, holds_log, log_owner};
 pub use data::identity::{IdentityError, node_number};
 pub use data::upkeep::{FINDINGS_MAX, Finding, ScrubStatus};

@@ -6,7 +6,7 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -18,6 +18,7 @@ use crate::disk::{Disk, MemoryDisk, RealDisk};
 use crate::membership::Labels;
 use crate::membership::autopilot::AutopilotConfig;
 use crate::membership::label::{LEVEL_OF_TABLES, level_of};
+use crate::membership::placement::{PRIORITY_DEFAULT, handshake_text};
 use crate::membership::{KeyringDigest, PeerKeys};
 use crate::node::data::sizing;
 use crate::node::peering::runtime::{PeerRuntime, on_current_runtime};
@@ -92,6 +93,7 @@ pub(crate) struct Inner {
     /// Of the directory; its next life has it too.
     lock: Arc<dyn Send + Sync>,
     pub(crate) labels: Mutex<Labels>,
+    leader_priority: Arc<AtomicU32>,
     pub(crate) peer_runtime: PeerRuntime,
 }
 
@@ -421,6 +423,10 @@ impl Inner {
             None => (options.autopilot.clone(), Labels::default()),
         };
         Ok(Self {
+            leader_priority: former.map_or_else(
+                || Arc::new(PRIORITY_DEFAULT.into()),
+                |former| Arc::clone(&former.leader_priority),
+            ),
             member_since: AtomicU64::new(identity.member_since.0),
             is_founding: AtomicBool::new(false),
             identity,
@@ -534,3 +540,16 @@ impl Inner {
 
 /// Confirmed reads waiting at once, at most.
 const READERS_MAX: usize = 16_384;
+
+impl Inner {
+    pub(crate) fn handshake_text(&self) -> String {
+        let priority = self.leader_priority.load(Ordering::Relaxed);
+        handshake_text(&self.options.label, priority)
+    }
+}
+
+/// Sets the priority that `node` announces from its next unseal on.
+pub fn set_leader_priority(node: &RaftNode, priority: u32) {
+    let inner = node.inner();
+    inner.leader_priority.store(priority, Ordering::Relaxed);
+}

@@ -8,6 +8,7 @@ use futures_util::future::BoxFuture;
 use holdfast_formats::error::chain;
 
 use crate::membership::Label;
+use crate::membership::placement::priority_in;
 use crate::peer::link::Acceptor;
 use crate::peer::{
     Goodbye, Handler, Hello, MembershipProof, PeerStream, Refuser, Service, SinkError,
@@ -49,6 +50,7 @@ struct Said {
     api: String,
     cluster: String,
     label: Label,
+    leader_priority: u32,
 }
 
 impl Greetings {
@@ -66,6 +68,7 @@ impl Greetings {
             api: hello.api_address.clone(),
             cluster: hello.cluster_address.clone(),
             label: Label::of_greeting(&hello.version),
+            leader_priority: priority_in(&hello.version),
         };
         let mut known = self.known();
         if known.get(&hello.node) == Some(&said)
@@ -307,6 +310,10 @@ impl Peers for Connected {
 
     fn label(&self, id: NodeId, life: Incarnation) -> Option<Label> {
         self.greetings.label(id, life)
+    }
+
+    fn leader_priority(&self, id: NodeId, life: Incarnation) -> Option<u32> {
+        Some(self.greetings.of_life(id, life)?.leader_priority)
     }
 
     fn has_room(&self, id: NodeId) -> bool {

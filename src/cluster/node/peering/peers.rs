@@ -29,4 +29,8 @@ pub(crate) trait Peers: Send + Sync {
     fn has_room(&self, id: NodeId) -> bool;
     /// What it said of itself then.
     fn label(&self, id: NodeId, life: Incarnation) -> Option<Label>;
+    /// The `leader_priority` in its handshake.
+    fn leader_priority(&self, _id: NodeId, _life: Incarnation) -> Option<u32> {
+        None
+    }
 }

@@ -9,6 +9,7 @@ use tokio::sync::watch;
 
 use crate::codec;
 use crate::membership::autopilot::{self, AutopilotConfig, Stability};
+use crate::membership::placement::Placement;
 use crate::membership::policy::{self, Step};
 use crate::membership::{Labels, Losses, Notice};
 use crate::peer::MembershipProof;
@@ -58,6 +59,7 @@ pub(crate) struct Policy {
     pub memory: Stability,
     pub losses: Losses,
     pub replacements: Replacements,
+    pub placement: Placement,
     pub next_look: Millis,
     pub next_hand_over: Millis,
     /// Since when another voter has room, and this leader has none.
@@ -426,7 +428,11 @@ impl RaftThread {
                 self.hand_over(now, heir, "the target runs the newest version");
                 None
             }
-            _ => None,
+            Some(Step::HandOver(_)) => None,
+            None => {
+                self.place_leader(now, &status);
+                None
+            }
         };
         self.make_way(now, &status);
         let others = [moved, removal.map(|change| vec![change])];
@@ -483,6 +489,29 @@ impl RaftThread {
         let since = *self.policy.in_the_way_since.get_or_insert(now);
         if ROOM_PATIENCE.0 <= now.0.saturating_sub(since.0) {
             self.hand_over(now, heir, "this node's disk is nearly full");
+        }
+    }
+
+    /// Transfers leadership to a voter with a higher `leader_priority`.
+    fn place_leader(&mut self, now: Millis, status: &Status) {
+        let (policy, peers) = (&self.policy, self.ports.peers.as_ref());
+        // A transfer would abort a restore.
+        if policy.is_off || self.progress.restoring.is_some() || now < policy.next_hand_over {
+            return;
+        }
+        let priority = |id| {
+            let member = status.membership.members.get(&id)?;
+            peers.leader_priority(id, member.incarnation)
+        };
+        let Some(own) = priority(self.driver.raft().id()) else {
+            return;
+        };
+        // A node with a full disk would hand leadership back.
+        let eligible = |id| priority(id).filter(|_| peers.has_room(id));
+        let seen = (&policy.config, status, &policy.memory);
+        if let Some(heir) = policy.placement.successor(now, seen, own, eligible) {
+            self.policy.placement.note_transfer(now, heir);
+            self.hand_over(now, heir, "the target has a higher leader_priority");
         }
     }
 

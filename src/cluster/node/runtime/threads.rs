@@ -7,6 +7,7 @@ use holdfast_formats::error::chain;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
 
+use crate::membership::placement::Placement;
 use crate::membership::autopilot::{AutopilotConfig, Stability};
 use crate::membership::{Labels, Losses};
 use crate::peer::DurableEnd;
@@ -251,6 +252,7 @@ fn raft_thread(
             memory: Stability::default(),
             losses: Losses::default(),
             replacements: Replacements::default(),
+            placement: Placement::default(),
             next_look: Millis(0),
             next_hand_over: Millis(0),
             in_the_way_since: None,

@@ -740,7 +740,7 @@ impl Inner {
             durable: self.durable.now(),
             api_address: self.options.api_address.clone(),
             cluster_address: self.options.cluster_address.clone(),
-            version: self.options.label.greeting(),
+            version: self.handshake_text(),
             membership_index: LogIndex(0),
         }
     }

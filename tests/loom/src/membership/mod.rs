@@ -15,6 +15,9 @@ pub mod losses;
 #[path = "../../../../src/cluster/membership/picture.rs"]
 pub mod picture;
 
+#[path = "../../../../src/cluster/membership/placement.rs"]
+pub mod placement;
+
 #[path = "../../../../src/cluster/membership/policy.rs"]
 pub mod policy;
 
