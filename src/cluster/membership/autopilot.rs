@@ -50,6 +50,8 @@ pub struct Stability {
     repairing: BTreeMap<NodeId, Repairing>,
     labels: BTreeMap<NodeId, Label>,
     addresses: BTreeMap<NodeId, String>,
+    /// The API address in each member's latest handshake.
+    pub(crate) api_addresses: BTreeMap<NodeId, String>,
 }
 
 impl Stability {

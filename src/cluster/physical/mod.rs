@@ -653,6 +653,12 @@ pub trait Backend: Physical {
     /// The active membership as this node knows it, and its log index.
     fn servers(&self) -> (u64, Vec<ServerInfo>);
 
+    /// The API address of a member that has connected to this node.
+    #[doc(hidden)]
+    fn api_address_of(&self, _node_id: &str) -> Option<String> {
+        None
+    }
+
     /// Positions and peers.
     fn status(&self) -> RaftStatus;
 

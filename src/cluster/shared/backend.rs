@@ -509,6 +509,10 @@ impl Backend for SharedBackend {
         }
     }
 
+    fn api_address_of(&self, node_id: &str) -> Option<String> {
+        self.inner.raft.as_ref()?.api_address_of(node_id)
+    }
+
     fn labels(&self) -> Labels {
         let raft = self.inner.raft.as_ref();
         raft.map_or_else(Labels::default, |raft| raft.labels())

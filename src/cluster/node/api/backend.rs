@@ -25,6 +25,7 @@ use crate::sync::oneshot;
 use crate::types::{Command, LogIndex, Outcome, Term, Transaction};
 
 use super::handle::{Inner, RaftNode};
+use crate::node::data::identity::node_number;
 use crate::node::data::permit;
 use crate::node::data::space::{check_voters, takes_room};
 use crate::node::runtime::event::{Event, ProposalResult};
@@ -564,6 +565,11 @@ impl Backend for RaftNode {
 
     fn set_autopilot(&self, config: AutopilotConfig) {
         self.inner().set_autopilot(config);
+    }
+
+    fn api_address_of(&self, node_id: &str) -> Option<String> {
+        let known = self.inner().status.members();
+        known.api_addresses.get(&node_number(node_id)).cloned()
     }
 
     fn labels(&self) -> Labels {

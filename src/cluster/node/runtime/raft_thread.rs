@@ -574,6 +574,9 @@ impl RaftThread {
             Some((*id, peers.cluster_address(*id, member.incarnation)?))
         });
         memory.set_addresses(addresses.collect());
+        let members = status.membership.members.keys();
+        let addresses = members.filter_map(|id| Some((*id, peers.api_address(*id)?)));
+        memory.api_addresses = addresses.collect();
         memory.observe(now, config, status, status.leader);
         self.status.publish_members(memory);
         for notice in losses.look(now, config, status, memory) {

@@ -58,12 +58,13 @@ fn ha_status(storage: &Storage) -> Response {
     let status = storage.backend().status();
     let own = storage.backend().node_id();
     let node = |server: &ServerInfo| {
+        let announced = storage.backend().api_address_of(&server.node_id);
         let api_address = if server.node_id == own {
             storage.options().api_address.as_str()
         } else if server.node_id == leader.node_id {
             leader.api_address.as_str()
         } else {
-            ""
+            announced.as_deref().unwrap_or_default()
         };
         let contact = status.peers.get(&server.node_id);
         let contact = contact.and_then(|(_, milliseconds)| *milliseconds);
