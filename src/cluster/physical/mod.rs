@@ -761,6 +761,12 @@ pub trait Backend: Physical {
         None
     }
 
+    /// As [`Self::applied_between`], with each entry's term and digest, and with restores.
+    #[doc(hidden)]
+    fn applied_after(&self, _base: u64, _last: u64) -> Option<Vec<feed::Applied>> {
+        None
+    }
+
     /// A picture for an archive, confirmed as a read is.
     ///
     /// # Errors

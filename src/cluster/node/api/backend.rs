@@ -11,7 +11,7 @@ use crate::membership::{
 };
 use crate::peer::request_notice;
 use crate::physical::bounds::check_bounds;
-use crate::physical::feed::AppliedCommand;
+use crate::physical::feed::{Applied, AppliedCommand};
 use crate::physical::measure::Metric;
 use crate::physical::{
     ArchiveSource, ArrivingSnapshot, Backend, BoxFuture, JoinGrant, JoinRequest, Lag, Leadership,
@@ -180,8 +180,9 @@ impl Inner {
     pub(super) async fn propose(
         &self,
         term: Option<Term>,
-        transaction: Transaction,
+        mut transaction: Transaction,
     ) -> Result<Outcome, PhysicalError> {
+        self.board.feed.timestamp(&mut transaction);
         check_bounds(&transaction)?;
         let command = Command::Transaction(transaction);
         let (proposal, answer) = self.running()?.events.proposal(term, &command)?;
@@ -586,6 +587,10 @@ impl Backend for RaftNode {
 
     fn applied_between(&self, base: u64, last: u64) -> Option<Vec<AppliedCommand>> {
         self.inner().board.feed.between(base, last)
+    }
+
+    fn applied_after(&self, base: u64, last: u64) -> Option<Vec<Applied>> {
+        self.inner().board.feed.applied(base, last)
     }
 
     fn archive_source(&self) -> BoxFuture<'_, Result<ArchiveSource, PhysicalError>> {

@@ -76,7 +76,9 @@ impl Inner {
         if term.is_some_and(|term| term != state_term) {
             return Ok(None);
         }
-        let command = Command::Transaction(equivalent(transaction, &state)?);
+        let mut transaction = equivalent(transaction, &state)?;
+        self.board.feed.timestamp(&mut transaction);
+        let command = Command::Transaction(transaction);
         drop(state);
         let events = self.running()?.events.clone();
         let answer = events.propose_after(position, state_term, &command)?;

@@ -430,7 +430,7 @@ impl Inner {
             member_since: AtomicU64::new(identity.member_since.0),
             is_founding: AtomicBool::new(false),
             identity,
-            board: Arc::new(Board::new(store.view())),
+            board: Arc::new(Board::with_feed(store.view(), Arc::clone(&board.feed))),
             failure: Arc::new(Failure::new(
                 Arc::clone(&options.on_failure),
                 Arc::clone(&options.on_refusal),

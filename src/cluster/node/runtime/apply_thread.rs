@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use holdfast_formats::error::chain;
 
-use crate::physical::feed::DR_STATE_PATH;
+use crate::physical::feed::{Applied, CONTINUOUS_PATH, DR_STATE_PATH, Feed};
 use crate::raft::Recovered;
 use crate::store::{self, Layers, ReadError, Ready, Saved, Store, View};
 use crate::sync::queue::{Receiver, Sender};
@@ -78,6 +78,8 @@ pub(crate) struct ApplyState {
     stopping: bool,
     /// The published view keeps changes or tables that the store no longer needs.
     is_rebased: bool,
+    /// Whether the feed is on; `None` until the state has been consulted.
+    feeds: Option<bool>,
     reads: BTreeMap<LogIndex, Vec<ReadReply>>,
     /// Answers due once the picture is published.
     answers: Vec<(ProposalReply, Outcome)>,
@@ -206,30 +208,20 @@ impl ApplyThread {
 
     fn apply(&mut self, entries: &[Entry], waiters: DueWaiters) -> Result<(), ReadError> {
         let mut waiters = waiters.into_iter().peekable();
-        let feeds = self.store.state().pair(DR_STATE_PATH)?.is_some();
-        if !feeds {
-            self.board.feed.clear();
-        }
+        let feeds = match self.state.feeds {
+            Some(feeds) => feeds,
+            None => self.configure_feed()?,
+        };
         for entry in entries {
             // After a restart the core may hand over what the store already
             // holds.
             if entry.index <= self.store.applied_index() {
                 continue;
             }
-            let (restore_epoch, staged) = (self.store.restore_epoch(), staged_bytes(&self.store));
-            let outcome = store::try_apply(&mut self.store, Ready::new(entry))?;
-            let outcome = outcome.unwrap_or(Outcome::Applied);
+            let restore_epoch = self.store.restore_epoch();
+            let feed = feeds.then_some(&*self.board.feed);
+            let outcome = apply_entry(&mut self.store, entry, Ready::new(entry), feed)?;
             let is_restored = restore_epoch != self.store.restore_epoch();
-            // A restore leaves a gap in the feed, which no secondary can stream across.
-            if feeds && !is_restored {
-                let command = match (&entry.payload, &outcome) {
-                    (EntryPayload::Command(command), Outcome::Applied) => Some(command),
-                    _ => None,
-                };
-                // Its chunks would only fill the feed.
-                let command = command.filter(|_| staged == staged_bytes(&self.store));
-                self.board.feed.record(entry.index.0, command);
-            }
             // The last checkpoint before a restore holds both states, and joiners would get both.
             let has_tables = self.needs_tables();
             let is_shared = self
@@ -246,7 +238,21 @@ impl ApplyThread {
                 self.state.answers.push((reply, outcome.clone()));
             }
         }
-        Ok(())
+        // Before the view is published, so that no later proposal lacks its timestamp.
+        self.configure_feed().map(drop)
+    }
+
+    /// Returns whether the state asks for the feed.
+    fn configure_feed(&mut self) -> Result<bool, ReadError> {
+        let state = self.store.state();
+        let is_archived = state.pair(CONTINUOUS_PATH)?.is_some();
+        let feeds = is_archived || state.pair(DR_STATE_PATH)?.is_some();
+        self.board.feed.set_timestamped(is_archived);
+        if !feeds {
+            self.board.feed.clear();
+        }
+        self.state.feeds = Some(feeds);
+        Ok(feeds)
     }
 
     /// Makes sure that the next start repairs the state instead of failing at the same entry.
@@ -298,6 +304,7 @@ impl ApplyThread {
         self.tell_checkpoint();
         self.state.snapshot_index = self.state.snapshot_index.max(meta.index);
         self.state.due = None;
+        self.state.feeds = None;
         (self.state.bytes_since, self.state.bytes_since_checkpoint) = (0, 0);
         Ok(())
     }
@@ -351,6 +358,35 @@ impl ApplyThread {
             self.state.snapshot_index = index;
         }
     }
+}
+
+/// Applies `ready`, which was made from `entry`, and records its effect in `feed`.
+pub(crate) fn apply_entry(
+    store: &mut Store,
+    entry: &Entry,
+    ready: Ready<'_>,
+    feed: Option<&Feed>,
+) -> Result<Outcome, ReadError> {
+    let (restore_epoch, staged) = (store.restore_epoch(), staged_bytes(store));
+    let outcome = store::try_apply(store, ready)?.unwrap_or(Outcome::Applied);
+    let Some(feed) = feed else {
+        return Ok(outcome);
+    };
+    let effect = match (&entry.payload, &outcome) {
+        _ if restore_epoch != store.restore_epoch() => Some(None),
+        // The chunks of a restore would only fill the feed.
+        _ if staged != staged_bytes(store) => None,
+        (EntryPayload::Command(command), Outcome::Applied) => Some(Some(Arc::clone(command))),
+        _ => None,
+    };
+    let applied = effect.map(|command| Applied {
+        index: entry.index.0,
+        term: entry.term.0,
+        digest: store.state().totals().digest,
+        command,
+    });
+    feed.record(entry.index.0, applied);
+    Ok(outcome)
 }
 
 fn staged_bytes(store: &Store) -> u64 {

@@ -106,7 +106,7 @@ pub(crate) struct Board {
     /// finds a picture at least as new.
     applied: AtomicU64,
     /// Filled before the view that includes its commands is published.
-    pub feed: Feed,
+    pub feed: Arc<Feed>,
     /// The core's newest [`leader_position`](crate::raft::Raft::leader_position).
     pub leader_position: ArcSwap<Option<(Term, LogIndex)>>,
 }
@@ -114,11 +114,16 @@ pub(crate) struct Board {
 impl Board {
     /// Starts with this picture.
     pub fn new(view: View) -> Self {
+        Self::with_feed(view, Arc::default())
+    }
+
+    /// `feed` holds the commands that were replayed to reach `view`.
+    pub fn with_feed(view: View, feed: Arc<Feed>) -> Self {
         let applied = AtomicU64::new(view.applied_index().0);
         Self {
             newest: ArcSwap::from_pointee(view),
             applied,
-            feed: Feed::default(),
+            feed,
             leader_position: ArcSwap::from_pointee(None),
         }
     }

@@ -682,9 +682,9 @@ impl Inner {
             sizing::initial(self.options.wal),
             Arc::clone(&self.snapshots),
         );
-        let served = self.board.newest();
+        let (served, mut nobody) = (self.board.newest(), OpeningBoard::default());
+        nobody.feed = Arc::clone(&self.board.feed);
         let recovered = tokio::task::spawn_blocking(move || {
-            let nobody = OpeningBoard::default();
             let recovered = recover(
                 &disk, &path, &identity, &options, &snapshots, &mut store, &nobody,
             );

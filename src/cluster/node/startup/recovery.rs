@@ -438,7 +438,7 @@ fn replay(
             broken: "none".into(),
         });
     }
-    let applied = try_apply_all(store, entries, || board.count());
+    let applied = try_apply_all(store, entries, Some(&board.feed), || board.count());
     applied.map_err(|error| NodeError::Load(error.to_string()))
 }
 

@@ -4,7 +4,9 @@
 use std::sync::mpsc::sync_channel;
 use std::thread;
 
-use crate::store::{self, ReadError, Ready, ReadyRecord, RestoreError, Store};
+use crate::node::runtime::apply_thread::apply_entry;
+use crate::physical::feed::Feed;
+use crate::store::{ReadError, Ready, ReadyRecord, RestoreError, Store};
 use crate::types::{Entry, Record, SnapshotMeta, StateHeader};
 
 /// Applies consecutive committed entries; `each` is called after each of them.
@@ -13,17 +15,22 @@ use crate::types::{Entry, Record, SnapshotMeta, StateHeader};
 /// # Panics
 /// As [`Store::apply`].
 pub fn apply_all(store: &mut Store, entries: &[Entry], each: impl FnMut()) {
-    try_apply_all(store, entries, each).expect("the state's tables are readable");
+    try_apply_all(store, entries, None, each).expect("the state's tables are readable");
 }
 
 /// As [`apply_all`], with an error for a corrupt table. The entries before it stay applied.
 pub(crate) fn try_apply_all(
     store: &mut Store,
     entries: &[Entry],
+    feed: Option<&Feed>,
     mut each: impl FnMut(),
 ) -> Result<(), ReadError> {
     let (first, rest) = entries.split_at(entries.len().min(CHUNK));
-    let mut apply = |ready| store::try_apply(store, ready).map(|_| each());
+    let mut sources = entries.iter();
+    let mut apply = |ready| {
+        let entry = sources.next().expect("each was made from an entry");
+        apply_entry(store, entry, ready, feed).map(|_| each())
+    };
     if rest.is_empty() {
         return first.iter().map(Ready::new).try_for_each(apply);
     }

@@ -1,7 +1,9 @@
 //! How far opening a data directory is, for who waits for it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use crate::physical::feed::Feed;
 
 /// What takes its time when a node is opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -33,6 +35,8 @@ pub struct OpeningProgress {
 pub struct OpeningBoard {
     phase: Mutex<(OpeningPhase, u64)>,
     done: AtomicU64,
+    /// Receives the replayed commands, so that the feed's readers can continue after a restart.
+    pub(crate) feed: Arc<Feed>,
 }
 
 impl OpeningBoard {
