@@ -17,8 +17,8 @@ use crate::outbound::Transport;
 
 /// A folder in a bucket.
 pub struct Bucket {
-    store: Arc<dyn ObjectStore>,
-    folder: Path,
+    pub(super) store: Arc<dyn ObjectStore>,
+    pub(super) folder: Path,
     place: String,
     transport: Transport,
 }
@@ -54,12 +54,13 @@ impl Bucket {
         &self.place
     }
 
-    fn url(&self, name: &str) -> String {
+    pub(super) fn url(&self, name: &str) -> String {
         format!("{}{name}", self.place)
     }
 
-    fn path(&self, name: &str) -> Path {
-        self.folder.clone().join(PathPart::from(name))
+    pub(super) fn path(&self, name: &str) -> Path {
+        let parts = name.split('/').map(PathPart::from);
+        parts.fold(self.folder.clone(), Path::join)
     }
 
     pub(super) async fn store(
@@ -188,7 +189,7 @@ impl Bucket {
         }
     }
 
-    fn failed(&self, action: &'static str, name: &str, error: &Error) -> DepotError {
+    pub(super) fn failed(&self, action: &'static str, name: &str, error: &Error) -> DepotError {
         let kind = match error {
             Error::NotFound { .. } => "not found",
             Error::PermissionDenied { .. } => "permission denied",

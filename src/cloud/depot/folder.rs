@@ -15,7 +15,7 @@ use super::{DepotError, Destination, Local, Parcel, Stoppable};
 /// A folder and its allowance.
 #[derive(Clone)]
 pub struct Folder {
-    path: PathBuf,
+    pub(super) path: PathBuf,
     file_prefix: String,
     bytes_max: u64,
 }
@@ -46,7 +46,7 @@ impl Folder {
         let (folder, stop) = (self.clone(), stop.clone());
         let partial = self.partial(&parcel.name);
         let storing = move || {
-            folder.make_room(parcel.bytes)?;
+            folder.check_room(folder.create_and_measure()?, parcel.bytes)?;
             let stored = folder.write(parcel, &stop);
             if stored.is_err() {
                 // What is left is found by `remove`.
@@ -86,12 +86,45 @@ impl Folder {
         self.path.join(format!("{name}.partial"))
     }
 
-    /// The folder, and room in it, or a refusal before anything is written.
-    fn make_room(&self, bytes: u64) -> Result<(), DepotError> {
+    pub(super) fn subfolder(&self, name: &str) -> Self {
+        Self {
+            path: self.path.join(name),
+            ..self.clone()
+        }
+    }
+
+    /// Stores a small parcel in `subfolder`, replacing a file of its name. Blocks.
+    pub(super) fn store_within(&self, subfolder: &Self, parcel: Parcel) -> Result<(), DepotError> {
+        if !subfolder.path.is_dir() {
+            subfolder.create()?;
+            self.sync()?;
+        }
+        let partial = subfolder.partial(&parcel.name);
+        // A writer that was killed may have left one.
+        let _ = fs::remove_file(&partial);
+        let stored = subfolder.write(parcel, &CancellationToken::new());
+        stored.inspect_err(|_| drop(fs::remove_file(&partial)))
+    }
+
+    fn create(&self) -> Result<(), DepotError> {
         let mut builder = DirBuilder::new();
         let created = builder.recursive(true).mode(0o700).create(&self.path);
-        created.map_err(failed("create directory", &self.path))?;
-        let used = self.used().map_err(failed("read directory", &self.path))?;
+        created.map_err(failed("create directory", &self.path))
+    }
+
+    fn sync(&self) -> Result<(), DepotError> {
+        let folder = File::open(&self.path).and_then(|folder| folder.sync_all());
+        folder.map_err(failed("fsync directory", &self.path))
+    }
+
+    /// Returns the bytes that count against `local_max_space`.
+    pub(super) fn create_and_measure(&self) -> Result<u64, DepotError> {
+        self.create()?;
+        used(&self.path, &self.file_prefix, 1).map_err(failed("read directory", &self.path))
+    }
+
+    /// Refuses `bytes` more, before anything is written.
+    pub(super) fn check_room(&self, used: u64, bytes: u64) -> Result<(), DepotError> {
         if self.bytes_max < used.saturating_add(bytes) {
             let max = self.bytes_max;
             return Err(DepotError::Allowance { bytes, used, max });
@@ -108,27 +141,6 @@ impl Folder {
             });
         }
         Ok(())
-    }
-
-    /// Bytes of all files that begin as ours do, whoever wrote them.
-    fn used(&self) -> io::Result<u64> {
-        let mut bytes = 0;
-        for entry in fs::read_dir(&self.path)? {
-            let entry = entry?;
-            let name = entry.file_name();
-            if name
-                .as_encoded_bytes()
-                .starts_with(self.file_prefix.as_bytes())
-            {
-                match entry.metadata() {
-                    Ok(metadata) => bytes += metadata.len(),
-                    // Removed meanwhile.
-                    Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                    Err(error) => return Err(error),
-                }
-            }
-        }
-        Ok(bytes)
     }
 
     fn write(&self, parcel: Parcel, stop: &CancellationToken) -> Result<(), DepotError> {
@@ -149,8 +161,7 @@ impl Folder {
         file.sync_all().map_err(failed("sync", &partial))?;
         self.verify(&file, parcel.verify, stop, &partial)?;
         fs::rename(&partial, &path).map_err(failed("rename", &partial))?;
-        let folder = File::open(&self.path).and_then(|folder| folder.sync_all());
-        folder.map_err(failed("fsync directory", &self.path))
+        self.sync()
     }
 
     fn verify(
@@ -175,7 +186,30 @@ impl Folder {
     }
 }
 
-fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DepotError {
+/// Bytes of the files whose names start with `prefix`, whoever wrote them, and of everything in
+/// such subfolders down to `depth`.
+fn used(path: &Path, prefix: &str, depth: u8) -> io::Result<u64> {
+    let mut bytes = 0;
+    for entry in fs::read_dir(path)? {
+        let entry = entry?;
+        let name = entry.file_name();
+        if !name.as_encoded_bytes().starts_with(prefix.as_bytes()) {
+            continue;
+        }
+        let size = |metadata: fs::Metadata| match metadata.is_dir() && 0 < depth {
+            true => used(&entry.path(), "", depth - 1),
+            false => Ok(metadata.len()),
+        };
+        match entry.metadata().and_then(size) {
+            // Removed meanwhile.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            size => bytes += size?,
+        }
+    }
+    Ok(bytes)
+}
+
+pub(super) fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DepotError + use<> {
     let path = path.display().to_string();
     move |source| DepotError::File {
         action,
@@ -184,9 +218,9 @@ fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DepotE
     }
 }
 
-async fn blocking(
-    work: impl FnOnce() -> Result<(), DepotError> + Send + 'static,
-) -> Result<(), DepotError> {
+pub(super) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, DepotError> + Send + 'static,
+) -> Result<T, DepotError> {
     match tokio::task::spawn_blocking(work).await {
         Ok(outcome) => outcome,
         Err(_) => Err(DepotError::Interrupted),

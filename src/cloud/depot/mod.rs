@@ -10,6 +10,7 @@ mod clouds;
 mod destination;
 mod folder;
 mod identities;
+mod objects;
 
 use std::io::{self, Read, Write};
 
@@ -20,6 +21,7 @@ use folder::Folder;
 
 pub use clouds::Credentials;
 pub use destination::{AwsS3, AzureBlob, Destination, GoogleGcs, Local, Place};
+pub use objects::Objects;
 
 /// An archive on its way.
 pub struct Parcel {

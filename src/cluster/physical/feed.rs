@@ -33,6 +33,8 @@ pub struct Applied {
     pub index: u64,
     /// Its term.
     pub term: u64,
+    /// The digest of the state before it.
+    pub previous_digest: u128,
     /// The digest of the state after it.
     pub digest: u128,
     /// The encoded command; `None` for a restore, which replaced the state.
@@ -158,6 +160,7 @@ mod tests {
         Some(Applied {
             index,
             term: 1,
+            previous_digest: 0,
             digest: 0,
             command: command.cloned(),
         })

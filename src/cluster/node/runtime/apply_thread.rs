@@ -368,6 +368,7 @@ pub(crate) fn apply_entry(
     feed: Option<&Feed>,
 ) -> Result<Outcome, ReadError> {
     let (restore_epoch, staged) = (store.restore_epoch(), staged_bytes(store));
+    let previous_digest = store.state().totals().digest;
     let outcome = store::try_apply(store, ready)?.unwrap_or(Outcome::Applied);
     let Some(feed) = feed else {
         return Ok(outcome);
@@ -382,6 +383,7 @@ pub(crate) fn apply_entry(
     let applied = effect.map(|command| Applied {
         index: entry.index.0,
         term: entry.term.0,
+        previous_digest,
         digest: store.state().totals().digest,
         command,
     });

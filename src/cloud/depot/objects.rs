@@ -1,0 +1,213 @@
+//! Small objects in subfolders of a destination, as continuous archiving stores them.
+
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures_util::TryStreamExt as _;
+use object_store::ObjectStoreExt as _;
+use object_store::path::PathPart;
+use tokio::sync::Mutex;
+use tokio_util::sync::CancellationToken;
+
+use super::folder::{Folder, blocking, failed};
+use super::{Depot, DepotError, Parcel};
+
+/// Measuring a local folder reads every name in it.
+const MEASURE_INTERVAL: Duration = Duration::from_secs(60);
+const NAMES_MAX: usize = 4 << 20;
+
+/// A destination's subfolders. Names hold only letters, digits, `.`, `_` and `-`.
+#[derive(Clone)]
+pub struct Objects {
+    depot: Arc<Depot>,
+    /// When a local folder was last measured, and its bytes including those written since.
+    used: Arc<Mutex<Option<(Instant, u64)>>>,
+}
+
+impl Objects {
+    /// Contacts nothing yet.
+    #[must_use]
+    pub fn new(depot: Depot) -> Self {
+        Self {
+            depot: Arc::new(depot),
+            used: Arc::default(),
+        }
+    }
+
+    /// As [`Depot::place`].
+    #[must_use]
+    pub fn place(&self) -> String {
+        self.depot.place()
+    }
+
+    /// Stores `content` and reads it back. A local folder keeps `headroom` bytes free for the next
+    /// snapshot, without which retention would never free any.
+    pub async fn put(
+        &self,
+        (folder, name): (&str, &str),
+        content: Vec<u8>,
+        headroom: u64,
+    ) -> Result<(), DepotError> {
+        let content = Bytes::from(content);
+        match &*self.depot {
+            Depot::Folder(local) => {
+                self.reserve(local, content.len() as u64, headroom).await?;
+                let (parent, inner) = (local.clone(), local.subfolder(folder));
+                let parcel = parcel(name, content);
+                blocking(move || parent.store_within(&inner, parcel)).await
+            }
+            Depot::Bucket(bucket) => {
+                let (path, shown) = (bucket.path(folder), format!("{folder}/{name}"));
+                let path = path.join(PathPart::from(name));
+                let stored = bucket.store.put(&path, content.clone().into()).await;
+                stored.map_err(|error| bucket.failed("upload", &shown, &error))?;
+                if self.get((folder, name), content.len() as u64).await? != content {
+                    let (url, reason) = (bucket.url(&shown), DIFFERS.to_owned());
+                    return Err(DepotError::Damaged { url, reason });
+                }
+                Ok(())
+            }
+        }
+    }
+
+    async fn reserve(&self, local: &Folder, bytes: u64, headroom: u64) -> Result<(), DepotError> {
+        let mut known = self.used.lock().await;
+        // After a refusal the next call measures again.
+        let recent = known.take().filter(|(at, _)| at.elapsed() < MEASURE_INTERVAL);
+        let local = local.clone();
+        let reserving = move || {
+            let (at, used) = match recent {
+                Some(recent) => recent,
+                None => (Instant::now(), local.create_and_measure()?),
+            };
+            local.check_room(used, bytes.saturating_add(headroom))?;
+            Ok((at, used + bytes))
+        };
+        *known = Some(blocking(reserving).await?);
+        Ok(())
+    }
+
+    /// The first `bytes_max` + 1 bytes of an object.
+    pub async fn get(
+        &self,
+        (folder, name): (&str, &str),
+        bytes_max: u64,
+    ) -> Result<Vec<u8>, DepotError> {
+        let take = move |input: &mut dyn Read| {
+            let mut content = Vec::new();
+            let read = input.take(bytes_max + 1).read_to_end(&mut content);
+            read.map(|_| content).map_err(|error| error.to_string())
+        };
+        self.read(&format!("{folder}/{name}"), take).await
+    }
+
+    /// Gives the object or snapshot at `path` to `take`, which may block.
+    pub async fn read<T: Send + 'static>(
+        &self,
+        path: &str,
+        take: impl FnOnce(&mut dyn Read) -> Result<T, String> + Send + 'static,
+    ) -> Result<T, DepotError> {
+        match &*self.depot {
+            Depot::Folder(local) => {
+                let path = local.path.join(path);
+                let reading = move || {
+                    let mut file = File::open(&path).map_err(failed("open", &path))?;
+                    take(&mut file).map_err(|text| failed("read", &path)(io::Error::other(text)))
+                };
+                blocking(reading).await
+            }
+            Depot::Bucket(bucket) => bucket.fetch(path, take, &CancellationToken::new()).await,
+        }
+    }
+
+    /// The sorted names in `folder` that sort after `after`. A missing folder is empty.
+    pub async fn list(&self, folder: &str, after: &str) -> Result<Vec<String>, DepotError> {
+        let mut names = match &*self.depot {
+            Depot::Folder(local) => {
+                let path = local.path.join(folder);
+                blocking(move || names_in(&path).map_err(failed("list", &path))).await?
+            }
+            Depot::Bucket(bucket) => {
+                let prefix = bucket.path(folder);
+                let mut objects = match after {
+                    "" => bucket.store.list(Some(&prefix)),
+                    _ => {
+                        let offset = prefix.clone().join(PathPart::from(after));
+                        bucket.store.list_with_offset(Some(&prefix), &offset)
+                    }
+                };
+                let failed = |error| bucket.failed("list", folder, &error);
+                let mut names = Vec::new();
+                while let Some(object) = objects.try_next().await.map_err(failed)?
+                    && names.len() <= NAMES_MAX
+                {
+                    names.extend(object.location.filename().map(str::to_owned));
+                }
+                names
+            }
+        };
+        if NAMES_MAX < names.len() {
+            let text = format!("{}{folder} has over {NAMES_MAX} files", self.place());
+            return Err(DepotError::Settings(text));
+        }
+        names.retain(|name| after < name.as_str());
+        names.sort();
+        Ok(names)
+    }
+
+    /// The sorted names of the subfolders, and in a local destination of the files too.
+    pub async fn folders(&self) -> Result<Vec<String>, DepotError> {
+        let Depot::Bucket(bucket) = &*self.depot else {
+            return self.list("", "").await;
+        };
+        let listed = bucket.store.list_with_delimiter(Some(&bucket.folder)).await;
+        let listed = listed.map_err(|error| bucket.failed("list", "", &error))?;
+        let names = listed.common_prefixes.iter().filter_map(|it| it.filename());
+        let mut names: Vec<String> = names.map(str::to_owned).collect();
+        names.sort();
+        Ok(names)
+    }
+
+    /// Removes an object, if it exists.
+    pub async fn remove(&self, (folder, name): (&str, &str)) -> Result<(), DepotError> {
+        self.depot.remove(&format!("{folder}/{name}")).await
+    }
+
+    /// Removes `folder` if it is empty. A bucket has no empty folders.
+    pub async fn remove_folder(&self, folder: &str) {
+        if let Depot::Folder(local) = &*self.depot {
+            let _ = tokio::fs::remove_dir(local.path.join(folder)).await;
+        }
+    }
+}
+
+const DIFFERS: &str = "it does not match the data written";
+
+fn parcel(name: &str, content: Bytes) -> Parcel {
+    let expected = content.clone();
+    let verify = move |input: &mut dyn Read| {
+        let mut stored = Vec::new();
+        let read = input.read_to_end(&mut stored);
+        read.map_err(|error| error.to_string())?;
+        (stored == expected).then_some(()).ok_or(DIFFERS.to_owned())
+    };
+    Parcel {
+        name: name.to_owned(),
+        bytes: content.len() as u64,
+        write: Box::new(move |output| output.write_all(&content)),
+        verify: Box::new(verify),
+    }
+}
+
+fn names_in(path: &Path) -> io::Result<Vec<String>> {
+    match fs::read_dir(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        entries => (entries?.take(NAMES_MAX + 1))
+            .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
+            .collect(),
+    }
+}
