@@ -9,6 +9,7 @@
 mod load;
 mod meter;
 mod prefixes;
+mod rebuild;
 mod source;
 mod transfer;
 mod upload;
@@ -35,6 +36,9 @@ pub(super) enum SnapshotCommand {
     /// Replace the state of a running cluster, through any node. An uninitialized
     /// node bootstraps a cluster from the snapshot and requires no token.
     Restore(transfer::Restore),
+    /// Build a snapshot from the destination of a continuous schedule, without a server or
+    /// keys. Without -at or -index it has the newest archived state.
+    Rebuild(rebuild::Rebuild),
     /// Show the last restore, and list stored features that Holdfast does not support.
     Status(Connection),
     /// Load a snapshot without restoring it, to read or recover individual
@@ -98,6 +102,7 @@ pub(super) async fn run(command: &SnapshotCommand) -> anyhow::Result<Ending> {
         SnapshotCommand::Restore(restore) => {
             transfer::restore(restore).await.map(|()| Ending::Fine)
         }
+        SnapshotCommand::Rebuild(flags) => rebuild::rebuild(flags).await.map(|()| Ending::Fine),
         SnapshotCommand::Status(server) => transfer::status(server).await.map(|()| Ending::Fine),
         SnapshotCommand::Load(load) => load::load(load).await.map(|()| Ending::Fine),
         SnapshotCommand::Inspect { file, shape } => inspect(file, shape),

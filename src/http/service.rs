@@ -14,7 +14,7 @@ use crate::physical::BoxFuture;
 use crate::physical::measure::Metric;
 use crate::vault::{
     AutoSealStatus, Health, InitRequest, InitResponse, JoinBody, LeaderStatus, Request, Response,
-    SealStatus, UnsealRequest, Vault, VaultError, client_address, with_client_address,
+    SealStatus, SnapshotSource, UnsealRequest, Vault, VaultError, client_address, with_client_address,
 };
 
 /// A client's token.
@@ -199,18 +199,7 @@ impl VaultService for Arc<Vault> {
     }
 
     fn snapshot_save(&self, token: Token) -> BoxFuture<'_, Result<Archive, VaultError>> {
-        Box::pin(async move {
-            let source = Vault::snapshot_save(self, text(&token)).await?;
-            let prepared = tokio::task::spawn_blocking(move || source.prepare()).await;
-            let internal = |error: std::io::Error| VaultError::Internal(error.to_string());
-            let prepared = prepared.map_err(|error| internal(error.into()))?;
-            let prepared = prepared.map_err(internal)?;
-            Ok(Archive {
-                bytes: prepared.bytes,
-                sha256: prepared.sha256,
-                writer: Box::new(move |sink| prepared.write_to(sink)),
-            })
-        })
+        Box::pin(async move { prepare(Vault::snapshot_save(self, text(&token)).await?).await })
     }
 
     fn may_send_archive(&self, token: Token, loads: bool) -> BoxFuture<'_, Result<(), VaultError>> {
@@ -257,6 +246,18 @@ impl VaultService for Arc<Vault> {
     }
 }
 
-fn text(token: &Token) -> Option<&str> {
+pub(super) async fn prepare(source: SnapshotSource) -> Result<Archive, VaultError> {
+    let prepared = tokio::task::spawn_blocking(move || source.prepare()).await;
+    let internal = |error: std::io::Error| VaultError::Internal(error.to_string());
+    let prepared = prepared.map_err(|error| internal(error.into()))?;
+    let prepared = prepared.map_err(internal)?;
+    Ok(Archive {
+        bytes: prepared.bytes,
+        sha256: prepared.sha256,
+        writer: Box::new(move |sink| prepared.write_to(sink)),
+    })
+}
+
+pub(super) fn text(token: &Token) -> Option<&str> {
     token.as_ref().map(|token| token.as_str())
 }

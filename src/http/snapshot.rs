@@ -19,6 +19,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use futures_util::stream;
+use holdfast_server::vault::{SnapshotVariant, save_variant};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use hyper::header::{
@@ -33,7 +34,7 @@ use super::forward;
 use super::reply::{self, Reply, no_content, typed};
 use super::request::{Arrival, Call, flag, token};
 use super::router::{Router, not_done, to_its_end};
-use super::service::{Archive, ArchiveWriter, Token};
+use super::service::{Archive, ArchiveWriter, Token, prepare, text};
 use super::upload::{self, Sent};
 use super::urlencoded;
 use crate::vault::VaultError;
@@ -53,14 +54,22 @@ async fn save(router: &Router, call: Call, arrival: &Arrival) -> Reply {
         Ok(call) => call,
         Err(error) => return errors::unread(&error),
     };
+    let variant = match SnapshotVariant::parse(&urlencoded::query(call.uri.query().unwrap_or(""))) {
+        Ok(variant) => variant,
+        Err(error) => return errors::reply(&error, Spelling::Logical),
+    };
     let attempt = || {
         let vault = Arc::clone(&router.vault);
         let token = token(&call.headers);
         async move {
-            vault
-                .snapshot_save(token)
-                .await
-                .map(|archive| archive_reply(archive, ending))
+            if variant == SnapshotVariant::default() {
+                return Ok(archive_reply(vault.snapshot_save(token).await?, ending));
+            }
+            let vault = vault.as_vault().ok_or(VaultError::UnsupportedPath)?;
+            let (source, index) = save_variant(vault, text(&token), variant).await?;
+            let mut reply = archive_reply(prepare(source).await?, ending);
+            reply.headers_mut().insert(INDEX, index.into());
+            Ok(reply)
         }
     };
     router
@@ -88,6 +97,8 @@ impl Ending {
     }
 }
 
+/// Shows that the server understood `at`, `index` or `format`, which older ones ignore.
+const INDEX: HeaderName = HeaderName::from_static("x-holdfast-snapshot-index");
 /// `complete`, or why the archive is not.
 const STATUS: HeaderName = HeaderName::from_static("x-holdfast-snapshot");
 

@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
@@ -24,6 +24,7 @@ use hyper::{Method, Response, StatusCode};
 use serde_json::Value;
 
 use super::meter::{Meter, bytes};
+use super::rebuild::PointFlags;
 use super::{source, upload};
 use crate::cli::client::{Client, Connection, Unreachable};
 use crate::cli::named_file::Output;
@@ -35,6 +36,11 @@ pub struct Save {
     /// Where to write the archive: a file, a pipe, a device, or - for standard output.
     #[arg(value_name = "FILE")]
     file: PathBuf,
+    #[command(flatten)]
+    point: PointFlags,
+    /// With vault, write a snapshot that Vault can restore.
+    #[arg(long, value_name = "FORMAT", value_parser = ["holdfast", "openbao", "vault"])]
+    format: Option<String>,
     #[command(flatten)]
     server: Connection,
 }
@@ -65,19 +71,40 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// # Errors
 /// The server's words, a broken connection, the disk.
 pub async fn save(save: &Save) -> anyhow::Result<()> {
-    let server = save.server.client()?;
-    let place = || format!("save to {}", save.file.display());
-    let output = Output::create(&save.file).with_context(place)?;
+    let mut query = save.point.query()?;
+    query.extend((save.format.as_deref() == Some("vault")).then(|| "format=vault".to_owned()));
+    let (count, is_file) = download(&save.server.client()?, &query.join("&"), &save.file).await?;
+    if is_file {
+        eprintln!("saved {} ({})", save.file.display(), bytes(count));
+    }
+    Ok(())
+}
+
+/// Returns the snapshot's length, and whether `file` is a regular file.
+pub(in crate::cli) async fn download(
+    server: &Client,
+    query: &str,
+    file: &Path,
+) -> anyhow::Result<(u64, bool)> {
+    let place = || format!("save to {}", file.display());
+    let output = Output::create(file).with_context(place)?;
     let meter = match output.is_standard_error() {
         true => Meter::hidden(),
         false => Meter::new(),
     };
     meter.set("waiting for the snapshot", 0, 0);
-    let answer = server.ask(Method::GET, "snapshot", nothing(), 0).await?;
+    let path = format!("snapshot?{query}");
+    let path = path.trim_end_matches('?');
+    let answer = server.ask(Method::GET, path, nothing(), 0).await?;
     if !answer.status().is_success() {
         server.data_of(answer).await?;
         bail!("the server did not send a snapshot");
     }
+    ensure!(
+        query.is_empty() || answer.headers().contains_key("x-holdfast-snapshot-index"),
+        "the server ignored -at, -index or -format and sent its current state, so nothing was \
+         saved: upgrade the server"
+    );
     let header = |name: &str| answer.headers().get(name)?.to_str().ok().map(str::to_owned);
     let total = header(CONTENT_LENGTH.as_str()).and_then(|text| text.parse().ok());
     let digest = header("repr-digest");
@@ -91,10 +118,7 @@ pub async fn save(save: &Save) -> anyhow::Result<()> {
     ensure!(told, "the snapshot does not match the server's checksum");
     let is_file = matches!(output, Output::Replacement(..));
     output.finish().with_context(place)?;
-    if is_file {
-        eprintln!("saved {} ({})", save.file.display(), bytes(count));
-    }
-    Ok(())
+    Ok((count, is_file))
 }
 
 async fn receive(

@@ -38,6 +38,12 @@ impl Objects {
         }
     }
 
+    /// The destination itself, which holds the snapshots.
+    #[must_use]
+    pub fn depot(&self) -> &Depot {
+        &self.depot
+    }
+
     /// As [`Depot::place`].
     #[must_use]
     pub fn place(&self) -> String {

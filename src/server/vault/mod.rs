@@ -57,6 +57,7 @@ pub use api::*;
 #[doc(hidden)]
 pub use auto_seal::{Seals, Wrapper};
 pub use backup::{AcceptedSnapshot, PreparedSnapshot, Scratch, ScratchError, SnapshotSource};
+pub use backup::{Point, Rebuilt, SnapshotVariant, rebuild_snapshot};
 #[doc(hidden)]
 pub use {auto_seal::fuzzing::fuzz_seal, replication::fuzzing::fuzz_replication};
 
@@ -76,6 +77,7 @@ pub use service::{
 };
 #[doc(hidden)]
 pub use settings::{AuditDevice, AuditSettings, Settings, UserLockout};
+pub use service::snapshots::save_variant;
 pub use tokens::wrapping::wrap_ttl;
 
 type Result<T, E = VaultError> = std::result::Result<T, E>;

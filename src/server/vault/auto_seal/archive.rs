@@ -5,12 +5,15 @@ use zeroize::Zeroizing;
 
 use super::Wrapper;
 use crate::barrier::UnsealKey;
-use crate::vault::Result;
 use crate::vault::storage::decryption_failed;
+use crate::vault::{Result, internal};
 
 /// The methods block; do not call them from asynchronous code.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) enum ArchiveSeal {
+    /// The key is not available. A running cluster restores such an archive only with `force`.
+    #[default]
+    None,
     Shamir(UnsealKey),
     Auto(Wrapper, Handle),
 }
@@ -18,6 +21,7 @@ pub(crate) enum ArchiveSeal {
 impl ArchiveSeal {
     pub(crate) fn seal(&self, plaintext: &[u8]) -> Result<Vec<u8>> {
         match self {
+            Self::None => Ok(Vec::new()),
             Self::Shamir(key) => Ok(key.seal(plaintext)),
             Self::Auto(seal, runtime) => runtime.block_on(seal.seal_archive(plaintext)),
         }
@@ -25,6 +29,7 @@ impl ArchiveSeal {
 
     pub(crate) fn open(&self, blob: &[u8]) -> Result<Zeroizing<Vec<u8>>> {
         match self {
+            Self::None => internal("the archive has no seal"),
             Self::Shamir(key) => key.open(blob).map_err(decryption_failed),
             Self::Auto(seal, runtime) => runtime.block_on(seal.open(blob)),
         }

@@ -13,11 +13,12 @@ use std::sync::Arc;
 use crate::barrier::{
     KEYRING_PATH, ROOT_KEY_PATH, STORED_ROOT_KEY_PATH, UNSEAL_KEY_PATH, UPGRADES,
 };
-use crate::physical::{BoxFuture, KEY_BYTES_MAX, PhysicalError, Reader, RestoreEntries};
+use crate::physical::{BoxFuture, EntryIterator, KEY_BYTES_MAX, PhysicalError, Reader, RestoreEntries};
 use crate::snapshot::archive::{ArchiveError, ArchiveReader};
 use crate::types::{Pair, StoredValue};
 use crate::vault::auto_seal::{ArchiveSeal, RECOVERY_KEY, RECOVERY_KEY_COPY};
 use crate::vault::members::lineage::LINEAGE;
+use crate::vault::mounts::Table;
 use crate::vault::storage::restore_status::Progress;
 use crate::vault::storage::seal_config::RECOVERY_CONFIG;
 use crate::vault::storage::{CLUSTER_INFO, PEER_KEYRING, SEAL_CONFIG, SUCCESSION};
@@ -179,6 +180,20 @@ pub(crate) enum PeerKeyringAfter {
 pub(crate) struct OpeningEntries(BTreeMap<String, StoredValue>);
 
 impl OpeningEntries {
+    /// These entries and the mount tables, from a state in key order. Blocks.
+    pub(super) fn with_mounts(entries: EntryIterator) -> Self {
+        let is_mount = |key: &str| Table::ALL.iter().any(|it| key.starts_with(it.legacy_path()));
+        let mut kept = Self::default();
+        // "0" follows "/".
+        for pair in entries.take_while(|pair| pair.key() < "core0") {
+            match is_mount(pair.key()) {
+                true => drop(kept.0.insert(pair.key().to_owned(), pair.stored())),
+                false => kept.keep(pair.key().to_owned(), pair.value()),
+            }
+        }
+        kept
+    }
+
     pub(super) fn keep(&mut self, key: String, value: &[u8]) {
         let is_upgrade = key.starts_with(UPGRADES)
             && key.len() <= KEY_BYTES_MAX

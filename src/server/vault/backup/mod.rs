@@ -5,9 +5,11 @@ pub(super) mod auto_snapshots;
 mod founding;
 mod kept_keys;
 pub(super) mod loaded_snapshot;
+mod overlay;
 mod scratch;
 mod snapshots;
 pub(super) mod status;
+mod variants;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
@@ -21,9 +23,12 @@ use crate::vault::storage::{Session, Storage};
 use crate::vault::system::unsupported;
 use crate::vault::tasks::{TICK, Tasks, Wake, When};
 use crate::vault::{Result, lock};
+use auto_snapshots::Archiving;
+pub use auto_snapshots::{Point, Rebuilt, rebuild_snapshot};
 use loaded_snapshot::SnapshotSlot;
 pub use scratch::{Scratch, ScratchError};
 pub use snapshots::{AcceptedSnapshot, PreparedSnapshot, SnapshotSource};
+pub use variants::SnapshotVariant;
 
 pub(super) type Call = crate::vault::call::Call<Arc<Backups>>;
 pub(super) type Route = crate::logical::Route<Call>;
@@ -36,6 +41,7 @@ pub(super) struct Backups {
     replication: Arc<Replication>,
     scratch: Arc<Scratch>,
     loaded_snapshot: SnapshotSlot,
+    archiving: Archiving,
     /// The time and URL of the last automatic load.
     last_autoload: Mutex<Option<(Instant, String)>>,
     /// The log does not list this state's unsupported features yet.
@@ -53,6 +59,12 @@ impl Subscriber for Backups {
         ) {
             self.loaded_snapshot.clear();
             *lock(&self.last_autoload) = None;
+        }
+        if matches!(
+            event,
+            Event::Sealed | Event::SteppedDown | Event::DrRoleChanged
+        ) {
+            self.archiving.clear();
         }
     }
 }
@@ -72,6 +84,7 @@ impl Backups {
             replication: Arc::clone(replication),
             scratch,
             loaded_snapshot: SnapshotSlot::default(),
+            archiving: Archiving::default(),
             last_autoload: Mutex::default(),
             is_report_due: AtomicBool::new(false),
         })
@@ -81,6 +94,10 @@ impl Backups {
         let task = ("snapshot schedules", When::Active, Wake::Every(2 * TICK));
         tasks.spawn(task, self, |backups, ()| {
             Box::pin(backups.follow_schedules())
+        });
+        let task = ("change archiver", When::ServingClients, Wake::OnLeadership);
+        tasks.spawn(task, self, |backups, archiver| {
+            Box::pin(backups.archive_changes(archiver))
         });
         let task = ("loaded snapshot", When::Active, Wake::Every(TICK));
         tasks.spawn(task, self, |backups, ()| {

@@ -9,12 +9,14 @@ use std::time::SystemTime;
 use serde_json::json;
 
 use super::archived::{Archived, PeerKeyringAfter};
+use super::auto_snapshots::kept_schedule;
 use super::kept_keys::kept_keys;
 use super::{Backups, unsupported};
 use crate::logical::data;
-use crate::physical::{ArchiveSource, Backend, EntryIterator, PhysicalError, RestoreEntries};
+use crate::physical::{ArchiveSource, Backend, EntryIterator, RestoreEntries};
 use crate::snapshot::archive::try_measure;
 use crate::snapshot::archive::{ArchiveMeta, ArchiveServer, ArchiveWriter};
+use crate::types::Pair;
 use crate::vault::auto_seal::{ArchiveSeal, Seals};
 use crate::vault::members::lineage;
 use crate::vault::replication::without_dr_state;
@@ -30,13 +32,22 @@ pub struct SnapshotSource {
     source: ArchiveSource,
     seal: ArchiveSeal,
     /// Why a walk of the entries ended early.
-    failure: Arc<OnceLock<PhysicalError>>,
+    failure: Arc<OnceLock<String>>,
 }
 
 /// The state for an archive. A walk of its entries ends early at a corrupt table, and says so.
 pub(crate) struct Captured {
     pub(crate) source: ArchiveSource,
-    failure: Arc<OnceLock<PhysicalError>>,
+    pub(super) failure: Arc<OnceLock<String>>,
+}
+
+/// Ends `entries` at the first error, and stores that in `failure`.
+pub(super) fn until_failure<E: ToString>(
+    entries: impl Iterator<Item = Result<Pair, E>> + Send + 'static,
+    failure: &Arc<OnceLock<String>>,
+) -> EntryIterator {
+    let failure = Arc::clone(failure);
+    Box::new(entries.map_while(move |it| it.map_err(|error| failure.set(error.to_string())).ok()))
 }
 
 impl Captured {
@@ -48,9 +59,7 @@ impl Captured {
             (source.index, source.term) = (reader.applied_index(), term.0);
             let failure = Arc::clone(&failure);
             source.entries = Arc::new(move || {
-                let (entries, failure) =
-                    (reader.try_entries().into_iter().flatten(), failure.clone());
-                Box::new(entries.map_while(move |it| it.map_err(|error| failure.set(error)).ok()))
+                until_failure(reader.try_entries().into_iter().flatten(), &failure)
             });
         }
         Ok(Self { source, failure })
@@ -223,6 +232,9 @@ impl Backups {
         );
         // Verification may have taken minutes, during which leadership may have changed.
         let session = self.storage.session().await?;
+        if let Some(opened) = &opened {
+            overrides.extend(kept_schedule(&session, &opened.barrier).await?);
+        }
         let lineage =
             lineage::after_restore(&self.storage, &session, &archived.opening, opened.as_ref());
         overrides.extend(lineage.await?);

@@ -214,6 +214,7 @@ fn snapshots() -> Vec<(Endpoint, Route)> {
             Endpoint::Snapshot,
             Route::new("storage/raft/snapshot")
                 .read("raft-take-snapshot", "Download an encrypted snapshot.")
+                .query(SAVE_QUERY)
                 .responds(200, Body::Archive)
                 .write(
                     "raft-restore-snapshot",
@@ -418,6 +419,9 @@ const JOIN_STATUS: Schema = Schema::new(
      opening       Opening",
 )
 .with(&[JOIN_TARGET, JOIN_PROGRESS, OPENING]);
+const SAVE_QUERY: &str = "at      time     Return the state at this time; needs a continuous schedule.
+     index   integer  Return the state at this log index.
+     format  string   vault, for a snapshot that Vault can restore.";
 const LOADED_SNAPSHOT_IDS: Schema = Schema::new("LoadedSnapshotIds", "keys  [string]!");
 const EXAMINED: Schema = Schema::new(
     "Examined",

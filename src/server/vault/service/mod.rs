@@ -4,7 +4,7 @@
 pub(super) mod ambient;
 mod metrics;
 pub(super) mod problems;
-mod snapshots;
+pub(super) mod snapshots;
 mod status;
 
 use std::sync::Arc;

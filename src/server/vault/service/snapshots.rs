@@ -2,7 +2,7 @@
 
 use std::fs::File;
 
-use crate::vault::backup::{AcceptedSnapshot, SnapshotSource};
+use crate::vault::backup::{AcceptedSnapshot, SnapshotSource, SnapshotVariant};
 use crate::vault::policies::Operation;
 use crate::vault::{Response, Vault, VaultError};
 
@@ -152,6 +152,23 @@ impl Vault {
         self.authorize_on_active(token, path).await?;
         self.storage.needs_raft_storage()
     }
+}
+
+/// As [`Vault::snapshot_save`], for another state or format. Also returns the log index.
+pub async fn save_variant(
+    vault: &Vault,
+    token: Option<&str>,
+    variant: SnapshotVariant,
+) -> Result<(SnapshotSource, u64), VaultError> {
+    // Only the active node knows how far the changes are archived.
+    if variant.point.is_some() && !vault.storage.is_sealed() && !vault.storage.is_active() {
+        return Err(VaultError::Standby);
+    }
+    let session = vault.storage.session().await?;
+    vault
+        .authorize(&session, token, Operation::Read, &[SNAPSHOT])
+        .await?;
+    vault.backups.save_variant(&session, variant).await
 }
 
 fn restore_path(force: bool) -> &'static str {

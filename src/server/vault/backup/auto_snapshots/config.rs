@@ -42,7 +42,11 @@ impl Config {
         if interval_seconds == 0 {
             return bad("interval is required, and must be at least one second");
         }
-        let retain = fields.count("retain")?.max(1);
+        // With one snapshot, the recoverable window would be empty after each of them.
+        let retain = match fields.count("retain")? {
+            0 if fields.boolean("continuous")? == Some(true) => 2,
+            retain => retain.max(1),
+        };
         if RETAIN_MAX < retain {
             return bad(format!("retain must be at most {RETAIN_MAX}"));
         }

@@ -5,6 +5,7 @@
 //! deletes only files that the record names, never others in the same folder or bucket.
 
 mod config;
+mod continuous;
 mod load;
 mod record;
 mod take;
@@ -14,10 +15,14 @@ use zeroize::Zeroizing;
 use super::loaded_snapshot::LOADED_SNAPSHOT;
 use super::{Backups, Call, Route};
 use crate::logical::{Access, Fields, Name, Schema, bad, data, is_generic_name, keys};
+use crate::physical::feed::CONTINUOUS_PATH;
 use crate::physical::measure::Metric;
-use crate::vault::storage::{Session, malformed};
+use crate::vault::storage::{Batch, Session, malformed};
 use crate::vault::{Method, Response, Result, VaultError};
 use config::Config;
+use continuous::continuous_name;
+pub(crate) use continuous::{Archiving, kept_schedule};
+pub use continuous::{Point, Rebuilt, rebuild_snapshot};
 use load::loads_by_itself;
 use record::Record;
 
@@ -54,7 +59,7 @@ pub(crate) fn routes() -> Vec<Route> {
                 "Read a schedule, without its credentials.",
             )
             .returns(Schema::OBJECT)
-            .run(async |call| Ok(data(named(&call).await?.shown())))
+            .run(read)
             .write(
                 "raft-write-auto-snapshot-configuration",
                 "Replace a schedule; its first snapshot is taken at once.",
@@ -91,6 +96,7 @@ impl Backups {
     /// The metrics of every schedule whose record is readable.
     pub(crate) async fn auto_snapshot_metrics(&self, session: &Session) -> Vec<Metric> {
         let mut metrics = Vec::new();
+        let continuous = continuous_name(session).await.unwrap_or_default();
         for name in session.reader.list(CONFIGS).await.unwrap_or_default() {
             let Ok((record, _)) = read_record(session, &name).await else {
                 continue;
@@ -107,8 +113,12 @@ impl Backups {
                     seconds as f64,
                 )
             });
-            let both = success.into_iter().chain([errors]);
-            metrics.extend(both.map(|metric| metric.of("snapshot_config_name", &name)));
+            let mut all = Vec::from_iter(success.into_iter().chain([errors]));
+            if continuous.as_ref() == Some(&name) {
+                let streams = record.streams(&self.cluster(), record.place());
+                all.extend(self.archiving.metrics(streams));
+            }
+            metrics.extend(all.into_iter().map(|metric| metric.of("snapshot_config_name", &name)));
         }
         metrics
     }
@@ -133,9 +143,35 @@ impl Backups {
         let mut batch = session.batch();
         batch.expect(&path, present.as_ref().map(|(_, stored)| &**stored));
         batch.put(&path, &config.encode());
+        let is_continuous = fields.boolean("continuous")?.unwrap_or(false);
+        if is_continuous {
+            self.storage.require_level(4, "continuous archiving")?;
+        }
+        set_continuous(session, &mut batch, name, is_continuous).await?;
         let response = self.storage.finish(batch, Response::default()).await?;
         Ok(response.inspect(|_| tracing::info!(name, "automated snapshots configured")))
     }
+}
+
+/// Makes `name` the continuous schedule, or ends that if it is.
+async fn set_continuous(
+    session: &Session,
+    batch: &mut Batch<'_>,
+    name: &str,
+    is_continuous: bool,
+) -> Result<()> {
+    batch.expect(CONTINUOUS_PATH, session.stored(CONTINUOUS_PATH).await?.as_deref());
+    let present = continuous_name(session).await?;
+    match present.as_deref() {
+        Some(present) if present == name && !is_continuous => batch.delete(CONTINUOUS_PATH),
+        _ if !is_continuous => {}
+        // An older version may have deleted the other schedule.
+        Some(other) if other != name && read_config(session, other).await?.is_some() => {
+            return bad(format!("continuous is already set for {other}"));
+        }
+        _ => batch.put(CONTINUOUS_PATH, name.as_bytes()),
+    }
+    Ok(())
 }
 
 type Stored = crate::types::StoredValue;
@@ -167,8 +203,21 @@ async fn named(call: &Call) -> Result<Config> {
         .0)
 }
 
+async fn is_continuous(call: &Call) -> Result<bool> {
+    Ok(continuous_name(&call.session).await?.as_deref() == Some(call.param("name")))
+}
+
+async fn read(call: Call) -> Result<Response> {
+    let mut shown = named(&call).await?.shown();
+    if is_continuous(&call).await? {
+        shown.insert("continuous".to_owned(), true.into());
+    }
+    Ok(data(shown))
+}
+
 async fn delete(call: Call) -> Result<Option<Response>> {
     let mut batch = call.session.batch();
+    set_continuous(&call.session, &mut batch, call.param("name"), false).await?;
     for prefix in [CONFIGS, RECORDS] {
         batch.delete(&format!("{prefix}{}", call.param("name")));
     }
@@ -177,10 +226,12 @@ async fn delete(call: Call) -> Result<Option<Response>> {
 
 async fn status(call: Call) -> Result<Response> {
     let (name, config) = (call.param("name"), named(&call).await?);
-    let mut shown = read_record(&call.session, name)
-        .await?
-        .0
-        .shown(config.interval_seconds);
+    let (record, _) = read_record(&call.session, name).await?;
+    let mut shown = record.shown(config.interval_seconds);
+    if is_continuous(&call).await? {
+        let streams = record.streams(&call.owner.cluster(), record.place());
+        shown.insert("continuous".to_owned(), call.owner.archiving.status(streams));
+    }
     shown.extend(
         call.owner
             .loaded_snapshot
@@ -196,6 +247,7 @@ const AUTO_SNAPSHOT_REQUEST: Schema = Schema::new(
      path_prefix                    string!    Folder.
      file_prefix                    string     Prefix of each file name.
      retain                         integer    How many are kept.
+     continuous                     boolean    Also archive every change, for point-in-time recovery.
      autoload_enabled               boolean    Keep the newest snapshot loaded.
      local_max_space                integer    Bytes.
      aws_s3_bucket                  string
@@ -239,6 +291,7 @@ const AUTO_SNAPSHOT_STATUS: Schema = Schema::new(
      in_progress                 boolean!
      retention_error             string!    Why old snapshots were not removed.
      snapshots                   [object]!  Those that are kept, oldest first.
+     continuous                  object     windows, gaps, lag_seconds and error of the archived changes.
      loaded_snapshot_id          string     While one of them is loaded.
      loaded_snapshot_status      string
      loaded_snapshot_expires_at  time

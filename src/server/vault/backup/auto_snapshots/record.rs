@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
+use super::continuous::Stream;
 use crate::vault::{object, rfc3339};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,6 +31,9 @@ pub(super) struct Record {
     retention_errors: u32,
     /// Oldest first.
     snapshots: Vec<Snapshot>,
+    /// Of archived changes, oldest first. Only the last can be open.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    streams: Vec<Stream>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,12 +52,19 @@ pub(super) struct Snapshot {
     pub(super) node_id: String,
     /// It is known to be whole.
     pub(super) whole: bool,
+    /// It was taken early, for a new stream, and does not count against `retain`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_extra: bool,
 }
 
 /// Before the first attempt after a failure; doubled by each further one.
 const RETRY_MS: u64 = 60_000;
 /// Attempts whose end is not known, at most.
 const UNFINISHED_MAX: usize = 16;
+/// Further extra snapshots count against `retain`.
+const EXTRA_MAX: usize = 8;
+/// Ended streams without a base, which only the node that has their folder can delete.
+const UNUSED_STREAMS_MAX: usize = 64;
 
 impl Record {
     /// When the next snapshot is due.
@@ -80,11 +91,7 @@ impl Record {
     /// Before anything is written, so that nothing is forgotten. What was kept
     /// in another place, or by another cluster, is not ours any more.
     pub(super) fn begin(&mut self, now: u64, cluster_id: &str, place: &str, next: Snapshot) {
-        if (self.cluster_id.as_str(), self.place.as_str()) != (cluster_id, place) {
-            cluster_id.clone_into(&mut self.cluster_id);
-            place.clone_into(&mut self.place);
-            self.snapshots.clear();
-        }
+        self.claim(cluster_id, place);
         self.begun = Some(now);
         self.snapshots.push(next);
         let unfinished = self
@@ -96,6 +103,66 @@ impl Record {
             && let Some(oldest) = self.snapshots.iter().position(|snapshot| !snapshot.whole)
         {
             self.snapshots.remove(oldest);
+        }
+    }
+
+    fn is_of(&self, cluster_id: &str, place: &str) -> bool {
+        (self.cluster_id.as_str(), self.place.as_str()) == (cluster_id, place)
+    }
+
+    fn claim(&mut self, cluster_id: &str, place: &str) {
+        if !self.is_of(cluster_id, place) {
+            cluster_id.clone_into(&mut self.cluster_id);
+            place.clone_into(&mut self.place);
+            self.snapshots.clear();
+            self.streams.clear();
+        }
+    }
+
+    /// The streams that this cluster wrote to `place`.
+    pub(super) fn streams(&self, cluster_id: &str, place: &str) -> &[Stream] {
+        match self.is_of(cluster_id, place) {
+            true => &self.streams,
+            false => &[],
+        }
+    }
+
+    pub(super) fn place(&self) -> &str {
+        &self.place
+    }
+
+    pub(super) fn stream_mut(&mut self, folder: &str) -> Option<&mut Stream> {
+        self.streams.iter_mut().find(|it| it.folder == folder)
+    }
+
+    pub(super) fn add_stream(&mut self, cluster_id: &str, place: &str, stream: &Stream) {
+        self.claim(cluster_id, place);
+        let is_unused = |stream: &Stream| stream.bases.is_empty();
+        if UNUSED_STREAMS_MAX <= self.streams.iter().filter(|it| is_unused(it)).count()
+            && let Some(oldest) = self.streams.iter().position(is_unused)
+        {
+            self.streams.remove(oldest);
+        }
+        self.streams.push(stream.clone());
+    }
+
+    /// When a snapshot is due for the open stream in `folder`, if that has no base.
+    pub(super) fn base_due(&self, folder: &str, now: u64) -> Option<u64> {
+        let stream = self.streams.last().filter(|it| it.folder == folder)?;
+        let started = self.begun.max(self.last.as_ref().map(|last| last.started));
+        let is_needed = stream.is_open() && stream.bases.is_empty();
+        is_needed.then(|| match started {
+            Some(started) if stream.opened / 1000 < started => self.due(RETRY_MS / 1000, now),
+            _ => now,
+        })
+    }
+
+    /// Drops the bases beyond `retain`. Unlike snapshots they are not counted for each node, or a
+    /// node that no longer leads would keep all later changes.
+    pub(super) fn trim_bases(&mut self, retain: usize) {
+        let kept: Vec<&Snapshot> = newest(self.snapshots.iter(), retain).collect();
+        for stream in &mut self.streams {
+            stream.bases.retain(|base| kept.iter().any(|it| it.name == base.name));
         }
     }
 
@@ -134,14 +201,9 @@ impl Record {
     /// node has a folder of its own.
     pub(super) fn surplus(&self, retain: usize, node_id: &str) -> Vec<Snapshot> {
         let here = |snapshot: &&Snapshot| snapshot.node_id == node_id;
+        let kept = newest(self.snapshots.iter().filter(here), retain).count();
         let newest_first = self.snapshots.iter().rev().filter(here);
-        let mut whole = 0;
-        let older = newest_first.skip_while(|snapshot| {
-            let is_kept = whole < retain;
-            whole += usize::from(snapshot.whole);
-            is_kept
-        });
-        older.cloned().collect()
+        newest_first.skip(kept).cloned().collect()
     }
 
     /// Those that were begun by this node and never got their names.
@@ -155,6 +217,7 @@ impl Record {
     pub(super) fn forget(&mut self, gone: &[String], retention_error: &str) {
         self.snapshots
             .retain(|snapshot| !gone.contains(&snapshot.name));
+        self.streams.retain(|it| !gone.contains(&it.folder));
         retention_error.clone_into(&mut self.retention_error);
         self.retention_errors = match retention_error {
             "" => 0,
@@ -208,6 +271,22 @@ impl Record {
     }
 }
 
+/// The snapshots that `retain` keeps, newest first.
+fn newest<'a>(
+    snapshots: impl DoubleEndedIterator<Item = &'a Snapshot>,
+    retain: usize,
+) -> impl Iterator<Item = &'a Snapshot> {
+    let (mut counted, mut extra) = (0, 0);
+    snapshots.rev().take_while(move |snapshot| {
+        let is_kept = counted < retain;
+        match snapshot.whole {
+            true if snapshot.is_extra && extra < EXTRA_MAX => extra += 1,
+            whole => counted += usize::from(whole),
+        }
+        is_kept
+    })
+}
+
 pub(super) fn milliseconds(time: SystemTime) -> u64 {
     let since = time
         .duration_since(SystemTime::UNIX_EPOCH)
@@ -234,6 +313,7 @@ mod tests {
             name: name.into(),
             node_id: node_id.into(),
             whole: false,
+            is_extra: false,
         }
     }
 

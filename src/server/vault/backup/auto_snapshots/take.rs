@@ -13,9 +13,10 @@ use aws_lc_rs::digest::{Context, SHA256};
 use tokio_util::sync::CancellationToken;
 
 use super::config::Config;
+use super::continuous::{Base, Stream, add_base, continuous_name, microseconds, prune};
 use super::record::{Record, Snapshot, milliseconds};
 use super::{CONFIGS, RECORDS, read_config, read_record};
-use crate::depot::{Depot, DepotError, Parcel, Place};
+use crate::depot::{Depot, DepotError, Objects, Parcel, Place};
 use crate::snapshot::archive::ArchiveReader;
 use crate::vault::auto_seal::ArchiveSeal;
 use crate::vault::backup::Backups;
@@ -45,6 +46,7 @@ impl Backups {
         }
         let session = self.storage.local_session().await?;
         let now = milliseconds(SystemTime::now());
+        let continuous = continuous_name(&session).await?;
         let mut first: Option<(u64, String)> = None;
         for name in session.reader.list(CONFIGS).await? {
             // An unreadable schedule does not block the others.
@@ -52,7 +54,15 @@ impl Backups {
                 continue;
             };
             let (record, _) = read_record(&session, &name).await.unwrap_or_default();
-            let due = record.due(config.interval_seconds, now);
+            let mut due = record.due(config.interval_seconds, now);
+            if continuous.as_ref() == Some(&name) {
+                // A snapshot from before the archiver has found its stream would be no base.
+                let Some(folder) = self.archiving.folder() else {
+                    continue;
+                };
+                let early = folder.and_then(|folder| record.base_due(&folder, now));
+                due = due.min(early.unwrap_or(due));
+            }
             if due <= now && first.as_ref().is_none_or(|(other, _)| due < *other) {
                 first = Some((due, name));
             }
@@ -86,21 +96,20 @@ impl Backups {
             return Ok(());
         };
         let seal = self.seal.archive_seal(&session).await;
+        let (before, _) = read_record(&session, name).await.unwrap_or_default();
         drop(session);
+        // Taken before the view, so that the stream has every change after it.
+        let folder = self.archiving.folder().flatten().unwrap_or_default();
         let captured = Captured::from(&*self.backend).await?;
-        let started = SystemTime::now();
-        let since = started
-            .duration_since(SystemTime::UNIX_EPOCH)
-            .unwrap_or_default();
-        let file = format!(
-            "{}-{:019}.snap",
-            config.destination.file_prefix,
-            since.as_nanos()
-        );
+        let (started, index) = (SystemTime::now(), captured.source.index);
+        let now = milliseconds(started);
+        let since = started.duration_since(SystemTime::UNIX_EPOCH);
+        let (prefix, nanoseconds) = (&config.destination.file_prefix, since.unwrap_or_default());
+        let file = format!("{prefix}-{:019}.snap", nanoseconds.as_nanos());
         let depot = match Depot::open(&config.destination, &config.credentials) {
             Ok(depot) => depot,
             Err(error) => {
-                let (now, outcome) = (milliseconds(started), Err(error.to_string()));
+                let outcome = Err(error.to_string());
                 let failed = self.record(name, |record| record.end(now, "", &outcome));
                 return failed.await.map(drop);
             }
@@ -109,12 +118,10 @@ impl Backups {
             name: file.clone(),
             node_id: self.keeper(&config),
             whole: false,
+            is_extra: now < before.due(config.interval_seconds, now),
         };
-        let cluster_id = hex::encode(self.backend.cluster_id().unwrap_or_default());
-        let place = depot.place();
-        let begun = |record: &mut Record| {
-            record.begin(milliseconds(started), &cluster_id, &place, next.clone());
-        };
+        let (cluster_id, place) = (self.cluster(), depot.place());
+        let begun = |record: &mut Record| record.begin(now, &cluster_id, &place, next.clone());
         let Some(record) = self.record(name, begun).await? else {
             return Ok(());
         };
@@ -128,35 +135,76 @@ impl Backups {
             }
             Err(error) => Err(DepotError::Settings(error.to_string())),
         };
-        if matches!(stored, Err(DepotError::Interrupted)) {
-            return Err(VaultError::Standby);
+        let base = stored.map(|sha256| Base {
+            name: file.clone(),
+            index,
+            time: microseconds(started),
+            sha256: hex::encode(sha256),
+        });
+        let streams = record.streams(&cluster_id, &place);
+        let stream = streams.iter().find(|stream| stream.folder == folder);
+        self.end_attempt((name, &config), Objects::new(depot), &file, (base, stream))
+            .await
+    }
+
+    /// Records the outcome of storing `file`, as a base of `stream` if there is one.
+    async fn end_attempt(
+        &self,
+        (name, config): (&str, &Config),
+        objects: Objects,
+        file: &str,
+        (mut stored, stream): (Result<Base, DepotError>, Option<&Stream>),
+    ) -> Result<()> {
+        if let (Ok(base), Some(stream)) = (&stored, stream) {
+            stored = add_base(&objects, stream, base).await.and(stored);
         }
         match &stored {
-            Ok(()) => tracing::info!(name, place, file, "automated snapshot stored"),
+            Ok(_) => tracing::info!(name, place = objects.place(), file, "automated snapshot stored"),
+            Err(DepotError::Interrupted) => return Err(VaultError::Standby),
             Err(error) => tracing::warn!(name, %error, "automated snapshot failed"),
         }
-        let outcome = stored.map_err(|error| error.to_string());
+        let outcome = stored.as_ref().map(drop).map_err(ToString::to_string);
         let ended = milliseconds(SystemTime::now());
-        let record = self.record(name, |record| record.end(ended, &file, &outcome));
+        let record = self.record(name, |record| {
+            record.end(ended, file, &outcome);
+            if let (Ok(base), Some(stream)) = (&stored, stream)
+                && let Some(stream) = record.stream_mut(&stream.folder)
+            {
+                stream.bases.push(base.clone());
+            }
+            record.trim_bases(config.retain);
+        });
         match record.await? {
-            Some(record) if outcome.is_ok() => self.retire(name, &config, &depot, &record).await,
+            Some(record) if outcome.is_ok() => self.retire(name, config, &objects, &record).await,
             _ => Ok(()),
         }
     }
 
-    /// Deletes the snapshots beyond the schedule's `retain`.
+    /// Deletes the snapshots beyond the schedule's `retain`, and the changes that need them.
     async fn retire(
         &self,
         name: &str,
         config: &Config,
-        depot: &Depot,
+        objects: &Objects,
         record: &Record,
     ) -> Result<()> {
-        let surplus = record.surplus(config.retain, &self.keeper(config));
+        let (keeper, mut outcomes) = (self.keeper(config), Vec::new());
+        let session = self.storage.session().await?;
+        let is_continuous = continuous_name(&session).await?.as_deref() == Some(name);
+        drop(session);
+        // The changes go first, so that no reader finds a base whose snapshot is gone.
+        for stream in record.streams(&self.cluster(), &objects.place()) {
+            let pruned = prune(objects, stream, is_continuous && stream.is_open(), &keeper).await;
+            outcomes.push(pruned.map(|is_gone| is_gone.then(|| stream.folder.clone())));
+        }
+        for snapshot in record.surplus(config.retain, &keeper) {
+            let removed = objects.depot().remove(&snapshot.name).await;
+            outcomes.push(removed.map(|()| Some(snapshot.name)));
+        }
         let (mut gone, mut retention_error) = (Vec::new(), String::new());
-        for snapshot in surplus {
-            match depot.remove(&snapshot.name).await {
-                Ok(()) => gone.push(snapshot.name),
+        for outcome in outcomes {
+            match outcome {
+                Ok(name) => gone.extend(name),
                 Err(error) => {
                     tracing::warn!(name, %error, "failed to remove old snapshot");
                     retention_error = error.to_string();
@@ -167,8 +215,13 @@ impl Backups {
         forgotten.await.map(drop)
     }
 
+    /// The Raft cluster's id, which a copy of the cluster does not share.
+    pub(super) fn cluster(&self) -> String {
+        hex::encode(self.backend.cluster_id().unwrap_or_default())
+    }
+
     /// The node whose disk holds the snapshots; empty for cloud storage.
-    fn keeper(&self, config: &Config) -> String {
+    pub(super) fn keeper(&self, config: &Config) -> String {
         match config.destination.place {
             Place::Local(_) => self.backend.node_id(),
             _ => String::new(),
@@ -176,7 +229,7 @@ impl Backups {
     }
 
     /// Updates the record on the leader, and returns it; `None` if the schedule was deleted.
-    async fn record(&self, name: &str, change: impl Fn(&mut Record)) -> Result<Option<Record>> {
+    pub(super) async fn record(&self, name: &str, change: impl Fn(&mut Record)) -> Result<Option<Record>> {
         for _ in 0..CONFLICTS_MAX {
             let session = self.storage.session().await?;
             let config = format!("{CONFIGS}{name}");
@@ -200,13 +253,14 @@ impl Backups {
     }
 }
 
+/// Returns the file's SHA-256.
 async fn store(
     depot: &Depot,
     source: SnapshotSource,
     file: &str,
     seal: ArchiveSeal,
     stop: &CancellationToken,
-) -> Result<(), DepotError> {
+) -> Result<[u8; 32], DepotError> {
     let prepared = tokio::task::spawn_blocking(move || source.prepare()).await;
     let Ok(Ok(prepared)) = prepared else {
         return Err(DepotError::Settings(
@@ -220,7 +274,7 @@ async fn store(
         write: Box::new(move |output| prepared.write_to(output)),
         verify: Box::new(move |input| verify(input, bytes, sha256, &seal)),
     };
-    depot.store(parcel, stop).await
+    depot.store(parcel, stop).await.map(|()| sha256)
 }
 
 /// Checks that `input` matches the bytes that were written, and is a restorable archive.

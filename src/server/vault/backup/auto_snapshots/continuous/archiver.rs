@@ -1,0 +1,341 @@
+//! Copies the feed to the open stream, on the active node.
+//!
+//! The destination is the only record of how far a stream is archived, so a batch costs no commit.
+//! A new leader continues from the last batch there. Batches are named by their range of indexes:
+//! one that a deposed leader finishes late only overlaps another, with the same changes.
+
+use std::time::{Duration, Instant};
+
+use super::format::{self, Batch, Change, Write, batch_name, last_batch, name_before};
+use super::stream::{End, Position, Stream};
+use super::{Progress, continuous_name, failed, now, open};
+use crate::codec::decode_command;
+use crate::depot::Objects;
+use crate::physical::feed::{Applied, timestamp_of};
+use crate::types::{Command, Operation, StoredValue};
+use crate::vault::backup::Backups;
+use crate::vault::backup::auto_snapshots::config::Config;
+use crate::vault::backup::auto_snapshots::{read_config, read_record};
+use crate::vault::storage::Session;
+use crate::vault::{Result, blocking, lock};
+
+/// The time between batches, which is about how much the loss of all nodes loses.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// A batch ends with the transaction that takes it past this size.
+const BATCH_BYTES: usize = 4 << 20;
+
+const RESTORED: &str = "a snapshot was restored";
+const NOT_TIMED: &str = "continuous archiving was off, or an older version was the leader";
+const NOT_IN_MEMORY: &str = "the active node no longer had the next changes, after an outage of \
+                             the destination or a restart";
+const DIVERGED: &str = "the cluster lost changes that are archived, as after a forced recovery";
+const NOT_FOUND: &str = "the active node did not find the earlier batches at the destination";
+
+/// The task's state.
+pub(crate) struct Archiver {
+    /// The configuration that `objects` was opened with, as stored.
+    config: StoredValue,
+    objects: Objects,
+    head: Option<Head>,
+    last_attempt: Option<Instant>,
+}
+
+/// The end of the open stream.
+struct Head {
+    stream: Stream,
+    position: Position,
+    digest: Vec<u8>,
+}
+
+/// One step's view of the cluster.
+struct Round {
+    name: String,
+    config: Config,
+    session: Session,
+    position: Position,
+    digest: Vec<u8>,
+}
+
+impl Backups {
+    pub(crate) async fn archive_changes(&self, archiver: &mut Option<Archiver>) -> Result<()> {
+        let local = self.storage.local_session().await?;
+        if continuous_name(&local).await?.is_none() {
+            *archiver = None;
+            self.archiving.clear();
+            return Ok(());
+        }
+        let recent = archiver.as_ref().and_then(|it| it.last_attempt);
+        if recent.is_some_and(|at| at.elapsed() < INTERVAL) {
+            return Ok(());
+        }
+        let outcome = self.archive_round(archiver).await;
+        if let (Some(archiver), Err(_)) = (archiver.as_mut(), &outcome) {
+            archiver.last_attempt = Some(Instant::now());
+        }
+        let head = archiver.as_ref().and_then(|it| it.head.as_ref());
+        let error = outcome.as_ref().err().map(ToString::to_string);
+        let mut progress = lock(&self.archiving.progress);
+        let was_failing = progress.as_ref().is_some_and(|it| !it.error.is_empty());
+        match (&error, was_failing) {
+            (Some(error), false) => tracing::warn!(error, "failed to archive changes; will retry"),
+            (None, true) => tracing::info!("archiving changes again"),
+            _ => {}
+        }
+        let before = progress.as_ref().map_or_else(now, |it| it.caught_up);
+        *progress = self.storage.serves_clients().then(|| Progress {
+            head: head.map(|head| (head.stream.folder.clone(), head.position)),
+            caught_up: head.map_or(before, |head| head.position.time),
+            error: error.unwrap_or_default(),
+        });
+        outcome
+    }
+
+    async fn archive_round(&self, slot: &mut Option<Archiver>) -> Result<()> {
+        // The time comes first: the view then holds every write acknowledged before it.
+        let (time, session) = (now(), self.storage.session().await?);
+        let name = continuous_name(&session).await?.unwrap_or_default();
+        let Some((config, stored)) = read_config(&session, &name).await? else {
+            *slot = None;
+            return Ok(());
+        };
+        let archiver = match slot.take().filter(|it| it.config == stored) {
+            Some(archiver) => slot.insert(archiver),
+            None => slot.insert(Archiver {
+                config: stored,
+                objects: open(&config)?,
+                head: None,
+                last_attempt: None,
+            }),
+        };
+        let (record, _) = read_record(&session, &name).await?;
+        let index = session.reader.applied_index();
+        let round = Round {
+            name,
+            config,
+            position: Position { index, time },
+            digest: digest_bytes(session.reader.digest().unwrap_or_default()),
+            session,
+        };
+        let streams = record.streams(&self.cluster(), &archiver.objects.place());
+        let stream = streams.last().filter(|stream| stream.is_open());
+        let folder = stream.map(|stream| &stream.folder);
+        archiver.head.take_if(|it| Some(&it.stream.folder) != folder);
+        if let Some(stream) = stream {
+            let Some(end) = self.continue_stream(archiver, stream, &round).await? else {
+                return Ok(());
+            };
+            archiver.head = None;
+            self.close_stream(&round.name, stream, end).await?;
+        }
+        archiver.head = Some(self.open_stream(&archiver.objects, &round).await?);
+        Ok(())
+    }
+
+    /// Archives up to the round's position. Returns the stream's end if it cannot continue.
+    async fn continue_stream(
+        &self,
+        archiver: &mut Archiver,
+        stream: &Stream,
+        round: &Round,
+    ) -> Result<Option<End>> {
+        let head = match &mut archiver.head {
+            Some(head) => head,
+            none => match resume(&archiver.objects, stream).await? {
+                Ok(head) => none.insert(head),
+                Err(end) => return Ok(Some(end)),
+            },
+        };
+        // A deposed leader would see its successor's batches too, but cannot record an end.
+        if round.position.index < head.position.index {
+            let applied = self.storage.session().await?.reader.applied_index();
+            return Ok((applied < head.position.index).then(|| head.end(DIVERGED)));
+        }
+        let (base, last) = (head.position.index, round.position.index);
+        let Some(applied) = self.backend.applied_after(base, last) else {
+            return Ok(Some(head.end(NOT_IN_MEMORY)));
+        };
+        let previous = applied.first().map(|it| digest_bytes(it.previous_digest));
+        if head.digest != *previous.as_ref().unwrap_or(&round.digest) {
+            return Ok(Some(head.end(DIVERGED)));
+        }
+        if base == last {
+            head.position = round.position;
+            return Ok(None);
+        }
+        archiver.last_attempt = Some(Instant::now());
+        let mut rest = applied.into_iter();
+        loop {
+            let (from, to) = ((head.position, head.digest.clone()), round.position);
+            let stream = stream.clone();
+            let cutting = move || {
+                let (after, (mut batch, stop)) = (from.0.index, cut(&mut rest, from, to));
+                let name = batch_name(after, batch.last);
+                let bytes = format::encode(&stream, &name, &batch);
+                batch.changes.clear();
+                Ok((rest, batch, stop, name, bytes))
+            };
+            let (left, batch, stop, name, bytes) = blocking(cutting).await?;
+            let path = (head.stream.folder.as_str(), name.as_str());
+            let stored = archiver.objects.put(path, bytes, round.headroom()).await;
+            stored.map_err(failed)?;
+            (rest, head.position, head.digest) = (left, batch.end(), batch.digest);
+            match stop {
+                Stop::Full => {}
+                Stop::Done => return Ok(None),
+                Stop::Broken(reason) => return Ok(Some(head.end(reason))),
+            }
+        }
+    }
+
+    async fn close_stream(&self, name: &str, stream: &Stream, end: End) -> Result<()> {
+        self.record(name, |record| {
+            if let Some(own) = record.stream_mut(&stream.folder) {
+                own.end = Some(end.clone());
+            }
+        })
+        .await?;
+        tracing::warn!(
+            name,
+            last_index = end.position.index,
+            "the archive of changes has a gap until the next snapshot, which is due now: {}",
+            end.reason
+        );
+        Ok(())
+    }
+
+    /// Begins a stream with an empty batch, so that the next leader finds its position.
+    async fn open_stream(&self, objects: &Objects, round: &Round) -> Result<Head> {
+        let (Position { index, time }, prefix) = (round.position, &round.config.destination);
+        let stream = Stream::new(&prefix.file_prefix, self.keeper(&round.config), time);
+        // Without permission to list, nobody could read the stream.
+        objects.list(&stream.folder, "").await.map_err(failed)?;
+        let batch = Batch {
+            last: index,
+            until: time,
+            digest: round.digest.clone(),
+            changes: Vec::new(),
+        };
+        let name = batch_name(index, index);
+        let (path, bytes) = ((&*stream.folder, &*name), format::encode(&stream, &name, &batch));
+        let opening = async {
+            let stored = objects.put(path, bytes, round.headroom()).await;
+            stored.map_err(failed)?;
+            let (cluster, place) = (self.cluster(), objects.place());
+            self.record(&round.name, |it| it.add_stream(&cluster, &place, &stream))
+                .await
+        };
+        if let Err(error) = opening.await {
+            let _ = objects.remove(path).await;
+            objects.remove_folder(&stream.folder).await;
+            return Err(error);
+        }
+        Ok(Head {
+            position: round.position,
+            digest: batch.digest,
+            stream,
+        })
+    }
+}
+
+impl Round {
+    /// About the size of the next snapshot.
+    fn headroom(&self) -> u64 {
+        self.session.reader.state_bytes().unwrap_or(0) / 8 * 9
+    }
+}
+
+impl Head {
+    fn end(&self, reason: &str) -> End {
+        End {
+            position: self.position,
+            reason: reason.to_owned(),
+        }
+    }
+}
+
+/// Finds the end of `stream` at the destination.
+async fn resume(objects: &Objects, stream: &Stream) -> Result<Result<Head, End>> {
+    let base = stream.bases.last().map(|base| base.position());
+    let (mut batch, mut flaw) = (None, None);
+    for from in [base.unwrap_or_default().index, 0] {
+        if batch.is_none() {
+            let names = objects.list(&stream.folder, &name_before(from)).await;
+            (batch, flaw) = last_batch(objects, stream, &names.map_err(failed)?).await?;
+        }
+    }
+    Ok(match (batch, flaw) {
+        (Some(batch), None) => Ok(Head {
+            stream: stream.clone(),
+            position: batch.end(),
+            digest: batch.digest,
+        }),
+        (batch, flaw) => Err(End {
+            position: batch.map(|it| it.end()).or(base).unwrap_or_default(),
+            reason: flaw.unwrap_or_else(|| NOT_FOUND.to_owned()),
+        }),
+    })
+}
+
+/// Why a batch ends.
+#[derive(Debug, PartialEq)]
+enum Stop {
+    Full,
+    Done,
+    /// The stream ends with it.
+    Broken(&'static str),
+}
+
+/// The next batch after `from`. `applied` holds what took effect from there up to `to`.
+fn cut(
+    applied: &mut impl Iterator<Item = Applied>,
+    (from, digest): (Position, Vec<u8>),
+    to: Position,
+) -> (Batch, Stop) {
+    let mut batch = Batch {
+        last: from.index,
+        until: from.time,
+        digest,
+        changes: Vec::new(),
+    };
+    let mut bytes = 0;
+    for entry in applied {
+        batch.last = entry.index - 1;
+        let Some(command) = entry.command else {
+            return (batch, Stop::Broken(RESTORED));
+        };
+        // The steps of an unfinished restore change nothing.
+        let Ok(Command::Transaction(transaction)) = decode_command(&command) else {
+            continue;
+        };
+        let Some(time) = timestamp_of(&transaction) else {
+            return (batch, Stop::Broken(NOT_TIMED));
+        };
+        let write = |operation| match operation {
+            Operation::Put { key, value } => Write {
+                key,
+                value: Some(value),
+            },
+            Operation::Delete { key } => Write { key, value: None },
+        };
+        // A write that was acknowledged before this one was proposed precedes it in the log.
+        (batch.last, batch.until) = (entry.index, batch.until.max(time));
+        batch.digest = digest_bytes(entry.digest);
+        batch.changes.push(Change {
+            index: entry.index,
+            term: entry.term,
+            time,
+            digest: batch.digest.clone(),
+            writes: transaction.operations.into_iter().map(write).collect(),
+        });
+        bytes += command.len();
+        if BATCH_BYTES <= bytes && entry.index < to.index {
+            return (batch, Stop::Full);
+        }
+    }
+    (batch.last, batch.until) = (to.index, batch.until.max(to.time));
+    (batch, Stop::Done)
+}
+
+pub(super) fn digest_bytes(digest: u128) -> Vec<u8> {
+    digest.to_be_bytes().to_vec()
+}

@@ -1,0 +1,191 @@
+//! Rebuilds an earlier state from a base snapshot and the batches after it.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::os::unix::fs::FileExt;
+use std::sync::{Arc, OnceLock};
+
+use aws_lc_rs::digest::{Context, SHA256};
+use futures_util::{StreamExt as _, stream};
+
+use super::archiver::digest_bytes;
+use super::failed;
+use super::format::{Batch, batch_name, batch_range, fetch, name_before};
+use super::stream::{Base, Point, Position, Window, outside};
+use crate::depot::Objects;
+use crate::logical::bad;
+use crate::physical::{ArchiveSource, ServerInfo};
+use crate::snapshot::archive::{ArchiveReader, ArchiveServer};
+use crate::types::Pair;
+use crate::vault::backup::overlay::Overlay;
+use crate::vault::backup::snapshots::{Captured, until_failure};
+use crate::vault::{Result, Scratch, VaultError, blocking};
+
+const DOWNLOADS_MAX: usize = 8;
+
+/// The state at `point`, which `window` contains. `memory_max` limits the changed keys.
+pub(super) async fn rebuild(
+    objects: &Objects,
+    window: &Window<'_>,
+    point: Point,
+    (scratch, memory_max): (&Arc<Scratch>, usize),
+) -> Result<Captured> {
+    let Some(base) = window.base_for(point) else {
+        return bad(outside(point, std::slice::from_ref(window)));
+    };
+    let mut captured = download(objects, base, scratch).await?;
+    let (stream, end) = (window.stream, window.end.index);
+    let names = objects.list(&stream.folder, &name_before(base.index)).await;
+    let (names, hole) = chain(names.map_err(failed)?, base.index, end);
+    let fetches = names.into_iter().map(|name| fetch(objects, stream, name));
+    let mut batches = stream::iter(Vec::from_iter(fetches)).buffered(DOWNLOADS_MAX);
+    let mut overlay = Overlay::new(scratch, memory_max)?;
+    let (mut position, mut digest) = (base.index, None);
+    let mut is_reached = point == Point::Index(base.index);
+    while !is_reached && let Some(batch) = batches.next().await {
+        let mut batch: Batch = batch?.map_err(VaultError::Internal)?;
+        let reached = batch.end();
+        batch.changes.retain(|change| position < change.index);
+        // The state ends before the first change that is too late, whatever follows it.
+        let late = batch.changes.iter().position(|change| {
+            let (index, time) = (change.index, change.time);
+            end < index || point.is_before(Position { index, time })
+        });
+        batch.changes.truncate(late.unwrap_or(usize::MAX));
+        (position, is_reached) = (reached.index, late.is_some() || point.is_at_or_before(reached));
+        if let Some(last) = batch.changes.last() {
+            (captured.source.index, captured.source.term) = (last.index, last.term);
+            digest = Some(last.digest.clone());
+        }
+        let writes = batch.changes.into_iter().flat_map(|change| change.writes);
+        let writes = writes.map(|write| (write.key, write.value));
+        overlay = blocking(move || overlay.write(writes).map(|()| overlay)).await?;
+    }
+    if let (false, Some((after, last))) = (is_reached, hole) {
+        return Err(VaultError::Internal(format!(
+            "the changes from index {} to {last} are missing: {}{} has no batch such as {}",
+            after + 1,
+            objects.place(),
+            stream.folder,
+            batch_name(after, last)
+        )));
+    }
+    if let Point::Index(index) = point {
+        captured.source.index = index;
+    }
+    let captured = overlay.over(captured);
+    match digest {
+        Some(digest) => blocking(move || verified(captured, &digest)).await,
+        None => Ok(captured),
+    }
+}
+
+/// The batches that lead from index `from` towards `to`, and the first range that none covers.
+fn chain(names: Vec<String>, from: u64, to: u64) -> (Vec<String>, Option<(u64, u64)>) {
+    let (mut chain, mut position, mut next) = (Vec::new(), from, to);
+    for name in names {
+        match batch_range(&name) {
+            Some((_, last)) if last <= position || to <= position => {}
+            Some((after, last)) if after <= position => {
+                (position, next) = (last, to);
+                chain.push(name);
+            }
+            // A longer batch that overlaps this one may still follow.
+            Some((after, _)) => next = next.min(after),
+            None => {}
+        }
+    }
+    (chain, (position < to).then_some((position, next)))
+}
+
+/// Checks the result against the digest that the cluster had at that point. Blocks.
+fn verified(captured: Captured, expected: &[u8]) -> Result<Captured> {
+    let hashes = (captured.source.entries)().map(|it| xxhash_rust::xxh3::xxh3_128(it.as_bytes()));
+    let digest = digest_bytes(hashes.fold(0, u128::wrapping_add));
+    match captured.failure.get() {
+        Some(error) => Err(VaultError::Internal(error.clone())),
+        None if digest != expected => Err(VaultError::Internal(format!(
+            "the archived changes do not lead to the state that the cluster had at index {}",
+            captured.source.index
+        ))),
+        None => Ok(captured),
+    }
+}
+
+async fn download(objects: &Objects, base: &Base, scratch: &Arc<Scratch>) -> Result<Captured> {
+    let (scratch, expected) = (Arc::clone(scratch), base.sha256.clone());
+    let keep = move |input: &mut dyn Read| {
+        let file = Arc::new(scratch.keep(input).map_err(|error| error.to_string())?);
+        let (mut input, mut sha256) = (ReadAt(Arc::clone(&file), 0), Context::new(&SHA256));
+        let mut buffer = vec![0; 1 << 16];
+        while let count @ 1.. = input.read(&mut buffer).map_err(|error| error.to_string())? {
+            sha256.update(&buffer[..count]);
+        }
+        if hex::encode(sha256.finish()) != expected {
+            return Err("the snapshot was altered: its checksum does not match".to_owned());
+        }
+        let archive = ArchiveReader::verify_unsealed(ReadAt(Arc::clone(&file), 0));
+        Ok(captured(file, archive.map_err(|error| error.to_string())?))
+    };
+    objects.read(&base.name, keep).await.map_err(failed)
+}
+
+fn captured(file: Arc<File>, archive: ArchiveReader) -> Captured {
+    let server = |server: &ArchiveServer| ServerInfo {
+        node_id: server.id.clone(),
+        address: server.address.clone(),
+        leader: false,
+        voter: server.voter,
+        non_voter: false,
+    };
+    let (meta, failure) = (archive.meta().clone(), Arc::<OnceLock<String>>::default());
+    let shared = Arc::clone(&failure);
+    let entries = move || match archive.entries(ReadAt(Arc::clone(&file), 0)) {
+        Ok(entries) => {
+            let pairs = entries.map(|it| it.map(|(key, value)| Pair::new(&key, &value)));
+            until_failure(pairs, &shared)
+        }
+        Err(error) => until_failure(std::iter::once(Err(error)), &shared),
+    };
+    let source = ArchiveSource {
+        index: meta.index,
+        term: meta.term,
+        servers: meta.servers.iter().map(server).collect(),
+        membership_index: meta.configuration_index,
+        entries: Arc::new(entries),
+    };
+    Captured { source, failure }
+}
+
+/// Reads a shared file from an offset of its own.
+struct ReadAt(Arc<File>, u64);
+
+impl Read for ReadAt {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.0.read_at(buffer, self.1)?;
+        self.1 += count as u64;
+        Ok(count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn chain_passes_overlaps_and_stops_at_a_hole() {
+        let check = |ranges: &[(u64, u64)], expected: &[(u64, u64)], hole| {
+            let mut names: Vec<String> = ranges.iter().map(|&(a, b)| batch_name(a, b)).collect();
+            names.extend(["notes.txt".to_owned(), batch_name(4, 9) + ".partial"]);
+            names.sort();
+            let (chain, found) = chain(names, 4, 12);
+            let chain: Vec<_> = chain.iter().filter_map(|it| batch_range(it)).collect();
+            assert_eq!((&chain[..], found), (expected, hole));
+        };
+        check(&[(1, 1), (1, 6), (6, 12), (12, 15)], &[(1, 6), (6, 12)], None);
+        check(&[(1, 6), (1, 8), (8, 12)], &[(1, 6), (1, 8), (8, 12)], None);
+        check(&[(1, 6), (8, 9), (6, 12)], &[(1, 6), (6, 12)], None);
+        check(&[(1, 6), (8, 9), (9, 12)], &[(1, 6)], Some((6, 8)));
+        check(&[(1, 6)], &[(1, 6)], Some((6, 12)));
+    }
+}

@@ -1,0 +1,210 @@
+//! Streams as the schedule's record lists them, and the points that they can recover.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::barrier::random_bytes;
+use crate::logical::bad;
+use crate::membership::timestamp::Timestamp;
+use crate::vault::Result;
+
+pub(super) const FOLDER_SUFFIX: &str = ".changes";
+/// An error names at most this many windows, the newest.
+const WINDOWS_SHOWN_MAX: usize = 20;
+
+/// An earlier state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Point {
+    /// Microseconds since 1970, on the leader's clock.
+    Time(u64),
+    /// A Raft log index.
+    Index(u64),
+}
+
+/// The state at `index` holds every write that was acknowledged before `time`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Position {
+    pub(super) index: u64,
+    /// Microseconds since 1970.
+    pub(super) time: u64,
+}
+
+/// An unbroken sequence of changes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Stream {
+    pub(crate) folder: String,
+    /// `None` for a reader without the cluster's keys.
+    pub(super) key: Option<StreamKey>,
+    /// The node that began it in a local folder; empty for clouds.
+    pub(super) node_id: String,
+    /// When it began, in microseconds since 1970.
+    pub(crate) opened: u64,
+    /// Oldest first.
+    pub(crate) bases: Vec<Base>,
+    /// `None` while it is open.
+    pub(super) end: Option<End>,
+}
+
+/// Authenticates a stream's files. It is not a barrier key, because a restore can remove those.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct StreamKey(pub(super) [u8; 32]);
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct End {
+    pub(super) position: Position,
+    pub(super) reason: String,
+}
+
+/// A snapshot from which a stream's changes can be replayed.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, prost::Message)]
+pub(crate) struct Base {
+    /// The snapshot's file.
+    #[prost(string, tag = "1")]
+    pub(crate) name: String,
+    #[prost(uint64, tag = "2")]
+    pub(crate) index: u64,
+    /// No write in the snapshot began later. Microseconds since 1970.
+    #[prost(uint64, tag = "3")]
+    pub(crate) time: u64,
+    /// Of the file, in hexadecimal.
+    #[prost(string, tag = "4")]
+    pub(crate) sha256: String,
+}
+
+/// The points that one stream can recover.
+pub(super) struct Window<'a> {
+    pub(super) stream: &'a Stream,
+    pub(super) start: Position,
+    pub(super) end: Position,
+}
+
+impl Point {
+    /// From the text of `at` and `index`; `None` if neither is given.
+    pub fn parse(at: Option<&str>, index: Option<&str>) -> Result<Option<Self>> {
+        match (at.map(Timestamp::parse), index.map(str::parse)) {
+            (None, None) => Ok(None),
+            (Some(_), Some(_)) => bad("give either at or index, not both"),
+            (Some(None), _) => bad(
+                "at must be an RFC 3339 time such as 2026-03-01T12:00:00Z; in a URL, write + as %2B",
+            ),
+            (_, Some(Err(_))) => bad("index must be a non-negative integer"),
+            (_, Some(Ok(index))) => Ok(Some(Self::Index(index))),
+            (Some(Some(time)), _) => {
+                let seconds = u64::try_from(time.seconds).unwrap_or(0);
+                let fraction = u64::from(time.nanoseconds / 1000);
+                Ok(Some(Self::Time(seconds * 1_000_000 + fraction)))
+            }
+        }
+    }
+
+    pub(super) fn is_at_or_before(self, position: Position) -> bool {
+        match self {
+            Self::Time(time) => time <= position.time,
+            Self::Index(index) => index <= position.index,
+        }
+    }
+
+    pub(super) fn is_before(self, position: Position) -> bool {
+        match self {
+            Self::Time(time) => time < position.time,
+            Self::Index(index) => index < position.index,
+        }
+    }
+}
+
+impl Stream {
+    pub(super) fn new(file_prefix: &str, node_id: String, now: u64) -> Self {
+        let suffix = hex::encode(*random_bytes::<4>());
+        Self {
+            folder: format!("{file_prefix}-{now:016}-{suffix}{FOLDER_SUFFIX}"),
+            key: Some(StreamKey(*random_bytes())),
+            node_id,
+            opened: now,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn is_open(&self) -> bool {
+        self.end.is_none()
+    }
+
+    /// `head` is how far an open stream is archived, if that is known.
+    pub(super) fn window(&self, head: Option<Position>) -> Option<Window<'_>> {
+        let (first, last) = (self.bases.first()?, self.bases.last()?);
+        let end = self.end.as_ref().map(|end| end.position).or(head);
+        let (start, end) = (first.position(), end.unwrap_or(last.position()));
+        // A base can be newer than the last batch, if the stream broke right after it.
+        (start.index <= end.index && start.time <= end.time).then_some(Window {
+            stream: self,
+            start,
+            end,
+        })
+    }
+}
+
+impl Base {
+    pub(super) fn position(&self) -> Position {
+        Position {
+            index: self.index,
+            time: self.time,
+        }
+    }
+}
+
+impl Window<'_> {
+    pub(super) fn contains(&self, point: Point) -> bool {
+        !point.is_before(self.start) && point.is_at_or_before(self.end)
+    }
+
+    /// The newest base that is not after `point`.
+    pub(super) fn base_for(&self, point: Point) -> Option<&Base> {
+        let fits = |base: &&Base| base.index <= self.end.index && !point.is_before(base.position());
+        self.stream.bases.iter().rev().find(fits)
+    }
+}
+
+/// The error for a point that no window contains.
+pub(super) fn outside(point: Point, windows: &[Window<'_>]) -> String {
+    let newest = &windows[windows.len().saturating_sub(WINDOWS_SHOWN_MAX)..];
+    let shown: Vec<String> = newest.iter().map(Window::to_string).collect();
+    match shown.len() {
+        0 => format!("{point} cannot be recovered: there is no recoverable window yet"),
+        _ => format!(
+            "{point} is outside the recoverable window: {}",
+            shown.join(", and ")
+        ),
+    }
+}
+
+/// RFC 3339.
+pub(super) fn time_text(microseconds: u64) -> String {
+    let timestamp = Timestamp {
+        seconds: (microseconds / 1_000_000) as i64,
+        nanoseconds: (microseconds % 1_000_000) as u32 * 1000,
+    };
+    timestamp.to_string()
+}
+
+impl fmt::Display for Point {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Self::Time(time) => f.write_str(&time_text(time)),
+            Self::Index(index) => write!(f, "index {index}"),
+        }
+    }
+}
+
+impl fmt::Display for Window<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (from, to) = (time_text(self.start.time), time_text(self.end.time));
+        let (first, last) = (self.start.index, self.end.index);
+        write!(f, "{from} to {to} (index {first} to {last})")
+    }
+}
+
+impl fmt::Debug for StreamKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("StreamKey")
+    }
+}
