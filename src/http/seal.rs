@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use holdfast_server::vault::emergency_unseal;
 use hyper::{Method, StatusCode};
 use serde::Serialize;
 use zeroize::Zeroizing;
@@ -36,14 +37,15 @@ pub(super) async fn unseal(router: &Router, call: Call, arrival: &Arrival) -> Re
         Err(refusal) => return *refusal,
     };
     let parsed = (|| {
-        Ok(UnsealRequest {
+        let request = UnsealRequest {
             key: Some(Zeroizing::new(fields.string("key")?)).filter(|key| !key.is_empty()),
             reset: fields.boolean("reset")?,
             migrate: fields.boolean("migrate")?,
-        })
+        };
+        Ok((request, fields.boolean("emergency")?))
     })();
-    let request = match parsed {
-        Ok(request) => request,
+    let (request, emergency) = match parsed {
+        Ok(parsed) => parsed,
         Err(error) => return errors::malformed(&error),
     };
     if request.key.is_none() && !request.reset {
@@ -51,7 +53,13 @@ pub(super) async fn unseal(router: &Router, call: Call, arrival: &Arrival) -> Re
         return reply::errors(StatusCode::BAD_REQUEST, &[text.into()]);
     }
     let vault = Arc::clone(&router.vault);
-    match to_its_end(async move { vault.unseal(request).await }).await {
+    let unsealing = async move {
+        match vault.as_vault().filter(|_| emergency) {
+            Some(vault) => emergency_unseal(vault, request).await,
+            None => vault.unseal(request).await,
+        }
+    };
+    match to_its_end(unsealing).await {
         Ok(status) => status_reply(status, router).await,
         Err(error) => errors::reply(&error, Spelling::Bare),
     }

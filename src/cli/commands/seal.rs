@@ -41,6 +41,11 @@ const STATUS: &[Flag] = &[flag(
 const UNSEAL: &[Flag] = &[
     flag("reset", Switch, "Discard the shares entered so far"),
     flag("migrate", Switch, "The share is for a seal migration"),
+    flag(
+        "emergency",
+        Switch,
+        "The share is a recovery key that stands in for a lost key service",
+    ),
 ];
 
 pub(super) const COMMANDS: &[Command] = &[

@@ -77,7 +77,7 @@ pub use service::{
 };
 #[doc(hidden)]
 pub use settings::{AuditDevice, AuditSettings, Settings, UserLockout};
-pub use service::snapshots::save_variant;
+pub use service::{emergency_unseal, snapshots::save_variant};
 pub use tokens::wrapping::wrap_ttl;
 
 type Result<T, E = VaultError> = std::result::Result<T, E>;

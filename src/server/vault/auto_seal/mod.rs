@@ -8,6 +8,7 @@
 //! key rotation or become active.
 
 mod archive;
+pub(super) mod emergency;
 pub(super) mod fuzzing;
 mod static_key;
 mod stored;
@@ -17,7 +18,7 @@ mod wrapper;
 use crate::vault::storage::seal_config::SHAMIR;
 pub(super) use archive::ArchiveSeal;
 pub(super) use stored::{
-    RECOVERY_KEY, RECOVERY_KEY_COPY, Unwrapped, copied_recovery_key, put_seal_under,
+    RECOVERY_KEY, RECOVERY_KEY_COPY, Shares, Unwrapped, copied_recovery_key, put_seal_under,
     put_wrapped_keys,
 };
 pub use wrapper::Wrapper;

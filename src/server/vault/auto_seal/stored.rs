@@ -4,6 +4,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 use aws_lc_rs::hmac;
 use zeroize::Zeroizing;
 
+use super::emergency::{self, EMERGENCY_KEY};
 use super::{Seals, Wrapper};
 use crate::barrier::unseal_key::{decode_root_key, encode_root_key};
 use crate::barrier::{
@@ -115,16 +116,31 @@ pub(crate) async fn copied_recovery_key(
     }))
 }
 
+/// The key shares of a seal.
+#[derive(Clone, Copy)]
+pub(crate) struct Shares<'a> {
+    /// What they combine to.
+    pub(crate) key: &'a UnsealKey,
+    /// Only its share counts are used.
+    pub(crate) config: &'a SealConfig,
+    /// Under an auto seal, they open storage without the key service.
+    pub(crate) emergency_unseal: bool,
+}
+
 /// Writes every entry that opens `keyring` under `seal` (`None`: Shamir), and deletes those
-/// of the other kind of seal. Only the share counts of `shares` are used.
+/// of the other kind of seal.
 pub(crate) async fn put_seal_under(
     seal: Option<&Wrapper>,
     batch: &mut Batch<'_>,
     keyring: &Keyring,
-    key: &UnsealKey,
-    shares: &SealConfig,
+    shares: Shares<'_>,
 ) -> Result<()> {
-    let shares = SealConfig::shamir(shares.secret_shares, shares.secret_threshold);
+    let key = shares.key;
+    match shares.emergency_unseal && seal.is_some() {
+        true => emergency::put(batch, keyring.root_key(), key),
+        false => batch.delete(EMERGENCY_KEY),
+    }
+    let shares = SealConfig::shamir(shares.config.secret_shares, shares.config.secret_threshold);
     let Some(seal) = seal else {
         put_seal(batch, keyring, key, &shares);
         for path in [RECOVERY_CONFIG, RECOVERY_KEY, RECOVERY_KEY_COPY] {

@@ -16,6 +16,7 @@ use crate::barrier::{
 use crate::physical::{BoxFuture, EntryIterator, KEY_BYTES_MAX, PhysicalError, Reader, RestoreEntries};
 use crate::snapshot::archive::{ArchiveError, ArchiveReader};
 use crate::types::{Pair, StoredValue};
+use crate::vault::auto_seal::emergency::EMERGENCY_KEY;
 use crate::vault::auto_seal::{ArchiveSeal, RECOVERY_KEY, RECOVERY_KEY_COPY};
 use crate::vault::members::lineage::LINEAGE;
 use crate::vault::mounts::Table;
@@ -34,7 +35,8 @@ const REQUIRED: [&str; 4] = [
 ];
 
 /// What a node reads to open a state, beside the keys after older ones.
-const OPENING: [&str; 10] = [
+const OPENING: [&str; 11] = [
+    EMERGENCY_KEY,
     LINEAGE,
     RECOVERY_CONFIG,
     RECOVERY_KEY,
@@ -136,6 +138,7 @@ impl Archived {
         progress.expect(input.metadata().map_err(unreadable)?.len());
         input.rewind().map_err(unreadable)?;
         let entries = self.archive.entries(progress.of(input)).map_err(refused)?;
+        let is_opened = matches!(peer_keyring, PeerKeyringAfter::Present(_));
         Ok(Box::new(entries.flat_map(move |entry| {
             let mut next = None;
             let entry = match entry {
@@ -149,6 +152,8 @@ impl Archived {
                         PeerKeyringAfter::None => None,
                     }
                 }
+                // A node that has opened the archive writes that entry anew, if it is to stay.
+                Ok((key, _)) if key == EMERGENCY_KEY && is_opened => None,
                 // For members of the archive's cluster.
                 Ok((key, _)) if key == SUCCESSION => None,
                 Ok(entry) => Some(Ok(entry)),
@@ -213,6 +218,11 @@ impl OpeningEntries {
     /// The root key as it is stored: encrypted under the unseal key.
     pub(crate) fn sealed_root_key(&self) -> &[u8] {
         self.stored(STORED_ROOT_KEY_PATH)
+    }
+
+    /// Whether recovery keys may open the archive without its seal.
+    pub(crate) fn has_emergency_key(&self) -> bool {
+        self.0.contains_key(EMERGENCY_KEY)
     }
 
     fn stored(&self, path: &str) -> &[u8] {

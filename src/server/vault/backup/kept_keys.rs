@@ -1,5 +1,5 @@
-//! What a restore must not roll back: the seal and its wrapping key, the recovery keys, the
-//! revocation of batch tokens, and the count of encryptions.
+//! What a restore must not roll back: the seal and its wrapping key, the recovery keys, emergency
+//! unseal, the revocation of batch tokens, and the count of encryptions.
 
 use std::time::SystemTime;
 
@@ -7,7 +7,7 @@ use super::Backups;
 use crate::barrier::keyring::BatchTokens;
 use crate::barrier::{Barrier, Keyring};
 use crate::physical::Reader;
-use crate::vault::auto_seal::put_seal_under;
+use crate::vault::auto_seal::{Shares, emergency, put_seal_under};
 use crate::vault::storage::dr::Role;
 use crate::vault::storage::key_usage::{BLOCK, KEY_USAGE};
 use crate::vault::storage::seal_config::{SealConfig, read_seal_config};
@@ -36,6 +36,10 @@ pub(super) async fn kept_keys(
         && 0 < live_shares.secret_threshold
         && (!force || archived_shares.secret_threshold == 0)
         && !held.unseal_key.matches(restored.unseal_key.as_bytes());
+    let emergency_unseal = match is_own || held.dr_role == Role::Primary {
+        true => emergency::is_enabled(&*session.reader, held).await?,
+        false => emergency::is_enabled(archive, restored).await?,
+    };
     let keyring = is_own.then(|| with_revocation(live, archived)).flatten();
     let (is_auto, is_changed) = (archived_shares.is_auto(), keeps_shares || keyring.is_some());
     if is_changed {
@@ -56,14 +60,12 @@ pub(super) async fn kept_keys(
     // Without shares, only the archive's own seal can open it on a Shamir cluster.
     if (is_auto || is_changed) && (seal.is_some() || 0 < shares.secret_threshold) {
         let (keyring, mut batch) = (restored.barrier.keyring(), Batch::new(&restored.barrier));
-        put_seal_under(
-            seal.as_ref(),
-            &mut batch,
-            keyring,
-            &restored.unseal_key,
-            &shares,
-        )
-        .await?;
+        let shares = Shares {
+            key: &restored.unseal_key,
+            config: &shares,
+            emergency_unseal,
+        };
+        put_seal_under(seal.as_ref(), &mut batch, keyring, shares).await?;
         entries = batch.into_puts();
     }
     entries.extend(usage(&session, &restored.barrier).await?);

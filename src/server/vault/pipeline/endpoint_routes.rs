@@ -297,9 +297,10 @@ const INIT_REQUEST: Schema = Schema::new(
 );
 const UNSEAL_REQUEST: Schema = Schema::new(
     "UnsealRequest",
-    "key      string   A key share, in hexadecimal or base64.
-     reset    boolean  Discard the shares submitted so far.
-     migrate  boolean  Authorize a pending seal migration.",
+    "key        string   A key share, in hexadecimal or base64.
+     reset      boolean  Discard the shares submitted so far.
+     migrate    boolean  Authorize a pending seal migration.
+     emergency  boolean  Open the node with recovery keys, without the key service.",
 );
 const JOIN_REQUEST: Schema = Schema::new(
     "JoinRequest",

@@ -9,7 +9,7 @@ use crate::physical::RaftRole;
 use crate::vault::backup::{auto_snapshots, loaded_snapshot};
 use crate::vault::members::{admission, autopilot_paths, member_paths, raft_paths};
 use crate::vault::seal::root_generation::Issuer;
-use crate::vault::seal::{key_rotation, new_shares, root_generation, root_key};
+use crate::vault::seal::{emergency_unseal, key_rotation, new_shares, root_generation, root_key};
 use crate::vault::system::{mount_paths, remount, sys_paths, tools, usage};
 use crate::vault::tokens::{Caller, capabilities, cubbyhole, lease_paths, quotas, wrapping};
 use crate::vault::{Result, VaultError, backup, controls, identity, policies, replication, tokens};
@@ -47,7 +47,7 @@ static SYSTEM: LazyLock<Vec<Route>> = LazyLock::new(|| {
         lend!(controls, controls::routes()),
         locked_users::routes(),
         lend!(seal, key_rotation::routes(), root_key::routes()),
-        lend!(seal, new_shares::routes()),
+        lend!(seal, new_shares::routes(), emergency_unseal::routes()),
         lend!(@ issuers, root_generation::routes()),
         lend!(replication, replication::routes()),
     ];

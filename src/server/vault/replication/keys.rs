@@ -8,7 +8,8 @@ use super::state::{Blob, to_json};
 use crate::barrier::{Barrier, RootKey, UPGRADES, UnsealKey};
 use crate::logical::bad;
 use crate::vault::Result;
-use crate::vault::auto_seal::put_seal_under;
+use crate::vault::auto_seal::emergency::{self, EMERGENCY_KEY};
+use crate::vault::auto_seal::{Shares, put_seal_under};
 use crate::vault::seal::handover::handover;
 use crate::vault::storage::dr::Role;
 use crate::vault::storage::seal_config::SealConfig;
@@ -28,6 +29,8 @@ pub(super) struct Keys {
     share_key: Blob,
     shares: u8,
     threshold: u8,
+    #[serde(default)]
+    emergency_unseal: bool,
 }
 
 impl Keys {
@@ -42,6 +45,10 @@ impl Keys {
         let config = share_counts(session).await?;
         hash.update(&[config.secret_shares, config.secret_threshold]);
         hash.update(session.unsealed.unseal_key.as_bytes());
+        // Only when enabled, so that the id stays that of earlier versions.
+        if emergency::is_enabled(&*session.reader, &session.unsealed).await? {
+            hash.update(b"emergency unseal");
+        }
         Ok(Blob::of(hash.finish().as_ref()))
     }
 
@@ -53,6 +60,7 @@ impl Keys {
             share_key: Blob::of(held.unseal_key.as_bytes()),
             shares: config.secret_shares,
             threshold: config.secret_threshold,
+            emergency_unseal: emergency::is_enabled(&*session.reader, held).await?,
         })
     }
 
@@ -84,7 +92,9 @@ impl Keys {
             session.unsealed.barrier.keyring().root_key(),
             barrier.keyring().root_key(),
         );
-        if old != new {
+        // After emergency unseal is disabled, the old root key must not lead to the new one.
+        let is_exposed = !self.emergency_unseal && session.stored(EMERGENCY_KEY).await?.is_some();
+        if old != new && !is_exposed {
             let (path, key) = handover(old)?;
             batch.put_plain(&path, key.seal_root_key(new));
         }
@@ -96,14 +106,12 @@ impl Keys {
             return bad(NO_SHARES);
         }
         let share_key = UnsealKey::from_slice(&self.share_key.0).map_err(decryption_failed)?;
-        put_seal_under(
-            seal.as_ref(),
-            &mut batch,
-            barrier.keyring(),
-            &share_key,
-            &config,
-        )
-        .await?;
+        let shares = Shares {
+            key: &share_key,
+            config: &config,
+            emergency_unseal: self.emergency_unseal,
+        };
+        put_seal_under(seal.as_ref(), &mut batch, barrier.keyring(), shares).await?;
         Ok(batch)
     }
 }

@@ -12,7 +12,7 @@ use crate::logical::bad;
 use crate::physical::Reader;
 use crate::types::StoredValue;
 use crate::vault::auto_seal::{
-    ArchiveSeal, Seals, Unwrapped, Wrapper, copied_recovery_key, put_wrapped_keys,
+    ArchiveSeal, Seals, Unwrapped, Wrapper, copied_recovery_key, emergency, put_wrapped_keys,
 };
 use crate::vault::storage::seal_config::{SealConfig, stored_seal_config};
 use crate::vault::storage::{Batch, Committed, Session};
@@ -46,6 +46,8 @@ pub(super) struct AutoSealState {
     pub(super) is_sealed_on_request: bool,
     /// The node was unsealed with `-migrate`.
     pub(super) may_migrate: bool,
+    /// Recovery keys opened the node, and no configured seal has opened its storage since.
+    pub(super) is_emergency: bool,
     /// Only the disabled seal opens storage. Tells two seals of one type apart.
     needs_disabled_seal: bool,
     pub(super) warning: Option<String>,
@@ -190,8 +192,17 @@ impl Seal {
         }
     }
 
+    /// Whether the operator asked to leave a seal that no longer opens storage.
+    fn leaves_lost_seal(&self) -> bool {
+        let state = lock(&self.auto_seal);
+        state.is_emergency && state.may_migrate
+    }
+
     async fn is_migration_pending(&self) -> bool {
         let seals = self.seals();
+        if self.leaves_lost_seal() {
+            return true;
+        }
         if seals.is_empty() {
             return false;
         }
@@ -238,10 +249,16 @@ impl Seal {
         if let Some(seal) = self.seals().iter().find(has_opened) {
             return Ok(ArchiveSeal::Auto(seal.clone(), Handle::current()));
         }
-        Ok(match self.seal_in_use(session).await? {
-            Some(seal) => ArchiveSeal::Auto(seal, Handle::current()),
-            None => ArchiveSeal::Shamir(session.unsealed.unseal_key.clone()),
-        })
+        let key = &session.unsealed.unseal_key;
+        match self.seal_in_use(session).await {
+            Ok(Some(seal)) => Ok(ArchiveSeal::Auto(seal, Handle::current())),
+            Ok(None) => Ok(ArchiveSeal::Shamir(key.clone())),
+            // Backups must go on while the key service is lost.
+            Err(_) if lock(&self.auto_seal).is_emergency => {
+                Ok(ArchiveSeal::Shamir(emergency::derived_key(key)))
+            }
+            Err(error) => Err(error),
+        }
     }
 
     /// Unseals, migrates or rewraps as needed. Reports a failure in the log and in
@@ -272,8 +289,9 @@ impl Seal {
 
     async fn unwrap_and_note(&self, reader: &dyn Reader) -> Result<Option<Unwrapped>> {
         let unwrapped = self.seals().unwrap_root_key(reader).await?;
-        lock(&self.auto_seal).needs_disabled_seal =
-            unwrapped.as_ref().is_some_and(|it| it.is_disabled);
+        let mut state = lock(&self.auto_seal);
+        state.needs_disabled_seal = unwrapped.as_ref().is_some_and(|it| it.is_disabled);
+        state.is_emergency = false;
         Ok(unwrapped)
     }
 
@@ -300,7 +318,7 @@ impl Seal {
     }
 
     async fn update_stored_seal(&self) -> Result<()> {
-        if self.seals().is_empty() || !self.storage.is_active() {
+        if (self.seals().is_empty() && !self.leaves_lost_seal()) || !self.storage.is_active() {
             // Warns if this node could not unseal after a restart.
             return self
                 .unwrap_and_note(self.backend.local().as_ref())
@@ -308,7 +326,10 @@ impl Seal {
                 .map(drop);
         }
         let session = self.storage.session().await?;
-        let unwrapped = self.unwrap_and_note(session.reader.as_ref()).await?;
+        let unwrapped = match self.unwrap_and_note(session.reader.as_ref()).await {
+            Err(_) if self.leaves_lost_seal() => None,
+            unwrapped => unwrapped?,
+        };
         if self.is_migration_pending().await {
             return self.migrate_seal(&session).await;
         }
@@ -326,9 +347,10 @@ impl Seal {
         self.storage.require_upgraded_cluster("seal migration")?;
         let (seals, held) = (self.seals(), &session.unsealed);
         let shares = stored_seal_config(session).await?;
-        let batch = rotated(held, seals.current.as_ref(), &held.unseal_key, &shares).await?;
+        let batch = rotated(session, seals.current.as_ref(), &held.unseal_key, &shares).await?;
         self.commit_seal(batch).await?;
         lock(&self.auto_seal).needs_disabled_seal = false;
+        lock(&self.auto_seal).is_emergency = false;
         tracing::info!(
             from = shares.kind,
             to = seals.kind(),

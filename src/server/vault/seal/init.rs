@@ -11,7 +11,7 @@ use crate::barrier;
 use crate::barrier::{Barrier, KEYRING_PATH, Keyring, RootKey, UnsealKey};
 use crate::logical::bad;
 use crate::physical::{PhysicalError, RaftRole};
-use crate::vault::auto_seal::put_seal_under;
+use crate::vault::auto_seal::{Shares, put_seal_under};
 use crate::vault::mounts::{MountEntry, Table};
 use crate::vault::policies::put_built_in;
 use crate::vault::storage::seal_config::SealConfig;
@@ -52,7 +52,12 @@ impl Seal {
         let mut batch = Batch::new(&barrier);
         batch.expect(KEYRING_PATH, None);
         let (seal, keyring) = (self.seals().current, barrier.keyring());
-        put_seal_under(seal.as_ref(), &mut batch, keyring, &unseal_key, &config).await?;
+        let first = Shares {
+            key: &unseal_key,
+            config: &config,
+            emergency_unseal: false,
+        };
+        put_seal_under(seal.as_ref(), &mut batch, keyring, first).await?;
         self.put_cluster(&mut batch)?;
         put_tables(&mut batch);
         put_built_in(&mut batch);

@@ -86,7 +86,7 @@ async fn rotate(call: Call) -> Result<Option<Response>> {
 }
 
 /// The retired key keeps its final count, in case a restore makes it active again.
-async fn next_keyring(session: &Session) -> Result<Keyring> {
+pub(super) async fn next_keyring(session: &Session) -> Result<Keyring> {
     let keyring = session.unsealed.barrier.keyring();
     let keyring = keyring.with_encryptions(session.encryptions().await?);
     Ok(keyring.with_next_term(rfc3339(SystemTime::now())))

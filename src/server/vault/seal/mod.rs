@@ -6,6 +6,7 @@ mod absence;
 mod auto_unseal;
 mod bootstrap;
 mod consent;
+pub(super) mod emergency_unseal;
 mod farewell;
 pub(super) mod handover;
 mod init;
@@ -79,6 +80,8 @@ struct SealState {
     /// Why the node is sealed, with the remedy, unless an operator or a restart sealed it.
     cause: Option<&'static str>,
     absence: Absence,
+    /// The last key share was for an emergency unseal.
+    wants_emergency: bool,
 }
 
 impl SealState {
@@ -93,9 +96,11 @@ impl Subscriber for Seal {
             Event::Unsealed => {
                 lock(&self.auto_seal).is_sealed_on_request = false;
                 lock(&self.state).absence = Absence::default();
+                lock(&self.state).wants_emergency = false;
             }
             Event::Sealed => {
                 lock(&self.auto_seal).may_migrate = false;
+                lock(&self.auto_seal).is_emergency = false;
                 *lock(&self.state) = SealState::default();
                 *lock(&self.consents) = Consents::default();
             }

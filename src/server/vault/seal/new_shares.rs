@@ -291,7 +291,7 @@ impl Seal {
         config: &SealConfig,
     ) -> Result<Batch<'a>> {
         let seal = self.seal_in_use(session).await?;
-        let mut batch = rotated(&session.unsealed, seal.as_ref(), unseal_key, config).await?;
+        let mut batch = rotated(session, seal.as_ref(), unseal_key, config).await?;
         self.storage.refuse_during_restore()?;
         batch.delete(SUCCESSION);
         Ok(batch)

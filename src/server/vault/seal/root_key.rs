@@ -6,9 +6,10 @@ use std::time::Duration;
 use super::{Route, Seal};
 use crate::barrier::{KEYRING_PATH, Keyring, RootKey, UPGRADES, UnsealKey};
 use crate::logical::Access;
-use crate::vault::auto_seal::{Wrapper, put_seal_under};
+use crate::vault::auto_seal::emergency::{self, EMERGENCY_KEY};
+use crate::vault::auto_seal::{Shares, Wrapper, put_seal_under};
 use crate::vault::storage::seal_config::{SealConfig, read_seal_config};
-use crate::vault::storage::{Batch, Session, Unsealed};
+use crate::vault::storage::{Batch, Session};
 use crate::vault::{Response, Result};
 
 /// How long a node may be behind a rotation and still follow.
@@ -36,7 +37,7 @@ impl Seal {
         let held = &session.unsealed;
         let config = read_seal_config(session).await?;
         let seal = self.seal_in_use(session).await?;
-        let batch = rotated(held, seal.as_ref(), &held.unseal_key, &config).await?;
+        let batch = rotated(session, seal.as_ref(), &held.unseal_key, &config).await?;
         let response = self
             .storage
             .finish(batch.queued_with(session), Response::default())
@@ -73,11 +74,12 @@ impl Seal {
 
 /// A batch that rewrites the keyring and the seal entries for a new root key.
 pub(crate) async fn rotated<'a>(
-    held: &'a Unsealed,
+    session: &'a Session,
     seal: Option<&Wrapper>,
     unseal_key: &UnsealKey,
     config: &SealConfig,
 ) -> Result<Batch<'a>> {
+    let (held, reader) = (&session.unsealed, session.reader.as_ref());
     let keyring: Keyring = held.barrier.keyring().with_root_key(RootKey::generate());
     let mut batch = Batch::new(&held.barrier);
     batch.expect(KEYRING_PATH, Some(&held.keyring_stored));
@@ -85,6 +87,13 @@ pub(crate) async fn rotated<'a>(
     if !held.dr_role.is_secondary() {
         batch.delete("core/master");
     }
-    put_seal_under(seal, &mut batch, &keyring, unseal_key, config).await?;
+    // Enabling emergency unseal does not change the keyring.
+    batch.expect(EMERGENCY_KEY, session.stored(EMERGENCY_KEY).await?.as_deref());
+    let shares = Shares {
+        key: unseal_key,
+        config,
+        emergency_unseal: emergency::is_enabled(reader, held).await?,
+    };
+    put_seal_under(seal, &mut batch, &keyring, shares).await?;
     Ok(batch)
 }

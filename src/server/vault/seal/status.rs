@@ -9,6 +9,10 @@ use crate::vault::storage::SEAL_CONFIG;
 use crate::vault::storage::seal_config::SealConfig;
 use crate::vault::{SealStatus, lock};
 
+const EMERGENCY: &str = "this node was opened by emergency unseal, and needs recovery keys after \
+                         every restart: restore the key service, or configure a new seal and run \
+                         `operator unseal -emergency -migrate`";
+
 impl Seal {
     /// The stored seal configuration, or else the one from a join challenge. It is not cached, so
     /// that a restore cannot leave it stale.
@@ -70,11 +74,13 @@ impl Seal {
     pub(crate) fn problems(&self) -> impl Iterator<Item = Problem> + use<> {
         let (is_sealed, is_awaiting) = (self.storage.is_sealed(), self.is_awaiting_storage());
         let failure = lock(&self.auto_seal).warning.clone();
+        let is_emergency = lock(&self.auto_seal).is_emergency && !is_sealed;
         let state = lock(&self.state);
         let cause = state.cause.filter(|_| is_sealed && !is_awaiting);
         let texts = [
             cause.map(str::to_owned),
             absence::warning(&state, is_sealed),
+            is_emergency.then(|| EMERGENCY.to_owned()),
             failure,
         ];
         texts.into_iter().flatten().map(Problem::warning)

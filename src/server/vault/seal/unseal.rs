@@ -9,11 +9,12 @@ use super::consent::WRONG_RECOVERY_KEY;
 use super::migration::refuse_migrating;
 use super::opening::{OpenError, open_keyring};
 use super::{Seal, absence};
-use crate::barrier::{BarrierError, KEY_BYTES, KEYRING_PATH, STORED_ROOT_KEY_PATH, UnsealKey};
+use crate::barrier::{BarrierError, KEY_BYTES, KEYRING_PATH, RootKey, STORED_ROOT_KEY_PATH, UnsealKey};
 use crate::logical::bad;
 use crate::membership::PeerKeys;
-use crate::physical::RaftRole;
+use crate::physical::{RaftRole, Reader};
 use crate::seal::{Progress, Provided};
+use crate::vault::auto_seal::emergency::{self, EMERGENCY_KEY};
 use crate::vault::storage::Unsealed;
 use crate::vault::storage::seal_config::SealConfig;
 use crate::vault::{Result, SealStatus, UnsealRequest, VaultError, internal, lock, uuid};
@@ -23,8 +24,12 @@ const SHARE_BYTES_MIN: usize = 16;
 /// The longest share: a key and its x coordinate.
 const SHARE_BYTES_MAX: usize = KEY_BYTES + 1;
 
+const NO_EMERGENCY_UNSEAL: &str = "emergency unseal is not enabled in this node's storage: it \
+     must be enabled at sys/config/emergency-unseal while the cluster is unsealed";
+
 impl Seal {
-    pub(crate) async fn unseal(&self, request: UnsealRequest) -> Result<SealStatus> {
+    /// With `emergency`, the shares are recovery keys that stand in for the key service.
+    pub(crate) async fn unseal(&self, request: UnsealRequest, emergency: bool) -> Result<SealStatus> {
         if request.reset {
             return self.reset_unseal().await;
         }
@@ -37,14 +42,22 @@ impl Seal {
         if !lock(&self.state).has_shares() {
             self.joiner.renew_challenge(&self.seals()).await;
         }
-        self.check_migrate_option(request.migrate).await?;
+        if !emergency {
+            self.check_migrate_option(request.migrate).await?;
+        }
         if !self.initialized().await {
             return Err(VaultError::NotInitialized);
         }
         if self.storage.is_sealed() {
             check_length(&share)?;
+            // The cluster may have enabled it while this node was away.
+            let is_outdated = lock(&self.state).absence.seal().is_some();
+            let stored = self.backend.local().value(EMERGENCY_KEY).await?;
+            if emergency && stored.is_none() && !is_outdated {
+                return bad(NO_EMERGENCY_UNSEAL);
+            }
         }
-        let taken = self.take_share(share, request.migrate).await;
+        let taken = self.take_share(share, request.migrate, emergency).await;
         if matches!(taken, Err(VaultError::BadRequest(_))) {
             absence::note_wrong_shares(self);
         }
@@ -58,7 +71,7 @@ impl Seal {
     }
 
     // Returns whether this share completed the unseal.
-    async fn take_share(&self, share: Zeroizing<Vec<u8>>, migrate: bool) -> Result<bool> {
+    async fn take_share(&self, share: Zeroizing<Vec<u8>>, migrate: bool, emergency: bool) -> Result<bool> {
         let guard = self.transition.lock().await;
         if !self.storage.is_sealed() || self.is_awaiting_storage() {
             return Ok(false);
@@ -70,6 +83,7 @@ impl Seal {
             let text = "node was removed from a HA cluster: let it join again";
             return internal(text);
         }
+        lock(&self.state).wants_emergency = emergency;
         let Some(combined) = self.provide(share).await? else {
             return Ok(false);
         };
@@ -91,8 +105,14 @@ impl Seal {
             self.finish_join(unseal_key).await?;
         } else {
             let local = self.backend.local();
-            let recovery_key = self.seals().unwrap_recovery_key(local.as_ref()).await?;
-            if recovery_key.is_some_and(|key| !key.matches(&combined)) {
+            let is_wrong = match emergency {
+                true => self.emergency_root_key(&*local, &unseal_key).await?.is_none(),
+                false => {
+                    let recovery_key = self.seals().unwrap_recovery_key(local.as_ref()).await?;
+                    recovery_key.is_some_and(|key| !key.matches(&combined))
+                }
+            };
+            if is_wrong {
                 return bad(format!("invalid key: {WRONG_RECOVERY_KEY}"));
             }
             lock(&self.auto_seal).may_migrate = migrate;
@@ -175,9 +195,14 @@ impl Seal {
             VaultError::Internal("unable to retrieve stored keys: no stored keys found".to_owned())
         })?;
         let seals = self.seals();
-        let root_key = match seals.unwrap_root_key(local.as_ref()).await? {
-            Some(unwrapped) => Ok(unwrapped.root_key),
-            None => unseal_key.open_root_key(&stored),
+        let by_emergency = self.emergency_root_key(&*local, &unseal_key).await?;
+        let is_emergency = by_emergency.is_some();
+        let root_key = match by_emergency {
+            Some(root_key) => Ok(root_key),
+            None => match seals.unwrap_root_key(local.as_ref()).await? {
+                Some(unwrapped) => Ok(unwrapped.root_key),
+                None => unseal_key.open_root_key(&stored),
+            },
         };
         let root_key = match root_key {
             Err(BarrierError::Authentication) => return wrong_shares(),
@@ -191,11 +216,24 @@ impl Seal {
                     .members
                     .keys_for_peers(local.as_ref(), &unsealed)
                     .await?;
+                lock(&self.auto_seal).is_emergency = is_emergency;
                 Ok((unsealed, peer_keys))
             }
             Err(OpenError::WrongRootKey) => bad("Unseal failed, invalid key"),
             Err(OpenError::Other(error)) => Err(error),
         }
+    }
+
+    /// The root key that `recovery_key` opens, if the operator asked for an emergency unseal.
+    pub(super) async fn emergency_root_key(
+        &self,
+        reader: &dyn Reader,
+        recovery_key: &UnsealKey,
+    ) -> Result<Option<RootKey>> {
+        if !lock(&self.state).wants_emergency {
+            return Ok(None);
+        }
+        emergency::root_key(reader, recovery_key).await
     }
 
     async fn reset_unseal(&self) -> Result<SealStatus> {

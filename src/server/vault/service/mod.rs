@@ -61,7 +61,7 @@ impl Vault {
     /// # Errors
     /// `BadRequest` with OpenBao's texts. If the combined key is wrong, all shares are discarded.
     pub async fn unseal(&self, request: UnsealRequest) -> Result<SealStatus, VaultError> {
-        self.seal.unseal(request).await
+        self.seal.unseal(request, false).await
     }
 
     /// `PUT sys/seal`, on this node only. A sealed or uninitialized node has nothing to protect and
@@ -221,6 +221,11 @@ pub fn serve(
 #[doc(hidden)]
 pub async fn bootstrap_with_share(vault: &Vault, key: &str) -> Result<(usize, usize), VaultError> {
     vault.seal.bootstrap_with_share(key).await
+}
+
+/// As [`Vault::unseal`], with recovery keys in place of the key service.
+pub async fn emergency_unseal(vault: &Vault, request: UnsealRequest) -> Result<SealStatus, VaultError> {
+    vault.seal.unseal(request, true).await
 }
 
 /// Applies the credentials of the `seal` stanzas after the configuration was reloaded.
