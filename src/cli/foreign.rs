@@ -85,9 +85,13 @@ impl Foreign {
                 (docs/operating/ha-only.md)"
                 .to_owned(),
             Content::VaultRaft => format!("to move the data, start the old server, {restore}"),
-            Content::VaultFile | Content::OpenBaoPebble => format!(
-                "to move the data, copy it to storage \"raft\" with `vault operator migrate` or \
-                 `bao operator migrate`, start the old server on the copy, {restore}"
+            Content::VaultFile => "to move the data, stop Vault and copy it to an empty path \
+                with `holdfast operator migrate` and storage_source \"file\" \
+                (docs/operating/from-vault.md)"
+                .to_owned(),
+            Content::OpenBaoPebble => format!(
+                "to move the data, copy it to storage \"raft\" with `bao operator migrate`, \
+                 start the old server on the copy, {restore}"
             ),
             Content::Raft | Content::File => "configure that storage type, or copy the data to \
                 an empty path with `holdfast operator migrate` (docs/operating/migration.md)"
@@ -118,6 +122,8 @@ pub(super) fn check_server(config: &Config) -> Result<(), Foreign> {
 /// Checks both ends of a migration. Changes nothing.
 pub(super) fn check_migration(config: &MigrationConfig) -> anyhow::Result<()> {
     let (source, destination) = (directory(&config.source), directory(&config.destination));
+    let is_vault_files = |&(path, own): &(&Path, _)| own == Content::File && holds_vault_files(path);
+    let source = source.filter(|source| !is_vault_files(source));
     if let Some((path, own)) = source {
         check(path, own, false).context("storage_source")?;
     }
@@ -128,6 +134,11 @@ pub(super) fn check_migration(config: &MigrationConfig) -> anyhow::Result<()> {
         check(path, own, false).context("storage_destination")?;
     }
     Ok(())
+}
+
+/// Whether `path` holds Vault's file storage and not Holdfast's.
+pub(super) fn holds_vault_files(path: &Path) -> bool {
+    Content::VaultFile.is_in(path) && !Content::File.is_in(path)
 }
 
 /// Checks the directory that an offline tool is given. Changes nothing.

@@ -12,6 +12,7 @@ mod source;
 mod tally;
 #[cfg(test)]
 mod tests;
+mod vault_files;
 
 use std::path::PathBuf;
 
@@ -60,7 +61,7 @@ Stop all servers that use the source or destination first. Example configuration
   cluster_addr = \"https://10.0.0.1:8201\"
 
 Storage types: raft, postgresql, file and, as a source only, snapshot { path = \"FILE\" } from
-OpenBao, Vault or Holdfast. A raft destination becomes a single-node cluster
+OpenBao, Vault or Holdfast. A file source may be Vault's directory. A raft destination becomes a single-node cluster
 that other nodes can join. Unseal it with the source's keys.
 
 To resume an interrupted migration, run the command again. The source keeps

@@ -1,20 +1,23 @@
 //! Where entries come from: read as they are, and locked where a server could
 //! start meanwhile.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use holdfast_storage::store::Sum;
 
 use super::mark::{MARK_KEY, Mark};
-use crate::cli::{snapshot, storage};
+use super::vault_files;
+use crate::cli::{foreign, snapshot, storage};
 use crate::config::{MigrationStorage, SharedStorageConfig};
 use crate::node::DataDirectory;
 use crate::physical::{EntryIterator, PhysicalError};
 use crate::shared::fence::{FENCE_KEY, Fence};
 use crate::shared::journal::Journal;
 use crate::shared::{Change, PAGE_BYTES, PAGE_ENTRIES_MAX, SharedStorage, stamp};
+use crate::store::Entries;
 use crate::types::Pair;
 
 /// Entries that can be walked through again and again, in the same order.
@@ -92,6 +95,8 @@ pub(super) struct Source {
     pub answer_wait: Duration,
     /// As locking left it: whoever writes changes it.
     fence: Option<Vec<u8>>,
+    /// Vault takes no lock on its directory, so only a second reading shows that it is running.
+    vault_files: Option<(PathBuf, Sum)>,
     _directory: Option<DataDirectory>,
 }
 
@@ -113,6 +118,17 @@ impl Source {
                 let entries = loaded.await??;
                 let scan = move || -> EntryIterator { Box::new(entries.scan()) };
                 Ok(Self::new(place, Content::Picture(Arc::new(scan))))
+            }
+            MigrationStorage::Shared(SharedStorageConfig::File(path))
+                if foreign::holds_vault_files(path) =>
+            {
+                let entries = load_vault_files(path).await?;
+                let (place, digest) = (format!("Vault file {}", path.display()), entries.sum());
+                let scan = move || -> EntryIterator { Box::new(entries.scan()) };
+                Ok(Self {
+                    vault_files: Some((path.clone(), digest)),
+                    ..Self::new(place, Content::Picture(Arc::new(scan)))
+                })
             }
             MigrationStorage::Shared(shared) => {
                 // A name written wrong must not make an empty storage.
@@ -144,6 +160,7 @@ impl Source {
             content,
             answer_wait: ANSWER_WAIT,
             fence: None,
+            vault_files: None,
             _directory: None,
         }
     }
@@ -207,6 +224,9 @@ impl Source {
                 WRITTEN_TO
             );
         }
+        if let Some((path, before)) = &self.vault_files {
+            ensure!(load_vault_files(path).await?.sum() == *before, WRITTEN_TO);
+        }
         Ok(())
     }
 
@@ -235,6 +255,11 @@ impl Source {
         self.fence = None;
         Ok(())
     }
+}
+
+async fn load_vault_files(path: &Path) -> anyhow::Result<Entries> {
+    let path = path.to_owned();
+    tokio::task::spawn_blocking(move || vault_files::load(&path)).await?
 }
 
 /// More than the time in which a leader looks after its storage.
