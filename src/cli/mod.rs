@@ -13,6 +13,7 @@ mod diagnose;
 mod ending;
 mod flag;
 mod foreign;
+mod import;
 mod log_file;
 mod logging;
 mod memory;
@@ -112,14 +113,19 @@ async fn dispatch(arguments: Vec<OsString>) -> anyhow::Result<ExitCode> {
         Command::Operator {
             command: Operator::Migrate(command),
         } => migrate::run(&command).await.context("migrate")?,
+        Command::Operator {
+            command: Operator::Import(command),
+        } => import::run(&command).await.map_err(flattened)?,
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// The commands declared here, and those of the [`commands`] table.
 fn parser() -> clap::Command {
-    let operator =
-        |operator: clap::Command| operator.mut_subcommand("raft", flag::with_go_switches);
+    let operator = |operator: clap::Command| {
+        let operator = operator.mut_subcommand("raft", flag::with_go_switches);
+        operator.mut_subcommand("import", flag::with_go_switches)
+    };
     commands::add_to(Arguments::command().mut_subcommand("operator", operator))
 }
 
@@ -187,6 +193,9 @@ enum Operator {
     /// Copy all data between storage backends while the servers are stopped.
     #[command(after_help = migrate::HELP)]
     Migrate(migrate::Migrate),
+    /// Move a running OpenBao or Vault cluster to this cluster.
+    #[command(after_help = import::HELP)]
+    Import(Box<import::Import>),
 }
 
 #[derive(Debug, Subcommand)]

@@ -107,6 +107,45 @@ impl Connection {
     }
 }
 
+/// A second server. The environment's settings are for the first one.
+#[derive(Args, Debug)]
+#[command(next_help_heading = "Source")]
+pub(in crate::cli) struct SourceConnection {
+    /// URL of a node of the OpenBao or Vault cluster.
+    #[arg(long, value_name = "URL")]
+    from: String,
+    /// PEM file of the CA that signed the source's certificates.
+    #[arg(long, value_name = "FILE")]
+    from_ca_cert: Option<String>,
+    /// PEM file of a client certificate for the source.
+    #[arg(long, value_name = "FILE", requires = "from_client_key")]
+    from_client_cert: Option<String>,
+    /// PEM file of that certificate's private key.
+    #[arg(long, value_name = "FILE", requires = "from_client_cert")]
+    from_client_key: Option<String>,
+    /// Name expected in the source's certificates.
+    #[arg(long, value_name = "NAME")]
+    from_tls_server_name: Option<String>,
+}
+
+impl SourceConnection {
+    /// A client without a token.
+    pub fn client(&self) -> anyhow::Result<Client> {
+        let file = |path: &Option<String>, label| {
+            let read = |path| Pem::read(label, path).with_context(|| format!("{label} {path}"));
+            path.as_deref().map(read).transpose()
+        };
+        let mut client = Client::new(&self.from).context("-from")?;
+        let tls = &mut client.endpoint.tls;
+        let authorities = file(&self.from_ca_cert, "-from-ca-cert")?;
+        tls.trust = authorities.map_or(Trust::System, Trust::Authorities);
+        let certificates = file(&self.from_client_cert, "-from-client-cert")?;
+        tls.identity = certificates.zip(file(&self.from_client_key, "-from-client-key")?);
+        tls.server_name.clone_from(&self.from_tls_server_name);
+        Ok(client)
+    }
+}
+
 /// The first of `HOLDFAST_<suffix>`, `BAO_<suffix>` and `VAULT_<suffix>` that is not empty.
 pub(in crate::cli) fn variable(suffix: &str) -> Option<String> {
     ["HOLDFAST", "BAO", "VAULT"]

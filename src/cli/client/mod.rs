@@ -22,7 +22,7 @@ use serde_json::Value;
 use zeroize::Zeroizing;
 
 use crate::http::Body;
-pub(super) use connection::{Connection, variable};
+pub(super) use connection::{Connection, SourceConnection, variable};
 pub(super) use failure::{Refused, Unreachable, one_line};
 use transport::Endpoint;
 
@@ -73,6 +73,14 @@ impl Client {
             token: Zeroizing::new(token.to_owned()),
             ..self.clone()
         }
+    }
+
+    /// The same settings for another node of the cluster, whose address a server supplied.
+    pub fn at(&self, address: &str) -> anyhow::Result<Self> {
+        Ok(Self {
+            endpoint: self.endpoint.sibling(address)?,
+            ..self.clone()
+        })
     }
 
     /// Adds a header to every request.

@@ -61,6 +61,17 @@ impl Endpoint {
         Ok((next, path.to_owned()))
     }
 
+    /// Another server with the same TLS settings.
+    pub fn sibling(&self, address: &str) -> anyhow::Result<Self> {
+        let mut next = Self::parse(address)?;
+        next.tls = self.tls.clone();
+        ensure!(
+            next.socket.is_none() && (next.origin.secure || !self.origin.secure),
+            "{self} names the node {next}, which has no TLS; correct that node's api_addr"
+        );
+        Ok(next)
+    }
+
     /// Returns at the response head.
     pub async fn send(&self, request: Request<Body>) -> anyhow::Result<Response<Incoming>> {
         let remote = self.tls.clone().at(self.origin.clone());

@@ -151,41 +151,7 @@ async fn receive(
 /// The server's words, a broken connection, a file that cannot be read.
 pub async fn restore(restore: &Restore) -> anyhow::Result<()> {
     let server = restore.server.client()?;
-    let place = || format!("read {}", restore.file.display());
-    let file = File::open(source::input(&restore.file)?.path()).with_context(place)?;
-    let length = file.metadata().with_context(place)?.len();
-    let path = match (restore.force, restore.dry_run) {
-        (false, false) => "snapshot",
-        (true, false) => "snapshot-force",
-        (false, true) => "snapshot?dry_run=true",
-        (true, true) => "snapshot-force?dry_run=true",
-    };
-    let meter = Meter::new();
-    // A server that cannot tell now will say so when it gets the archive.
-    let before = restore_status(&server).await.unwrap_or_default();
-    let uploaded = match upload::LENGTH_MIN <= length {
-        true => upload::send(&server, &file, length, &meter).await?,
-        false => None,
-    };
-    let (path, body) = match uploaded {
-        Some(id) => {
-            let separator = if restore.dry_run { '&' } else { '?' };
-            (format!("{path}{separator}upload={id}"), None)
-        }
-        None => (path.to_owned(), Some(file)),
-    };
-    let answer = send(&server, &path, body, length, &meter).await;
-    let goes_on = !restore.dry_run && is_lost(&answer) && meter.is_beyond(SENDING, length);
-    let told = match answer {
-        Ok(answer) => server.data_of(answer).await,
-        Err(error) => Err(error),
-    };
-    let told = match told {
-        Err(error) if goes_on => await_end(&server, &before, &meter, error).await,
-        told => told,
-    };
-    meter.finish();
-    let told = told?;
+    let (told, length) = send_archive(&server, &restore.file, restore.force, restore.dry_run).await?;
     if restore.dry_run {
         println!("{}", serde_json::to_string_pretty(&told)?);
     } else {
@@ -199,6 +165,50 @@ pub async fn restore(restore: &Restore) -> anyhow::Result<()> {
         eprint!("{}", unsupported(&status));
     }
     Ok(())
+}
+
+/// Restores the archive in `name`. Returns the response's `data` and the archive's length.
+pub(in crate::cli) async fn send_archive(
+    server: &Client,
+    name: &Path,
+    force: bool,
+    dry_run: bool,
+) -> anyhow::Result<(Value, u64)> {
+    let place = || format!("read {}", name.display());
+    let file = File::open(source::input(name)?.path()).with_context(place)?;
+    let length = file.metadata().with_context(place)?.len();
+    let path = match (force, dry_run) {
+        (false, false) => "snapshot",
+        (true, false) => "snapshot-force",
+        (false, true) => "snapshot?dry_run=true",
+        (true, true) => "snapshot-force?dry_run=true",
+    };
+    let meter = Meter::new();
+    // A server that cannot tell now will say so when it gets the archive.
+    let before = restore_status(server).await.unwrap_or_default();
+    let uploaded = match upload::LENGTH_MIN <= length {
+        true => upload::send(server, &file, length, &meter).await?,
+        false => None,
+    };
+    let (path, body) = match uploaded {
+        Some(id) => {
+            let separator = if dry_run { '&' } else { '?' };
+            (format!("{path}{separator}upload={id}"), None)
+        }
+        None => (path.to_owned(), Some(file)),
+    };
+    let answer = send(server, &path, body, length, &meter).await;
+    let goes_on = !dry_run && is_lost(&answer) && meter.is_beyond(SENDING, length);
+    let told = match answer {
+        Ok(answer) => server.data_of(answer).await,
+        Err(error) => Err(error),
+    };
+    let told = match told {
+        Err(error) if goes_on => await_end(server, &before, &meter, error).await,
+        told => told,
+    };
+    meter.finish();
+    Ok((told?, length))
 }
 
 /// Prints the state of the last restore and the stored features that are not served.
@@ -218,7 +228,7 @@ pub async fn status(flags: &Connection) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn unsupported(status: &Value) -> String {
+pub(in crate::cli) fn unsupported(status: &Value) -> String {
     let Some(items) = status["unsupported"].as_array() else {
         return "once the cluster is unsealed, run `holdfast operator raft snapshot status` to \
                 list restored features that Holdfast does not support\n"

@@ -57,7 +57,7 @@ pub use api::*;
 #[doc(hidden)]
 pub use auto_seal::{Seals, Wrapper};
 pub use backup::{AcceptedSnapshot, PreparedSnapshot, Scratch, ScratchError, SnapshotSource};
-pub use backup::{Point, Rebuilt, SnapshotVariant, rebuild_snapshot};
+pub use backup::{Point, Rebuilt, SnapshotVariant, Survey, rebuild_snapshot, survey_snapshot};
 #[doc(hidden)]
 pub use {auto_seal::fuzzing::fuzz_seal, replication::fuzzing::fuzz_replication};
 

@@ -9,6 +9,7 @@ mod overlay;
 mod scratch;
 mod snapshots;
 pub(super) mod status;
+mod survey;
 mod variants;
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,6 +29,7 @@ pub use auto_snapshots::{Point, Rebuilt, rebuild_snapshot};
 use loaded_snapshot::SnapshotSlot;
 pub use scratch::{Scratch, ScratchError};
 pub use snapshots::{AcceptedSnapshot, PreparedSnapshot, SnapshotSource};
+pub use survey::{Survey, survey_snapshot};
 pub use variants::SnapshotVariant;
 
 pub(super) type Call = crate::vault::call::Call<Arc<Backups>>;

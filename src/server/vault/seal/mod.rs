@@ -40,7 +40,8 @@ use auto_unseal::AutoSealState;
 pub use auto_unseal::AutoSealStatus;
 use consent::Consents;
 pub use migration::{MIGRATION, refuse_migrating};
-pub(super) use opening::OpenError;
+pub(super) use opening::{OpenError, open_keyring};
+pub(super) use unseal::decode_share;
 use successor::Successor;
 
 type Call = crate::vault::call::Call<Arc<Seal>>;

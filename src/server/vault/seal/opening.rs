@@ -54,7 +54,7 @@ async fn shamir_key(
 }
 
 /// Opens the keyring in `reader` with `root_key`.
-pub(super) async fn open_keyring(
+pub(crate) async fn open_keyring(
     reader: &dyn Reader,
     root_key: &RootKey,
     unseal_key: UnsealKey,

@@ -1,0 +1,339 @@
+//! `holdfast operator import`: moves a running OpenBao or Vault cluster.
+//!
+//! Nothing changes before the final snapshot is verified and on disk. From then on the
+//! [`Journal`] records each step, so that another run can finish an interrupted one.
+
+mod journal;
+mod source;
+mod target;
+
+use std::fs::File;
+use std::io::{self, IsTerminal};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail, ensure};
+use clap::Args;
+use holdfast_server::vault::{Survey, survey_snapshot};
+use hyper::Method;
+use serde_json::{Value, json};
+use zeroize::Zeroizing;
+
+use super::client::{Client, Connection, SourceConnection, variable};
+use super::snapshot::{download, readable_bytes, send_archive, unsupported};
+use journal::{Journal, Phase};
+use source::Source;
+use target::Target;
+
+pub(super) const HELP: &str = "\
+The command rehearses first, and changes nothing until you confirm that the clients are held. It
+then takes a final snapshot, seals the source, restores the snapshot, unseals and verifies. The
+target's data, tokens and keys are replaced by the source's.
+
+It asks for a root token of the source, unless HOLDFAST_FROM_TOKEN is set, and for the source's
+unseal keys, unless it has an auto seal. Without a terminal it reads one line for each from
+standard input.
+
+To finish an interrupted import, run the command again with the same -work-dir.";
+
+/// The time for which the source's index must stand still before the final snapshot.
+const QUIET: Duration = Duration::from_millis(200);
+const SNAPSHOT_ATTEMPTS: usize = 10;
+/// For sealing the source and an election on the target.
+const PAUSE_FIXED: Duration = Duration::from_secs(3);
+
+#[derive(Args, Debug)]
+pub(super) struct Import {
+    /// Only rehearse.
+    #[arg(long)]
+    dry_run: bool,
+    /// Continue although Holdfast does not serve some of the source's features.
+    #[arg(long)]
+    allow_unsupported: bool,
+    /// Continue although the target has mounts, whose data is lost.
+    #[arg(long)]
+    overwrite: bool,
+    /// Do not ask before the cutover: the clients are already held.
+    #[arg(long)]
+    yes: bool,
+    /// Folder for the final snapshot and the record of progress.
+    #[arg(long, value_name = "DIR", default_value = "holdfast-import")]
+    work_dir: PathBuf,
+    #[command(flatten)]
+    source: SourceConnection,
+    #[command(flatten)]
+    target: Connection,
+}
+
+/// The unseal keys of the source; none under an auto seal.
+type Keys = Vec<Zeroizing<String>>;
+
+pub(super) async fn run(flags: &Import) -> anyhow::Result<()> {
+    let token = match variable("FROM_TOKEN") {
+        Some(token) => Zeroizing::new(token),
+        None => read_secret("root token of the source")?,
+    };
+    let from = flags.source.client()?.with_token(&token);
+    let to = flags.target.client()?;
+    let (mut journal, keys, begun) = match interrupted(flags, &from, &to).await? {
+        Some(journal) => {
+            eprintln!(
+                "the source is sealed: continuing the import of its snapshot of {}",
+                journal.taken
+            );
+            ensure!(!flags.dry_run, "run the command without -dry-run to finish it");
+            let keys = read_keys(journal.source.key_count)?;
+            survey(&journal.snapshot(), &keys).await?;
+            confirm(flags, "If no client has written to the source since then")?;
+            (journal, keys, None)
+        }
+        None => {
+            let (source, target, keys) = rehearse(flags, &from, &to).await?;
+            if flags.dry_run {
+                return Ok(());
+            }
+            confirm(flags, "Hold all clients of the source now. When they are held")?;
+            let begun = Instant::now();
+            let taken = take_final_snapshot(flags, &from, (source, target, &keys)).await;
+            let journal = taken.context("nothing was changed, and the source still serves")?;
+            (journal, keys, Some(begun))
+        }
+    };
+    let moved = cut_over(&mut journal, &from, &to, &keys).await;
+    moved.context(
+        "the import is unfinished: keep the clients held and run the command again, or unseal \
+         the source to go back",
+    )?;
+    if let Some(begun) = begun {
+        println!("The cutover took {:.1} s.", begun.elapsed().as_secs_f64());
+    }
+    println!("Success! Release the clients to {}.", to.address());
+    print_way_back(&journal);
+    Ok(())
+}
+
+/// The journal of an earlier run that has begun to seal the source, unless the source serves again.
+async fn interrupted(flags: &Import, from: &Client, to: &Client) -> anyhow::Result<Option<Journal>> {
+    let Some(journal) = Journal::read(&flags.work_dir)? else {
+        return Ok(None);
+    };
+    ensure!(
+        (&journal.source.address, &journal.target.address) == (&from.address(), &to.address()),
+        "{} belongs to the import from {} to {}: use those addresses, or another -work-dir",
+        flags.work_dir.display(),
+        journal.source.address,
+        journal.target.address
+    );
+    Ok((!journal.source.serves(from).await?).then_some(journal))
+}
+
+/// Changes neither side.
+async fn rehearse(
+    flags: &Import,
+    from: &Client,
+    to: &Client,
+) -> anyhow::Result<(Source, Target, Keys)> {
+    let source = Source::discover(from).await.context("source")?;
+    let target = Target::discover(to).await.context("target")?;
+    ensure!(
+        source.seal_type == target.seal_type,
+        "the source has a {} seal and the target a {} seal: give the target the source's seal, \
+         and migrate to another one afterwards",
+        source.seal_type,
+        target.seal_type
+    );
+    ensure!(
+        target.mounts.is_empty() || flags.overwrite,
+        "the import would replace the target's data, including {}: save a snapshot of the \
+         target and pass -overwrite",
+        target.mounts.join(", ")
+    );
+    let keys = read_keys(source.key_count)?;
+    journal::create_folder(&flags.work_dir)?;
+    let file = tempfile::NamedTempFile::new_in(&flags.work_dir).context("-work-dir")?;
+    let begun = Instant::now();
+    let saving = async { download(&source.active(from).await?, "", file.path()).await };
+    let (length, _) = saving.await.context("save a snapshot of the source")?;
+    let mut items = survey(file.path(), &keys).await?.unsupported;
+    let saved = begun.elapsed();
+    let examined = send_archive(to, file.path(), true, true).await;
+    let (mut examined, _) = examined.context("rehearse the restore")?;
+    // A restore reads the archive as a dry run does, and then replicates it.
+    let pause = QUIET + saved + 3 * (begun.elapsed() - saved) + PAUSE_FIXED;
+    if keys.is_empty() {
+        ensure!(
+            examined["seals"] == false,
+            "the target does not open the source's snapshot: initialize it with the same seal \
+             key as the source"
+        );
+        items = examined["unsupported"].take();
+    }
+    println!(
+        "Rehearsal: {} entries ({}) from {} nodes to {}. Expect a pause of about {} s.",
+        examined["entries"],
+        readable_bytes(length),
+        source.nodes.len(),
+        target.nodes.len(),
+        pause.as_secs_f64().ceil()
+    );
+    if items.is_array() {
+        print!("{}", unsupported(&json!({"unsupported": items})));
+    }
+    check_support(flags, &items)?;
+    Ok((source, target, keys))
+}
+
+fn check_support(flags: &Import, items: &Value) -> anyhow::Result<()> {
+    // Vault creates this mount by itself.
+    let is_used = |item: &Value| item["kind"] != "agent_registry secrets engine";
+    match items.as_array() {
+        _ if flags.allow_unsupported => Ok(()),
+        Some(items) if !items.iter().any(is_used) => Ok(()),
+        Some(_) => bail!(
+            "the source uses features that Holdfast does not serve, so nothing was changed: \
+             remove them, or pass -allow-unsupported"
+        ),
+        None => bail!(
+            "the source's tables, policies and identities are too large to check for unsupported \
+             features: pass -allow-unsupported"
+        ),
+    }
+}
+
+/// Takes snapshots until the source's log stands still during one.
+async fn take_final_snapshot(
+    flags: &Import,
+    from: &Client,
+    (source, target, keys): (Source, Target, &Keys),
+) -> anyhow::Result<Journal> {
+    let path = Journal::begin(&flags.work_dir)?;
+    for _ in 0..SNAPSHOT_ATTEMPTS {
+        let active = source.active(from).await?;
+        let before = source::index(&active).await?;
+        // A write that is committed already must be applied before the snapshot.
+        let (inventory, ()) = tokio::join!(inventory(&active), tokio::time::sleep(QUIET));
+        download(&active, "", &path).await?;
+        let survey = survey(&path, keys).await?;
+        if source::index(&active).await? == before {
+            if !keys.is_empty() {
+                check_support(flags, &survey.unsupported)?;
+            }
+            let found = (inventory?, survey.is_from_vault);
+            return Journal::create(&flags.work_dir, source, target, found);
+        }
+        eprintln!("the source has changed; taking another snapshot");
+    }
+    bail!("the source keeps changing: hold every client, and run the command again")
+}
+
+async fn cut_over(
+    journal: &mut Journal,
+    from: &Client,
+    to: &Client,
+    keys: &Keys,
+) -> anyhow::Result<()> {
+    if journal.phase == Phase::Sealing {
+        eprintln!("sealing the source");
+        for address in journal.source.seal(from).await? {
+            eprintln!("{address} cannot be sealed. It has no quorum; stop it when convenient");
+        }
+        journal.advance(Phase::Restoring)?;
+    }
+    // Once clients may have written to the target, it must never be restored again.
+    if journal.phase == Phase::Restoring {
+        if !journal.target.is_replaced(to).await? {
+            eprintln!("restoring the snapshot");
+            let restored = send_archive(to, &journal.snapshot(), true, false).await;
+            restored.context("restore the snapshot")?;
+        }
+        journal.advance(Phase::Restored)?;
+    }
+    let to = to.with_token(from.token());
+    journal.target.unseal(&to, keys).await?;
+    if journal.phase == Phase::Restored {
+        let found = inventory(&to).await.context("verify the target")?;
+        ensure!(
+            found == journal.inventory,
+            "the target's mounts or policies differ from the source's: {found} instead of {}",
+            journal.inventory
+        );
+        journal.advance(Phase::Done)?;
+    }
+    Ok(())
+}
+
+fn print_way_back(journal: &Journal) {
+    let (program, format) = match journal.is_from_vault {
+        true => ("vault", " -format=vault"),
+        false => ("bao", ""),
+    };
+    println!(
+        "
+The source's unseal keys and tokens now apply to Holdfast. Keep the source sealed or stopped;
+under an auto seal, a restart unseals it. Its last state is in {}.
+
+To go back, hold the clients and then:
+  1. holdfast operator raft snapshot save{format} back.snap
+  2. Seal or stop Holdfast, and unseal the source's nodes.
+  3. {program} operator raft snapshot restore -force back.snap
+If no client has written to Holdfast, step 2 is enough.",
+        journal.snapshot().display()
+    );
+}
+
+/// The mounts with their accessors, and the names of the policies.
+async fn inventory(client: &Client) -> anyhow::Result<Value> {
+    let mut mounts = serde_json::Map::new();
+    for (table, prefix) in [("sys/mounts", ""), ("sys/auth", "auth/")] {
+        let listed = get(client, table).await?;
+        for (path, mount) in listed["data"].as_object().into_iter().flatten() {
+            mounts.insert(format!("{prefix}{path}"), mount["accessor"].clone());
+        }
+    }
+    let listed = get(client, "sys/policies/acl?list=true").await?;
+    let names = listed["data"]["keys"].as_array().into_iter().flatten();
+    let mut policies: Vec<&str> = names.filter_map(Value::as_str).collect();
+    policies.sort_unstable();
+    Ok(json!({"mounts": mounts, "policies": policies}))
+}
+
+async fn get(client: &Client, path: &str) -> anyhow::Result<Value> {
+    client.call(Method::GET, path, &Value::Null).await
+}
+
+async fn survey(path: &Path, keys: &Keys) -> anyhow::Result<Survey> {
+    let file = File::open(path).with_context(|| format!("read {}", path.display()))?;
+    let surveyed = survey_snapshot(file, keys).await;
+    surveyed.context("check the source's snapshot")
+}
+
+fn read_keys(count: u64) -> anyhow::Result<Keys> {
+    let read = |number| read_secret(&format!("source's unseal key {number} of {count}"));
+    (1..=count).map(read).collect()
+}
+
+fn read_secret(name: &str) -> anyhow::Result<Zeroizing<String>> {
+    let secret = match io::stdin().is_terminal() {
+        true => rpassword::prompt_password(format!("Enter the {name} (hidden): ")).map(Into::into),
+        false => read_line(),
+    };
+    let secret: Zeroizing<String> = secret.with_context(|| format!("read the {name}"))?;
+    ensure!(!secret.trim().is_empty(), "the {name} is missing");
+    Ok(secret.trim().to_owned().into())
+}
+
+fn read_line() -> io::Result<Zeroizing<String>> {
+    use io::{BufRead, Read};
+    let mut line = Zeroizing::new(String::with_capacity(4096));
+    io::stdin().lock().take(4096).read_line(&mut line)?;
+    Ok(line)
+}
+
+fn confirm(flags: &Import, condition: &str) -> anyhow::Result<()> {
+    if !flags.yes {
+        eprintln!("{condition}, type yes:");
+        let answer = read_line().context("read the answer")?;
+        ensure!(answer.trim() == "yes", "canceled: nothing was changed");
+    }
+    Ok(())
+}

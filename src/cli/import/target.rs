@@ -1,0 +1,118 @@
+//! The Holdfast cluster that an import replaces: an unsealed cluster, or one uninitialized node.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use futures_util::future::try_join_all;
+use hyper::Method;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::{Keys, get, inventory};
+use crate::cli::client::Client;
+
+const BUILT_IN: [&str; 4] = ["auth/token/", "cubbyhole/", "identity/", "sys/"];
+const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL: Duration = Duration::from_millis(20);
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Target {
+    pub address: String,
+    pub seal_type: String,
+    /// The API addresses. An empty one stands for `address`.
+    pub nodes: Vec<String>,
+    /// The mounts that an operator enabled.
+    pub mounts: Vec<String>,
+    /// Before the import; `Null` if it was not initialized.
+    cluster_id: Value,
+}
+
+impl Target {
+    pub async fn discover(client: &Client) -> anyhow::Result<Self> {
+        let status = get(client, "sys/seal-status").await?;
+        ensure!(
+            status["holdfast_version"].is_string(),
+            "{} is not a Holdfast server: set -address or BAO_ADDR to the target",
+            client.address()
+        );
+        let mut target = Self {
+            address: client.address(),
+            seal_type: status["type"].as_str().unwrap_or_default().to_owned(),
+            nodes: vec![String::new()],
+            mounts: Vec::new(),
+            cluster_id: status["cluster_id"].clone(),
+        };
+        if status["initialized"] == false {
+            return Ok(target);
+        }
+        let listed = inventory(client).await?;
+        let paths = listed["mounts"].as_object().into_iter().flat_map(|it| it.keys());
+        target.mounts = paths.filter(|it| !BUILT_IN.contains(&it.as_str())).cloned().collect();
+        // Only the active node has heard from every member.
+        let leader = get(client, "sys/leader").await?;
+        let active = client.at(leader["leader_address"].as_str().unwrap_or_default())?;
+        let members = get(&active, "sys/ha-status").await?;
+        target.nodes.clear();
+        for node in members["data"]["nodes"].as_array().into_iter().flatten() {
+            let address = node["api_address"].as_str().unwrap_or_default();
+            let checking = async { get(&client.at(address)?, "sys/seal-status").await };
+            ensure!(
+                checking.await.is_ok_and(|status| status["sealed"] == false),
+                "the node {} must be unsealed and reachable at its api_addr, or removed",
+                node["hostname"]
+            );
+            target.nodes.push(address.to_owned());
+        }
+        Ok(target)
+    }
+
+    /// Whether an earlier run's restore took effect. A foreign snapshot seals the nodes.
+    pub async fn is_replaced(&self, client: &Client) -> anyhow::Result<bool> {
+        let status = get(client, "sys/seal-status").await?;
+        let is_other = status["sealed"] == true || status["cluster_id"] != self.cluster_id;
+        Ok(status["initialized"] == true && is_other)
+    }
+
+    /// Returns when every node accepts the token of `client`, which is the source's.
+    pub async fn unseal(&self, client: &Client, keys: &Keys) -> anyhow::Result<()> {
+        let at = |address: &String| match address.as_str() {
+            "" => Ok(client.clone()),
+            address => client.at(address),
+        };
+        let nodes = self.nodes.iter().map(at);
+        let nodes = nodes.collect::<anyhow::Result<Vec<Client>>>()?;
+        // An unseal restarts Raft, so first every node must have received the restore.
+        let has_restored = |node| settle(node, !keys.is_empty());
+        let sealed = try_join_all(nodes.iter().map(has_restored)).await?;
+        let waiting = nodes.iter().zip(sealed).filter(|(_, is_sealed)| *is_sealed);
+        try_join_all(waiting.map(|(node, _)| unseal(node, keys))).await?;
+        try_join_all(nodes.iter().map(|node| settle(node, false))).await?;
+        Ok(())
+    }
+}
+
+/// Waits until the node accepts the token, or `may_be_sealed` and is. Returns whether it is sealed.
+async fn settle(node: &Client, may_be_sealed: bool) -> anyhow::Result<bool> {
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        let Err(error) = get(node, "auth/token/lookup-self").await else {
+            return Ok(false);
+        };
+        let status = get(node, "sys/seal-status").await.unwrap_or_default();
+        if may_be_sealed && status["sealed"] == true {
+            return Ok(true);
+        } else if deadline <= Instant::now() {
+            return Err(error.context("a node of the target does not serve the source's data"));
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+async fn unseal(node: &Client, keys: &Keys) -> anyhow::Result<()> {
+    let shares = keys.iter().map(|key| json!({"key": key.as_str()}));
+    for body in std::iter::once(json!({"reset": true})).chain(shares) {
+        let sent = node.call(Method::PUT, "sys/unseal", &body).await;
+        sent.with_context(|| format!("unseal {}", node.address()))?;
+    }
+    Ok(())
+}
