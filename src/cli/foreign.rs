@@ -122,7 +122,8 @@ pub(super) fn check_server(config: &Config) -> Result<(), Foreign> {
 /// Checks both ends of a migration. Changes nothing.
 pub(super) fn check_migration(config: &MigrationConfig) -> anyhow::Result<()> {
     let (source, destination) = (directory(&config.source), directory(&config.destination));
-    let is_vault_files = |&(path, own): &(&Path, _)| own == Content::File && holds_vault_files(path);
+    let is_vault_files =
+        |&(path, own): &(&Path, _)| own == Content::File && holds_vault_files(path);
     let source = source.filter(|source| !is_vault_files(source));
     if let Some((path, own)) = source {
         check(path, own, false).context("storage_source")?;

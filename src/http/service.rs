@@ -14,7 +14,8 @@ use crate::physical::BoxFuture;
 use crate::physical::measure::Metric;
 use crate::vault::{
     AutoSealStatus, Health, InitRequest, InitResponse, JoinBody, LeaderStatus, Request, Response,
-    SealStatus, SnapshotSource, UnsealRequest, Vault, VaultError, client_address, with_client_address,
+    SealStatus, SnapshotSource, UnsealRequest, Vault, VaultError, client_address,
+    with_client_address,
 };
 
 /// A client's token.

@@ -63,7 +63,9 @@ impl Journal {
     /// Discards an earlier cutover, and returns the path for the final snapshot.
     pub fn begin(folder: &Path) -> anyhow::Result<PathBuf> {
         match fs::remove_file(folder.join(JOURNAL)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error).context("-work-dir"),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                Err(error).context("-work-dir")
+            }
             _ => Ok(folder.join(SNAPSHOT)),
         }
     }

@@ -81,7 +81,10 @@ pub(super) async fn run(flags: &Import) -> anyhow::Result<()> {
                 "the source is sealed: continuing the import of its snapshot of {}",
                 journal.taken
             );
-            ensure!(!flags.dry_run, "run the command without -dry-run to finish it");
+            ensure!(
+                !flags.dry_run,
+                "run the command without -dry-run to finish it"
+            );
             let keys = read_keys(journal.source.key_count)?;
             survey(&journal.snapshot(), &keys).await?;
             confirm(flags, "If no client has written to the source since then")?;
@@ -92,7 +95,10 @@ pub(super) async fn run(flags: &Import) -> anyhow::Result<()> {
             if flags.dry_run {
                 return Ok(());
             }
-            confirm(flags, "Hold all clients of the source now. When they are held")?;
+            confirm(
+                flags,
+                "Hold all clients of the source now. When they are held",
+            )?;
             let begun = Instant::now();
             let taken = take_final_snapshot(flags, &from, (source, target, &keys)).await;
             let journal = taken.context("nothing was changed, and the source still serves")?;
@@ -113,7 +119,11 @@ pub(super) async fn run(flags: &Import) -> anyhow::Result<()> {
 }
 
 /// The journal of an earlier run that has begun to seal the source, unless the source serves again.
-async fn interrupted(flags: &Import, from: &Client, to: &Client) -> anyhow::Result<Option<Journal>> {
+async fn interrupted(
+    flags: &Import,
+    from: &Client,
+    to: &Client,
+) -> anyhow::Result<Option<Journal>> {
     let Some(journal) = Journal::read(&flags.work_dir)? else {
         return Ok(None);
     };

@@ -50,7 +50,11 @@ impl Source {
         let paths = serde_json::json!({"paths": ["sys/seal"]});
         let granted = client.call(Method::POST, "sys/capabilities-self", &paths);
         let granted = granted.await?["data"]["sys/seal"].take();
-        let has = |name: &str| granted.as_array().is_some_and(|it| it.contains(&name.into()));
+        let has = |name: &str| {
+            granted
+                .as_array()
+                .is_some_and(|it| it.contains(&name.into()))
+        };
         ensure!(
             has("root") || (has("sudo") && has("update")),
             "the token may not seal the source: use a root token"
@@ -76,7 +80,10 @@ impl Source {
         let seal_type = status["type"].as_str().unwrap_or_default().to_owned();
         let source = Self {
             address: client.address(),
-            key_count: status["t"].as_u64().filter(|_| seal_type == "shamir").unwrap_or(0),
+            key_count: status["t"]
+                .as_u64()
+                .filter(|_| seal_type == "shamir")
+                .unwrap_or(0),
             seal_type,
             nodes: (servers.map(|it| node(it).unwrap_or_else(|| unknown(it)))).collect(),
         };
@@ -98,7 +105,9 @@ impl Source {
     /// Whether it has an active node, or enough unsealed voters to elect one.
     pub async fn serves(&self, client: &Client) -> anyhow::Result<bool> {
         let states = self.states(client).await?;
-        Ok(self.has_quorum(&states, |state| matches!(state, State::Active | State::Standby)))
+        Ok(self.has_quorum(&states, |state| {
+            matches!(state, State::Active | State::Standby)
+        }))
     }
 
     /// Seals nodes until no quorum is left. Returns the standbys that refuse: those of Vault can
@@ -155,7 +164,10 @@ impl Source {
                 _ => State::Unreachable,
             })
         };
-        join_all(self.nodes.iter().map(state)).await.into_iter().collect()
+        join_all(self.nodes.iter().map(state))
+            .await
+            .into_iter()
+            .collect()
     }
 }
 

@@ -46,8 +46,14 @@ impl Target {
             return Ok(target);
         }
         let listed = inventory(client).await?;
-        let paths = listed["mounts"].as_object().into_iter().flat_map(|it| it.keys());
-        target.mounts = paths.filter(|it| !BUILT_IN.contains(&it.as_str())).cloned().collect();
+        let paths = listed["mounts"]
+            .as_object()
+            .into_iter()
+            .flat_map(|it| it.keys());
+        target.mounts = paths
+            .filter(|it| !BUILT_IN.contains(&it.as_str()))
+            .cloned()
+            .collect();
         // Only the active node has heard from every member.
         let leader = get(client, "sys/leader").await?;
         let active = client.at(leader["leader_address"].as_str().unwrap_or_default())?;

@@ -57,11 +57,15 @@ fn read(path: &Path) -> anyhow::Result<Option<Vec<u8>>> {
     }
     ensure!(path.is_file(), "not a regular file");
     let mut json = Vec::new();
-    File::open(path)?.take(FILE_BYTES_MAX).read_to_end(&mut json)?;
+    File::open(path)?
+        .take(FILE_BYTES_MAX)
+        .read_to_end(&mut json)?;
     if json.is_empty() {
         return Ok(None);
     }
     let entry = serde_json::from_slice::<Entry>(&json).ok();
     let value = entry.and_then(|it| BASE64.decode(it.value.unwrap_or_default()).ok());
-    value.map(Some).context("not an entry of Vault's file storage, or over 64 MiB")
+    value
+        .map(Some)
+        .context("not an entry of Vault's file storage, or over 64 MiB")
 }

@@ -151,7 +151,8 @@ async fn receive(
 /// The server's words, a broken connection, a file that cannot be read.
 pub async fn restore(restore: &Restore) -> anyhow::Result<()> {
     let server = restore.server.client()?;
-    let (told, length) = send_archive(&server, &restore.file, restore.force, restore.dry_run).await?;
+    let (told, length) =
+        send_archive(&server, &restore.file, restore.force, restore.dry_run).await?;
     if restore.dry_run {
         println!("{}", serde_json::to_string_pretty(&told)?);
     } else {

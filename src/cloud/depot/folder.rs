@@ -209,7 +209,10 @@ fn used(path: &Path, prefix: &str, depth: u8) -> io::Result<u64> {
     Ok(bytes)
 }
 
-pub(super) fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DepotError + use<> {
+pub(super) fn failed(
+    action: &'static str,
+    path: &Path,
+) -> impl FnOnce(io::Error) -> DepotError + use<> {
     let path = path.display().to_string();
     move |source| DepotError::File {
         action,

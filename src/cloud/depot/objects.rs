@@ -83,7 +83,9 @@ impl Objects {
     async fn reserve(&self, local: &Folder, bytes: u64, headroom: u64) -> Result<(), DepotError> {
         let mut known = self.used.lock().await;
         // After a refusal the next call measures again.
-        let recent = known.take().filter(|(at, _)| at.elapsed() < MEASURE_INTERVAL);
+        let recent = known
+            .take()
+            .filter(|(at, _)| at.elapsed() < MEASURE_INTERVAL);
         let local = local.clone();
         let reserving = move || {
             let (at, used) = match recent {

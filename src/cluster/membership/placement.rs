@@ -83,7 +83,8 @@ impl Placement {
     /// Records an attempt to transfer leadership to `id`.
     pub fn note_transfer(&mut self, now: Millis, id: NodeId) {
         // A voter that has led for a while starts afresh.
-        self.0.retain(|_, it| now.0 < it.not_before + 2 * it.backoff);
+        self.0
+            .retain(|_, it| now.0 < it.not_before + 2 * it.backoff);
         let backoff = self.0.get(&id).map_or(BACKOFF_MIN, |it| 2 * it.backoff);
         let backoff = backoff.min(BACKOFF_MAX);
         let not_before = now.0 + backoff;

@@ -75,9 +75,9 @@ pub use service::ambient::{client_address, with_client_address};
 pub use service::{
     bootstrap_with_share, note_refusal, problems::problems, reload_seal_credentials, serve,
 };
+pub use service::{emergency_unseal, snapshots::save_variant};
 #[doc(hidden)]
 pub use settings::{AuditDevice, AuditSettings, Settings, UserLockout};
-pub use service::{emergency_unseal, snapshots::save_variant};
 pub use tokens::wrapping::wrap_ttl;
 
 type Result<T, E = VaultError> = std::result::Result<T, E>;

@@ -7,8 +7,8 @@ use holdfast_formats::error::chain;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
 
-use crate::membership::placement::Placement;
 use crate::membership::autopilot::{AutopilotConfig, Stability};
+use crate::membership::placement::Placement;
 use crate::membership::{Labels, Losses};
 use crate::peer::DurableEnd;
 use crate::physical::Leadership;

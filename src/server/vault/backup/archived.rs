@@ -13,7 +13,9 @@ use std::sync::Arc;
 use crate::barrier::{
     KEYRING_PATH, ROOT_KEY_PATH, STORED_ROOT_KEY_PATH, UNSEAL_KEY_PATH, UPGRADES,
 };
-use crate::physical::{BoxFuture, EntryIterator, KEY_BYTES_MAX, PhysicalError, Reader, RestoreEntries};
+use crate::physical::{
+    BoxFuture, EntryIterator, KEY_BYTES_MAX, PhysicalError, Reader, RestoreEntries,
+};
 use crate::snapshot::archive::{ArchiveError, ArchiveReader};
 use crate::types::{Pair, StoredValue};
 use crate::vault::auto_seal::emergency::EMERGENCY_KEY;
@@ -187,7 +189,11 @@ pub(crate) struct OpeningEntries(BTreeMap<String, StoredValue>);
 impl OpeningEntries {
     /// These entries and the mount tables, from a state in key order. Blocks.
     pub(super) fn with_mounts(entries: EntryIterator) -> Self {
-        let is_mount = |key: &str| Table::ALL.iter().any(|it| key.starts_with(it.legacy_path()));
+        let is_mount = |key: &str| {
+            Table::ALL
+                .iter()
+                .any(|it| key.starts_with(it.legacy_path()))
+        };
         let mut kept = Self::default();
         // "0" follows "/".
         for pair in entries.take_while(|pair| pair.key() < "core0") {

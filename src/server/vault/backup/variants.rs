@@ -98,7 +98,10 @@ async fn vault_tables(session: &Session) -> Result<Vec<(String, Option<Vec<u8>>)
         let kind = if table.is_auth() { "auth" } else { "mounts" };
         let json = Zeroizing::new(json!({"type": kind, "entries": entries}).to_string());
         let (path, barrier) = (table.legacy_path(), &session.unsealed.barrier);
-        writes.push((path.to_owned(), Some(barrier.encrypt(path, json.as_bytes()))));
+        writes.push((
+            path.to_owned(),
+            Some(barrier.encrypt(path, json.as_bytes())),
+        ));
     }
     Ok(writes)
 }

@@ -420,7 +420,8 @@ const JOIN_STATUS: Schema = Schema::new(
      opening       Opening",
 )
 .with(&[JOIN_TARGET, JOIN_PROGRESS, OPENING]);
-const SAVE_QUERY: &str = "at      time     Return the state at this time; needs a continuous schedule.
+const SAVE_QUERY: &str =
+    "at      time     Return the state at this time; needs a continuous schedule.
      index   integer  Return the state at this log index.
      format  string   vault, for a snapshot that Vault can restore.";
 const LOADED_SNAPSHOT_IDS: Schema = Schema::new("LoadedSnapshotIds", "keys  [string]!");

@@ -50,14 +50,20 @@ async fn configure(call: Call) -> Result<Option<Response>> {
     let next;
     let (batch, warnings) = match enabled {
         true if !config.is_auto() => {
-            return bad("emergency unseal is for auto seals: unseal keys already open this cluster");
+            return bad(
+                "emergency unseal is for auto seals: unseal keys already open this cluster",
+            );
         }
         true => {
             config.require_shares()?;
             call.storage.require_level(4, "emergency unseal")?;
             // This needs no key service, so it can still save a running cluster whose key is lost.
             let (held, mut batch) = (&session.unsealed, session.batch());
-            emergency::put(&mut batch, held.barrier.keyring().root_key(), &held.unseal_key);
+            emergency::put(
+                &mut batch,
+                held.barrier.keyring().root_key(),
+                &held.unseal_key,
+            );
             (batch, Vec::new())
         }
         false if session.stored(EMERGENCY_KEY).await?.is_none() => {
@@ -65,7 +71,10 @@ async fn configure(call: Call) -> Result<Option<Response>> {
         }
         false => {
             next = unexposed_keys(session).await?;
-            (disabling(&call, &next, &config).await?, vec![DISABLED.to_owned()])
+            (
+                disabling(&call, &next, &config).await?,
+                vec![DISABLED.to_owned()],
+            )
         }
     };
     // A restore carries over the setting that it read when it began.
@@ -74,7 +83,10 @@ async fn configure(call: Call) -> Result<Option<Response>> {
         warnings,
         ..Response::default()
     };
-    let committed = call.storage.finish(batch.queued_with(session), response).await?;
+    let committed = call
+        .storage
+        .finish(batch.queued_with(session), response)
+        .await?;
     if committed.is_some() {
         call.storage.make_known().await;
         tracing::warn!(enabled, "emergency unseal was configured");
@@ -85,7 +97,9 @@ async fn configure(call: Call) -> Result<Option<Response>> {
 /// The recovery keys and one snapshot reveal every key so far, and any of those can make a batch
 /// token. The revocation also makes a restore of an earlier snapshot add a new key.
 async fn unexposed_keys(session: &Session) -> Result<Barrier> {
-    let mut keyring = next_keyring(session).await?.with_root_key(RootKey::generate());
+    let mut keyring = next_keyring(session)
+        .await?
+        .with_root_key(RootKey::generate());
     keyring.batch_tokens = BatchTokens {
         term_min: keyring.active_term(),
         is_exposed: false,

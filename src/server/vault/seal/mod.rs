@@ -41,8 +41,8 @@ pub use auto_unseal::AutoSealStatus;
 use consent::Consents;
 pub use migration::{MIGRATION, refuse_migrating};
 pub(super) use opening::{OpenError, open_keyring};
-pub(super) use unseal::decode_share;
 use successor::Successor;
+pub(super) use unseal::decode_share;
 
 type Call = crate::vault::call::Call<Arc<Seal>>;
 type Route = crate::logical::Route<Call>;

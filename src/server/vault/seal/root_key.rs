@@ -88,7 +88,10 @@ pub(crate) async fn rotated<'a>(
         batch.delete("core/master");
     }
     // Enabling emergency unseal does not change the keyring.
-    batch.expect(EMERGENCY_KEY, session.stored(EMERGENCY_KEY).await?.as_deref());
+    batch.expect(
+        EMERGENCY_KEY,
+        session.stored(EMERGENCY_KEY).await?.as_deref(),
+    );
     let shares = Shares {
         key: unseal_key,
         config,

@@ -9,7 +9,9 @@ use super::consent::WRONG_RECOVERY_KEY;
 use super::migration::refuse_migrating;
 use super::opening::{OpenError, open_keyring};
 use super::{Seal, absence};
-use crate::barrier::{BarrierError, KEY_BYTES, KEYRING_PATH, RootKey, STORED_ROOT_KEY_PATH, UnsealKey};
+use crate::barrier::{
+    BarrierError, KEY_BYTES, KEYRING_PATH, RootKey, STORED_ROOT_KEY_PATH, UnsealKey,
+};
 use crate::logical::bad;
 use crate::membership::PeerKeys;
 use crate::physical::{RaftRole, Reader};
@@ -29,7 +31,11 @@ const NO_EMERGENCY_UNSEAL: &str = "emergency unseal is not enabled in this node'
 
 impl Seal {
     /// With `emergency`, the shares are recovery keys that stand in for the key service.
-    pub(crate) async fn unseal(&self, request: UnsealRequest, emergency: bool) -> Result<SealStatus> {
+    pub(crate) async fn unseal(
+        &self,
+        request: UnsealRequest,
+        emergency: bool,
+    ) -> Result<SealStatus> {
         if request.reset {
             return self.reset_unseal().await;
         }
@@ -71,7 +77,12 @@ impl Seal {
     }
 
     // Returns whether this share completed the unseal.
-    async fn take_share(&self, share: Zeroizing<Vec<u8>>, migrate: bool, emergency: bool) -> Result<bool> {
+    async fn take_share(
+        &self,
+        share: Zeroizing<Vec<u8>>,
+        migrate: bool,
+        emergency: bool,
+    ) -> Result<bool> {
         let guard = self.transition.lock().await;
         if !self.storage.is_sealed() || self.is_awaiting_storage() {
             return Ok(false);
@@ -106,7 +117,10 @@ impl Seal {
         } else {
             let local = self.backend.local();
             let is_wrong = match emergency {
-                true => self.emergency_root_key(&*local, &unseal_key).await?.is_none(),
+                true => self
+                    .emergency_root_key(&*local, &unseal_key)
+                    .await?
+                    .is_none(),
                 false => {
                     let recovery_key = self.seals().unwrap_recovery_key(local.as_ref()).await?;
                     recovery_key.is_some_and(|key| !key.matches(&combined))

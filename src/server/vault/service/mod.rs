@@ -224,7 +224,10 @@ pub async fn bootstrap_with_share(vault: &Vault, key: &str) -> Result<(usize, us
 }
 
 /// As [`Vault::unseal`], with recovery keys in place of the key service.
-pub async fn emergency_unseal(vault: &Vault, request: UnsealRequest) -> Result<SealStatus, VaultError> {
+pub async fn emergency_unseal(
+    vault: &Vault,
+    request: UnsealRequest,
+) -> Result<SealStatus, VaultError> {
     vault.seal.unseal(request, true).await
 }
 

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 
+use crate::physical::BoxFuture;
 use crate::vault::backup::{AcceptedSnapshot, SnapshotSource, SnapshotVariant};
 use crate::vault::policies::Operation;
 use crate::vault::{Response, Vault, VaultError};
@@ -155,20 +156,22 @@ impl Vault {
 }
 
 /// As [`Vault::snapshot_save`], for another state or format. Also returns the log index.
-pub async fn save_variant(
-    vault: &Vault,
-    token: Option<&str>,
+pub fn save_variant<'a>(
+    vault: &'a Vault,
+    token: Option<&'a str>,
     variant: SnapshotVariant,
-) -> Result<(SnapshotSource, u64), VaultError> {
-    // Only the active node knows how far the changes are archived.
-    if variant.point.is_some() && !vault.storage.is_sealed() && !vault.storage.is_active() {
-        return Err(VaultError::Standby);
-    }
-    let session = vault.storage.session().await?;
-    vault
-        .authorize(&session, token, Operation::Read, &[SNAPSHOT])
-        .await?;
-    vault.backups.save_variant(&session, variant).await
+) -> BoxFuture<'a, Result<(SnapshotSource, u64), VaultError>> {
+    Box::pin(async move {
+        // Only the active node knows how far the changes are archived.
+        if variant.point.is_some() && !vault.storage.is_sealed() && !vault.storage.is_active() {
+            return Err(VaultError::Standby);
+        }
+        let session = vault.storage.session().await?;
+        vault
+            .authorize(&session, token, Operation::Read, &[SNAPSHOT])
+            .await?;
+        vault.backups.save_variant(&session, variant).await
+    })
 }
 
 fn restore_path(force: bool) -> &'static str {

@@ -118,7 +118,10 @@ impl Backups {
                 let streams = record.streams(&self.cluster(), record.place());
                 all.extend(self.archiving.metrics(streams));
             }
-            metrics.extend(all.into_iter().map(|metric| metric.of("snapshot_config_name", &name)));
+            metrics.extend(
+                all.into_iter()
+                    .map(|metric| metric.of("snapshot_config_name", &name)),
+            );
         }
         metrics
     }
@@ -160,7 +163,10 @@ async fn set_continuous(
     name: &str,
     is_continuous: bool,
 ) -> Result<()> {
-    batch.expect(CONTINUOUS_PATH, session.stored(CONTINUOUS_PATH).await?.as_deref());
+    batch.expect(
+        CONTINUOUS_PATH,
+        session.stored(CONTINUOUS_PATH).await?.as_deref(),
+    );
     let present = continuous_name(session).await?;
     match present.as_deref() {
         Some(present) if present == name && !is_continuous => batch.delete(CONTINUOUS_PATH),
@@ -230,7 +236,10 @@ async fn status(call: Call) -> Result<Response> {
     let mut shown = record.shown(config.interval_seconds);
     if is_continuous(&call).await? {
         let streams = record.streams(&call.owner.cluster(), record.place());
-        shown.insert("continuous".to_owned(), call.owner.archiving.status(streams));
+        shown.insert(
+            "continuous".to_owned(),
+            call.owner.archiving.status(streams),
+        );
     }
     shown.extend(
         call.owner

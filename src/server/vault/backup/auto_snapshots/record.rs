@@ -162,7 +162,9 @@ impl Record {
     pub(super) fn trim_bases(&mut self, retain: usize) {
         let kept: Vec<&Snapshot> = newest(self.snapshots.iter(), retain).collect();
         for stream in &mut self.streams {
-            stream.bases.retain(|base| kept.iter().any(|it| it.name == base.name));
+            stream
+                .bases
+                .retain(|base| kept.iter().any(|it| it.name == base.name));
         }
     }
 

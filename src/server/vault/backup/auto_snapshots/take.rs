@@ -159,7 +159,12 @@ impl Backups {
             stored = add_base(&objects, stream, base).await.and(stored);
         }
         match &stored {
-            Ok(_) => tracing::info!(name, place = objects.place(), file, "automated snapshot stored"),
+            Ok(_) => tracing::info!(
+                name,
+                place = objects.place(),
+                file,
+                "automated snapshot stored"
+            ),
             Err(DepotError::Interrupted) => return Err(VaultError::Standby),
             Err(error) => tracing::warn!(name, %error, "automated snapshot failed"),
         }
@@ -229,7 +234,11 @@ impl Backups {
     }
 
     /// Updates the record on the leader, and returns it; `None` if the schedule was deleted.
-    pub(super) async fn record(&self, name: &str, change: impl Fn(&mut Record)) -> Result<Option<Record>> {
+    pub(super) async fn record(
+        &self,
+        name: &str,
+        change: impl Fn(&mut Record),
+    ) -> Result<Option<Record>> {
         for _ in 0..CONFLICTS_MAX {
             let session = self.storage.session().await?;
             let config = format!("{CONFIGS}{name}");

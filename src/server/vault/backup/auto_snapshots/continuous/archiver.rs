@@ -119,7 +119,9 @@ impl Backups {
         let streams = record.streams(&self.cluster(), &archiver.objects.place());
         let stream = streams.last().filter(|stream| stream.is_open());
         let folder = stream.map(|stream| &stream.folder);
-        archiver.head.take_if(|it| Some(&it.stream.folder) != folder);
+        archiver
+            .head
+            .take_if(|it| Some(&it.stream.folder) != folder);
         if let Some(stream) = stream {
             let Some(end) = self.continue_stream(archiver, stream, &round).await? else {
                 return Ok(());
@@ -216,7 +218,10 @@ impl Backups {
             changes: Vec::new(),
         };
         let name = batch_name(index, index);
-        let (path, bytes) = ((&*stream.folder, &*name), format::encode(&stream, &name, &batch));
+        let (path, bytes) = (
+            (&*stream.folder, &*name),
+            format::encode(&stream, &name, &batch),
+        );
         let opening = async {
             let stored = objects.put(path, bytes, round.headroom()).await;
             stored.map_err(failed)?;

@@ -142,7 +142,10 @@ pub(super) fn decode<M: Message + Default>(
         return Err(format!("is foreign: it belongs to {:.200?}", file.folder));
     }
     if file.name != name {
-        return Err(format!("is out of order: it was written as {:.200?}", file.name));
+        return Err(format!(
+            "is out of order: it was written as {:.200?}",
+            file.name
+        ));
     }
     if let Some(StreamKey(key)) = key {
         let verified = hmac::verify(&hmac::Key::new(hmac::HMAC_SHA256, key), hash, tag);

@@ -28,8 +28,8 @@ use crate::vault::{Result, VaultError, lock};
 pub use offline::{Rebuilt, rebuild_snapshot};
 pub(super) use retention::{add_base, prune};
 pub use stream::Point;
-use stream::{Position, Window, outside};
 pub(super) use stream::{Base, Stream};
+use stream::{Position, Window, outside};
 
 /// How long a request for a recent point waits for its batch.
 const WAIT_MAX: Duration = Duration::from_secs(6);
@@ -118,11 +118,14 @@ impl Backups {
             let (now, session) = (now(), self.storage.session().await?);
             let name = continuous_name(&session).await?.unwrap_or_default();
             let Some((config, _)) = read_config(&session, &name).await? else {
-                return bad("point-in-time recovery needs a snapshot schedule with continuous=true");
+                return bad(
+                    "point-in-time recovery needs a snapshot schedule with continuous=true",
+                );
             };
             let objects = open(&config)?;
             let (record, _) = read_record(&session, &name).await?;
-            let windows = (self.archiving).windows(record.streams(&self.cluster(), &objects.place()));
+            let windows =
+                (self.archiving).windows(record.streams(&self.cluster(), &objects.place()));
             // After a forced recovery the log reuses indexes; the newest history counts.
             if let Some(window) = windows.iter().rev().find(|it| it.contains(point)) {
                 let limits = (&self.scratch, KEY_BYTES_MAX);
@@ -130,7 +133,9 @@ impl Backups {
             }
             let index = session.reader.applied_index();
             let is_past = point.is_at_or_before(Position { index, time: now });
-            let is_recent = windows.last().is_none_or(|it| !point.is_at_or_before(it.end));
+            let is_recent = windows
+                .last()
+                .is_none_or(|it| !point.is_at_or_before(it.end));
             if !is_past || !is_recent || deadline <= Instant::now() {
                 return bad(outside(point, &windows));
             }

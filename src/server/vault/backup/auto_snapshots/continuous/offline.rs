@@ -35,7 +35,10 @@ pub async fn rebuild_snapshot(
         fields.entry(unused).or_insert(1.into());
     }
     let config = Config::of(Fields::of(Some(&fields)), None)?;
-    let (objects, prefix) = (open(&config)?, format!("{}-", config.destination.file_prefix));
+    let (objects, prefix) = (
+        open(&config)?,
+        format!("{}-", config.destination.file_prefix),
+    );
     let (mut streams, mut flaws) = (Vec::new(), Vec::new());
     for name in objects.folders().await.map_err(failed)? {
         // The prefix "a" must not match the streams of "a-b".
@@ -99,7 +102,10 @@ fn choose<'a>(
     };
     let newest = windows.iter().max_by_key(|window| window.end.time);
     let (candidates, point): (Vec<_>, _) = match (point, newest) {
-        (Some(point), _) => (windows.iter().filter(|it| it.contains(point)).collect(), point),
+        (Some(point), _) => (
+            windows.iter().filter(|it| it.contains(point)).collect(),
+            point,
+        ),
         (None, None) => return bad(with_flaws("there is no recoverable window".to_owned(), "")),
         // Never fall back silently to an older state.
         (None, Some(newest)) if flaws.iter().any(|(it, _)| newest.stream.folder <= *it) => {
@@ -109,14 +115,19 @@ fn choose<'a>(
         (None, Some(newest)) => {
             let overlapping = windows.iter().filter(|it| newest.start.time < it.end.time);
             let others = overlapping.filter(|it| !std::ptr::eq(*it, newest));
-            (others.chain([newest]).collect(), Point::Index(newest.end.index))
+            (
+                others.chain([newest]).collect(),
+                Point::Index(newest.end.index),
+            )
         }
     };
     match candidates[..] {
         [] => bad(with_flaws(outside(point, windows), "")),
         [window] => Ok((window, point)),
         _ => {
-            let shown = candidates.iter().map(|it| format!("{} has {it}", it.stream.folder));
+            let shown = candidates
+                .iter()
+                .map(|it| format!("{} has {it}", it.stream.folder));
             bad(format!(
                 "several histories overlap, so choose one with -stream: {}",
                 Vec::from_iter(shown).join("; ")

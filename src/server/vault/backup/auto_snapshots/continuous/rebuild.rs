@@ -52,7 +52,10 @@ pub(super) async fn rebuild(
             end < index || point.is_before(Position { index, time })
         });
         batch.changes.truncate(late.unwrap_or(usize::MAX));
-        (position, is_reached) = (reached.index, late.is_some() || point.is_at_or_before(reached));
+        (position, is_reached) = (
+            reached.index,
+            late.is_some() || point.is_at_or_before(reached),
+        );
         if let Some(last) = batch.changes.last() {
             (captured.source.index, captured.source.term) = (last.index, last.term);
             digest = Some(last.digest.clone());
@@ -182,7 +185,11 @@ mod tests {
             let chain: Vec<_> = chain.iter().filter_map(|it| batch_range(it)).collect();
             assert_eq!((&chain[..], found), (expected, hole));
         };
-        check(&[(1, 1), (1, 6), (6, 12), (12, 15)], &[(1, 6), (6, 12)], None);
+        check(
+            &[(1, 1), (1, 6), (6, 12), (12, 15)],
+            &[(1, 6), (6, 12)],
+            None,
+        );
         check(&[(1, 6), (1, 8), (8, 12)], &[(1, 6), (1, 8), (8, 12)], None);
         check(&[(1, 6), (8, 9), (6, 12)], &[(1, 6), (6, 12)], None);
         check(&[(1, 6), (8, 9), (9, 12)], &[(1, 6)], Some((6, 8)));
