@@ -14,6 +14,7 @@ mod limited_writes;
 mod linearizable;
 mod membership;
 mod model;
+mod point_in_time;
 mod removals;
 mod set;
 mod snapshot;
@@ -34,7 +35,7 @@ trait Checker {
     fn check(&self, recording: &Recording) -> Result<Option<String>, Finding>;
 }
 
-const CHECKERS: [(&str, &dyn Checker); 13] = [
+const CHECKERS: [(&str, &dyn Checker); 14] = [
     ("dr", &dr::Dr),
     ("linearizable", &linearizable::Linearizable),
     ("set", &set::Set),
@@ -45,6 +46,7 @@ const CHECKERS: [(&str, &dyn Checker); 13] = [
     ("identity", &identity::Identity),
     ("removals", &removals::Removals),
     ("snapshot", &snapshot::Snapshot),
+    ("point-in-time", &point_in_time::PointInTime),
     ("membership", &membership::MembershipRules),
     ("health", &health::Health),
     ("coverage", &coverage::Coverage),

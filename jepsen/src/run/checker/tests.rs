@@ -269,3 +269,24 @@ fn store_and_edn_export_keep_the_verdict() {
         );
     }
 }
+
+#[test]
+fn recovered_instant_holds_exactly_the_writes_before_it() {
+    let history = |elements: &str| {
+        let adds = "1 2 ok add 1; 3 7 ok add 2; 3 4 fail add 3; 8 9 ok add 4";
+        let value = format!("{{'before':5,'after':6,'elements':{elements}}}");
+        recording("point-in-time", &format!("{adds}; 20 21 ok recover {value}"))
+    };
+    for legal in ["[[1,1]]", "[[1,2]]"] {
+        assert!(point_in_time::PointInTime.check(&history(legal)).is_ok());
+    }
+    for (illegal, summary) in [
+        ("[[2,2]]", "lacks an earlier write"),
+        ("[[1,3]]", "later or failed write"),
+        ("[[1,1],[4,4]]", "later or failed write"),
+        ("[[1,1],[5,5]]", "no client wrote"),
+        ("null", "damaged"),
+    ] {
+        assert_violation(&history(illegal), summary);
+    }
+}

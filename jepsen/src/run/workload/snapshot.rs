@@ -115,7 +115,7 @@ async fn save(client: &Client, node: usize, key: &str) -> Option<(Bytes, Vec<Str
     }
 }
 
-fn names_in(archive: &[u8], key: &str) -> Result<Vec<String>, ArchiveError> {
+pub(super) fn names_in(archive: &[u8], key: &str) -> Result<Vec<String>, ArchiveError> {
     let (folder, mut names) = (format!("/{key}/"), Vec::new());
     for entry in ArchiveReader::verify_unsealed(archive)?.entries(archive)? {
         names.extend(
