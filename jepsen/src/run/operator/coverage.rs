@@ -24,7 +24,7 @@ impl Trail {
     /// The steps that would come before this action.
     pub fn before(&self, model: &Model, action: &Action) -> BTreeSet<Step> {
         let clusters = reach(model, action).map(|at| &self.clusters[at]);
-        let source = action.snapshot().filter(|_| action.step != Step::Save);
+        let source = action.snapshot().filter(|_| !action.step.saves());
         let snapshot = source.map(|slot| &self.snapshots[slot]);
         clusters.chain(snapshot).flatten().copied().collect()
     }
@@ -45,7 +45,7 @@ impl Trail {
         for at in reach(model, action) {
             self.clusters[at].clone_from(&steps);
         }
-        if let Some(slot) = action.snapshot().filter(|_| action.step == Step::Save) {
+        if let Some(slot) = action.snapshot().filter(|_| action.step.saves()) {
             self.snapshots[slot] = steps;
         }
         self.last = Some((action.step, reach(model, action).collect()));

@@ -27,22 +27,28 @@ const KILL: &str = "+kill";
 pub enum Step {
     Init,
     Save,
+    ArchiveChanges,
+    SavePoint,
     Restore,
     ForceRestore,
     Rebuild,
     BackUpDatabase,
     RestoreDatabase,
     MigrateStorage,
+    Import,
     Rekey,
     RotateKey,
     RotateRoot,
     RotatePeerKey,
     RotateWrappingKey,
     MigrateSeal,
+    ConfigureEmergency,
+    LoseSealKey,
     KeyServiceDown,
     KeyServiceUp,
     RevokeRoot,
     ChangeAccess,
+    Prioritize,
     Kill,
     Stop,
     Start,
@@ -73,6 +79,11 @@ impl Step {
         Self::value_variants().iter().copied().skip(1)
     }
 
+    /// Whether it writes the snapshot that it names.
+    pub fn saves(self) -> bool {
+        matches!(self, Self::Save | Self::SavePoint)
+    }
+
     /// The words that each parameter can take, the simplest first.
     pub fn parameters(self) -> &'static [&'static [&'static str]] {
         match self {
@@ -83,12 +94,15 @@ impl Step {
                 &["one-node", "three-nodes"],
             ],
             Self::Save => &[&SNAPSHOTS, &["file", "stdout"]],
+            Self::SavePoint => &[&SNAPSHOTS, &["server", "offline"]],
+            Self::ConfigureEmergency => &[&["enable", "disable"]],
             Self::Restore | Self::ForceRestore | Self::Rebuild => &[&SNAPSHOTS],
             Self::Rekey => &[&["direct", "verify"], &["1-of-1", "2-of-3"]],
-            Self::MigrateSeal => &[&SEALS],
+            Self::MigrateSeal | Self::LoseSealKey => &[&SEALS],
             Self::ChangeAccess => &[&["grant", "withdraw", "disable", "enable"]],
             Self::Kill => &[&["all", "1", "2", "3"]],
             Self::Stop | Self::Start | Self::Join | Self::Remove | Self::Rejoin => &[&NODES],
+            Self::Prioritize => &[&NODES],
             Self::Replace => &[
                 &NODES,
                 &["remove-first", "in-place"],
@@ -96,7 +110,7 @@ impl Step {
             ],
             Self::Recover => &[&NODES, &["apply", "redirect"]],
             Self::FillDisk => &[&["ballast", "tokens"]],
-            Self::DrAdd | Self::DrRepoint | Self::DrRevoke => &[&CLUSTERS],
+            Self::Import | Self::DrAdd | Self::DrRepoint | Self::DrRevoke => &[&CLUSTERS],
             _ => &[],
         }
     }

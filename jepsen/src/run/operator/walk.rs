@@ -16,7 +16,8 @@ use super::violation::{Invariant, Refused};
 const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Steps that may discard a write that their cluster acknowledges meanwhile.
-const DISCARDING: [Step; 7] = [
+const DISCARDING: [Step; 8] = [
+    Step::Import,
     Step::Restore,
     Step::ForceRestore,
     Step::RestoreDatabase,
@@ -66,7 +67,9 @@ impl<'a> Walk<'a> {
         self.actions.push(action.clone());
         self.operator.model.now += 1;
         (self.operator).note(format!("\n# {}. {action}", self.model().now));
-        let (outcome, mut writes) = self.amid_writes(self.operator.begin(action)).await;
+        // An operator holds the clients of a cluster that is being imported.
+        let held = (action.step == Step::Import).then(|| action.other());
+        let (outcome, mut writes) = self.amid_writes(held, self.operator.begin(action)).await;
         if DISCARDING.contains(&action.step) {
             writes.retain(|(at, _)| *at != action.cluster);
         }
@@ -77,7 +80,7 @@ impl<'a> Walk<'a> {
                 // A new secondary can receive its primary's shares before the step kills it.
                 self.operator.model.expect_replication(action.cluster);
                 let (outcome, writes) = self
-                    .amid_writes(self.operator.finish(action, response))
+                    .amid_writes(None, self.operator.finish(action, response))
                     .await;
                 outcome.or_else(|error| fail_procedure(error.downcast()?))?;
                 self.acknowledge(writes);
@@ -162,11 +165,11 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// Runs `work` while a client writes through every node that serves. Also returns the
+    /// Runs `work` while a client writes through every node that serves and is not `held`. Also returns the
     /// cluster and number of each acknowledged write.
-    async fn amid_writes<T>(&self, work: impl Future<Output = T>) -> (T, Vec<(usize, u64)>) {
+    async fn amid_writes<T>(&self, held: Option<usize>, work: impl Future<Output = T>) -> (T, Vec<(usize, u64)>) {
         let (operator, mut acknowledged) = (&self.operator, Vec::new());
-        let serving = (0..CLUSTERS.len()).filter(|&at| operator.cluster(at).serves_clients());
+        let serving = (0..CLUSTERS.len()).filter(|&at| Some(at) != held && operator.cluster(at).serves_clients());
         let hosts = |at| operator.hosts(at, State::Up).map(move |host| (at, host));
         let targets = Vec::from_iter(serving.flat_map(hosts));
         let client = async {

@@ -20,6 +20,7 @@ pub struct Host {
     pub cluster_address: SocketAddr,
     /// Whether it has yet to join its cluster.
     pub is_joining: Cell<bool>,
+    pub leader_priority: Cell<u32>,
     idle_connections: RefCell<Vec<Client>>,
     // Declared before the volume, so it dies before the unmount.
     process: RefCell<Process>,
@@ -51,6 +52,7 @@ impl Host {
             node_id: RefCell::new(name.clone()),
             cluster_address: free_address()?,
             is_joining: Cell::new(false),
+            leader_priority: Cell::new(1),
             idle_connections: RefCell::default(),
             process: RefCell::new(process),
             volume: OnceCell::new(),
@@ -99,10 +101,16 @@ impl Host {
         self.volume()?;
         let mut process = self.process.borrow_mut();
         let (api, cluster, data) = (process.address(), self.cluster_address, self.data());
+        // Older servers refuse the setting.
+        let priority = match self.leader_priority.get() {
+            1 => String::new(),
+            priority => format!("leader_priority = {priority}"),
+        };
         process.set_configuration(&format!(
             r#"{preamble} "raft" {{
   path = {data:?}
   node_id = "{}"
+  {priority}
   wal_io = "cached"
   snapshot_threshold = 200
   trailing_logs = 100

@@ -33,8 +33,17 @@ impl Model {
         let (at, now) = (action.cluster, self.now);
         let slot = action.snapshot().unwrap_or(0);
         let snapshot = self.snapshots[slot].clone().unwrap_or_default();
+        let source = self.clusters[action.other()].stored.clone();
         let cluster = &mut self.clusters[at];
         match action.step {
+            Step::ArchiveChanges => self.points[at] = Some(cluster.stored.clone()),
+            Step::SavePoint => self.snapshots[slot].clone_from(&self.points[at]),
+            Step::Import => {
+                cluster.restore(source, true, true);
+                self.clusters[action.other()].members = Default::default();
+                self.links_to(at).for_each(|link| link.may_discard = true);
+                self.forget_revocations(at);
+            }
             Step::Init => *cluster = Cluster::initialized(action, now),
             Step::Save => self.snapshots[slot] = Some(cluster.stored.clone()),
             Step::Restore | Step::ForceRestore => {
@@ -61,7 +70,7 @@ impl Model {
             Step::FreeDisk => cluster.is_disk_full = false,
             _ => {}
         }
-        let replaces_keys = action.snapshot().is_some() && action.step != Step::Save;
+        let replaces_keys = action.snapshot().is_some() && !action.step.saves();
         if replaces_keys || matches!(action.step, Step::Init | Step::DrAdd | Step::DrRepoint) {
             self.forget_revocations(at);
         }
@@ -81,10 +90,13 @@ impl Model {
             }
             Step::RotateKey => revocations.for_each(|it| it.has_rotated = true),
             Step::RotateWrappingKey if !seal.uses_service() => seal.version += 1,
-            Step::MigrateSeal => {
+            Step::MigrateSeal | Step::LoseSealKey => {
                 let new = Seal::new(action.words[0], self.now);
-                cluster.former_seal = Some(std::mem::replace(seal, new));
+                data.has_emergency_unseal = data.has_emergency_unseal.filter(|_| new.kind.is_some());
+                let former = std::mem::replace(seal, new);
+                cluster.former_seal = (action.step == Step::MigrateSeal).then_some(former);
             }
+            Step::ConfigureEmergency => data.has_emergency_unseal = Some(action.has("enable")),
             Step::KeyServiceDown => cluster.is_key_service_down = true,
             Step::KeyServiceUp => {
                 cluster.is_key_service_down = false;
@@ -232,13 +244,15 @@ impl Cluster {
             shares: vec![if action.has("shares") { now } else { NO_SHARES }],
             is_granted: Some(false),
             is_enabled: Some(true),
+            has_emergency_unseal: Some(false),
             ..Data::default()
         };
         cluster
     }
 
     fn restore(&mut self, snapshot: Stored, is_forced: bool, seals: bool) {
-        if seals || snapshot.seal != self.stored.seal {
+        let has_other_seal = snapshot.seal != self.stored.seal;
+        if seals || has_other_seal {
             for member in self.absentees() {
                 member.missed_restore = true;
                 member.missed_key_changes += 1;
@@ -249,6 +263,9 @@ impl Cluster {
         }
         let former = std::mem::replace(&mut self.stored.data, snapshot.data);
         let data = &mut self.stored.data;
+        // The cluster keeps its own setting, unless the snapshot is another cluster's.
+        let is_alike = data.has_emergency_unseal == former.has_emergency_unseal;
+        data.has_emergency_unseal.take_if(|_| !is_alike || has_other_seal);
         let is_own = data
             .shares
             .iter()

@@ -25,6 +25,8 @@ pub struct Model {
     pub now: Id,
     pub clusters: [Cluster; 3],
     pub snapshots: [Option<Stored>; 2],
+    /// What each cluster held when its changes were last set to be archived.
+    pub points: [Option<Stored>; 3],
     pub lacks_volumes: bool,
     pub lacks_postgresql: bool,
 }
@@ -99,6 +101,8 @@ pub struct Data {
     pub is_granted: Option<bool>,
     /// Whether the test entity is enabled, if that is known.
     pub is_enabled: Option<bool>,
+    /// Whether emergency unseal is enabled, if that is known.
+    pub has_emergency_unseal: Option<bool>,
 }
 
 #[derive(Clone, Default)]
@@ -173,6 +177,7 @@ impl Model {
         data.allow_shares(&theirs.shares);
         data.is_granted.take_if(|it| Some(*it) != theirs.is_granted);
         data.is_enabled.take_if(|it| Some(*it) != theirs.is_enabled);
+        (data.has_emergency_unseal).take_if(|it| Some(*it) != theirs.has_emergency_unseal);
         data.revoked_roots = &data.revoked_roots & &theirs.revoked_roots;
         if dr.upstream.is_some_and(|link| link.may_discard) {
             data.writes = &data.writes & &theirs.writes;
@@ -182,7 +187,7 @@ impl Model {
     /// Notes that a secondary now holds exactly its source's data.
     pub fn caught_up(&mut self, secondary: usize, primary: usize) -> Result<(), Violation> {
         let theirs = self.clusters[primary].stored.clone();
-        let Stored { data, dr, .. } = &mut self.clusters[secondary].stored;
+        let Stored { data, dr, seal } = &mut self.clusters[secondary].stored;
         let lost = data.writes.difference(&theirs.data.writes).count();
         if lost != 0 {
             let detail = format!("it held {lost} writes that its primary lacks");
@@ -190,6 +195,8 @@ impl Model {
         }
         let former = std::mem::replace(data, theirs.data);
         data.retire(&former.shares);
+        // A Shamir secondary has no such setting, and may get an auto seal later.
+        data.has_emergency_unseal.take_if(|_| seal.kind.is_none());
         (dr.line, dr.promotions) = (theirs.dr.line, theirs.dr.promotions);
         if let Some(link) = &mut dr.upstream {
             (link.may_discard, link.may_halt) = (false, false);

@@ -24,6 +24,7 @@ enum Need {
     DatabaseBackup,
     Shares,
     AutoSeal,
+    EmergencyUnseal,
     ServiceSeal,
     KeyService,
     Outage,
@@ -43,6 +44,12 @@ fn needs(step: Step) -> &'static [Need] {
         Step::Init | Step::Rebuild => &[NoCluster],
         Step::Kill | Step::Stop | Step::Start | Step::Lose => &[],
         Step::Save | Step::Restore | Step::ForceRestore => &[Raft, Clients, Quorum],
+        Step::ArchiveChanges => &[Raft, Clients, KeyService, Space, Quorum],
+        Step::SavePoint => &[],
+        Step::Import => &[Raft, Clients, KeyService, Space, Quorum],
+        Step::ConfigureEmergency => &[AutoSeal, Shares, Clients, Quorum],
+        Step::LoseSealKey => &[AutoSeal, Shares, Clients, EmergencyUnseal, KeyService, Space, Quorum],
+        Step::Prioritize => &[Peers, KeyService, Space, Quorum],
         Step::BackUpDatabase => &[HaOnly],
         Step::RestoreDatabase => &[DatabaseBackup, KeyService, Quorum],
         Step::MigrateStorage => &[KeyService, Space, Quorum],
@@ -78,10 +85,10 @@ impl Model {
         if let Some(need) = self.lacks_for(step) {
             return forbid(true, need);
         }
-        if !matches!(step, Step::Init | Step::Rebuild) {
+        if !matches!(step, Step::Init | Step::Rebuild) && !action.has("offline") {
             self.require(at, Need::Cluster)?;
         }
-        if let Some(snapshot) = action.snapshot().filter(|_| step != Step::Save) {
+        if let Some(snapshot) = action.snapshot().filter(|_| !step.saves()) {
             let is_saved = self.snapshots[snapshot].is_some();
             require(is_saved, "a snapshot", Step::Save, at)?;
         }
@@ -133,6 +140,11 @@ impl Model {
             Need::DatabaseBackup => (has_backup, "a database backup", Step::BackUpDatabase),
             Need::Shares => (it.stored.data.has_shares(), "key shares", Step::Rekey),
             Need::AutoSeal => (seal.kind.is_some(), "an auto seal", Step::MigrateSeal),
+            Need::EmergencyUnseal => (
+                it.stored.data.has_emergency_unseal != Some(false),
+                "emergency unseal",
+                Step::ConfigureEmergency,
+            ),
             Need::ServiceSeal => (seal.uses_service(), "a key service", Step::MigrateSeal),
             Need::KeyService => (!is_down, "the key service up", Step::KeyServiceUp),
             Need::Outage => (is_down, "the key service down", Step::KeyServiceDown),
@@ -166,7 +178,7 @@ impl Model {
         };
         match action.step {
             Step::Kill if action.has("all") => forbid(!is(State::Up) && others_up == 0, "a node"),
-            Step::Kill | Step::Stop => require(is(State::Up), "a running node", Step::Start, at),
+            Step::Kill | Step::Stop | Step::Prioritize => require(is(State::Up), "a running node", Step::Start, at),
             Step::Start if is(State::Stopped) && cluster.must_wipe(node) => {
                 self.require(at, Need::KeyService)?;
                 self.require(at, Need::Space)?;
@@ -205,6 +217,20 @@ impl Model {
                 let kind = stored.seal.kind.unwrap_or("shamir");
                 forbid(action.has(kind), "another seal type")
             }
+            Step::SavePoint => {
+                require(self.points[at].is_some(), "archived changes", Step::ArchiveChanges, at)?;
+                let needs = [Need::Raft, Need::Clients, Need::Quorum].into_iter();
+                (needs.filter(|_| action.has("server"))).try_for_each(|it| self.require(at, it))
+            }
+            Step::Import => {
+                forbid(other == at, "a second cluster")?;
+                let needs = [Need::Cluster, Need::Raft, Need::Clients, Need::Quorum];
+                needs.into_iter().try_for_each(|it| self.require(other, it))?;
+                // Only Shamir seals are alike without sharing a key.
+                let has_keys = |at: usize| self.clusters[at].stored.seal.kind.is_none();
+                require(has_keys(at), "a Shamir seal", Step::MigrateSeal, at)?;
+                require(has_keys(other), "a Shamir seal", Step::MigrateSeal, other)
+            }
             Step::DrAdd | Step::DrRepoint => {
                 forbid(other == at, "a second cluster")?;
                 for need in [Need::Cluster, Need::Primary, Need::Raft, Need::Quorum] {
@@ -234,6 +260,7 @@ fn is_killable(step: Step) -> bool {
         Step::RotateKey,
         Step::RotateRoot,
         Step::RotatePeerKey,
+        Step::ConfigureEmergency,
         Step::RevokeRoot,
         Step::ChangeAccess,
     ];

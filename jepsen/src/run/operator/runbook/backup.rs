@@ -104,6 +104,24 @@ impl Operator<'_> {
         self.command(host, self.upload(action, "")?).await.map(drop)
     }
 
+    /// Moves the other cluster into this one, and then discards its nodes.
+    pub(super) async fn import(&self, action: &Action) -> anyhow::Result<()> {
+        let (at, other) = (action.cluster, action.other());
+        let from = format!("-from={}", self.active(other).await?.url());
+        let address = format!("-address={}", self.active(at).await?.url());
+        let folder = format!("-work-dir=import-{}", self.model.now);
+        let mut input = vec![self.token(other).await?];
+        input.extend(self.shares(self.cluster(other).stored.data.shares[0]));
+        let import = ["operator", "import", &from, &address, &folder, "-overwrite", "-yes"];
+        let (token, input) = (self.token(at).await?, input.join("\n"));
+        match self.cli_with_input(&import, (&token, &input), None).await {
+            Err(error) if error.to_string().contains("unfinished") => {
+                bail!(Invariant::Recovery.broken("an import stops halfway", error.to_string()))
+            }
+            outcome => outcome.and_then(|()| self.clear(other)),
+        }
+    }
+
     /// Backs up a cluster's table, or restores it under the running servers.
     pub(super) async fn copy_table(&self, action: &Action) -> anyhow::Result<()> {
         let cluster = self.cluster(action.cluster);

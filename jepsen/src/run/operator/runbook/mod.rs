@@ -4,9 +4,11 @@
 //! The model then changes, and [`Operator::finish`] runs the rest, which must succeed.
 
 mod backup;
+mod emergency;
 mod keys;
 mod members;
 mod nodes;
+mod point_in_time;
 mod replication;
 mod shell;
 
@@ -35,6 +37,8 @@ pub struct Operator<'a> {
     shares: RefCell<BTreeMap<Id, Vec<String>>>,
     /// Root and DR operation tokens, the latest last.
     tokens: RefCell<Vec<String>>,
+    /// The folder and time of each of the model's points.
+    points: RefCell<[(String, String); 3]>,
     /// A root token that each `revoke-root` step revoked.
     pub revoked_roots: RefCell<BTreeMap<Id, String>>,
 }
@@ -48,6 +52,7 @@ impl<'a> Operator<'a> {
             transcript: RefCell::default(),
             shares: RefCell::default(),
             tokens: RefCell::default(),
+            points: RefCell::default(),
             revoked_roots: RefCell::default(),
         })
     }
@@ -70,6 +75,12 @@ impl<'a> Operator<'a> {
             Step::DrPromote | Step::DrForcePromote => return self.promote(action).await,
             Step::Init | Step::Rebuild | Step::Lose => self.clear(at)?,
             Step::Save => self.save(action).await?,
+            Step::ArchiveChanges => self.archive_changes(at).await?,
+            Step::SavePoint => self.save_point(action).await?,
+            Step::Import => self.import(action).await?,
+            Step::ConfigureEmergency => self.configure_emergency(action).await?,
+            Step::LoseSealKey => self.lose_seal_key(at).await?,
+            Step::Prioritize => self.prioritize(action),
             Step::BackUpDatabase | Step::RestoreDatabase => self.copy_table(action).await?,
             Step::MigrateStorage => self.migrate_storage(at).await?,
             Step::Rekey => self.rekey(action).await?,
@@ -125,6 +136,7 @@ impl<'a> Operator<'a> {
             Step::MigrateStorage | Step::TakeOver => self.bootstrap(action).await?,
             Step::RotateWrappingKey => self.rotate_wrapping_key(at).await?,
             Step::MigrateSeal => self.migrate_seal(at).await?,
+            Step::LoseSealKey => self.leave_lost_seal(at).await?,
             _ => {}
         }
         if action.kills && !response.seals {
@@ -135,6 +147,7 @@ impl<'a> Operator<'a> {
             Step::Init | Step::Join | Step::Rejoin | Step::Replace | Step::Start => {
                 self.await_voters(at).await
             }
+            Step::Prioritize => self.await_leader(action).await,
             Step::ForceRestore | Step::KeyServiceUp => self.migrate_restored_seal(at).await,
             _ => Ok(()),
         }

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::Operator;
 use crate::run::operator::machine::Host;
 use crate::run::operator::model::{Id, State};
+use crate::run::operator::step::Action;
 use crate::run::operator::violation::Invariant;
 use crate::run::request::Request;
 
@@ -61,6 +62,23 @@ impl Operator<'_> {
             let status = host.call(Request::get("sys/seal-status")).await?;
             ensure!(status["opening"].is_null(), "{} is opening", host.name);
             Ok(status)
+        })
+        .await
+    }
+
+    /// Restarts a node with a higher `leader_priority` than any before.
+    pub(super) fn prioritize(&self, action: &Action) {
+        let host = &self.site.hosts[action.cluster][action.node()];
+        host.leader_priority.set(1 + self.model.now);
+        self.kill(host);
+    }
+
+    pub(super) async fn await_leader(&self, action: &Action) -> anyhow::Result<()> {
+        let host = &self.site.hosts[action.cluster][action.node()];
+        self.eventually("the node with the highest priority does not lead", async || {
+            let active = &self.find_active(action.cluster).await?.name;
+            ensure!(*active == host.name, "{active} leads");
+            Ok(())
         })
         .await
     }

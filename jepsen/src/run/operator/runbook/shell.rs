@@ -1,5 +1,6 @@
 //! Runs commands, tells a refusal from a lost response, and keeps the transcript.
 
+use std::io::Write;
 use std::process::Stdio;
 
 use anyhow::{Context, bail, ensure};
@@ -89,6 +90,19 @@ impl Operator<'_> {
         token: &str,
         stdout: Option<&str>,
     ) -> anyhow::Result<()> {
+        self.cli_with_input(arguments, (token, ""), stdout).await
+    }
+
+    /// As [`Operator::cli`], with text on standard input.
+    pub async fn cli_with_input(
+        &self,
+        arguments: &[&str],
+        (token, input): (&str, &str),
+        stdout: Option<&str>,
+    ) -> anyhow::Result<()> {
+        let (stdin, mut writer) = std::io::pipe()?;
+        writer.write_all(input.as_bytes())?;
+        drop(writer);
         let redirection = stdout.map(|file| format!(" > {file}")).unwrap_or_default();
         self.note(format!("holdfast {}{redirection}", arguments.join(" ")));
         let directory = self.site.directory.path();
@@ -100,7 +114,7 @@ impl Operator<'_> {
             .args(arguments)
             .current_dir(directory)
             .env("HOLDFAST_TOKEN", token)
-            .stdin(Stdio::null())
+            .stdin(stdin)
             .stdout(stdout)
             .stderr(Stdio::piped())
             .kill_on_drop(true)
