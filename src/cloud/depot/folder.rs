@@ -46,7 +46,7 @@ impl Folder {
         let (folder, stop) = (self.clone(), stop.clone());
         let partial = self.partial(&parcel.name);
         let storing = move || {
-            folder.check_room(folder.create_and_measure()?, parcel.bytes)?;
+            folder.check_room(folder.create_and_measure(1)?, parcel.bytes)?;
             let stored = folder.write(parcel, &stop);
             if stored.is_err() {
                 // What is left is found by `remove`.
@@ -117,10 +117,10 @@ impl Folder {
         folder.map_err(failed("fsync directory", &self.path))
     }
 
-    /// Returns the bytes that count against `local_max_space`.
-    pub(super) fn create_and_measure(&self) -> Result<u64, DepotError> {
+    /// Returns the bytes that count against `local_max_space`, down to `depth` subfolders.
+    pub(super) fn create_and_measure(&self, depth: u8) -> Result<u64, DepotError> {
         self.create()?;
-        used(&self.path, &self.file_prefix, 1).map_err(failed("read directory", &self.path))
+        used(&self.path, &self.file_prefix, depth).map_err(failed("read directory", &self.path))
     }
 
     /// Refuses `bytes` more, before anything is written.

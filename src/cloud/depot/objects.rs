@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::folder::{Folder, blocking, failed};
 use super::{Depot, DepotError, Parcel};
 
-/// Measuring a local folder reads every name in it.
+/// Measuring local subfolders reads every name in them.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(60);
 const NAMES_MAX: usize = 4 << 20;
 
@@ -24,7 +24,7 @@ const NAMES_MAX: usize = 4 << 20;
 #[derive(Clone)]
 pub struct Objects {
     depot: Arc<Depot>,
-    /// When a local folder was last measured, and its bytes including those written since.
+    /// When the local subfolders were last measured, and their bytes including those written since.
     used: Arc<Mutex<Option<(Instant, u64)>>>,
 }
 
@@ -51,7 +51,7 @@ impl Objects {
     }
 
     /// Stores `content` and reads it back. A local folder keeps `headroom` bytes free for the next
-    /// snapshot, without which retention would never free any.
+    /// snapshots, without which retention would never free any.
     pub async fn put(
         &self,
         (folder, name): (&str, &str),
@@ -88,11 +88,15 @@ impl Objects {
             .filter(|(at, _)| at.elapsed() < MEASURE_INTERVAL);
         let local = local.clone();
         let reserving = move || {
+            let snapshots = local.create_and_measure(0)?;
             let (at, used) = match recent {
                 Some(recent) => recent,
-                None => (Instant::now(), local.create_and_measure()?),
+                None => {
+                    let all = local.create_and_measure(1)?;
+                    (Instant::now(), all.saturating_sub(snapshots))
+                }
             };
-            local.check_room(used, bytes.saturating_add(headroom))?;
+            local.check_room(snapshots + used, bytes.saturating_add(headroom))?;
             Ok((at, used + bytes))
         };
         *known = Some(blocking(reserving).await?);

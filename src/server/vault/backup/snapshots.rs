@@ -9,7 +9,6 @@ use std::time::SystemTime;
 use serde_json::json;
 
 use super::archived::{Archived, PeerKeyringAfter};
-use super::auto_snapshots::kept_schedule;
 use super::kept_keys::kept_keys;
 use super::{Backups, unsupported};
 use crate::logical::data;
@@ -233,7 +232,7 @@ impl Backups {
         // Verification may have taken minutes, during which leadership may have changed.
         let session = self.storage.session().await?;
         if let Some(opened) = &opened {
-            overrides.extend(kept_schedule(&session, &opened.barrier).await?);
+            overrides.extend(self.kept_schedule(&session, &opened.barrier).await?);
         }
         let lineage =
             lineage::after_restore(&self.storage, &session, &archived.opening, opened.as_ref());
@@ -292,7 +291,11 @@ impl Backups {
         self.backend.check_room_to_restore(archived.bytes)?;
         match self.seal.reopen_or_unwrap(held, &archived.opening).await {
             Ok(opened) => Ok((archived, Some(opened))),
-            Err(OpenError::WrongRootKey) => Ok((archived, None)),
+            // The archive's entry for emergency unseal may be outdated, and nothing here can tell.
+            Err(OpenError::WrongRootKey) => {
+                check_seal(archived.opening.seal_config(), &self.seal.seals())?;
+                Ok((archived, None))
+            }
             // After such a restore the node could neither open storage nor seal.
             Err(OpenError::Other(error)) => Err(VaultError::BadRequest(format!(
                 "refused to restore: the restored data could not be decrypted: {error}"

@@ -15,7 +15,7 @@ use super::snapshots::{Captured, SnapshotSource};
 use crate::logical::bad;
 use crate::vault::auto_seal::ArchiveSeal;
 use crate::vault::mounts::{MountTable, Table};
-use crate::vault::storage::Session;
+use crate::vault::storage::{Session, malformed};
 use crate::vault::{Result, blocking};
 
 /// What a client asks for, beyond an ordinary snapshot.
@@ -67,6 +67,12 @@ impl Backups {
             (_, Some(then)) => self.seal.archive_seal(then).await.unwrap_or_default(),
             (_, None) => ArchiveSeal::None,
         };
+        if matches!(seal, ArchiveSeal::None) {
+            tracing::warn!(
+                index = captured.source.index,
+                "the seal of that time is not available, so its snapshot restores only with force"
+            );
+        }
         if variant.is_for_vault {
             let Some(then) = then else {
                 return bad(
@@ -93,8 +99,9 @@ async fn vault_tables(session: &Session) -> Result<Vec<(String, Option<Vec<u8>>)
         }
         let entries = mounts.all().map(|mount| &mount.entry);
         let entries: Vec<Value> = (entries.filter(|entry| entry.table == table))
-            .filter_map(|entry| serde_json::from_slice(&entry.to_json()).ok())
-            .collect();
+            .map(|entry| serde_json::from_slice(&entry.to_json()))
+            .collect::<Result<_, _>>()
+            .map_err(|_| malformed(table.prefix()))?;
         let kind = if table.is_auth() { "auth" } else { "mounts" };
         let json = Zeroizing::new(json!({"type": kind, "entries": entries}).to_string());
         let (path, barrier) = (table.legacy_path(), &session.unsealed.barrier);

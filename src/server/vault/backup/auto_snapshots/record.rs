@@ -157,6 +157,12 @@ impl Record {
         })
     }
 
+    /// How many more snapshots `node_id` stores before retention deletes one.
+    pub(super) fn until_retention(&self, retain: usize, node_id: &str) -> usize {
+        let counts = |it: &&Snapshot| it.node_id == node_id && it.whole && !it.is_extra;
+        retain.saturating_sub(self.snapshots.iter().filter(counts).count()) + 1
+    }
+
     /// Drops the bases beyond `retain`. Unlike snapshots they are not counted for each node, or a
     /// node that no longer leads would keep all later changes.
     pub(super) fn trim_bases(&mut self, retain: usize) {
@@ -367,6 +373,18 @@ mod tests {
         assert_eq!(record.due(HOUR, earlier), earlier);
         // A little ahead costs a little delay.
         assert_eq!(record.due(HOUR, NOW - 5000), NOW + HOUR * 1000);
+    }
+
+    #[test]
+    fn only_so_many_extra_snapshots_are_exempt_from_retention() {
+        let mut record = Record::default();
+        taken(&mut record, "scheduled", "", Ok(()));
+        for number in 0..=EXTRA_MAX {
+            assert!(record.surplus(1, "").is_empty());
+            taken(&mut record, &number.to_string(), "", Ok(()));
+            record.snapshots.last_mut().unwrap().is_extra = true;
+        }
+        assert_eq!(names(&record.surplus(1, "")), ["scheduled"]);
     }
 
     #[test]

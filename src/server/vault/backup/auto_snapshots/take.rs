@@ -57,7 +57,9 @@ impl Backups {
             let mut due = record.due(config.interval_seconds, now);
             if continuous.as_ref() == Some(&name) {
                 // A snapshot from before the archiver has found its stream would be no base.
-                let Some(folder) = self.archiving.folder() else {
+                // A restore carries over the record that it read, and would forget the snapshot.
+                let folder = self.archiving.folder();
+                let Some(folder) = folder.filter(|_| !self.storage.is_restoring()) else {
                     continue;
                 };
                 let early = folder.and_then(|folder| record.base_due(&folder, now));
@@ -170,6 +172,8 @@ impl Backups {
         }
         let outcome = stored.as_ref().map(drop).map_err(ToString::to_string);
         let ended = milliseconds(SystemTime::now());
+        // The record that a restore carries over must not name what retention deleted meanwhile.
+        let may_retire = stream.is_none() || !self.storage.is_restoring();
         let record = self.record(name, |record| {
             record.end(ended, file, &outcome);
             if let (Ok(base), Some(stream)) = (&stored, stream)
@@ -177,9 +181,11 @@ impl Backups {
             {
                 stream.bases.push(base.clone());
             }
-            record.trim_bases(config.retain);
+            if may_retire {
+                record.trim_bases(config.retain);
+            }
         });
-        match record.await? {
+        match record.await?.filter(|_| may_retire) {
             Some(record) if outcome.is_ok() => self.retire(name, config, &objects, &record).await,
             _ => Ok(()),
         }

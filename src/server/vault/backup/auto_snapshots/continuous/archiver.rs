@@ -15,20 +15,23 @@ use crate::physical::feed::{Applied, timestamp_of};
 use crate::types::{Command, Operation, StoredValue};
 use crate::vault::backup::Backups;
 use crate::vault::backup::auto_snapshots::config::Config;
-use crate::vault::backup::auto_snapshots::{read_config, read_record};
-use crate::vault::storage::Session;
+use crate::vault::backup::auto_snapshots::{CONFIGS, read_config, read_record};
 use crate::vault::{Result, blocking, lock};
 
 /// The time between batches, which is about how much the loss of all nodes loses.
 const INTERVAL: Duration = Duration::from_secs(2);
 /// A batch ends with the transaction that takes it past this size.
 const BATCH_BYTES: usize = 4 << 20;
+/// How far the clock may go back within a stream, in microseconds.
+const CLOCK_SKEW_MAX: u64 = 1_000_000;
 
 const RESTORED: &str = "a snapshot was restored";
 const NOT_TIMED: &str = "continuous archiving was off, or an older version was the leader";
 const NOT_IN_MEMORY: &str = "the active node no longer had the next changes, after an outage of \
-                             the destination or a restart";
+                             the destination, a restart, or a time without continuous=true";
 const DIVERGED: &str = "the cluster lost changes that are archived, as after a forced recovery";
+const CLOCK_WENT_BACK: &str = "the leader's clock went back";
+const RENAMED: &str = "file_prefix was changed";
 const NOT_FOUND: &str = "the active node did not find the earlier batches at the destination";
 
 /// The task's state.
@@ -51,24 +54,37 @@ struct Head {
 struct Round {
     name: String,
     config: Config,
-    session: Session,
     position: Position,
     digest: Vec<u8>,
+    /// The space for the snapshots that are due before retention frees any.
+    headroom: u64,
 }
 
 impl Backups {
     pub(crate) async fn archive_changes(&self, archiver: &mut Option<Archiver>) -> Result<()> {
         let local = self.storage.local_session().await?;
-        if continuous_name(&local).await?.is_none() {
+        let Some(name) = continuous_name(&local).await? else {
             *archiver = None;
             self.archiving.clear();
             return Ok(());
-        }
+        };
         let recent = archiver.as_ref().and_then(|it| it.last_attempt);
         if recent.is_some_and(|at| at.elapsed() < INTERVAL) {
             return Ok(());
         }
-        let outcome = self.archive_round(archiver).await;
+        // The lag grows while the first round waits for the destination, too.
+        lock(&self.archiving.progress).get_or_insert_with(|| Progress {
+            caught_up: now(),
+            ..Progress::default()
+        });
+        let path = format!("{CONFIGS}{name}");
+        let config = local.stored(&path).await?;
+        drop(local);
+        let outcome = tokio::select! {
+            outcome = self.archive_round(archiver) => outcome,
+            // A destination that hangs must not keep the operator from choosing another.
+            changed = self.until_changed(&path, config) => return changed,
+        };
         if let (Some(archiver), Err(_)) = (archiver.as_mut(), &outcome) {
             archiver.last_attempt = Some(Instant::now());
         }
@@ -84,10 +100,21 @@ impl Backups {
         let before = progress.as_ref().map_or_else(now, |it| it.caught_up);
         *progress = self.storage.serves_clients().then(|| Progress {
             head: head.map(|head| (head.stream.folder.clone(), head.position)),
-            caught_up: head.map_or(before, |head| head.position.time),
+            caught_up: (head.filter(|head| !head.stream.bases.is_empty()))
+                .map_or(before, |head| head.position.time),
             error: error.unwrap_or_default(),
+            has_attempted: true,
         });
         outcome
+    }
+
+    async fn until_changed(&self, path: &str, stored: Option<StoredValue>) -> Result<()> {
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            if self.backend.local().value(path).await? != stored {
+                return Ok(());
+            }
+        }
     }
 
     async fn archive_round(&self, slot: &mut Option<Archiver>) -> Result<()> {
@@ -109,13 +136,16 @@ impl Backups {
         };
         let (record, _) = read_record(&session, &name).await?;
         let index = session.reader.applied_index();
+        let snapshot_bytes = session.reader.state_bytes().unwrap_or(0) / 8 * 9;
+        let snapshots = record.until_retention(config.retain, &self.keeper(&config));
         let round = Round {
+            headroom: snapshot_bytes.saturating_mul(snapshots as u64),
             name,
             config,
             position: Position { index, time },
             digest: digest_bytes(session.reader.digest().unwrap_or_default()),
-            session,
         };
+        drop(session);
         let streams = record.streams(&self.cluster(), &archiver.objects.place());
         let stream = streams.last().filter(|stream| stream.is_open());
         let folder = stream.map(|stream| &stream.folder);
@@ -123,7 +153,10 @@ impl Backups {
             .head
             .take_if(|it| Some(&it.stream.folder) != folder);
         if let Some(stream) = stream {
-            let Some(end) = self.continue_stream(archiver, stream, &round).await? else {
+            let end = self.continue_stream(archiver, stream, &round).await?;
+            let is_renamed = !Stream::is_of(&stream.folder, &round.config.destination.file_prefix);
+            let head = archiver.head.as_ref().filter(|_| is_renamed);
+            let Some(end) = end.or(head.map(|head| head.end(RENAMED))) else {
                 return Ok(());
             };
             archiver.head = None;
@@ -147,10 +180,14 @@ impl Backups {
                 Err(end) => return Ok(Some(end)),
             },
         };
+        head.stream.bases.clone_from(&stream.bases);
         // A deposed leader would see its successor's batches too, but cannot record an end.
         if round.position.index < head.position.index {
             let applied = self.storage.session().await?.reader.applied_index();
             return Ok((applied < head.position.index).then(|| head.end(DIVERGED)));
+        }
+        if round.position.time.saturating_add(CLOCK_SKEW_MAX) < head.position.time {
+            return Ok(Some(head.end(CLOCK_WENT_BACK)));
         }
         let (base, last) = (head.position.index, round.position.index);
         let Some(applied) = self.backend.applied_after(base, last) else {
@@ -178,7 +215,7 @@ impl Backups {
             };
             let (left, batch, stop, name, bytes) = blocking(cutting).await?;
             let path = (head.stream.folder.as_str(), name.as_str());
-            let stored = archiver.objects.put(path, bytes, round.headroom()).await;
+            let stored = archiver.objects.put(path, bytes, round.headroom).await;
             stored.map_err(failed)?;
             (rest, head.position, head.digest) = (left, batch.end(), batch.digest);
             match stop {
@@ -223,7 +260,7 @@ impl Backups {
             format::encode(&stream, &name, &batch),
         );
         let opening = async {
-            let stored = objects.put(path, bytes, round.headroom()).await;
+            let stored = objects.put(path, bytes, round.headroom).await;
             stored.map_err(failed)?;
             let (cluster, place) = (self.cluster(), objects.place());
             self.record(&round.name, |it| it.add_stream(&cluster, &place, &stream))
@@ -239,13 +276,6 @@ impl Backups {
             digest: batch.digest,
             stream,
         })
-    }
-}
-
-impl Round {
-    /// About the size of the next snapshot.
-    fn headroom(&self) -> u64 {
-        self.session.reader.state_bytes().unwrap_or(0) / 8 * 9
     }
 }
 

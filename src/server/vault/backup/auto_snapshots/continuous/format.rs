@@ -226,7 +226,11 @@ mod tests {
     fn version_1_keeps_its_bytes() {
         let (stream, batch) = sample();
         let bytes = encode(&stream, "n", &batch);
-        assert_eq!(hex::encode(&bytes), "GOLDEN");
+        let expected = "484643484e4730310a09732e6368616e67657312016e1a3c080610641a1001010101010101\
+            01010101010101010122240805100218632210010101010101010101010101010101012a05\
+            0a016112002a030a0162754922a6f0a451de04142dbb2b8f5136754fba58efddd130987449\
+            6c9fcc57c47fdbbb24ab5ae1b172490ceff79e9e7f82990a3d7bea764bdb170554199820d9";
+        assert_eq!(hex::encode(&bytes), expected);
         assert_eq!(read(&stream, "n", &bytes), Ok(batch));
     }
 

@@ -12,7 +12,7 @@ mod retention;
 mod status;
 mod stream;
 
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
 
 use super::config::Config;
@@ -40,19 +40,20 @@ const KEY_BYTES_MAX: usize = 512 << 20;
 /// What the active node knows about the open stream.
 #[derive(Default)]
 pub(crate) struct Archiving {
-    /// `None` until the archiver's first attempt.
+    /// `None` on a standby.
     progress: Mutex<Option<Progress>>,
     /// A rebuild takes disk space and memory, so only one runs.
-    rebuild_turn: tokio::sync::Mutex<()>,
+    rebuild_turn: Arc<tokio::sync::Mutex<()>>,
 }
 
-#[derive(Clone)]
+#[derive(Clone, Default)]
 struct Progress {
     /// The open stream's folder, and how far the destination has its changes.
     head: Option<(String, Position)>,
-    /// Everything that was acknowledged before this time is archived, or lies in a gap.
+    /// Everything that was acknowledged before this time is recoverable, or lies in a gap.
     caught_up: u64,
     error: String,
+    has_attempted: bool,
 }
 
 impl Archiving {
@@ -66,7 +67,8 @@ impl Archiving {
 
     /// `None` before the archiver's first attempt; then the folder of the stream that it writes.
     pub(super) fn folder(&self) -> Option<Option<String>> {
-        Some(self.progress()?.head.map(|(folder, _)| folder))
+        let progress = self.progress().filter(|it| it.has_attempted)?;
+        Some(progress.head.map(|(folder, _)| folder))
     }
 
     fn windows<'a>(&self, streams: &'a [Stream]) -> Vec<Window<'a>> {
@@ -85,34 +87,37 @@ pub(super) async fn continuous_name(session: &Session) -> Result<Option<String>>
     Ok(name.map(|name| String::from_utf8_lossy(&name).into_owned()))
 }
 
-/// The entries that carry the continuous schedule through a restore, encrypted for the restored
-/// state. Without them the restore would hide the window that can undo it.
-pub(crate) async fn kept_schedule(
-    session: &Session,
-    restored: &Barrier,
-) -> Result<Vec<(String, Vec<u8>)>> {
-    let Some(name) = continuous_name(session).await? else {
-        return Ok(Vec::new());
-    };
-    let paths = [
-        CONTINUOUS_PATH.to_owned(),
-        format!("{CONFIGS}{name}"),
-        format!("{RECORDS}{name}"),
-    ];
-    let mut entries = Vec::new();
-    for path in paths {
-        if let Some(plaintext) = session.value(&path).await? {
-            let stored = restored.encrypt(&path, &plaintext);
-            entries.push((path, stored));
-        }
-    }
-    Ok(entries)
-}
-
 impl Backups {
+    /// The entries that carry the continuous schedule through a restore, encrypted for the restored
+    /// state. Without them the restore would hide the window that can undo it.
+    pub(in crate::vault::backup) async fn kept_schedule(
+        &self,
+        session: &Session,
+        restored: &Barrier,
+    ) -> Result<Vec<(String, Vec<u8>)>> {
+        let Some(name) = continuous_name(session).await? else {
+            return Ok(Vec::new());
+        };
+        // This commit's timestamp extends the window to now. A restore does not depend on that.
+        let _ = self.record(&name, |_| {}).await;
+        let paths = [
+            CONTINUOUS_PATH.to_owned(),
+            format!("{CONFIGS}{name}"),
+            format!("{RECORDS}{name}"),
+        ];
+        let mut entries = Vec::new();
+        for path in paths {
+            if let Some(plaintext) = session.value(&path).await? {
+                let stored = restored.encrypt(&path, &plaintext);
+                entries.push((path, stored));
+            }
+        }
+        Ok(entries)
+    }
+
     /// The state at `point`, on the active node.
     pub(in crate::vault::backup) async fn state_at(&self, point: Point) -> Result<Captured> {
-        let _turn = self.archiving.rebuild_turn.lock().await;
+        let turn = Arc::clone(&self.archiving.rebuild_turn).lock_owned().await;
         let deadline = Instant::now() + WAIT_MAX;
         loop {
             let (now, session) = (now(), self.storage.session().await?);
@@ -124,18 +129,28 @@ impl Backups {
             };
             let objects = open(&config)?;
             let (record, _) = read_record(&session, &name).await?;
-            let windows =
-                (self.archiving).windows(record.streams(&self.cluster(), &objects.place()));
-            // After a forced recovery the log reuses indexes; the newest history counts.
-            if let Some(window) = windows.iter().rev().find(|it| it.contains(point)) {
-                let limits = (&self.scratch, KEY_BYTES_MAX);
-                return rebuild::rebuild(&objects, window, point, limits).await;
-            }
+            let streams = record.streams(&self.cluster(), &objects.place());
+            let windows = self.archiving.windows(streams);
             let index = session.reader.applied_index();
             let is_past = point.is_at_or_before(Position { index, time: now });
-            let is_recent = windows
-                .last()
-                .is_none_or(|it| !point.is_at_or_before(it.end));
+            // After a clock was ahead, an older window reaches into the time of the last stream.
+            let last = (streams.last())
+                .filter(|it| is_past && matches!(point, Point::Time(time) if it.opened <= time));
+            let counts = |it: &&Window<'_>| last.is_none_or(|last| last.folder == it.stream.folder);
+            let mut candidates = windows.iter().rev().filter(counts);
+            // After a forced recovery the log reuses indexes; the newest history counts.
+            if let Some(window) = candidates.clone().find(|it| it.contains(point)) {
+                let limits = (&self.scratch, KEY_BYTES_MAX);
+                let mut captured = rebuild::rebuild(&objects, window, point, limits).await?;
+                // The turn lasts until the client has the snapshot.
+                let entries = captured.source.entries;
+                captured.source.entries = Arc::new(move || {
+                    let _turn = &turn;
+                    entries()
+                });
+                return Ok(captured);
+            }
+            let is_recent = (candidates.next()).is_none_or(|it| !point.is_at_or_before(it.end));
             if !is_past || !is_recent || deadline <= Instant::now() {
                 return bad(outside(point, &windows));
             }

@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 
 use super::format::{fetch, last_batch};
 use super::rebuild::rebuild;
-use super::stream::{End, FOLDER_SUFFIX, Point, Stream, Window, outside};
+use super::stream::{Base, End, FOLDER_SUFFIX, Point, Stream, Window, outside};
 use super::{failed, open};
 use crate::depot::Objects;
 use crate::logical::{Fields, bad};
@@ -35,21 +35,16 @@ pub async fn rebuild_snapshot(
         fields.entry(unused).or_insert(1.into());
     }
     let config = Config::of(Fields::of(Some(&fields)), None)?;
-    let (objects, prefix) = (
-        open(&config)?,
-        format!("{}-", config.destination.file_prefix),
-    );
+    let (objects, prefix) = (open(&config)?, &config.destination.file_prefix);
     let (mut streams, mut flaws) = (Vec::new(), Vec::new());
     for name in objects.folders().await.map_err(failed)? {
-        // The prefix "a" must not match the streams of "a-b".
-        let id = (name.strip_prefix(&prefix)).and_then(|it| it.strip_suffix(FOLDER_SUFFIX));
-        if id.is_some_and(|id| id.matches('-').count() == 1) && folder.is_none_or(|it| it == name) {
+        if Stream::is_of(&name, prefix) && folder.is_none_or(|it| it == name) {
             streams.push(read_stream(&objects, name, &mut flaws).await?);
         }
     }
     if streams.is_empty() {
         return bad(format!(
-            "{} has no folder {prefix}*{FOLDER_SUFFIX}: check path_prefix and file_prefix, and \
+            "{} has no folder {prefix}-*{FOLDER_SUFFIX}: check path_prefix and file_prefix, and \
              that the schedule had continuous=true",
             objects.place()
         ));
@@ -78,7 +73,10 @@ async fn read_stream(
     let (batch, flaw) = last_batch(objects, &stream, &names).await?;
     let mut found = Vec::from_iter(flaw);
     for name in names.into_iter().filter(|name| name.ends_with(".base")) {
-        match fetch(objects, &stream, name).await? {
+        match fetch::<Base>(objects, &stream, name.clone()).await? {
+            Ok(base) if base.name.contains('/') => {
+                found.push(format!("{name} names a snapshot outside the destination"));
+            }
             Ok(base) => stream.bases.push(base),
             Err(flaw) => found.push(flaw),
         }
@@ -87,6 +85,12 @@ async fn read_stream(
         position: batch.map(|batch| batch.end()).unwrap_or_default(),
         reason: String::new(),
     });
+    if found.is_empty() && stream.window(None).is_none() {
+        found.push(format!(
+            "{} lacks its snapshot or its batches",
+            stream.folder
+        ));
+    }
     flaws.extend(found.into_iter().map(|flaw| (stream.folder.clone(), flaw)));
     Ok(stream)
 }

@@ -10,8 +10,8 @@ use crate::vault::backup::Backups;
 
 /// A failure that lasts this long becomes a warning, in microseconds.
 const LAG_MAX: u64 = 10_000_000;
-const FAILING: &str = "changes are not being archived, so recent writes cannot be recovered to a \
-                       point in time: read the snapshot schedule's status for the cause";
+const FAILING: &str = "the archive of changes is behind, so recent writes cannot be recovered to \
+                       a point in time: read the snapshot schedule's status for the cause";
 
 impl Archiving {
     pub(crate) fn status(&self, streams: &[Stream]) -> Value {
@@ -50,7 +50,7 @@ impl Archiving {
         let mut metrics = vec![
             Metric::gauge(
                 "holdfast.autosnapshots.continuous.lag_seconds",
-                "Age of the newest point up to which the changes are archived.",
+                "Age of the newest recoverable point.",
                 seconds(lag),
             ),
             Metric::gauge(

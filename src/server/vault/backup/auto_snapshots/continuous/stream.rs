@@ -125,6 +125,13 @@ impl Stream {
         }
     }
 
+    /// Whether a schedule with `file_prefix` could have made `folder`.
+    pub(super) fn is_of(folder: &str, file_prefix: &str) -> bool {
+        let id = (folder.strip_prefix(file_prefix)).and_then(|it| it.strip_suffix(FOLDER_SUFFIX));
+        // The prefix "a" must not match the streams of "a-b".
+        id.is_some_and(|id| id.starts_with('-') && id.matches('-').count() == 2)
+    }
+
     pub(crate) fn is_open(&self) -> bool {
         self.end.is_none()
     }
