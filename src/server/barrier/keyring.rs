@@ -301,6 +301,12 @@ impl Keyring {
         keys.is_some_and(|(own, other)| own.value.ct_eq(other.value.as_slice()).into())
     }
 
+    /// Whether batch tokens were revoked with a key that `earlier` does not have.
+    pub(crate) fn has_revoked_since(&self, earlier: &Self) -> bool {
+        let term = self.batch_tokens.term_min;
+        0 < term && !self.shares_key_with(earlier, term)
+    }
+
     pub(super) fn entry_keys(&self) -> impl Iterator<Item = (u32, &[u8])> {
         self.keys
             .iter()

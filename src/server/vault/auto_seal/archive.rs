@@ -15,7 +15,8 @@ pub(crate) enum ArchiveSeal {
     #[default]
     None,
     Shamir(UnsealKey),
-    Auto(Wrapper, Handle),
+    /// With the key for emergency unseal, backups go on while the key service is lost.
+    Auto(Wrapper, Handle, Option<UnsealKey>),
 }
 
 impl ArchiveSeal {
@@ -23,7 +24,15 @@ impl ArchiveSeal {
         match self {
             Self::None => Ok(Vec::new()),
             Self::Shamir(key) => Ok(key.seal(plaintext)),
-            Self::Auto(seal, runtime) => runtime.block_on(seal.seal_archive(plaintext)),
+            Self::Auto(seal, runtime, fallback) => {
+                match (runtime.block_on(seal.seal_archive(plaintext)), fallback) {
+                    (Err(error), Some(key)) => {
+                        tracing::warn!(%error, "sealing a snapshot with the recovery key instead");
+                        Ok(key.seal(plaintext))
+                    }
+                    (sealed, _) => sealed,
+                }
+            }
         }
     }
 
@@ -31,7 +40,10 @@ impl ArchiveSeal {
         match self {
             Self::None => internal("the archive has no seal"),
             Self::Shamir(key) => key.open(blob).map_err(decryption_failed),
-            Self::Auto(seal, runtime) => runtime.block_on(seal.open(blob)),
+            Self::Auto(seal, runtime, fallback) => {
+                let opened = fallback.as_ref().and_then(|key| key.open(blob).ok());
+                opened.map_or_else(|| runtime.block_on(seal.open(blob)), Ok)
+            }
         }
     }
 }

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use super::Backups;
 use crate::barrier::keyring::BatchTokens;
-use crate::barrier::{Barrier, Keyring};
+use crate::barrier::{Barrier, Keyring, RootKey};
 use crate::physical::Reader;
 use crate::vault::auto_seal::{Shares, emergency, put_seal_under};
 use crate::vault::storage::dr::Role;
@@ -29,22 +29,33 @@ pub(super) async fn kept_keys(
     let archived_shares = SealConfig::read(archive).await?;
     let archived_shares = archived_shares.ok_or_else(|| malformed(SEAL_CONFIG))?;
     let live_shares = read_seal_config(&session).await?;
-    // Nothing tells the operator that an auto seal's shares changed, and a secondary may need
-    // them to unseal. `force` asks for the snapshot's, if it has any.
-    let keeps_shares = (is_own || held.dr_role == Role::Primary)
-        && archived_shares.is_auto()
-        && 0 < live_shares.secret_threshold
-        && (!force || archived_shares.secret_threshold == 0)
-        && !held.unseal_key.matches(restored.unseal_key.as_bytes());
-    let emergency_unseal = match is_own || held.dr_role == Role::Primary {
+    let keeps_settings = is_own || held.dr_role == Role::Primary;
+    let had_emergency_unseal = emergency::is_enabled(archive, restored).await?;
+    let emergency_unseal = match keeps_settings {
         true => emergency::is_enabled(&*session.reader, held).await?,
-        false => emergency::is_enabled(archive, restored).await?,
+        false => had_emergency_unseal,
     };
-    let keyring = is_own.then(|| with_revocation(live, archived)).flatten();
-    let (is_auto, is_changed) = (archived_shares.is_auto(), keeps_shares || keyring.is_some());
+    // The snapshot's recovery keys reveal all of its keys, and must open nothing newer.
+    let is_exposed = had_emergency_unseal && !emergency_unseal;
+    // Nothing tells the operator that an auto seal's shares changed, and a secondary may need
+    // them to unseal. `force` asks for the snapshot's, if it has any and they would not decrypt.
+    let is_auto = archived_shares.is_auto();
+    let keeps_shares = keeps_settings
+        && is_auto
+        && 0 < live_shares.secret_threshold
+        && (!force || emergency_unseal || archived_shares.secret_threshold == 0)
+        && !held.unseal_key.matches(restored.unseal_key.as_bytes());
+    let keyring = (is_own || is_exposed).then(|| with_revocation(live, archived, is_exposed));
+    let keyring = keyring.flatten();
+    let is_changed = keeps_shares || keyring.is_some();
     if is_changed {
-        // Under the live root key, so that every standby opens it.
-        let keyring = (keyring.as_ref().unwrap_or(archived)).with_root_key(live.root_key().clone());
+        let root_key = match is_exposed && live_shares.is_auto() {
+            // Standbys ask the key service for it.
+            true if live.root_key() == archived.root_key() => RootKey::generate(),
+            // Every standby opens the keyring under the live root key.
+            _ => live.root_key().clone(),
+        };
+        let keyring = (keyring.as_ref().unwrap_or(archived)).with_root_key(root_key);
         restored.barrier = Barrier::new(keyring).map_err(decryption_failed)?;
     }
     let mut shares = archived_shares;
@@ -73,10 +84,10 @@ pub(super) async fn kept_keys(
 }
 
 /// The archived keyring with the live one's restrictions on batch tokens; `None` if it has them.
-fn with_revocation(live: &Keyring, archived: &Keyring) -> Option<Keyring> {
+fn with_revocation(live: &Keyring, archived: &Keyring, is_exposed: bool) -> Option<Keyring> {
     let (now, then) = (live.batch_tokens, archived.batch_tokens);
-    if 0 < now.term_min && !live.shares_key_with(archived, now.term_min) {
-        // The snapshot predates the revocation, so none of its keys may vouch for a token.
+    if is_exposed || live.has_revoked_since(archived) {
+        // None of the snapshot's keys may vouch for a token.
         let mut keyring = archived.with_next_term(rfc3339(SystemTime::now()));
         keyring.batch_tokens = BatchTokens {
             term_min: keyring.active_term(),

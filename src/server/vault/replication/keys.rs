@@ -5,10 +5,10 @@ use serde::{Deserialize, Serialize};
 use super::Replication;
 use super::scope::local_entries;
 use super::state::{Blob, to_json};
-use crate::barrier::{Barrier, RootKey, UPGRADES, UnsealKey};
+use crate::barrier::{Barrier, KEYRING_PATH, ROOT_KEY_PATH, RootKey, UPGRADES, UnsealKey};
 use crate::logical::bad;
 use crate::vault::Result;
-use crate::vault::auto_seal::emergency::{self, EMERGENCY_KEY};
+use crate::vault::auto_seal::emergency;
 use crate::vault::auto_seal::{Shares, put_seal_under};
 use crate::vault::seal::handover::handover;
 use crate::vault::storage::dr::Role;
@@ -88,15 +88,26 @@ impl Keys {
                 _ => batch.put_plain(key, stored.to_vec()),
             }
         }
-        let (old, new) = (
-            session.unsealed.barrier.keyring().root_key(),
-            barrier.keyring().root_key(),
-        );
-        // After emergency unseal is disabled, the old root key must not lead to the new one.
-        let is_exposed = !self.emergency_unseal && session.stored(EMERGENCY_KEY).await?.is_some();
-        if old != new && !is_exposed {
+        let (held, keyring) = (&session.unsealed, barrier.keyring());
+        let (old, new) = (held.barrier.keyring().root_key(), keyring.root_key());
+        let share_key = UnsealKey::from_slice(&self.share_key.0).map_err(decryption_failed)?;
+        let own = share_counts(session).await?;
+        // Disabling emergency unseal revokes, and the old root key must not lead to the new one.
+        let may_be_exposed = own.is_auto() && keyring.has_revoked_since(held.barrier.keyring());
+        if old != new && !may_be_exposed {
             let (path, key) = handover(old)?;
             batch.put_plain(&path, key.seal_root_key(new));
+        }
+        let is_wrapped = own.is_auto()
+            && old == new
+            && held.unseal_key.matches(share_key.as_bytes())
+            && (own.secret_shares, own.secret_threshold) == (self.shares, self.threshold);
+        // The primary may have enabled it because the key service is lost here too.
+        if is_wrapped && self.emergency_unseal {
+            batch.put_plain(KEYRING_PATH, keyring.seal());
+            batch.put(ROOT_KEY_PATH, &keyring.root_key_entry());
+            emergency::put(&mut batch, new, &share_key);
+            return Ok(batch);
         }
         let config = SealConfig::shamir(self.shares, self.threshold);
         let seal = replication.seal.seal_in_use(session).await?;
@@ -105,7 +116,6 @@ impl Keys {
         if (seal.is_none() || is_first_copy) && !config.is_sound() {
             return bad(NO_SHARES);
         }
-        let share_key = UnsealKey::from_slice(&self.share_key.0).map_err(decryption_failed)?;
         let shares = Shares {
             key: &share_key,
             config: &config,

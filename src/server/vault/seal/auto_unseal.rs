@@ -246,18 +246,16 @@ impl Seal {
     pub(crate) async fn archive_seal(&self, session: &Session) -> Result<ArchiveSeal> {
         let stored = session.stored(STORED_ROOT_KEY_PATH).await?;
         let has_opened = |seal: &&Wrapper| stored.as_deref().is_some_and(|it| seal.has_opened(it));
-        if let Some(seal) = self.seals().iter().find(has_opened) {
-            return Ok(ArchiveSeal::Auto(seal.clone(), Handle::current()));
-        }
         let key = &session.unsealed.unseal_key;
+        let is_enabled = emergency::is_enabled(&*session.reader, &session.unsealed).await?;
+        let fallback = is_enabled.then(|| emergency::derived_key(key));
+        if let Some(seal) = self.seals().iter().find(has_opened) {
+            return Ok(ArchiveSeal::Auto(seal.clone(), Handle::current(), fallback));
+        }
         match self.seal_in_use(session).await {
-            Ok(Some(seal)) => Ok(ArchiveSeal::Auto(seal, Handle::current())),
+            Ok(Some(seal)) => Ok(ArchiveSeal::Auto(seal, Handle::current(), fallback)),
             Ok(None) => Ok(ArchiveSeal::Shamir(key.clone())),
-            // Backups must go on while the key service is lost.
-            Err(_) if lock(&self.auto_seal).is_emergency => {
-                Ok(ArchiveSeal::Shamir(emergency::derived_key(key)))
-            }
-            Err(error) => Err(error),
+            Err(error) => fallback.map(ArchiveSeal::Shamir).ok_or(error),
         }
     }
 
@@ -311,6 +309,7 @@ impl Seal {
         let recovery_key = unwrapped.recovery_key(local.as_ref()).await?;
         let _guard = self.transition.lock().await;
         if self.storage.is_sealed() && self.may_auto_unseal() {
+            lock(&self.state).wants_emergency = false;
             self.open(recovery_key).await?;
             lock(&self.state).progress = None;
         }

@@ -27,7 +27,10 @@ const SHARE_BYTES_MIN: usize = 16;
 const SHARE_BYTES_MAX: usize = KEY_BYTES + 1;
 
 const NO_EMERGENCY_UNSEAL: &str = "emergency unseal is not enabled in this node's storage: it \
-     must be enabled at sys/config/emergency-unseal while the cluster is unsealed";
+     must be enabled at sys/config/emergency-unseal while the cluster is unsealed. If this node \
+     was down then, open the others and move them to a new seal, and it will follow";
+const OUTDATED_EMERGENCY_UNSEAL: &str = "the recovery keys no longer open this storage, because \
+     OpenBao or an older version replaced its root key: unseal it with its seal";
 
 impl Seal {
     /// With `emergency`, the shares are recovery keys that stand in for the key service.
@@ -56,7 +59,7 @@ impl Seal {
         }
         if self.storage.is_sealed() {
             check_length(&share)?;
-            // The cluster may have enabled it while this node was away.
+            // A node that missed a change of keys opens the cluster's storage instead of its own.
             let is_outdated = lock(&self.state).absence.seal().is_some();
             let stored = self.backend.local().value(EMERGENCY_KEY).await?;
             if emergency && stored.is_none() && !is_outdated {
@@ -233,6 +236,7 @@ impl Seal {
                 lock(&self.auto_seal).is_emergency = is_emergency;
                 Ok((unsealed, peer_keys))
             }
+            Err(OpenError::WrongRootKey) if is_emergency => bad(OUTDATED_EMERGENCY_UNSEAL),
             Err(OpenError::WrongRootKey) => bad("Unseal failed, invalid key"),
             Err(OpenError::Other(error)) => Err(error),
         }
