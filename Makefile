@@ -9,7 +9,7 @@
 #
 # Longer runs: jepsen, sim, model, mutants, cargo-mutants, loom, kills, faults, archive, bench,
 # scale, fuzz, openapi, differential, kubernetes, compat, histories, unsafe, dist-test, chart,
-# monitoring. Each is described below.
+# monitoring, vault. Each is described below.
 
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
@@ -264,6 +264,12 @@ dr: server harness
 ## The commands of docs/operating/disaster-recovery.md, with Vault's CLI. Needs micromamba.
 dr-runbook: server $(VENV)/installed $(TOOLS)/vault/bin/vault
 	PATH=$(CURDIR)/$(TOOLS)/vault/bin:$$PATH $(PYTEST) tests/clients/test_dr_runbook.py
+
+## Import from a real Vault, the way back to it, and its file storage. Needs micromamba.
+.PHONY: vault
+vault: server $(VENV)/installed $(TOOLS)/vault/bin/vault
+	IMPORT_SOURCE=vault PATH=$(CURDIR)/$(TOOLS)/vault/bin:$$PATH \
+	    $(PYTEST) tests/clients/test_import.py tests/clients/test_real_vault.py
 
 $(TOOLS)/vault/bin/vault:
 	micromamba create -y -p $(CURDIR)/$(TOOLS)/vault --override-channels -c conda-forge vault=2.0.1 jq

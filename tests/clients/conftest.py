@@ -10,7 +10,7 @@ from described import assert_described
 from servers import KIND, Bao, Cluster, Tls
 
 # These run only when named, by their own make targets.
-collect_ignore = ["deployment", "test_dr_runbook.py", "test_real_kubernetes.py"]
+collect_ignore = ["deployment", "test_dr_runbook.py", "test_real_kubernetes.py", "test_real_vault.py"]
 
 # Files with few tests that each run long.
 LONG = ("conformance", "differential", "interrupted_restores", "keyring", "openapi", "recordings")

@@ -1,10 +1,14 @@
 """A storage path that holds another program's or storage type's data looked uninitialized."""
 
+import base64
+import json
 import shutil
 import subprocess
 
 import pytest
+from moved_vault import FIXTURE
 from servers import Cluster, Node, program_of
+from snapshots import entries
 from test_ha_only import SharedNode
 from test_migration import migrate, raft
 
@@ -13,7 +17,7 @@ pytestmark = pytest.mark.beyond_openbao("opens its own directories")
 REMEDIES = {
     "openbao-raft": "snapshot restore",
     "openbao-pebbledb": "bao operator migrate",
-    "vault-file": "vault operator migrate",
+    "vault-file": 'storage_source "file"',
     "holdfast-raft": "holdfast operator migrate",
     "holdfast-file": "holdfast operator migrate",
 }
@@ -84,9 +88,10 @@ def test_every_use_is_refused_and_changes_nothing(directories, tmp_path, name, k
     texts = [
         refusal("server", f"-config={config}"),
         refusal("operator", "diagnose", f"-config={config}"),
-        migrate(tmp_path, source, code=1),
         migrate(tmp_path, destination + address, code=1),
     ]
+    if (name, kind) != ("vault-file", "file"):
+        texts.append(migrate(tmp_path, source, code=1))
     if kind == "raft":
         texts += [refusal("wal", "repair", path), refusal("operator", "recover", "-apply", path)]
         elections = stanza("file", other) + stanza("raft", path, "ha_storage")
@@ -125,3 +130,22 @@ def test_migration_within_one_directory_is_accepted(tmp_path):
     node = SharedNode("n1", tmp_path, stanza("file", tmp_path / "n1" / "data"), elects=False)
     initialize(node)
     migrate(tmp_path, stanza("file", node.data, "storage_source") + raft("destination", node))
+
+
+def test_file_storage_of_vault_migrates_and_stays_unchanged(fresh_cluster, tmp_path):
+    old, node = tmp_path / "old", fresh_cluster(1, formed=False).nodes[0]
+    for key, value in entries(FIXTURE.read_bytes()).items():
+        file = (old / key).with_name("_" + key.rsplit("/", 1)[-1])
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_text(json.dumps({"Value": base64.b64encode(value).decode()}))
+    (old / "core" / "_cut-off").touch()
+    config = stanza("file", old, "storage_source") + raft("destination", node)
+    (old / "core" / "_damaged").write_text('{"Value":"AAA')
+    assert "core/_damaged: not an entry" in migrate(tmp_path, config, code=1)
+    (old / "core" / "_damaged").unlink()
+    before = listing(old)
+    migrate(tmp_path, config)
+    assert listing(old) == before
+    vault = json.loads(FIXTURE.with_suffix(".json").read_text())
+    node.start().unseal(vault["keys"])
+    assert "flat/" in node.read("sys/mounts", vault["tokens"]["root"])

@@ -17,7 +17,7 @@ const JOURNAL: &str = "import.json";
 const SNAPSHOT: &str = "final.snap";
 
 /// The step that comes next.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, PartialOrd, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Phase {
     Sealing,
@@ -32,6 +32,9 @@ pub(super) struct Journal {
     #[serde(skip)]
     folder: PathBuf,
     pub phase: Phase,
+    /// The source's index at the final snapshot, in the run that took it.
+    #[serde(skip)]
+    pub index: Option<u64>,
     /// The time of the final snapshot.
     pub taken: String,
     pub is_from_vault: bool,
@@ -74,11 +77,12 @@ impl Journal {
         folder: &Path,
         source: Source,
         target: Target,
-        (inventory, is_from_vault): (Value, bool),
+        (index, inventory, is_from_vault): (u64, Value, bool),
     ) -> anyhow::Result<Self> {
         let mut journal = Self {
             folder: folder.to_owned(),
             phase: Phase::Sealing,
+            index: Some(index),
             taken: chrono::Utc::now().to_rfc3339_opts(chrono::SecondsFormat::Secs, true),
             is_from_vault,
             source,
@@ -87,6 +91,10 @@ impl Journal {
         };
         journal.advance(Phase::Sealing)?;
         Ok(journal)
+    }
+
+    pub fn discard(&self) -> anyhow::Result<()> {
+        Self::begin(&self.folder).map(drop)
     }
 
     pub fn snapshot(&self) -> PathBuf {

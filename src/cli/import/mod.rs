@@ -7,6 +7,7 @@ mod journal;
 mod source;
 mod target;
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
@@ -41,6 +42,8 @@ const QUIET: Duration = Duration::from_millis(200);
 const SNAPSHOT_ATTEMPTS: usize = 10;
 /// For sealing the source and an election on the target.
 const PAUSE_FIXED: Duration = Duration::from_secs(3);
+const UNFINISHED: &str = "the import is unfinished: keep the clients held and run the command \
+                          again, or unseal the source to go back";
 
 #[derive(Args, Debug)]
 pub(super) struct Import {
@@ -76,40 +79,26 @@ pub(super) async fn run(flags: &Import) -> anyhow::Result<()> {
     let from = flags.source.client()?.with_token(&token);
     let to = flags.target.client()?;
     let (mut journal, keys, begun) = match interrupted(flags, &from, &to).await? {
-        Some(journal) => {
-            eprintln!(
-                "the source is sealed: continuing the import of its snapshot of {}",
-                journal.taken
-            );
-            ensure!(
-                !flags.dry_run,
-                "run the command without -dry-run to finish it"
-            );
-            let keys = read_keys(journal.source.key_count)?;
-            survey(&journal.snapshot(), &keys).await?;
-            confirm(flags, "If no client has written to the source since then")?;
-            (journal, keys, None)
+        Some((journal, is_sealed)) => {
+            let keys = resume(flags, &journal, is_sealed).await;
+            (journal, keys.context(UNFINISHED)?, None)
         }
         None => {
             let (source, target, keys) = rehearse(flags, &from, &to).await?;
             if flags.dry_run {
                 return Ok(());
             }
-            confirm(
-                flags,
-                "Hold all clients of the source now. When they are held",
-            )?;
+            if !flags.yes {
+                confirm("Hold all clients of the source now. When they are held")?;
+            }
             let begun = Instant::now();
-            let taken = take_final_snapshot(flags, &from, (source, target, &keys)).await;
+            let taken = take_final_snapshot(flags, &from, &to, (source, target, &keys)).await;
             let journal = taken.context("nothing was changed, and the source still serves")?;
             (journal, keys, Some(begun))
         }
     };
     let moved = cut_over(&mut journal, &from, &to, &keys).await;
-    moved.context(
-        "the import is unfinished: keep the clients held and run the command again, or unseal \
-         the source to go back",
-    )?;
+    moved.context(UNFINISHED)?;
     if let Some(begun) = begun {
         println!("The cutover took {:.1} s.", begun.elapsed().as_secs_f64());
     }
@@ -119,11 +108,12 @@ pub(super) async fn run(flags: &Import) -> anyhow::Result<()> {
 }
 
 /// The journal of an earlier run that has begun to seal the source, unless the source serves again.
+/// Also returns whether the source is known to be sealed.
 async fn interrupted(
     flags: &Import,
     from: &Client,
     to: &Client,
-) -> anyhow::Result<Option<Journal>> {
+) -> anyhow::Result<Option<(Journal, bool)>> {
     let Some(journal) = Journal::read(&flags.work_dir)? else {
         return Ok(None);
     };
@@ -134,7 +124,33 @@ async fn interrupted(
         journal.source.address,
         journal.target.address
     );
-    Ok((!journal.source.serves(from).await?).then_some(journal))
+    match journal.source.serves(from).await? {
+        Some(true) if Phase::Restored <= journal.phase => bail!(
+            "the source serves again after it was imported, so both clusters may hold new \
+             writes. Seal the source to keep the target, or use another -work-dir to replace \
+             the target's data"
+        ),
+        Some(true) => Ok(None),
+        serves => Ok(Some((journal, serves.is_some()))),
+    }
+}
+
+async fn resume(flags: &Import, journal: &Journal, is_sealed: bool) -> anyhow::Result<Keys> {
+    let state = if is_sealed {
+        "is sealed"
+    } else {
+        "does not answer"
+    };
+    let taken = &journal.taken;
+    eprintln!("the source {state}: continuing the import of its snapshot of {taken}");
+    ensure!(!flags.dry_run, "-dry-run cannot finish it");
+    let keys = read_keys(journal.source.key_count)?;
+    survey(&journal.snapshot(), &keys).await?;
+    // A source that does not answer here may still serve its clients.
+    if journal.phase != Phase::Done && !(flags.yes && is_sealed) {
+        confirm("If the source is sealed or stopped, and no client has written to it since then")?;
+    }
+    Ok(keys)
 }
 
 /// Changes neither side.
@@ -214,6 +230,7 @@ fn check_support(flags: &Import, items: &Value) -> anyhow::Result<()> {
 async fn take_final_snapshot(
     flags: &Import,
     from: &Client,
+    to: &Client,
     (source, target, keys): (Source, Target, &Keys),
 ) -> anyhow::Result<Journal> {
     let path = Journal::begin(&flags.work_dir)?;
@@ -224,11 +241,13 @@ async fn take_final_snapshot(
         let (inventory, ()) = tokio::join!(inventory(&active), tokio::time::sleep(QUIET));
         download(&active, "", &path).await?;
         let survey = survey(&path, keys).await?;
+        let is_ready = !target.is_replaced(to).await.context("target")?;
+        ensure!(is_ready, "the target was sealed or initialized meanwhile");
         if source::index(&active).await? == before {
             if !keys.is_empty() {
                 check_support(flags, &survey.unsupported)?;
             }
-            let found = (inventory?, survey.is_from_vault);
+            let found = (before, inventory?, survey.is_from_vault);
             return Journal::create(&flags.work_dir, source, target, found);
         }
         eprintln!("the source has changed; taking another snapshot");
@@ -244,13 +263,22 @@ async fn cut_over(
 ) -> anyhow::Result<()> {
     if journal.phase == Phase::Sealing {
         eprintln!("sealing the source");
-        for address in journal.source.seal(from).await? {
+        let Some(unsealed) = journal.source.seal(from, journal.index).await? else {
+            journal.discard()?;
+            bail!(
+                "the source changed after the final snapshot, so nothing was restored: first \
+                 unseal any sealed standbys, and check that every client is held"
+            );
+        };
+        for address in unsealed {
             eprintln!("{address} cannot be sealed. It has no quorum; stop it when convenient");
         }
         journal.advance(Phase::Restoring)?;
     }
-    // Once clients may have written to the target, it must never be restored again.
-    if journal.phase == Phase::Restoring {
+    // Once clients may have written to the target, it must never be restored again. But one that
+    // still has an id of its own was only sealed when an earlier run looked.
+    let has_own_id = journal.target.cluster_id != journal.source.cluster_id;
+    if journal.phase == Phase::Restoring || (journal.phase == Phase::Restored && has_own_id) {
         if !journal.target.is_replaced(to).await? {
             eprintln!("restoring the snapshot");
             let restored = send_archive(to, &journal.snapshot(), true, false).await;
@@ -339,11 +367,21 @@ fn read_line() -> io::Result<Zeroizing<String>> {
     Ok(line)
 }
 
-fn confirm(flags: &Import, condition: &str) -> anyhow::Result<()> {
-    if !flags.yes {
-        eprintln!("{condition}, type yes:");
-        let answer = read_line().context("read the answer")?;
-        ensure!(answer.trim() == "yes", "canceled: nothing was changed");
+fn confirm(condition: &str) -> anyhow::Result<()> {
+    eprintln!("{condition}, type yes:");
+    let answer = read_line().context("read the answer")?;
+    ensure!(answer.trim() == "yes", "canceled");
+    Ok(())
+}
+
+/// The command seals and unseals each node, which it cannot do through a load balancer.
+fn check_distinct<'a>(addresses: impl Iterator<Item = &'a String>) -> anyhow::Result<()> {
+    let mut seen = BTreeSet::new();
+    for address in addresses.filter(|address| !address.is_empty()) {
+        ensure!(
+            seen.insert(address),
+            "several nodes have the api_addr {address}: give each its own"
+        );
     }
     Ok(())
 }

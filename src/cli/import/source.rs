@@ -8,7 +8,7 @@ use hyper::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::get;
+use super::{check_distinct, get};
 use crate::cli::client::Client;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -20,6 +20,7 @@ const POLL: Duration = Duration::from_millis(50);
 pub(super) struct Source {
     pub address: String,
     pub seal_type: String,
+    pub cluster_id: Value,
     /// How many unseal keys open it; zero under an auto seal.
     pub key_count: u64,
     pub nodes: Vec<Node>,
@@ -61,22 +62,18 @@ impl Source {
         );
         let members = get(client, "sys/storage/raft/configuration").await?;
         let known = get(client, "sys/ha-status").await?;
-        let node = |server: &Value| {
+        // A member that is sealed or down has no known API address.
+        let address = |server: &Value| {
             let cluster_address = format!("https://{}", server["address"].as_str()?);
             let mut nodes = known["data"]["nodes"].as_array()?.iter();
             let node = nodes.find(|node| node["cluster_address"] == cluster_address)?;
-            Some(Node {
-                address: node["api_address"].as_str()?.to_owned(),
-                is_voter: server["voter"] == true,
-            })
+            Some(node["api_address"].as_str()?.to_owned())
         };
-        let servers = members["data"]["config"]["servers"].as_array();
-        // A member that is sealed or down has no known API address.
-        let unknown = |server: &Value| Node {
-            address: String::new(),
+        let node = |server: &Value| Node {
+            address: address(server).unwrap_or_default(),
             is_voter: server["voter"] == true,
         };
-        let servers = servers.into_iter().flatten();
+        let servers = members["data"]["config"]["servers"].as_array();
         let seal_type = status["type"].as_str().unwrap_or_default().to_owned();
         let source = Self {
             address: client.address(),
@@ -85,8 +82,10 @@ impl Source {
                 .filter(|_| seal_type == "shamir")
                 .unwrap_or(0),
             seal_type,
-            nodes: (servers.map(|it| node(it).unwrap_or_else(|| unknown(it)))).collect(),
+            cluster_id: status["cluster_id"].clone(),
+            nodes: servers.into_iter().flatten().map(node).collect(),
         };
+        check_distinct(source.nodes.iter().map(|node| &node.address))?;
         let states = source.states(client).await?;
         ensure!(
             !source.has_quorum(&states, |state| state == State::Unreachable),
@@ -102,17 +101,23 @@ impl Source {
         client.at(&self.nodes[position].address)
     }
 
-    /// Whether it has an active node, or enough unsealed voters to elect one.
-    pub async fn serves(&self, client: &Client) -> anyhow::Result<bool> {
+    /// Whether it has enough unsealed voters for an active node; `None` if too few answer.
+    pub async fn serves(&self, client: &Client) -> anyhow::Result<Option<bool>> {
         let states = self.states(client).await?;
-        Ok(self.has_quorum(&states, |state| {
-            matches!(state, State::Active | State::Standby)
-        }))
+        let is_unsealed = |state| matches!(state, State::Active | State::Standby);
+        let serves = self.has_quorum(&states, is_unsealed);
+        let may_serve = self.has_quorum(&states, |state| state != State::Sealed);
+        Ok((serves == may_serve).then_some(serves))
     }
 
     /// Seals nodes until no quorum is left. Returns the standbys that refuse: those of Vault can
-    /// be sealed only while they are active.
-    pub async fn seal(&self, client: &Client) -> anyhow::Result<Vec<&str>> {
+    /// be sealed only while they are active. Returns `None`, and leaves the active node unsealed,
+    /// if its log has moved past `expected`.
+    pub async fn seal(
+        &self,
+        client: &Client,
+        mut expected: Option<u64>,
+    ) -> anyhow::Result<Option<Vec<&str>>> {
         let (deadline, mut last_error) = (Instant::now() + SEALING_TIMEOUT, None);
         // Standbys go first, so that none takes over.
         for wanted in [State::Standby, State::Active].into_iter().cycle() {
@@ -122,9 +127,18 @@ impl Source {
                 let nodes = nodes.filter(move |(_, state)| **state == wanted);
                 nodes.map(|(node, _)| node.address.as_str())
             };
+            // Only the first active node is compared, because an election moves the index too.
+            if let (State::Active, Some(active)) = (wanted, with(State::Active).next())
+                && let Some(expected) = expected.take()
+                && index(&client.at(active)?)
+                    .await
+                    .is_ok_and(|it| it != expected)
+            {
+                return Ok(None);
+            }
             let may_serve = self.has_quorum(&states, |state| state != State::Sealed);
             if !may_serve && !states.contains(&State::Active) {
-                return Ok(with(State::Standby).collect());
+                return Ok(Some(with(State::Standby).collect()));
             } else if deadline <= Instant::now() {
                 break;
             }
@@ -152,13 +166,16 @@ impl Source {
             if node.address.is_empty() {
                 return Ok(State::Unreachable);
             }
-            let node = client.at(&node.address)?;
+            // Another cluster may answer at that address, and must not get the token.
+            let node = client.at(&node.address)?.with_token("");
             let health = node.exchange(Method::GET, "sys/health", &Value::Null);
             let health = tokio::time::timeout(PROBE_TIMEOUT, health).await;
             let json = health.ok().and_then(Result::ok).map(|reply| reply.json);
             let flag = |name| json.as_ref().and_then(|json| json[name].as_bool());
+            let is_own = (json.as_ref()).is_some_and(|it| it["cluster_id"] == self.cluster_id);
             anyhow::Ok(match (flag("sealed"), flag("standby")) {
                 (Some(true), _) => State::Sealed,
+                _ if !is_own => State::Unreachable,
                 (Some(false), Some(true)) => State::Standby,
                 (Some(false), Some(false)) => State::Active,
                 _ => State::Unreachable,

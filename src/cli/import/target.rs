@@ -8,7 +8,7 @@ use hyper::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{Keys, get, inventory};
+use super::{Keys, check_distinct, get, inventory};
 use crate::cli::client::Client;
 
 const BUILT_IN: [&str; 4] = ["auth/token/", "cubbyhole/", "identity/", "sys/"];
@@ -24,7 +24,7 @@ pub(super) struct Target {
     /// The mounts that an operator enabled.
     pub mounts: Vec<String>,
     /// Before the import; `Null` if it was not initialized.
-    cluster_id: Value,
+    pub cluster_id: Value,
 }
 
 impl Target {
@@ -56,23 +56,30 @@ impl Target {
             .collect();
         // Only the active node has heard from every member.
         let leader = get(client, "sys/leader").await?;
-        let active = client.at(leader["leader_address"].as_str().unwrap_or_default())?;
+        let member = async |address: &Value| {
+            let node = client.at(address.as_str().unwrap_or_default())?;
+            let seen = get(&node.with_token(""), "sys/seal-status").await?;
+            ensure!(
+                seen["cluster_id"] == status["cluster_id"] && seen["sealed"] == false,
+                "{address} is sealed or belongs to another cluster"
+            );
+            Ok(node)
+        };
+        let reachable = "every node must be unsealed and reachable at its api_addr, or removed";
+        let active = member(&leader["leader_address"]).await.context(reachable)?;
         let members = get(&active, "sys/ha-status").await?;
         target.nodes.clear();
         for node in members["data"]["nodes"].as_array().into_iter().flatten() {
+            let checked = member(&node["api_address"]).await;
+            checked.with_context(|| format!("{reachable}; {} is not", node["hostname"]))?;
             let address = node["api_address"].as_str().unwrap_or_default();
-            let checking = async { get(&client.at(address)?, "sys/seal-status").await };
-            ensure!(
-                checking.await.is_ok_and(|status| status["sealed"] == false),
-                "the node {} must be unsealed and reachable at its api_addr, or removed",
-                node["hostname"]
-            );
             target.nodes.push(address.to_owned());
         }
+        check_distinct(target.nodes.iter())?;
         Ok(target)
     }
 
-    /// Whether an earlier run's restore took effect. A foreign snapshot seals the nodes.
+    /// Whether a restore may have taken effect. It seals the nodes, but so does a restart.
     pub async fn is_replaced(&self, client: &Client) -> anyhow::Result<bool> {
         let status = get(client, "sys/seal-status").await?;
         let is_other = status["sealed"] == true || status["cluster_id"] != self.cluster_id;
@@ -118,7 +125,12 @@ async fn unseal(node: &Client, keys: &Keys) -> anyhow::Result<()> {
     let shares = keys.iter().map(|key| json!({"key": key.as_str()}));
     for body in std::iter::once(json!({"reset": true})).chain(shares) {
         let sent = node.call(Method::PUT, "sys/unseal", &body).await;
-        sent.with_context(|| format!("unseal {}", node.address()))?;
+        sent.with_context(|| {
+            format!(
+                "unseal {} (if it restarted before the restore, unseal it with its own keys)",
+                node.address()
+            )
+        })?;
     }
     Ok(())
 }

@@ -1,0 +1,284 @@
+"""`operator import` from a real server, and the way back. `make vault` runs these against Vault."""
+
+import itertools
+import json
+import os
+import re
+import signal
+import threading
+
+import pytest
+import requests
+from identities import Double
+from replicas import post, read, restart
+from runbooks import Runbook, holdfast
+from servers import program_of
+from test_auto_unseal import configure, initialize, static
+from waiting import await_that
+
+pytestmark = pytest.mark.beyond_openbao("a command of holdfast")
+
+SOURCE = os.environ.get("IMPORT_SOURCE", "openbao")
+
+
+class Clients:
+    """Writes through one node from two threads, and remembers what was acknowledged."""
+
+    def __init__(self, token):
+        self.token, self.acknowledged, self.numbers = token, set(), itertools.count()
+
+    def release(self, node):
+        self.held, before = threading.Event(), len(self.acknowledged)
+        self.threads = [threading.Thread(target=self.run, args=[node], daemon=True) for _ in "ab"]
+        for thread in self.threads:
+            thread.start()
+        await_that("writes", lambda: before + 20 <= len(self.acknowledged))
+
+    def run(self, node):
+        while not self.held.wait(0.01):
+            name = str(next(self.numbers))
+            try:
+                if node.request("PUT", f"kv/load/{name}", self.token, json={"a": 1}).ok:
+                    self.acknowledged.add(name)
+            except requests.RequestException:
+                pass
+
+    def hold(self):
+        self.held.set()
+        for thread in self.threads:
+            thread.join()
+
+    def assert_none_lost(self, cluster):
+        assert self.acknowledged <= set(read(cluster, "kv/load?list=true")["keys"])
+
+
+@pytest.fixture
+def source(fresh_cluster):
+    cluster = fresh_cluster(1, kind=SOURCE)
+    cluster.mount_kv()
+    post(cluster, "kv/secret", a=1)
+    return cluster
+
+
+def run_import(source, target, tmp_path, *flags, code=0, keys=None):
+    lines = [source.root_token, *(source.keys[:3] if keys is None else keys), ""]
+    command = ["operator", "import", f"-from={source.nodes[0].address}", "-yes", *flags]
+    command.append(f"-work-dir={tmp_path / 'work'}")
+    options = {"token": target.root_token or "", "stdin": "\n".join(lines), "code": code}
+    return holdfast(*command, node=target.nodes[0], **options)
+
+
+def login(cluster, credentials):
+    url = f"{cluster.await_active().address}/v1/auth/approle/login"
+    return requests.post(url, json=credentials, timeout=30).json()["auth"]["client_token"]
+
+
+def test_runbook_moves_three_nodes_under_load_and_back(fresh_cluster, tmp_path):
+    source, target = fresh_cluster(formed=False, kind=SOURCE), fresh_cluster()
+    for node in source.nodes:
+        # OpenBao's default, with which its standbys can be sealed.
+        node.config.write_text(node.config.read_text().replace("disable_standby_reads = true", ""))
+    source.form().mount_kv()
+    active = source.await_active()
+    for number in range(100):
+        body = {"value": "x" * 100_000}
+        active.request("PUT", f"kv/bulk/{number}", source.root_token, json=body).raise_for_status()
+    post(source, "sys/auth/approle", type="approle")
+    post(source, "auth/approle/role/app", token_policies="default")
+    role = await_that(
+        "the role", lambda: active.read("auth/approle/role/app/role-id", source.root_token)
+    )
+    credentials = {**role, **post(source, "auth/approle/role/app/secret-id")["data"]}
+    credentials = {name: credentials[name] for name in ("role_id", "secret_id")}
+    runbook = Runbook(
+        "from-vault.md",
+        tmp_path,
+        BAO_ADDR=target.nodes[1].address,
+        BAO_TOKEN=target.root_token,
+        HOLDFAST_FROM_TOKEN=source.root_token,
+        SOURCE=source.nodes[1].address,
+    )
+    clients, keys = Clients(source.root_token), "".join(f"{key}\n" for key in source.keys[:3])
+    clients.release(active)
+    assert "from 3 nodes to 3. Expect a pause" in runbook.run("Rehearse", stdin=keys)
+
+    process = runbook.start("Cut over")
+    process.stdin.write(keys)
+    process.stdin.flush()
+    assert any("type yes" in line for line in iter(process.stdout.readline, ""))
+    clients.hold()
+    output, _ = process.communicate("yes\n", timeout=180)
+    assert process.returncode == 0, output
+    print(re.search(r"The cutover took .*", output)[0])
+    assert ("-format=vault" in output) == (SOURCE == "vault")
+    assert 200 not in [node.health() for node in source.nodes]
+
+    target.root_token = source.root_token
+    clients.assert_none_lost(target)
+    token = login(target, credentials)
+    post(target, "sys/mounts/new", type="kv-v2")
+    post(target, "new/data/a", data={"a": 1})
+    clients.release(target.nodes[2])
+    clients.hold()
+
+    runbook.run("Going back", 0, FORMAT=SOURCE, BAO_TOKEN=source.root_token)
+    target.stop_all()
+    for node in source.nodes:
+        node.unseal(source.keys[:3])
+    tokens = {"VAULT_TOKEN": source.root_token, "BAO_TOKEN": source.root_token}
+    runbook.run(
+        "Going back", 1, CLI=program_of(SOURCE), SOURCE=source.await_active().address, **tokens
+    )
+    await_that(
+        "the restore", lambda: source.await_active().read("new/data/a", source.root_token)["data"]
+    )
+    for node in source.standbys():
+        node.kill()
+        node.start().unseal(source.keys[:3])
+    await_that("the new mount", lambda: read(source, "new/data/a")["data"] == {"a": 1})
+    await_that("every write", lambda: clients.assert_none_lost(source) is None)
+    assert login(source, credentials)
+    assert source.await_active().read("auth/token/lookup-self", token)["policies"] == ["default"]
+    assert sum(map(len, runbook.blocks.values())) == 4, "the runbook has other commands"
+
+
+def test_refusals_change_neither_side(source, fresh_cluster, tmp_path):
+    target = fresh_cluster(1)
+
+    def refused(*flags, **options):
+        output = run_import(source, target, tmp_path, *flags, code=1, **options)
+        assert source.nodes[0].health() == target.nodes[0].health() == 200
+        assert not any(secret in output for secret in [source.root_token, *source.keys])
+        return output
+
+    assert "do not open" in refused(keys=target.keys[:3])
+    assert "unseal key 2 of 3 is missing" in refused(keys=source.keys[:1])
+    post(source, "sys/mounts/ssh", type="ssh")
+    output = refused()
+    assert 'not supported: ssh secrets engine "ssh/"' in output and "-allow-unsupported" in output
+    target.mount_kv("precious")
+    assert "including precious/" in refused("-allow-unsupported")
+    clients = Clients(source.root_token)
+    clients.release(source.nodes[0])
+    assert "hold every client" in refused("-allow-unsupported", "-overwrite")
+    clients.hold()
+    run_import(source, target, tmp_path, "-allow-unsupported", "-overwrite")
+    target.root_token = source.root_token
+    clients.assert_none_lost(target)
+
+
+@pytest.mark.parametrize("moment", ["sealing the source", "restoring the snapshot", "restored"])
+def test_interrupted_import_is_finished_by_another_run(source, fresh_cluster, tmp_path, moment):
+    target, journal = fresh_cluster(2), tmp_path / "holdfast-import" / "import.json"
+    runbook = Runbook(
+        "from-vault.md",
+        tmp_path,
+        BAO_ADDR=target.nodes[0].address,
+        BAO_TOKEN=target.root_token,
+        HOLDFAST_FROM_TOKEN=source.root_token,
+        SOURCE=source.nodes[0].address,
+    )
+    answers = "".join(f"{line}\n" for line in [*source.keys[:3], "yes"])
+    with runbook.start("Cut over") as process:
+        process.stdin.write(answers)
+        process.stdin.flush()
+        if moment == "restored":
+            await_that(
+                "a restore",
+                lambda: json.loads(journal.read_text())["phase"] in ("restored", "done"),
+            )
+        else:
+            assert any(moment in line for line in iter(process.stdout.readline, ""))
+        os.killpg(process.pid, signal.SIGKILL)
+    assert "Success!" in runbook.run("Cut over", stdin=answers)
+    target.root_token = source.root_token
+    post(target, "kv/secret", a=2)
+    assert "Success!" in runbook.run("Cut over", stdin=answers)
+    target.await_everywhere("kv/secret", {"a": 2})
+
+
+def advertise(node, address):
+    old, new = (f'api_addr = "{it}"' for it in (node.address, address))
+    node.config.write_text(node.config.read_text().replace(old, new))
+
+
+def test_rerun_trusts_neither_a_silent_source_nor_a_sealed_target(source, fresh_cluster, tmp_path):
+    target, journal = fresh_cluster(1), tmp_path / "work" / "import.json"
+    run_import(source, fresh_cluster(1), tmp_path)
+    state = json.loads(journal.read_text())
+    address, cluster_id = target.nodes[0].address, target.nodes[0].seal_status()["cluster_id"]
+    state["target"] |= {"address": address, "nodes": [address], "cluster_id": cluster_id}
+    # As if the run had ended between sealing the source and the restore.
+    journal.write_text(json.dumps(state | {"phase": "restoring"}))
+    source.nodes[0].kill()
+    assert "does not answer" in run_import(source, target, tmp_path, code=1)
+    source.nodes[0].start()
+    target.nodes[0].kill()
+    target.nodes[0].start()
+    assert "its own keys" in run_import(source, target, tmp_path, code=1)
+    target.nodes[0].unseal(target.keys[:3])
+    run_import(source, target, tmp_path)
+
+    target.root_token = source.root_token
+    post(target, "kv/new", a=1)
+    source.nodes[0].unseal(source.keys[:3])
+    assert "both clusters" in run_import(source, target, tmp_path, "-overwrite", code=1)
+    assert read(target, "kv/new") == {"a": 1}
+
+
+def test_write_while_the_standbys_are_sealed_stops_the_import(source, fresh_cluster, tmp_path):
+    target, node = fresh_cluster(1), source.nodes[0]
+
+    def relay(asked):
+        # The journal exists from the final snapshot on.
+        if (tmp_path / "work" / "import.json").exists():
+            node.request("PUT", "kv/late", source.root_token, json={"a": 1})
+        path, token = asked.path.removeprefix("/v1/"), asked.headers.get("x-vault-token")
+        answer = node.request(asked.method, path, token, params=asked.query, data=asked.body)
+        return answer.status_code, answer.content
+
+    with Double(relay) as proxy:
+        advertise(node, proxy.address)
+        restart(node, source.keys[:3])
+        await_that("the new address", lambda: proxy.address in str(read(source, "sys/ha-status")))
+        assert "changed after the final snapshot" in run_import(source, target, tmp_path, code=1)
+    assert node.health() == target.nodes[0].health() == 200
+
+
+def test_nodes_behind_one_address_are_refused(source, fresh_cluster, tmp_path):
+    target = fresh_cluster()
+    standby, other = target.standbys()
+    advertise(standby, other.address)
+    restart(standby, target.keys[:3])
+    await_that("one address", lambda: standby.address not in str(read(target, "sys/ha-status")))
+    assert "give each its own" in run_import(source, target, tmp_path, code=1)
+
+
+def test_uninitialized_node_is_a_target(source, fresh_cluster, tmp_path):
+    target = fresh_cluster(1, formed=False)
+    node = target.nodes[0].start()
+    run_import(source, target, tmp_path, "-dry-run")
+    assert node.health() == 501
+    run_import(source, target, tmp_path)
+    assert node.read("kv/secret", source.root_token) == {"a": 1}
+
+
+def test_auto_seal_needs_the_same_key_and_no_shares(fresh_cluster, tmp_path):
+    def sealed_by(key, **options):
+        cluster = fresh_cluster(1, formed=False, **options)
+        configure(cluster.nodes[0], static(key)).start()
+        return initialize(cluster)
+
+    # Vault has no static seal.
+    source, other, target = (
+        sealed_by("first", kind="openbao"),
+        sealed_by("other"),
+        sealed_by("first"),
+    )
+    assert "static seal and the target a shamir" in run_import(
+        source, fresh_cluster(1), tmp_path, code=1
+    )
+    assert "same seal key" in run_import(source, other, tmp_path, "-overwrite", code=1, keys=[])
+    post(source, "kv/only", a=1)
+    run_import(source, target, tmp_path, "-overwrite", keys=[])
+    assert target.nodes[0].read("kv/only", source.root_token) == {"a": 1}
