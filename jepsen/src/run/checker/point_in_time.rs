@@ -54,7 +54,10 @@ fn check_instant(op: &Op, adds: &[&Op]) -> Result<(), Finding> {
         if !is_held && add.is_ok() && add.end < recovered.before {
             return violation("a recovered instant lacks an earlier write", &[add, op]);
         } else if is_held && (recovered.after < add.start || add.outcome == Outcome::Fail) {
-            return violation("a recovered instant holds a later or failed write", &[add, op]);
+            return violation(
+                "a recovered instant holds a later or failed write",
+                &[add, op],
+            );
         }
     }
     match held.is_empty() {

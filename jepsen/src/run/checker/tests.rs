@@ -275,7 +275,10 @@ fn recovered_instant_holds_exactly_the_writes_before_it() {
     let history = |elements: &str| {
         let adds = "1 2 ok add 1; 3 7 ok add 2; 3 4 fail add 3; 8 9 ok add 4";
         let value = format!("{{'before':5,'after':6,'elements':{elements}}}");
-        recording("point-in-time", &format!("{adds}; 20 21 ok recover {value}"))
+        recording(
+            "point-in-time",
+            &format!("{adds}; 20 21 ok recover {value}"),
+        )
     };
     for legal in ["[[1,1]]", "[[1,2]]"] {
         assert!(point_in_time::PointInTime.check(&history(legal)).is_ok());

@@ -167,9 +167,14 @@ impl<'a> Walk<'a> {
 
     /// Runs `work` while a client writes through every node that serves and is not `held`. Also returns the
     /// cluster and number of each acknowledged write.
-    async fn amid_writes<T>(&self, held: Option<usize>, work: impl Future<Output = T>) -> (T, Vec<(usize, u64)>) {
+    async fn amid_writes<T>(
+        &self,
+        held: Option<usize>,
+        work: impl Future<Output = T>,
+    ) -> (T, Vec<(usize, u64)>) {
         let (operator, mut acknowledged) = (&self.operator, Vec::new());
-        let serving = (0..CLUSTERS.len()).filter(|&at| Some(at) != held && operator.cluster(at).serves_clients());
+        let serving = (0..CLUSTERS.len())
+            .filter(|&at| Some(at) != held && operator.cluster(at).serves_clients());
         let hosts = |at| operator.hosts(at, State::Up).map(move |host| (at, host));
         let targets = Vec::from_iter(serving.flat_map(hosts));
         let client = async {

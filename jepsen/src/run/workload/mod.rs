@@ -95,7 +95,10 @@ fn catalogue(options: &Options) -> Vec<Named> {
         ),
         ("identity", Episodes::<identity::Team>::shared()),
         ("snapshot", Arc::new(snapshot::Snapshot::new(restores))),
-        ("point-in-time", Arc::new(point_in_time::PointInTime::default())),
+        (
+            "point-in-time",
+            Arc::new(point_in_time::PointInTime::default()),
+        ),
         ("membership", Arc::new(membership::Membership)),
         ("removals", Arc::new(removals::Removals::default())),
     ]
@@ -103,13 +106,21 @@ fn catalogue(options: &Options) -> Vec<Named> {
 
 /// Why a workload cannot run in this configuration.
 fn obstacle(name: &str, options: &Options, server: &Server) -> Option<&'static str> {
-    let moves_clocks = |it: &String| ["clock", "all", "rootless"].iter().any(|name| it.starts_with(name));
+    let moves_clocks = |it: &String| {
+        ["clock", "all", "rootless"]
+            .iter()
+            .any(|name| it.starts_with(name))
+    };
     match name {
         "point-in-time" if options.workload != [name] => Some("it restores, so it must run alone"),
-        "point-in-time" if options.nemesis.is_empty() || options.nemesis.iter().any(moves_clocks) => {
+        "point-in-time"
+            if options.nemesis.is_empty() || options.nemesis.iter().any(moves_clocks) =>
+        {
             Some("it needs true clocks, so name the other nemeses")
         }
-        "snapshot" | "point-in-time" if options.is_ha_only() => Some("HA-only mode has no snapshots"),
+        "snapshot" | "point-in-time" if options.is_ha_only() => {
+            Some("HA-only mode has no snapshots")
+        }
         "membership" | "removals" if !server.is_holdfast() => Some("it needs a Holdfast server"),
         // Removing one of an even number of voters never costs a quorum that exists.
         "removals" if options.voters() < 3 || options.voters().is_multiple_of(2) => {

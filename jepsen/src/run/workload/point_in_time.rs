@@ -78,7 +78,9 @@ impl Workload for PointInTime {
         let rng = fastrand::Rng::with_seed(client.bed.options.seed ^ self.elements.next());
         let (instant, archive) = self.recover(client, client.home, rng).await?;
         let restore = client.begin(client.home, "restore", FOLDER);
-        restore.write(Request::upload(PATH, archive).patient()).await?;
+        restore
+            .write(Request::upload(PATH, archive).patient())
+            .await?;
         let names = |data: &Value| {
             let keys = data["keys"].as_array().into_iter().flatten();
             instant.with(keys.filter_map(Value::as_str))
@@ -113,7 +115,9 @@ impl PointInTime {
     ) -> Option<(Instant, Bytes)> {
         let instant = {
             let instants = self.instants.lock().expect("not poisoned");
-            let from = instants.len().saturating_sub(if rng.bool() { 200 } else { usize::MAX });
+            let from = instants
+                .len()
+                .saturating_sub(if rng.bool() { 200 } else { usize::MAX });
             *rng.choice(&instants[from..])?
         };
         let mut op = client.begin(node, "recover", FOLDER);

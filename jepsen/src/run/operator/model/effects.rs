@@ -92,7 +92,8 @@ impl Model {
             Step::RotateWrappingKey if !seal.uses_service() => seal.version += 1,
             Step::MigrateSeal | Step::LoseSealKey => {
                 let new = Seal::new(action.words[0], self.now);
-                data.has_emergency_unseal = data.has_emergency_unseal.filter(|_| new.kind.is_some());
+                data.has_emergency_unseal =
+                    data.has_emergency_unseal.filter(|_| new.kind.is_some());
                 let former = std::mem::replace(seal, new);
                 cluster.former_seal = (action.step == Step::MigrateSeal).then_some(former);
             }
@@ -265,7 +266,8 @@ impl Cluster {
         let data = &mut self.stored.data;
         // The cluster keeps its own setting, unless the snapshot is another cluster's.
         let is_alike = data.has_emergency_unseal == former.has_emergency_unseal;
-        data.has_emergency_unseal.take_if(|_| !is_alike || has_other_seal);
+        data.has_emergency_unseal
+            .take_if(|_| !is_alike || has_other_seal);
         let is_own = data
             .shares
             .iter()

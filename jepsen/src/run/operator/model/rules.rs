@@ -48,7 +48,15 @@ fn needs(step: Step) -> &'static [Need] {
         Step::SavePoint => &[],
         Step::Import => &[Raft, Clients, KeyService, Space, Quorum],
         Step::ConfigureEmergency => &[AutoSeal, Shares, Clients, Quorum],
-        Step::LoseSealKey => &[AutoSeal, Shares, Clients, EmergencyUnseal, KeyService, Space, Quorum],
+        Step::LoseSealKey => &[
+            AutoSeal,
+            Shares,
+            Clients,
+            EmergencyUnseal,
+            KeyService,
+            Space,
+            Quorum,
+        ],
         Step::Prioritize => &[Peers, KeyService, Space, Quorum],
         Step::BackUpDatabase => &[HaOnly],
         Step::RestoreDatabase => &[DatabaseBackup, KeyService, Quorum],
@@ -178,7 +186,9 @@ impl Model {
         };
         match action.step {
             Step::Kill if action.has("all") => forbid(!is(State::Up) && others_up == 0, "a node"),
-            Step::Kill | Step::Stop | Step::Prioritize => require(is(State::Up), "a running node", Step::Start, at),
+            Step::Kill | Step::Stop | Step::Prioritize => {
+                require(is(State::Up), "a running node", Step::Start, at)
+            }
             Step::Start if is(State::Stopped) && cluster.must_wipe(node) => {
                 self.require(at, Need::KeyService)?;
                 self.require(at, Need::Space)?;
@@ -218,14 +228,21 @@ impl Model {
                 forbid(action.has(kind), "another seal type")
             }
             Step::SavePoint => {
-                require(self.points[at].is_some(), "archived changes", Step::ArchiveChanges, at)?;
+                require(
+                    self.points[at].is_some(),
+                    "archived changes",
+                    Step::ArchiveChanges,
+                    at,
+                )?;
                 let needs = [Need::Raft, Need::Clients, Need::Quorum].into_iter();
                 (needs.filter(|_| action.has("server"))).try_for_each(|it| self.require(at, it))
             }
             Step::Import => {
                 forbid(other == at, "a second cluster")?;
                 let needs = [Need::Cluster, Need::Raft, Need::Clients, Need::Quorum];
-                needs.into_iter().try_for_each(|it| self.require(other, it))?;
+                needs
+                    .into_iter()
+                    .try_for_each(|it| self.require(other, it))?;
                 // Only Shamir seals are alike without sharing a key.
                 let has_keys = |at: usize| self.clusters[at].stored.seal.kind.is_none();
                 require(has_keys(at), "a Shamir seal", Step::MigrateSeal, at)?;

@@ -112,9 +112,31 @@ impl Operator<'_> {
         let folder = format!("-work-dir=import-{}", self.model.now);
         let mut input = vec![self.token(other).await?];
         input.extend(self.shares(self.cluster(other).stored.data.shares[0]));
-        let import = ["operator", "import", &from, &address, &folder, "-overwrite", "-yes"];
+        let import = [
+            "operator",
+            "import",
+            &from,
+            &address,
+            &folder,
+            "-overwrite",
+            "-yes",
+        ];
         let (token, input) = (self.token(at).await?, input.join("\n"));
-        match self.cli_with_input(&import, (&token, &input), None).await {
+        let mut outcome = self.cli_with_input(&import, (&token, &input), None).await;
+        // The peer key rotates every few seconds, which the command takes for a client's write.
+        for _ in 0..5 {
+            if !outcome
+                .as_ref()
+                .is_err_and(|it| it.to_string().contains("source changed"))
+            {
+                break;
+            }
+            self.hosts(other, State::Up)
+                .for_each(|host| self.kill(host));
+            self.open(other).await?;
+            outcome = self.cli_with_input(&import, (&token, &input), None).await;
+        }
+        match outcome {
             Err(error) if error.to_string().contains("unfinished") => {
                 bail!(Invariant::Recovery.broken("an import stops halfway", error.to_string()))
             }

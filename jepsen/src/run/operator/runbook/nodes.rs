@@ -75,11 +75,14 @@ impl Operator<'_> {
 
     pub(super) async fn await_leader(&self, action: &Action) -> anyhow::Result<()> {
         let host = &self.site.hosts[action.cluster][action.node()];
-        self.eventually("the node with the highest priority does not lead", async || {
-            let active = &self.find_active(action.cluster).await?.name;
-            ensure!(*active == host.name, "{active} leads");
-            Ok(())
-        })
+        self.eventually(
+            "the node with the highest priority does not lead",
+            async || {
+                let active = &self.find_active(action.cluster).await?.name;
+                ensure!(*active == host.name, "{active} leads");
+                Ok(())
+            },
+        )
         .await
     }
 

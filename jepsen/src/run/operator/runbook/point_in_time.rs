@@ -16,19 +16,27 @@ const SCHEDULES: &str = "sys/storage/raft/snapshot-auto";
 impl Operator<'_> {
     /// Archives into a new folder, and notes the time once that is recoverable.
     pub(super) async fn archive_changes(&self, at: usize) -> anyhow::Result<()> {
-        let folder = self.site.directory.path().join(format!("changes-{}", self.model.now));
+        let folder = self
+            .site
+            .directory
+            .path()
+            .join(format!("changes-{}", self.model.now));
         let folder = std::path::absolute(folder)?.display().to_string();
         let schedule = json!({
             "continuous": true, "interval": "24h", "storage_type": "local",
             "path_prefix": folder, "local_max_space": 1 << 30,
         });
-        self.write(at, &format!("{SCHEDULES}/config/walk"), schedule).await?;
+        self.write(at, &format!("{SCHEDULES}/config/walk"), schedule)
+            .await?;
         let status = Request::get(format!("{SCHEDULES}/status/walk"));
         let status = status.with_token(&self.token(at).await?);
         self.eventually("changes do not become recoverable", async || {
             let status = self.find_active(at).await?.call(status.clone()).await?["data"].take();
             let url = status["snapshot_url"].as_str().unwrap_or_default();
-            let (windows, gaps) = (&status["continuous"]["windows"], &status["continuous"]["gaps"]);
+            let (windows, gaps) = (
+                &status["continuous"]["windows"],
+                &status["continuous"]["gaps"],
+            );
             let is_open = gaps.as_array().map(Vec::len) < windows.as_array().map(Vec::len);
             ensure!(url.contains(&format!("{folder}/")) && is_open, "{status}");
             Ok(())
@@ -49,18 +57,32 @@ impl Operator<'_> {
         let (at, snapshot) = (format!("-at={time}"), ["operator", "raft", "snapshot"]);
         let saved = if action.has("offline") {
             let folder = format!("path_prefix={folder}");
-            let rebuild = ["rebuild", &at, action.words[0], "storage_type=local", &folder];
-            self.cli(&[&snapshot[..], &rebuild].concat(), "", None).await
+            let rebuild = [
+                "rebuild",
+                &at,
+                action.words[0],
+                "storage_type=local",
+                &folder,
+            ];
+            self.cli(&[&snapshot[..], &rebuild].concat(), "", None)
+                .await
         } else {
             let address = format!("-address={}", self.active(action.cluster).await?.url());
             let save = ["save", &address, &at, action.words[0]];
             let token = self.token(action.cluster).await?;
-            self.cli(&[&snapshot[..], &save].concat(), &token, None).await
+            self.cli(&[&snapshot[..], &save].concat(), &token, None)
+                .await
         };
-        let is_damage = |text: &str| ["missing", "altered", "do not lead"].iter().any(|it| text.contains(it));
+        let is_damage = |text: &str| {
+            ["missing", "altered", "do not lead"]
+                .iter()
+                .any(|it| text.contains(it))
+        };
         match saved {
             Err(error) if is_damage(&error.to_string()) => {
-                bail!(Invariant::Durability.broken("archived changes are damaged", error.to_string()))
+                bail!(
+                    Invariant::Durability.broken("archived changes are damaged", error.to_string())
+                )
             }
             saved => saved,
         }
