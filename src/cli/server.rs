@@ -169,9 +169,7 @@ impl Server {
             listeners.spawn(serve(listener, entrance, stop.clone(), DRAIN_TIME_MAX));
         }
         let opened = storage::open(&config, &board).await?;
-        if let Some((node, priority)) = opened.node.as_ref().zip(extras.leader_priority) {
-            holdfast_cluster::node::set_leader_priority(node, priority);
-        }
+        opened.set_leader_priority(extras.leader_priority);
         refuse_migrating(opened.backend.as_ref()).await?;
         let scratch = Arc::new(scratch(&config, &opened));
         let vault = open_vault(&config, Arc::clone(&opened.backend), Arc::clone(&scratch));

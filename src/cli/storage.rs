@@ -26,6 +26,14 @@ pub(super) struct Opened {
     pub node: Option<Arc<RaftNode>>,
 }
 
+impl Opened {
+    pub fn set_leader_priority(&self, priority: Option<u32>) {
+        if let Some((node, priority)) = self.node.as_ref().zip(priority) {
+            holdfast_cluster::node::set_leader_priority(node, priority);
+        }
+    }
+}
+
 /// What `sys/seal-status` calls it.
 pub(super) fn name(config: &Config) -> &'static str {
     config

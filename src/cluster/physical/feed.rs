@@ -28,6 +28,7 @@ pub type AppliedCommand = (u64, Arc<[u8]>);
 
 /// A log entry that took effect.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct Applied {
     /// Its log index.
     pub index: u64,

@@ -93,7 +93,7 @@ pub(crate) struct Inner {
     /// Of the directory; its next life has it too.
     lock: Arc<dyn Send + Sync>,
     pub(crate) labels: Mutex<Labels>,
-    leader_priority: Arc<AtomicU32>,
+    leader_priority: AtomicU32,
     pub(crate) peer_runtime: PeerRuntime,
 }
 
@@ -423,10 +423,7 @@ impl Inner {
             None => (options.autopilot.clone(), Labels::default()),
         };
         Ok(Self {
-            leader_priority: former.map_or_else(
-                || Arc::new(PRIORITY_DEFAULT.into()),
-                |former| Arc::clone(&former.leader_priority),
-            ),
+            leader_priority: former.map_or(PRIORITY_DEFAULT, Self::priority).into(),
             member_since: AtomicU64::new(identity.member_since.0),
             is_founding: AtomicBool::new(false),
             identity,
@@ -542,9 +539,12 @@ impl Inner {
 const READERS_MAX: usize = 16_384;
 
 impl Inner {
+    fn priority(&self) -> u32 {
+        self.leader_priority.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn handshake_text(&self) -> String {
-        let priority = self.leader_priority.load(Ordering::Relaxed);
-        handshake_text(&self.options.label, priority)
+        handshake_text(&self.options.label, self.priority())
     }
 }
 
