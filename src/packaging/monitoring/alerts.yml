@@ -136,6 +136,15 @@ groups:
           summary: "The snapshot schedule {{ $labels.snapshot_config_name }} has not succeeded for two days."
           description: Save a snapshot manually, then repair the schedule.
 
+      - alert: HoldfastArchiveLagging
+        expr: holdfast_autosnapshots_continuous_lag_seconds{job=~"holdfast.*"} > 60
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} has not archived its changes for more than a minute."
+          description: Read the schedule's status for the error. A long outage leaves a gap in the recoverable window.
+
       - alert: HoldfastReplicationStopped
         expr: holdfast_dr_streaming{job=~"holdfast.*"} == 0
         for: 10m

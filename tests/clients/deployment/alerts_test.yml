@@ -41,6 +41,8 @@ tests:
       - {series: 'holdfast_scrub_flaws{job="holdfast", instance="n2"}', values: 0x20}
       - {series: 'holdfast_autosnapshots_consecutive_errors{job="holdfast-faulty", instance="n1"}', values: 1x20}
       - {series: 'holdfast_autosnapshots_consecutive_errors{job="holdfast", instance="n2"}', values: 0x20}
+      - {series: 'holdfast_autosnapshots_continuous_lag_seconds{job="holdfast-faulty", instance="n1"}', values: 90x20}
+      - {series: 'holdfast_autosnapshots_continuous_lag_seconds{job="holdfast", instance="n2"}', values: 2x20}
       - {series: 'vault_autosnapshots_last_success_time{job="holdfast-faulty", instance="n1"}', values: -200000x20}
       - {series: 'vault_autosnapshots_last_success_time{job="holdfast", instance="n2"}', values: 0x20}
       - {series: 'holdfast_dr_streaming{job="holdfast-faulty", instance="n1"}', values: 0x20}
@@ -68,6 +70,7 @@ tests:
           - {labels: '{alertname="HoldfastCorruption", job="holdfast-faulty"}', value: 1}
           - {labels: '{alertname="HoldfastBackupFailing", job="holdfast-faulty"}', value: 1}
           - {labels: '{alertname="HoldfastBackupStale", job="holdfast-faulty"}', value: 1}
+          - {labels: '{alertname="HoldfastArchiveLagging", job="holdfast-faulty"}', value: 1}
           - {labels: '{alertname="HoldfastReplicationStopped", job="holdfast-faulty"}', value: 1}
           - {labels: '{alertname="HoldfastReplicationLagging", job="holdfast-faulty"}', value: 1}
           - {labels: '{alertname="HoldfastDatabaseWritesFailing", job="holdfast-faulty"}', value: 1}
