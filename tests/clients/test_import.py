@@ -100,7 +100,7 @@ def test_runbook_moves_three_nodes_under_load_and_back(fresh_cluster, tmp_path):
     )
     clients, keys = Clients(source.root_token), "".join(f"{key}\n" for key in source.keys[:3])
     clients.release(active)
-    assert "from 3 nodes to 3. Expect a pause" in runbook.run("Rehearse", stdin=keys)
+    assert "from a cluster of 3 to one of 3. Expect a pause" in runbook.run("Rehearse", stdin=keys)
 
     process = runbook.start("Cut over")
     process.stdin.write(keys)
@@ -139,6 +139,7 @@ def test_runbook_moves_three_nodes_under_load_and_back(fresh_cluster, tmp_path):
     await_that("every write", lambda: clients.assert_none_lost(source) is None)
     assert login(source, credentials)
     assert source.await_active().read("auth/token/lookup-self", token)["policies"] == ["default"]
+    assert "another -work-dir" in runbook.run("Cut over", stdin=keys, code=1)
     assert sum(map(len, runbook.blocks.values())) == 4, "the runbook has other commands"
 
 

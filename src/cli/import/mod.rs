@@ -130,6 +130,10 @@ async fn interrupted(
              writes. Seal the source to keep the target, or use another -work-dir to replace \
              the target's data"
         ),
+        None if journal.phase == Phase::Done => bail!(
+            "{} holds an import that has finished: use another -work-dir for a new one",
+            flags.work_dir.display()
+        ),
         Some(true) => Ok(None),
         serves => Ok(Some((journal, serves.is_some()))),
     }
@@ -195,7 +199,7 @@ async fn rehearse(
         items = examined["unsupported"].take();
     }
     println!(
-        "Rehearsal: {} entries ({}) from {} nodes to {}. Expect a pause of about {} s.",
+        "Rehearsal: {} entries ({}) from a cluster of {} to one of {}. Expect a pause of about {} s.",
         examined["entries"],
         readable_bytes(length),
         source.nodes.len(),
@@ -290,14 +294,33 @@ async fn cut_over(
     journal.target.unseal(&to, keys).await?;
     if journal.phase == Phase::Restored {
         let found = inventory(&to).await.context("verify the target")?;
+        let differing = differences(&found, &journal.inventory);
         ensure!(
-            found == journal.inventory,
-            "the target's mounts or policies differ from the source's: {found} instead of {}",
-            journal.inventory
+            differing.is_empty(),
+            "the target differs from the source in {}, which another run will not change",
+            differing.join(", ")
         );
         journal.advance(Phase::Done)?;
     }
     Ok(())
+}
+
+/// The mounts and policies that only one inventory has.
+fn differences(one: &Value, other: &Value) -> Vec<String> {
+    let items = |inventory: &Value| -> BTreeSet<String> {
+        let mounts = inventory["mounts"].as_object().into_iter().flatten();
+        let policies = inventory["policies"].as_array().into_iter().flatten();
+        // Vault stores this policy, and does not list it.
+        let policies = policies.filter(|name| *name != "control-group");
+        let mounts = mounts.map(|(path, accessor)| format!("mount {path} {accessor}"));
+        mounts
+            .chain(policies.map(|name| format!("policy {name}")))
+            .collect()
+    };
+    items(one)
+        .symmetric_difference(&items(other))
+        .cloned()
+        .collect()
 }
 
 fn print_way_back(journal: &Journal) {
@@ -313,9 +336,10 @@ under an auto seal, a restart unseals it. Its last state is in {}.
 To go back, hold the clients and then:
   1. holdfast operator raft snapshot save{format} back.snap
   2. Seal or stop Holdfast, and unseal the source's nodes.
-  3. {program} operator raft snapshot restore -force back.snap
+  3. {program} operator raft snapshot restore -address={} -force back.snap
 If no client has written to Holdfast, step 2 is enough.",
-        journal.snapshot().display()
+        journal.snapshot().display(),
+        journal.source.address
     );
 }
 
