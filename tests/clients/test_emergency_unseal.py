@@ -75,7 +75,7 @@ def test_runbook_serves_under_a_new_seal_after_the_key_is_destroyed(
     write(openbao, "transit/keys/doomed/config", deletion_allowed=True)
     openbao.nodes[0].request("DELETE", "transit/keys/doomed", openbao.root_token)
     for node in cluster.nodes:
-        restart(node).await_warning("the transit seal failed to decrypt")
+        restart(node).await_warning("open each node with `operator unseal -emergency`")
     assert submit(cluster.nodes[0], cluster.keys[:2]).status_code == 500
     on_every_node("Open a node")
     await_secret(cluster)

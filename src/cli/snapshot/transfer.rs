@@ -151,8 +151,12 @@ async fn receive(
 /// The server's words, a broken connection, a file that cannot be read.
 pub async fn restore(restore: &Restore) -> anyhow::Result<()> {
     let server = restore.server.client()?;
+    let sent = send_archive(&server, &restore.file, restore.force, restore.dry_run).await;
     let (told, length) =
-        send_archive(&server, &restore.file, restore.force, restore.dry_run).await?;
+        sent.map_err(|error| match error.to_string().contains("snapshot-force") {
+            true => anyhow::anyhow!("{error:#}: pass -force"),
+            false => error,
+        })?;
     if restore.dry_run {
         println!("{}", serde_json::to_string_pretty(&told)?);
     } else {

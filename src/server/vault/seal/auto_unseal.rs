@@ -11,14 +11,17 @@ use crate::barrier::STORED_ROOT_KEY_PATH;
 use crate::logical::bad;
 use crate::physical::Reader;
 use crate::types::StoredValue;
+use crate::vault::auto_seal::emergency::EMERGENCY_KEY;
 use crate::vault::auto_seal::{
     ArchiveSeal, Seals, Unwrapped, Wrapper, copied_recovery_key, emergency, put_wrapped_keys,
 };
 use crate::vault::storage::seal_config::{SealConfig, stored_seal_config};
 use crate::vault::storage::{Batch, Committed, Session};
 use crate::vault::tasks::{Backoff, Tasks, Wake, When};
-use crate::vault::{Result, lock};
+use crate::vault::{Result, VaultError, lock};
 
+const IF_KEY_IS_LOST: &str = "If the seal's key is lost, open each node with `operator unseal \
+     -emergency`, and add -migrate to move to a new seal";
 const POLL: Duration = Duration::from_millis(250);
 /// How often an unsealed node checks the key service while nothing changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(600);
@@ -235,11 +238,19 @@ impl Seal {
     /// The auto seal that protects storage, which is the old one until a migration
     /// commits; `None` for Shamir.
     pub(crate) async fn seal_in_use(&self, session: &Session) -> Result<Option<Wrapper>> {
-        let unwrapped = self
-            .seals()
-            .unwrap_root_key(session.reader.as_ref())
-            .await?;
+        let unwrapped = self.unwrap_or_advise(session.reader.as_ref()).await?;
         Ok(unwrapped.map(|unwrapped| unwrapped.seal))
+    }
+
+    /// Unwraps the root key. An error names emergency unseal, if that is a way out.
+    pub(super) async fn unwrap_or_advise(&self, reader: &dyn Reader) -> Result<Option<Unwrapped>> {
+        let unwrapped = self.seals().unwrap_root_key(reader).await;
+        match unwrapped {
+            Err(error) if reader.value(EMERGENCY_KEY).await?.is_some() => {
+                Err(VaultError::Internal(format!("{error}. {IF_KEY_IS_LOST}")))
+            }
+            unwrapped => unwrapped,
+        }
     }
 
     /// The seal for archives of the storage in `session`.
@@ -286,7 +297,7 @@ impl Seal {
     }
 
     async fn unwrap_and_note(&self, reader: &dyn Reader) -> Result<Option<Unwrapped>> {
-        let unwrapped = self.seals().unwrap_root_key(reader).await?;
+        let unwrapped = self.unwrap_or_advise(reader).await?;
         let mut state = lock(&self.auto_seal);
         state.needs_disabled_seal = unwrapped.as_ref().is_some_and(|it| it.is_disabled);
         state.is_emergency = false;

@@ -124,10 +124,10 @@ impl Seal {
                     .emergency_root_key(&*local, &unseal_key)
                     .await?
                     .is_none(),
-                false => {
-                    let recovery_key = self.seals().unwrap_recovery_key(local.as_ref()).await?;
-                    recovery_key.is_some_and(|key| !key.matches(&combined))
-                }
+                false => match self.unwrap_or_advise(&*local).await? {
+                    Some(it) => !it.recovery_key(&*local).await?.matches(&combined),
+                    None => false,
+                },
             };
             if is_wrong {
                 return bad(format!("invalid key: {WRONG_RECOVERY_KEY}"));

@@ -85,9 +85,13 @@ impl Point {
         match (at.map(Timestamp::parse), index.map(str::parse)) {
             (None, None) => Ok(None),
             (Some(_), Some(_)) => bad("give either at or index, not both"),
-            (Some(None), _) => bad(
-                "at must be an RFC 3339 time such as 2026-03-01T12:00:00Z; in a URL, write + as %2B",
-            ),
+            (Some(None), _) => bad(format!(
+                "at must be an RFC 3339 time such as 2026-03-01T12:00:00Z{}",
+                match at.is_some_and(|at| at.contains(' ')) {
+                    true => "; in a URL, write + as %2B",
+                    false => "",
+                }
+            )),
             (_, Some(Err(_))) => bad("index must be a non-negative integer"),
             (_, Some(Ok(index))) => Ok(Some(Self::Index(index))),
             (Some(Some(time)), _) => {
