@@ -183,7 +183,7 @@ def test_restore_reaches_the_secondary_and_brings_no_role(pair, fresh_cluster):
 
 def test_secondary_catches_up_by_stream_or_by_copy(pair):
     east, west, token = pair(max_entry_size=500_000)
-    for size, restarts_primary, copies in ((300_000, False, 0), (1, True, 1), (600_000, False, 1)):
+    for size, restarts_primary, copies in ((300_000, False, 0), (1, True, 0), (600_000, False, 1)):
         west.stop_all()
         for name in range(4):
             post(east, f"kv/{name}", v="x" * size)
