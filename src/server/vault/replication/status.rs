@@ -193,12 +193,15 @@ impl Activity {
 
 /// Needs no quorum: without an active node, a standby reports what it has stored.
 pub(super) async fn status(call: &Call) -> Result<Map<String, Value>> {
-    let (replication, session) = (&call.owner, &call.session);
+    let (replication, mut confirmed) = (&call.owner, None);
     if replication.storage.needs_raft_storage().is_ok()
         && replication.backend.leadership().borrow().leader.is_some()
     {
         replication.storage.refuse_on_standby(&call.request)?;
+        // A new leader may not have applied an acknowledged change of role yet.
+        confirmed = replication.storage.session().await.ok();
     }
+    let session = confirmed.as_ref().unwrap_or(&call.session);
     if session.unsealed.dr_role == Role::Disabled {
         return Ok(object(json!({"mode": Role::Disabled.name()})));
     }
