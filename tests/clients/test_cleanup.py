@@ -2,6 +2,7 @@
 
 import re
 import subprocess
+import time
 
 import pytest
 from conftest import running
@@ -36,16 +37,19 @@ def test_revocation_does_not_log_what_it_frees(fresh_cluster, wrong_clock, way):
     """It logged each token three times, and so filled the disk that it was meant to free."""
     cluster = fresh_cluster(size=1)
     root = Session(cluster.nodes[0], cluster.root_token)
-    parent = Session(root.node, root.put("auth/token/create")["client_token"])
+    parent = Session(root.node, root.put("auth/token/create", ttl="1h")["client_token"])
+    begun = time.monotonic()
     for _ in range(COUNT):
-        parent.put("auth/token/create", meta=META, ttl="1h", policies=["default"])
+        parent.put("auth/token/create", meta=META, ttl="2h", policies=["default"])
     before = logged_bytes(cluster)
     if way == "prefix":
         root.put("sys/leases/revoke-prefix/auth/token/create")
     elif way == "tree":
         parent.put("auth/token/revoke-self")
     else:
-        root.node.environment = wrong_clock(7200)
+        # The parent expires after the writes of the start-up: a node with space to spare logs
+        # the preconditions whenever another write is in flight.
+        root.node.environment = wrong_clock(3600 - 12 - round(time.monotonic() - begun))
         logged_bytes(cluster)
     await_that("the tokens to be deleted", lambda: accessors(root) <= 2)
     assert logged_bytes(cluster) - before < before / 10

@@ -13,6 +13,7 @@ from identities import Double
 from replicas import post, read, restart
 from runbooks import Runbook, holdfast
 from servers import program_of
+from sessions import Session
 from test_auto_unseal import configure, initialize, static
 from waiting import await_that
 
@@ -79,17 +80,18 @@ def test_runbook_moves_three_nodes_under_load_and_back(fresh_cluster, tmp_path):
         # OpenBao's default, with which its standbys can be sealed.
         node.config.write_text(node.config.read_text().replace("disable_standby_reads = true", ""))
     source.form().mount_kv()
+    # Such standbys answer from stale state, so every request goes to the active node.
     active = source.await_active()
     for number in range(100):
         body = {"value": "x" * 100_000}
         active.request("PUT", f"kv/bulk/{number}", source.root_token, json=body).raise_for_status()
-    post(source, "sys/auth/approle", type="approle")
-    post(source, "auth/approle/role/app", token_policies="default")
-    role = await_that(
-        "the role", lambda: active.read("auth/approle/role/app/role-id", source.root_token)
-    )
-    credentials = {**role, **post(source, "auth/approle/role/app/secret-id")["data"]}
-    credentials = {name: credentials[name] for name in ("role_id", "secret_id")}
+    root = Session(active, source.root_token)
+    root.put("sys/auth/approle", type="approle")
+    root.put("auth/approle/role/app", token_policies="default")
+    credentials = {
+        **active.read("auth/approle/role/app/role-id", source.root_token),
+        "secret_id": root.put("auth/approle/role/app/secret-id")["secret_id"],
+    }
     runbook = Runbook(
         "from-vault.md",
         tmp_path,
