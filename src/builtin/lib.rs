@@ -5,17 +5,37 @@ mod secrets {
     pub mod kv1;
     pub mod kv2;
 }
+mod stored;
 
 #[doc(hidden)]
 pub use auth::fuzzing;
-use holdfast_logical::{self as logical, Backend};
+use holdfast_logical::{self as logical, Backend, Context, Method, Route};
 
 /// Every backend that can be mounted.
 pub static REGISTRY: &[Backend] = &[
     auth::approle::BACKEND,
     auth::jwt::BACKEND,
+    auth::jwt::OIDC_BACKEND,
     auth::kubernetes::BACKEND,
     auth::userpass::BACKEND,
     secrets::kv1::BACKEND,
     secrets::kv2::BACKEND,
 ];
+
+/// Routes whose every request fails with an error that names `feature`.
+fn unsupported(feature: &'static str, patterns: &[&'static str]) -> Vec<Route<Context>> {
+    let route = |pattern: &&'static str| {
+        Route::new(pattern)
+            .write("", "Not supported.")
+            .run(move |_| async move {
+                logical::bad::<()>(format!(
+                    "Holdfast does not support {feature}; stored data is kept"
+                ))
+            })
+            .also(Method::Read)
+            .also(Method::List)
+            .also(Method::Patch)
+            .also(Method::Delete)
+    };
+    patterns.iter().map(route).collect()
+}

@@ -145,6 +145,8 @@ fn response_headers(section: &mut Section<'_>) -> Result<BTreeMap<String, Header
     Ok(by_status)
 }
 
+const CERTIFICATE_HEADER: &str = "x_forwarded_for_client_cert_header";
+
 pub(super) fn read_tls(section: &mut Section<'_>) -> Result<TlsOptions, ConfigError> {
     let version_max = section.parsed(
         "tls_max_version",
@@ -154,10 +156,20 @@ pub(super) fn read_tls(section: &mut Section<'_>) -> Result<TlsOptions, ConfigEr
     let interval = section.duration("tls_auto_reload_interval")?;
     let interval = interval.filter(|interval| !interval.is_zero());
     let interval = interval.unwrap_or(Duration::from_secs(30));
+    let proxy_header = section.nonempty(CERTIFICATE_HEADER)?;
+    if proxy_header.is_some() {
+        let text = format!(
+            "{CERTIFICATE_HEADER} is not supported, so this listener refuses certificate logins"
+        );
+        section.warn(section.line_of(CERTIFICATE_HEADER), &text);
+    }
     Ok(TlsOptions {
         without_tls13: version_max == Some(TlsVersion::Tls12),
         cipher_suites: section.list("tls_cipher_suites")?,
         key_exchanges: section.list("tls_key_exchange_preferences")?,
+        // Behind a proxy that names its clients' certificates, the connection's is the proxy's own.
+        passes_certificates: !section.is_true("tls_disable_client_certs")?
+            && proxy_header.is_none(),
         reload_interval: section.is_true("tls_auto_reload")?.then_some(interval),
     })
 }

@@ -10,6 +10,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use holdfast_server::vault::{ClientChain, client_chain, with_client};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{self, SendRequest};
@@ -27,9 +30,10 @@ use super::body::Body;
 use super::request::{Arrival, WORDS};
 use super::router::Router;
 use crate::physical::BoxFuture;
-use crate::vault::{client_address, with_client_address};
+use crate::vault::client_address;
 
-/// The client's IP address, set by the forwarding node.
+/// Set by the forwarding node: the client's IP address or `-`, and then its certificates in base64.
+/// They share one header because every release from `AUTHORITY` on removes it from a client's request.
 const CLIENT_ADDRESS: &str = "x-holdfast-client-address";
 /// The authority of requests from nodes that set [`CLIENT_ADDRESS`] themselves.
 /// Older nodes pass that header on from the client, but always send the authority
@@ -106,6 +110,8 @@ const WINDOW_BYTES: u32 = 1 << 20;
 /// And for all of them: who does not read an answer must not hold up the others'.
 const WINDOWS_BYTES: u32 = 128 * WINDOW_BYTES;
 const STREAMS_MAX: u32 = 4096;
+/// What a listener accepts, and a certificate chain.
+const HEADER_LIST_BYTES_MAX: u32 = 512 << 10;
 
 impl<D: Dial> Client<D> {
     /// Connects on first use.
@@ -219,8 +225,14 @@ pub fn request(
         headers.remove(word);
     }
     headers.remove(CLIENT_ADDRESS);
-    if let Some(address) = client_address() {
-        headers.insert(CLIENT_ADDRESS, address.to_string().try_into()?);
+    // Only logins and renewals read them.
+    let chain = client_chain().filter(|_| path.starts_with("/v1/auth/"));
+    let address = client_address().map(|it| it.to_string());
+    if let Some(address) = address.or_else(|| chain.as_ref().map(|_| "-".to_owned())) {
+        headers.insert(CLIENT_ADDRESS, address.try_into()?);
+    }
+    for der in chain.iter().flat_map(|chain| chain.iter()) {
+        headers.append(CLIENT_ADDRESS, STANDARD.encode(der).try_into()?);
     }
     *request.headers_mut() = headers;
     Ok(request)
@@ -233,6 +245,20 @@ fn original_client<B>(request: &Request<B>) -> Option<IpAddr> {
     }
     let address = request.headers().get(CLIENT_ADDRESS)?;
     address.to_str().ok()?.parse().ok()
+}
+
+/// The client's certificates, unless the client could have supplied them.
+fn original_chain<B>(request: &Request<B>) -> Option<ClientChain> {
+    let mut values = request
+        .headers()
+        .get_all(CLIENT_ADDRESS)
+        .iter()
+        .skip(1)
+        .peekable();
+    values
+        .peek()
+        .filter(|_| request.uri().host() == Some(AUTHORITY))?;
+    values.map(|value| STANDARD.decode(value).ok()).collect()
 }
 
 /// Headers without those that belong to one connection.
@@ -265,8 +291,8 @@ pub async fn serve(stream: impl Stream, router: Arc<Router>, arrival: Arrival) {
         let arrival = Arc::clone(&arrival);
         async move {
             let request = request.map(|body| body.map_err(Into::into).boxed_unsync());
-            let client = original_client(&request);
-            Ok::<_, Infallible>(with_client_address(client, router.route(request, &arrival)).await)
+            let (client, chain) = (original_client(&request), original_chain(&request));
+            Ok::<_, Infallible>(with_client(client, chain, router.route(request, &arrival)).await)
         }
     });
     let served = hyper::server::conn::http2::Builder::new(TokioExecutor::new())
@@ -276,6 +302,7 @@ pub async fn serve(stream: impl Stream, router: Arc<Router>, arrival: Arrival) {
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(WINDOWS_BYTES)
         .max_concurrent_streams(STREAMS_MAX)
+        .max_header_list_size(HEADER_LIST_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), service)
         .await;
     if let Err(error) = served {
@@ -296,8 +323,23 @@ mod tests {
         assert_eq!(original_client(&claimed), None);
         for address in [None, "192.0.2.7".parse().ok(), "2001:db8::1".parse().ok()] {
             let send = async { request(&Method::GET, claimed.uri(), claimed.headers(), empty()) };
-            let sent = with_client_address(address, send).await.unwrap();
+            let sent = with_client(address, None, send).await.unwrap();
             assert_eq!(original_client(&sent), address);
+        }
+    }
+
+    #[tokio::test]
+    async fn client_cannot_choose_its_forwarded_certificates() {
+        let claimed = Request::put("https://active/v1/auth/cert/login");
+        let claimed = claimed
+            .header(CLIENT_ADDRESS, "-")
+            .header(CLIENT_ADDRESS, "AAAA");
+        let claimed = claimed.body(()).unwrap();
+        assert_eq!(original_chain(&claimed), None);
+        for chain in [None, Some(ClientChain::from([vec![1], vec![2, 3]]))] {
+            let send = async { request(&Method::PUT, claimed.uri(), claimed.headers(), empty()) };
+            let sent = with_client(None, chain.clone(), send).await.unwrap();
+            assert_eq!(original_chain(&sent), chain);
         }
     }
 }

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use holdfast_server::vault::Output;
 use hyper::StatusCode;
 use hyper::header::{CONTENT_TYPE, HeaderName};
@@ -43,6 +45,10 @@ pub(super) async fn serve(router: &Router, call: Call, arrival: &Arrival) -> Rep
         async move {
             let response = match served.await? {
                 Output::Encoded(encoded) => return Ok(reply::encoded(&encoded)),
+                Output::Raw(raw) => return Ok(reply::raw(raw)),
+                Output::Leased(response, id, renewable) => {
+                    return Ok(reply::leased(response, &id, renewable));
+                }
                 Output::Decoded(response) => response,
             };
             Ok(match method {
@@ -73,6 +79,7 @@ static RECOVERY_HEADERS: [(HeaderName, &str); 2] = [
         "recover_source_path",
     ),
 ];
+const OCSP: &str = "application/ocsp-request";
 static WRAP_TTL: HeaderName = HeaderName::from_static("x-vault-wrap-ttl");
 
 /// A verb and a query, understood.
@@ -135,6 +142,11 @@ impl Operation {
 
     fn body(&self, call: &BufferedCall) -> Result<Option<Map<String, Value>>, Box<Reply>> {
         match self.method {
+            // The one request that is not JSON. Its handler gets it as a GET would send it.
+            Method::Update if call.headers.get(CONTENT_TYPE).is_some_and(|it| it == OCSP) => {
+                let request = STANDARD.encode(&call.body).into();
+                Ok(Some(Map::from_iter([("req".to_owned(), request)])))
+            }
             Method::Update | Method::Patch => call.object(),
             _ => Ok(None),
         }

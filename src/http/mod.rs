@@ -40,7 +40,7 @@ pub mod tls;
 mod uncancelled;
 mod unix;
 mod upload;
-mod urlencoded;
+pub(crate) mod urlencoded;
 
 pub use body::{Body, BodyError};
 pub(crate) use complexity::JsonLimits;

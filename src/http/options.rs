@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use holdfast_server::vault::REQUIRES_TOKEN;
+use holdfast_server::vault::{ClientChain, with_client};
 use http_body_util::BodyExt;
 use hyper::header::HeaderValue;
 use hyper::{HeaderMap, Method, Request, StatusCode};
@@ -20,7 +21,7 @@ use super::reply::{self, Reply};
 use super::request::Arrival;
 use super::router::is_streamed;
 use crate::ui::{self, Asset};
-use crate::vault::{Endpoint, with_client_address};
+use crate::vault::Endpoint;
 
 /// Optional behaviour of one listener. The default changes nothing.
 #[derive(Clone, Debug, Default)]
@@ -44,6 +45,13 @@ pub(crate) struct ListenerOptions {
     pub(crate) write_time_max: Option<Duration>,
 }
 
+/// The other end of a connection.
+#[derive(Clone)]
+pub(super) struct Peer {
+    pub(super) address: Option<IpAddr>,
+    pub(super) chain: Option<ClientChain>,
+}
+
 impl ListenerOptions {
     /// Serves one request. `peer` is the address after the PROXY protocol.
     pub(super) async fn serve(
@@ -51,7 +59,7 @@ impl ListenerOptions {
         entrance: &Entrance,
         request: Request<Body>,
         arrival: &Arrival,
-        peer: Option<IpAddr>,
+        peer: Peer,
     ) -> Reply {
         let is_page = self.is_page(&request, arrival);
         let asset = is_page.then(|| Asset::at(request.uri().path())).flatten();
@@ -91,11 +99,11 @@ impl ListenerOptions {
         entrance: &Entrance,
         mut request: Request<Body>,
         arrival: &Arrival,
-        peer: Option<IpAddr>,
+        peer: Peer,
     ) -> Result<Reply, (StatusCode, String)> {
         let client = match &self.forwarded_for {
-            Some(rule) => rule.client(request.headers(), peer),
-            None => Ok(peer),
+            Some(rule) => rule.client(request.headers(), peer.address),
+            None => Ok(peer.address),
         };
         let client = client.map_err(|text| (StatusCode::BAD_REQUEST, text))?;
         // A browser cannot add `X-Vault-Request` when it loads a page.
@@ -111,17 +119,8 @@ impl ListenerOptions {
             let text = "missing 'X-Vault-Request' header";
             return Err((StatusCode::PRECONDITION_FAILED, text.into()));
         }
-        if let Some(path) = self
-            .metrics_path
-            .as_ref()
-            .filter(|_| arrival.metrics.is_only)
-        {
-            let query = request.uri().query().unwrap_or_default();
-            let uri = format!("/v1/sys/metrics?{query}").parse().ok();
-            // Any other path becomes `/`, which such a listener refuses.
-            *request.uri_mut() = uri
-                .filter(|_| request.uri().path() == path)
-                .unwrap_or_default();
+        if arrival.metrics.is_only {
+            self.alias_metrics_path(&mut request);
         }
         if self.closes_dr_routes {
             let value = HeaderValue::from_static("true");
@@ -142,7 +141,11 @@ impl ListenerOptions {
             !self.redacted.is_empty() && (path_is(is_status) || path_is(is_replication_status));
         let time_max = self.request_time_max.filter(|_| !path_is(is_streamed));
         // Boxed here, this large future is not copied with each of the futures around it.
-        let routed = with_client_address(client, Box::pin(entrance.route(request, arrival)));
+        let routed = with_client(
+            client,
+            peer.chain,
+            Box::pin(entrance.route(request, arrival)),
+        );
         let reply = match time_max {
             None => routed.await,
             Some(limit) => tokio::time::timeout(limit, routed).await.map_err(|_| {
@@ -155,6 +158,18 @@ impl ListenerOptions {
         } else {
             reply
         })
+    }
+
+    fn alias_metrics_path(&self, request: &mut Request<Body>) {
+        let Some(path) = &self.metrics_path else {
+            return;
+        };
+        let query = request.uri().query().unwrap_or_default();
+        let uri = format!("/v1/sys/metrics?{query}").parse().ok();
+        // Any other path becomes `/`, which such a listener refuses.
+        *request.uri_mut() = uri
+            .filter(|_| request.uri().path() == path)
+            .unwrap_or_default();
     }
 
     async fn redact(&self, reply: Reply) -> Reply {

@@ -4,7 +4,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use chrono::{DateTime, Utc};
-use holdfast_server::vault::Encoded;
+use holdfast_server::vault::{Encoded, Raw};
 use hyper::header::{
     CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, STRICT_TRANSPORT_SECURITY,
 };
@@ -93,6 +93,17 @@ pub fn redirect(location: &str, page: bool) -> Reply {
 /// A logical reply in the envelope with its eight fields, or 204.
 #[must_use]
 pub fn logical(response: vault::Response) -> Reply {
+    leased(response, "", false)
+}
+
+pub(super) fn raw(raw: Raw) -> Reply {
+    match StatusCode::from_u16(raw.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR) {
+        StatusCode::NO_CONTENT => no_content(),
+        status => typed(status, raw.content_type, full(raw.body)),
+    }
+}
+
+pub(super) fn leased(response: vault::Response, lease_id: &str, renewable: bool) -> Reply {
     let nothing =
         response.data.is_none() && response.auth.is_none() && response.warnings.is_empty();
     let status = match response.status {
@@ -121,8 +132,8 @@ pub fn logical(response: vault::Response) -> Reply {
     let envelope = Envelope {
         copied,
         request_id: vault::Exchange::request_id(),
-        lease_id: "",
-        renewable: false,
+        lease_id,
+        renewable,
         lease_duration: response.lease_duration,
         data: response.data,
         wrap_info: None,
@@ -163,11 +174,11 @@ pub fn help(response: vault::Response) -> Reply {
 pub const NOT_DONE: HeaderName = HeaderName::from_static("x-holdfast-not-done");
 
 #[derive(Serialize)]
-struct Envelope {
+struct Envelope<'a> {
     #[serde(flatten)]
     copied: Map<String, Value>,
     request_id: String,
-    lease_id: &'static str,
+    lease_id: &'a str,
     renewable: bool,
     lease_duration: u64,
     data: Option<Map<String, Value>>,

@@ -20,7 +20,7 @@ use tokio_util::task::TaskTracker;
 use super::body::received;
 use super::entrance::Entrance;
 use super::metrics::MetricsAccess;
-use super::options::ListenerOptions;
+use super::options::{ListenerOptions, Peer};
 use super::patience::{Activity, Impatient, Patience};
 use super::request::Arrival;
 use super::tls::ReloadableTls;
@@ -285,9 +285,13 @@ impl Endpoint {
     async fn secure(
         &self,
         stream: Box<dyn super::forward::Stream>,
-        peer: Option<IpAddr>,
+        address: Option<IpAddr>,
         is_local: bool,
     ) {
+        let mut peer = Peer {
+            address,
+            chain: None,
+        };
         let Some(tls) = &self.tls else {
             let is_private = is_local && self.options.forwarded_for.is_none();
             return self.serve(stream, Protocol::Http1, peer, is_private).await;
@@ -302,12 +306,13 @@ impl Endpoint {
                     Some(b"h2") => Protocol::Http2,
                     _ => Protocol::Http1,
                 };
+                peer.chain = tls.client_chain(stream.get_ref().1);
                 self.serve(stream, protocol, peer, true).await;
             }
         }
     }
 
-    async fn serve<S>(&self, stream: S, protocol: Protocol, peer: Option<IpAddr>, is_private: bool)
+    async fn serve<S>(&self, stream: S, protocol: Protocol, peer: Peer, is_private: bool)
     where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
@@ -339,6 +344,7 @@ impl Endpoint {
             let options = Arc::clone(&options);
             let entrance = Arc::clone(&entrance);
             let arrival = Arc::clone(&arrival);
+            let peer = peer.clone();
             let in_flight = activity.begin();
             let request = received(request, activity.begin());
             async move {

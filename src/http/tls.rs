@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use holdfast_formats::text;
-use holdfast_tls::pem;
+use holdfast_server::vault::ClientChain;
+use holdfast_tls::{OptionalCertificate, Verifier, legacy, pem};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::server::WebPkiClientVerifier;
-use rustls::{RootCertStore, ServerConfig};
+use rustls::{RootCertStore, ServerConfig, ServerConnection};
 use rustls_pki_types::CertificateDer;
 
 /// The lowest protocol version taken.
@@ -45,6 +46,8 @@ pub(crate) struct TlsOptions {
     /// For TLS 1.2. As in Go, the suites of TLS 1.3 are fixed.
     pub(crate) cipher_suites: Vec<String>,
     pub(crate) key_exchanges: Vec<String>,
+    /// Clients may present any certificate, and auth methods see it.
+    pub(crate) passes_certificates: bool,
     /// How often the server reads the files again.
     pub(crate) reload_interval: Option<Duration>,
 }
@@ -147,6 +150,24 @@ impl ReloadableTls {
     pub fn current(&self) -> Arc<ServerConfig> {
         self.current.load_full()
     }
+
+    /// The client's certificates, as far as they fit in a forwarded request.
+    pub(super) fn client_chain(&self, connection: &ServerConnection) -> Option<ClientChain> {
+        const CHAIN_BYTES_MAX: usize = 32 << 10;
+        const CHAIN_LENGTH_MAX: usize = 8;
+        let presented =
+            (connection.peer_certificates()).filter(|_| self.options.passes_certificates)?;
+        // The handshake has not checked the signature of any other key.
+        presented
+            .first()
+            .filter(|leaf| legacy::has_verifiable_key(leaf))?;
+        let mut bytes = 0;
+        let kept = presented.iter().take(CHAIN_LENGTH_MAX).take_while(|der| {
+            bytes += der.len();
+            bytes <= CHAIN_BYTES_MAX
+        });
+        Some(kept.map(|der| der.to_vec()).collect())
+    }
 }
 
 fn configuration(files: &TlsFiles, options: &TlsOptions) -> Result<ServerConfig, TlsError> {
@@ -171,6 +192,9 @@ fn configuration(files: &TlsFiles, options: &TlsOptions) -> Result<ServerConfig,
         .with_protocol_versions(versions)
         .map_err(|error| refused(error.to_string()))?;
     let builder = match &files.client_authorities {
+        None if options.passes_certificates => {
+            builder.with_client_cert_verifier(Verifier::new(OptionalCertificate))
+        }
         None => builder.with_no_client_auth(),
         Some(path) => {
             let mut roots = RootCertStore::empty();

@@ -7,10 +7,11 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
+use holdfast_server::vault::{client_chain, with_client};
 use tokio::runtime::Handle;
 
 use super::admission::{CHARGE, Charge};
-use crate::vault::{Exchange, VaultError, client_address, with_client_address};
+use crate::vault::{Exchange, VaultError, client_address};
 
 /// A future that runs to completion even if it is dropped. It keeps the memory of the current
 /// request charged until then, and turns a panic into an error.
@@ -51,9 +52,10 @@ impl<T: Send + 'static> Drop for Uncancelled<T> {
     }
 }
 
-/// Gives `work` the exchange and the client address of the current request, in any task.
+/// Gives `work` the exchange and the client of the current request, in any task.
 pub(super) fn in_current_context<F: Future>(work: F) -> impl Future<Output = F::Output> {
-    with_client_address(client_address(), Exchange::scope(Exchange::current(), work))
+    let work = Exchange::scope(Exchange::current(), work);
+    with_client(client_address(), client_chain(), work)
 }
 
 #[cfg(test)]

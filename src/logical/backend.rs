@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use serde_json::Value;
 
-use super::{BoxFuture, Context, Fields, Route, Storage, Upgrade, VaultError};
+use super::{
+    BoxFuture, ClientChain, Context, Fields, LeaseHooks, Periodic, Route, Storage, Upgrade,
+    VaultError,
+};
 
 /// One type of mount.
 pub struct Backend {
@@ -15,6 +17,8 @@ pub struct Backend {
     pub types: &'static [&'static str],
     /// The values of the mount option `version` that select this backend; `""` if unset.
     pub versions: &'static [&'static str],
+    /// The feature level that every member needs before it can be mounted.
+    pub level: u32,
     /// Where it is mounted.
     pub class: Class,
     /// Its routes, relative to the mount. The first that matches serves a request.
@@ -23,27 +27,77 @@ pub struct Backend {
 
 /// Whether a backend is mounted under `sys/mounts` or `sys/auth`.
 pub enum Class {
-    /// A secrets engine, with an upgrade if its storage must be prepared or converted.
-    Secrets(Option<Upgrade>),
+    /// A secrets engine.
+    Secrets(SecretsEngine),
     /// An auth method.
     Auth(AuthMethod),
+}
+
+/// What the server calls in a secrets engine besides its routes.
+pub struct SecretsEngine {
+    /// Present if its storage must be prepared or converted.
+    pub upgrade: Option<Upgrade>,
+    /// Its background work.
+    pub periodic: Option<Periodic>,
+    /// Present if its secrets have leases.
+    pub leases: Option<LeaseHooks>,
+    /// Present if another server may have stored something that it does not serve.
+    pub report: Option<Report>,
+}
+
+/// Returns each unsupported item's path within the mount, and what that means. A dry run of a
+/// restore shows it only the entries below [`REPORTED_FOLDERS`].
+pub type Report = fn(Arc<dyn Storage>) -> BoxFuture<Result<Vec<(String, String)>, VaultError>>;
+
+/// See [`Report`].
+pub const REPORTED_FOLDERS: [&str; 6] = ["cel", "cert", "config", "policy", "role", "static-role"];
+
+impl SecretsEngine {
+    /// An engine that has only routes.
+    pub const PLAIN: Self = Self {
+        upgrade: None,
+        periodic: None,
+        leases: None,
+        report: None,
+    };
+}
+
+impl Backend {
+    /// Its background work.
+    pub fn periodic(&self) -> Option<&Periodic> {
+        match &self.class {
+            Class::Secrets(engine) => engine.periodic.as_ref(),
+            Class::Auth(method) => method.periodic.as_ref(),
+        }
+    }
+
+    /// See [`SecretsEngine::report`].
+    pub fn report(&self) -> Option<Report> {
+        match &self.class {
+            Class::Secrets(engine) => engine.report,
+            Class::Auth(method) => method.report,
+        }
+    }
 }
 
 /// What the server calls in an auth method besides its routes.
 pub struct AuthMethod {
     /// Called before one of its tokens is renewed.
     pub renew: Renew,
-    /// Starts the removal of expired entries. The active node calls it periodically.
-    pub tidy: Option<fn() -> TidyStep>,
+    /// Its background work, such as the removal of expired entries.
+    pub periodic: Option<Periodic>,
     /// Present if the method has roles, to which quotas can apply.
     pub login_role: Option<LoginRole>,
+    /// See [`SecretsEngine::report`].
+    pub report: Option<Report>,
 }
 
-/// Returns the role that a login's body asks for, or `""`. The credentials are unchecked.
+/// Returns the role that a login's body or certificates ask for, or `""`. The credentials are unchecked.
 pub type LoginRole =
     for<'a> fn(
         &'a dyn Storage,
         Fields<'a>,
+        Option<&'a ClientChain>,
     ) -> Pin<Box<dyn Future<Output = Result<String, VaultError>> + Send + 'a>>;
 
 /// Returns the current `ttl`, `max_ttl` and `period` of a token, or refuses its renewal.
@@ -57,23 +111,9 @@ pub struct Issued {
     pub metadata: BTreeMap<String, String>,
     /// See [`Grant::internal_data`].
     pub internal_data: Value,
+    /// What the client that asks for the renewal has presented.
+    pub client_chain: Option<ClientChain>,
 }
-
-/// One small transaction on a fresh view, which returns the steps that follow it.
-/// Writes that conflict are dropped until the next round.
-pub struct TidyStep(pub Box<dyn FnOnce(Arc<dyn Storage>, SystemTime) -> NextSteps + Send>);
-
-impl TidyStep {
-    /// Boxes `step`, which gets the mount's storage and the current time.
-    pub fn new<F>(step: impl FnOnce(Arc<dyn Storage>, SystemTime) -> F + Send + 'static) -> Self
-    where
-        F: Future<Output = Result<Vec<Self>, VaultError>> + Send + 'static,
-    {
-        Self(Box::new(|storage, now| Box::pin(step(storage, now))))
-    }
-}
-
-type NextSteps = BoxFuture<Result<Vec<TidyStep>, VaultError>>;
 
 /// The token that an auth method asks the server to issue. Durations are in
 /// nanoseconds, and 0 leaves a value to the mount.

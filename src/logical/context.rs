@@ -8,8 +8,9 @@ use std::time::SystemTime;
 use serde_json::{Map, Value};
 use zeroize::Zeroizing;
 
+use super::fairness::Source;
 use super::{
-    Fields, NameCodec, Page, Params, Request, Response, VaultError, is_scan, malformed,
+    Fields, Method, NameCodec, Page, Params, Request, Response, VaultError, is_scan, malformed,
     page_response,
 };
 
@@ -73,6 +74,10 @@ pub struct LeaseLimits {
     pub max_seconds: u64,
 }
 
+/// A client's certificates in DER, its own first. TLS has proved that the client holds the key of
+/// the first, and nothing else.
+pub type ClientChain = Arc<[Vec<u8>]>;
+
 /// What the server tells a handler besides the request.
 pub struct Environment {
     /// The mount's lease durations.
@@ -81,10 +86,24 @@ pub struct Environment {
     pub now: SystemTime,
     /// The client's address, if it is known.
     pub client_address: Option<IpAddr>,
+    /// See [`Context::client_chain`].
+    pub client_chain: Option<ClientChain>,
     /// The part of a list that the client asked for and may see.
     pub page: Page,
     /// The login is repeated in order to renew its token.
     pub is_renewal: bool,
+    /// This node can commit writes.
+    pub is_active: bool,
+    /// Present on a route with [`Route::with_caller`](super::Route::with_caller).
+    pub caller: Option<Box<dyn Caller>>,
+}
+
+/// What a backend may know about the client's token.
+pub trait Caller: Send + Sync {
+    /// The token's display name.
+    fn display_name(&self) -> &str;
+    /// Fills in the `{{identity.…}}` templates of `text`; `None` if one does not apply.
+    fn expand(&self, text: &str) -> Option<String>;
 }
 
 /// One authorized request to a backend. It does not expose the client's token.
@@ -149,6 +168,46 @@ impl Context {
     /// The client's address. A rule that needs it must deny when it is unknown.
     pub fn client_address(&self) -> Option<IpAddr> {
         self.environment.client_address
+    }
+
+    /// What the client presented to the node that took its connection.
+    pub fn client_chain(&self) -> Option<&ClientChain> {
+        self.environment.client_chain.as_ref()
+    }
+
+    /// Called by the server before the handler runs.
+    pub fn set_caller(&mut self, caller: Box<dyn Caller>) {
+        self.environment.caller = Some(caller);
+    }
+
+    /// See [`Caller::display_name`].
+    pub fn display_name(&self) -> &str {
+        let caller = self.environment.caller.as_ref();
+        caller.map_or("", |caller| caller.display_name())
+    }
+
+    /// See [`Caller::expand`].
+    pub fn expand_identity(&self, text: &str) -> Option<String> {
+        self.environment.caller.as_ref()?.expand(text)
+    }
+
+    /// Who is charged for costly work.
+    pub fn source(&self) -> Source {
+        self.client_address().into()
+    }
+
+    /// Makes a standby forward the request, before it does work that only the active node can store.
+    pub fn require_active(&self) -> Result<(), VaultError> {
+        match (self.environment.is_active, self.request.forwarded) {
+            (true, _) => Ok(()),
+            (false, false) => Err(VaultError::Standby),
+            (false, true) => Err(VaultError::NoActiveNode),
+        }
+    }
+
+    /// The request's method.
+    pub fn method(&self) -> Method {
+        self.request.method
     }
 
     /// Whether the server repeats a login in order to renew its token.

@@ -1,11 +1,13 @@
 //! Responses whose data is already JSON, so that a stored secret reaches the client without
 //! becoming a tree.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use serde::de::DeserializeOwned;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 use zeroize::Zeroizing;
 
-use super::{Response, VaultError, malformed};
+use super::{Response, VaultError, data, malformed, object};
 
 /// A 200 response without warnings.
 pub struct Encoded {
@@ -49,20 +51,47 @@ impl std::fmt::Debug for Encoded {
     }
 }
 
-/// A response in either form.
+/// A response without the JSON envelope, such as a certificate.
+#[derive(Debug)]
+pub struct Raw {
+    /// The HTTP status.
+    pub status: u16,
+    /// The media type.
+    pub content_type: &'static str,
+    /// The body.
+    pub body: Vec<u8>,
+}
+
+impl Raw {
+    /// The fields by which Vault represents such a response.
+    pub fn decode(&self) -> Response {
+        data(object(json!({
+            "http_status_code": self.status,
+            "http_content_type": self.content_type,
+            "http_raw_body": STANDARD.encode(&self.body),
+        })))
+    }
+}
+
+/// A response in any form.
 #[derive(Debug)]
 pub enum Output {
     /// A tree.
     Decoded(Response),
     /// JSON text.
     Encoded(Encoded),
+    /// Bytes.
+    Raw(Raw),
+    /// A tree, with the id of its lease and whether that is renewable.
+    Leased(Response, String, bool),
 }
 
 impl Output {
     /// The response as a tree.
     pub fn into_response(self) -> Result<Response, VaultError> {
         match self {
-            Self::Decoded(response) => Ok(response),
+            Self::Decoded(response) | Self::Leased(response, ..) => Ok(response),
+            Self::Raw(raw) => Ok(raw.decode()),
             Self::Encoded(encoded) => encoded.decode(),
         }
     }

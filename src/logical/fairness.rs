@@ -2,9 +2,11 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError, Weak};
 
 use tokio::sync::{Semaphore, SemaphorePermit};
+
+use super::VaultError;
 
 /// Who is charged for a request: an IPv4 address, or the /64 that an IPv6 host controls.
 /// All clients with an unknown address are one source.
@@ -57,6 +59,24 @@ impl FairQueue {
         gates.insert(source, Arc::downgrade(&gate));
         gate
     }
+}
+
+/// Runs `work`, such as key generation or signing, off the request threads. The sources take turns
+/// at one slot per core.
+pub async fn compute<T: Send + 'static>(
+    source: Source,
+    work: impl FnOnce() -> Result<T, VaultError> + Send + 'static,
+) -> Result<T, VaultError> {
+    static CORES: LazyLock<FairQueue> = LazyLock::new(|| {
+        FairQueue::new(std::thread::available_parallelism().map_or(2, usize::from))
+    });
+    let slot = CORES.enter(source).await;
+    let done = tokio::task::spawn_blocking(move || {
+        let _slot = slot;
+        work()
+    });
+    let failed = |_| VaultError::Internal("a cryptographic operation was interrupted".to_owned());
+    done.await.map_err(failed)?
 }
 
 #[cfg(test)]

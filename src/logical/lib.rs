@@ -12,28 +12,35 @@ mod error;
 pub mod fairness;
 pub mod fields;
 pub mod glob;
+mod leases;
 mod listing;
 mod message;
 pub mod openapi;
 mod pattern;
 mod route;
 mod schema;
+mod steps;
 pub mod testing;
 mod upgrade;
 
-pub use backend::{AuthMethod, Backend, Class, Grant, Issued, LoginRole, Renew, TidyStep};
-pub use context::{Context, Environment, LeaseLimits, Parse, Parsed, Storage};
-pub use encoded::{Encoded, Output};
+pub use backend::{
+    AuthMethod, Backend, Class, Grant, Issued, LoginRole, REPORTED_FOLDERS, Renew, Report,
+    SecretsEngine,
+};
+pub use context::{Caller, ClientChain, Context, Environment, LeaseLimits, Parse, Parsed, Storage};
+pub use encoded::{Encoded, Output, Raw};
 pub use error::{VaultError, bad, malformed};
 pub use fields::Fields;
+pub use leases::{CREATION_TIME_MAX, Effect, LeaseHooks, LeaseTerms, Leased, RenewLease};
 pub use listing::{NameCodec, Page, is_scan, page_response};
 pub use message::*;
 pub use pattern::{Name, Params, is_generic_name};
 pub use route::{
-    Access, BoxFuture, Credential, Handler, Matched, Operation, Reply, Route, Secondary, Suspended,
-    find_route,
+    Access, BoxFuture, Credential, Deferred, Handler, Matched, Operation, Reply, Route, Secondary,
+    Suspended, find_route,
 };
 pub use schema::{Body, Schema};
+pub use steps::{NextSteps, Periodic, Step};
 pub use upgrade::{Upgrade, UpgradeHook};
 
 pub use holdfast_formats::duration::GoDuration;

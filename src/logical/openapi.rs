@@ -173,6 +173,7 @@ impl Document {
             Body::Json(bare) => ("application/json", self.register(bare)),
             Body::Text => ("text/plain", schema("string")),
             Body::Archive => ("application/gzip", binary()),
+            Body::Bytes(media_type) => (media_type, binary()),
         })
     }
 

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use super::pattern::capture;
 use super::{
-    Body, Context, Encoded, Grant, Method, Name, Params, Response, Schema, Storage, VaultError,
+    Body, Context, Encoded, Grant, Leased, Method, Name, Output, Params, Raw, Response, Schema,
+    Step, Storage, VaultError,
 };
 
 /// A future that owns its data.
@@ -73,6 +74,15 @@ impl std::fmt::Debug for Suspended {
     }
 }
 
+/// Work that needs no storage, and yields the response.
+pub struct Deferred(pub BoxFuture<Result<Output, VaultError>>);
+
+impl std::fmt::Debug for Deferred {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("Deferred")
+    }
+}
+
 /// A handler's result.
 #[derive(Debug)]
 pub enum Reply {
@@ -92,7 +102,15 @@ pub enum Reply {
     /// The server discards the writes, releases its view, waits, and then continues on
     /// a newer view.
     Suspend(Suspended),
-    /// The server sends this response and starts tidying in the background.
+    /// The server discards the writes, releases its view, and sends what the work yields.
+    Defer(Deferred),
+    /// A response that is not JSON.
+    Raw(Raw),
+    /// A secret with a lease.
+    Leased(Box<Leased>),
+    /// The server commits, runs the step and those after it, and then sends the response.
+    Steps(Step, Box<Response>),
+    /// The server commits, sends this response and starts the mount's periodic work.
     Tidy(Response),
     /// Storage changed; the server runs the request again on a newer view.
     Retry,
@@ -101,6 +119,44 @@ pub enum Reply {
 impl From<Response> for Reply {
     fn from(response: Response) -> Self {
         Self::Response(response)
+    }
+}
+
+impl Reply {
+    /// Runs `work` without a view, and then `resume`, which must check that the result applies to
+    /// its own view.
+    pub fn suspend<T, F, R>(
+        work: impl Future<Output = Result<T, VaultError>> + Send + 'static,
+        resume: impl Fn(Context, Arc<T>) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        T: Send + Sync + 'static,
+        F: Future<Output = Result<R, VaultError>> + Send + 'static,
+        R: Into<Self>,
+    {
+        Self::Suspend(Suspended(Box::pin(async move {
+            let result = Arc::new(work.await?);
+            let handler: Handler<Context> = Arc::new(move |cx| {
+                let reply = resume(cx, Arc::clone(&result));
+                Box::pin(async { reply.await.map(Into::into) })
+            });
+            Ok(handler)
+        })))
+    }
+
+    /// See [`Reply::Defer`].
+    pub fn defer(
+        work: impl Future<Output = Result<Response, VaultError>> + Send + 'static,
+    ) -> Self {
+        Self::Defer(Deferred(Box::pin(async {
+            work.await.map(Output::Decoded)
+        })))
+    }
+}
+
+impl From<Raw> for Reply {
+    fn from(raw: Raw) -> Self {
+        Self::Raw(raw)
     }
 }
 
@@ -145,6 +201,10 @@ pub struct Route<C> {
     pub access: Access,
     /// See [`Route::on_active`].
     pub reads_on_active: bool,
+    /// See [`Route::on_any_node`].
+    pub updates_on_any_node: bool,
+    /// See [`Route::with_caller`].
+    pub needs_caller: bool,
     /// See [`Route::on_secondary`].
     pub secondary: Secondary,
     /// See [`Route::stored_at`].
@@ -190,6 +250,8 @@ impl<C> Route<C> {
             pattern,
             access: Access::Token,
             reads_on_active: false,
+            needs_caller: false,
+            updates_on_any_node: false,
             secondary: Secondary::Disabled,
             storage_key: None,
             is_recoverable: false,
@@ -227,9 +289,21 @@ impl<C> Route<C> {
         ))
     }
 
-    /// Forwards reads to the active node too. Writes are always forwarded.
+    /// Forwards reads to the active node too. Writes are forwarded by default.
     pub fn on_active(mut self) -> Self {
         self.reads_on_active = true;
+        self
+    }
+
+    /// Lets a standby serve POST and PUT. It forwards the request if the handler writes after all.
+    pub fn on_any_node(mut self) -> Self {
+        self.updates_on_any_node = true;
+        self
+    }
+
+    /// Gives the handler [`Context::display_name`] and [`Context::expand_identity`].
+    pub fn with_caller(mut self) -> Self {
+        self.needs_caller = true;
         self
     }
 
@@ -383,6 +457,8 @@ impl<C> Route<C> {
             pattern: self.pattern,
             access: self.access,
             reads_on_active: self.reads_on_active,
+            needs_caller: self.needs_caller,
+            updates_on_any_node: self.updates_on_any_node,
             secondary: self.secondary,
             storage_key: self.storage_key,
             is_recoverable: self.is_recoverable,

@@ -53,6 +53,8 @@ pub enum Body {
     Text,
     /// A gzipped snapshot archive.
     Archive,
+    /// Bytes of this media type.
+    Bytes(&'static str),
 }
 
 impl Body {

@@ -65,6 +65,9 @@ impl TestMount {
             now: self.now,
             page: Page::ALL,
             is_renewal: false,
+            is_active: true,
+            caller: None,
+            client_chain: None,
             client_address: Some([127, 0, 0, 1].into()),
         };
         let context = Context::new(Arc::new(request), params, storage.clone(), environment);

@@ -1,6 +1,7 @@
 //! Custom certificate verifiers for rustls. A [`Policy`] decides which certificates to accept,
 //! and [`Verifier`] checks that the other side holds the certificate's private key.
 
+pub mod legacy;
 pub mod pem;
 
 use std::fmt::Debug;
@@ -52,6 +53,27 @@ impl Policy for AnyCertificate {
     }
 }
 
+/// For clients: accepts every certificate, and none. A client may have one configured for another
+/// purpose, so a key that cannot be verified does not fail the handshake. Use a certificate only
+/// if it [`legacy::has_verifiable_key`].
+#[derive(Debug)]
+pub struct OptionalCertificate;
+
+impl Policy for OptionalCertificate {
+    fn check(&self, _: &Presented<'_>) -> Result<(), Error> {
+        Ok(())
+    }
+
+    fn check_legacy_signature(&self, signed: &Signed<'_>) -> Option<Result<(), Error>> {
+        let check = || legacy::check_with_key_of(&legacy::parse(signed.certificate)?, signed);
+        Some(if legacy::has_verifiable_key(signed.certificate) {
+            check()
+        } else {
+            Ok(())
+        })
+    }
+}
+
 /// Accepts exactly these DER certificates, whatever their names and validity periods.
 #[derive(Debug)]
 pub struct Pinned(pub Vec<Vec<u8>>);
@@ -72,7 +94,7 @@ impl Policy for Pinned {
     }
 }
 
-/// Verifies servers under a policy. With [`Pinned`] it also verifies clients.
+/// Verifies servers under a policy. With [`Pinned`] or [`OptionalCertificate`] it also verifies clients.
 #[derive(Debug)]
 pub struct Verifier<P> {
     /// Decides on certificates.
@@ -186,6 +208,27 @@ impl ClientCertVerifier for Verifier<Pinned> {
         _now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         self.policy.find(certificate)?;
+        Ok(ClientCertVerified::assertion())
+    }
+
+    signature_methods!();
+}
+
+impl ClientCertVerifier for Verifier<OptionalCertificate> {
+    fn client_auth_mandatory(&self) -> bool {
+        false
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        _certificate: &CertificateDer<'_>,
+        _intermediates: &[CertificateDer<'_>],
+        _now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
         Ok(ClientCertVerified::assertion())
     }
 

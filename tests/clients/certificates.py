@@ -13,20 +13,22 @@ PEM = serialization.Encoding.PEM
 class Certificate:
     """Has the `certificate` and `key` paths of `servers.Tls`. Self-signed without `issuer`."""
 
-    def __init__(self, path, issuer=None, is_ca=False, days=2, name=None, private=None):
+    def __init__(self, path, issuer=None, is_ca=False, days=2, name=None, private=None, more=()):
         self.private = private or ec.generate_private_key(ec.SECP256R1())
         self.subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, path.name)])
         issuer, now = issuer or self, datetime.datetime.now(datetime.UTC)
         host = x509.DNSName(name) if name else x509.IPAddress(ipaddress.ip_address("127.0.0.1"))
-        self.signed = (
+        builder = (
             x509.CertificateBuilder(issuer.subject, self.subject, self.private.public_key())
             .serial_number(x509.random_serial_number())
             .not_valid_before(now - datetime.timedelta(days=9))
             .not_valid_after(now + datetime.timedelta(days=days))
             .add_extension(x509.BasicConstraints(is_ca, None), critical=True)
             .add_extension(x509.SubjectAlternativeName([host]), critical=False)
-            .sign(issuer.private, hashes.SHA256())
         )
+        for extension, is_critical in more:
+            builder = builder.add_extension(extension, is_critical)
+        self.signed = builder.sign(issuer.private, hashes.SHA256())
         self.certificate, self.key = path.with_suffix(".crt"), path.with_suffix(".key")
         self.certificate.write_bytes(self.signed.public_bytes(PEM))
         self.key.write_bytes(self.key_pem(serialization.NoEncryption()))

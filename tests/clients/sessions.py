@@ -69,3 +69,15 @@ def restore(cluster: Cluster, archive: bytes, keys: list[str], root_token: str) 
             node.start()
         node.unseal(keys)
     return Session(cluster.await_active(), root_token)
+
+
+def root_of(cluster: Cluster, index: int = -1) -> Session:
+    """The root token at a living node; by default the last, which is usually a standby."""
+    return Session(cluster.living[index], cluster.root_token)
+
+
+def mount(root: Session, kind: str, **config: object) -> str:
+    """Mounts a secrets engine at a new path."""
+    path = f"{kind}-{uuid.uuid4().hex[:8]}"
+    root.put(f"sys/mounts/{path}", type=kind, config=config)
+    return path

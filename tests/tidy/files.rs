@@ -108,7 +108,8 @@ mod paths_of_one_machine {
 
     /// Whether a path begins so; in the middle of one it is another folder.
     fn begins(line: &str, prefix: &str) -> bool {
-        let within = |before: &str| before.ends_with(|last: char| last.is_alphanumeric());
+        let within =
+            |before: &str| before.ends_with(|last: char| last.is_alphanumeric() || last == '}');
         let mut places = line.match_indices(prefix);
         places.any(|(place, _)| !within(&line[..place]))
     }

@@ -38,7 +38,19 @@ const TABLE: &[(&str, &[&str])] = &[
         ],
     ),
     ("logical", &["duration", "physical"]),
-    ("builtin", &["logical", "auth", "outbound", "timestamp"]),
+    (
+        "builtin",
+        &[
+            "logical",
+            "auth",
+            "crypto",
+            "stored",
+            "unsupported",
+            "outbound",
+            "timestamp",
+            "shared::postgresql",
+        ],
+    ),
     ("seal", &["types", "codec"]),
     ("barrier", &["types", "codec"]),
     // One TLS for every server that is asked.

@@ -58,9 +58,11 @@ const CONFINED: [(&str, &[&str], &str); 5] = [
         &[
             "tasks.rs",
             "backup/loaded_snapshot/load.rs",
+            "mounts/periodic.rs",
             "seal/farewell.rs",
             "seal/join.rs",
             "seal/mod.rs",
+            "tokens/secret_revocation.rs",
             "tokens/tidying.rs",
         ],
         "use `Tasks::spawn`",

@@ -9,5 +9,4 @@ pub mod userpass;
 mod remote;
 mod roles;
 mod signed_token;
-mod stored;
 mod token_fields;

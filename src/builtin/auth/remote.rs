@@ -11,9 +11,10 @@ use holdfast_cloud::outbound::{Origin, Pem, Tls, Trust, call, chain};
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, LOCATION};
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
+use zeroize::Zeroizing;
 
 use crate::logical::fairness::{FairQueue, Source};
-use crate::logical::{BoxFuture, Context, Handler, Reply, Suspended, VaultError};
+use crate::logical::{BoxFuture, Context, Reply, VaultError};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
@@ -28,11 +29,7 @@ pub(super) fn suspend<T: Clone + Send + Sync + 'static>(
     work: impl Future<Output = Result<T, VaultError>> + Send + 'static,
     resume: fn(Context, Option<T>) -> Resumable,
 ) -> Reply {
-    Reply::Suspend(Suspended(Box::pin(async move {
-        let result = work.await?;
-        let handler: Handler<Context> = Arc::new(move |cx| resume(cx, Some(result.clone())));
-        Ok(handler)
-    })))
+    Reply::suspend(work, move |cx, result| resume(cx, Some(T::clone(&result))))
 }
 
 /// Bounds all the requests of one login together, including their time in queues.
@@ -65,10 +62,18 @@ impl From<Failure> for String {
     }
 }
 
-/// Builds a request's body once it has a connection, so that a waiting login holds no copy.
-type Body<'a> = &'a (dyn Fn() -> Value + Sync);
+/// What a client sends.
+#[derive(Clone, Copy)]
+pub(super) enum Body<'a> {
+    /// A GET.
+    None,
+    /// Built once the request has a connection, so that a waiting login holds no copy.
+    Json(&'a (dyn Fn() -> Value + Sync)),
+    /// A form, with the client's id and secret if it authenticates by header. It follows no redirect.
+    Form(&'a str, Option<&'a str>),
+}
 
-/// A JSON client.
+/// An HTTP client.
 pub(super) struct Client<'a> {
     /// The trusted certificates; the system's if empty.
     pub(super) ca_pem: &'a str,
@@ -79,20 +84,24 @@ pub(super) struct Client<'a> {
 }
 
 impl Client<'_> {
-    /// Sends a GET, or a POST if there is a body.
-    pub(super) async fn json(&self, url: &str, body: Option<Body<'_>>) -> Result<Value, Failure> {
+    pub(super) async fn json(&self, url: &str, body: Body<'_>) -> Result<Value, Failure> {
+        let bytes = Zeroizing::new(self.bytes(url, body).await?);
+        serde_json::from_slice(&bytes).map_err(|_| "the response is not JSON".to_owned().into())
+    }
+
+    pub(super) async fn bytes(&self, url: &str, body: Body<'_>) -> Result<Vec<u8>, Failure> {
+        let has_secret = self.bearer.is_some() || matches!(body, Body::Form(..));
         let mut url = url::Url::parse(url).map_err(|error| format!("invalid URL: {error}"))?;
         for _ in 0..=REDIRECTS_MAX {
             let response = self.send(url.clone(), body).await?;
             let status = response.status();
             if status.is_success() {
-                return serde_json::from_slice(response.body())
-                    .map_err(|_| "the response is not JSON".to_owned().into());
+                return Ok(response.into_body());
             }
             url = response
                 .headers()
                 .get(LOCATION)
-                .filter(|_| status.is_redirection() && self.bearer.is_none())
+                .filter(|_| status.is_redirection() && !has_secret)
                 .and_then(|location| url.join(location.to_str().ok()?).ok())
                 .filter(|next| [url.scheme(), "https"].contains(&next.scheme()))
                 .ok_or_else(|| Failure {
@@ -106,7 +115,7 @@ impl Client<'_> {
     async fn send(
         &self,
         mut url: url::Url,
-        body: Option<Body<'_>>,
+        body: Body<'_>,
     ) -> Result<http::Response<Vec<u8>>, String> {
         let mut tls = Tls::default();
         if !self.ca_pem.is_empty() {
@@ -118,23 +127,23 @@ impl Client<'_> {
         let remote = tls.at(Origin::parse(url).ok_or("not an http or https URL")?);
         let queue = connections(remote.origin());
         let _slot = queue.enter(self.source).await;
-        let mut request = match body {
-            Some(_) => http::Request::post(url).header(CONTENT_TYPE, "application/json"),
-            None => http::Request::get(url),
+        let post = |kind| http::Request::post(url).header(CONTENT_TYPE, kind);
+        let (mut request, text) = match body {
+            Body::None => (http::Request::get(url), String::new()),
+            Body::Json(build) => (post("application/json"), build().to_string()),
+            Body::Form(form, _) => (post("application/x-www-form-urlencoded"), form.to_owned()),
         };
         if let Some(token) = self.bearer {
             request = request.header(AUTHORIZATION, format!("Bearer {}", token.trim()));
+        } else if let Body::Form(_, Some(client)) = body {
+            request = request.header(AUTHORIZATION, format!("Basic {}", STANDARD.encode(client)));
         } else if user != ":" {
             let user = STANDARD.encode(percent_decode_str(&user).collect::<Vec<u8>>());
             request = request.header(AUTHORIZATION, format!("Basic {user}"));
         }
         let request = request
             .header(ACCEPT, "application/json, */*")
-            .body(
-                body.map(|body| body().to_string())
-                    .unwrap_or_default()
-                    .into(),
-            )
+            .body(text.into())
             .map_err(|_| "the bearer token is not a valid header value")?;
         let response = call(&remote, request, RESPONSE_BYTES_MAX).await;
         response.map_err(|error| chain(&error))

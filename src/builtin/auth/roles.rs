@@ -2,10 +2,10 @@
 
 use serde_json::{Map, Value};
 
-use super::stored::Stored;
 use crate::logical::{
     Context, Fields, Issued, Name, Response, Storage, VaultError, bad, is_generic_name,
 };
+use crate::stored::Stored;
 
 /// Role names are case-insensitive.
 pub(super) const NAME: Name = Name {

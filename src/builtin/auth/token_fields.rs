@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::stored::{is_zero, refuse_unknown_restrictions};
 use crate::logical::{Fields, Grant, LeaseLimits, Response, VaultError, bad, cidrs, object};
+use crate::stored::{is_zero, refuse_unknown_restrictions};
 
 /// Stored durations are in nanoseconds.
 pub(super) const SECOND: i64 = 1_000_000_000;
@@ -209,6 +209,24 @@ pub(super) fn normalized(policies: &[String]) -> Vec<String> {
     names.sort();
     names.dedup();
     names
+}
+
+/// Refuses to renew a token whose policies are no longer those that a login would grant.
+pub(super) fn check_same_policies(
+    grant: &Grant,
+    token: &crate::logical::Issued,
+) -> Result<(), VaultError> {
+    let own = |policies| {
+        normalized(policies)
+            .into_iter()
+            .filter(|name| name != "default")
+    };
+    match own(&grant.policies).eq(own(&token.policies)) {
+        true => Ok(()),
+        false => Err(VaultError::Internal(
+            "policies have changed, not renewing".to_owned(),
+        )),
+    }
 }
 
 /// Whether a field of a user or role holds a duration.

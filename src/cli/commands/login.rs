@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 
 use super::call::{send, trimmed};
 use super::secret::show;
-use super::{Call, Command, Outcome, input};
+use super::{Call, Command, Outcome, input, oidc};
 use crate::cli::client::{token_file, variable};
 use crate::cli::ending::Exit;
 use crate::cli::flag::Kind::{Switch, Text};
@@ -17,7 +17,7 @@ const FLAGS: &[Flag] = &[
     flag(
         "method",
         Text,
-        "token (default), userpass, approle, jwt or kubernetes",
+        "token (default), userpass, approle, jwt, kubernetes, cert or oidc",
     ),
     flag(
         "path",
@@ -36,13 +36,15 @@ pub(super) const COMMANDS: &[Command] = &[Command {
     run: login,
 }];
 
-/// Each method, and the secret field that it prompts for.
-const METHODS: [(&str, &str); 5] = [
+/// Each method, and the secret field that it prompts for, if any.
+const METHODS: [(&str, &str); 7] = [
     ("token", "token"),
     ("userpass", "password"),
     ("approle", "secret_id"),
     ("jwt", "jwt"),
     ("kubernetes", "jwt"),
+    ("cert", ""),
+    ("oidc", ""),
 ];
 
 fn login(call: &Call) -> Outcome {
@@ -90,17 +92,15 @@ fn authenticate(call: &Call, is_stored: bool) -> anyhow::Result<Value> {
     };
     let mount = data.remove("mount").as_ref().map(cell);
     let mount = trimmed(call.text("path").or(mount.as_deref()).unwrap_or(method));
-    let mut path = format!(
-        "auth/{}/login",
-        mount.strip_prefix("auth/").unwrap_or(mount)
-    );
+    let mount = format!("auth/{}", mount.strip_prefix("auth/").unwrap_or(mount));
+    let mut path = format!("{mount}/login");
     if method == "userpass" {
         let name = data
             .remove("username")
             .context("pass the user as username=NAME")?;
         path = format!("{path}/{}", cell(&name));
     }
-    if !data.contains_key(*field) {
+    if !field.is_empty() && !data.contains_key(*field) {
         data.insert(
             (*field).to_owned(),
             call.secret(None, field)?.as_str().into(),
@@ -115,6 +115,15 @@ fn authenticate(call: &Call, is_stored: bool) -> anyhow::Result<Value> {
     } else {
         call.wrapping()?
     };
+    if method == "oidc" {
+        let query = oidc::authorize(&call.client.with_token(""), &mount, &data)?;
+        return send(
+            &client.with_token(""),
+            Method::GET,
+            &format!("{mount}/oidc/callback"),
+            &query,
+        );
+    }
     send(&client.with_token(""), Method::PUT, &path, &data.into())
 }
 

@@ -12,6 +12,7 @@ mod lease;
 mod logical;
 mod login;
 mod mounts;
+mod oidc;
 mod policy;
 mod raft;
 mod rekey;

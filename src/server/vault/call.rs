@@ -65,8 +65,11 @@ impl<O> Call<O> {
             },
             now: SystemTime::now(),
             client_address: self.session.client.address,
+            client_chain: self.session.client.chain.clone(),
             page: self.page.clone(),
             is_renewal: false,
+            is_active: self.storage.is_active(),
+            caller: None,
         }
     }
 

@@ -62,15 +62,16 @@ pub use backup::{Point, Rebuilt, SnapshotVariant, Survey, rebuild_snapshot, surv
 pub use {auto_seal::fuzzing::fuzz_seal, replication::fuzzing::fuzz_replication};
 
 pub use crate::logical::fairness::Source;
-pub use crate::logical::{Encoded, Output};
+pub use crate::logical::{Encoded, Output, Raw};
+#[doc(hidden)]
+pub use holdfast_logical::ClientChain;
 pub use join::{JoinFailure, LeaderApi, LeaderApiError, MemberSeal};
 pub use pipeline::RequestContext;
 #[doc(hidden)]
 pub use pipeline::{Endpoint, Exchange};
 pub use pipeline::{REQUIRES_TOKEN, Refusal};
 pub use seal::{AutoSealStatus, MIGRATION, refuse_migrating};
-#[doc(hidden)]
-pub use service::ambient::{client_address, with_client_address};
+pub use service::ambient::{client_address, client_chain, with_client, with_client_address};
 #[doc(hidden)]
 pub use service::{
     bootstrap_with_share, note_refusal, problems::problems, reload_seal_credentials, serve,

@@ -9,11 +9,11 @@ use super::networks;
 use super::role::{Role, name_of};
 use super::secret_id::SecretId;
 use crate::auth::roles::{self, required};
-use crate::auth::stored::{Stored, refuse_unknown_restrictions};
 use crate::logical::{
     Access, Context, Credential, Fields, Grant, Issued, Reply, Route, Schema, Storage, VaultError,
     bad,
 };
+use crate::stored::{Stored, refuse_unknown_restrictions};
 
 const INVALID: &str = "invalid role or secret ID";
 

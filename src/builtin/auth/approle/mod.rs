@@ -21,10 +21,12 @@ use crate::logical::{AuthMethod, Backend, Class};
 pub const BACKEND: Backend = Backend {
     types: &["approle"],
     versions: &[""],
+    level: 1,
     class: Class::Auth(AuthMethod {
         renew: |storage, token| Box::pin(login::renew(storage, token)),
-        tidy: Some(tidy::start),
-        login_role: Some(|storage, fields| Box::pin(login::role_name(storage, fields))),
+        periodic: Some(tidy::PERIODIC),
+        report: None,
+        login_role: Some(|storage, fields, _| Box::pin(login::role_name(storage, fields))),
     }),
     routes: || {
         let mut routes = vec![login::route(), tidy::route()];

@@ -7,9 +7,9 @@ use super::hashing::{ID_BYTES_MAX, Salt, hmac, uuid};
 use super::networks;
 use super::secret_id::Folders;
 use crate::auth::roles;
-use crate::auth::stored::Stored;
 use crate::auth::token_fields::{Deprecated, SECOND, TokenFields, nanoseconds};
 use crate::logical::{Fields, Storage, VaultError, bad, object};
+use crate::stored::Stored;
 
 const INDEX: &str = "role_id/";
 

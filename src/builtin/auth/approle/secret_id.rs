@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::hashing::{Salt, uuid};
-use crate::auth::stored::Stored;
 use crate::auth::token_fields::SECOND;
 use crate::logical::{Storage, VaultError, object};
+use crate::stored::Stored;
 
 /// Go's zero time.
 const NEVER: &str = "0001-01-01T00:00:00Z";

@@ -13,11 +13,11 @@ use super::role::Role;
 use super::role_routes::named;
 use super::secret_id::{Accessor, SecretId};
 use crate::auth::roles::{self, required};
-use crate::auth::stored::Stored;
 use crate::auth::token_fields::{SECOND, nanoseconds};
 use crate::logical::{
     Context, Response, Route, Schema, Shape, VaultError, bad, data, keys, object,
 };
+use crate::stored::Stored;
 
 // The two fields by which a request can name a secret ID.
 const ID: &str = "secret_id";

@@ -3,14 +3,15 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::role::Role;
 use super::secret_id::{Accessor, Folders, SecretId};
 use crate::auth::roles;
-use crate::auth::stored::Stored;
 use crate::logical::{
-    Body, Context, Reply, Response, Route, Schema, Storage, TidyStep, VaultError,
+    Body, Context, Periodic, Reply, Response, Route, Schema, Step, Storage, VaultError,
 };
+use crate::stored::Stored;
 
 const ENTRIES_PER_STEP: usize = 128;
 /// A transaction carries the entries that it expects, and metadata can make them large.
@@ -29,12 +30,13 @@ pub(super) fn route() -> Route<Context> {
         })
 }
 
-pub(super) fn start() -> TidyStep {
-    TidyStep::new(|storage, _| plan(storage))
-}
+pub(super) const PERIODIC: Periodic = Periodic {
+    interval: Duration::from_secs(60),
+    start: || Step::transaction(|storage, _| plan(storage)),
+};
 
 /// Lists everything in one view, so that a newer entry is never taken for an orphan.
-async fn plan(storage: Arc<dyn Storage>) -> Result<Vec<TidyStep>, VaultError> {
+async fn plan(storage: Arc<dyn Storage>) -> Result<Vec<Step>, VaultError> {
     let (mut steps, mut owned) = (Vec::new(), BTreeSet::new());
     for name in storage.list(&roles::key("")).await? {
         owned.extend(
@@ -64,8 +66,8 @@ fn chunks(folder: &str, names: &[String]) -> impl Iterator<Item = Vec<String>> {
     chunks.map(move |names| names.iter().map(|name| format!("{folder}{name}")).collect())
 }
 
-fn secret_ids(mut keys: Vec<String>, folders: Folders, has_role: bool) -> TidyStep {
-    TidyStep::new(move |storage, now| async move {
+fn secret_ids(mut keys: Vec<String>, folders: Folders, has_role: bool) -> Step {
+    Step::transaction(move |storage, now| async move {
         let mut bytes = 0;
         while let Some(key) = keys.pop() {
             if let Some(entry) = SecretId::get(&*storage, &key).await?
@@ -86,8 +88,8 @@ fn secret_ids(mut keys: Vec<String>, folders: Folders, has_role: bool) -> TidySt
     })
 }
 
-fn accessors(keys: Vec<String>, hmacs: Arc<BTreeSet<String>>) -> TidyStep {
-    TidyStep::new(move |storage, _| async move {
+fn accessors(keys: Vec<String>, hmacs: Arc<BTreeSet<String>>) -> Step {
+    Step::transaction(move |storage, _| async move {
         for key in keys {
             let accessor = Accessor::get(&*storage, &key).await?;
             if accessor.is_some_and(|accessor| !hmacs.contains(&accessor.secret_id_hmac)) {

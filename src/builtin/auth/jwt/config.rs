@@ -7,8 +7,8 @@ use super::key_sets::{Source, WELL_KNOWN};
 use crate::auth::remote::{Resumable, bounded, suspend};
 use crate::auth::roles::{self, list_field, object_field};
 use crate::auth::signed_token::{ALGORITHMS, PublicKey};
-use crate::auth::stored::{Stored, refuse_unknown_restrictions};
 use crate::logical::{Context, Fields, Response, Route, Schema, VaultError, bad, data, object};
+use crate::stored::{Stored, refuse_unknown_restrictions};
 
 pub(super) const KEY: &str = "config";
 const PAIRS_MAX: usize = 32;
@@ -16,7 +16,7 @@ const PAIRS_MAX: usize = 32;
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Config {
-    oidc_discovery_url: String,
+    pub(super) oidc_discovery_url: String,
     oidc_discovery_ca_pem: String,
     jwks_url: String,
     jwks_ca_pem: String,
@@ -29,10 +29,10 @@ pub(super) struct Config {
     pub(super) default_role: String,
     provider_config: Map<String, Value>,
     // These concern only browser logins.
-    oidc_client_id: String,
-    oidc_client_secret: String,
-    oidc_response_mode: String,
-    oidc_response_types: Vec<String>,
+    pub(super) oidc_client_id: String,
+    pub(super) oidc_client_secret: String,
+    pub(super) oidc_response_mode: String,
+    pub(super) oidc_response_types: Vec<String>,
     override_allowed_server_names: Vec<String>,
     namespace_in_state: bool,
     #[serde(flatten)]
@@ -150,6 +150,10 @@ impl Config {
             || self.jwt_supported_algs.iter().any(|name| name == algorithm)
     }
 
+    pub(super) fn allows_in_browser(&self, algorithm: &str) -> bool {
+        self.allows(algorithm) && (algorithm == "RS256" || !self.jwt_supported_algs.is_empty())
+    }
+
     pub(super) fn sources(&self) -> Vec<Source> {
         let pairs = self
             .jwks_pairs
@@ -240,6 +244,9 @@ const CONFIG_REQUEST: Schema = Schema::new(
      jwks_pairs              [object]  Several of jwks_url and jwks_ca_pem.
      oidc_discovery_url      string    The issuer's URL.
      oidc_discovery_ca_pem   string
+     oidc_client_id          string    For browser logins.
+     oidc_client_secret      string
+     oidc_response_mode      string    query or form_post.
      skip_jwks_validation    boolean   Store the configuration even if its URL fails.
      jwt_supported_algs      [string]
      bound_issuer            string    The required iss claim.

@@ -8,7 +8,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::Instant;
 
 use super::BAD_SIGNATURE;
-use crate::auth::remote::{Client, bounded};
+use crate::auth::remote::{Body, Client, bounded};
 use crate::auth::signed_token::{PublicKey, SignedToken};
 
 /// From this age on, a login refreshes the keys in the background.
@@ -37,8 +37,18 @@ pub(super) struct Source {
 #[derive(Default)]
 struct Cache {
     known: Mutex<Option<Known>>,
+    /// An issuer's endpoints, and when they were fetched.
+    endpoints: arc_swap::ArcSwapOption<(Instant, Endpoints)>,
     /// When the last fetch started, and its result. Locked during a fetch.
     last_fetch: tokio::sync::Mutex<Option<(Instant, Option<Fetched>)>>,
+}
+
+/// From an issuer's discovery document; empty if it names none.
+#[derive(Clone)]
+pub(super) struct Endpoints {
+    pub(super) authorization: String,
+    pub(super) token: String,
+    pub(super) user_info: String,
 }
 
 struct Known {
@@ -92,6 +102,22 @@ impl Source {
         token.is_signed_by(&keys)
     }
 
+    /// An issuer's endpoints. They are fetched again when its keys are due.
+    pub(super) async fn endpoints(&self) -> Result<Endpoints, String> {
+        let cache = self.cache();
+        let current = || {
+            cache
+                .endpoints
+                .load_full()
+                .filter(|it| it.0.elapsed() < REFRESH_AGE)
+        };
+        if current().is_none() {
+            self.refresh_or_note_outage().await?;
+        }
+        let known = current().ok_or("the source is not an OIDC issuer")?;
+        Ok(known.1.clone())
+    }
+
     async fn refresh_or_note_outage(&self) -> Fetched {
         let (result, cache) = (bounded(self.refresh()).await, self.cache());
         if let (Err(error), Some(known)) = (&result, &mut *cache.known())
@@ -135,7 +161,10 @@ impl Source {
         let mut url = self.url.clone();
         if self.is_issuer {
             let document = client
-                .json(&format!("{}/{WELL_KNOWN}", url.trim_end_matches('/')), None)
+                .json(
+                    &format!("{}/{WELL_KNOWN}", url.trim_end_matches('/')),
+                    Body::None,
+                )
                 .await?;
             if document["issuer"] != url {
                 return Err("the discovery document names another issuer".to_owned());
@@ -144,8 +173,17 @@ impl Source {
                 .as_str()
                 .ok_or("the discovery document has no jwks_uri")?
                 .to_owned();
+            let named = |name: &str| document[name].as_str().unwrap_or_default().to_owned();
+            let endpoints = Endpoints {
+                authorization: named("authorization_endpoint"),
+                token: named("token_endpoint"),
+                user_info: named("userinfo_endpoint"),
+            };
+            self.cache()
+                .endpoints
+                .store(Some(Arc::new((Instant::now(), endpoints))));
         }
-        PublicKey::from_set(&client.json(&url, None).await?).map(Keys::from)
+        PublicKey::from_set(&client.json(&url, Body::None).await?).map(Keys::from)
     }
 
     fn cache(&self) -> Arc<Cache> {

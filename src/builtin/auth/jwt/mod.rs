@@ -1,9 +1,11 @@
-//! The `jwt` auth method: a client logs in with a token signed by an identity provider.
+//! The `jwt` and `oidc` auth methods: a client logs in with a token signed by an identity provider.
 //! Entries are OpenBao's, at `config` and `role/NAME`.
 
 mod claims;
 mod config;
 mod key_sets;
+mod oidc;
+mod oidc_state;
 mod role;
 
 use std::sync::Arc;
@@ -11,12 +13,12 @@ use std::sync::Arc;
 use zeroize::Zeroizing;
 
 use super::signed_token::{PublicKey, SignedToken};
-use super::stored::Stored;
 use super::{remote, roles};
 use crate::logical::{
     Access, AuthMethod, Backend, Class, Context, Credential, Fields, Grant, Issued, Method, Reply,
     Route, Schema, Storage, VaultError, bad,
 };
+use crate::stored::Stored;
 use config::Config;
 use key_sets::Source;
 use role::Role;
@@ -24,12 +26,21 @@ use role::Role;
 pub const BACKEND: Backend = Backend {
     types: &["jwt"],
     versions: &[""],
+    level: 1,
     class: Class::Auth(AuthMethod {
         renew: |storage, token| Box::pin(renew(storage, token)),
-        tidy: None,
-        login_role: Some(|storage, fields| Box::pin(role_name(storage, fields))),
+        periodic: Some(oidc_state::TIDY),
+        report: Some(|storage| Box::pin(report(storage))),
+        login_role: Some(|storage, fields, _| Box::pin(role_name(storage, fields))),
     }),
     routes,
+};
+
+/// The same method under the type that browser logins are usually mounted with.
+pub const OIDC_BACKEND: Backend = Backend {
+    types: &["oidc"],
+    level: 5,
+    ..BACKEND
 };
 
 const NO_CEL: &str = "Holdfast does not support CEL roles";
@@ -57,10 +68,9 @@ fn routes() -> Vec<Route<Context>> {
             .list("jwt-list-roles", "List the roles.")
             .run(roles::list),
         role::route(),
-        unsupported(
-            "oidc/{*path}",
-            "Holdfast does not support browser OIDC logins",
-        ),
+        oidc::start_route(),
+        oidc::callback_route(),
+        unsupported("oidc/poll", oidc::ONLY_CLIENT_MODE),
         unsupported("cel/{*path}", NO_CEL),
     ]
 }
@@ -138,6 +148,18 @@ async fn renew(storage: Arc<dyn Storage>, token: Issued) -> Result<Grant, VaultE
     }
     let role: Role = roles::for_renewal(&*storage, &token, "role").await?;
     role.token.grant()
+}
+
+async fn report(storage: Arc<dyn Storage>) -> Result<Vec<(String, String)>, VaultError> {
+    let cel = storage.list("cel/role/").await?.into_iter();
+    let mut found = Vec::from_iter(cel.map(|name| (format!("cel/role/{name}"), NO_CEL.to_owned())));
+    for name in storage.list(&roles::key("")).await? {
+        let role = Role::get(&*storage, &roles::key(&name)).await?;
+        if role.is_some_and(|role| role.role_type() == "oidc" && !oidc::has_client_mode(&role)) {
+            found.push((roles::key(&name), oidc::ONLY_CLIENT_MODE.to_owned()));
+        }
+    }
+    Ok(found)
 }
 
 fn invalid(reason: impl std::fmt::Display) -> VaultError {

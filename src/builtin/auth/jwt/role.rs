@@ -7,11 +7,11 @@ use serde_json::{Map, Value, json};
 
 use crate::auth::roles::{self, list_field, object_field};
 use crate::auth::signed_token::{Expected, values};
-use crate::auth::stored::Stored;
 use crate::auth::token_fields::{Deprecated, SECOND, TokenFields, nanoseconds, schema};
 use crate::logical::{
     self, Context, Fields, Response, Route, Schema, VaultError, bad, data, object,
 };
+use crate::stored::Stored;
 
 /// Go templates in policy names. A stored role that enables them refuses logins.
 const TEMPLATES: &str = "token_policies_template_claims";
@@ -32,13 +32,13 @@ pub(super) struct Role {
     pub(super) user_claim_json_pointer: bool,
     pub(super) groups_claim: String,
     // These concern only browser logins.
-    allowed_redirect_uris: Option<Vec<String>>,
-    oidc_scopes: Option<Vec<String>>,
-    oauth2_metadata: Option<Vec<String>>,
-    callback_mode: String,
+    pub(super) allowed_redirect_uris: Option<Vec<String>>,
+    pub(super) oidc_scopes: Option<Vec<String>>,
+    pub(super) oauth2_metadata: Option<Vec<String>>,
+    pub(super) callback_mode: String,
     verbose_oidc_logging: bool,
     oidc_disable_confirmation: bool,
-    max_age: i64,
+    pub(super) max_age: i64,
     #[serde(flatten)]
     pub(super) token: TokenFields,
 }
@@ -237,7 +237,10 @@ fn or<'a>(text: &'a str, default: &'a str) -> &'a str {
 
 const ROLE_REQUEST: Schema = schema!(
     request "JwtRoleRequest",
-    "role_type                string    Must be jwt for the role to accept logins.
+    "role_type                string    oidc (default) for browser logins, or jwt.
+     allowed_redirect_uris    [string]  Where the provider may send the browser back to.
+     oidc_scopes              [string]  Requested besides openid.
+     max_age                  duration  How long ago the user may have authenticated.
      user_claim               string    The claim that names the entity alias.
      user_claim_json_pointer  boolean
      groups_claim             string    The claim that names group aliases.

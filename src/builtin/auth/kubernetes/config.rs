@@ -7,8 +7,8 @@ use zeroize::Zeroizing;
 
 use crate::auth::roles::{self, list_field};
 use crate::auth::signed_token::PublicKey;
-use crate::auth::stored::Stored;
 use crate::logical::{Context, Response, Route, Schema, VaultError, bad, data, object};
+use crate::stored::Stored;
 
 pub(super) const KEY: &str = "config";
 // Kubernetes mounts these into a pod and rotates them, so every login reads them again.

@@ -14,11 +14,11 @@ use zeroize::Zeroizing;
 use super::remote::{Resumable, suspend};
 use super::roles::{self, required};
 use super::signed_token::{Expected, PublicKey, SignedToken};
-use super::stored::{Stored, refuse_unknown_restrictions};
 use crate::logical::{
     Access, AuthMethod, Backend, Class, Context, Credential, Grant, Issued, Route, Schema, Storage,
     VaultError, bad, cidrs,
 };
+use crate::stored::{Stored, refuse_unknown_restrictions};
 use account::Account;
 use config::Config;
 use review::{Labels, Review};
@@ -27,10 +27,12 @@ use role::Role;
 pub const BACKEND: Backend = Backend {
     types: &["kubernetes"],
     versions: &[""],
+    level: 1,
     class: Class::Auth(AuthMethod {
         renew: |storage, token| Box::pin(renew(storage, token)),
-        tidy: None,
-        login_role: Some(|_, fields| {
+        periodic: None,
+        report: None,
+        login_role: Some(|_, fields, _| {
             Box::pin(async move { Ok(fields.text("role").unwrap_or_default()) })
         }),
     }),

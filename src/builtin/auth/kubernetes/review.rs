@@ -7,7 +7,7 @@ use zeroize::Zeroizing;
 
 use super::account::Account;
 use super::config::Config;
-use crate::auth::remote::{Client, Failure, bounded};
+use crate::auth::remote::{Body, Client, Failure, bounded};
 use crate::auth::signed_token::values;
 use crate::logical::VaultError;
 use crate::logical::fairness::Source;
@@ -61,7 +61,7 @@ impl Review {
             })
         };
         let url = format!("{host}/apis/authentication.k8s.io/v1/tokenreviews");
-        if !self.is_confirmed_by(&client.json(&url, Some(&request)).await?["status"]) {
+        if !self.is_confirmed_by(&client.json(&url, Body::Json(&request)).await?["status"]) {
             return Ok(Err(VaultError::PermissionDenied));
         }
         let url = format!("{host}/api/v1/namespaces/{}", self.account.namespace);
@@ -72,7 +72,7 @@ impl Review {
                     is_final: true,
                 });
             }
-            let labels = &client.json(&url, None).await?["metadata"]["labels"];
+            let labels = &client.json(&url, Body::None).await?["metadata"]["labels"];
             if wanted.iter().any(|(key, value)| labels[key] != *value) {
                 return Ok(Err(WRONG_NAMESPACE));
             }
@@ -81,7 +81,7 @@ impl Review {
             return Ok(Ok(Labels::new()));
         }
         let url = format!("{url}/serviceaccounts/{}", self.account.name);
-        Ok(Ok(annotated(&client.json(&url, None).await?)))
+        Ok(Ok(annotated(&client.json(&url, Body::None).await?)))
     }
 
     fn is_confirmed_by(&self, status: &Value) -> bool {

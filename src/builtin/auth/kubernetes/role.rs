@@ -6,11 +6,11 @@ use serde_json::{Map, Value, json};
 use super::account::Account;
 use super::review::{Labels, WRONG_NAMESPACE};
 use crate::auth::roles::{self, list_field};
-use crate::auth::stored::Stored;
 use crate::auth::token_fields::{Deprecated, TokenFields, schema};
 use crate::logical::{
     Context, Fields, Response, Route, Schema, VaultError, bad, data, glob, object,
 };
+use crate::stored::Stored;
 
 const NAMES: &str = "bound_service_account_names";
 const NAMESPACES: &str = "bound_service_account_namespaces";

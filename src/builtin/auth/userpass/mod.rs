@@ -10,20 +10,22 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 use zeroize::Zeroizing;
 
-use super::stored::Stored;
-use super::token_fields::{normalized, schema};
+use super::token_fields::{check_same_policies, schema};
 use crate::logical::{
     Access, AuthMethod, Backend, Class, Context, Credential, Grant, Issued, Name, Reply, Response,
     Route, Schema, Storage, VaultError, bad, data, is_generic_name,
 };
+use crate::stored::Stored;
 use user::{Changes, User};
 
 pub const BACKEND: Backend = Backend {
     types: &["userpass"],
     versions: &[""],
+    level: 0,
     class: Class::Auth(AuthMethod {
         renew: |storage, token| Box::pin(renew(storage, token)),
-        tidy: None,
+        periodic: None,
+        report: None,
         login_role: None,
     }),
     routes,
@@ -175,14 +177,7 @@ async fn renew(storage: Arc<dyn Storage>, token: Issued) -> Result<Grant, VaultE
         return bad("the user no longer exists, not renewing");
     };
     let grant = user.grant(name)?;
-    let own = |policies| {
-        normalized(policies)
-            .into_iter()
-            .filter(|name| name != "default")
-    };
-    if own(&grant.policies).ne(own(&token.policies)) {
-        return Err(internal("policies have changed, not renewing"));
-    }
+    check_same_policies(&grant, &token)?;
     Ok(grant)
 }
 

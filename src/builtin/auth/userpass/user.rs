@@ -5,9 +5,9 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::auth::stored::Stored;
 use crate::auth::token_fields::{Deprecated, TokenFields};
 use crate::logical::{Grant, VaultError};
+use crate::stored::Stored;
 
 /// What a request may change.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -8,13 +8,14 @@ use serde_json::{Map, Value};
 use crate::logical::fields::seconds_of;
 use crate::logical::{
     Backend, Class, Context, Encoded, GoDuration, LeaseLimits, Reply, Response, Route, Schema,
-    VaultError, bad, malformed,
+    SecretsEngine, VaultError, bad, malformed,
 };
 
 pub const BACKEND: Backend = Backend {
     types: &["kv", "generic"],
     versions: &["", "1"],
-    class: Class::Secrets(None),
+    level: 0,
+    class: Class::Secrets(SecretsEngine::PLAIN),
     routes,
 };
 

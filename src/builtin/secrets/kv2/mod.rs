@@ -11,8 +11,8 @@ mod versions;
 use std::sync::Arc;
 
 use crate::logical::{
-    Backend, Body, BoxFuture, Class, Context, Name, Params, Response, Route, Schema, Shape,
-    Storage, VaultError,
+    Backend, Body, BoxFuture, Class, Context, Name, Params, Response, Route, Schema, SecretsEngine,
+    Shape, Storage, VaultError,
 };
 use store::{Mode, Store};
 use versions::Change;
@@ -20,7 +20,11 @@ use versions::Change;
 pub const BACKEND: Backend = Backend {
     types: &["kv", "generic"],
     versions: &["2"],
-    class: Class::Secrets(Some(upgrade::UPGRADE)),
+    level: 1,
+    class: Class::Secrets(SecretsEngine {
+        upgrade: Some(upgrade::UPGRADE),
+        ..SecretsEngine::PLAIN
+    }),
     routes,
 };
 

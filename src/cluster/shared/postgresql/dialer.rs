@@ -4,14 +4,28 @@ use deadpool_postgres::{ConfigConnectImpl, Connect};
 use tokio::task::JoinHandle;
 use tokio_postgres::config::{Host, LoadBalanceHosts};
 use tokio_postgres::{Client, Config, Error};
+use tokio_postgres_rustls::MakeRustlsConnect;
 use zeroize::Zeroizing;
 
 use super::address::Address;
 use crate::physical::BoxFuture;
 
+/// Opens one connection outside any pool. The outer error is about `url`, and does not quote it.
+pub async fn connect_once(url: &str) -> Result<Result<Client, Error>, String> {
+    let address = Address::parse(url, &|_| None)?;
+    let tls = MakeRustlsConnect::new(super::tls::configure(&address.tls)?);
+    let dialer = Dialer { address, tls };
+    let connecting = async {
+        let (client, _) = dialer.connect(&Config::new()).await?;
+        client.batch_execute(&dialer.address.settings.sql()).await?;
+        Ok(client)
+    };
+    Ok(connecting.await)
+}
+
 pub(super) struct Dialer {
     pub(super) address: Address,
-    pub(super) tls: tokio_postgres_rustls::MakeRustlsConnect,
+    pub(super) tls: MakeRustlsConnect,
 }
 
 type Connected = Result<(Client, JoinHandle<()>), Error>;

@@ -8,7 +8,6 @@
 //! statement, reach an error or a log.
 
 mod address;
-mod certificate;
 mod dialer;
 mod keywords;
 mod picture;
@@ -38,6 +37,7 @@ use crate::physical::{BoxFuture, PhysicalError, Reader};
 use crate::types::{Pair, StoredValue};
 pub use address::Address;
 use dialer::Dialer;
+pub use dialer::connect_once;
 use picture::Picture;
 use seen::Seen;
 use sql::{Place, Statements, storage_path};

@@ -4,17 +4,16 @@ use std::path::Path;
 use std::sync::Arc;
 
 use holdfast_formats::text;
-use holdfast_tls::{Policy, Presented, Signed, Verifier, algorithms, pem};
+use holdfast_tls::{Policy, Presented, Signed, Verifier, algorithms, legacy, pem};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier as _;
-use rustls::crypto::{CryptoProvider, verify_tls13_signature_with_raw_key};
+use rustls::crypto::CryptoProvider;
 use rustls::server::ParsedCertificate;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, ClientConfig, Error, RootCertStore};
 use rustls_pki_types::CertificateDer;
 
 use super::address::{Check, Tls};
-use super::certificate;
 
 /// The client's side of TLS.
 ///
@@ -48,7 +47,7 @@ fn identity(chain: &Path, key: &Path) -> Result<SingleCertAndKey, String> {
     let chain = read_certificates(chain)?;
     let key = read(key, pem::private_key)?;
     let key = rustls::crypto::aws_lc_rs::sign::any_supported_type(&key).map_err(failed)?;
-    let leaf = certificate::parse(&chain[0]).map_err(failed)?;
+    let leaf = legacy::parse(&chain[0]).map_err(failed)?;
     if key.public_key().as_deref() != Some(leaf.public_key().raw) {
         return Err("sslkey does not match sslcert".to_owned());
     }
@@ -126,12 +125,12 @@ impl Policy for SslMode {
             }
             return Ok(());
         }
-        if let Some(leaf) = certificate::version_1(certificate) {
+        if let Some(leaf) = legacy::version_1(certificate) {
             if self.check == Check::Name {
                 let reason = "verify-full needs a subjectAltName, which X.509 v1 cannot carry";
                 return Err(Error::General(reason.to_owned()));
             }
-            certificate::verify_issuer(&leaf, &self.named, algorithms().all, now)?;
+            legacy::verify_issuer(&leaf, &self.named, algorithms().all, now)?;
             return Ok(());
         }
         let unknown = Error::InvalidCertificate(CertificateError::UnknownIssuer);
@@ -146,22 +145,6 @@ impl Policy for SslMode {
     }
 
     fn check_legacy_signature(&self, signed: &Signed<'_>) -> Option<Result<(), Error>> {
-        let leaf = certificate::version_1(signed.certificate)?;
-        let (message, signature) = (signed.message, signed.signature);
-        if signed.is_tls13 {
-            let key = leaf.public_key().raw.into();
-            let verified =
-                verify_tls13_signature_with_raw_key(message, &key, signature, &algorithms());
-            return Some(verified.map(drop));
-        }
-        let is_valid = algorithms().mapping.iter().any(|(scheme, algorithms)| {
-            *scheme == signature.scheme
-                && certificate::has_signed(&leaf, message, signature.signature(), algorithms)
-        });
-        Some(
-            is_valid
-                .then_some(())
-                .ok_or(CertificateError::BadSignature.into()),
-        )
+        legacy::check_signature(signed)
     }
 }

@@ -15,6 +15,8 @@ pub(crate) mod legacy_tables;
 mod listing;
 pub(crate) mod mount_settings;
 mod mount_storage;
+mod periodic;
+mod steps;
 pub(crate) mod unserved;
 pub(crate) mod upgrade;
 
@@ -32,6 +34,8 @@ use crate::vault::storage::{Batch, Session, Validated, malformed};
 use crate::vault::{Result, Settings, VaultError, object, random_hex, text_field, uuid};
 use changes::Changes;
 pub(crate) use mount_storage::MountStorage;
+pub(crate) use periodic::Scheduler;
+pub(crate) use steps::Steps;
 
 /// Which table an entry is in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

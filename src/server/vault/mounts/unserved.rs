@@ -1,8 +1,12 @@
 //! Mounts and namespaces that storage holds and Holdfast does not serve.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Map, Value};
 
 use super::MountEntry;
+use crate::builtin::REGISTRY;
+use crate::logical::Class;
 use crate::vault::storage::{Session, malformed};
 use crate::vault::{Result, VaultError, text_field};
 
@@ -30,11 +34,21 @@ pub(crate) fn refusal(mount: &MountEntry) -> VaultError {
     ))
 }
 
+/// The error for enabling a type that no backend has.
+pub(crate) fn unknown_type(kind: &str, is_auth: bool) -> VaultError {
+    let backends = REGISTRY.iter();
+    let backends = backends.filter(|it| matches!(it.class, Class::Auth(_)) == is_auth);
+    let types: BTreeSet<&str> = backends.flat_map(|it| it.types).copied().collect();
+    VaultError::BadRequest(format!(
+        "unsupported type {kind:?}: Holdfast supports {}",
+        Vec::from_iter(types).join(", ")
+    ))
+}
+
 /// Whether clients call `path` of such a mount without a token.
 pub(crate) fn is_public(mount: &MountEntry, path: &str) -> bool {
     let public: &[&str] = match mount.kind() {
         _ if mount.table.is_auth() => &["login", "oidc"],
-        "pki" => &["ca", "ca_chain", "cert", "crl", "issuer", "ocsp", "acme"],
         "ssh" => &["public_key", "verify"],
         _ => &[],
     };

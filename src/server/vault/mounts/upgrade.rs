@@ -15,8 +15,8 @@ const ENVELOPE_BYTES: usize = 40;
 
 impl MountEntry {
     pub(crate) fn upgrade(&self) -> Option<Upgrade> {
-        match self.backend()?.class {
-            Class::Secrets(upgrade) if !self.is_tainted() => upgrade,
+        match &self.backend()?.class {
+            Class::Secrets(engine) if !self.is_tainted() => engine.upgrade,
             _ => None,
         }
     }

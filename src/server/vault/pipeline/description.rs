@@ -145,6 +145,12 @@ async fn describe_token(session: &Session, token: Option<&Token>) -> Fields {
 pub(super) fn describe_output(output: &Output) -> Result<Value> {
     Ok(match output {
         Output::Decoded(response) => describe_response(response),
+        Output::Raw(raw) => describe_response(&raw.decode()),
+        Output::Leased(response, id, _) => {
+            let mut described = describe_response(response);
+            described["secret"] = json!({"lease_id": id});
+            described
+        }
         Output::Encoded(encoded) => {
             Map::from_iter([("data".to_owned(), encoded.decode()?.data.into())]).into()
         }

@@ -6,7 +6,9 @@ use super::{Call, Route, login};
 use crate::logical;
 use crate::logical::{Access, Context, Handler, Params, Reply, bad};
 use crate::physical::PhysicalError;
-use crate::vault::mounts::{MountStorage, StoredMount};
+use crate::vault::identity::Identity;
+use crate::vault::mounts::{MountStorage, Steps, StoredMount};
+use crate::vault::policies::template;
 use crate::vault::storage::{Batch, Committed};
 use crate::vault::tokens::Token;
 use crate::vault::{Response, Result, VaultError, internal};
@@ -28,23 +30,83 @@ pub(super) fn hosted(route: logical::Route<Context>) -> Route {
     route.around(run)
 }
 
+struct TokenHolder {
+    display_name: String,
+    identity: Option<Identity>,
+}
+
+impl logical::Caller for TokenHolder {
+    fn display_name(&self) -> &str {
+        &self.display_name
+    }
+
+    fn expand(&self, text: &str) -> Option<String> {
+        template::expand(text, self.identity.as_ref())
+    }
+}
+
 async fn run(call: Call, handler: Handler<Context>) -> Result<Reply> {
     let storage = call.mount_storage()?;
-    let context = call.context(storage.clone(), call.params.clone())?;
+    let mut context = call.context(storage.clone(), call.params.clone())?;
+    let needs_caller = call
+        .owner
+        .target
+        .matched
+        .as_ref()
+        .is_some_and(|it| it.route.needs_caller);
+    if let Some(token) = call.owner.permit.token.as_ref().filter(|_| needs_caller) {
+        context.set_caller(Box::new(TokenHolder {
+            display_name: token.entry.display_name.clone(),
+            identity: Box::pin(token.entry.identity(&call.session)).await?,
+        }));
+    }
     let handler = call.resumed.clone().unwrap_or(handler);
     if let Access::Login(credential) = call.owner.target.access(call.request.method) {
         return Box::pin(login::run(&call, credential, &storage, handler(context))).await;
     }
     match handler(context).await? {
         Reply::Response(response) => Box::pin(call.commit(&storage, response)).await,
-        reply @ (Reply::Encoded(_) | Reply::Retry | Reply::Suspend(_)) => Ok(reply),
+        reply @ (Reply::Encoded(_) | Reply::Retry | Reply::Suspend(_) | Reply::Defer(_)) => {
+            Ok(reply)
+        }
+        reply => Box::pin(finish(&call, &storage, reply)).await,
+    }
+}
+
+/// The rare replies, whose futures would enlarge every request's.
+async fn finish(call: &Call, storage: &MountStorage, reply: Reply) -> Result<Reply> {
+    let (pipeline, mount) = (&call.owner.pipeline, call.mount()?);
+    if !matches!(reply, Reply::Leased(_))
+        && let Reply::Retry = call.commit(storage, Response::default()).await?
+    {
+        return Ok(Reply::Retry);
+    }
+    match reply {
         Reply::Tidy(response) => {
-            call.owner.pipeline.logins.tidy_wanted.notify_one();
+            pipeline.periodic.hasten(mount);
             Ok(response.into())
+        }
+        Reply::Steps(first, response) => {
+            let (storage, mount) = (Arc::clone(&call.storage), Arc::clone(mount));
+            Ok(Reply::defer(async move {
+                Steps::new(&storage, &mount).finish(first).await?;
+                Ok(*response)
+            }))
+        }
+        Reply::Leased(leased) => {
+            call.storage.refuse_on_standby(&call.request)?;
+            let token = call.owner.permit.token.as_ref();
+            let token = token.ok_or(VaultError::PermissionDenied)?;
+            let (tokens, batch) = (&pipeline.owners.tokens, call.batch(storage)?);
+            let issuer = (mount, token, call.request.path.as_str());
+            tokens
+                .lease_secret(&call.session, issuer, *leased, batch)
+                .await
         }
         Reply::Login(_) | Reply::InvalidCredentials { .. } => {
             internal("only a login route can issue a token")
         }
+        reply => Ok(reply),
     }
 }
 
@@ -95,6 +157,7 @@ impl Call {
         if !storage.has_writes() {
             return Ok(response.into());
         }
+        self.storage.refuse_on_standby(&self.request)?;
         let deleted = storage.only_deletes();
         let batch = self.batch(storage)?;
         response

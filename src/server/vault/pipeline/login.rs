@@ -1,10 +1,6 @@
 //! What the server does around an auth method's login: admission, lockout and the token.
 
-pub(super) mod tidy;
-
-use std::sync::Arc;
-
-use tokio::sync::{Notify, SemaphorePermit};
+use tokio::sync::SemaphorePermit;
 
 use super::Call;
 use super::lockout::Failures;
@@ -21,7 +17,6 @@ const NAME_BYTES_MAX: usize = 4096;
 pub(super) struct Logins {
     running: FairQueue,
     pub(super) failures: Failures,
-    pub(super) tidy_wanted: Arc<Notify>,
 }
 
 impl Default for Logins {
@@ -29,7 +24,6 @@ impl Default for Logins {
         Self {
             running: FairQueue::new(RUNNING_MAX),
             failures: Failures::default(),
-            tidy_wanted: Arc::default(),
         }
     }
 }

@@ -33,7 +33,7 @@ use crate::vault::controls::Controls;
 use crate::vault::events::{Event, Subscriber};
 use crate::vault::identity::IdentityStore;
 use crate::vault::members::Members;
-use crate::vault::mounts::StoredMount;
+use crate::vault::mounts::{Scheduler, StoredMount};
 use crate::vault::replication::Replication;
 use crate::vault::seal::Seal;
 use crate::vault::storage::{ATTEMPTS_MAX, Session, Storage};
@@ -46,7 +46,7 @@ pub use authorization::REQUIRES_TOKEN;
 pub use context::{Exchange, RequestContext};
 pub use endpoint::Refusal;
 pub use endpoint_routes::Endpoint;
-use login::{Logins, tidy};
+use login::Logins;
 use recovery::{is_about_snapshot, serve_from_snapshot};
 use routing::Target;
 use trail::Trail;
@@ -59,6 +59,7 @@ pub(super) struct Pipeline {
     storage: Arc<Storage>,
     owners: Owners,
     logins: Logins,
+    periodic: Arc<Scheduler>,
 }
 
 /// The owners that have routes.
@@ -99,15 +100,12 @@ impl Pipeline {
             storage: Arc::clone(storage),
             owners,
             logins: Logins::default(),
+            periodic: Scheduler::new(storage),
         })
     }
 
     pub(super) fn start(&self, tasks: &Tasks) {
-        let wake = Wake::OnSignal(Arc::clone(&self.logins.tidy_wanted), tidy::INTERVAL);
-        let task = ("auth method tidying", When::ServingClients, wake);
-        tasks.spawn(task, &self.storage, |storage, ()| {
-            Box::pin(tidy::tidy_all(storage))
-        });
+        self.periodic.start(tasks);
         // Authorization needs the identities, and they need the mounts.
         let fill = |session| async move { IdentityStore::read(&session).await.map(drop) };
         let task = ("caches", When::Unsealed, Wake::Every(TICK));
@@ -128,8 +126,12 @@ impl Pipeline {
                 .ok_or(VaultError::Sealed);
         }
         let is_read = matches!(request.method, Method::Read | Method::List | Method::Help);
-        if !is_read || request.wrap_ttl.is_some() || is_about_snapshot(&request) {
-            self.storage.refuse_on_standby(&request)?;
+        let is_special = request.wrap_ttl.is_some() || is_about_snapshot(&request);
+        if (!is_read || is_special)
+            && let Err(refusal) = self.storage.refuse_on_standby(&request)
+            && (is_special || !Box::pin(self.is_for_any_node(&request)).await)
+        {
+            return Err(refusal);
         }
         let (request, mut trail) = (Arc::new(request), Trail::default());
         context.client.turn = (!is_read).then(Arc::default);
@@ -158,14 +160,13 @@ impl Pipeline {
     ) -> Result<Output> {
         let (mut visitor, mut login_turn, mut has_waited) = (Visitor::default(), None, false);
         let mut suspended: Option<(Option<Arc<StoredMount>>, Handler<Context>)> = None;
+        let leave_turn = || context.client.turn.iter().for_each(|turn| turn.leave());
         for _ in 0..ATTEMPTS_MAX {
             if let Some(turn) = &context.client.turn {
                 turn.wait().await;
             }
-            let (session, target) = self
-                .resolve(request)
-                .await
-                .map_err(|error| visitor.failure(error))?;
+            let resolved = self.resolve(request).await;
+            let (session, target) = resolved.map_err(|error| visitor.failure(error))?;
             let session = session.for_client(&context.client);
             trail
                 .admit_or_forward(&self.owners.controls, context, (&session, &target), request)
@@ -191,30 +192,33 @@ impl Pipeline {
             }
             if reply.as_ref().is_err_and(is_counting) {
                 login_turn = None;
-                context.client.turn.as_deref().inspect(|turn| turn.leave());
+                leave_turn();
                 // The mount's own leases may be enough. A global quota needs all of them.
-                let path = mount
-                    .as_ref()
-                    .filter(|_| !std::mem::replace(&mut has_waited, true));
+                let path = mount.as_ref().filter(|_| !has_waited);
+                has_waited = true;
                 let path = path.map(|mount| mount.entry.api_path()).unwrap_or_default();
                 let counted = Box::pin(self.owners.tokens.await_count(&path)).await;
                 reply = counted.map(|()| Reply::Retry);
             }
-            let response = match reply.map_err(|error| visitor.failure(error))? {
-                Reply::Response(response) => response,
-                Reply::Encoded(encoded) if request.wrap_ttl.is_some() => encoded.decode()?,
-                Reply::Encoded(encoded) => return Ok(Output::Encoded(encoded)),
+            let output = match reply.map_err(|error| visitor.failure(error))? {
+                Reply::Response(response) => Output::Decoded(response),
+                Reply::Encoded(encoded) if request.wrap_ttl.is_none() => {
+                    return Ok(Output::Encoded(encoded));
+                }
+                Reply::Encoded(encoded) => Output::Encoded(encoded),
+                Reply::Raw(raw) => Output::Raw(raw),
+                Reply::Defer(work) => {
+                    leave_turn();
+                    work.0.await?
+                }
                 Reply::Suspend(work) => {
-                    context.client.turn.as_deref().inspect(|turn| turn.leave());
+                    leave_turn();
                     suspended = Some((mount, work.0.await?));
                     continue;
                 }
                 _ => continue,
             };
-            return self
-                .page_and_wrap(request, access, &visitor, response)
-                .await
-                .map(Output::Decoded);
+            return self.page_and_wrap(request, access, &visitor, output).await;
         }
         Err(PhysicalError::Busy.into())
     }
@@ -224,21 +228,21 @@ impl Pipeline {
         request: &Request,
         access: Access,
         visitor: &Visitor,
-        mut response: Response,
-    ) -> Result<Response> {
-        if request.method == Method::List {
-            take_page(&mut response, &Page::of(request, visitor.page_max)?);
+        mut output: Output,
+    ) -> Result<Output> {
+        if let (Method::List, Output::Decoded(response)) = (request.method, &mut output) {
+            take_page(response, &Page::of(request, visitor.page_max)?);
         }
         match request
             .wrap_ttl
             .filter(|_| access != Access::Unauthenticated)
         {
             Some(ttl) => {
-                let wrapped =
-                    Box::pin(self.owners.tokens.wrap(request, visitor, response, ttl)).await;
+                let wrapped = Box::pin(self.owners.tokens.wrap(request, visitor, output, ttl));
+                let wrapped = wrapped.await.map(Output::Decoded);
                 wrapped.map_err(|error| reply_lost(request, error))
             }
-            None => Ok(response),
+            None => Ok(output),
         }
     }
 

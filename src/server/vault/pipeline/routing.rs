@@ -154,6 +154,12 @@ impl Pipeline {
             Some(matched) if matched.route.reads_on_active => {
                 self.storage.refuse_on_standby(request)
             }
+            // The mount may have changed since `is_for_any_node`.
+            Some(matched)
+                if request.method == Method::Update && !matched.route.updates_on_any_node =>
+            {
+                self.storage.refuse_on_standby(request)
+            }
             _ => Ok(()),
         };
         if let Some(target) = Target::system(&request.path) {
@@ -177,6 +183,18 @@ impl Pipeline {
             target.routes(&request.path)?;
         }
         Ok((session, target))
+    }
+
+    /// Whether a standby may serve this write itself. It asks no quorum, because most writes are
+    /// forwarded.
+    pub(super) async fn is_for_any_node(&self, request: &Request) -> bool {
+        if request.method != Method::Update || request.forwarded {
+            return false;
+        }
+        let finding =
+            async { Target::find(&self.storage.local_session().await?, &request.path).await };
+        let matched = finding.await.ok().and_then(|target| target.matched);
+        matched.is_some_and(|matched| matched.route.updates_on_any_node)
     }
 
     /// A tentative view and the request's target in it, if the request may use one. Only

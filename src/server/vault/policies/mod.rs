@@ -10,7 +10,7 @@ mod permissions;
 mod requests;
 mod rules;
 pub(super) mod store;
-mod template;
+pub(crate) mod template;
 
 pub(super) use acl::{Acl, Ask, Fold, Operation};
 

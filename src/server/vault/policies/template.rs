@@ -59,6 +59,14 @@ pub(super) fn render(
     })
 }
 
+/// `template` with its selectors substituted, if each has a certain value.
+pub(crate) fn expand(template: &str, identity: Option<&Identity>) -> Option<String> {
+    match render(template, identity, &[])? {
+        Rendered::Path(text) => Some(text),
+        _ => None,
+    }
+}
+
 /// A glob that matches at least what a rule for `path` does.
 pub(super) fn glob_of(path: &str) -> String {
     let segments = path.trim_start_matches('/').split('/');

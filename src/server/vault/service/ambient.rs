@@ -6,6 +6,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use crate::logical::ClientChain;
 use crate::vault::pipeline::{Exchange, RequestContext};
 
 tokio::task_local! {
@@ -22,6 +23,24 @@ pub fn with_client_address<F: Future>(
     work: F,
 ) -> impl Future<Output = F::Output> {
     CONTEXT.scope(current().with_client_address(address), work)
+}
+
+/// Like [`with_client_address`], with the certificates that the client presented.
+pub fn with_client<F: Future>(
+    address: Option<IpAddr>,
+    chain: Option<ClientChain>,
+    work: F,
+) -> impl Future<Output = F::Output> {
+    let mut context = current().with_client_address(address);
+    context.client.chain = chain;
+    CONTEXT.scope(context, work)
+}
+
+/// See [`with_client`].
+pub fn client_chain() -> Option<ClientChain> {
+    CONTEXT
+        .try_with(|context| context.client.chain.clone())
+        .ok()?
 }
 
 /// The client's address, after the PROXY protocol and `X-Forwarded-For`.

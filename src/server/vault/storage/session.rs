@@ -33,6 +33,7 @@ pub(crate) struct Session {
 pub(crate) struct Client {
     /// Without it, every address-bound token is denied.
     pub(crate) address: Option<IpAddr>,
+    pub(crate) chain: Option<crate::logical::ClientChain>,
     pub(crate) turn: Option<Arc<Turn>>,
 }
 

@@ -7,6 +7,7 @@ use serde_json::{Map, Value, json};
 use crate::logical::{Access, Fields, Name, Schema, bad, data_twice};
 use crate::vault::controls::quotas;
 use crate::vault::mounts::legacy_tables::convert_legacy_tables;
+use crate::vault::mounts::unserved::{self, described};
 use crate::vault::mounts::upgrade::{check_upgrade, run_upgrade_hook, start_upgrade};
 use crate::vault::mounts::{MountEntry, MountTable, StoredMount, Table, find_backend};
 use crate::vault::storage::{bounded_count, keys_below};
@@ -118,8 +119,11 @@ async fn enable(call: &Call, table: &MountTable, path: &str) -> Result<Option<Re
     if !path.starts_with(AUTH) && PROTECTED.iter().any(|taken| path.starts_with(taken)) {
         return bad(format!("cannot mount \"{path}\""));
     }
-    if path.starts_with(AUTH) && !entry.is_auth_method_of_0_1() {
-        storage.require_upgraded_cluster(&format!("the {} auth method", entry.kind()))?;
+    if let Some(backend) = entry
+        .backend()
+        .filter(|it| 0 < it.level && entry.upgrade().is_none())
+    {
+        storage.require_level(backend.level, &format!("the {}", described(&entry)))?;
     }
     // Version 0.1.0 does not read this table.
     if entry.table == Table::LocalAuth {
@@ -161,8 +165,14 @@ async fn disable(call: &Call, table: &MountTable, path: &str) -> Result<Option<R
     };
     if !mount.entry.is_tainted() {
         if !path.starts_with(AUTH) {
-            // Fails, with the mount intact, if an unserved engine has leases.
+            // Fails, with the mount intact, if a secret cannot be revoked.
             call.tokens().revoke_leases_below(session, path).await?;
+            // A lease that was issued during a move has the former path.
+            for former in super::remount::former_paths(session, path).await? {
+                call.tokens()
+                    .revoke_leases_of_moved(session, &former, mount.entry.uuid())
+                    .await?;
+            }
         }
         let mut batch = session.batch();
         table.fence(session, &mut batch, &mount.storage_path)?;
@@ -173,9 +183,7 @@ async fn disable(call: &Call, table: &MountTable, path: &str) -> Result<Option<R
         storage.commit_queued(batch).await?;
         return Ok(None);
     }
-    if path.starts_with(AUTH) {
-        call.tokens().revoke_leases_below(session, path).await?;
-    }
+    call.tokens().revoke_leases_below(session, path).await?;
     delete_data(call, mount).await?;
     let mut batch = session.batch();
     table.fence(session, &mut batch, &mount.storage_path)?;
@@ -279,7 +287,7 @@ fn new_entry(path: &str, body: &Map<String, Value>) -> Result<MountEntry> {
         match find_backend(false, base, version) {
             Some(_) => {}
             None if find_backend(false, base, "").is_none() => {
-                return bad(format!("plugin not found in the catalog: {kind}"));
+                return Err(unserved::unknown_type(kind, false));
             }
             None => {
                 return bad(format!(
@@ -311,7 +319,7 @@ fn new_auth(path: &str, body: &Map<String, Value>) -> Result<MountEntry> {
         "" => return bad("backend type must be specified as a string"),
         _ if find_backend(true, kind, "").is_some() => {}
         "token" => return bad("token credential backend cannot be instantiated"),
-        _ => return bad(format!("plugin not found in the catalog: {kind}")),
+        _ => return Err(unserved::unknown_type(kind, true)),
     }
     check_path(path)?;
     let options = body.get("options").cloned().unwrap_or_default();

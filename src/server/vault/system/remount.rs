@@ -88,11 +88,9 @@ async fn remount(call: &Call) -> Result<Option<Response>> {
             tracing::info!(from = source, to = target, "a mount was moved");
             let mut response = data_twice(object(json!({"migration_id": id})));
             // Like Vault and OpenBao, revoke these tokens: their path identifies their auth method.
-            if source.starts_with(AUTH)
-                && let Err(error) = revoke_again(call, source).await
-            {
+            if let Err(error) = revoke_again(call, source).await {
                 response.warnings.push(format!(
-                    "the mount was moved, but tokens created during the move may still be \
+                    "the mount was moved, but tokens or leases created during the move may still be \
                      valid: {error}; revoke them with sys/leases/revoke-prefix/{source}"
                 ));
             }
@@ -107,6 +105,18 @@ async fn revoke_again(call: &Call, source: &str) -> Result<()> {
         .revoke_leases_below(&session, source)
         .await
         .map(drop)
+}
+
+/// The paths from which mounts have moved to `path`, directly or not.
+pub(super) async fn former_paths(session: &Session, path: &str) -> Result<Vec<String>> {
+    let moves: Vec<Move> = session.json(MOVES).await?.unwrap_or_default();
+    let mut paths = vec![path.to_owned()];
+    for moved in moves {
+        if paths.contains(&moved.target) && !paths.contains(&moved.source) {
+            paths.push(moved.source);
+        }
+    }
+    Ok(paths.split_off(1))
 }
 
 async fn status(session: &Session, id: &str) -> Result<Response> {

@@ -1,13 +1,16 @@
 //! What storage holds and Holdfast does not serve, typically after restoring a snapshot
 //! of Vault or OpenBao. It is kept unchanged, and reported so that nothing stops silently.
 
+use std::sync::Arc;
+
 use serde::Serialize;
 
+use crate::logical::{Backend, REPORTED_FOLDERS};
 use crate::vault::controls::audit::stored_devices;
 use crate::vault::controls::quotas::lease_count::LeaseQuotas;
 use crate::vault::identity::IdentityStore;
-use crate::vault::mounts::MountTable;
 use crate::vault::mounts::unserved::{described, namespaces};
+use crate::vault::mounts::{MountStorage, MountTable};
 use crate::vault::policies::unenforceable_policies;
 use crate::vault::storage::Session;
 use crate::vault::{Result, VaultError};
@@ -58,10 +61,9 @@ pub(crate) fn is_read_by_report(key: &str) -> bool {
             .iter()
             .any(|bulk| rest.starts_with(bulk)),
         Some(("logical", rest)) if rest.ends_with("/wrapinfo") => true,
-        Some(("logical", rest)) => rest
-            .split('/')
-            .nth(1)
-            .is_some_and(|folder| folder == "packer" || folder.starts_with("oidc_")),
+        Some(("logical" | "auth", rest)) => rest.split('/').nth(1).is_some_and(|folder| {
+            folder == "packer" || folder.starts_with("oidc_") || REPORTED_FOLDERS.contains(&folder)
+        }),
         _ => false,
     }
 }
@@ -106,6 +108,15 @@ async fn collect(session: &Session, items: &mut Vec<Unsupported>) -> Result<()> 
                 false => "requests fail and its leases are not revoked",
             };
             add(&described(mount), &mount.api_path(), effect);
+        } else if let Some(report) = mount.backend().and_then(Backend::report) {
+            let session = Session::new(Arc::clone(&session.reader), Arc::clone(&session.unsealed));
+            for (path, effect) in report(MountStorage::of(Arc::new(session), mount)).await? {
+                add(
+                    &format!("{} entry", mount.kind()),
+                    &(mount.api_path() + &path),
+                    &effect,
+                );
+            }
         }
     }
     collect_settings(session, &table, &mut add).await?;

@@ -344,7 +344,7 @@ async fn mounts_that_cannot_be_are_refused_as_recorded() {
         (
             "x",
             json!({"type": "nosuchengine"}),
-            "plugin not found in the catalog: nosuchengine",
+            "unsupported type \"nosuchengine\": Holdfast supports database, generic, kv, pki, transit",
         ),
         (
             "sys/foo",

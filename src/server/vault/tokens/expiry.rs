@@ -1,4 +1,4 @@
-//! The active node revokes expired tokens and finishes interrupted revocations.
+//! The active node revokes expired tokens and secrets, and finishes interrupted revocations.
 //!
 //! Memory holds only the [`Ledger`]; storage decides what to do. The task reads each lease that is
 //! written, and all of them after a node becomes active or the state is replaced. Requests check a
@@ -15,6 +15,7 @@ use tokio::sync::Notify;
 
 use super::lease::{Holder, Lease};
 use super::ledger::{Due, Ledger, Origin};
+use super::secret_leases::{SecretLease, engine_of};
 use super::{LEASES, Lifetime, Tokens, id_path, is_due};
 use crate::types::{Operation, Transaction};
 use crate::vault::storage::dr::key_of;
@@ -255,18 +256,22 @@ impl Tokens {
         self.forget_leases_without_token(&ended).await
     }
 
-    /// The leases to revoke now. Each stays scheduled, in case its revocation fails.
+    /// The leases of the tokens to revoke now; those of secrets are queued. Each stays scheduled, in case its revocation fails.
     async fn find_ended(&self, keys: &[String]) -> Result<Vec<String>> {
         let (session, mut ended) = (self.storage.session().await?, Vec::new());
         for key in keys {
             let (expires, now) = (self.read_lease(&session, key).await, self.clock.now());
             let expires = expires.flatten();
             if is_due(expires, now) {
-                let mut agenda = self.expiry.agenda();
-                let is_claimed = name_of(key).is_some_and(|name| agenda.claimed.contains(&name));
+                let is_claimed =
+                    name_of(key).is_some_and(|it| self.expiry.agenda().claimed.contains(&it));
                 let wait = if is_claimed { CLAIM_WAIT } else { PAUSE };
-                agenda.ledger.schedule(key, Due::at(now + wait));
-                ended.extend((!is_claimed).then(|| key.clone()));
+                (self.expiry.agenda().ledger).schedule(key, Due::at(now + wait));
+                match SecretLease::read(&session, key).await? {
+                    _ if is_claimed => {}
+                    Some(_) => self.secrets.enqueue(key.clone(), now),
+                    None => ended.push(key.clone()),
+                }
             }
         }
         Ok(ended)
@@ -372,6 +377,10 @@ impl Tokens {
             Some(Ok(lease)) if lease.auth.is_some() => {
                 let origin = Origin::new(key, lease.holder(), lease.role());
                 let expires = lease.expire_time.0;
+                (Some((origin, expires.map_or(Due::NEVER, Due::at))), expires)
+            }
+            Some(Ok(lease)) if !matches!(engine_of(session, &lease).await, Ok(None)) => {
+                let (origin, expires) = (Origin::new(key, Holder::Secret, ""), lease.expire_time.0);
                 (Some((origin, expires.map_or(Due::NEVER, Due::at))), expires)
             }
             // Holdfast cannot revoke the secrets of engines that it does not serve.

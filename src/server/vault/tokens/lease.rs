@@ -43,24 +43,33 @@ impl<'de> Deserialize<'de> for Moment {
     }
 }
 
-/// A lease of a token. Fields that nothing here reads are written back as they were.
+/// A lease of a token or a secret. Fields that nothing here reads are written back as they were.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Lease {
-    lease_id: String,
-    client_token: Zeroized,
-    token_type: u8,
-    path: String,
-    data: Value,
-    secret: Value,
+    pub(super) lease_id: String,
+    pub(super) client_token: Zeroized,
+    pub(super) token_type: u8,
+    pub(super) path: String,
+    pub(super) data: Value,
+    pub(super) secret: Value,
     pub(super) auth: Option<Terms>,
     pub(super) issue_time: Moment,
     pub(super) expire_time: Moment,
     pub(super) last_renewal_time: Moment,
-    login_role: String,
-    version: u8,
+    pub(super) login_role: String,
+    pub(super) version: u8,
     #[serde(rename = "revokeErr")]
-    revoke_error: String,
+    pub(super) revoke_error: String,
+    /// This and the following fields are Holdfast's own, and only for secrets.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(super) mount_uuid: String,
+    /// The secret may not exist yet.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_pending: bool,
+    /// It can no longer be renewed or confirmed.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_revoked: bool,
 }
 
 /// What a token was given with its lease. Spans are in nanoseconds.
@@ -106,6 +115,8 @@ pub(super) enum Holder {
     Wrapper,
     /// The lease no longer shows what it was.
     Revoked,
+    /// The lease is not a token's.
+    Secret,
 }
 
 impl Terms {
@@ -212,8 +223,6 @@ pub(crate) struct Lifetime {
     pub(crate) expires: Option<SystemTime>,
     pub(crate) renewed: Option<SystemTime>,
     pub(crate) is_renewable: bool,
-    /// Of a token, not of a secret.
-    pub(crate) is_tokens: bool,
     pub(crate) path: String,
 }
 
@@ -221,13 +230,12 @@ impl Lifetime {
     pub(crate) fn parse(json: &[u8]) -> Result<Self> {
         let lease = Lease::parse(json)?;
         let terms = lease.auth.as_ref();
-        let is_renewable = terms.is_some_and(|terms| terms.renewable);
+        let is_renewable = terms.map_or(lease.secret["renewable"] == true, |it| it.renewable);
         Ok(Self {
             issued: lease.issue_time.0,
             expires: lease.expire_time.0,
             renewed: lease.last_renewal_time.0,
             is_renewable: is_renewable && lease.expire_time.0.is_some(),
-            is_tokens: terms.is_some(),
             path: lease.path,
         })
     }
@@ -272,7 +280,6 @@ pub(super) async fn lifetime(session: &Session, token: &Token) -> Result<Option<
             expires: created.and_then(|created| created.checked_add(ttl)),
             renewed: None,
             is_renewable: false,
-            is_tokens: true,
             path: entry.path.clone(),
         })));
     }
@@ -345,7 +352,7 @@ mod tests {
         assert_eq!(lease.last_renewal_time, Moment(None));
         assert_eq!(zeroized_json(&lease).as_slice(), STORED.as_bytes());
         let lifetime = Lifetime::parse(STORED.as_bytes()).unwrap();
-        assert!(lifetime.is_tokens && lifetime.is_renewable);
+        assert!(lifetime.is_renewable);
         let span = lifetime
             .expires
             .unwrap()

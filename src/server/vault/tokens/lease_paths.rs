@@ -1,9 +1,13 @@
-//! `sys/leases/…`. Only tokens get leases. Other leases, from another server's archive, can only be
-//! read or discarded.
+//! `sys/leases/…`. The leases of an engine that Holdfast does not serve can only be read or
+//! discarded.
+
+use std::sync::Arc;
 
 use serde_json::json;
 
 use super::expiry::name_of;
+use super::lease::Lease;
+use super::secret_leases::{SecretLease, engine_of};
 use super::{Call, LEASES, Lifetime, Route, Tokens};
 use crate::logical::{Access, Body, Fields, Name, Reply, Schema, bad, data};
 use crate::vault::storage::{Committed, Session, keys_below};
@@ -21,25 +25,29 @@ pub(crate) fn routes() -> Vec<Route> {
             .list("leases-look-up", "List the leases below a path.")
             .run(list),
         Route::new("leases/renew")
-            .write("leases-renew-lease", "Fails: renew tokens at auth/token.")
-            .takes(LEASE_REQUEST)
+            .write("leases-renew-lease", "Renew the lease of a secret.")
+            .takes(RENEWAL_REQUEST)
+            .returns(Schema::NO_DATA)
             .run(renew),
         Route::new("leases/renew/{*url_lease_id}")
-            .write("", "Fails: renew tokens at auth/token.")
+            .write("", "Renew the lease of a secret.")
             .run(renew),
         Route::new("leases/revoke")
-            .write("leases-revoke-lease", "Revoke a token and its descendants.")
+            .write(
+                "leases-revoke-lease",
+                "Revoke a secret, or a token and its descendants.",
+            )
             .takes(LEASE_REQUEST)
             .run(revoke),
         Route::new("leases/revoke/{*url_lease_id}")
-            .write("", "Revoke a token and its descendants.")
+            .write("", "Revoke a secret, or a token and its descendants.")
             .run(revoke),
         Route::new("leases/revoke-prefix/{*prefix}")
             .access(Access::Sudo)
             .name(Name::PATH)
             .write(
                 "leases-revoke-lease-with-prefix",
-                "Revoke all tokens that were issued below a path.",
+                "Revoke all tokens and secrets that were issued below a path.",
             )
             .run(revoke_prefix),
         Route::new("leases/revoke-force/{*prefix}")
@@ -71,13 +79,15 @@ impl Tokens {
         })))
     }
 
-    /// Revokes all tokens that were issued below `prefix`. Fails if other leases remain.
+    /// Revokes everything that was issued below `prefix`. Fails if a lease remains.
     pub(crate) async fn revoke_leases_below(
         &self,
         session: &Session,
         prefix: &str,
     ) -> Result<Response> {
-        match self.revoke_tokens_below(session, prefix).await?.len() {
+        let (served, unserved) = self.revoke_tokens_below(session, prefix).await?;
+        self.secrets.revoke(&served).await?;
+        match unserved.len() {
             0 => Ok(Response::default()),
             count => bad(format!(
                 "{count} lease(s) belong to an engine that Holdfast does not serve: revoke those \
@@ -87,22 +97,44 @@ impl Tokens {
         }
     }
 
-    /// Returns the storage keys of the leases that do not belong to a token.
-    async fn revoke_tokens_below(&self, session: &Session, prefix: &str) -> Result<Vec<String>> {
+    /// Revokes the secrets that the mount `uuid` leased when its path was `prefix`.
+    pub(crate) async fn revoke_leases_of_moved(
+        &self,
+        session: &Session,
+        prefix: &str,
+        uuid: &str,
+    ) -> Result<()> {
+        let mut own = Vec::new();
+        for key in keys_below(session, format!("{LEASES}{prefix}")).await? {
+            let found = SecretLease::read(session, &key).await?;
+            own.extend(found.filter(|it| it.lease.mount_uuid == uuid).map(|_| key));
+            tokio::task::consume_budget().await;
+        }
+        self.secrets.revoke(&own).await
+    }
+
+    /// Returns the storage keys of the leases of secrets, of served engines and of others.
+    async fn revoke_tokens_below(
+        &self,
+        session: &Session,
+        prefix: &str,
+    ) -> Result<(Vec<String>, Vec<String>)> {
         let prefix = format!("{LEASES}{}/", prefix.trim_end_matches('/'));
-        let (mut names, mut irrevocable) = (Vec::new(), Vec::new());
+        let (mut names, mut served, mut unserved) = (Vec::new(), Vec::new(), Vec::new());
         for key in keys_below(session, prefix).await? {
             let Some(json) = session.value(&key).await? else {
                 continue;
             };
-            match Lifetime::parse(&json)?.is_tokens {
-                true => names.extend(name_of(&key)),
-                false => irrevocable.push(key),
+            let lease = Lease::parse(&json)?;
+            match lease.auth {
+                Some(_) => names.extend(name_of(&key)),
+                None if engine_of(session, &lease).await?.is_some() => served.push(key),
+                None => unserved.push(key),
             }
             tokio::task::consume_budget().await;
         }
         self.revoke_trees(names, false).await?;
-        Ok(irrevocable)
+        Ok((served, unserved))
     }
 }
 
@@ -138,23 +170,36 @@ async fn look_up(call: Call) -> Result<Response> {
     }
 }
 
-async fn renew(call: Call) -> Result<()> {
-    bad(match named(&call).await?.1 {
-        Some(lease) if lease.is_tokens => "tokens cannot be renewed through this endpoint",
-        Some(_) => "lease is not renewable",
-        None => "lease not found",
-    })
+async fn renew(call: Call) -> Result<Reply> {
+    let (id, lifetime) = named(&call).await?;
+    let increment = call.fields().seconds("increment")?;
+    match SecretLease::read(&call.session, &format!("{LEASES}{id}")).await? {
+        Some(found) => (call.tokens().renew_secret(&call.session, found, increment)).await,
+        None if lifetime.is_some() => bad("tokens cannot be renewed through this endpoint"),
+        None => bad("lease not found"),
+    }
 }
 
-async fn revoke(call: Call) -> Result<()> {
-    match named(&call).await? {
-        (id, Some(lease)) if lease.is_tokens => {
-            call.tokens()
-                .revoke_trees(name_of(&id).into_iter().collect(), false)
-                .await
+async fn revoke(call: Call) -> Result<Reply> {
+    let (id, lifetime) = named(&call).await?;
+    let key = format!("{LEASES}{id}");
+    match SecretLease::read(&call.session, &key).await? {
+        Some(SecretLease { engine: None, .. }) => {
+            bad("the lease belongs to an engine that Holdfast does not serve")
         }
-        (_, Some(_)) => bad("only token leases can be revoked"),
-        (_, None) => Ok(()),
+        Some(_) => {
+            let secrets = Arc::clone(&call.tokens().secrets);
+            Ok(Reply::defer(async move {
+                secrets.revoke(&[key]).await.map(|()| Response::default())
+            }))
+        }
+        None => {
+            let names = Vec::from_iter(lifetime.and(name_of(&id)));
+            call.tokens()
+                .revoke_trees(names, false)
+                .await
+                .map(Reply::from)
+        }
     }
 }
 
@@ -166,10 +211,13 @@ async fn revoke_prefix(call: Call) -> Result<Response> {
 
 async fn revoke_force(call: Call) -> Result<Reply> {
     let (tokens, session) = (call.tokens(), &call.session);
-    let irrevocable = tokens
+    let (served, unserved) = tokens
         .revoke_tokens_below(session, call.param("prefix"))
         .await?;
-    for keys in irrevocable.chunks(DISCARDS_PER_COMMIT) {
+    if let Err(error) = tokens.secrets.revoke(&served).await {
+        tracing::warn!(%error, "discarding leases whose secrets may not be revoked");
+    }
+    for keys in [served, unserved].concat().chunks(DISCARDS_PER_COMMIT) {
         let mut batch = session.batch();
         keys.iter().for_each(|key| batch.delete(key));
         if let Committed::Conflict = tokens.storage.commit_queued(batch).await? {
@@ -182,6 +230,11 @@ async fn revoke_force(call: Call) -> Result<Reply> {
 const DISCARDS_PER_COMMIT: usize = 64;
 
 const LEASE_REQUEST: Schema = Schema::new("LeaseRequest", "lease_id  string!");
+const RENEWAL_REQUEST: Schema = Schema::new(
+    "LeaseRenewalRequest",
+    "lease_id   string!
+     increment  duration  The new TTL.",
+);
 const LEASE: Schema = Schema::new(
     "Lease",
     "id            string!

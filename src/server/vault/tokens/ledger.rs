@@ -116,7 +116,7 @@ impl Origin {
     fn issuer(&self) -> Option<Issuer> {
         let path = self.path();
         let (path, role) = match (self.holder, path.strip_prefix(BY_ROLE)) {
-            (Holder::Revoked, _) => return None,
+            (Holder::Revoked | Holder::Secret, _) => return None,
             (Holder::Wrapper, _) => ("sys/wrapping", ""),
             (_, Some(rest)) => ("auth/token", rest.split('/').next().unwrap_or_default()),
             (_, None) => {

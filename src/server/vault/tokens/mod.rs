@@ -33,6 +33,8 @@ pub(super) mod quotas;
 mod renewal;
 mod revocation;
 mod roles;
+mod secret_leases;
+mod secret_revocation;
 mod signed_token;
 mod tidying;
 mod uses;
@@ -93,6 +95,7 @@ pub(super) struct Tokens {
     clock: Arc<Clock>,
     controls: Arc<Controls>,
     expiry: Arc<Expiry>,
+    secrets: Arc<secret_revocation::SecretRevoker>,
     /// Requests that a lease-count quota refused.
     violations: Series,
     use_locks: UseLocks,
@@ -394,11 +397,13 @@ impl Tokens {
         controls: &Arc<Controls>,
         clock: &Arc<Clock>,
     ) -> Arc<Self> {
+        let expiry = Arc::default();
         Arc::new(Self {
+            secrets: secret_revocation::SecretRevoker::new(storage, &expiry),
             storage: Arc::clone(storage),
             clock: Arc::clone(clock),
             controls: Arc::clone(controls),
-            expiry: Arc::default(),
+            expiry,
             violations: Series::default(),
             use_locks: UseLocks::default(),
             tidy_turn: tokio::sync::Mutex::default(),

@@ -163,6 +163,7 @@ async fn ask_method(call: &Call, token: &Token, terms: &Terms) -> Result<Reply> 
         policies: token.entry.policies().to_vec(),
         metadata: token.entry.meta.clone().unwrap_or_default(),
         internal_data: terms.internal_data.clone(),
+        client_chain: call.session.client.chain.clone(),
     };
     (method.renew)(storage, issued).await.map(Reply::from)
 }

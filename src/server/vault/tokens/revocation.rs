@@ -202,6 +202,7 @@ impl Tokens {
                 let ended = found.filter(|token| token.entry.num_uses == REVOKED);
                 let Some(token) = ended else { continue };
                 self.empty_cubbyhole(&session, &token).await?;
+                self.secrets.end_leases_of(&session, &token).await?;
                 put_removal(&session, &mut batch, &token).await?;
                 // Delete leftover links to children that no longer exist.
                 let made = format!("{PARENT_PREFIX}{name}/");

@@ -9,7 +9,7 @@ use zeroize::Zeroizing;
 use super::cubbyhole::RESPONSE;
 use super::{Call, NewToken, Route, Token, Tokens, Visitor, cubbyhole, present_salt};
 use crate::logical::fields::nanoseconds;
-use crate::logical::{Access, Body, Schema, bad, data};
+use crate::logical::{Access, Body, Output, Schema, bad, data};
 use crate::vault::storage::{ATTEMPTS_MAX, Batch, Committed, Session, malformed};
 use crate::vault::{
     Method, Request, Response, Result, Shape, VaultError, internal, object, rfc3339, text_field,
@@ -188,9 +188,14 @@ impl Tokens {
         &self,
         request: &Request,
         visitor: &Visitor,
-        response: Response,
+        output: Output,
         ttl: Duration,
     ) -> Result<Response> {
+        let mut fields = object(json!({"request_id": uuid()}));
+        if let Output::Leased(_, id, renewable) = &output {
+            fields.extend(object(json!({"lease_id": id, "renewable": renewable})));
+        }
+        let response = output.into_response()?;
         let is_empty =
             response.data.is_none() && response.auth.is_none() && response.warnings.is_empty();
         let is_refusal = response.status.is_some_and(|status| 400 <= status);
@@ -207,7 +212,7 @@ impl Tokens {
         let accessor = accessor.and_then(Value::as_str).map(str::to_owned);
         let body = match request.path.as_str() {
             UNWRAP => response.data.unwrap_or_default(),
-            _ => envelope(object(json!({"request_id": uuid()})), response),
+            _ => envelope(fields, response),
         };
         let caller = visitor.token.as_ref();
         let wrapped = Wrapped {

@@ -190,7 +190,12 @@ async fn login_role(session: &Session, mount: &MountEntry, request: &Request) ->
         return Ok(String::new());
     };
     let storage = MountStorage::of(Arc::new(session.clone()), mount);
-    find(&*storage, Fields::of(request.body.as_ref())).await
+    find(
+        &*storage,
+        Fields::of(request.body.as_ref()),
+        session.client.chain.as_ref(),
+    )
+    .await
 }
 
 /// Moves the quotas of the mount at `from` along with it, or deletes them with it.
