@@ -1,9 +1,11 @@
 //! The secrets engines and auth methods. Each is one folder and one line of [`REGISTRY`].
 
 mod auth;
+mod crypto;
 mod secrets {
     pub mod kv1;
     pub mod kv2;
+    pub mod transit;
 }
 mod stored;
 
@@ -20,6 +22,7 @@ pub static REGISTRY: &[Backend] = &[
     auth::userpass::BACKEND,
     secrets::kv1::BACKEND,
     secrets::kv2::BACKEND,
+    secrets::transit::BACKEND,
 ];
 
 /// Routes whose every request fails with an error that names `feature`.
