@@ -5,6 +5,7 @@ mod crypto;
 mod secrets {
     pub mod kv1;
     pub mod kv2;
+    pub mod pki;
     pub mod transit;
 }
 mod stored;
@@ -22,6 +23,7 @@ pub static REGISTRY: &[Backend] = &[
     auth::userpass::BACKEND,
     secrets::kv1::BACKEND,
     secrets::kv2::BACKEND,
+    secrets::pki::BACKEND,
     secrets::transit::BACKEND,
 ];
 

@@ -1,0 +1,105 @@
+//! The PKI engine: certificate authorities that issue and revoke X.509 certificates.
+
+mod authorities;
+mod certificates;
+mod crl;
+mod csr;
+mod inventory;
+mod issuers;
+mod issuing;
+mod management;
+mod names;
+mod ocsp;
+mod output;
+mod revocation;
+mod role;
+mod routes;
+mod template;
+mod tidy;
+mod urls;
+mod usages;
+
+use std::sync::Arc;
+
+use crate::crypto::{Curve, KeyKind};
+use crate::logical::{Backend, Class, SecretsEngine, Storage, VaultError, bad};
+use crate::stored::Stored as _;
+use issuers::Named as _;
+
+pub const BACKEND: Backend = Backend {
+    types: &["pki"],
+    versions: &[""],
+    level: 5,
+    class: Class::Secrets(SecretsEngine {
+        upgrade: None,
+        periodic: Some(tidy::PERIODIC),
+        leases: Some(revocation::LEASES),
+        report: Some(|storage| Box::pin(report(storage))),
+    }),
+    routes: routes::all,
+};
+
+const NANOSECONDS: u64 = 1_000_000_000;
+
+async fn report(storage: Arc<dyn Storage>) -> Result<Vec<(String, String)>, VaultError> {
+    let mut found = Vec::new();
+    let acme = storage.get("config/acme").await?.unwrap_or_default();
+    if serde_json::from_slice(&acme).is_ok_and(|it: serde_json::Value| it["enabled"] == true) {
+        found.push(("config/acme".to_owned(), "ACME requests fail".to_owned()));
+    }
+    for name in storage.list("cel/role/").await? {
+        found.push((
+            format!("cel/roles/{name}"),
+            "CEL roles issue nothing".to_owned(),
+        ));
+    }
+    for name in storage.list("role/").await? {
+        let role = role::Role::get(&*storage, &role::path(&name))
+            .await?
+            .unwrap_or_default();
+        found.extend(
+            role.check_enforceable()
+                .err()
+                .map(|it| (format!("roles/{name}"), it.to_string())),
+        );
+    }
+    for key in issuers::Key::all(&*storage).await? {
+        found.extend(
+            key.parsed()
+                .err()
+                .map(|it| (format!("key/{}", key.id), it.to_string())),
+        );
+    }
+    Ok(found)
+}
+
+/// `bits` of 0 selects the default size.
+fn key_kind(key_type: &str, bits: u64) -> Result<KeyKind, VaultError> {
+    match (key_type, bits) {
+        ("rsa", 0) => Ok(KeyKind::Rsa(2048)),
+        ("rsa", 2048 | 3072 | 4096 | 8192) => Ok(KeyKind::Rsa(bits as usize)),
+        ("ec", 0 | 256) => Ok(KeyKind::Ec(Curve::P256)),
+        ("ec", 384) => Ok(KeyKind::Ec(Curve::P384)),
+        ("ec", 521) => Ok(KeyKind::Ec(Curve::P521)),
+        ("ed25519", _) => Ok(KeyKind::Ed25519),
+        ("rsa" | "ec", _) => bad(format!(
+            "unsupported bit length for an {key_type} key: {bits}"
+        )),
+        _ => bad(format!("unknown key type {key_type}")),
+    }
+}
+
+fn key_type_name(kind: KeyKind) -> &'static str {
+    match kind {
+        KeyKind::Rsa(_) => "rsa",
+        KeyKind::Ec(_) => "ec",
+        KeyKind::Ed25519 => "ed25519",
+    }
+}
+
+/// For a value that ASN.1 cannot hold, such as a host name that is not ASCII.
+fn invalid(error: x509_cert::der::Error) -> VaultError {
+    VaultError::BadRequest(format!(
+        "a value cannot be encoded in a certificate: {error}"
+    ))
+}
