@@ -6,6 +6,7 @@ set -euo pipefail
 programs=(cc:gcc git:git) toolchain=(cargo) scope=${1:-}
 if [[ $scope != --basic ]]; then
     programs+=(node:nodejs npm:npm openssl:openssl pgbouncer:pgbouncer xz:xz-utils
+        mariadbd:mariadb-server-core mariadb:mariadb-client-core
         chromium:chromium chromedriver:chromium-driver dpkg-deb:dpkg strip:binutils)
     toolchain+=(cargo-clippy rustfmt)
 fi

@@ -3,6 +3,7 @@
 mod auth;
 mod crypto;
 mod secrets {
+    pub mod database;
     pub mod kv1;
     pub mod kv2;
     pub mod pki;
@@ -21,6 +22,7 @@ pub static REGISTRY: &[Backend] = &[
     auth::jwt::OIDC_BACKEND,
     auth::kubernetes::BACKEND,
     auth::userpass::BACKEND,
+    secrets::database::BACKEND,
     secrets::kv1::BACKEND,
     secrets::kv2::BACKEND,
     secrets::pki::BACKEND,

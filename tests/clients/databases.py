@@ -14,7 +14,7 @@ import subprocess
 import tempfile
 import threading
 
-from servers import Tls, die_with_parent, free_port
+from servers import Tls, die_with_parent, free_port, start_process
 from waiting import await_that
 
 
@@ -132,8 +132,60 @@ class Postgres:
         assert code is None or done.returncode == code, done.stderr
         return done.stdout.splitlines()
 
+    def admits(self, user: str, password: str) -> bool:
+        place = ["-h", "127.0.0.1", "-p", str(self.port), "-U", user, "-d", "postgres"]
+        command = [self.programs / "psql", *place, "-Xwc", "SELECT 1"]
+        done = subprocess.run(command, env={"PGPASSWORD": password}, capture_output=True, check=False)
+        return done.returncode == 0
+
+    def users(self) -> list[str]:
+        return self.query("SELECT rolname FROM pg_roles")
+
     def close(self):
         self.kill()
+        shutil.rmtree(self.directory, ignore_errors=True)
+
+
+class MariaDb:
+    """One server without TLS, whose account `vault` may do everything."""
+
+    password = "only-for-tests-3f9a"
+
+    def __init__(self) -> None:
+        self.directory = pathlib.Path(tempfile.mkdtemp(prefix="holdfast-mariadb-"))
+        self.port, socket_path = free_port(), self.directory / "socket"
+        program = shutil.which("mariadbd", path=f"{os.environ['PATH']}:/usr/sbin")
+        assert program, "MariaDB is missing: `make system-tools` installs it"
+        options = ["--no-defaults", f"--datadir={self.directory}/data", "--innodb-log-file-size=8M"]
+        options += ["--user=root"] * (os.geteuid() == 0) + ["--skip-name-resolve"]
+        install = ["mariadb-install-db", *options, "--skip-test-db"]
+        subprocess.run(install, check=True, capture_output=True, timeout=120)
+        setup = self.directory / "setup.sql"
+        setup.write_text(f"GRANT ALL ON *.* TO vault IDENTIFIED BY '{self.password}' WITH GRANT OPTION;\n")
+        options += [f"--port={self.port}", "--bind-address=127.0.0.1", f"--socket={socket_path}"]
+        with (self.directory / "log").open("ab") as log:
+            self.process = start_process([program, *options, f"--init-file={setup}"], log)
+        await_that("MariaDB", lambda: self.query("SELECT 1") == ["1"])
+
+    def client(self, statement: str, user: str, password: str) -> subprocess.CompletedProcess:
+        place = ["--no-defaults", "-h127.0.0.1", f"-P{self.port}", f"-u{user}", f"-p{password}"]
+        command = ["mariadb", *place, "-NBre", statement]
+        return subprocess.run(command, capture_output=True, text=True, timeout=30, check=False)
+
+    def query(self, statement: str) -> list[str]:
+        done = self.client(statement, "vault", self.password)
+        assert done.returncode == 0, done.stderr
+        return done.stdout.splitlines()
+
+    def admits(self, user: str, password: str) -> bool:
+        return self.client("SELECT 1", user, password).returncode == 0
+
+    def users(self) -> list[str]:
+        return self.query("SELECT User FROM mysql.user")
+
+    def close(self) -> None:
+        self.process.kill()
+        self.process.wait()
         shutil.rmtree(self.directory, ignore_errors=True)
 
 
