@@ -18,6 +18,7 @@ use holdfast_logical::{self as logical, Backend, Context, Method, Route};
 /// Every backend that can be mounted.
 pub static REGISTRY: &[Backend] = &[
     auth::approle::BACKEND,
+    auth::cert::BACKEND,
     auth::jwt::BACKEND,
     auth::jwt::OIDC_BACKEND,
     auth::kubernetes::BACKEND,

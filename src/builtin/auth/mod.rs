@@ -1,6 +1,7 @@
 //! The auth methods, and the code that they share.
 
 pub mod approle;
+pub mod cert;
 pub mod fuzzing;
 pub mod jwt;
 pub mod kubernetes;
