@@ -21,6 +21,8 @@ run five       --nodes 5 --non-voters 0 --overlap 3 --snapshot-threshold 100
 run single     --nodes 2 --non-voters 1
 run points     --nodes 3 --workload point-in-time \
     --nemesis kill,pause,partition,seal,transfer,rotate,member
+run accounts   --nodes 3 --workload accounts \
+    --nemesis kill,pause,partition,seal,transfer,rotate,member
 run dr         --nodes 3 --workload dr
 [[ ${OLD_SERVER:-} ]] && run mixed --nodes 3 --old-server "$OLD_SERVER"
 exit $status

@@ -4,6 +4,7 @@
 //! A checker must accept every behavior of a correct server. In particular, an indeterminate
 //! operation may take effect long after its client gave up.
 
+mod accounts;
 mod coverage;
 mod credentials;
 mod dr;
@@ -35,7 +36,7 @@ trait Checker {
     fn check(&self, recording: &Recording) -> Result<Option<String>, Finding>;
 }
 
-const CHECKERS: [(&str, &dyn Checker); 14] = [
+const CHECKERS: [(&str, &dyn Checker); 15] = [
     ("dr", &dr::Dr),
     ("linearizable", &linearizable::Linearizable),
     ("set", &set::Set),
@@ -47,6 +48,7 @@ const CHECKERS: [(&str, &dyn Checker); 14] = [
     ("removals", &removals::Removals),
     ("snapshot", &snapshot::Snapshot),
     ("point-in-time", &point_in_time::PointInTime),
+    ("accounts", &accounts::Accounts),
     ("membership", &membership::MembershipRules),
     ("health", &health::Health),
     ("coverage", &coverage::Coverage),

@@ -47,7 +47,7 @@ impl Database {
             .args(["-D", "data", "-U", "jepsen", "-A", "trust", "-E", "UTF8"])
             .args(["--no-locale", "--no-sync"])
             .output()
-            .context("--storage postgresql needs PostgreSQL's initdb on PATH")?;
+            .context("this run needs PostgreSQL's initdb on PATH")?;
         ensure!(
             output.status.success(),
             "initdb: {}",
@@ -70,11 +70,19 @@ impl Database {
 
     /// Runs statements in one transaction.
     pub async fn execute(&self, sql: &str) -> anyhow::Result<()> {
+        self.query(sql).await.map(drop)
+    }
+
+    /// The rows of a query, one text each.
+    pub async fn query(&self, sql: &str) -> anyhow::Result<Vec<String>> {
         let mut psql = tokio::process::Command::from(command("psql", self.directory.path()));
-        let output = psql.args(["-X", "-c", sql, &self.url()]).output().await?;
+        let output = psql.args(["-XAtc", sql, &self.url()]).output().await?;
         let errors = String::from_utf8_lossy(&output.stderr);
         ensure!(output.status.success(), "psql: {errors}");
-        Ok(())
+        Ok(String::from_utf8(output.stdout)?
+            .lines()
+            .map(str::to_owned)
+            .collect())
     }
 
     /// The nodes' `storage` stanza.

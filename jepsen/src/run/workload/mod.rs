@@ -1,6 +1,7 @@
 //! Workloads generate client operations. To add one, implement [`Workload`] in a new file
 //! and list it in [`catalogue`].
 
+mod accounts;
 mod cas;
 mod episodes;
 mod identity;
@@ -99,6 +100,7 @@ fn catalogue(options: &Options) -> Vec<Named> {
             "point-in-time",
             Arc::new(point_in_time::PointInTime::default()),
         ),
+        ("accounts", Arc::new(accounts::Accounts::default())),
         ("membership", Arc::new(membership::Membership)),
         ("removals", Arc::new(removals::Removals::default())),
     ]
@@ -112,6 +114,9 @@ fn obstacle(name: &str, options: &Options, server: &Server) -> Option<&'static s
             .any(|name| it.starts_with(name))
     };
     match name {
+        "accounts" if !options.workload.iter().any(|it| it == name) => {
+            Some("it needs PostgreSQL, so it runs only when named")
+        }
         "point-in-time" if options.workload != [name] => Some("it restores, so it must run alone"),
         "point-in-time"
             if options.nemesis.is_empty() || options.nemesis.iter().any(moves_clocks) =>
