@@ -30,6 +30,8 @@ HOLDFAST := target/release/holdfast
 JEPSEN := target/release/jepsen
 NODE_VAULT := $(TOOLS)/node-vault/node_modules/node-vault/package.json
 NODE_VAULT_VERSION := 0.12.0
+OIDC_PROVIDER := $(TOOLS)/oidc-provider/node_modules/oidc-provider/package.json
+OIDC_PROVIDER_VERSION := 9.16.1
 VAULTRS := target/vaultrs/debug/vaultrs-calls
 
 # The reference server comes with its command line client from PyPI.
@@ -230,7 +232,7 @@ clients-rest: unit-build tools
 
 venv: $(VENV)/installed
 
-tools: system-tools $(VENV)/installed $(NODE_VAULT) $(AZURITE) $(VAULTRS)
+tools: system-tools $(VENV)/installed $(NODE_VAULT) $(OIDC_PROVIDER) $(AZURITE) $(VAULTRS)
 
 # clippy runs within the build, so that the dependencies are compiled once.
 $(VAULTRS): $(wildcard tests/vaultrs/Cargo.* tests/vaultrs/src/*.rs)
@@ -248,7 +250,8 @@ openapi: server $(VENV)/installed
 ## Random policies and requests against Holdfast and OpenBao: 100 requests per seed.
 differential: server $(VENV)/installed
 	DIFFERENTIAL_SEEDS=$(or $(DIFFERENTIAL_SEEDS),0..1000) \
-	    $(PYTEST) --capture=no tests/clients/test_differential.py
+	    $(PYTEST) --capture=no tests/clients/test_differential.py \
+	    tests/clients/test_pki.py::test_random_roles_issue_nothing_that_openbao_refuses
 
 ## Floods each tokenless route and login for FLOOD_SECONDS, and prints the memory that it took.
 ## A short run is among the client tests.
@@ -269,7 +272,7 @@ dr-runbook: server $(VENV)/installed $(TOOLS)/vault/bin/vault
 .PHONY: vault
 vault: server $(VENV)/installed $(TOOLS)/vault/bin/vault
 	IMPORT_SOURCE=vault PATH=$(CURDIR)/$(TOOLS)/vault/bin:$$PATH \
-	    $(PYTEST) tests/clients/test_import.py tests/clients/test_real_vault.py
+	    $(PYTEST) $(patsubst %,tests/clients/test_%.py,import real_vault moved_engines)
 
 $(TOOLS)/vault/bin/vault:
 	micromamba create -y -p $(CURDIR)/$(TOOLS)/vault --override-channels -c conda-forge vault=2.0.1 jq
@@ -292,10 +295,15 @@ kubernetes: server $(VENV)/installed $(TOOLS)/kubernetes/bin/kube-apiserver
 $(TOOLS)/kubernetes/bin/kube-apiserver:
 	micromamba create -y -p $(CURDIR)/$(TOOLS)/kubernetes --override-channels -c conda-forge kubernetes-server=1.34 etcd
 
-## OpenTofu with the Vault provider, and Ansible; needs micromamba.
+## OpenTofu with the Vault provider, Ansible and sops; needs micromamba.
 .PHONY: provisioning
 provisioning: server $(VENV)/installed $(TOOLS)/tofu/bin/tofu $(TOOLS)/ansible/bin/ansible-playbook
+provisioning: $(TOOLS)/sops/bin/sops
 	$(PYTEST) tests/clients/provisioning/test_provisioning.py
+
+$(TOOLS)/sops/bin/sops:
+	micromamba create --quiet --yes --prefix $(CURDIR)/$(TOOLS)/sops --override-channels \
+	    --channel conda-forge go-sops=3.13.1
 
 $(TOOLS)/tofu/bin/tofu:
 	micromamba create --quiet --yes --prefix $(CURDIR)/$(TOOLS)/tofu --override-channels \
@@ -378,6 +386,11 @@ $(TOOLS)/etcd/bin/etcd:
 	micromamba create --quiet --yes --prefix $(CURDIR)/$(TOOLS)/etcd --override-channels \
 	    --channel conda-forge etcd=3.4
 
+## Transit and PKI beside OpenBao, and the cost of archiving changes. Both need wrk.
+.PHONY: bench-engines bench-archiving
+bench-engines bench-archiving: bench-%: server $(VENV)/installed
+	PYTHONPATH=tests/clients $(VENV)/bin/python tests/bench/$*.py | tee target/$*.md
+
 ## Instructions, allocations and copied bytes per request. COUNT passes options. Needs valgrind.
 .PHONY: count
 count: server $(VENV)/installed
@@ -442,6 +455,11 @@ $(AZURITE): | system-tools
 $(NODE_VAULT): | system-tools
 	npm install --no-audit --no-fund --ignore-scripts --loglevel=error \
 	    --prefix $(TOOLS)/node-vault node-vault@$(NODE_VAULT_VERSION)
+
+# An OpenID provider for browser logins.
+$(OIDC_PROVIDER): | system-tools
+	npm install --no-audit --no-fund --ignore-scripts --loglevel=error \
+	    --prefix $(TOOLS)/oidc-provider oidc-provider@$(OIDC_PROVIDER_VERSION)
 
 $(VENV)/installed: tests/clients/requirements.txt | basic-tools
 	$(PYTHON) -m venv $(VENV)

@@ -49,7 +49,7 @@ def fill(cluster: Cluster) -> tuple[bytes, dict]:
 
     put("sys/mounts/versioned", type="kv-v2")
     if cluster.kind == "openbao":
-        put("sys/mounts/transit", type="transit")
+        put("sys/mounts/totp", type="totp")
     put("sys/mounts/flat", type="kv")
     for name in ("open", "closed", "about/templated"):
         put(f"flat/{name}", value=name)

@@ -30,7 +30,7 @@ def moved(request, tmp_path_factory):
         assert active.request("POST", path, cluster.root_token, data=archive).ok
         await_that("all to seal", lambda: all(node.health() == 503 for node in cluster.nodes))
         cluster.tokens, cluster.archive = secrets["tokens"], archive
-        cluster.unserved = "agent-registry" if request.param == "vault" else "transit"
+        cluster.unserved = "agent-registry" if request.param == "vault" else "totp"
         cluster.root_token = cluster.tokens["root"]
         for node in cluster.nodes:
             node.unseal(secrets["keys"])

@@ -68,6 +68,7 @@ DIFFERENCES = {
     r"\S+ PUT sys/policies/acl/bad .*no HCL": PARSER,
     r"\S+ GET sys/replication/status": "OpenBao has no replication",
     r"\S+ POST sys/remount": MOVED,
+    r"\S+ POST sys/mounts/x .*nosuchengine": WORDING,
     r"\S+ POST sys/(mounts/kvdef/tune .*version=2|internal/ui/mounts$)": WORDING,
     r"\S+ PUT sys/init$": PGP,
     r"\S+ \S+ sys/rekey/init": "answers as Vault does; OpenBao has switched it off",

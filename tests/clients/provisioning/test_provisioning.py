@@ -1,11 +1,13 @@
-"""OpenTofu and Ansible against a standby. `make provisioning` installs them and runs this."""
+"""OpenTofu, Ansible and sops against a standby. `make provisioning` installs them and runs this."""
 
+import contextlib
 import os
 import pathlib
 import shutil
 import subprocess
 
 import pytest
+from databases import Postgres
 from servers import REPOSITORY, Cluster, Tls
 from sessions import Session
 
@@ -68,3 +70,51 @@ def test_ansible_runs_its_modules_and_lookups(root: Session, tmp_path: pathlib.P
     run(root, tmp_path, TOOLS / "ansible/bin/ansible-playbook", HERE / "playbook.yml")
     versions = root.get("secret/metadata/app/db")["versions"]
     assert [bool(version["deletion_time"]) for version in versions.values()] == [True, False]
+
+
+def test_opentofu_manages_transit_pki_databases_and_certificates(
+    root: Session, tmp_path: pathlib.Path
+) -> None:
+    shutil.copy(HERE / "engines.tf", tmp_path)
+    with contextlib.closing(Postgres()) as database:
+        database.start().query("CREATE ROLE app LOGIN")
+
+        def tofu(verb: str, *arguments: str) -> str:
+            return run(root, tmp_path, TOOLS / "tofu/bin/tofu", verb, "-no-color", *arguments)
+
+        tofu("init", f"-plugin-dir={TOOLS / 'tofu/plugins'}")
+        for revision in ("1", "2"):
+            variables = (
+                f"-var=revision={revision}",
+                f"-var=port={database.port}",
+                f"-var=password={database.password}",
+            )
+            tofu("apply", "-auto-approve", *variables)
+            tofu("plan", "-detailed-exitcode", *variables)
+        assert tofu("output", "-raw", "plaintext") == "hello"
+        made = root.get("db/creds/reader")
+        assert database.admits(made["username"], made["password"])
+        tofu("destroy", "-auto-approve", *variables)
+        assert made["username"] not in database.users()
+
+
+def test_sops_encrypts_with_a_transit_key(root: Session, tmp_path: pathlib.Path) -> None:
+    root.put("sys/mounts/sops", type="transit")
+    root.put("sops/keys/main")
+    file, sops = tmp_path / "app.yaml", TOOLS / "sops/bin/sops"
+    file.write_text("password: hunter2\n")
+    run(
+        root,
+        tmp_path,
+        sops,
+        "encrypt",
+        "-i",
+        "--hc-vault-transit",
+        f"{root.node.address}/v1/sops/keys/main",
+        file,
+    )
+    assert "hunter2" not in file.read_text()
+    root.put("sops/keys/main/rotate")
+    run(root, tmp_path, sops, "rotate", "-i", file)
+    root.put("sops/keys/main/config", min_decryption_version=2)
+    assert run(root, tmp_path, sops, "decrypt", file) == "password: hunter2\n"
