@@ -4,42 +4,42 @@ use serde_json::json;
 
 use super::Members;
 use crate::physical::RaftRole;
-use crate::vault::storage::{Batch, Session, Unsealed};
+use crate::vault::storage::{Committed, Session};
 use crate::vault::{Result, as_url, internal, lock, text_field, uuid};
 
 const LEADER_PREFIX: &str = "core/leader/";
 
 impl Members {
     /// Stores this node's address once in each term that it leads.
-    pub(super) async fn advertise(&self, keys: &Unsealed) {
+    pub(super) async fn advertise(&self) {
         let seen = self.backend.leadership().borrow().clone();
         let is_due = seen.is_leader && *lock(&self.advertised) != Some(seen.term);
         if self.backend.raft_role() != RaftRole::Election || !is_due {
             return;
         }
-        match self.write_leader(keys).await {
-            Ok(()) => *lock(&self.advertised) = Some(seen.term),
+        match self.write_leader().await {
+            Ok(Committed::Applied) => *lock(&self.advertised) = Some(seen.term),
+            // The keys have changed, and the next call uses the new ones.
+            Ok(Committed::Conflict) => {}
             Err(error) => {
                 tracing::warn!(%error, "failed to advertise this node's address in storage")
             }
         }
     }
 
-    async fn write_leader(&self, keys: &Unsealed) -> Result<()> {
-        let reader = self.backend.confirmed().await?;
-        let mut batch = Batch::new(&keys.barrier);
-        for name in reader.list(LEADER_PREFIX).await? {
+    async fn write_leader(&self) -> Result<Committed> {
+        let session = self.storage.session().await?;
+        let mut batch = session.batch();
+        for name in session.reader.list(LEADER_PREFIX).await? {
             batch.delete(&format!("{LEADER_PREFIX}{name}"));
         }
-        drop(reader);
         let advertisement = json!({
             "redirect_addr": self.options.api_address,
             "cluster_addr": as_url(&self.options.cluster_address),
         });
         let path = format!("{LEADER_PREFIX}{}", uuid());
         batch.put(&path, advertisement.to_string().as_bytes());
-        self.storage.commit(batch).await?;
-        Ok(())
+        Ok(self.storage.commit(batch).await?)
     }
 }
 

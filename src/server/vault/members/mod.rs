@@ -92,7 +92,7 @@ impl Members {
         let keys = self.storage.local_session().await?.unsealed;
         self.follow_autopilot(&keys).await;
         self.follow_labels(&keys).await;
-        self.advertise(&keys).await;
+        self.advertise().await;
         Ok(())
     }
 

@@ -17,7 +17,7 @@ use crate::membership::{Keyring, KeyringWatch, MemberKey, PeerKeys, Rotation};
 use crate::physical::Reader;
 use crate::types::{LogIndex, Millis, StoredValue};
 use crate::vault::storage::{
-    Batch, Committed, PEER_KEYRING, SUCCESSION, Session, Unsealed, decryption_failed,
+    Committed, PEER_KEYRING, SUCCESSION, Session, Unsealed, decryption_failed,
 };
 use crate::vault::{Response, Result, VaultError, lock, object};
 
@@ -188,7 +188,7 @@ impl Members {
             Step::Activate => stored.keyring.activated(),
             Step::Retire => stored.keyring.retired(),
         };
-        let mut batch = Batch::new(&session.unsealed.barrier);
+        let mut batch = session.batch();
         batch.expect(PEER_KEYRING, Some(&stored.value));
         batch.put(PEER_KEYRING, &next.to_stored());
         let digest = stored.keyring.digest();

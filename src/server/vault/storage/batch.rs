@@ -21,6 +21,8 @@ pub(crate) struct Batch<'a> {
 }
 
 impl<'a> Batch<'a> {
+    /// Prefer [`Session::batch`]. A batch from here must itself expect the stored keyring, or a
+    /// restore can leave its entries under a key that storage no longer has.
     pub(crate) fn new(barrier: &'a Barrier) -> Self {
         Self {
             barrier,

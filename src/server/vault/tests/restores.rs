@@ -7,6 +7,7 @@ use super::*;
 use crate::physical::{Physical, Reader};
 use crate::types::StoredValue;
 use crate::vault::seal::OpenError;
+use crate::vault::storage::Session;
 
 pub(super) async fn saved(node: &Node) -> File {
     let token = Some(node.root_token.as_str());
@@ -82,6 +83,24 @@ async fn one_restore_at_a_time_and_no_new_peer_key_beside_it() {
     let status = node.read("sys/storage/raft/restore/status").await.unwrap();
     assert_eq!(status["phase"], "done");
     node.call(Method::Update, rotate, None).await.unwrap();
+}
+
+// A background task may hold the keys from before a restore, which has removed their newest term.
+#[tokio::test]
+async fn peer_keyring_is_not_stored_under_a_key_that_a_restore_removed() {
+    let node = leader(false).await;
+    let archive = saved(&node).await;
+    node.call(Method::Update, "sys/rotate", None).await.unwrap();
+    let storage = &node.vault.storage;
+    let former_keys = storage.session().await.unwrap().unsealed;
+    let token = Some(node.root_token.as_str());
+    let restored = node.vault.snapshot_restore(token, archive, false);
+    restored.await.unwrap();
+
+    let stale = Session::new(storage.backend().local(), former_keys);
+    let rotated = node.vault.members.rotate_keyring(&stale).await.unwrap();
+    node.read("sys/storage/raft/keyring").await.unwrap();
+    assert!(rotated.is_none());
 }
 
 /// A database that is rolled back after `left` more reads.
