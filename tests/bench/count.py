@@ -8,6 +8,7 @@ import re
 import subprocess
 from collections.abc import Iterator
 
+from engines import PLAINTEXT
 from measuring import VALUE, Call, exchange, heading, put, row, rule, unstarted
 from servers import Node, program_of, start_process
 from waiting import await_that
@@ -19,6 +20,7 @@ WORKLOADS: dict[str, list[Call]] = {
     "KV v1 read": [("GET", f"/v1/kv/{n}", None) for n in range(KEYS)],
     "KV v2 write": [("PUT", f"/v1/v2/data/{n}", {"data": VALUE}) for n in range(KEYS)],
     "KV v2 read": [("GET", f"/v1/v2/data/{n}", None) for n in range(KEYS)],
+    "Transit encrypt": [("PUT", "/v1/transit/encrypt/aes", {"plaintext": PLAINTEXT})] * KEYS,
 }
 ROUNDS = 8
 ALLOCATORS = re.compile(r"__rust_(alloc|alloc_zeroed|realloc)$")
@@ -56,7 +58,10 @@ def started(is_audited: bool, *options: str) -> Iterator[Server]:
         cluster.mount_kv()
         root = cluster.root_token
         put(node, root, "sys/mounts/v2", type="kv-v2")
-        put(node, root, "sys/policies/acl/app", policy=rule("kv/*") + rule("v2/*"))
+        put(node, root, "sys/mounts/transit", type="transit")
+        put(node, root, "transit/keys/aes")
+        policy = rule("kv/*") + rule("v2/*") + rule("transit/*")
+        put(node, root, "sys/policies/acl/app", policy=policy)
         created = put(node, root, "auth/token/create", policies=["app"])
         server = Server(node, created["auth"]["client_token"])
         for calls in WORKLOADS.values():

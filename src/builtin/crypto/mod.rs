@@ -25,7 +25,8 @@ pub(crate) const BASE64: GeneralPurpose = GeneralPurpose::new(
 
 /// Ignores line breaks. The error names `field`, and quotes nothing.
 pub(crate) fn from_base64(text: &str, field: &str) -> Result<Secret, VaultError> {
-    let decoded = match text.contains(['\r', '\n']) {
+    // A search for one character is many times faster than one for a set.
+    let decoded = match text.contains('\r') || text.contains('\n') {
         true => BASE64.decode(Zeroizing::new(text.replace(['\r', '\n'], ""))),
         false => BASE64.decode(text),
     };

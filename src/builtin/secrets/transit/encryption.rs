@@ -7,7 +7,7 @@ use aws_lc_rs::rsa::{
     OAEP_SHA256_MGF1SHA256 as OAEP, OaepPrivateDecryptingKey, OaepPublicEncryptingKey,
     PrivateDecryptingKey, PublicEncryptingKey,
 };
-use serde_json::json;
+use serde_json::{Map, json};
 use zeroize::Zeroizing;
 
 use super::batch::{self, Failures, Outcome};
@@ -127,7 +127,10 @@ fn check_items(cx: &Context, required: &str) -> Result<bool, VaultError> {
 }
 
 pub(super) fn decoded(item: Fields<'_>, field: &str) -> Result<Secret, VaultError> {
-    from_base64(&Zeroizing::new(item.text(field)?), field)
+    match item.has(field) {
+        true => from_base64(&Zeroizing::new(item.text(field)?), field),
+        false => Ok(Secret::default()),
+    }
 }
 
 /// An AEAD key for one item.
@@ -191,23 +194,22 @@ impl Cipher {
     }
 
     fn with_nonce(&self, nonce: &[u8]) -> Option<(LessSafeKey, Nonce)> {
-        let (algorithm, key, nonce) = match self.key_type {
-            KeyType::Aes128 => (&aead::AES_128_GCM, self.key.clone(), nonce.to_vec()),
-            KeyType::Aes256 => (&aead::AES_256_GCM, self.key.clone(), nonce.to_vec()),
-            KeyType::ChaCha20 => (&aead::CHACHA20_POLY1305, self.key.clone(), nonce.to_vec()),
+        let cipher = |algorithm, key: &[u8], nonce: &[u8]| {
+            let key = LessSafeKey::new(UnboundKey::new(algorithm, key).ok()?);
+            Some((key, Nonce::try_assume_unique_for_key(nonce).ok()?))
+        };
+        match self.key_type {
+            KeyType::Aes128 => cipher(&aead::AES_128_GCM, &self.key, nonce),
+            KeyType::Aes256 => cipher(&aead::AES_256_GCM, &self.key, nonce),
+            KeyType::ChaCha20 => cipher(&aead::CHACHA20_POLY1305, &self.key, nonce),
             // XChaCha20 is ChaCha20 under a key that is derived from most of the nonce.
             _ => {
                 let (key, (head, tail)) = (self.key[..].try_into().ok()?, nonce.split_at(16));
                 let key = chacha20::hchacha::<chacha20::R20>(key, head.try_into().ok()?);
-                (
-                    &aead::CHACHA20_POLY1305,
-                    key.to_vec().into(),
-                    [&[0; 4], tail].concat(),
-                )
+                let (key, nonce) = (Secret::from(key.to_vec()), [&[0; 4], tail].concat());
+                cipher(&aead::CHACHA20_POLY1305, &key, &nonce)
             }
-        };
-        let key = LessSafeKey::new(UnboundKey::new(algorithm, &key).ok()?);
-        Some((key, Nonce::try_assume_unique_for_key(&nonce).ok()?))
+        }
     }
 
     fn seal(&self, plaintext: &[u8]) -> Option<Vec<u8>> {
@@ -246,10 +248,11 @@ fn seal(key: &Key, item: Fields<'_>, plaintext: &[u8]) -> Outcome {
     let sealed = sealed
         .ok_or(())
         .map_err(failed("encrypt: the plaintext may be too long"))?;
-    let ciphertext = format!("vault:v{number}:{}", to_base64(sealed));
-    Ok(object(
-        json!({"ciphertext": ciphertext, "key_version": number}),
-    ))
+    let ciphertext = format!("vault:v{number}:") + &to_base64(sealed);
+    Ok(Map::from_iter([
+        ("ciphertext".to_owned(), ciphertext.into()),
+        ("key_version".to_owned(), number.into()),
+    ]))
 }
 
 fn open(key: &Key, item: Fields<'_>) -> Result<Secret, VaultError> {
