@@ -9,7 +9,7 @@ from measuring import VALUE, Call, cpu_seconds, heading, put, row, unstarted, wr
 from servers import Cluster
 
 AUTO = "sys/storage/raft/snapshot-auto"
-TURNS, SECONDS = 7, 4
+TURNS, SECONDS = 16, 4
 CALLS: list[Call] = [("PUT", f"/v1/kv/{n}", VALUE) for n in range(1000)]
 
 
@@ -27,7 +27,7 @@ def load(cluster: Cluster) -> tuple[float, float]:
 
 
 def archived_bytes(folder: pathlib.Path) -> int:
-    return sum(file.stat().st_size for file in folder.rglob("*.changes"))
+    return sum(file.stat().st_size for file in folder.rglob("*.batch"))
 
 
 def main() -> None:
@@ -38,7 +38,12 @@ def main() -> None:
         folder = active.directory / "backups"
         place = {"storage_type": "local", "path_prefix": str(folder), "local_max_space": 1 << 34}
         put(active, token, f"{AUTO}/config/main", continuous=True, interval="24h", **place)
-        turns = [(load(plain)[1], *load(archiving)) for _ in range(TURNS)]
+        turns = []
+        for turn in range(TURNS):
+            # Each goes first in half of the turns, because the host's speed drifts.
+            order = (plain, archiving) if turn % 2 else (archiving, plain)
+            loads = {cluster: load(cluster) for cluster in order}
+            turns.append((loads[plain][1], *loads[archiving]))
         per_write = archived_bytes(folder) / sum(writes for _, writes, _ in turns)
 
         # Polling costs CPU time, so the lag has a turn of its own.
