@@ -94,8 +94,11 @@ def test_opentofu_manages_transit_pki_databases_and_certificates(
         assert tofu("output", "-raw", "plaintext") == "hello"
         made = root.get("db/creds/reader")
         assert database.admits(made["username"], made["password"])
-        tofu("destroy", "-auto-approve", *variables)
+        # OpenTofu deletes the connection before the mount, and revocation needs the connection.
+        root.put("sys/leases/revoke-prefix/db/creds", sync=True)
         assert made["username"] not in database.users()
+        tofu("destroy", "-auto-approve", *variables)
+        assert "db/" not in root.get("sys/mounts")
 
 
 def test_sops_encrypts_with_a_transit_key(root: Session, tmp_path: pathlib.Path) -> None:
