@@ -66,7 +66,7 @@ def clusters(fresh_cluster, tmp_path):
     post(primary, "sys/quotas/lease-count/global", max_leases=100)
     post(primary, "auth/token/create", policies=["default"])
     schedule = {"interval": "24h", "storage_type": "local", "local_max_space": 1 << 30}
-    schedule["path_prefix"] = str(tmp_path)
+    schedule |= {"path_prefix": str(tmp_path), "continuous": True}
     path = "sys/storage/raft/snapshot-auto/config/daily"
     primary.await_active().request("PUT", path, primary.root_token, json=schedule)
     # A DR secondary serves no tokens.
