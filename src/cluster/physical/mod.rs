@@ -13,6 +13,7 @@ pub mod measure;
 mod problem;
 #[doc(hidden)]
 pub mod reserve;
+pub mod timeline;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -664,6 +665,12 @@ pub trait Backend: Physical {
 
     /// What this node has counted and timed, running or not.
     fn metrics(&self) -> Vec<Metric> {
+        Vec::new()
+    }
+
+    /// The elections, membership changes, restores and repairs that this node has seen.
+    #[doc(hidden)]
+    fn timeline(&self) -> Vec<timeline::Event> {
         Vec::new()
     }
 

@@ -509,6 +509,11 @@ impl Backend for SharedBackend {
         }
     }
 
+    fn timeline(&self) -> Vec<crate::physical::timeline::Event> {
+        let raft = self.inner.raft.as_ref();
+        raft.map(|raft| raft.timeline()).unwrap_or_default()
+    }
+
     fn api_address_of(&self, node_id: &str) -> Option<String> {
         self.inner.raft.as_ref()?.api_address_of(node_id)
     }

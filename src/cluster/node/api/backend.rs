@@ -568,6 +568,10 @@ impl Backend for RaftNode {
         self.inner().set_autopilot(config);
     }
 
+    fn timeline(&self) -> Vec<crate::physical::timeline::Event> {
+        self.inner().tally.timeline.events()
+    }
+
     fn api_address_of(&self, node_id: &str) -> Option<String> {
         let known = self.inner().status.members();
         known.api_addresses.get(&node_number(node_id)).cloned()

@@ -443,10 +443,10 @@ impl Inner {
             snapshots,
             clock: Clock::start(),
             space: Arc::new(Space::new(longest, options.memory_bytes_max)),
-            scrub: Arc::default(),
+            scrub: Arc::new(ScrubBoard::new(Arc::clone(&tally.timeline))),
             peer_runtime: PeerRuntime::default(),
+            repair: Arc::new(RepairBoard::new(Arc::clone(&tally.timeline))),
             tally,
-            repair: Arc::default(),
             facts: Mutex::new(facts),
             running: ArcSwapOption::empty(),
             lifecycle: AsyncMutex::new(Lifecycle::Stopped {

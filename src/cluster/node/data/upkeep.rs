@@ -26,6 +26,7 @@ use crate::node::options::ScrubOptions;
 use crate::node::runtime::board::Board;
 use crate::node::snapshotting::replacing::Replacing;
 use crate::node::status::tally::Tally;
+use crate::physical::timeline::{EventKind, Timeline};
 
 /// Stored bytes that are not what was written.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,9 +91,17 @@ pub(crate) struct ScrubBoard {
     status: Mutex<ScrubStatus>,
     /// Segments that a repair was begun for.
     begun: Mutex<BTreeSet<u64>>,
+    timeline: Arc<Timeline>,
 }
 
 impl ScrubBoard {
+    pub fn new(timeline: Arc<Timeline>) -> Self {
+        Self {
+            timeline,
+            ..Self::default()
+        }
+    }
+
     pub fn newest(&self) -> ScrubStatus {
         self.status().clone()
     }
@@ -105,12 +114,16 @@ impl ScrubBoard {
             return;
         }
         tracing::error!(%finding, "scrub detected corruption");
+        let message = format!("this node found corruption: {finding}");
+        self.timeline.record(EventKind::Repair, message);
         status.findings.push(finding);
     }
 
     /// Notes that something was repaired.
     pub fn add_repaired(&self) {
         self.status().repaired += 1;
+        let message = "this node replaced a corrupt file".to_owned();
+        self.timeline.record(EventKind::Repair, message);
     }
 
     /// Whether a repair for this segment may begin: each is tried once, unless

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use holdfast_formats::error::chain;
 
 use crate::disk::Disk;
+use crate::physical::timeline::{EventKind, Timeline};
 use crate::raft::Recovered;
 use crate::snapshot::{SnapshotError, SnapshotInfo, TableCare};
 use crate::store::{self, Layers, Ready, Store};
@@ -248,16 +249,25 @@ fn newest_membership(known: &Recovered, last: LogIndex) -> (LogIndex, Arc<Member
 
 /// Where a repair shows how far it is.
 #[derive(Default)]
-pub(crate) struct RepairBoard(Mutex<Option<RepairProgress>>);
+pub(crate) struct RepairBoard(Mutex<Option<RepairProgress>>, Arc<Timeline>);
 
 impl RepairBoard {
+    pub fn new(timeline: Arc<Timeline>) -> Self {
+        Self(Mutex::default(), timeline)
+    }
+
     /// `None`: nothing is being repaired.
     pub fn newest(&self) -> Option<RepairProgress> {
         *self.lock()
     }
 
     pub fn set(&self, progress: Option<RepairProgress>) {
-        *self.lock() = progress;
+        let message = match (std::mem::replace(&mut *self.lock(), progress), progress) {
+            (None, Some(_)) => "this node began to repair its log from its peers",
+            (Some(_), None) => "this node is no longer repairing its log",
+            _ => return,
+        };
+        self.1.record(EventKind::Repair, message.to_owned());
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<RepairProgress>> {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use holdfast_formats::error::chain;
 
 use crate::physical::feed::{Applied, CONTINUOUS_PATH, DR_STATE_PATH, Feed};
+use crate::physical::timeline::{EventKind, Timeline};
 use crate::raft::Recovered;
 use crate::store::{self, Layers, ReadError, Ready, Saved, Store, View};
 use crate::sync::queue::{Receiver, Sender};
@@ -55,6 +56,7 @@ pub(crate) struct ApplyThread {
     pub events: EventSender,
     /// Entries between two comparisons with the other replicas.
     pub checkpoint_interval: u64,
+    pub timeline: Arc<Timeline>,
     pub state: ApplyState,
 }
 
@@ -317,6 +319,12 @@ impl ApplyThread {
         let view = Arc::new(self.store.view());
         let epoch = view.restore_epoch();
         let old = self.board.publish(view);
+        if old.restore_epoch() != epoch {
+            let index = self.store.applied_index().0;
+            let message =
+                format!("the stored data was replaced by a restore; the log is at index {index}");
+            self.timeline.record(EventKind::Restore, message);
+        }
         if old.restore_epoch() != epoch || is_rebased {
             let count = changes_in_memory(&*old);
             drop_aside(old, count);

@@ -92,6 +92,15 @@ pub(crate) struct Progress {
     stopping: bool,
 }
 
+impl Progress {
+    pub fn new(transitions: TransitionLog) -> Self {
+        Self {
+            transitions,
+            ..Self::default()
+        }
+    }
+}
+
 impl RaftThread {
     pub fn run(mut self, clock: Clock) {
         self.begin(clock.now());
@@ -560,6 +569,7 @@ impl RaftThread {
         } = &mut self.policy;
         for (from, ask) in self.progress.asked.drain(..) {
             memory.note_repair(now, from, ask);
+            self.progress.transitions.note_repair(now, from);
         }
         let peers = self.ports.peers.as_ref();
         let members = status.membership.members.iter();

@@ -39,6 +39,7 @@ use crate::node::startup::recovery::Recovery;
 use crate::node::startup::survivors::Forced;
 use crate::node::status::standing::StatusBoard;
 use crate::node::status::tally::Tally;
+use crate::node::status::transitions::TransitionLog;
 
 /// What a run of the node is built on.
 pub(crate) struct Foundation {
@@ -90,9 +91,8 @@ impl Parts {
         recovery: Recovery,
         now: Millis,
     ) -> Result<Self, String> {
-        let directory = &foundation.directory;
-        let mut belonging =
-            Belonging::recover(foundation.config.id, directory.clone(), &recovery.recovered);
+        let (id, directory) = (foundation.config.id, &foundation.directory);
+        let mut belonging = Belonging::recover(id, directory.clone(), &recovery.recovered);
         directory.durable.set(durable_end(&recovery.recovered));
         let state = ApplyState::after(&recovery.recovered, &store, foundation.thresholds);
         let forced = recovery.forced;
@@ -136,6 +136,7 @@ impl Parts {
             failure: Arc::clone(&foundation.failure),
             events: foundation.events.clone(),
             checkpoint_interval: foundation.checkpoint_interval,
+            timeline: Arc::clone(&foundation.tally.timeline),
         };
         let snapshotter = Snapshotter {
             views: view_receiver,
@@ -257,7 +258,7 @@ fn raft_thread(
             next_hand_over: Millis(0),
             in_the_way_since: None,
         },
-        progress: Progress::default(),
+        progress: Progress::new(TransitionLog::new(Arc::clone(&foundation.tally.timeline))),
     }
 }
 

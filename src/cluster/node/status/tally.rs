@@ -1,10 +1,12 @@
 //! What a node has counted and timed since its process began.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use crate::physical::PhysicalError;
 use crate::physical::measure::{Measured, Metric, Series};
+use crate::physical::timeline::Timeline;
 use crate::types::Outcome;
 
 /// Shared by the node's threads. Times are in milliseconds.
@@ -15,6 +17,7 @@ pub(crate) struct Tally {
     refusals: Series,
     pub log_writes: Series,
     pub snapshot_writes: Series,
+    pub timeline: Arc<Timeline>,
     log_lacks_space: AtomicBool,
 }
 

@@ -1,13 +1,15 @@
-//! Logs elections, step-downs and membership changes.
+//! Logs elections, step-downs and membership changes, and adds them to the timeline.
 //!
 //! The core does no I/O, so the raft thread compares its status between turns
 //! and takes the reason from the messages of that turn.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::physical::timeline::{EventKind, Timeline};
 use crate::raft::message::Message;
 use crate::raft::{Role, Status};
-use crate::types::{Membership, NodeId, Term};
+use crate::types::{Membership, Millis, NodeId, Term};
 
 /// The last status logged, and the messages that may explain the next one.
 #[derive(Default)]
@@ -19,9 +21,33 @@ pub(crate) struct TransitionLog {
     transfer_term: Option<Term>,
     /// Pre-votes repeat while there is no quorum; only the first is logged.
     has_logged_pre_vote: bool,
+    /// The last repair request of each peer.
+    repairs: BTreeMap<NodeId, Millis>,
+    timeline: Arc<Timeline>,
 }
 
+/// A peer that requests lost entries again within this time is still in the same repair.
+const REPAIR_PAUSE_MS_MAX: u64 = 60_000;
+
 impl TransitionLog {
+    pub fn new(timeline: Arc<Timeline>) -> Self {
+        Self {
+            timeline,
+            ..Self::default()
+        }
+    }
+
+    /// Notes that a member has requested entries that its log has lost.
+    pub fn note_repair(&mut self, now: Millis, from: NodeId) {
+        (self.repairs).retain(|_, last| now.0.saturating_sub(last.0) < REPAIR_PAUSE_MS_MAX);
+        if let Some(member) = self.last.membership.members.get(&from)
+            && self.repairs.insert(from, now).is_none()
+        {
+            let message = format!("{} is repairing its log from its peers", member.name);
+            self.timeline.record(EventKind::Repair, message);
+        }
+    }
+
     /// Notes a message before the core handles it.
     pub fn note(&mut self, from: NodeId, message: &Message) {
         let term = message.term();
@@ -48,13 +74,18 @@ impl TransitionLog {
         let name = |id: NodeId| {
             let known = [&status.membership, &before.committed_membership];
             let member = known.iter().find_map(|known| known.members.get(&id));
-            member.map_or_else(|| id.to_string(), |member| member.name.clone())
+            member.map_or_else(
+                || "an unknown node".to_owned(),
+                |member| member.name.clone(),
+            )
         };
         let (term, node) = (status.term.0, name(own));
+        let record = |message| self.timeline.record(EventKind::Election, message);
         let is_new_role = (before.role, before.term) != (status.role, status.term);
         if is_new_role && before.role == Role::Leader {
             let reason = self.step_down_reason(own, before.term, name);
             tracing::info!(term, node, reason, "stepped down as leader");
+            record(format!("{node} stepped down as leader: {reason}"));
         }
         let reason = match self.transfer_term == Some(status.term) {
             true => "leadership transfer",
@@ -65,16 +96,19 @@ impl TransitionLog {
                 self.has_logged_pre_vote = true;
                 let reason = "no heartbeat from a leader";
                 tracing::info!(term, node, reason, "starting pre-vote");
+                record(format!("{node} has no leader and is seeking votes"));
             }
             (Role::Candidate, _) if is_new_role => {
                 tracing::info!(term, node, reason, "starting election");
             }
             (Role::Leader, _) if is_new_role => {
                 tracing::info!(term, node, reason, "elected leader");
+                record(format!("{node} was elected leader in term {term}"));
             }
             (Role::Follower, Some(leader)) if is_new_role || before.leader != status.leader => {
                 let (leader, reason) = (name(leader), "contacted by the leader of this term");
                 tracing::info!(term, node, leader, reason, "following leader");
+                record(format!("{leader} is the leader in term {term}"));
             }
             _ => {}
         }
@@ -84,7 +118,12 @@ impl TransitionLog {
             let (index, change) = (status.committed_membership_index.0, difference(old, new));
             match old.members.is_empty() {
                 true => tracing::info!(term, node, index, change, "membership loaded"),
-                false => tracing::info!(term, node, index, change, "membership changed"),
+                false => {
+                    tracing::info!(term, node, index, change, "membership changed");
+                    for (kind, message) in member_changes(old, new) {
+                        self.timeline.record(kind, message);
+                    }
+                }
             }
         }
     }
@@ -130,7 +169,7 @@ fn leader_name(status: &Status) -> &str {
     leader.map_or("", |member| &member.name)
 }
 
-fn difference(old: &Membership, new: &Membership) -> String {
+fn member_changes(old: &Membership, new: &Membership) -> Vec<(EventKind, String)> {
     let suffrage = |membership: &Membership, id: &NodeId| match membership.members.get(id) {
         _ if membership.voters.contains(id) => "voter",
         Some(member) if member.non_voter => "permanent non-voter",
@@ -141,21 +180,32 @@ fn difference(old: &Membership, new: &Membership) -> String {
         let (name, address, role) = (&member.name, &member.address, suffrage(new, id));
         let former = old.members.get(id);
         let Some(former) = former.filter(|it| it.incarnation == member.incarnation) else {
-            changes.push(format!("{name} added as {role} at {address}"));
+            changes.push((
+                EventKind::Join,
+                format!("{name} added as {role} at {address}"),
+            ));
             continue;
         };
         if former.address != *address {
-            changes.push(format!("{name} moved from {} to {address}", former.address));
+            let moved = format!("{name} moved from {} to {address}", former.address);
+            changes.push((EventKind::Membership, moved));
         }
         if suffrage(old, id) != role {
-            changes.push(format!("{name} is now a {role}"));
+            changes.push((EventKind::Membership, format!("{name} is now a {role}")));
         }
     }
     let removed = old
         .members
         .iter()
         .filter(|(id, _)| !new.members.contains_key(id));
-    changes.extend(removed.map(|(_, member)| format!("{} removed", member.name)));
+    changes.extend(
+        removed.map(|(_, member)| (EventKind::Removal, format!("{} removed", member.name))),
+    );
+    changes
+}
+
+fn difference(old: &Membership, new: &Membership) -> String {
+    let mut changes = Vec::from_iter(member_changes(old, new).into_iter().map(|(_, text)| text));
     match (old.is_joint(), new.is_joint()) {
         (false, true) => changes.push("entered joint consensus".into()),
         (true, false) => changes.push("left joint consensus".into()),

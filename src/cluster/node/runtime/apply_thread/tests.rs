@@ -47,6 +47,7 @@ fn thread() -> (ApplyThread, Receiver<View>) {
         )),
         events,
         checkpoint_interval: 1000,
+        timeline: Arc::default(),
         state: ApplyState::default(),
     };
     (thread, views)
