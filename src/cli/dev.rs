@@ -23,7 +23,7 @@ pub(super) async fn run(flags: &ServerFlags) -> anyhow::Result<()> {
     let level = flags.log_level.as_deref().unwrap_or("info");
     let level =
         log_level(level).context("-log-level: expected trace, debug, info, warn or error")?;
-    let _ = logging::start(level, LogFormat::Standard)?;
+    let logs = logging::start(level, LogFormat::Standard)?;
     let listen = flags
         .dev_listen_address
         .clone()
@@ -37,7 +37,7 @@ pub(super) async fn run(flags: &ServerFlags) -> anyhow::Result<()> {
     for listener in &mut extras.listeners {
         listener.options.serves_ui = true;
     }
-    let server = Server::start(config, extras).await?;
+    let server = Server::start(config, extras, logs).await?;
     let (unseal_key, mut root_token) = initialise(&server).await?;
     // Command lines that worked before version 2 existed keep version 1.
     let is_versioned = flags.dev_kv_v2 || flags.dev_root_token_id.is_some() && !flags.dev_kv_v1;

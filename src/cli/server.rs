@@ -2,6 +2,8 @@
 //! listeners before it; signals end or reload them.
 
 mod registration;
+mod sanitized;
+mod summary;
 mod systemd;
 
 use std::path::PathBuf;
@@ -15,12 +17,12 @@ use tokio_util::sync::CancellationToken;
 use self::registration::Registration;
 use super::connect::{DiscoveredLeader, NodeDial};
 use super::descriptors::connection_slots;
-use super::logging::{self, LogLevel};
 use super::signals::{Signals, Wish};
 use super::storage::Opened;
-use super::{ServerFlags, foreign, memory, node_headers, storage, version};
+use super::{ServerFlags, foreign, logging, memory, node_headers, storage, version};
 use crate::config::{self, Config, Extras, FullListener, LogFormat, RetryJoin};
 use crate::discovery::AskedBy;
+use crate::http::diagnostics::{Logs, Process};
 use crate::http::forward;
 use crate::http::server::{Listener, serve};
 use crate::http::tls::ReloadableTls;
@@ -46,7 +48,7 @@ const SHUTDOWN_TIME_MAX: Duration = Duration::from_secs(10);
 pub(super) async fn run(flags: &ServerFlags) -> anyhow::Result<()> {
     let mut signals = Signals::listen(flags.exit_with_parent.is_some())?;
     let (config, extras) = load(flags)?;
-    let level = logging::start_with_file(config.log_level, config.log_format, &extras.log_file)?;
+    let logs = logging::start_with_file(config.log_level, config.log_format, &extras.log_file)?;
     tracing::info!(version = version(), "starting");
     for warning in &config.warnings {
         tracing::warn!("configuration: {warning}");
@@ -61,7 +63,7 @@ pub(super) async fn run(flags: &ServerFlags) -> anyhow::Result<()> {
     }
     // Opening storage can wait indefinitely, and is safe to interrupt as in a crash.
     let server = tokio::select! {
-        started = Server::start(config, extras) => started?,
+        started = Server::start(config, extras, logs) => started?,
         wish = signals.exit() => {
             systemd::stopping();
             tracing::info!("stopped before storage was open");
@@ -71,9 +73,10 @@ pub(super) async fn run(flags: &ServerFlags) -> anyhow::Result<()> {
             return Ok(());
         }
     };
+    summary::print(&server).await;
     loop {
         match signals.next().await {
-            Wish::Reload => server.reload(flags, &level),
+            Wish::Reload => server.reload(flags),
             Wish::Stop => {
                 server.stop().await;
                 return Ok(());
@@ -121,6 +124,9 @@ pub(super) struct Server {
     /// Its vault.
     pub vault: Arc<Vault>,
     config: Config,
+    /// The settings that hold no secret.
+    sanitized: serde_json::Value,
+    logs: Arc<Logs>,
     tls: Vec<Arc<ReloadableTls>>,
     stop: CancellationToken,
     listeners: JoinSet<()>,
@@ -132,28 +138,22 @@ impl Server {
     ///
     /// # Errors
     /// See [`run`].
-    pub async fn start(mut config: Config, extras: Extras) -> anyhow::Result<Self> {
+    pub async fn start(
+        mut config: Config,
+        extras: Extras,
+        logs: Arc<Logs>,
+    ) -> anyhow::Result<Self> {
         foreign::check_server(&config)?;
         extras.size_limits.enforce();
         if config.has_raft {
             choose_cluster_listener(&mut config);
         }
-        let mut tls = Vec::new();
-        let mut bound = Vec::new();
-        let slots = connection_slots();
-        for listener in extras.listeners {
-            bound.push(
-                bind(listener, &mut tls)
-                    .await?
-                    .with_slots(Arc::clone(&slots)),
-            );
-        }
+        let mut sanitized = sanitized::of(&config, &extras);
+        let (bound, tls) = bind_all(extras.listeners).await?;
         let board = Arc::default();
+        let node_id = config.storage.node_id.as_deref().unwrap_or_default();
         let before = Before {
-            identity: identity(
-                &config,
-                config.storage.node_id.as_deref().unwrap_or_default(),
-            ),
+            identity: identity(&config, node_id),
             initialized: storage::seems_initialized(&config),
             board: Arc::clone(&board),
             hold_time_max: HOLD_TIME_MAX,
@@ -182,10 +182,13 @@ impl Server {
         vault.start_retry_join(targets?, non_voter).await;
         let router = open_router(&config, &opened, &vault, Spool::over(scratch));
         router.limit_unauthenticated_memory(extras.unauthenticated_bytes_max);
-        if let Some(path) = &config.pid_file {
-            std::fs::write(path, format!("{}\n", std::process::id()))
-                .with_context(|| format!("failed to write pid file {}", path.display()))?;
-        }
+        sanitized["node_id"] = opened.backend.node_id().into();
+        router.process.get_or_init(|| Process {
+            logs: Arc::clone(&logs),
+            configuration: sanitized.clone(),
+            data_directory: config.storage.path.clone(),
+        });
+        config.pid_file.as_deref().map_or(Ok(()), write_pid_file)?;
         entrance.open(router);
         if let Some(registration) = &registration {
             registration.follow(&vault);
@@ -195,6 +198,8 @@ impl Server {
         Ok(Self {
             vault,
             config,
+            sanitized,
+            logs,
             tls,
             stop,
             listeners,
@@ -204,7 +209,7 @@ impl Server {
 
     /// Reads certificates, audit devices, seal credentials and the log level again; what cannot
     /// be read leaves things as they are.
-    fn reload(&self, flags: &ServerFlags, level: &LogLevel) {
+    fn reload(&self, flags: &ServerFlags) {
         systemd::reloading();
         for tls in &self.tls {
             match tls.reload() {
@@ -219,7 +224,8 @@ impl Server {
         self.vault.reload_audit(audit.ok());
         match loaded {
             Ok((config, extras)) => {
-                level.set(config.log_level);
+                self.logs.configure(logging::level_of(config.log_level));
+                tracing::info!(level = config.log_level, "log level set");
                 holdfast_server::vault::reload_seal_credentials(&self.vault, extras.seals);
             }
             Err(error) => tracing::error!(%error, "failed to reload configuration"),
@@ -233,6 +239,7 @@ impl Server {
         tracing::info!("stopping");
         systemd::stopping();
         let deregistration = self.registration.map(|it| tokio::spawn(it.stop()));
+        self.logs.close();
         self.stop.cancel();
         while self.listeners.join_next().await.is_some() {}
         if tokio::time::timeout(SHUTDOWN_TIME_MAX, self.vault.shutdown())
@@ -252,6 +259,23 @@ impl Server {
         }
         tracing::info!("stopped");
     }
+}
+
+/// Binds every listener, and returns their TLS settings for reloads.
+async fn bind_all(
+    listeners: Vec<FullListener>,
+) -> anyhow::Result<(Vec<Listener>, Vec<Arc<ReloadableTls>>)> {
+    let (mut bound, mut tls, slots) = (Vec::new(), Vec::new(), connection_slots());
+    for listener in listeners {
+        let listener = bind(listener, &mut tls).await?;
+        bound.push(listener.with_slots(Arc::clone(&slots)));
+    }
+    Ok((bound, tls))
+}
+
+fn write_pid_file(path: &std::path::Path) -> anyhow::Result<()> {
+    std::fs::write(path, format!("{}\n", std::process::id()))
+        .with_context(|| format!("failed to write pid file {}", path.display()))
 }
 
 /// Binds one listener, and adds its certificates to those that SIGHUP reloads.

@@ -40,6 +40,7 @@ pub(super) async fn serve(
     let query = call.uri.query().filter(|_| admitted.is_ok());
     let query = urlencoded::query(query.unwrap_or_default());
     let exchange = Exchange::new(call.path.clone(), query, call.headers.clone());
+    let _listed = router.requests.begin(&call.method, &exchange);
     // A scope takes its future by value, so pinning it first saves a copy.
     let served = pin!(async {
         match admitted {

@@ -47,10 +47,11 @@ pub(super) async fn serve(router: &Router, call: Call, arrival: &Arrival) -> Rep
         return wrong_method();
     }
     let is_open = arrival.metrics.is_open;
-    let metrics = match router.vault.metrics(token(&call.headers), is_open).await {
+    let mut metrics = match router.vault.metrics(token(&call.headers), is_open).await {
         Ok(metrics) => metrics,
         Err(error) => return errors::reply(&error, Spelling::Logical),
     };
+    metrics.extend(router.requests.metrics());
     let query = urlencoded::query(call.uri.query().unwrap_or_default());
     let asked = query.get("format").map_or("", String::as_str);
     match asked {

@@ -10,6 +10,7 @@ mod body;
 mod budget;
 mod complexity;
 mod controls;
+pub(crate) mod diagnostics;
 mod entrance;
 mod errors;
 mod fields;

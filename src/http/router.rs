@@ -2,10 +2,11 @@
 //! decides what happens when this node is not the one to answer.
 
 use std::future::Future;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use holdfast_server::vault::Diagnostic;
 use holdfast_server::vault::{Refusal, note_refusal};
 use hyper::{HeaderMap, Method, Request, StatusCode};
 use tokio::sync::Semaphore;
@@ -24,7 +25,8 @@ use super::spool::Spool;
 use super::uncancelled::{Uncancelled, in_current_context};
 use super::upload::Uploads;
 use super::{
-    controls, errors, health, init, leader, logical, metrics, raft, seal, snapshot, upload,
+    controls, diagnostics, errors, health, init, leader, logical, metrics, raft, seal, snapshot,
+    upload,
 };
 use crate::physical::PhysicalError;
 use crate::vault::{Endpoint, VaultError};
@@ -55,6 +57,8 @@ pub struct Router {
     /// To send an archive to a node without a cluster, which anybody may: one at a
     /// time, lest strangers fill its disk.
     pub(super) founding: Arc<Semaphore>,
+    pub(super) requests: diagnostics::Requests,
+    pub(crate) process: OnceLock<diagnostics::Process>,
     hold_time_max: Duration,
 }
 
@@ -77,6 +81,8 @@ impl Router {
             uploads: Uploads::default(),
             memory: Memory::default(),
             founding: Arc::new(Semaphore::new(1)),
+            requests: diagnostics::Requests::default(),
+            process: OnceLock::new(),
             hold_time_max,
         })
     }
@@ -181,6 +187,12 @@ impl Router {
             && let Some(refusal) = refuse_namespace(&call.path)
         {
             return refusal;
+        }
+        if let Some((kind, params)) = Diagnostic::find(&call.path)
+            && !logical::asks_for_help(&call)
+        {
+            let served = diagnostics::serve(self, kind, params.get("id"), call, arrival);
+            return futures_util::FutureExt::boxed(served).await;
         }
         let found = Endpoint::find(&call.path).filter(|_| !logical::asks_for_help(&call));
         let Some((endpoint, params)) = found else {

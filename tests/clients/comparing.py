@@ -95,7 +95,17 @@ def without_added(path, body):
     added = ADDED.get(path.split("?")[0], ())
     if not isinstance(body, dict):
         return body
-    return {name: inner for name, inner in body.items() if name not in added}
+    return without_versions({name: inner for name, inner in body.items() if name not in added})
+
+
+def without_versions(value):
+    """Drops the two fields that Holdfast adds to the description of a member."""
+    if isinstance(value, list):
+        return [without_versions(inner) for inner in value]
+    if not isinstance(value, dict):
+        return value
+    added = ("holdfast_version", "feature_level")
+    return {name: without_versions(inner) for name, inner in value.items() if name not in added}
 
 
 def names_in(value):

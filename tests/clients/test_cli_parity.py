@@ -34,6 +34,9 @@ def masked(value):
     if isinstance(value, list):
         return [masked(item) for item in value]
     if isinstance(value, str):
+        if "Seal Type" in value:
+            # Holdfast adds a row, which may widen the columns.
+            value = re.sub(" +", " ", re.sub("Holdfast Version.*\n", "", value))
         for name, pattern in RANDOM.items():
             value = re.sub(pattern, f"<{name}>", value)
     return value

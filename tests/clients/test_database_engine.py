@@ -151,6 +151,20 @@ def test_half_made_account_is_dropped_and_its_password_is_in_no_error(cluster, m
     await_gone(mariadb, "half", 90)
 
 
+@pytest.mark.beyond_openbao("counts a lease only after six attempts")
+def test_lease_that_cannot_be_revoked_is_counted(fresh_cluster, postgres):
+    root = root_of(fresh_cluster(size=1))
+    path, count = connect(root, postgres), "sys/leases/count?type=irrevocable"
+    role(root, path, postgres, revocation_statements="SELECT 1/0")
+    lease, _ = create(root, path)
+    assert root.get(count) == {"lease_count": 0, "counts": {}}
+    assert root.status("PUT", "sys/leases/revoke", {"lease_id": lease, "sync": True}) >= 400
+    accessor = root.get("sys/mounts")[f"{path}/"]["accessor"]
+    assert root.get(count) == {"lease_count": 1, "counts": {accessor: 1}}
+    root.put(f"sys/leases/revoke-force/{path}")
+    await_that("no such lease", lambda: root.get(count)["lease_count"] == 0)
+
+
 def test_dead_database_delays_only_its_own_requests(cluster, postgres, mariadb):
     root = root_of(cluster)
     with contextlib.closing(Relay(postgres.port)) as relay, ThreadPoolExecutor(8) as pool:

@@ -97,6 +97,8 @@ def test_answers_are_documented(document, cluster):
     others = f"({LEADERSHIP})|({SEAL})|({FAREWELL})|(^/sys/quotas/config$)"
     # A demoted cluster would refuse every later request.
     others += "|(^/sys/replication/dr/primary/demote$)"
+    # Its response never ends.
+    others += "|(^/sys/monitor$)"
     run(document, cluster.standbys()[0], cluster.root_token, "--exclude-path-regex", others)
 
 

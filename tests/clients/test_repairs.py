@@ -72,6 +72,9 @@ def test_repair_needs_nobody_and_the_others_tell_how_far_it_is(fresh_cluster):
     await_that("it to be whole", lambda: told()["healthy"] and "repair" not in told())
     cluster.await_everywhere("kv/9", {"a": "119" + LARGE})
     assert "repaired" in damaged.log.read_text()
+    for node, name in ((active, damaged.name), (damaged, "this node")):
+        events = node.read("sys/storage/raft/events", cluster.root_token)["events"]
+        assert any(it["kind"] == "repair" and it["message"].startswith(name) for it in events)
 
 
 @pytest.mark.beyond_openbao("has no such command")

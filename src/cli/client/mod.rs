@@ -146,8 +146,19 @@ impl Client {
         body: Body,
         length: u64,
     ) -> anyhow::Result<Response<Incoming>> {
-        let uri = self.endpoint.uri(&format!("sys/storage/raft/{path}"));
-        let request = self.request(&method, &uri, body, length)?;
+        let path = format!("sys/storage/raft/{path}");
+        self.stream(method, &path, body, length).await
+    }
+
+    /// Streams a request and returns at the response head.
+    pub async fn stream(
+        &self,
+        method: Method,
+        path: &str,
+        body: Body,
+        length: u64,
+    ) -> anyhow::Result<Response<Incoming>> {
+        let request = self.request(&method, &self.endpoint.uri(path), body, length)?;
         self.endpoint.send(request).await
     }
 

@@ -6,11 +6,13 @@
 mod audit;
 mod autopilot;
 mod call;
+mod debug;
 mod input;
 mod kv;
 mod lease;
 mod logical;
 mod login;
+mod monitor;
 mod mounts;
 mod oidc;
 mod policy;
@@ -58,6 +60,8 @@ const TABLES: &[&[Command]] = &[
     rekey::COMMANDS,
     raft::COMMANDS,
     autopilot::COMMANDS,
+    monitor::COMMANDS,
+    debug::COMMANDS,
 ];
 
 /// Descriptions of the commands that only hold subcommands.

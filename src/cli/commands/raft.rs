@@ -148,13 +148,15 @@ fn change(call: &Call, path: &str, success: &str) -> Outcome {
 }
 
 fn members(call: &Call) -> Outcome {
-    const COLUMNS: [(&str, &str); 7] = [
+    const COLUMNS: [(&str, &str); 9] = [
         ("Host Name", "hostname"),
         ("API Address", "api_address"),
         ("Cluster Address", "cluster_address"),
         ("Active Node", "active_node"),
         ("Version", "version"),
         ("Upgrade Version", "upgrade_version"),
+        ("Holdfast Version", "holdfast_version"),
+        ("Feature Level", "feature_level"),
         ("Last Echo", "last_echo"),
     ];
     let response = call.get("sys/ha-status")?;
@@ -168,11 +170,9 @@ fn members(call: &Call) -> Outcome {
         copy_nonempty(node, &mut shaped, &["upgrade_version"]);
         shaped
     };
-    let nodes: Vec<Value> = nodes.map(shape).collect();
-    let rows = nodes
-        .iter()
-        .map(|node| COLUMNS.map(|(_, name)| cell(&node[name])).to_vec());
-    call.output.data(&json!({"Nodes": nodes}), || {
+    let shaped: Vec<Value> = nodes.clone().map(shape).collect();
+    let rows = nodes.map(|node| COLUMNS.map(|(_, name)| cell(&node[name])).to_vec());
+    call.output.data(&json!({"Nodes": shaped}), || {
         table(&COLUMNS.map(|(title, _)| title), rows)
     })
 }

@@ -60,12 +60,15 @@ pub(super) fn show(call: &Call, seal: &Value) -> Outcome {
         fields.retain(|_, value| *value != "0001-01-01T00:00:00Z");
     }
     status["ha_enabled"] = (leader["ha_enabled"] == true).into();
-    call.output.data(&status, || {
-        pairs(rows(&status, seal["removed_from_cluster"] == true))
-    })
+    call.output.data(&status, || pairs(rows(&status, seal)))
 }
 
-fn rows(status: &Value, is_removed: bool) -> Vec<(String, String)> {
+/// `seal` has the fields that OpenBao's JSON output lacks.
+fn rows(status: &Value, seal: &Value) -> Vec<(String, String)> {
+    let (is_removed, own) = (
+        seal["removed_from_cluster"] == true,
+        &seal["holdfast_version"],
+    );
     let value = |name: &str| cell(&status[name]);
     let is = |name: &str| status[name] == true;
     let optional = |title, name| (title, value(name), !status[name].is_null());
@@ -92,6 +95,7 @@ fn rows(status: &Value, is_removed: bool) -> Vec<(String, String)> {
             is("migration"),
         ),
         optional("Version", "version"),
+        ("Holdfast Version", cell(own), own.is_string()),
         optional("Commit Date", "commit_date"),
         optional("Storage Type", "storage_type"),
         optional("Cluster Name", "cluster_name"),
@@ -112,10 +116,10 @@ fn rows(status: &Value, is_removed: bool) -> Vec<(String, String)> {
         ),
         optional("Raft Committed Index", "raft_committed_index"),
         optional("Raft Applied Index", "raft_applied_index"),
-        optional("Warnings", "warnings"),
     ];
     let shown = rows.into_iter().filter(|(_, _, is_shown)| *is_shown);
-    shown
-        .map(|(title, value, _)| (title.to_owned(), value))
-        .collect()
+    let warnings = status["warnings"].as_array().into_iter().flatten();
+    let warnings = warnings.map(|warning| ("Warnings".to_owned(), cell(warning)));
+    let shown = shown.map(|(title, value, _)| (title.to_owned(), value));
+    shown.chain(warnings).collect()
 }

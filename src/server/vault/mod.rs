@@ -67,16 +67,16 @@ pub use crate::logical::{Encoded, Output, Raw};
 pub use holdfast_logical::ClientChain;
 pub use join::{JoinFailure, LeaderApi, LeaderApiError, MemberSeal};
 pub use pipeline::RequestContext;
+pub use pipeline::{Diagnostic, REQUIRES_TOKEN, Refusal};
 #[doc(hidden)]
 pub use pipeline::{Endpoint, Exchange};
-pub use pipeline::{REQUIRES_TOKEN, Refusal};
 pub use seal::{AutoSealStatus, MIGRATION, refuse_migrating};
 pub use service::ambient::{client_address, client_chain, with_client, with_client_address};
 #[doc(hidden)]
 pub use service::{
     bootstrap_with_share, note_refusal, problems::problems, reload_seal_credentials, serve,
 };
-pub use service::{emergency_unseal, snapshots::save_variant};
+pub use service::{diagnostics, emergency_unseal, snapshots::save_variant};
 #[doc(hidden)]
 pub use settings::{AuditDevice, AuditSettings, Settings, UserLockout};
 pub use tokens::wrapping::wrap_ttl;
@@ -201,6 +201,7 @@ impl Vault {
             Box::pin(async { Ok(()) })
         });
         mounts::upgrade::start(&self.storage, tasks);
+        system::versions::start(&self.storage, tasks);
         self.controls.start(tasks);
         self.tokens.start(tasks);
         self.members.start(tasks);

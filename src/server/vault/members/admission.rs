@@ -44,7 +44,10 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new("storage/raft/bootstrap/answer")
             .on_secondary(Secondary::Served)
             .access(Access::Unauthenticated)
-            .write("raft-answer-challenge", "Admit a node that answers it.")
+            .write(
+                "raft-answer-challenge",
+                "Admit a node that answers its challenge.",
+            )
             .takes(ANSWER_REQUEST)
             .returns(ADMISSION)
             .run(async |call| call.owner.raft_answer(&call.request).await),
@@ -292,7 +295,7 @@ const PEER: Schema = Schema::new(
     "Peer",
     "id        string!
      address   string!
-     suffrage  integer!",
+     suffrage  integer!  0 for a voter, 1 for a non-voter.",
 );
 
 #[cfg(test)]

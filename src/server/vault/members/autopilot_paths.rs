@@ -26,11 +26,14 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new("storage/raft/autopilot/configuration")
             .on_secondary(Secondary::Served)
             .on_active()
-            .read("raft-read-autopilot-configuration", "Read the settings.")
+            .read(
+                "raft-read-autopilot-configuration",
+                "Read autopilot's settings.",
+            )
             .returns(AUTOPILOT_CONFIGURATION)
             .responds(404, Body::ERRORS)
             .run(read_config)
-            .write("raft-configure-autopilot", "Change the given settings.")
+            .write("raft-configure-autopilot", "Change autopilot's settings.")
             .takes(AUTOPILOT_UPDATE)
             .run(async |call| call.owner.update_autopilot(&call).await),
     ]
@@ -188,7 +191,9 @@ const AUTOPILOT_SERVER: Schema = Schema::new(
      healthy            boolean!
      stable_since       time!
      status             string!   leader, voter or non-voter.
-     version            string!
+     version            string!   The OpenBao version whose API is served.
+     holdfast_version   string    The version that the member runs, once it has connected.
+     feature_level      integer   Which features that version supports.
      node_type          string!   voter, non-voter, zone-voter, zone-extra-voter or zone-standby.
      redundancy_zone    string
      upgrade_version    string    The version that autopilot compares.

@@ -7,6 +7,7 @@ use serde_json::{Map, Value, json};
 use crate::membership::picture::Zone;
 use crate::membership::policy::Migration;
 use crate::membership::{ClusterHealth, GoDuration, ServerHealth};
+use crate::vault::system::versions::add_version;
 use crate::vault::{object, rfc3339};
 
 pub(crate) fn state_json(health: &ClusterHealth, version: &str) -> Map<String, Value> {
@@ -174,6 +175,7 @@ fn server_json(server: &ServerHealth, version: &str) -> Value {
         json["redundancy_zone"] = json!(server.label.redundancy_zone);
     }
     // Holdfast's own fields, present only if they apply.
+    add_version(&mut json, &server.label);
     if server.receives_snapshot {
         json["receives_snapshot"] = Value::Bool(true);
     }

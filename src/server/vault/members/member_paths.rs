@@ -241,8 +241,8 @@ const FORECAST: Schema = Schema::new(
     "Forecast",
     "dry_run    boolean!
      allowed    boolean!
-     objection  string?
-     changes    boolean!
+     objection  string?   Why the change is not allowed.
+     changes    boolean!  False if the cluster is in that state already.
      before     Quorum
      after      Quorum",
 )

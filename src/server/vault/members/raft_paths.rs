@@ -14,7 +14,10 @@ pub(crate) fn routes() -> Vec<Route> {
             .read("raft-read-configuration", "Read the committed membership.")
             .returns(RAFT_CONFIGURATION)
             .run(async |call| call.owner.configuration().await)
-            .write("raft-read-dr-configuration", "Read it on a DR secondary.")
+            .write(
+                "raft-read-dr-configuration",
+                "Read the membership of a DR secondary.",
+            )
             .takes(OPERATION_REQUEST)
             .returns(RAFT_CONFIGURATION)
             .responds(405, Body::ERRORS)
@@ -68,7 +71,7 @@ const PEER_KEYRING: Schema = Schema::new(
 );
 const RAFT_SERVERS: Schema = Schema::new(
     "RaftServers",
-    "index    integer!
+    "index    integer!  The log index of this membership.
      servers  [RaftServer]!",
 )
 .with(&[RAFT_SERVER]);

@@ -13,7 +13,7 @@ use crate::physical::RaftRole;
 use crate::vault::policies::Operation;
 use crate::vault::storage::Session;
 use crate::vault::tokens::Visitor;
-use crate::vault::{Endpoint, Method, Request, Response, VaultError, lock};
+use crate::vault::{Diagnostic, Endpoint, Method, Request, Response, VaultError, lock};
 
 const UNCOUNTABLE: &str =
     "permission denied: only the active node accepts a limited-use token for this path";
@@ -38,7 +38,7 @@ pub(super) struct Progress {
 }
 
 impl Exchange {
-    /// The query holds an endpoint's parameters, also for a write.
+    /// The query holds an endpoint's parameters, also for a write, unless it has set a body.
     fn request(&self, method: Method, path: &str, token: Option<&str>) -> Request {
         let parameters = self
             .query
@@ -48,7 +48,12 @@ impl Exchange {
             method,
             path: path.to_owned(),
             query: self.query.clone(),
-            body: (method == Method::Update).then(|| parameters.collect()),
+            body: (method == Method::Update).then(|| {
+                self.body
+                    .get()
+                    .cloned()
+                    .unwrap_or_else(|| parameters.collect())
+            }),
             token: token.map(|token| Zeroizing::new(token.to_owned())),
             forwarded: false,
             is_private: false,
@@ -104,6 +109,7 @@ impl Pipeline {
         };
         let method = match operation {
             Operation::Read => Method::Read,
+            Operation::Delete => Method::Delete,
             _ => Method::Update,
         };
         let mut progress = lock(&exchange.endpoint).take().unwrap_or_default();
@@ -118,10 +124,7 @@ impl Pipeline {
                 return Ok(());
             }
             let (request, target) = (exchange.request(method, sent, token), target_of(sent)?);
-            if !Endpoint::is_at(sent, Endpoint::is_node_local) {
-                let controls = &self.owners.controls;
-                controls.require_audit(&*controls.of(session).await?, &request)?;
-            }
+            self.require_audit(session, &request).await?;
             trail
                 .admit(&self.owners.controls, context, session, &target, &request)
                 .await?;
@@ -136,7 +139,8 @@ impl Pipeline {
                 }
             }
             if matches!(verdict, Err(VaultError::Standby))
-                && Endpoint::is_at(sent, Endpoint::is_node_local)
+                && (Endpoint::is_at(sent, Endpoint::is_node_local)
+                    || Diagnostic::find(sent).is_some())
             {
                 verdict = Err(VaultError::Forbidden(UNCOUNTABLE));
             }
@@ -149,6 +153,46 @@ impl Pipeline {
         let admitted = Box::pin(admitted).await;
         *lock(&exchange.endpoint) = Some(progress);
         admitted
+    }
+
+    /// Fails on a node that lacks the audit device which the cluster requires.
+    async fn require_audit(&self, session: &Session, request: &Request) -> Result<(), VaultError> {
+        if Endpoint::is_at(&request.path, Endpoint::is_node_local) {
+            return Ok(());
+        }
+        let controls = &self.owners.controls;
+        match controls.require_audit(&*controls.of(session).await?, request) {
+            // The active node would describe itself instead of this node.
+            Err(VaultError::Standby) if Diagnostic::find(&request.path).is_some() => {
+                Err(VaultError::Forbidden(
+                    "the cluster audits its requests, and this node has no audit device",
+                ))
+            }
+            required => required,
+        }
+    }
+
+    /// Checks that the token of a streaming read is still valid and allowed, without counting or
+    /// auditing the request again.
+    pub(crate) async fn reauthorize(
+        &self,
+        context: &RequestContext,
+        session: &Session,
+        token: Option<&str>,
+    ) -> Result<(), VaultError> {
+        let exchange = context.exchange.clone().unwrap_or_default();
+        let session = &session.clone().for_client(&context.client);
+        let request = exchange.request(Method::Read, &exchange.path, token);
+        // A secondary's operation token is no ordinary token, and `authorize` checks it.
+        let token = self.owners.tokens.presented(session, token).await.ok();
+        let mut visitor = Visitor {
+            is_counted: token.is_some(),
+            token,
+            ..Visitor::default()
+        };
+        let target = target_of(&exchange.path)?;
+        let permit = self.authorize(session, &target, &request, &mut visitor);
+        permit.await.map(drop)
     }
 
     /// Applies the quota and audit steps to a request that the HTTP layer has refused.

@@ -31,15 +31,17 @@ pub enum Endpoint {
 
 static ENDPOINTS: LazyLock<Vec<(Endpoint, Route)>> = LazyLock::new(|| all().collect());
 
+pub(super) fn find_in<T: Copy>(routes: &[(T, Route)], path: &str) -> Option<(T, Params)> {
+    let path = path
+        .strip_prefix("sys/")
+        .filter(|path| !path.ends_with('/'))?;
+    (routes.iter()).find_map(|(handler, route)| Some((*handler, route.matched(path)?.params?)))
+}
+
 impl Endpoint {
     /// The endpoint at exactly `path`, with the parameters of its pattern.
     pub fn find(path: &str) -> Option<(Self, Params)> {
-        let path = path
-            .strip_prefix("sys/")
-            .filter(|path| !path.ends_with('/'))?;
-        ENDPOINTS
-            .iter()
-            .find_map(|(endpoint, route)| Some((*endpoint, route.matched(path)?.params?)))
+        find_in(&ENDPOINTS, path)
     }
 
     /// Whether `path` is an endpoint that has `property`.

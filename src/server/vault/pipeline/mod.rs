@@ -10,6 +10,7 @@
 mod authorization;
 mod context;
 mod description;
+mod diagnostic_routes;
 mod documentation;
 mod endpoint;
 mod endpoint_routes;
@@ -44,6 +45,7 @@ use crate::vault::{Method, Request, Response, Result, VaultError, is_for_others}
 use authorization::Permit;
 pub use authorization::REQUIRES_TOKEN;
 pub use context::{Exchange, RequestContext};
+pub use diagnostic_routes::Diagnostic;
 pub use endpoint::Refusal;
 pub use endpoint_routes::Endpoint;
 use login::Logins;

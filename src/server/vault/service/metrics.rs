@@ -4,10 +4,14 @@ use crate::physical::RaftRole;
 use crate::physical::measure::{Measured, Metric};
 use crate::vault::members::Members;
 use crate::vault::storage::Storage;
+use crate::vault::storage::level::level_of;
+use crate::vault::system::versions::{VERSION, version_of};
 
 pub(super) fn of_node(storage: &Storage, members: &Members) -> Vec<Metric> {
     let mut metrics = storage.backend().metrics();
     metrics.extend(own_state(storage));
+    let build = Metric::gauge("holdfast.build_info", "1, with this node's version.", 1.0);
+    metrics.push(build.of("version", VERSION));
     if storage.backend().raft_role() != RaftRole::None {
         metrics.extend(raft_positions(storage));
         metrics.extend(members_health(storage, members.last_contact()));
@@ -119,6 +123,12 @@ fn members_health(storage: &Storage, contact: Measured) -> Vec<Metric> {
             )
             .of("node_id", id),
         );
+        metrics.extend(version_of(&server.label).map(|version| {
+            let about = "1, with this member's version and feature level.";
+            let info = Metric::gauge("holdfast.member.info", about, 1.0).of("node_id", id);
+            let level = level_of(&server.label).to_string();
+            info.of("version", version).of("feature_level", &level)
+        }));
     }
     metrics.extend(followers(storage));
     metrics

@@ -2,6 +2,7 @@
 //! owner.
 
 pub(super) mod ambient;
+pub mod diagnostics;
 mod metrics;
 pub(super) mod problems;
 pub(super) mod snapshots;

@@ -6,3 +6,4 @@ pub(super) mod sys_paths;
 pub(super) mod tools;
 pub(super) mod unsupported;
 pub(super) mod usage;
+pub(super) mod versions;

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 use serde_json::{Map, Value, json};
 
 use super::mount_paths::MOUNT;
+use super::versions::add_version;
 use crate::logical::{Access, Schema, data, data_twice};
 use crate::physical::ServerInfo;
 use crate::vault::mounts::{MountTable, StoredMount};
@@ -24,6 +25,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .returns(KEY_STATUS)
             .run(async |call| key_status(&call.session).await),
         Route::new("ha-status")
+            .on_active()
             .read("ha-status", "List the nodes.")
             .returns(HIGH_AVAILABILITY)
             .run(async |call| Ok(ha_status(&call.storage))),
@@ -51,12 +53,12 @@ pub(crate) fn routes() -> Vec<Route> {
     ]
 }
 
-// A node knows only its own API address and the active node's.
+// Only the active node has a connection with every member.
 fn ha_status(storage: &Storage) -> Response {
     let leadership = storage.backend().leadership().borrow().clone();
     let leader = leadership.leader.unwrap_or_default();
     let status = storage.backend().status();
-    let own = storage.backend().node_id();
+    let (own, labels) = (storage.backend().node_id(), storage.backend().labels());
     let node = |server: &ServerInfo| {
         let announced = storage.backend().api_address_of(&server.node_id);
         let api_address = if server.node_id == own {
@@ -72,15 +74,20 @@ fn ha_status(storage: &Storage) -> Response {
             .and_then(|ms| SystemTime::now().checked_sub(Duration::from_millis(ms)))
             .filter(|_| !server.leader)
             .map(rfc3339);
-        json!({
+        let label = labels.get(&server.node_id).cloned().unwrap_or_default();
+        let version = &storage.options().version;
+        let upgrade_version = Some(&label.upgrade_version).filter(|it| !it.is_empty());
+        let mut node = json!({
             "hostname": server.node_id,
             "api_address": api_address,
             "cluster_address": as_url(&server.address),
             "active_node": server.leader,
             "last_echo": last_echo,
-            "version": storage.options().version,
-            "upgrade_version": storage.options().version,
-        })
+            "version": version,
+            "upgrade_version": upgrade_version.unwrap_or(version),
+        });
+        add_version(&mut node, &label);
+        node
     };
     let (_, servers) = storage.backend().servers();
     let nodes: Vec<Value> = servers.iter().map(node).collect();
@@ -190,6 +197,8 @@ const NODE: Schema = Schema::new(
      cluster_address  string!
      active_node      boolean!
      last_echo        time?!
-     version          string!
+     version          string!  The OpenBao version whose API is served.
+     holdfast_version string   The version that the member runs, once it has connected.
+     feature_level    integer
      upgrade_version  string!",
 );

@@ -58,6 +58,8 @@ pub(super) struct Agenda {
     in_doubt: BTreeSet<String>,
     /// The names of the tokens that are being revoked.
     claimed: BTreeSet<String>,
+    /// Leases of secrets whose engine has failed to revoke them.
+    pub(super) failed: BTreeSet<String>,
 }
 
 /// A folder and the first name in it that has not been read, or a lease that failed to read.
@@ -110,6 +112,7 @@ impl Agenda {
         self.cursors.clear();
         self.has_warned = false;
         self.unread.clear();
+        self.failed.clear();
         self.deleted.clear();
     }
 
@@ -122,6 +125,13 @@ impl Agenda {
             None if self.unread.contains(key) || self.in_doubt.contains(key) => {}
             None if self.ledger.due_of(key) == Some(Due::RESERVED) => {}
             None => self.ledger.remove(key),
+        }
+    }
+
+    /// Counts a lease as irrevocable until it is deleted.
+    pub(super) fn note_failed(&mut self, key: &str) {
+        if self.ledger.due_of(key).is_some() {
+            self.failed.insert(key.to_owned());
         }
     }
 
@@ -164,6 +174,7 @@ impl LeaseWatcher for Expiry {
         for LeaseChange { key, is_deletion } in leases {
             if is_deletion {
                 agenda.ledger.remove(&key);
+                agenda.failed.remove(&key);
                 agenda.deleted.insert(key);
             } else {
                 agenda.deleted.remove(&key);

@@ -1,6 +1,7 @@
 //! `sys/leases/…`. The leases of an engine that Holdfast does not serve can only be read or
 //! discarded.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::json;
@@ -10,8 +11,9 @@ use super::lease::Lease;
 use super::secret_leases::{SecretLease, engine_of};
 use super::{Call, LEASES, Lifetime, Route, Tokens};
 use crate::logical::{Access, Body, Fields, Name, Reply, Schema, bad, data};
+use crate::vault::mounts::MountTable;
 use crate::vault::storage::{Committed, Session, keys_below};
-use crate::vault::{Request, Response, Result, object, rfc3339};
+use crate::vault::{Request, Response, Result, VaultError, object, rfc3339};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
@@ -58,12 +60,37 @@ pub(crate) fn routes() -> Vec<Route> {
                 "Like revoke-prefix, and discard the leases that cannot be revoked.",
             )
             .run(revoke_force),
+        Route::new("leases/count")
+            .on_active()
+            .read(
+                "leases-count",
+                "Count the leases whose revocation has failed.",
+            )
+            .query("type  string!  irrevocable.")
+            .returns(LEASE_COUNT)
+            .run(count_irrevocable),
         Route::new("leases/tidy")
             .tolerate_slash()
             .write("leases-tidy", "Delete leftovers of revoked tokens.")
             .responds(202, Body::Data(Schema::NO_DATA))
             .run(async |call| Ok(call.tokens().begin_tidying())),
     ]
+}
+
+async fn count_irrevocable(call: Call) -> Result<Response> {
+    let kind = call.request.query.get("type");
+    if !kind.is_some_and(|kind| kind.eq_ignore_ascii_case("irrevocable")) {
+        return Err(VaultError::NotFound);
+    }
+    let table = MountTable::read(&call.session).await?;
+    let failed = call.tokens().expiry.agenda().failed.clone();
+    let mut counts = BTreeMap::<&str, u64>::new();
+    for id in failed.iter().filter_map(|key| key.strip_prefix(LEASES)) {
+        let accessor = table.route(id).map(|(mount, _)| mount.entry.accessor());
+        *counts.entry(accessor.unwrap_or_default()).or_default() += 1;
+    }
+    let counted = json!({"lease_count": failed.len(), "counts": counts});
+    Ok(data(object(counted)))
 }
 
 impl Tokens {
@@ -244,4 +271,9 @@ const LEASE: Schema = Schema::new(
      last_renewal  time?!
      renewable     boolean!
      ttl           integer!",
+);
+const LEASE_COUNT: Schema = Schema::new(
+    "LeaseCount",
+    "lease_count  integer!
+     counts       {integer}!  By mount accessor.",
 );

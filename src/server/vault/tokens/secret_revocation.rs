@@ -149,7 +149,8 @@ impl SecretRevoker {
             return bad("a secret is still being created, and will be revoked within a minute");
         }
         let revocation = (hooks.revoke)(found.internal_data());
-        Steps::new(&self.storage, mount).finish(revocation).await?;
+        let revoked = Steps::new(&self.storage, mount).finish(revocation).await;
+        revoked.inspect_err(|_| self.expiry.agenda().note_failed(key))?;
         let session = self.storage.session().await?;
         let mut batch = session.batch();
         batch.expect(key, Some(&found.stored));

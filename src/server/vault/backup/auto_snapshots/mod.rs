@@ -45,7 +45,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .on_active()
             .read(
                 "raft-list-auto-snapshot-configurations",
-                "List the schedules.",
+                "List the snapshot schedules.",
             )
             .returns(AUTO_SNAPSHOT_NAMES)
             .run(async |call| keys(call.session.reader.list(CONFIGS).await?))
@@ -253,12 +253,12 @@ const AUTO_SNAPSHOT_REQUEST: Schema = Schema::new(
     "AutoSnapshotRequest",
     "interval                       duration!  Time between snapshots.
      storage_type                   string!    local, aws-s3, google-gcs or azure-blob.
-     path_prefix                    string!    Folder.
+     path_prefix                    string!    A prefix in the bucket, or a local directory.
      file_prefix                    string     Prefix of each file name.
      retain                         integer    How many are kept.
      continuous                     boolean    Also archive every change, for point-in-time recovery.
      autoload_enabled               boolean    Keep the newest snapshot loaded.
-     local_max_space                integer    Bytes.
+     local_max_space                integer    A limit in bytes, required for local.
      aws_s3_bucket                  string
      aws_s3_region                  string
      aws_s3_endpoint                string

@@ -1,0 +1,83 @@
+//! What the diagnostic handlers in `http` need of the vault.
+
+use serde_json::{Map, Value, json};
+
+use super::ambient;
+use crate::physical::RaftRole;
+use crate::physical::timeline::{Event, EventKind};
+use crate::vault::pipeline::{Exchange, RequestContext};
+use crate::vault::policies::Operation;
+use crate::vault::storage::{Session, Storage};
+use crate::vault::{Method, Result, Vault, VaultError, rfc3339};
+
+/// Authorizes and audits the current request.
+pub async fn authorize(
+    vault: &Vault,
+    token: Option<&str>,
+    method: Method,
+    body: &Map<String, Value>,
+) -> Result<RequestContext> {
+    let context = ambient::current();
+    let exchange = context.exchange.clone();
+    let exchange = exchange.ok_or(VaultError::UnsupportedPath)?;
+    exchange.body.get_or_init(|| body.clone());
+    let operation = match method {
+        Method::Read => Operation::Read,
+        Method::Update => Operation::Update,
+        Method::Delete => Operation::Delete,
+        _ => return Err(VaultError::UnsupportedOperation),
+    };
+    let session = match (token, method) {
+        (None, _) => vault.storage.local_session().await?,
+        (_, Method::Read) => read_session(&vault.storage).await?,
+        _ => vault.storage.session().await?,
+    };
+    (vault.authorize(&session, token, operation, &[&exchange.path])).await?;
+    Ok(context)
+}
+
+/// Fails once the node is sealed, or the token would no longer be allowed to begin its stream.
+pub async fn reauthorize(
+    vault: &Vault,
+    context: &RequestContext,
+    token: Option<&str>,
+) -> Result<()> {
+    let session = vault.storage.local_session().await?;
+    vault.pipeline.reauthorize(context, &session, token).await
+}
+
+/// Diagnostics matter most without a quorum, so a read then relies on the node's own state.
+async fn read_session(storage: &Storage) -> Result<Session> {
+    if storage.is_cut_off() {
+        return storage.local_session().await;
+    }
+    match storage.session().await {
+        Err(VaultError::Physical(_) | VaultError::NoActiveNode) => storage.local_session().await,
+        session => session,
+    }
+}
+
+/// The id that a request's response and audit records share.
+pub fn request_id(exchange: &Exchange) -> &str {
+    exchange.id()
+}
+
+/// The data of `sys/storage/raft/events`.
+pub fn events(vault: &Vault) -> Result<Value> {
+    let backend = vault.storage.backend();
+    if backend.raft_role() == RaftRole::None {
+        return Err(VaultError::UnsupportedPath);
+    }
+    let shown = |event: Event| {
+        let kind = match event.kind {
+            EventKind::Election => "election",
+            EventKind::Join => "join",
+            EventKind::Removal => "removal",
+            EventKind::Restore => "restore",
+            EventKind::Repair => "repair",
+            _ => "membership",
+        };
+        json!({"time": rfc3339(event.time), "kind": kind, "message": event.message})
+    };
+    Ok(json!({"events": Vec::from_iter(backend.timeline().into_iter().map(shown))}))
+}
