@@ -247,6 +247,11 @@ openapi: server $(VENV)/installed
 	OPENAPI_EXAMPLES=$(OPENAPI_EXAMPLES) OPENAPI_SEED=$(OPENAPI_SEED) \
 	    $(PYTEST) tests/clients/test_openapi.py
 
+## Rewrites docs/reference/raft-api.md from the routes. A client test fails while it is stale.
+.PHONY: reference
+reference: unit-build tools
+	UPDATE=1 $(CLIENT_TESTS) tests/clients/test_raft_reference.py
+
 ## Random policies and requests against Holdfast and OpenBao: 100 requests per seed.
 differential: server $(VENV)/installed
 	DIFFERENTIAL_SEEDS=$(or $(DIFFERENTIAL_SEEDS),0..1000) \

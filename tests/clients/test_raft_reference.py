@@ -1,0 +1,143 @@
+"""Checks docs/reference/raft-api.md against the routes. With UPDATE=1, rewrites it."""
+
+import os
+import re
+
+import pytest
+from challenges import opened, unseal_key
+from clouds import S3
+from reference_page import Page, without_samples
+from replicas import post, replicate
+from servers import REPOSITORY, free_port
+from waiting import await_that
+
+PAGE = REPOSITORY / "docs/reference/raft-api.md"
+RAFT = "sys/storage/raft/"
+
+
+class Recorder:
+    """Keeps the last exchange of each operation."""
+
+    def __init__(self, cluster):
+        self.cluster, self.exchanges = cluster, {}
+
+    def __call__(self, title, body=None, query="", node=None, **parameters):
+        verb, path = title.format(**parameters).split()
+        content = {"data" if isinstance(body, bytes) else "json": body}
+        node = node or self.cluster.await_active()
+        answer = node.request(verb, RAFT + path + query, self.cluster.root_token, **content)
+        assert answer.ok, (title, answer.text)
+        self.exchanges[title] = answer
+        is_json = "json" in answer.headers.get("Content-Type", "") and answer.content
+        return answer.json().get("data", answer.json()) if is_json else answer.content
+
+
+def members(call, cluster):
+    joiner = cluster.node("node4").start()
+    call("POST join", {"leader_api_addr": cluster.nodes[0].address, "non_voter": True}, node=joiner)
+    call("GET join/status", node=joiner)
+    joiner.unseal(cluster.keys[:3])
+    await_that("a promotion", lambda: call("POST promote", {"server_id": "node4"}) == b"")
+    call("POST demote", {"server_id": "node4"})
+    call("POST remove-peer", {"server_id": "node4"})
+    joiner.kill()
+    call("POST autopilot/configuration", {"server_stabilization_time": "1s"})
+    await_that("health", lambda: call("GET autopilot/state")["healthy"])
+    for title in ("GET autopilot/configuration", "GET configuration", "GET keyring", "GET events"):
+        call(title)
+    await_that("sizes", lambda: call("GET usage")["mounts"])
+    call("POST keyring/rotate")
+    call("POST transfer-leader", {"server_id": "node2"})
+
+
+def snapshots(call, store):
+    file = call("GET snapshot")
+    call("POST snapshot-upload/{id}", file, "?offset=0", id="0123456789abcdef" * 2)
+    call("GET snapshot-upload/{id}", id="0123456789abcdef" * 2)
+    call("POST snapshot", file, "?dry_run=true")
+    call("POST snapshot-force", file)
+    await_that("the restore", lambda: "done" in call("GET restore/status").values())
+
+    schedule = {"interval": "24h", "retain": 7, "continuous": True, **store.place()}
+    call("POST snapshot-auto/config/{name}", schedule, name="daily")
+    call("GET snapshot-auto/config/{name}", name="daily")
+    call("GET snapshot-auto/config", query="?list=true")
+
+    def saved():
+        status = call("GET snapshot-auto/status/{name}", name="daily")
+        return status["continuous"]["windows"] and status["last_snapshot_url"]
+
+    url = await_that("a scheduled snapshot", saved)
+    for title, body in (
+        ("POST snapshot-auto/snapshot-load/{name}", {"url": url}),
+        ("POST snapshot-load", file),
+    ):
+        loaded = {"snapshot_id": call(title, body, name="daily")["snapshot_id"]}
+        await_that(
+            "the load",
+            lambda it=loaded: call("GET snapshot-load/{snapshot_id}", **it)["status"] == "ready",
+        )
+        call("GET snapshot-load", query="?list=true")
+        call("DELETE snapshot-load/{snapshot_id}", **loaded)
+    call("DELETE snapshot-auto/config/{name}", name="daily")
+
+
+def handshake(call, cluster):
+    challenge = call("POST bootstrap/challenge", {"server_id": "node5"})["challenge"]
+    answer = {"server_id": "node5", "answer": opened(challenge, unseal_key(cluster.keys[:3]))}
+    answer |= {"cluster_addr": f"127.0.0.1:{free_port()}", "incarnation": 1, "non_voter": True}
+    call("POST bootstrap/answer", answer)
+
+
+def secondary(call, primary, cluster):
+    post(primary, "sys/policy/raft", policy='path "sys/*" { capabilities = ["update", "sudo"] }')
+    token = post(primary, "auth/token/create-orphan", type="batch", policies=["raft"])
+    replicate(primary, cluster)
+    body = {"dr_operation_token": token["auth"]["client_token"]}
+    call("POST configuration", body, node=cluster.nodes[0])
+
+
+def ha_only(call, cluster, directory):
+    """Founds a new Raft cluster on data that another has initialized."""
+    (node,) = cluster.nodes
+    storage = f'storage "file" {{ path = "{directory}" }}\n'
+    node.config.write_text(storage + "ha_" + node.config.read_text())
+    cluster.form()
+    node.stop()
+    node.data.rename(node.directory / "lost")
+    node.data.mkdir()
+    node.start().unseal(cluster.keys[:3])
+    call.cluster = cluster
+    call("POST bootstrap", query="?force=true", node=node)
+
+
+def with_example_names(page, cluster, store):
+    page = page.replace(f"127.0.0.1:{store.port}", "s3.example.com")
+    for number, node in enumerate(cluster.nodes, 1):
+        page = page.replace(node.address, f"https://10.0.0.{number}:8200")
+        page = page.replace(node.cluster_address, f"10.0.0.{number}:8201")
+    return re.sub(r"127\.0\.0\.1:\d+", "10.0.0.5:8201", page)
+
+
+@pytest.fixture
+def store(tmp_path):
+    store = S3(tmp_path / "s3").start()
+    yield store
+    store.stop()
+
+
+@pytest.mark.beyond_openbao("the page describes Holdfast")
+def test_reference_describes_the_routes(fresh_cluster, store, tmp_path):
+    cluster = fresh_cluster()
+    document = cluster.nodes[0].request("GET", "sys/internal/specs/openapi", cluster.root_token)
+    cluster.mount_kv()
+    call = Recorder(cluster)
+    members(call, cluster)
+    snapshots(call, store)
+    secondary(call, cluster, fresh_cluster(size=1))
+    handshake(call, cluster)
+    ha_only(call, fresh_cluster(size=1, formed=False), tmp_path / "shared")
+    page = with_example_names(Page(document.json()).render(call.exchanges), cluster, store)
+    if os.environ.get("UPDATE"):
+        PAGE.write_text(page)
+    assert without_samples(PAGE.read_text()) == without_samples(page), "run `make reference`"
