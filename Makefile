@@ -6,6 +6,7 @@
 #   make test-rest  the lints and all other client tests; installs or names the tools it needs
 #   make server     the release binary: target/release/holdfast
 #   make dist       a stripped tarball and a .deb in target/dist
+#   make release-check   the long campaigns in turn; it can resume
 #
 # Longer runs: jepsen, sim, model, mutants, cargo-mutants, loom, kills, faults, archive, bench,
 # scale, fuzz, openapi, differential, kubernetes, compat, histories, unsafe, dist-test, chart,
@@ -83,6 +84,14 @@ SEED ?= 1
 ## BESIDE names more targets for `make test` to run while its tests wait for timers.
 test test-rest:
 	@tests/run.sh $@
+
+## Every long campaign at its default size, which takes hours and needs root. A second run
+## skips those that have passed on the same code. CAMPAIGNS selects some.
+CAMPAIGNS ?= operator jepsen faults dr differential compat dist-test sim model mutants \
+    server-mutants fuzz
+.PHONY: release-check
+release-check:
+	@tests/release-check.sh $(CAMPAIGNS)
 
 ## TESTS filters the tests by name. Many of them wait for timers, hence the threads.
 check: lint
