@@ -1,5 +1,7 @@
 // Requests to the node that served the page. The token exists only in this module's memory.
 
+/** @import { Capabilities } from "./types.js" */
+
 const READ_TIMEOUT_MS = 10_000;
 
 let token = "";
@@ -33,9 +35,9 @@ export async function send(path, options) {
   return response;
 }
 
-/** @param {string} path */
-export async function read(path) {
-  const response = await send(path, { signal: AbortSignal.timeout(READ_TIMEOUT_MS) });
+/** @param {string} path @param {RequestInit} [options] */
+export async function read(path, options) {
+  const response = await send(path, { ...options, signal: AbortSignal.timeout(READ_TIMEOUT_MS) });
   return payload(await response.text().catch(lost));
 }
 
@@ -74,6 +76,34 @@ export async function readConfiguration(/** @type {boolean} */ isSecondary) {
   const path = "sys/storage/raft/configuration";
   const { config } = await (isSecondary ? write(path, { dr_operation_token: token }) : read(path));
   return config.servers;
+}
+
+/**
+ * Resolves to undefined if the token may not ask, as without the default policy.
+ * @param {readonly string[]} paths
+ * @returns {Promise<Capabilities | undefined>}
+ */
+export function readCapabilities(paths) {
+  const options = { method: "POST", body: JSON.stringify({ paths }) };
+  return read("sys/capabilities-self", options).catch(except(403));
+}
+
+/**
+ * Unknown capabilities allow everything, which leaves the decision to the server.
+ * @param {Capabilities | undefined} capabilities
+ * @param {string} capability
+ * @param {string} path
+ */
+export function allows(capabilities, capability, path) {
+  return capabilities?.[path]?.some((it) => it === capability || it === "root") ?? true;
+}
+
+/** A rejection handler that turns errors with these statuses into undefined. */
+export function except(/** @type {number[]} */ ...statuses) {
+  return (/** @type {unknown} */ error) => {
+    if (!statuses.includes(statusOf(error) ?? -1)) throw error;
+    return undefined;
+  };
 }
 
 /** @param {unknown} error */

@@ -3,13 +3,14 @@
 import { send } from "./api.js";
 import { byId, guardUnload, onSubmit, saveFile, setProgress, setText, show } from "./dom.js";
 import { bytes, reason } from "./format.js";
-import { offersSnapshots } from "./state.js";
+import { may, offersSnapshots } from "./state.js";
+import { isInView } from "./views.js";
 
 /** Web Crypto cannot hash a stream, so the whole file must fit in memory. */
 const HASHED_BYTES_MAX = 512 * 1024 * 1024;
 
 export function render() {
-  show("download", offersSnapshots());
+  show("download", offersSnapshots() && may("read", "sys/storage/raft/snapshot") && isInView("backups"));
 }
 
 onSubmit("download-form", async () => {

@@ -5,14 +5,18 @@ import * as download from "./download.js";
 import * as init from "./init.js";
 import * as join from "./join.js";
 import * as members from "./members.js";
+import { updates } from "./poll.js";
 import * as replication from "./replication.js";
 import * as restore from "./restore.js";
 import * as session from "./session.js";
-import { node, updates } from "./state.js";
+import { node } from "./state.js";
 import * as summary from "./summary.js";
 import * as unseal from "./unseal.js";
+import * as views from "./views.js";
 
-const PANELS = [summary, init, unseal, join, session, members, download, restore, replication];
+const PANELS = [
+  summary, init, unseal, join, session, members, download, restore, replication, views,
+];
 
 updates.addEventListener("change", () => {
   if (!node.reading.value && !node.reading.error) return;

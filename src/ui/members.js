@@ -2,11 +2,11 @@
 
 /** @import { Member } from "./types.js" */
 /** @import { Tone } from "./dom.js" */
-import { hasToken } from "./api.js";
 import { change, CHANGES } from "./change.js";
 import { byId, create, setText, show } from "./dom.js";
 import { duration, entries, number, reason } from "./format.js";
-import { cluster, isClustered, isDenied, isLive, isSecondary, isThisNode, node } from "./state.js";
+import { cluster, isLive, isSecondary, isThisNode, node, offersMembers } from "./state.js";
+import { isInView } from "./views.js";
 
 const COLUMNS = ["Role", "Suffrage", "Health", "Lag", "Last contact"];
 
@@ -14,7 +14,7 @@ const COLUMNS = ["Role", "Suffrage", "Health", "Lag", "Last contact"];
 const rows = new Map();
 
 export function render() {
-  show("members", isClustered() && hasToken() && !isDenied());
+  show("members", offersMembers() && isInView("cluster"));
   const members = (cluster.reading.value?.members ?? []).toSorted((a, b) =>
     a.id.localeCompare(b.id, "en", { numeric: true }),
   );

@@ -67,10 +67,12 @@ const ASSETS: &[Asset] = embed![
     "join.js",
     "main.js",
     "members.js",
+    "poll.js",
     "replication.js",
     "restore.js",
     "session.js",
     "state.js",
     "summary.js",
     "unseal.js",
+    "views.js",
 ];

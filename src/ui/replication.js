@@ -5,6 +5,7 @@
 import { byId, setFacts, show } from "./dom.js";
 import { entries, number, reason } from "./format.js";
 import { hasLeader, isUnsealed, node, replication } from "./state.js";
+import { isInView } from "./views.js";
 
 /** @type {Record<string, string>} */
 const ROLES = {
@@ -24,7 +25,7 @@ const STATES = {
 
 export function render() {
   const role = ROLES[node.reading.value?.health.replication_dr_mode ?? ""];
-  if (!show("replication", isUnsealed() && !!role)) return;
+  if (!show("replication", isUnsealed() && !!role && isInView("cluster"))) return;
   const { value } = replication.reading;
   const error = node.reading.error ?? replication.reading.error ?? (hasLeader() ? "" : "no leader");
   /** @type {Fact[]} */

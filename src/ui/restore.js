@@ -6,13 +6,14 @@ import { confirm } from "./dialog.js";
 import { byId, create, guardUnload, input, notify, onSubmit } from "./dom.js";
 import { setFacts, setProgress, setText, show } from "./dom.js";
 import { bytes, number, reason } from "./format.js";
-import { isEmpty, isRestoring, node, offersSnapshots, refresh, restore } from "./state.js";
+import { isEmpty, isRestoring, node, offersRestore, refresh, restore } from "./state.js";
+import { isInView } from "./views.js";
 
 let isSending = false;
 
 export function render() {
   const bootstraps = isEmpty() && node.reading.value?.seal.storage_type === "raft";
-  show("restore", offersSnapshots() || bootstraps || isSending);
+  show("restore", (offersRestore() && isInView("backups")) || bootstraps || isSending);
   show("restore-foreign", !bootstraps);
 
   const status = restore.reading.value;

@@ -2,15 +2,12 @@
 
 import { hasToken, setToken } from "./api.js";
 import { byId, input, onSubmit, setText, show } from "./dom.js";
-import { describe } from "./format.js";
 import { hasUnsavedKeys } from "./init.js";
-import { cluster, isClustered, isDenied, isSecondary, refresh } from "./state.js";
+import { isRejected, isSecondary, isUnsealed, reset } from "./state.js";
 
 export function render() {
-  show("sign-in", isClustered() && (!hasToken() || isDenied()) && !hasUnsavedKeys());
-  const denial = `${describe(cluster.reading.error)} Sign in with a valid token that can read ` +
-    "sys/storage/raft/autopilot/state.";
-  setText(byId("denied"), isDenied() ? denial : "");
+  show("sign-in", isUnsealed() && (!hasToken() || isRejected()) && !hasUnsavedKeys());
+  setText(byId("denied"), isRejected() ? "Permission denied. The token is invalid or has expired." : "");
   show("sign-out", hasToken());
   setText(byId("token-label"), isSecondary() ? "DR operation token" : "Token");
 }
@@ -18,8 +15,7 @@ export function render() {
 /** @param {string} token */
 function useToken(token) {
   setToken(token);
-  cluster.reading = {};
-  return refresh();
+  return reset();
 }
 
 onSubmit("sign-in-form", async () => {

@@ -1,57 +1,32 @@
 // What the page knows about the cluster, and the polling that keeps it current.
 
 /** @import * as T from "./types.js" */
-import { hasToken, read, readConfiguration, statusOf } from "./api.js";
+import { allows, hasToken, read, readCapabilities, readConfiguration, statusOf } from "./api.js";
 import { withoutScheme } from "./format.js";
+import { Poll, polls, updates } from "./poll.js";
 
 /**
  * @typedef {{seal: T.SealStatus, health: T.Health, join: T.JoinStatus, leader?: T.Leader}} Node
+ * @typedef {{mounts: Record<string, T.Mount>, capabilities?: T.Capabilities}} Access
  * @typedef {{members: T.Member[], failureTolerance?: number}} Cluster
  */
 
-/**
- * The last successful response of a poll, and the error of the last attempt if it failed.
- * @template Value
- * @typedef {{value?: Value, time?: Date, error?: unknown}} Reading
- */
-
-/** Fires `change` after every poll. */
-export const updates = new EventTarget();
-
-/** @template Value */
-class Poll {
-  /** @type {Reading<Value>} */
-  reading = {};
-  #round = 0;
-  #timer = 0;
-
-  /**
-   * @param {() => Promise<Value | undefined>} load
-   * @param {() => number} intervalMs
-   */
-  constructor(load, intervalMs) {
-    this.load = load;
-    this.intervalMs = intervalMs;
-  }
-
-  /** Polls now, and discards the response to any earlier request. */
-  async refresh() {
-    clearTimeout(this.#timer);
-    const round = ++this.#round;
-    const reading = await this.load().then(
-      (value) => ({ value, time: new Date() }),
-      (error) => ({ ...this.reading, error }),
-    );
-    if (round !== this.#round) return;
-    this.reading = reading;
-    this.#timer = setTimeout(() => document.hidden || this.refresh(), this.intervalMs());
-    updates.dispatchEvent(new Event("change"));
-  }
-}
+/** The paths whose capabilities decide which panels the page shows. */
+const PATHS = /** @type {const} */ ([
+  "sys/metrics",
+  "sys/storage/raft/autopilot/state",
+  "sys/storage/raft/events",
+  "sys/storage/raft/restore/status",
+  "sys/storage/raft/snapshot",
+  "sys/storage/raft/snapshot-auto/config/",
+  "sys/storage/raft/snapshot-force",
+  "sys/storage/raft/usage",
+]);
 
 // The polls are separate because the server holds cluster requests during an election, while
 // the node's own status returns at once.
 export const node = new Poll(loadNode, () => 1000);
+export const access = new Poll(loadAccess, () => 10_000);
 export const cluster = new Poll(loadCluster, () => 2000);
 export const replication = new Poll(loadReplication, () => 2000);
 /** @type {Poll<T.RestoreStatus>} */
@@ -61,6 +36,14 @@ export const restore = new Poll(loadRestore, () => (isRestoring() ? 500 : 10_000
 export function refresh() {
   refreshCluster();
   return node.refresh();
+}
+
+/** Drops everything that the previous token has read, and polls again. */
+export function reset() {
+  for (const poll of polls) if (poll !== node && poll !== replication) poll.reading = {};
+  const arrival = refresh();
+  updates.dispatchEvent(new Event("change"));
+  return arrival;
 }
 
 export function isUnsealed() {
@@ -96,13 +79,32 @@ export function isLive() {
   return hasLeader() && !node.reading.error && !cluster.reading.error && !!cluster.reading.value;
 }
 
-export function isDenied() {
-  return statusOf(cluster.reading.error) === 403;
+/** Whether the token is invalid, as opposed to lacking a capability. */
+export function isRejected() {
+  return isSecondary() ? cluster.isDenied : access.isDenied;
+}
+
+export function isSignedIn() {
+  const { value, error } = access.reading;
+  return isUnsealed() && hasToken() && !!(value ?? error) && !isRejected();
+}
+
+/** @param {string} capability @param {typeof PATHS[number]} path */
+export function may(capability, path) {
+  return isSignedIn() && allows(access.reading.value?.capabilities, capability, path);
+}
+
+export function offersMembers() {
+  return isClustered() && may("read", "sys/storage/raft/autopilot/state") && !cluster.isDenied;
 }
 
 export function offersSnapshots() {
-  const isRaft = node.reading.value?.seal.storage_type === "raft";
-  return isRaft && isUnsealed() && hasToken() && !isSecondary();
+  return node.reading.value?.seal.storage_type === "raft" && isSignedIn() && !isSecondary();
+}
+
+export function offersRestore() {
+  const mayRestore = may("update", "sys/storage/raft/snapshot");
+  return offersSnapshots() && (mayRestore || may("update", "sys/storage/raft/snapshot-force"));
 }
 
 export function isRestoring() {
@@ -116,7 +118,7 @@ export function isThisNode(/** @type {T.Member} */ member) {
 }
 
 function refreshCluster() {
-  for (const poll of [cluster, replication, restore]) poll.refresh();
+  for (const poll of polls) if (poll !== node) poll.refresh();
 }
 
 /** @returns {Promise<Node>} */
@@ -132,9 +134,20 @@ async function loadNode() {
   return { seal, health, join, leader };
 }
 
+/** @returns {Promise<Access | undefined>} */
+async function loadAccess() {
+  if (!hasToken() || !isUnsealed()) return undefined;
+  if (isSecondary()) return { mounts: {} };
+  // Every valid token may read this path, whatever its policies.
+  const { secret } = await read("sys/internal/ui/mounts");
+  return { mounts: secret, capabilities: await readCapabilities(PATHS) };
+}
+
 /** @returns {Promise<Cluster | undefined>} */
 async function loadCluster() {
-  if (!hasToken() || !isClustered()) return undefined;
+  // On a secondary, only this request can tell whether the token is valid.
+  const isWanted = isSecondary() ? hasToken() : may("read", "sys/storage/raft/autopilot/state");
+  if (!isWanted || !isClustered()) return undefined;
   try {
     const state = await read("sys/storage/raft/autopilot/state");
     return { members: Object.values(state.servers), failureTolerance: state.failure_tolerance };
@@ -159,14 +172,20 @@ async function loadReplication() {
 
 /** @returns {Promise<T.RestoreStatus | undefined>} */
 async function loadRestore() {
-  return offersSnapshots() || isEmpty() ? read("sys/storage/raft/restore/status") : undefined;
+  const isWanted = offersSnapshots() && may("read", "sys/storage/raft/restore/status");
+  return isWanted || isEmpty() ? read("sys/storage/raft/restore/status") : undefined;
 }
 
 let situation = "";
 updates.addEventListener("change", () => {
   const { value, error } = node.reading;
   const previous = situation;
-  situation = [!error, hasLeader(), value?.leader?.leader_address, isSecondary()].join();
+  const token = [isSignedIn(), JSON.stringify(access.reading.value?.capabilities)];
+  situation = [!error, hasLeader(), value?.leader?.leader_address, isSecondary(), token].join();
   if (situation !== previous) refreshCluster();
+});
+// A denial may mean that the token has expired.
+updates.addEventListener("denied", (event) => {
+  if (/** @type {CustomEvent} */ (event).detail !== access) access.refresh();
 });
 document.addEventListener("visibilitychange", () => document.hidden || refresh());

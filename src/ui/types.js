@@ -40,6 +40,10 @@
  *   snapshot_bytes_received?: number, snapshot_bytes_offered?: number}} [progress]
  */
 
+/** @typedef {Record<string, string[]>} Capabilities `sys/capabilities-self`, by path */
+
+/** @typedef {{type: string, options: {version?: string} | null}} Mount `sys/internal/ui/mounts` */
+
 /**
  * @typedef {object} Member A server in `autopilot/state`. The optional fields need autopilot.
  * @property {string} id

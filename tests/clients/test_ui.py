@@ -8,6 +8,7 @@ import json
 import os
 import subprocess
 import threading
+import uuid
 from pathlib import Path
 
 import pytest
@@ -31,10 +32,12 @@ class Page:
     def __init__(self, browser):
         self.browser = browser
 
-    def open(self, address, token=None):
+    def open(self, address, token=None, view=None):
         self.browser.open(address)
         if token:
             self.submit("#token", token)
+        if view:
+            self.view(view)
 
     def text(self, selector):
         """The visible text of all matches, with whitespace collapsed."""
@@ -59,6 +62,10 @@ class Page:
     def submit(self, selector, text):
         self.await_usable(f"form:has({selector}) button:not([type])")
         self.browser.fill(selector, text + ENTER)
+
+    def view(self, name):
+        self.click(f"nav [href='#/{name}']")
+        self.await_usable(f"nav [href='#/{name}'][aria-current]")
 
     def initialize(self):
         """Returns the keys, followed by the root token."""
@@ -123,6 +130,13 @@ def call(cluster, method, path, **body):
     return answer
 
 
+def token_with(cluster, policy, **options):
+    name = uuid.uuid4().hex
+    call(cluster, "PUT", f"sys/policy/{name}", policy=policy)
+    created = call(cluster, "POST", "auth/token/create", policies=[name], **options)
+    return created.json()["auth"]["client_token"]
+
+
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     autopilot = {"server_stabilization_time": '"1s"', "last_contact_threshold": '"3s"'}
@@ -156,7 +170,9 @@ def proxy(node, edits):
 
     class Handler(http.server.BaseHTTPRequestHandler):
         def do_GET(self):
-            answer = requests.get(node.address + self.path, headers=self.headers, timeout=60)
+            sent = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+            options = {"headers": self.headers, "data": sent, "timeout": 60}
+            answer = requests.request(self.command, node.address + self.path, **options)
             edit = edits.get(self.path.removeprefix("/v1/"), lambda _, body: body)
             body = edit(answer.headers, answer.content)
             self.send_response(answer.status_code)
@@ -164,6 +180,8 @@ def proxy(node, edits):
                 self.send_header(name, value)
             self.end_headers()
             self.wfile.write(body)
+
+        do_POST = do_GET
 
         def log_message(self, *_):
             pass
@@ -272,15 +290,17 @@ def test_auto_seal_without_autopilot_on_a_strict_listener(page, fresh_cluster):
     page.shows(row("node1"), "Leader Voter Unknown")
 
 
-def test_single_server_without_raft_offers_only_init_and_unseal(page, fresh_cluster):
+def test_single_server_without_raft_offers_no_cluster_panels(page, fresh_cluster):
     (node,) = fresh_cluster(1, formed=False).nodes
     settings = 'storage "inmem" {}\nui = true\ndisable_mlock = true\n'
     node.config.write_text(settings + listener(node.port, ""))
     page.open(node.start().address)
     page.shows("#init", "Create a cluster")
     assert page.text("h2") == "Create a cluster"
-    keys = page.initialize()[:3]
-    page.unseal(keys)
+    *keys, token = page.initialize()
+    page.unseal(keys[:3])
+    page.submit("#token", token)
+    page.view("cluster")
     page.shows("#tile-node", "Active")
     assert page.text("h2, #problem") == ""
 
@@ -291,11 +311,16 @@ def test_denied_token_is_reported(page, cluster):
     page.screenshot("denied")
 
     policy = f'path "{RAFT}autopilot/state" {{ capabilities = ["read"] }}'
-    call(cluster, "PUT", "sys/policy/viewer", policy=policy)
-    token = call(cluster, "POST", "auth/token/create", policies=["viewer"]).json()["auth"]
-    page.submit("#token", token["client_token"])
+    page.submit("#token", token_with(cluster, policy))
+    page.shows(row("node3"), "Healthy")
+    assert page.text("nav") == "Cluster"
+    page.click("#sign-out")
+
+    # This token cannot ask for its capabilities, so the page offers everything.
+    page.submit("#token", token_with(cluster, policy, no_default_policy=True))
     page.click(button("Remove", "node3"))
     page.shows("#notice", "permission denied. Nothing was changed.")
+    page.view("backups")
     page.click("#download button")
     page.shows("#download .error", "No snapshot was saved: permission denied")
     page.click("#sign-out")
@@ -354,7 +379,7 @@ def test_narrow_dark_screen_needs_no_sideways_scrolling(page, browser, cluster):
 
 def test_snapshot_download_dry_run_and_restore(page, cluster, fresh_cluster, downloads):
     call(cluster, "PUT", "kv/a", value="before")
-    page.open(cluster.standbys()[0].address, cluster.root_token)
+    page.open(cluster.standbys()[0].address, cluster.root_token, "backups")
     page.click("#download button")
     page.shows("#download", "checksum matches")
     (file,) = await_that("the file", lambda: list(downloads.glob("*.snap")))
@@ -394,7 +419,7 @@ def test_restore_of_another_clusters_snapshot_asks_for_its_keys(
     file = tmp_path / "foreign.snap"
     file.write_bytes(call(cluster, "GET", RAFT + "snapshot").content)
     other = with_ui(fresh_cluster(1, formed=False)).form(1, 1)
-    page.open(other.nodes[0].address, other.root_token)
+    page.open(other.nodes[0].address, other.root_token, "backups")
     page.dry_run(file)
     page.shows("#restore .error", "The dry run failed")
     page.click("#restore-force")
@@ -417,7 +442,7 @@ def test_damaged_download_is_not_saved(page, cluster, downloads):
 
     edits = {}
     with proxy(cluster.await_active(), edits) as address:
-        page.open(address, cluster.root_token)
+        page.open(address, cluster.root_token, "backups")
         for edit, text in [
             (without(), "the transfer was interrupted"),
             (without("Content-Length"), "the SHA-256 checksum does not match"),
@@ -466,6 +491,7 @@ def test_progress_and_errors_are_shown_as_text(page, cluster):
         page.shows("#startup", "replaying log, 5 of 2,000 entries")
         page.shows("#join", f"Received 1.0 KiB of a 3.0 MiB snapshot {MARKUP} {MARKUP}")
         page.shows(row("node2"), "Repairing entries 5–9")
+        page.view("backups")
         page.shows("#restore", "Restoring… 25%")
 
 
@@ -478,7 +504,7 @@ def test_replication_state_on_both_sides(page, fresh_cluster):
     page.open(secondary.nodes[0].address, replicas.token_from_shares(secondary, primary.keys))
     page.shows("#replication", "Role Secondary State Streaming")
     page.shows(row("node1"), "Leader Voter Healthy")
-    assert page.text("#download, #restore") == ""
+    assert "Backups" not in page.text("nav")
     primary.stop_all()
     page.shows("#replication", "Connecting to the primary")
     page.screenshot("secondary")
