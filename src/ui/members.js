@@ -8,7 +8,7 @@ import { duration, entries, number, reason } from "./format.js";
 import { cluster, isLive, isSecondary, isThisNode, node, offersMembers } from "./state.js";
 import { isInView } from "./views.js";
 
-const COLUMNS = ["Role", "Suffrage", "Health", "Lag", "Last contact"];
+const COLUMNS = ["Role", "Suffrage", "Health", "Lag", "Last contact", "Version"];
 
 /** @type {Map<string, HTMLTableRowElement>} */
 const rows = new Map();
@@ -41,7 +41,11 @@ function note() {
   const cause = error && !node.reading.error ? `Cannot read the members: ${reason(error)}. ` : "";
   if (!value) return cause || "Loading…";
   if (!isLive()) return `${cause}This is the last known state, from ${time?.toLocaleTimeString()}.`;
-  return value.failureTolerance === undefined ? "Autopilot is disabled, so health is unknown." : "";
+  const versions = new Set(value.members.flatMap((member) => member.holdfast_version ?? []));
+  return [
+    value.failureTolerance === undefined ? "Autopilot is disabled, so health is unknown." : "",
+    versions.size > 1 ? "The members run different versions." : "",
+  ].join(" ").trim();
 }
 
 function createRow() {
@@ -58,7 +62,7 @@ function createRow() {
 
 /** @param {HTMLTableRowElement} row @param {Member} member @param {Member | undefined} leader */
 function fillRow(row, member, leader) {
-  const [name, role, suffrage, health, lag, contact, actions] = row.cells;
+  const [name, role, suffrage, health, lag, contact, version, actions] = row.cells;
   const isLeader = member === leader;
   const isVoter = member.status !== "non-voter";
   const zone = member.redundancy_zone && `zone ${member.redundancy_zone}`;
@@ -76,6 +80,8 @@ function fillRow(row, member, leader) {
     : "Unknown";
   fillCell(lag, isLeader ? "–" : behind);
   fillCell(contact, isLeader || !member.last_contact ? "–" : duration(member.last_contact));
+  const level = member.feature_level === undefined ? "" : `feature level ${member.feature_level}`;
+  fillCell(version, member.holdfast_version ?? "Unknown", level);
 
   const [transfer, vote, remove] = actions.querySelectorAll("button");
   fillButton(transfer, member, "transfer-leader", isVoter && !isLeader && !isSecondary());

@@ -1,7 +1,7 @@
 // What the page knows about the cluster, and the polling that keeps it current.
 
 /** @import * as T from "./types.js" */
-import { allows, hasToken, read, readCapabilities, readConfiguration, statusOf } from "./api.js";
+import { allows, except, hasToken, read, readCapabilities, readConfiguration, statusOf } from "./api.js";
 import { withoutScheme } from "./format.js";
 import { Poll, polls, updates } from "./poll.js";
 
@@ -156,10 +156,13 @@ async function loadCluster() {
     if (statusOf(error) !== 404) throw error;
   }
   const servers = await readConfiguration(isSecondary());
+  /** @type {{nodes: (Partial<T.Member> & {hostname: string})[]} | undefined} */
+  const status = isSecondary() ? undefined : await read("sys/ha-status").catch(except(403));
   return {
     members: servers.map(({ node_id: id, address, leader, voter }) => {
       const suffrage = voter ? "voter" : "non-voter";
-      return { id, address, status: leader ? "leader" : suffrage };
+      const { holdfast_version, feature_level } = status?.nodes.find((it) => it.hostname === id) ?? {};
+      return { id, address, status: leader ? "leader" : suffrage, holdfast_version, feature_level };
     }),
   };
 }

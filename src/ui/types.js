@@ -53,6 +53,8 @@
  * @property {string} [node_type]
  * @property {string} [last_contact]
  * @property {number} [last_index]
+ * @property {string} [holdfast_version]
+ * @property {number} [feature_level]
  * @property {string} [redundancy_zone]
  * @property {boolean} [receives_snapshot]
  * @property {{first_index: number, last_index: number}} [repair]

@@ -288,6 +288,7 @@ def test_auto_seal_without_autopilot_on_a_strict_listener(page, fresh_cluster):
     page.submit("#token", token)
     page.shows("#members", "Autopilot is disabled")
     page.shows(row("node1"), "Leader Voter Unknown")
+    page.shows(row("node1"), f"{node.seal_status()['holdfast_version']} feature level")
 
 
 def test_single_server_without_raft_offers_no_cluster_panels(page, fresh_cluster):
@@ -480,6 +481,7 @@ def test_progress_and_errors_are_shown_as_text(page, cluster):
         RAFT + "autopilot/state": merge(
             lambda response: response["data"]["servers"]["node2"],
             repair={"first_index": 5, "last_index": 9},
+            holdfast_version=MARKUP,
         ),
         RAFT + "restore/status": merge(
             lambda response: response["data"], phase="restoring", bytes_done=512, bytes_total=2048
@@ -491,6 +493,8 @@ def test_progress_and_errors_are_shown_as_text(page, cluster):
         page.shows("#startup", "replaying log, 5 of 2,000 entries")
         page.shows("#join", f"Received 1.0 KiB of a 3.0 MiB snapshot {MARKUP} {MARKUP}")
         page.shows(row("node2"), "Repairing entries 5–9")
+        page.shows(row("node2"), f"{MARKUP} feature level")
+        page.shows("#members", "The members run different versions")
         page.view("backups")
         page.shows("#restore", "Restoring… 25%")
 
