@@ -58,6 +58,21 @@ export function setFacts(list, facts) {
   return list;
 }
 
+/** Replaces only the children that differ. They must have no listeners. */
+export function setChildren(/** @type {Element} */ parent, /** @type {Element[]} */ children) {
+  while (parent.children.length > children.length) parent.lastElementChild?.remove();
+  children.forEach((child, index) => {
+    const old = parent.children[index];
+    if (!old) parent.append(child);
+    else if (!old.isEqualNode(child)) old.replaceWith(child);
+  });
+}
+
+/** @param {(Node | string)[]} cells */
+export function createRow(...cells) {
+  return create("tr", "", ...cells.map((cell) => create("td", "", cell)));
+}
+
 /** Shows a labelled progress bar. Without a total, it is indeterminate. */
 export function setProgress(/** @type {string} */ id, /** @type {string} */ text, done = 0, total = 0) {
   show(id, true);

@@ -27,6 +27,11 @@ export function duration(/** @type {string} */ text) {
   return /^0s$|[mµn]s$/.test(text) ? "< 1s" : text.replace(/\.\d+/, "");
 }
 
+/** Local time as `2026-03-01 12:00:00`. */
+export function dateTime(/** @type {string | number | Date} */ time) {
+  return new Date(time).toLocaleString("sv-SE");
+}
+
 /** @param {string} url */
 export function withoutScheme(url) {
   return url.replace(/^\w+:\/\//, "");

@@ -11,11 +11,12 @@ import * as restore from "./restore.js";
 import * as session from "./session.js";
 import { node } from "./state.js";
 import * as summary from "./summary.js";
+import * as timeline from "./timeline.js";
 import * as unseal from "./unseal.js";
 import * as views from "./views.js";
 
 const PANELS = [
-  summary, init, unseal, join, session, members, download, restore, replication, views,
+  summary, init, unseal, join, session, members, download, restore, replication, views, timeline,
 ];
 
 updates.addEventListener("change", () => {

@@ -30,7 +30,7 @@ export function render() {
   const body = byId("members-rows");
   const leader = members.find((member) => member.status === "leader");
   members.forEach((member, index) => {
-    const row = rows.get(member.id) ?? body.insertBefore(createRow(), body.children[index] ?? null);
+    const row = rows.get(member.id) ?? body.insertBefore(emptyRow(), body.children[index] ?? null);
     rows.set(member.id, row);
     fillRow(row, member, leader);
   });
@@ -48,7 +48,7 @@ function note() {
   ].join(" ").trim();
 }
 
-function createRow() {
+function emptyRow() {
   const name = create("th", "", create("span", ""), create("small", ""));
   name.scope = "row";
   const cells = COLUMNS.map((label) => {

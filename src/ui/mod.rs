@@ -73,6 +73,7 @@ const ASSETS: &[Asset] = embed![
     "session.js",
     "state.js",
     "summary.js",
+    "timeline.js",
     "unseal.js",
     "views.js",
 ];

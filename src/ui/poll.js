@@ -1,6 +1,7 @@
 // Repeated reads. They pause while the tab is hidden.
 
 import { statusOf } from "./api.js";
+import { reason } from "./format.js";
 
 /**
  * The last successful response of a poll, and the error of the last attempt if it failed.
@@ -36,6 +37,13 @@ export class Poll {
 
   get isDenied() {
     return statusOf(this.reading.error) === 403;
+  }
+
+  /** Says why there is no current value, if there is none. */
+  note(/** @type {string} */ subject) {
+    const { value, error } = this.reading;
+    if (error) return `Cannot read ${subject}: ${reason(error)}.`;
+    return value ? "" : "Loading…";
   }
 
   /** Polls now, and discards the response to any earlier request. */

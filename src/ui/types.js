@@ -60,6 +60,8 @@
  * @property {{first_index: number, last_index: number}} [repair]
  */
 
+/** @typedef {{time: string, kind: string, message: string}} RaftEvent `sys/storage/raft/events` */
+
 /**
  * @typedef {object} Quorum
  * @property {number} voters

@@ -271,6 +271,9 @@ def test_init_unseal_and_join(page, browser, fresh_cluster, downloads):
     page.click("#dialog-confirm")
     page.shows("#tile-node", "Removed")
     page.await_usable("#join-address")
+    page.open(first.address, token)
+    page.shows("#timeline li:first-child", f"removal {MARKUP} removed")
+    page.shows("#timeline", f"join {MARKUP} added as")
 
 
 def test_auto_seal_without_autopilot_on_a_strict_listener(page, fresh_cluster):
@@ -357,6 +360,8 @@ def test_membership_changes_by_keyboard(page, browser, cluster):
         page.shows(row(target.name), result)
         assert page.focus_is(f"{row(target.name)} button"), "updates keep the focus"
     assert cluster.await_active() is target
+    page.shows("#timeline", f"membership {target.name} is now a voter")
+    page.shows("#timeline li:first-child", "election")
 
 
 def test_narrow_dark_screen_needs_no_sideways_scrolling(page, browser, cluster):
@@ -403,6 +408,8 @@ def test_snapshot_download_dry_run_and_restore(page, cluster, fresh_cluster, dow
     page.shows("#notice.good", f"Restored {file.name}")
     page.shows("#restore", "last restore finished")
     cluster.await_everywhere("kv/a", {"value": "before"})
+    page.view("cluster")
+    page.shows("#timeline .badge", "restore")
 
     (empty,) = with_ui(fresh_cluster(1, formed=False)).nodes
     page.open(empty.start().address)
@@ -562,3 +569,5 @@ def test_leader_kill_lost_quorum_and_repair(page, browser, cluster):
         node.start().unseal(cluster.keys)
     page.shows("#tile-voters", "3 of 3")
     await_that("the repair to end", lambda: page.text("#problem, #repair") == "")
+    page.shows("#timeline .badge", "repair")
+    page.screenshot("timeline")
