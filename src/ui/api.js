@@ -37,8 +37,13 @@ export async function send(path, options) {
 
 /** @param {string} path @param {RequestInit} [options] */
 export async function read(path, options) {
+  return payload(await readText(path, options));
+}
+
+/** @param {string} path @param {RequestInit} [options] */
+export async function readText(path, options) {
   const response = await send(path, { ...options, signal: AbortSignal.timeout(READ_TIMEOUT_MS) });
-  return payload(await response.text().catch(lost));
+  return response.text().catch(lost);
 }
 
 /**

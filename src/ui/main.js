@@ -2,6 +2,7 @@
 
 import { byId } from "./dom.js";
 import * as download from "./download.js";
+import * as graphs from "./graphs.js";
 import * as init from "./init.js";
 import * as join from "./join.js";
 import * as members from "./members.js";
@@ -16,7 +17,7 @@ import * as unseal from "./unseal.js";
 import * as views from "./views.js";
 
 const PANELS = [
-  summary, init, unseal, join, session, members, download, restore, replication, views, timeline,
+  summary, init, unseal, join, session, members, download, restore, replication, views, timeline, graphs,
 ];
 
 updates.addEventListener("change", () => {

@@ -7,6 +7,7 @@ import { isSignedIn, may, offersRestore, offersSnapshots, refresh } from "./stat
 
 const OFFERED = {
   cluster: () => true,
+  activity: () => may("read", "sys/metrics"),
   backups: () => offersRestore() || (offersSnapshots() && may("read", "sys/storage/raft/snapshot")),
 };
 

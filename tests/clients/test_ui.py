@@ -6,6 +6,7 @@ import contextlib
 import http.server
 import json
 import os
+import re
 import subprocess
 import threading
 import uuid
@@ -362,6 +363,23 @@ def test_membership_changes_by_keyboard(page, browser, cluster):
     assert cluster.await_active() is target
     page.shows("#timeline", f"membership {target.name} is now a voter")
     page.shows("#timeline li:first-child", "election")
+
+
+def test_graphs_follow_the_load(page, browser, cluster):
+    page.open(cluster.await_active().address, cluster.root_token, "activity")
+
+    def shows_load():
+        for number in range(20):
+            call(cluster, "PUT", "kv/load", value=number)
+        return re.search(r"[1-9][\d.,]*/s requests [1-9][\d.,]*/s Raft", page.text(".legend"))
+
+    await_that("the request rates", shows_load)
+    assert re.search(r"\d ms median [\d.,]+ ms p99", page.text("#graph-latency"))
+    assert re.search(r"\d entr\w+ slowest follower", page.text("#graph-lag"))
+    await_that("every line", lambda: all(browser.each("figure path", "e.getTotalLength()")))
+    page.screenshot("activity")
+    page.open(cluster.standbys()[0].address, cluster.root_token, "activity")
+    page.shows("#graph-lag", "0 entries behind the leader")
 
 
 def test_narrow_dark_screen_needs_no_sideways_scrolling(page, browser, cluster):
