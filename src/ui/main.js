@@ -14,10 +14,12 @@ import { node } from "./state.js";
 import * as summary from "./summary.js";
 import * as timeline from "./timeline.js";
 import * as unseal from "./unseal.js";
+import * as usage from "./usage.js";
 import * as views from "./views.js";
 
 const PANELS = [
   summary, init, unseal, join, session, members, download, restore, replication, views, timeline, graphs,
+  usage,
 ];
 
 updates.addEventListener("change", () => {

@@ -77,5 +77,6 @@ const ASSETS: &[Asset] = embed![
     "summary.js",
     "timeline.js",
     "unseal.js",
+    "usage.js",
     "views.js",
 ];

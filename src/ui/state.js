@@ -98,6 +98,10 @@ export function offersMembers() {
   return isClustered() && may("read", "sys/storage/raft/autopilot/state") && !cluster.isDenied;
 }
 
+export function offersUsage() {
+  return isClustered() && !isSecondary() && may("read", "sys/storage/raft/usage");
+}
+
 export function offersSnapshots() {
   return node.reading.value?.seal.storage_type === "raft" && isSignedIn() && !isSecondary();
 }

@@ -63,6 +63,13 @@
 /** @typedef {{time: string, kind: string, message: string}} RaftEvent `sys/storage/raft/events` */
 
 /**
+ * @typedef {object} Usage `sys/storage/raft/usage`
+ * @property {string | null} [measured_at]
+ * @property {{mount: string, entries: number, bytes: number}[] | null} [mounts]
+ * @property {{mount: string, role?: string, count: number}[]} tokens
+ */
+
+/**
  * @typedef {object} Quorum
  * @property {number} voters
  * @property {number} voters_in_contact

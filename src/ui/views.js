@@ -1,13 +1,13 @@
 // The navigation bar. The URL's fragment names the view, and the token decides which are offered.
 
 import { byId, show } from "./dom.js";
-import { isSignedIn, may, offersRestore, offersSnapshots, refresh } from "./state.js";
+import { isSignedIn, may, offersRestore, offersSnapshots, offersUsage, refresh } from "./state.js";
 
 /** @typedef {keyof typeof OFFERED} View */
 
 const OFFERED = {
   cluster: () => true,
-  activity: () => may("read", "sys/metrics"),
+  activity: () => may("read", "sys/metrics") || offersUsage(),
   backups: () => offersRestore() || (offersSnapshots() && may("read", "sys/storage/raft/snapshot")),
 };
 

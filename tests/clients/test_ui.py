@@ -382,6 +382,16 @@ def test_graphs_follow_the_load(page, browser, cluster):
     page.shows("#graph-lag", "0 entries behind the leader")
 
 
+def test_usage_is_listed_by_mount(page, cluster):
+    call(cluster, "PUT", "kv/large", value="x" * 100_000)
+    token = token_with(cluster, f'path "{RAFT}usage" {{ capabilities = ["read"] }}')
+    page.open(cluster.nodes[0].address, token, "activity")
+    page.shows("#storage-rows tr:first-child", "kv/")
+    assert re.fullmatch(r"kv/ \d+ 9\d\.\d KiB", page.text("#storage-rows tr:first-child"))
+    assert re.fullmatch(r"auth/token/ – \d+", page.text("#tokens-rows"))
+    assert page.text("#graphs") == ""
+
+
 def test_narrow_dark_screen_needs_no_sideways_scrolling(page, browser, cluster):
     dark = [{"name": "prefers-color-scheme", "value": "dark"}]
     background = "getComputedStyle(document.body).backgroundColor"
