@@ -32,6 +32,16 @@ export function dateTime(/** @type {string | number | Date} */ time) {
   return new Date(time).toLocaleString("sv-SE");
 }
 
+/** Local time with its zone and its distance from now. */
+export function moment(/** @type {string | Date} */ time) {
+  const seconds = (new Date(time).getTime() - Date.now()) / 1000;
+  const units = /** @type {const} */ ([["day", 86_400], ["hour", 3600], ["minute", 60]]);
+  const [unit, length] = units.find(([, length]) => Math.abs(seconds) >= 2 * length) ?? ["second", 1];
+  const distance = new Intl.RelativeTimeFormat("en").format(Math.trunc(seconds / length), unit);
+  const parts = new Intl.DateTimeFormat("en", { timeZoneName: "short" }).formatToParts(new Date(time));
+  return `${dateTime(time)} ${parts.at(-1)?.value} (${distance.replaceAll(" ", "\u00a0")})`;
+}
+
 /** @param {string} url */
 export function withoutScheme(url) {
   return url.replace(/^\w+:\/\//, "");

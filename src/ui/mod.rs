@@ -58,6 +58,7 @@ const ASSETS: &[Asset] = embed![
     "icon.svg",
     "style.css",
     "api.js",
+    "archive.js",
     "change.js",
     "chart.js",
     "dialog.js",

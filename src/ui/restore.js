@@ -2,10 +2,11 @@
 
 /** @import { SnapshotReport } from "./types.js" */
 import { isUncertain, upload } from "./api.js";
+import { timeOf } from "./archive.js";
 import { confirm } from "./dialog.js";
 import { byId, create, guardUnload, input, notify, onSubmit } from "./dom.js";
 import { setFacts, setProgress, setText, show } from "./dom.js";
-import { bytes, number, reason } from "./format.js";
+import { bytes, dateTime, moment, number, reason } from "./format.js";
 import { isEmpty, isRestoring, node, offersRestore, refresh, restore } from "./state.js";
 import { isInView } from "./views.js";
 
@@ -24,7 +25,7 @@ export function render() {
   } else if (!isSending) {
     show("restore-progress", false);
   }
-  const time = status?.ended && new Date(status.ended).toLocaleString();
+  const time = status?.ended && dateTime(status.ended);
   const outcome = status?.error ? `failed at ${time}: ${status.error}` : `finished at ${time}`;
   setText(byId("restore-last"), time ? `The last restore ${outcome}.` : "");
 }
@@ -39,7 +40,7 @@ onSubmit("restore-form", async () => {
   const report = await post(`${path}?dry_run=true`, file, "Verifying…").catch((error) => {
     throw new Error(`the dry run failed: ${reason(error)}`);
   });
-  const body = explain(report, file, bootstraps);
+  const body = explain(report, file, await timeOf(file), bootstraps);
   if (!(await confirm({ title: `Restore ${file.name}?`, body, verb: "Restore", isDestructive: true }))) {
     return;
   }
@@ -81,9 +82,15 @@ async function post(path, file, afterUpload) {
   }
 }
 
-/** @param {SnapshotReport} report @param {File} file @param {boolean} bootstraps */
-function explain(report, file, bootstraps) {
+/**
+ * @param {SnapshotReport} report
+ * @param {Blob} file
+ * @param {Date | undefined} time
+ * @param {boolean} bootstraps
+ */
+function explain(report, file, time, bootstraps) {
   const facts = setFacts(create("dl", "facts"), [
+    ["Taken", time ? moment(time) : "Unknown"],
     ["Cluster", report.cluster_name ?? "Unknown: sealed with other keys"],
     ["Log index", `${number(report.index)} in term ${number(report.term)}`],
     ["Storage entries", number(report.entries)],

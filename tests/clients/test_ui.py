@@ -8,8 +8,10 @@ import json
 import os
 import re
 import subprocess
+import tarfile
 import threading
 import uuid
+from datetime import datetime
 from pathlib import Path
 
 import pytest
@@ -428,6 +430,9 @@ def test_snapshot_download_dry_run_and_restore(page, cluster, fresh_cluster, dow
 
     page.dry_run(file)
     page.shows("dialog", "node1, node2, node3")
+    with tarfile.open(file) as archive:
+        taken = datetime.fromtimestamp(archive.next().mtime)
+    page.shows("dialog", f"Taken {taken}")
     page.screenshot("restore")
     page.click("#dialog-cancel")
     assert call(cluster, "GET", "kv/a").json()["data"] == {"value": "after"}
