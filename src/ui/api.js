@@ -59,7 +59,7 @@ export async function write(path, body) {
 /**
  * Posts a file. This uses XMLHttpRequest because `fetch` reports no upload progress.
  * @param {string} path
- * @param {File} file
+ * @param {Blob} file
  * @param {(sentBytes: number) => void} onProgress
  */
 export async function upload(path, file, onProgress) {
@@ -101,6 +101,15 @@ export function readCapabilities(paths) {
  */
 export function allows(capabilities, capability, path) {
   return capabilities?.[path]?.some((it) => it === capability || it === "root") ?? true;
+}
+
+/** Encodes names for a URL's path. Only a final slash may end an empty segment. */
+export function encodePath(/** @type {string} */ path) {
+  // A browser resolves dot segments even if they are encoded, and would request another path.
+  if (/(^|\/)\.\.?(\/|$)|^\/|\/\//.test(path)) {
+    throw new Error(`this page cannot use "${path}": it has an empty, "." or ".." segment`);
+  }
+  return path.split("/").map(encodeURIComponent).join("/");
 }
 
 /** A rejection handler that turns errors with these statuses into undefined. */

@@ -42,6 +42,11 @@ export function show(/** @type {string} */ id, /** @type {boolean} */ isShown) {
   return isShown;
 }
 
+/** Shows or hides a fieldset. A hidden one is disabled, so that its fields are not required. */
+export function showFields(/** @type {string} */ id, /** @type {boolean} */ isShown) {
+  input(id).disabled = !show(id, isShown);
+}
+
 /**
  * Fills a definition list.
  * @param {HTMLElement} list

@@ -3,44 +3,60 @@
 import { send } from "./api.js";
 import { byId, guardUnload, onSubmit, saveFile, setProgress, setText, show } from "./dom.js";
 import { bytes, reason } from "./format.js";
-import { may, offersSnapshots } from "./state.js";
+import { offersDownload } from "./state.js";
 import { isInView } from "./views.js";
 
 /** Web Crypto cannot hash a stream, so the whole file must fit in memory. */
 const HASHED_BYTES_MAX = 512 * 1024 * 1024;
 
 export function render() {
-  show("download", offersSnapshots() && may("read", "sys/storage/raft/snapshot") && isInView("backups"));
+  show("download", offersDownload() && isInView("backups"));
 }
 
 onSubmit("download-form", async () => {
   setText(byId("download-result"), "");
-  setProgress("download-progress", "Preparing the snapshot…");
-  const allowUnload = guardUnload();
   try {
-    const response = await send("sys/storage/raft/snapshot");
-    const length = Number(response.headers.get("Content-Length"));
-    const file = await receive(response, length);
-    const checks = await verify(file, length, response.headers.get("Repr-Digest"));
+    const { file, checks } = await fetchSnapshot("download-progress");
     const name = `holdfast-${new Date().toISOString().replace(/[-:]|\.\d+/g, "")}.snap`;
     saveFile(name, file);
     setText(byId("download-result"), `Received ${name} (${bytes(file.size)}). ${checks}`);
   } catch (error) {
     throw new Error(`no snapshot was saved: ${reason(error)}`, { cause: error });
-  } finally {
-    allowUnload();
-    show("download-progress", false);
   }
 });
 
-/** @param {Response} response @param {number} length */
-async function receive(response, length) {
+/**
+ * Receives and checks a snapshot.
+ * @param {string} progressId
+ * @param {Date} [time] An earlier state to ask for.
+ */
+export async function fetchSnapshot(progressId, time) {
+  setProgress(progressId, "Preparing the snapshot…");
+  const allowUnload = guardUnload();
+  try {
+    const response = await send(`sys/storage/raft/snapshot${time ? `?at=${time.toISOString()}` : ""}`);
+    // An older server ignores the time and sends the current state.
+    if (time && !response.headers.has("X-Holdfast-Snapshot-Index")) {
+      await response.body?.cancel();
+      throw new Error("the active node does not support point-in-time recovery");
+    }
+    const length = Number(response.headers.get("Content-Length"));
+    const file = await receive(response, length, progressId);
+    return { file, checks: await verify(file, length, response.headers.get("Repr-Digest")) };
+  } finally {
+    allowUnload();
+    show(progressId, false);
+  }
+}
+
+/** @param {Response} response @param {number} length @param {string} progressId */
+async function receive(response, length, progressId) {
   let received = 0;
   const counter = new TransformStream({
     transform(chunk, stream) {
       received += chunk.length;
       const total = length ? ` of ${bytes(length)}` : "";
-      setProgress("download-progress", `Received ${bytes(received)}${total}`, received, length);
+      setProgress(progressId, `Received ${bytes(received)}${total}`, received, length);
       stream.enqueue(chunk);
     },
   });

@@ -9,6 +9,7 @@ import * as members from "./members.js";
 import { updates } from "./poll.js";
 import * as replication from "./replication.js";
 import * as restore from "./restore.js";
+import * as schedules from "./schedules.js";
 import * as session from "./session.js";
 import { node } from "./state.js";
 import * as summary from "./summary.js";
@@ -19,7 +20,7 @@ import * as views from "./views.js";
 
 const PANELS = [
   summary, init, unseal, join, session, members, download, restore, replication, views, timeline, graphs,
-  usage,
+  usage, schedules,
 ];
 
 updates.addEventListener("change", () => {

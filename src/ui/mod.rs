@@ -73,6 +73,7 @@ const ASSETS: &[Asset] = embed![
     "poll.js",
     "replication.js",
     "restore.js",
+    "schedules.js",
     "session.js",
     "state.js",
     "summary.js",

@@ -5,9 +5,11 @@ import { isUncertain, upload } from "./api.js";
 import { timeOf } from "./archive.js";
 import { confirm } from "./dialog.js";
 import { byId, create, guardUnload, input, notify, onSubmit } from "./dom.js";
-import { setFacts, setProgress, setText, show } from "./dom.js";
+import { setFacts, setProgress, setText, show, showFields } from "./dom.js";
+import { fetchSnapshot } from "./download.js";
 import { bytes, dateTime, moment, number, reason } from "./format.js";
-import { isEmpty, isRestoring, node, offersRestore, refresh, restore } from "./state.js";
+import { windows } from "./schedules.js";
+import { isEmpty, isRestoring, node, offersDownload, offersRestore, refresh, restore } from "./state.js";
 import { isInView } from "./views.js";
 
 let isSending = false;
@@ -16,6 +18,11 @@ export function render() {
   const bootstraps = isEmpty() && node.reading.value?.seal.storage_type === "raft";
   show("restore", (offersRestore() && isInView("backups")) || bootstraps || isSending);
   show("restore-foreign", !bootstraps);
+  const choice = input("restore-source");
+  if (!offersDownload()) choice.value = "file";
+  show("restore-choice", choice.value === "time" || (offersDownload() && windows().length > 0));
+  showFields("restore-by-file", choice.value === "file");
+  showFields("restore-by-time", choice.value === "time");
 
   const status = restore.reading.value;
   if (status && isRestoring()) {
@@ -30,9 +37,14 @@ export function render() {
   setText(byId("restore-last"), time ? `The last restore ${outcome}.` : "");
 }
 
+byId("restore-source").addEventListener("change", () => {
+  const end = windows().at(-1)?.end;
+  if (end) input("restore-time").value = dateTime(end);
+  render();
+});
+
 onSubmit("restore-form", async () => {
-  const file = input("restore-file").files?.[0];
-  if (!file) return;
+  const { file, name, time } = await source();
   const bootstraps = isEmpty();
   const path = `sys/storage/raft/snapshot${input("restore-force").checked ? "-force" : ""}`;
 
@@ -40,8 +52,8 @@ onSubmit("restore-form", async () => {
   const report = await post(`${path}?dry_run=true`, file, "Verifying…").catch((error) => {
     throw new Error(`the dry run failed: ${reason(error)}`);
   });
-  const body = explain(report, file, await timeOf(file), bootstraps);
-  if (!(await confirm({ title: `Restore ${file.name}?`, body, verb: "Restore", isDestructive: true }))) {
+  const body = explain(report, file, time, bootstraps);
+  if (!(await confirm({ title: `Restore ${name}?`, body, verb: "Restore", isDestructive: true }))) {
     return;
   }
 
@@ -50,7 +62,7 @@ onSubmit("restore-form", async () => {
   try {
     await post(path, file, "Restoring…");
     const next = report.seals ? " Unseal with the snapshot's keys." : "";
-    notify(`Restored ${file.name}.${next}`, "good");
+    notify(`Restored ${name}.${next}`, "good");
     input("restore-file").value = "";
     input("restore-force").checked = false;
   } catch (error) {
@@ -64,7 +76,25 @@ onSubmit("restore-form", async () => {
   }
 });
 
-/** @param {string} path @param {File} file @param {string} afterUpload */
+/** The snapshot that the form names. */
+async function source() {
+  const file = input("restore-file").files?.[0];
+  if (file && input("restore-source").value === "file") {
+    return { file, name: file.name, time: await timeOf(file) };
+  }
+  const time = new Date(input("restore-time").value);
+  isSending = true;
+  try {
+    const { file } = await fetchSnapshot("restore-progress", time);
+    return { file, name: `the state of ${dateTime(time)}`, time };
+  } catch (error) {
+    throw new Error(`cannot recover that time: ${reason(error)}`, { cause: error });
+  } finally {
+    isSending = false;
+  }
+}
+
+/** @param {string} path @param {Blob} file @param {string} afterUpload */
 async function post(path, file, afterUpload) {
   const allowUnload = guardUnload();
   const showProgress = (/** @type {number} */ sent) => {

@@ -102,8 +102,16 @@ export function offersUsage() {
   return isClustered() && !isSecondary() && may("read", "sys/storage/raft/usage");
 }
 
-export function offersSnapshots() {
+function offersSnapshots() {
   return node.reading.value?.seal.storage_type === "raft" && isSignedIn() && !isSecondary();
+}
+
+export function offersDownload() {
+  return offersSnapshots() && may("read", "sys/storage/raft/snapshot");
+}
+
+export function offersSchedules() {
+  return offersSnapshots() && may("list", "sys/storage/raft/snapshot-auto/config/");
 }
 
 export function offersRestore() {

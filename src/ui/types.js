@@ -107,6 +107,19 @@
  */
 
 /**
+ * @typedef {object} Schedule `sys/storage/raft/snapshot-auto/status/NAME`
+ * @property {number} consecutive_errors
+ * @property {string} [last_snapshot_error]
+ * @property {string} [retention_error]
+ * @property {string} [snapshot_start]
+ * @property {string} [snapshot_url]
+ * @property {string} [next_snapshot_start]
+ * @property {unknown[]} [snapshots]
+ * @property {{windows: {start: string, end: string}[], error: string,
+ *   gaps: {start: string, end?: string, reason: string}[]}} [continuous]
+ */
+
+/**
  * @typedef {object} Replication `sys/replication/dr/status`
  * @property {string} mode
  * @property {string} [state]

@@ -1,14 +1,15 @@
 // The navigation bar. The URL's fragment names the view, and the token decides which are offered.
 
 import { byId, show } from "./dom.js";
-import { isSignedIn, may, offersRestore, offersSnapshots, offersUsage, refresh } from "./state.js";
+import { isSignedIn, may, refresh } from "./state.js";
+import { offersDownload, offersRestore, offersSchedules, offersUsage } from "./state.js";
 
 /** @typedef {keyof typeof OFFERED} View */
 
 const OFFERED = {
   cluster: () => true,
   activity: () => may("read", "sys/metrics") || offersUsage(),
-  backups: () => offersRestore() || (offersSnapshots() && may("read", "sys/storage/raft/snapshot")),
+  backups: () => offersSchedules() || offersDownload() || offersRestore(),
 };
 
 /** Without a token there is no navigation, and every panel that needs none is in view. */

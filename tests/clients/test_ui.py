@@ -11,7 +11,7 @@ import subprocess
 import tarfile
 import threading
 import uuid
-from datetime import datetime
+from datetime import datetime, timedelta, timezone
 from pathlib import Path
 
 import pytest
@@ -20,6 +20,7 @@ import requests
 from browsers import ENTER, ESCAPE, TAB
 from conftest import running
 from servers import Cluster, free_port, program_of
+from test_point_in_time import archive, await_windows, local
 from test_repairs import spoil_log
 from waiting import await_that
 
@@ -61,6 +62,10 @@ class Page:
     def click(self, selector):
         self.await_usable(selector)
         self.browser.click(selector)
+
+    def select(self, selector, value):
+        self.await_usable(selector)
+        self.browser.click(f"{selector} [value={value}]")
 
     def submit(self, selector, text):
         self.await_usable(f"form:has({selector}) button:not([type])")
@@ -152,6 +157,7 @@ def cluster(tmp_path_factory):
 def page(browser):
     """Fails on any script error or CSP violation, and if data became markup or was stored."""
     yield Page(browser)
+    browser.devtools("Emulation.setTimezoneOverride", timezoneId="")
     assert [error for error in browser.errors() if "Failed to load resource" not in error] == []
     assert browser.texts("b, [src=x]") == []
     stored = "[localStorage.length, sessionStorage.length, document.cookie, location.search]"
@@ -430,8 +436,8 @@ def test_snapshot_download_dry_run_and_restore(page, cluster, fresh_cluster, dow
 
     page.dry_run(file)
     page.shows("dialog", "node1, node2, node3")
-    with tarfile.open(file) as archive:
-        taken = datetime.fromtimestamp(archive.next().mtime)
+    with tarfile.open(file) as members:
+        taken = datetime.fromtimestamp(members.next().mtime)
     page.shows("dialog", f"Taken {taken}")
     page.screenshot("restore")
     page.click("#dialog-cancel")
@@ -470,6 +476,46 @@ def test_restore_of_another_clusters_snapshot_asks_for_its_keys(
     page.shows("#notice.good", "Unseal with the snapshot's keys")
     page.unseal(cluster.keys)
     page.shows("#sign-in", "Permission denied")
+
+
+def test_restore_to_a_time(page, browser, fresh_cluster, tmp_path):
+    def choose(time):
+        there = time.astimezone(timezone(timedelta(hours=5, minutes=30)))
+        browser.each("#restore-time", f"e.value = '{there:%Y-%m-%dT%H:%M:%S}'")
+        page.click("#restore button")
+        return f"{there:%Y-%m-%d %H:%M:%S}"
+
+    cluster = with_ui(fresh_cluster(1, formed=False)).form(1, 1)
+    cluster.mount_kv()
+    browser.devtools("Emulation.setTimezoneOverride", timezoneId="Asia/Kolkata")
+    page.open(cluster.nodes[0].address, cluster.root_token, "backups")
+    page.shows("#schedules", "No snapshots are scheduled")
+    assert page.text("#restore-choice") == ""
+
+    archive(cluster, local(tmp_path / "backups"))
+    call(cluster, "PUT", f"{RAFT}snapshot-auto/config/full", interval="1h", **local(tmp_path, 1))
+    call(cluster, "PUT", "kv/a", value="before")
+    time = datetime.now().replace(microsecond=0) + timedelta(seconds=1)
+    await_that("the next second", lambda: time < datetime.now())
+    call(cluster, "PUT", "kv/a", value="after")
+    await_windows(cluster)
+    page.shows("#schedules", "Retained 1 snapshot Recoverable")
+    page.shows("#schedules", "Last snapshot None yet")
+    page.shows("#schedules .bad", "local_max_space")
+
+    page.select("#restore-source", "time")
+    choose(time - timedelta(days=1))
+    page.shows("#restore .error", "outside the recoverable window")
+    shown = choose(time)
+    page.shows("dialog", f"Restore the state of {shown}? The dry run passed.")
+    page.shows("dialog", f"Taken {shown} GMT+5:30")
+    page.screenshot("restore-time")
+    assert call(cluster, "GET", "kv/a").json()["data"] == {"value": "after"}
+    page.click("#dialog-confirm")
+    page.shows("#notice.good", f"Restored the state of {shown}")
+    cluster.await_everywhere("kv/a", {"value": "before"})
+    page.shows("#schedules", "Gap")
+    page.screenshot("backups")
 
 
 def test_damaged_download_is_not_saved(page, cluster, downloads):
