@@ -255,6 +255,8 @@ mod tests {
             ("GET /ui/", 200),
             ("HEAD /ui/", 200),
             ("GET /ui/main.js", 200),
+            ("GET /ui/vault/auth/a/b/oidc/callback?code=c", 200),
+            ("GET /ui/vault/auth/oidc/callback", 412),
             ("POST /ui/", 412),
             ("GET /ui/mod.rs", 412),
             ("GET /ui/../v1/sys/health", 412),

@@ -19,6 +19,7 @@ impl Asset {
     pub(crate) fn at(path: &str) -> Option<&'static Self> {
         let name = match path.strip_prefix(ROOT)? {
             "" => "index.html",
+            name if is_oidc_callback(name) => "callback.html",
             name => name,
         };
         ASSETS.iter().find(|asset| asset.name == name)
@@ -42,6 +43,12 @@ impl Asset {
     }
 }
 
+/// Vault's UI has this path, so the redirect URIs of existing OIDC roles work.
+fn is_oidc_callback(name: &str) -> bool {
+    name.strip_prefix("vault/auth/")
+        .is_some_and(|rest| rest.ends_with("/oidc/callback"))
+}
+
 /// `form-action` keeps a key out of the URL if a form is submitted before its script loads.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
     img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; \
@@ -55,10 +62,12 @@ macro_rules! embed {
 
 const ASSETS: &[Asset] = embed![
     "index.html",
+    "callback.html",
     "icon.svg",
     "style.css",
     "api.js",
     "archive.js",
+    "callback.js",
     "change.js",
     "chart.js",
     "dialog.js",
@@ -70,6 +79,7 @@ const ASSETS: &[Asset] = embed![
     "join.js",
     "main.js",
     "members.js",
+    "oidc.js",
     "poll.js",
     "replication.js",
     "restore.js",

@@ -1,29 +1,80 @@
-// Signing in with a token, and signing out.
+// Signing in and out.
 
-import { hasToken, setToken } from "./api.js";
-import { byId, input, onSubmit, setText, show } from "./dom.js";
+import { encodePath, hasToken, send, setToken, write } from "./api.js";
+import { byId, input, notify, onSubmit, setText, show, showFields } from "./dom.js";
+import { reason } from "./format.js";
 import { hasUnsavedKeys } from "./init.js";
+import * as oidc from "./oidc.js";
 import { isRejected, isSecondary, isUnsealed, reset } from "./state.js";
+
+const method = input("method");
+
+/** Whether the page's own login created the token. A pasted token may be in use elsewhere. */
+let ownsToken = false;
 
 export function render() {
   show("sign-in", isUnsealed() && (!hasToken() || isRejected()) && !hasUnsavedKeys());
   setText(byId("denied"), isRejected() ? "Permission denied. The token is invalid or has expired." : "");
   show("sign-out", hasToken());
+  if (!show("method-choice", !isSecondary())) method.value = "token";
+  for (const name of ["token", "userpass", "oidc"]) showFields(`by-${name}`, method.value === name);
   setText(byId("token-label"), isSecondary() ? "DR operation token" : "Token");
 }
 
-/** @param {string} token */
-function useToken(token) {
+method.addEventListener("change", () => {
+  oidc.cancel();
+  render();
+});
+
+onSubmit("sign-in-form", async () => {
+  const isLogin = method.value !== "token";
+  useToken("", false);
+  await useToken(isLogin ? await logIn() : pastedToken(), isLogin);
+});
+
+byId("sign-out").addEventListener("click", signOut);
+// The page is about to lose the token, and nothing else could revoke it.
+addEventListener("pagehide", signOut);
+
+function pastedToken() {
+  const token = take("token").trim();
+  // `fetch` would reject such a header, which would look like an unreachable node.
+  if (!/^[ -~]+$/.test(token)) throw new Error("a token consists of printable ASCII characters");
+  return token;
+}
+
+/** @returns {Promise<string>} */
+async function logIn() {
+  const mount = encodePath(input(`${method.value}-mount`).value.trim().replace(/^\/+|\/+$/g, ""));
+  const { auth } = method.value === "oidc"
+    ? await oidc.logIn(mount, input("oidc-role").value.trim())
+    : await write(`auth/${mount}/login/${encodePath(input("username").value.trim())}`, {
+      password: take("password"),
+    });
+  if (!auth?.client_token) throw new Error("the login returned no token");
+  return auth.client_token;
+}
+
+function signOut() {
+  show("notice", false);
+  if (ownsToken && !isRejected()) {
+    send("auth/token/revoke-self", { method: "POST", keepalive: true }).catch((error) => {
+      notify(`Signed out, but the token may stay valid until it expires: ${reason(error)}.`, "warn");
+    });
+  }
+  useToken("", false);
+}
+
+/** @param {string} token @param {boolean} isOwned */
+function useToken(token, isOwned) {
   setToken(token);
+  ownsToken = isOwned;
   return reset();
 }
 
-onSubmit("sign-in-form", async () => {
-  const token = input("token").value.trim();
-  input("token").value = "";
-  // `fetch` would reject such a header, which would look like an unreachable node.
-  if (!/^[ -~]+$/.test(token)) throw new Error("a token consists of printable ASCII characters");
-  await useToken(token);
-});
-
-byId("sign-out").addEventListener("click", () => useToken(""));
+/** Empties a field and returns what it held. */
+function take(/** @type {string} */ id) {
+  const { value } = input(id);
+  input(id).value = "";
+  return value;
+}

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import requests
+from waiting import await_that
 
 ARGUMENTS = [
     "--headless",
@@ -78,6 +79,21 @@ class Browser:
         strokes = [{"type": kind, "value": key} for key in keys for kind in ("keyDown", "keyUp")]
         keyboard = {"type": "key", "id": "keyboard", "actions": strokes}
         command(f"{self.session}/actions", actions=[keyboard])
+
+    @contextlib.contextmanager
+    def popup(self) -> Iterator[None]:
+        """Directs commands to the window that the tab has opened."""
+
+        def get(path: str) -> Any:
+            return requests.get(f"{self.session}/{path}", timeout=120).json()["value"]
+
+        tab = get("window")
+        (popup,) = await_that("a popup", lambda: set(get("window/handles")) - {tab})
+        command(f"{self.session}/window", handle=popup)
+        try:
+            yield
+        finally:
+            command(f"{self.session}/window", handle=tab)
 
     def devtools(self, method: str, **parameters: Any) -> Any:
         return command(f"{self.session}/goog/cdp/execute", cmd=method, params=parameters)

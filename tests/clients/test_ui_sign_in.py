@@ -1,0 +1,106 @@
+"""Signing in to the page with a password or through an OIDC provider."""
+
+import pytest
+import test_ui
+from conftest import running
+from servers import Cluster
+from sessions import Session
+from test_oidc_login import real_provider, sign_in
+from test_ui import call, token_with, with_ui
+from waiting import await_that
+
+pytestmark = test_ui.pytestmark
+page = test_ui.page
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with running(with_ui(Cluster(tmp_path_factory.mktemp("cluster"), 1))) as cluster:
+        yield cluster.form(shares=1, threshold=1)
+
+
+@pytest.fixture(scope="module")
+def callback(cluster):
+    """The redirect URI of an OIDC mount at corp/sso."""
+    redirect = f"{cluster.nodes[0].address}/ui/vault/auth/corp/sso/oidc/callback"
+    with real_provider(redirect) as settings:
+        call(cluster, "POST", "sys/auth/corp/sso", type="oidc")
+        root = Session(cluster.nodes[0], cluster.root_token)
+        root.put("auth/corp/sso/config", default_role="staff", **settings)
+        for role, uri in [("staff", redirect), ("cli", "http://localhost:8250/oidc/callback")]:
+            root.put(f"auth/corp/sso/role/{role}", user_claim="sub", allowed_redirect_uris=uri)
+        yield redirect
+
+
+def tokens(cluster, mount):
+    usage = call(cluster, "GET", "sys/storage/raft/usage").json()["data"]["tokens"]
+    return sum(row["count"] for row in usage if row["mount"] == f"auth/{mount}/")
+
+
+def start_oidc(page, role=""):
+    page.browser.devtools("Network.clearBrowserCookies")
+    page.select("#method", "oidc")
+    page.browser.fill("#oidc-role", role)
+    page.submit("#oidc-mount", "corp/sso/")
+
+
+def test_password_login_is_revoked_at_sign_out_and_reload(page, browser, cluster):
+    call(cluster, "POST", "sys/auth/userpass", type="userpass")
+    root = Session(cluster.nodes[0], cluster.root_token)
+    root.put("auth/userpass/users/ada", password=" pass word ")
+    page.open(cluster.nodes[0].address)
+    page.select("#method", "userpass")
+    browser.fill("#username", "ada")
+    page.submit("#password", "wrong")
+    page.shows("#sign-in .error", "Invalid username or password")
+    page.screenshot("password")
+    for leave in (lambda: page.click("#sign-out"), lambda: page.open(cluster.nodes[0].address)):
+        page.submit("#password", " pass word ")
+        page.view("cluster")
+        assert browser.each("#password", "e.value") == [""]
+        assert tokens(cluster, "userpass") == 1
+        leave()
+        await_that("the token to be revoked", lambda: tokens(cluster, "userpass") == 0)
+
+
+def test_pasted_token_is_not_revoked(page, cluster):
+    token = token_with(cluster, 'path "none" { capabilities = ["read"] }')
+    page.open(cluster.nodes[0].address, token, "cluster")
+    page.click("#sign-out")
+    page.submit("#token", token)
+    page.view("cluster")
+    assert cluster.nodes[0].request("GET", "auth/token/lookup-self", token).ok
+
+
+def test_oidc_login_takes_only_its_own_popups_message(page, browser, cluster, callback):
+    page.open(cluster.nodes[0].address)
+    start_oidc(page)
+    with browser.popup():
+        await_that("the provider", lambda: browser.element("[name=login]"))
+        browser.evaluate("opener.postMessage('?error=from_another_origin', '*')")
+    browser.evaluate("postMessage('?error=from_another_window', '*')")
+    with browser.popup():
+        sign_in(browser, "ada")
+    page.view("cluster")
+    assert tokens(cluster, "corp/sso") == 1
+    page.click("#sign-out")
+    await_that("the token to be revoked", lambda: tokens(cluster, "corp/sso") == 0)
+
+
+def test_oidc_failures_are_explained(page, browser, cluster, callback):
+    page.open(cluster.nodes[0].address)
+    start_oidc(page, "cli")
+    page.shows("#sign-in .error", f"Add {callback} to the role's allowed_redirect_uris")
+    page.screenshot("oidc")
+
+    for script, text in [
+        (f"location = '{callback}?state=other&code=c'", "belongs to another login"),
+        ("document.querySelector('[href$=abort]').click()", "refused the login: End-User aborted"),
+        ("close()", "window was closed"),
+    ]:
+        start_oidc(page)
+        with browser.popup():
+            await_that("the provider", lambda: browser.element("[name=login]"))
+            browser.evaluate(f"setTimeout(() => {script}, 100)")
+        page.shows("#sign-in .error", text)
+    assert tokens(cluster, "corp/sso") == 0
