@@ -9,9 +9,10 @@ let token = "";
 /** A failed request. `status` is 0 if no response arrived. */
 export class ApiError extends Error {
   /** @param {number} status @param {string} message */
-  constructor(status, message) {
+  constructor(status, message, body = "") {
     super(message);
     this.status = status;
+    this.body = body;
   }
 }
 
@@ -159,5 +160,5 @@ function refusal(status, body) {
   if (text === "origin not allowed") {
     text += `: add ${location.origin} to allowed_origins in sys/config/cors`;
   }
-  return new ApiError(status, text);
+  return new ApiError(status, text, body);
 }

@@ -27,6 +27,13 @@ export function confirm(question) {
   return answer;
 }
 
+/** Answers the open question with no. */
+export function dismiss() {
+  dialog.close();
+  byId("dialog-title").replaceChildren();
+  byId("dialog-body").replaceChildren();
+}
+
 /** @param {Question} question @returns {Promise<boolean>} */
 function ask({ title, body, verb, isDestructive, isRefused = false }) {
   setText(byId("dialog-title"), title);

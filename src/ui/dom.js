@@ -31,6 +31,19 @@ export function create(tag, className, ...children) {
   return element;
 }
 
+/** A button that shows the error of its action in the notice. */
+export function createButton(/** @type {string} */ text, /** @type {() => unknown} */ act, className = "") {
+  const button = create("button", className, text);
+  button.addEventListener("click", async () => {
+    try {
+      await act();
+    } catch (error) {
+      notify(describe(error), "bad");
+    }
+  });
+  return button;
+}
+
 /** @param {Element} element @param {string} text */
 export function setText(element, text) {
   if (element.textContent !== text) element.textContent = text;

@@ -2,6 +2,7 @@
 
 import { byId } from "./dom.js";
 import * as download from "./download.js";
+import * as folders from "./folders.js";
 import * as graphs from "./graphs.js";
 import * as init from "./init.js";
 import * as join from "./join.js";
@@ -20,7 +21,7 @@ import * as views from "./views.js";
 
 const PANELS = [
   summary, init, unseal, join, session, members, download, restore, replication, views, timeline, graphs,
-  usage, schedules,
+  usage, schedules, folders,
 ];
 
 updates.addEventListener("change", () => {

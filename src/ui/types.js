@@ -120,6 +120,14 @@
  */
 
 /**
+ * @typedef {object} Version The metadata of one version of a KV secret.
+ * @property {number} version
+ * @property {string} created_time
+ * @property {string} deletion_time Empty, or a time that may be in the future.
+ * @property {boolean} destroyed
+ */
+
+/**
  * @typedef {object} Replication `sys/replication/dr/status`
  * @property {string} mode
  * @property {string} [state]

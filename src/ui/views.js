@@ -1,13 +1,15 @@
 // The navigation bar. The URL's fragment names the view, and the token decides which are offered.
 
 import { byId, show } from "./dom.js";
-import { isSignedIn, may, refresh } from "./state.js";
+import { mounts } from "./kv.js";
+import { isSignedIn, may, offersMembers, refresh } from "./state.js";
 import { offersDownload, offersRestore, offersSchedules, offersUsage } from "./state.js";
 
 /** @typedef {keyof typeof OFFERED} View */
 
 const OFFERED = {
   cluster: () => true,
+  secrets: () => mounts().length > 0,
   activity: () => may("read", "sys/metrics") || offersUsage(),
   backups: () => offersSchedules() || offersDownload() || offersRestore(),
 };
@@ -19,6 +21,7 @@ export function isInView(/** @type {View} */ view) {
 
 export function render() {
   show("views", isSignedIn());
+  show("tiles", !isSignedIn() || current() !== "secrets");
   for (const link of byId("views").querySelectorAll("a")) {
     const view = /** @type {View} */ (link.hash.slice(2));
     link.hidden = !OFFERED[view]();
@@ -28,7 +31,8 @@ export function render() {
 
 function current() {
   const named = Object.entries(OFFERED).find(([view]) => location.hash === `#/${view}`);
-  return named?.[1]() ? named[0] : "cluster";
+  if (named?.[1]()) return named[0];
+  return OFFERED.secrets() && !offersMembers() ? "secrets" : "cluster";
 }
 
 addEventListener("hashchange", refresh);

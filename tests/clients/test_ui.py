@@ -403,8 +403,11 @@ def test_usage_is_listed_by_mount(page, cluster):
 def test_narrow_dark_screen_needs_no_sideways_scrolling(page, browser, cluster):
     dark = [{"name": "prefers-color-scheme", "value": "dark"}]
     background = "getComputedStyle(document.body).backgroundColor"
-    page.open(cluster.nodes[0].address, cluster.root_token)
-    page.shows(row("node3"), "Healthy")
+    path = f"kv/{'long' * 30}"
+    call(cluster, "PUT", path, **{"key" * 30: "value" * 100})
+    page.open(cluster.nodes[0].address, cluster.root_token, "secrets")
+    page.submit("#path", path)
+    page.shows("#secret-title", path)
     light = browser.evaluate(background)
     try:
         browser.devtools("Emulation.setEmulatedMedia", features=dark)
@@ -412,8 +415,17 @@ def test_narrow_dark_screen_needs_no_sideways_scrolling(page, browser, cluster):
         for width in (1000, 360):
             size = {"width": width, "height": 1700, "deviceScaleFactor": 1, "mobile": False}
             browser.devtools("Emulation.setDeviceMetricsOverride", **size)
-            page.screenshot(f"dark-{width}")
-            assert browser.evaluate("document.documentElement.scrollWidth") <= width
+            for view, loaded in [
+                ("cluster", row("node3")),
+                ("activity", "#storage-rows tr"),
+                ("backups", "#restore"),
+                ("secrets", "#secret-rows tr"),
+            ]:
+                page.view(view)
+                page.await_usable(loaded)
+                browser.each("[aria-label^='Show:']", "e.click()")
+                page.screenshot(f"dark-{width}-{view}")
+                assert browser.evaluate("document.documentElement.scrollWidth") <= width, view
     finally:
         browser.devtools("Emulation.clearDeviceMetricsOverride")
         browser.devtools("Emulation.setEmulatedMedia", features=[])

@@ -1,0 +1,116 @@
+// The secrets view's list of mounts, folders and secrets.
+
+import { hasToken, statusOf } from "./api.js";
+import { dismiss } from "./dialog.js";
+import { byId, create, createButton, input, onSubmit, setText, show } from "./dom.js";
+import * as editor from "./editor.js";
+import { describe } from "./format.js";
+import { list, locate, mounts, PAGE_SIZE } from "./kv.js";
+import * as secret from "./secret.js";
+import { isRejected, isSignedIn } from "./state.js";
+import { isInView } from "./views.js";
+
+/** The path of the open folder. The empty path lists the mounts. */
+let folder = "";
+/** The last name listed. */
+let last = "";
+/** Counts requests, so that a late response cannot replace a newer list. */
+let round = 0;
+let wasShown = false;
+/** Whether the view may hold something that the token has read. */
+let isUsed = false;
+
+export function render() {
+  const isShown = show("secrets", isSignedIn() && isInView("secrets"));
+  if (isUsed && (!hasToken() || isRejected())) {
+    isUsed = false;
+    dismiss();
+    editor.close();
+    secret.close();
+    enter("");
+  } else if (isShown && !wasShown) {
+    isUsed = true;
+    browse(folder);
+  } else if (!isShown && wasShown) {
+    secret.hideValues();
+  }
+  wasShown = isShown;
+}
+
+onSubmit("path-form", () => go(input("path").value));
+byId("folder-more").addEventListener("click", async () => {
+  const next = byId("folder-list").children.length;
+  await extend();
+  byId("folder-list").children[next]?.querySelector("button")?.focus();
+});
+secret.changes.addEventListener("change", () => browse(folder));
+
+/** Opens a folder, or a secret and its folder. */
+async function go(/** @type {string} */ path) {
+  const place = path === "" ? undefined : locate(path);
+  if (!(await editor.leave())) return;
+  byId("path-form").querySelector(".error")?.replaceChildren();
+  secret.close();
+  if (!place || /(^|\/)$/.test(place.name)) {
+    byId("folder-path").focus();
+    await browse(place ? place.mount + place.name : "");
+    return;
+  }
+  const parent = path.slice(0, path.lastIndexOf("/") + 1);
+  await Promise.all([parent === folder || browse(parent), secret.open(place)]);
+  markOpen();
+}
+
+/** @param {string} path */
+async function browse(path) {
+  enter(path);
+  if (path !== "") return extend();
+  const rows = mounts().map((it) => item(it.mount, it.isVersioned ? "version 2" : "version 1"));
+  byId("folder-list").append(...rows);
+}
+
+/** Shows a folder's path with an empty list. */
+function enter(/** @type {string} */ path) {
+  [folder, last] = [path, ""];
+  round++;
+  input("path").value = path;
+  const mount = mounts().find((it) => path.startsWith(it.mount))?.mount ?? "";
+  const names = [mount, ...path.slice(mount.length).split(/(?<=\/)/)].filter(Boolean);
+  const links = names.map((name, at) => createButton(name, () => go(names.slice(0, at + 1).join(""))));
+  byId("folder-path").replaceChildren(createButton("Mounts", () => go("")), ...links);
+  byId("folder-list").replaceChildren();
+  setText(byId("folder-note"), "");
+  show("folder-more", false);
+}
+
+/** Appends the next page of names. */
+async function extend() {
+  const started = ++round;
+  try {
+    const names = await list(locate(folder), last);
+    if (started !== round) return;
+    last = names.at(-1) ?? last;
+    byId("folder-list").append(...names.map((name) => item(name)));
+    setText(byId("folder-note"), last === "" ? "This folder is empty." : "");
+    show("folder-more", names.length === PAGE_SIZE);
+    markOpen();
+  } catch (error) {
+    const denial = "The token may not list this folder. Enter a secret's path to open it.";
+    if (started === round) setText(byId("folder-note"), statusOf(error) === 403 ? denial : describe(error));
+  }
+}
+
+/** @param {string} name */
+function item(name, detail = "") {
+  const path = folder + name;
+  const button = createButton(name, () => go(path), name.endsWith("/") ? "folder" : "");
+  button.value = path;
+  if (detail) button.append(create("small", "", detail));
+  return create("li", "", button);
+}
+
+function markOpen() {
+  for (const button of byId("folder-list").querySelectorAll("button")) {
+    button.ariaCurrent = String(button.value === secret.path());
+  }
+}

@@ -1,0 +1,173 @@
+// One secret: its keys, its versions and its actions. A value enters the DOM only on request.
+
+/** @import { Place, Secret } from "./kv.js" */
+/** @import { Version } from "./types.js" */
+import { isUncertain } from "./api.js";
+import { confirm } from "./dialog.js";
+import { byId, create, createButton, createRow, notify, setText, show } from "./dom.js";
+import * as editor from "./editor.js";
+import { dateTime, reason } from "./format.js";
+import * as kv from "./kv.js";
+
+const MASK = "••••••••";
+
+/** Fires `change` after a write that may have added or removed a name. */
+export const changes = new EventTarget();
+
+/** @type {Secret | undefined} */
+let shown;
+/** Counts requests, so that a late response cannot replace a newer secret or outlive the token. */
+let round = 0;
+
+/** @param {Place} place @param {number} [version] */
+export async function open(place, version) {
+  const started = ++round;
+  const secret = await kv.load(place, version);
+  if (started === round) {
+    fill(secret);
+    if (!editor.isOpen()) byId("secret-title").focus();
+  }
+  return secret;
+}
+
+export function close() {
+  round++;
+  fill(undefined);
+}
+
+export function hideValues() {
+  fill(shown);
+}
+
+export function path() {
+  return shown ? shown.place.mount + shown.place.name : "";
+}
+
+/** @param {Secret | undefined} secret */
+function fill(secret) {
+  shown = secret;
+  show("secret-none", !show("secret", !!secret));
+  setText(byId("secret-title"), path());
+  setText(byId("secret-note"), secret ? note(secret) : "");
+  byId("secret-actions").replaceChildren(...(secret ? actions(secret) : []));
+  const rows = Object.entries(secret?.data ?? {}).map(([key, value]) => valueRow(key, value));
+  byId("secret-rows").replaceChildren(...rows);
+  show("secret-table", rows.length > 0);
+  const versions = secret?.versions.map((version) => versionRow(secret, version)) ?? [];
+  byId("versions-rows").replaceChildren(...versions);
+  show("versions", versions.length > 0);
+}
+
+/** @param {Secret} secret */
+function note(secret) {
+  const { data, isDenied, version, revision } = secret;
+  if (isDenied) return "The token may not read this secret's values.";
+  if (!data) return version ? `Version ${version} is ${stateOf(secret)}.` : "There is no secret here.";
+  if (!version) return "KV version 1 keeps no history.";
+  return `Version ${version}${version === revision ? "" : `. The current version is ${revision}`}.`;
+}
+
+/** The state of the version that was read. The server's clock decides it, where that is known. */
+function stateOf(/** @type {Secret} */ { data, isDenied, version, versions }) {
+  const entry = versions.find((it) => it.version === version);
+  if (data) return "live";
+  if (!entry) return isDenied ? "unknown" : "no longer kept";
+  if (entry.destroyed) return "destroyed";
+  return !isDenied || isDeleted(entry) ? "deleted" : "live";
+}
+
+/** @param {Version} version */
+function isDeleted({ deletion_time: time }) {
+  return Date.parse(time) <= Date.now();
+}
+
+/** @param {Secret} secret */
+function actions(secret) {
+  const { place, data, may, version, revision } = secret;
+  const state = stateOf(secret);
+  const isCurrent = !place.isVersioned || version === revision;
+  const exists = state === "live" || (state === "unknown" && !place.isVersioned);
+  let verb = revision === 0 ? "Create" : "Write new data";
+  if (data) verb = isCurrent ? "Edit" : "Edit as a new version";
+  const edit = () => editor.edit(secret, () => reload(place));
+  return [
+    may.write && createButton(verb, edit, "primary"),
+    exists && (may.deleteOld || (may.delete && isCurrent)) && createButton("Delete", () => remove(secret)),
+    state === "deleted" && may.undelete && createButton("Undelete", () => undelete(secret)),
+  ].filter((button) => button !== false);
+}
+
+/** @param {string} key @param {unknown} value */
+function valueRow(key, value) {
+  const text = typeof value === "string" ? value : JSON.stringify(value, null, 2);
+  const cell = create("code", "", MASK);
+  let isVisible = false;
+  const toggle = createButton("Show", () => {
+    isVisible = !isVisible;
+    setText(cell, isVisible ? text : MASK);
+    setText(toggle, isVisible ? "Hide" : "Show");
+    toggle.ariaLabel = `${toggle.textContent}: ${key}`;
+  });
+  const copy = createButton("Copy", async () => {
+    await navigator.clipboard.writeText(text);
+    notify(`Copied the value of ${key}.`, "good");
+  });
+  [toggle.ariaLabel, copy.ariaLabel] = [`Show: ${key}`, `Copy: ${key}`];
+  // Browsers offer the clipboard only over TLS and on loopback.
+  copy.hidden = !isSecureContext;
+  return createRow(key, cell, create("div", "buttons", toggle, copy));
+}
+
+/** @param {Secret} secret @param {Version} entry */
+function versionRow(secret, entry) {
+  const { version, created_time: created, deletion_time: deletion } = entry;
+  const button = createButton(`Version ${version}`, () =>
+    open(secret.place, version === secret.revision ? undefined : version));
+  button.ariaCurrent = String(version === secret.version);
+  const state = create("span", "");
+  if (version === secret.revision) state.append(create("span", "badge", "current"), " ");
+  if (entry.destroyed) state.append(create("span", "badge bad", "destroyed"));
+  else if (isDeleted(entry)) state.append(create("span", "badge warn", "deleted"));
+  else if (deletion) state.append(create("small", "", `until ${dateTime(deletion)}`));
+  return createRow(button, dateTime(created), state);
+}
+
+/** @param {Secret} secret */
+async function remove(secret) {
+  const effect = secret.place.isVersioned
+    ? "Clients can no longer read this version. It can be undeleted."
+    : "KV version 1 keeps no history, so only a snapshot can bring it back.";
+  const question = { title: `Delete ${nameOf(secret)}?`, body: [create("p", "", effect)] };
+  if (await confirm({ ...question, verb: "Delete", isDestructive: true })) {
+    await change(secret, kv.remove, "Deleted");
+  }
+}
+
+/** @param {Secret} secret */
+function undelete(secret) {
+  return change(secret, kv.undelete, "Undeleted");
+}
+
+/** @param {Secret} secret @param {(secret: Secret) => Promise<void>} request @param {string} done */
+async function change(secret, request, done) {
+  try {
+    await request(secret);
+    notify(`${done} ${nameOf(secret)}.`, "good");
+  } catch (error) {
+    const outcome = isUncertain(error) ? "The outcome is unknown" : "Nothing was changed";
+    notify(`${outcome}: ${reason(error)}.`, "bad");
+  }
+  if (shown !== secret) return;
+  await reload(secret.place, secret.version === secret.revision ? undefined : secret.version);
+}
+
+/** @param {Place} place @param {number} [version] */
+function reload(place, version) {
+  changes.dispatchEvent(new Event("change"));
+  return open(place, version);
+}
+
+/** @param {Secret} secret */
+function nameOf({ place, version }) {
+  return `${version ? `version ${version} of ` : ""}${place.mount}${place.name}`;
+}
