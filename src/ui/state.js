@@ -111,7 +111,8 @@ export function offersDownload() {
 }
 
 export function offersSchedules() {
-  return offersSnapshots() && may("list", "sys/storage/raft/snapshot-auto/config/");
+  const path = "sys/storage/raft/snapshot-auto/config/";
+  return offersSnapshots() && may("list", path) && may("sudo", path);
 }
 
 export function offersRestore() {

@@ -19,7 +19,7 @@ import replicas
 import requests
 from browsers import ENTER, ESCAPE, TAB
 from conftest import running
-from servers import Cluster, free_port, program_of
+from servers import REPOSITORY, Cluster, free_port, program_of
 from test_point_in_time import archive, await_windows, local
 from test_repairs import spoil_log
 from waiting import await_that
@@ -500,7 +500,9 @@ def test_restore_to_a_time(page, browser, fresh_cluster, tmp_path):
     cluster = with_ui(fresh_cluster(1, formed=False)).form(1, 1)
     cluster.mount_kv()
     browser.devtools("Emulation.setTimezoneOverride", timezoneId="Asia/Kolkata")
-    page.open(cluster.nodes[0].address, cluster.root_token, "backups")
+    manual = (REPOSITORY / "docs/operating/ui.md").read_text()
+    token = token_with(cluster, re.search(r"(?s)```hcl\n(.*?)```", manual)[1])
+    page.open(cluster.nodes[0].address, token, "backups")
     page.shows("#schedules", "No snapshots are scheduled")
     assert page.text("#restore-choice") == ""
 
