@@ -1,15 +1,18 @@
 //! `holdfast wal dump|verify|repair DIR`: the log of a server that is not
 //! running. Nothing but `repair` writes, and that only what loses nothing.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
-use holdfast_cluster::node::{DataDirectory, log_owner};
+use holdfast_cluster::node::{DataDirectory, former_name, log_owner, node_number};
+use holdfast_consensus::types::{member_names, with_names};
 
 use super::ending::Ending;
-use crate::types::{EntryPayload, HardState};
+use crate::snapshot::SnapshotReader;
+use crate::types::{EntryPayload, HardState, Membership, NodeId};
 use crate::wal::format::{
     BatchHeader, CONTINUES, Identity, MARK, RESET, RecordHeader, SEAL, SEG_START, SegmentHeader,
     TRUNC,
@@ -44,23 +47,63 @@ pub(super) fn run(command: &WalCommand) -> anyhow::Result<Ending> {
     let (WalCommand::Dump(at) | WalCommand::Verify(at) | WalCommand::Repair(at)) = command;
     super::foreign::check_data_directory(&at.path)?;
     let directory = DataDirectory::lock(&at.path)?;
+    let names = Names::read(&directory, &at.path);
     match command {
-        WalCommand::Dump(_) => dump(&directory),
-        WalCommand::Verify(_) => verify(&directory, &at.path),
-        WalCommand::Repair(_) => repair(&directory, &at.path),
+        WalCommand::Dump(_) => dump(&directory, &names),
+        WalCommand::Verify(_) => verify(&directory, &at.path, &names),
+        WalCommand::Repair(_) => repair(&directory, &at.path, &names),
     }
 }
 
-fn dump(directory: &DataDirectory) -> anyhow::Result<Ending> {
+/// The `node_id`s that a directory records. Headers of the WAL hold only their hashes.
+struct Names(BTreeMap<NodeId, String>);
+
+impl Names {
+    /// Skips what it cannot read: the command itself reports that.
+    fn read(directory: &DataDirectory, path: &std::path::Path) -> Self {
+        let own = directory
+            .node_name()
+            .into_iter()
+            .chain(former_name(directory));
+        let mut names: BTreeMap<_, _> = own.map(|it| (node_number(it), it.to_owned())).collect();
+        let mut add = |membership: &Membership| {
+            names.extend(member_names(membership).map(|(id, name)| (id, name.to_owned())));
+        };
+        // Opening the snapshot directory as a server does would quarantine and delete files.
+        let (disk, snapshots) = (&**directory.disk(), path.join("snapshots"));
+        for name in disk.list(&snapshots).unwrap_or_default() {
+            let path = snapshots.join(name);
+            if let Ok(Ok(reader)) = disk.open(&path).map(|it| SnapshotReader::open(it, &path)) {
+                add(&reader.info().meta.membership);
+            }
+        }
+        let _ = survey(disk, &directory.wal(), None, &mut |seen| {
+            if let Seen::Entry { header, payload } = seen
+                && let Ok(EntryPayload::Membership(membership)) =
+                    crate::codec::decode_payload(header.kind, payload)
+            {
+                add(&membership);
+            }
+        });
+        Self(names)
+    }
+
+    fn applied_to(&self, shown: &impl ToString) -> String {
+        let names = self.0.iter().map(|(id, name)| (*id, name.as_str()));
+        with_names(&shown.to_string(), names)
+    }
+}
+
+fn dump(directory: &DataDirectory, names: &Names) -> anyhow::Result<Ending> {
     let mut output = io::BufWriter::new(io::stdout().lock());
     let mut broken_pipe = None;
     let found = look(directory, &mut |seen| {
         if broken_pipe.is_none() {
-            broken_pipe = print_seen(&mut output, seen).err();
+            broken_pipe = print_seen(&mut output, seen, names).err();
         }
     })?;
     if broken_pipe.is_none() {
-        broken_pipe = writeln!(output, "\n{}", found.outcome)
+        broken_pipe = writeln!(output, "\n{}", names.applied_to(&found.outcome))
             .and_then(|()| output.flush())
             .err();
     }
@@ -73,19 +116,27 @@ fn dump(directory: &DataDirectory) -> anyhow::Result<Ending> {
     }
 }
 
-fn verify(directory: &DataDirectory, path: &std::path::Path) -> anyhow::Result<Ending> {
+fn verify(
+    directory: &DataDirectory,
+    path: &std::path::Path,
+    names: &Names,
+) -> anyhow::Result<Ending> {
     let found = look(directory, &mut |_| {})?;
-    print_summary(&found);
+    print_summary(&found, names);
     if let Some(advice) = advice(directory, path, &found) {
         println!("\n{advice}");
     }
     ending(&found)
 }
 
-fn repair(directory: &DataDirectory, path: &std::path::Path) -> anyhow::Result<Ending> {
+fn repair(
+    directory: &DataDirectory,
+    path: &std::path::Path,
+    names: &Names,
+) -> anyhow::Result<Ending> {
     let found = look(directory, &mut |_| {})?;
     if !matches!(found.outcome, Outcome::Clean | Outcome::TornTail { .. }) {
-        print_summary(&found);
+        print_summary(&found, names);
         if let Some(advice) = advice(directory, path, &found) {
             println!("\nNothing was changed. {advice}");
         }
@@ -109,7 +160,7 @@ fn repair(directory: &DataDirectory, path: &std::path::Path) -> anyhow::Result<E
         println!("nothing to repair");
     }
     let after = look(directory, &mut |_| {})?;
-    print_summary(&after);
+    print_summary(&after, names);
     ending(&after)
 }
 
@@ -165,15 +216,15 @@ fn advice(directory: &DataDirectory, path: &std::path::Path, found: &Survey) -> 
     }
 }
 
-fn print_summary(found: &Survey) {
-    println!("log        {}", found.outcome);
+fn print_summary(found: &Survey, names: &Names) {
+    println!("log        {}", names.applied_to(&found.outcome));
     if let Some(identity) = &found.identity {
-        println!("belongs to {identity}");
+        println!("belongs to {}", names.applied_to(identity));
     }
     if let Some((first, last)) = found.entries {
         println!("entries    {first} to {last}");
     }
-    println!("state      {}", state(&found.hard_state));
+    println!("state      {}", state(&found.hard_state, names));
     println!(
         "files      {} segments, {} batches",
         found.segment_count, found.batch_count
@@ -189,19 +240,19 @@ fn print_summary(found: &Survey) {
     }
 }
 
-fn print_seen(output: &mut impl Write, seen: &Seen<'_>) -> io::Result<()> {
+fn print_seen(output: &mut impl Write, seen: &Seen<'_>, names: &Names) -> io::Result<()> {
     match seen {
-        Seen::Segment { header, is_doubled } => print_segment(output, header, *is_doubled),
+        Seen::Segment { header, is_doubled } => print_segment(output, header, *is_doubled, names),
         Seen::NoHeader { sequence } => {
             writeln!(
                 output,
                 "segment {sequence}: missing, or without a readable header"
             )
         }
-        Seen::Batch { offset, header } => print_batch(output, *offset, header),
+        Seen::Batch { offset, header } => print_batch(output, *offset, header, names),
         Seen::Entry { header, payload } => print_entry(output, header, payload),
         Seen::Flaw(damage) => writeln!(output, "  CORRUPT {damage}"),
-        Seen::Cut => writeln!(output, "  CUT: nothing from here on was acknowledged"),
+        Seen::Cut => writeln!(output, "  TORN TAIL: nothing from here on was acknowledged"),
     }
 }
 
@@ -209,6 +260,7 @@ fn print_segment(
     output: &mut impl Write,
     header: &SegmentHeader,
     is_doubled: bool,
+    names: &Names,
 ) -> io::Result<()> {
     writeln!(
         output,
@@ -217,12 +269,17 @@ fn print_segment(
         header.base_lsn,
         header.segment_bytes,
         header.salt,
-        state(&header.hard_state),
+        state(&header.hard_state, names),
         if is_doubled { "" } else { " (one header lost)" },
     )
 }
 
-fn print_batch(output: &mut impl Write, offset: u64, header: &BatchHeader) -> io::Result<()> {
+fn print_batch(
+    output: &mut impl Write,
+    offset: u64,
+    header: &BatchHeader,
+    names: &Names,
+) -> io::Result<()> {
     const NAMES: [(u16, &str); 6] = [
         (SEG_START, "START"),
         (TRUNC, "TRUNC"),
@@ -245,11 +302,11 @@ fn print_batch(output: &mut impl Write, offset: u64, header: &BatchHeader) -> io
     }
     write!(
         output,
-        " after {} ({}) promises {:?} state {}",
+        " after {} ({}) synced {:?} state {}",
         header.prev_index,
         header.prev_term,
         header.synced_lsn,
-        state(&header.hard_state)
+        state(&header.hard_state, names)
     )?;
     for (flag, name) in NAMES {
         if header.has(flag) {
@@ -273,10 +330,12 @@ fn print_entry(output: &mut impl Write, header: &RecordHeader, payload: &[u8]) -
     )
 }
 
-fn state(state: &HardState) -> String {
-    let vote = state
-        .vote
-        .map_or("nobody".to_owned(), |vote| vote.to_string());
+fn state(state: &HardState, names: &Names) -> String {
+    let vote = match state.vote.map(|vote| names.0.get(&vote).ok_or(vote)) {
+        Some(Ok(name)) => format!("{name:?}"),
+        Some(Err(vote)) => format!("an unknown node (raft id {vote})"),
+        None => "no node".to_owned(),
+    };
     format!(
         "term {} voted for {vote} committed {}",
         state.term, state.commit_index

@@ -138,8 +138,8 @@ impl<D: Dial> Client<D> {
         *connection = None;
         let stream = tokio::time::timeout(DIAL_TIME_MAX, self.dial.dial())
             .await
-            .map_err(|_| not_sent(format!("dial {active}: timed out")))?
-            .map_err(|error| not_sent(format!("dial {active}: {error}")))?;
+            .map_err(|_| not_sent("the connection attempt timed out".into()))?
+            .map_err(|error| not_sent(error.to_string()))?;
         let (sender, driver) = http2::Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
             .keep_alive_interval(PING_INTERVAL)
@@ -149,7 +149,7 @@ impl<D: Dial> Client<D> {
             .initial_connection_window_size(WINDOWS_BYTES)
             .handshake(TokioIo::new(stream))
             .await
-            .map_err(|error| not_sent(format!("greet {active}: {error}")))?;
+            .map_err(|error| not_sent(format!("HTTP/2 handshake failed: {error}")))?;
         tokio::spawn(async move {
             if let Err(error) = driver.await {
                 tracing::debug!(%error, "forwarding connection ended");

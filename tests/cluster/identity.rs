@@ -104,7 +104,8 @@ async fn directory_restored_from_a_backup_neither_votes_nor_acknowledges() {
     let (twin, words) = add_twin(&mut cluster, original, home);
     cluster.restart(twin).await;
     // As old, or as a second run of one start: whichever peer judges first.
-    refused(&words, &["peer", "reported: the data directory of"]).await;
+    let reporter = format!("n{} reported: the data directory of", leader + 1);
+    refused(&words, &[&reporter]).await;
     cluster.down(twin).await;
     cluster.restart(original).await;
     cluster.write("after", "1").await;

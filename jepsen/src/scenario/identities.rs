@@ -127,7 +127,7 @@ async fn copied_while_the_original_runs(
     findings.check_line(
         "the leader logs it",
         &bed.nodes[leader].process().log(),
-        &["peer refused", "in use twice", "is still responding"],
+        &["refused a peer", "in use twice", "is still responding"],
     );
     Ok(())
 }
@@ -239,7 +239,7 @@ async fn removed_while_away(
         &[
             "refused by a peer",
             "not a member",
-            "membership committed at log position",
+            "membership committed at log index",
         ],
     );
     findings.check_line(

@@ -80,7 +80,7 @@ impl Report {
         let directory = DataDirectory::lock(path)?;
         if let Some(index) = directory.removed_at() {
             bail!(
-                "this node was removed from its cluster at log position {index}: leave it out of \
+                "this node was removed from its cluster at log index {index}: leave it out of \
                  the recovery"
             );
         }
@@ -102,14 +102,7 @@ impl Report {
         let mut log = Log::default();
         let found = survey(disk, &wal, expected, &mut |seen| log.see(seen))
             .context("failed to read log")?;
-        match &found.outcome {
-            Outcome::Clean | Outcome::TornTail { .. } => {}
-            outcome => bail!(
-                "the log is {outcome}: see holdfast wal verify. Leave this node out; or, if the \
-                 others may lack what it holds, add it to their raft/peers.json by hand: it is \
-                 then repaired from the servers named there"
-            ),
-        }
+        check_usable(&found.outcome)?;
         if let Some(flaw) = log.flaw {
             return Err(flaw);
         }
@@ -225,6 +218,22 @@ impl Log {
             let membership = Arc::clone(&meta.membership);
             self.memberships.insert(place, (index, membership));
         }
+    }
+}
+
+/// Fails, with advice, for a log that a recovery cannot start from.
+fn check_usable(outcome: &Outcome) -> anyhow::Result<()> {
+    match outcome {
+        Outcome::Clean | Outcome::TornTail { .. } => Ok(()),
+        Outcome::Foreign { .. } => bail!(
+            "the log belongs to another data directory: see holdfast wal verify. Leave this \
+                 node out"
+        ),
+        outcome => bail!(
+            "the log is {outcome}: see holdfast wal verify. Leave this node out; or, if the \
+                 others may lack what it holds, add it to their raft/peers.json by hand: it is \
+                 then repaired from the servers named there"
+        ),
     }
 }
 

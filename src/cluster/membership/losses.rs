@@ -1,7 +1,7 @@
 //! What a leader tells its operator about voters that are gone: once when it
 //! is noticed, with what to do, and once when they are back.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use super::autopilot::{AutopilotConfig, Stability};
 use super::forecast::forecast;
@@ -10,7 +10,7 @@ use crate::types::{Millis, NodeId};
 
 /// The voters reported missing.
 #[derive(Clone, Debug, Default)]
-pub struct Losses(BTreeSet<NodeId>);
+pub struct Losses(BTreeMap<NodeId, String>);
 
 /// A line for the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,17 +34,13 @@ impl Losses {
             self.0.clear();
             return Vec::new();
         };
-        let name = |id: &NodeId| {
-            let member = status.membership.members.get(id);
-            member.map_or_else(|| id.to_string(), |member| member.name.clone())
-        };
+        let named = |id: &NodeId| Some((*id, status.membership.members.get(id)?.name.clone()));
         let voters = status.membership.voters.iter();
         let lost = voters.filter(|id| memory.has_failed(now, config, **id));
-        let lost: BTreeSet<NodeId> = lost.copied().collect();
+        let lost: BTreeMap<NodeId, String> = lost.filter_map(named).collect();
         let quorum = forecast(now, leader, status, &[]).before;
         let mut notices = Vec::new();
-        for id in lost.difference(&self.0) {
-            let name = name(id);
+        for (_, name) in lost.iter().filter(|(id, _)| !self.0.contains_key(id)) {
             notices.push(Notice::Lost(format!(
                 "voter {name} has not responded for {}: {} of {} voters are in contact, {} more \
                  may fail; if it is permanently lost, run: holdfast operator raft remove-peer {name}",
@@ -54,12 +50,12 @@ impl Losses {
                 quorum.failure_tolerance(),
             )));
         }
-        for id in self.0.difference(&lost) {
+        for (id, name) in self.0.iter().filter(|(id, _)| !lost.contains_key(id)) {
             let how = match status.membership.voters.contains(id) {
                 true => "is responding again",
                 false => "is no longer a voter",
             };
-            notices.push(Notice::Over(format!("{} {how}", name(id))));
+            notices.push(Notice::Over(format!("{name} {how}")));
         }
         self.0 = lost;
         notices

@@ -36,16 +36,16 @@ pub enum Refuser {
 #[derive(Debug, thiserror::Error)]
 pub enum DialError {
     /// Neither the membership nor a greeting named an address.
-    #[error("dial {0}: its address is not known")]
+    #[error("the address of node {0} is not known")]
     NoAddress(NodeId),
     /// This node is sealed.
-    #[error("dial {address}: no raft TLS keyring is loaded")]
+    #[error("cannot connect to {address}: no raft TLS keyring is loaded")]
     NoKeyring {
         /// Where.
         address: String,
     },
     /// The name does not resolve.
-    #[error("resolve {address}")]
+    #[error("failed to resolve {address}")]
     Resolve {
         /// The name.
         address: String,
@@ -73,7 +73,7 @@ pub enum DialError {
         source: io::Error,
     },
     /// One side refused the other.
-    #[error("greet {address}")]
+    #[error("peer handshake with {address} failed")]
     Greeting {
         /// Where.
         address: String,
@@ -218,6 +218,7 @@ impl Shared {
     ) -> Result<Hello, GreetingError> {
         hello::send_hello(stream, &self.own_hello()).await?;
         let theirs = hello::receive_hello(stream).await?;
+        self.names.note(theirs.node, &theirs.name);
         let verdict = if peer.is_none_or(|peer| peer == theirs.node) {
             self.meet_while_there(stream, before, &theirs).await?
         } else {
@@ -235,6 +236,7 @@ impl Shared {
         before: &Picture,
     ) -> Result<Hello, GreetingError> {
         let theirs = hello::receive_hello(stream).await?;
+        self.names.note(theirs.node, &theirs.name);
         let verdict = match self.meet_while_there(stream, before, &theirs).await? {
             Ok(()) => self.handler.accept(&theirs, service),
             refused => refused,

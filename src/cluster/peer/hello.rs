@@ -119,7 +119,7 @@ pub enum Goodbye {
         proof: Option<MembershipProof>,
     },
     /// The one who answered is not the one who was called.
-    #[error("the address belongs to {found}, not to the node that was dialed")]
+    #[error("the address belongs to node {found}, not to the node that was dialed")]
     WrongNode {
         /// Who answered.
         found: NodeId,
@@ -218,7 +218,7 @@ impl Goodbye {
 fn proved(proof: Option<&MembershipProof>) -> String {
     proof.map_or_else(String::new, |proof| {
         format!(
-            ": the membership committed at log position {} does not name it",
+            ": the membership committed at log index {} does not name it",
             proof.index
         )
     })
@@ -228,7 +228,7 @@ fn proved(proof: Option<&MembershipProof>) -> String {
 #[derive(Debug, thiserror::Error)]
 pub enum GreetingError {
     /// This side refused the other.
-    #[error("peer {name} refused: {goodbye}")]
+    #[error("refused peer {name}: {goodbye}")]
     Refused {
         /// What the other calls itself.
         name: Printable,
@@ -236,7 +236,7 @@ pub enum GreetingError {
         goodbye: Goodbye,
     },
     /// The other side refused this one.
-    #[error("peer refused this node: {0}")]
+    #[error("the peer refused this node: {0}")]
     RefusedByPeer(Goodbye),
     /// Something other than a greeting arrived.
     #[error("expected a handshake, got {0:?}")]
@@ -365,7 +365,7 @@ where
         .map_err(GreetingError::Frame)?;
     match frame.kind {
         FrameKind::Hello => {
-            codec::decode("greeting", &frame.payload).map_err(GreetingError::Malformed)
+            codec::decode("handshake", &frame.payload).map_err(GreetingError::Malformed)
         }
         FrameKind::Goodbye => Err(GreetingError::RefusedByPeer(decode_goodbye(&frame.payload))),
         other => Err(GreetingError::Unexpected(other)),

@@ -314,7 +314,7 @@ pub(super) async fn answer(
             stream.shutdown().await?;
         }
         return Err(io::Error::other(
-            "asked for the keyring without the unseal key",
+            "the client requested the keyring without proof of the unseal key",
         ));
     };
     let position = loaded.keys.as_of.0.to_le_bytes();

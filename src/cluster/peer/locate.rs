@@ -59,11 +59,13 @@ async fn probe(shared: &Arc<Shared>, address: &str) {
     match shared.dial_at(None, Service::Forward, address).await {
         Ok((_, hello)) => shared.learn(hello.node, &hello.cluster_address),
         Err(error) => {
-            tracing::debug!(address, error = %chain(&error), "probe found no member");
+            tracing::debug!(address, error = %shared.names.applied_to(&chain(&error)),
+                "probe found no member");
             if inquiry::is_about_keys(&error) {
                 shared.keyring_doubt.notify_one();
             }
             if let Some((goodbye, refuser)) = error.goodbye() {
+                shared.names.note_address(UNKNOWN, address);
                 shared.handler.refused(UNKNOWN, goodbye, refuser);
             }
         }

@@ -27,6 +27,7 @@ mod lines;
 #[doc(hidden)]
 pub mod link;
 mod locate;
+mod names;
 mod outgoing;
 mod pong;
 mod queue;
@@ -42,6 +43,7 @@ pub use address::{AddressError, check_advertised, check_beside};
 pub use dial::{DialError, PeerStream, Refuser, vouches_for_words};
 pub use hello::{DurableEnd, Goodbye, GreetingError, Hello, MembershipProof, Run};
 pub(crate) use inquiry::request_notice;
+pub(crate) use names::PeerNames;
 pub(crate) use queue::Rejection;
 pub use snapshot::{
     SinkError, SnapshotId, SnapshotOffer, SnapshotSink, SnapshotSource, SourceError,

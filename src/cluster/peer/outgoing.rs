@@ -21,6 +21,7 @@ use super::frame::{self, FrameError, FrameKind, PAYLOAD_BYTES_MAX};
 use super::hello::{Goodbye, Hello, Printable, decode_goodbye};
 use super::inquiry;
 use super::lines::Line;
+use super::names::PeerNames;
 use super::pong::Pong;
 use super::queue::{Letter, Peer, Rejection};
 use super::shared::Shared;
@@ -79,7 +80,8 @@ async fn call_forever(shared: &Arc<Shared>, peer: &Peer, queue: &mut mpsc::Recei
         };
         match dialled {
             Ok((stream, hello)) => {
-                tracing::debug!(peer = %peer.id, version = %Printable::new(&hello.version), "connected to peer");
+                tracing::debug!(peer = %shared.names.of(peer.id),
+                    version = %Printable::new(&hello.version), "connected to peer");
                 note_success(peer);
                 let started = Instant::now();
                 let line = shared
@@ -92,7 +94,8 @@ async fn call_forever(shared: &Arc<Shared>, peer: &Peer, queue: &mut mpsc::Recei
                     }
                     end => end,
                 };
-                tracing::debug!(peer = %peer.id, %end, "connection to peer ended");
+                tracing::debug!(peer = %shared.names.of(peer.id), reason = %chain(&end),
+                    "connection to peer ended");
                 note_failure(peer, &end);
                 if let CallEnd::Goodbye(goodbye) = &end {
                     is_lasting = goodbye.is_lasting();
@@ -105,7 +108,8 @@ async fn call_forever(shared: &Arc<Shared>, peer: &Peer, queue: &mut mpsc::Recei
                 }
             }
             Err(error) => {
-                tracing::debug!(peer = %peer.id, error = %chain(&error), "failed to connect to peer");
+                tracing::debug!(peer = %shared.names.of(peer.id),
+                    error = %shared.names.applied_to(&chain(&error)), "failed to connect to peer");
                 note_failure(peer, &error);
                 peer.status().rejection = rejection(&error);
                 if let Some((goodbye, refuser)) = error.goodbye() {
@@ -198,7 +202,9 @@ async fn succeed(
         match shared.dial(peer.id, Service::Raft).await {
             Ok(connected) => return connected,
             Err(error) => {
-                tracing::debug!(peer = %peer.id, error = %chain(&error), "failed to reconnect to peer with the new TLS key");
+                tracing::debug!(peer = %shared.names.of(peer.id),
+                    error = %shared.names.applied_to(&chain(&error)),
+                    "failed to reconnect to peer with the new TLS key");
             }
         }
         sleep(backoff.pause(jitter())).await;
@@ -227,7 +233,7 @@ async fn converse(
             () = peer.hang_up.notified() => return CallEnd::HungUp,
             () = line.cut.cancelled() => return CallEnd::Succeeded,
             Some(message) = queue.recv() => {
-                send_queued(&mut writer, peer, message, queue, timing.liveness).await
+                send_queued(&mut writer, &shared.names, peer, message, queue, timing.liveness).await
             }
             _ = ticks.tick() => {
                 if pulse.silence() > Some(timing.liveness) {
@@ -246,6 +252,7 @@ async fn converse(
 /// Writes `first` and what is queued behind it, then flushes once.
 async fn send_queued<W: AsyncWrite + Unpin>(
     writer: &mut BufWriter<W>,
+    names: &PeerNames,
     peer: &Peer,
     first: Letter,
     queue: &mut mpsc::Receiver<Letter>,
@@ -266,7 +273,8 @@ async fn send_queued<W: AsyncWrite + Unpin>(
             write_patiently(writer, &payload, patience).await?;
             peer.count_sent();
         } else {
-            tracing::error!(peer = %peer.id, bytes = payload.len(), "message too large, dropped");
+            tracing::error!(peer = %names.of(peer.id), bytes = payload.len(),
+                "dropped a message that exceeds the frame size limit");
             peer.count_dropped();
         }
         turn += payload.len();

@@ -15,6 +15,7 @@ use super::arrival::ArrivalBoard;
 use super::handshakes::{Complaints, Handshakes};
 use super::hello::{Goodbye, Hello, MembershipProof, Roll, judge};
 use super::lines::{Line, Lines};
+use super::names::PeerNames;
 use super::outgoing;
 use super::queue::Peer;
 use super::tls::PeerTls;
@@ -26,6 +27,7 @@ pub(super) struct Shared {
     pub(super) options: TransportOptions,
     pub(super) tls: Arc<PeerTls>,
     pub(super) handler: Arc<dyn Handler>,
+    pub(super) names: PeerNames,
     pub(super) book: ArcSwap<AddressBook>,
     /// Unverified addresses at which members may be.
     pub(super) hints: ArcSwap<BTreeSet<String>>,
@@ -69,7 +71,9 @@ impl Shared {
         own: Hello,
         tls: Arc<PeerTls>,
         handler: Arc<dyn Handler>,
+        names: PeerNames,
     ) -> Arc<Self> {
+        names.note(own.node, &own.name);
         let stop = CancellationToken::new();
         Arc::new(Self {
             handshakes: Handshakes::new(options.handshakes_max),
@@ -84,6 +88,7 @@ impl Shared {
             options,
             tls,
             handler,
+            names,
             book: ArcSwap::default(),
             hints: ArcSwap::default(),
             peers: ArcSwap::default(),
@@ -117,6 +122,9 @@ impl Shared {
         index: LogIndex,
         members: BTreeMap<NodeId, Member>,
     ) {
+        for (id, member) in &members {
+            self.names.note(*id, &member.name);
+        }
         self.change_book(|book| {
             book.set_members(index, members);
             true
@@ -189,6 +197,7 @@ impl Shared {
     }
 
     pub(super) fn learn(self: &Arc<Self>, id: NodeId, address: &str) {
+        self.names.note_address(id, address);
         self.change_book(|book| book.learn(id, address));
         if let Some(peer) = self.peers.load().get(&id) {
             peer.wake();

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use holdfast_formats::error::chain;
 use tokio::io::{AsyncReadExt, ReadHalf, WriteHalf};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{MissedTickBehavior, interval, timeout};
@@ -13,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::dial::PeerStream;
 use super::frame::{self, FrameError, FrameKind};
-use super::hello::{Goodbye, Hello, send, send_goodbye};
+use super::hello::{Goodbye, Hello, Printable, send, send_goodbye};
 use super::shared::Shared;
 use super::snapshot::{
     CHUNK_BYTES, CHUNKS_IN_FLIGHT, OFFER_BYTES_MAX, SinkError, SnapshotOffer, SnapshotSink,
@@ -35,10 +36,11 @@ pub(super) async fn receive(shared: &Arc<Shared>, stream: PeerStream, hello: &He
         () = stop.cancelled() => Err(StreamEnd::Said(Goodbye::Superseded)),
         outcome = exchange(shared, &mut reader, &mut writer, hello) => outcome,
     };
+    let peer = Printable::new(&hello.name);
     match outcome {
-        Ok(()) => tracing::info!(peer = %hello.node, "snapshot received and staged"),
+        Ok(()) => tracing::info!(%peer, "snapshot received and staged"),
         Err(StreamEnd::Said(goodbye)) => {
-            tracing::info!(peer = %hello.node, %goodbye, "failed to receive snapshot");
+            tracing::info!(%peer, reason = %goodbye, "failed to receive snapshot");
             let parting = async {
                 send_goodbye(&mut writer, &goodbye).await;
                 drain(&mut reader).await;
@@ -46,7 +48,7 @@ pub(super) async fn receive(shared: &Arc<Shared>, stream: PeerStream, hello: &He
             let _ = timeout(PARTING, parting).await;
         }
         Err(StreamEnd::Lost(error)) => {
-            tracing::info!(peer = %hello.node, %error, "snapshot stream was interrupted");
+            tracing::info!(%peer, error = chain(&error), "snapshot stream was interrupted");
         }
     }
 }
@@ -190,7 +192,7 @@ async fn open_sink(
                 }
             }
             Ok(_) => {
-                let error = SinkError("more is held than was offered".to_owned());
+                let error = SinkError("the partial file exceeds the offered size".to_owned());
                 let _ = opened_sender.send(Err(error));
             }
             Err(error) => {
@@ -210,7 +212,7 @@ async fn open_sink(
 }
 
 fn thread_died() -> SinkError {
-    SinkError("the thread that writes the snapshot died".to_owned())
+    SinkError("the snapshot writer thread stopped unexpectedly".to_owned())
 }
 
 /// The asynchronous end of a sink that lives on a blocking thread.
@@ -266,7 +268,7 @@ fn write_chunks(
         match piece {
             Piece::Chunk(payload) => {
                 let (offset, bytes) = decode_chunk(&payload)
-                    .ok_or_else(|| SinkError("a chunk without an offset".to_owned()))?;
+                    .ok_or_else(|| SinkError("a chunk has no offset".to_owned()))?;
                 sink.append(offset, bytes)?;
                 progress.store(offset + bytes.len() as u64, Ordering::Relaxed);
             }
@@ -294,9 +296,9 @@ async fn take_chunks(
             FrameKind::SnapshotChunk => {
                 let (offset, length) = decode_chunk(&frame.payload)
                     .map(|(offset, bytes)| (offset, bytes.len() as u64))
-                    .ok_or_else(|| protocol("a chunk without an offset"))?;
+                    .ok_or_else(|| protocol("a chunk has no offset"))?;
                 if offset != expected || length == 0 || bytes - expected < length {
-                    return Err(protocol("a chunk that does not follow the last"));
+                    return Err(protocol("a chunk has an unexpected offset or length"));
                 }
                 expected += length;
                 staging.push(Piece::Chunk(frame.payload)).await?;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_formats::error::chain;
 use tokio::io::{AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -167,7 +168,8 @@ async fn send_resuming(
         if !error.is_worth_retrying() || FRUITLESS_ATTEMPTS_MAX <= fruitless {
             return Err(error);
         }
-        tracing::debug!(%peer, %error, "snapshot stream was interrupted, resuming");
+        let error = shared.names.applied_to(&chain(&error));
+        tracing::debug!(%error, "snapshot stream was interrupted; resuming");
         sleep(backoff.pause(jitter())).await;
     }
 }

@@ -13,6 +13,7 @@ use tokio::runtime::Handle;
 use super::address::{AddressError, check_advertised};
 use super::dial::{DialError, PeerStream, Refuser};
 use super::hello::{DurableEnd, Goodbye, Hello, MembershipProof};
+use super::names::PeerNames;
 use super::queue::Letter;
 use super::shared::Shared;
 use super::snapshot::{SinkError, SnapshotOffer, SnapshotSink, SnapshotSource};
@@ -62,7 +63,7 @@ pub trait Handler: Send + Sync + 'static {
         _from: NodeId,
         _offer: &SnapshotOffer,
     ) -> Result<Box<dyn SnapshotSink>, SinkError> {
-        Err(SinkError("snapshots are not taken here".to_owned()))
+        Err(SinkError("this node does not accept snapshots".to_owned()))
     }
 
     /// What serves DR secondaries.
@@ -265,6 +266,18 @@ impl Transport {
         tls: Arc<PeerTls>,
         handler: Arc<dyn Handler>,
     ) -> Result<Self, TransportError> {
+        Self::start_with_names(runtime, options, own, tls, handler, PeerNames::default())
+    }
+
+    /// As [`Self::start`], and keeps `names` up to date for the handler's messages.
+    pub(crate) fn start_with_names(
+        runtime: &Handle,
+        options: TransportOptions,
+        own: Hello,
+        tls: Arc<PeerTls>,
+        handler: Arc<dyn Handler>,
+        names: PeerNames,
+    ) -> Result<Self, TransportError> {
         if check_advertised(&own.cluster_address)? {
             tracing::warn!(address = %own.cluster_address,
                 "the cluster address is a loopback address: peers on other machines cannot use it");
@@ -274,7 +287,7 @@ impl Transport {
         let _entered = runtime.enter();
         let listener = listen(address).map_err(listen_error)?;
         let local_address = listener.local_addr().map_err(listen_error)?;
-        let shared = Shared::new(runtime, options, own, tls, handler);
+        let shared = Shared::new(runtime, options, own, tls, handler, names);
         let serving = incoming::serve(Arc::clone(&shared), listener);
         shared.tasks.spawn(serving);
         shared.tasks.spawn(inquiry::watch(Arc::clone(&shared)));
@@ -283,6 +296,11 @@ impl Transport {
             shared,
             local_address,
         })
+    }
+
+    /// What messages call the peers.
+    pub(crate) fn names(&self) -> &PeerNames {
+        &self.shared.names
     }
 
     /// Where it listens.

@@ -279,9 +279,9 @@ pub enum Effect {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[cfg_attr(feature = "sim", derive(serde::Serialize))]
 #[error(
-    "the state of {peer} at position {index} is {theirs:032x}, here it is {own:032x}: one of the \
-     two replicas is wrong; if no node stops by itself, compare backups of both before one is \
-     replaced"
+    "node {peer} has the state digest {theirs:032x} at index {index}, but this node has {own:032x}: \
+     one of the two replicas is wrong; if neither stops by itself, compare backups of both before \
+     you replace one"
 )]
 pub struct Mismatch {
     /// Whose.
@@ -298,7 +298,7 @@ pub struct Mismatch {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[cfg_attr(feature = "sim", derive(serde::Serialize))]
 #[error(
-    "the state of this node at position {index} is {own:032x}, a majority agrees on {agreed:032x}: \
+    "this node has the state digest {own:032x} at index {index}, but a majority has {agreed:032x}: \
      remove this node from the cluster and let it join with an empty directory"
 )]
 pub struct Divergence {

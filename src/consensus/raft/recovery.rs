@@ -338,12 +338,12 @@ mod tests {
     #[test]
     fn other_contradictions_are_refused() {
         assert!(refusal(found(1, 1, &[1, 2])).contains("ends in term 2"));
-        assert!(refusal(found(1, 3, &[2, 1])).contains("followed by 2 of 1"));
+        assert!(refusal(found(1, 3, &[2, 1])).contains("followed by entry 2 of term 1"));
         let ahead = Recovered {
             applied_index: LogIndex(9),
             ..found(1, 1, &[1])
         };
-        assert!(refusal(ahead).contains("it holds 9"));
+        assert!(refusal(ahead).contains("applied index 9"));
         let meta = SnapshotMeta {
             index: LogIndex(5),
             term: Term(2),
@@ -353,16 +353,16 @@ mod tests {
             snapshot: Some(meta.clone()),
             ..found(1, 2, &[])
         };
-        assert!(refusal(behind).contains("it holds 0"));
+        assert!(refusal(behind).contains("applied index 0"));
         let mut gap = found(1, 2, &[1, 1, 1, 1, 1, 1, 2, 2]);
         gap.entries.drain(..6);
         gap.snapshot = Some(meta);
-        assert!(refusal(gap).contains("begins at 7"));
+        assert!(refusal(gap).contains("begins at index 7"));
         let mut broken = alone();
         broken.learners.insert(NodeId(1));
         let mut odd = found(1, 1, &[1]);
         odd.entries[0].payload = EntryPayload::Membership(Arc::new(broken));
-        assert!(refusal(odd).contains("membership at 1"));
+        assert!(refusal(odd).contains("membership at index 1"));
     }
 
     #[test]

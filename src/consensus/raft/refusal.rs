@@ -11,8 +11,8 @@ use crate::types::{LogIndex, NodeId, Term};
 pub enum RecoverError {
     /// Entries do not follow each other.
     #[error(
-        "recover log: entry {index} of term {term} is followed by {next_index} of {next_term}; \
-         {REJOIN}"
+        "the log is inconsistent: entry {index} of term {term} is followed by entry {next_index} \
+         of term {next_term}; {REJOIN}"
     )]
     Inconsecutive {
         /// Position of an entry.
@@ -25,7 +25,7 @@ pub enum RecoverError {
         next_term: Term,
     },
     /// Entries between the snapshot and the log are missing.
-    #[error("recover log: it begins at {first}, the snapshot ends at {snapshot}; {REJOIN}")]
+    #[error("the log begins at index {first}, but the snapshot ends at {snapshot}; {REJOIN}")]
     Gap {
         /// First position of the log.
         first: LogIndex,
@@ -34,9 +34,7 @@ pub enum RecoverError {
     },
     /// The hard state knows entries to be committed that are not here: the
     /// log's tail is lost.
-    #[error(
-        "recover log: {commit} is committed, but the log ends at {last}: its tail is lost; {REJOIN}"
-    )]
+    #[error("index {commit} is committed, but the log ends at {last}: its tail is lost; {REJOIN}")]
     CommitBeyondLog {
         /// The durable commit index.
         commit: LogIndex,
@@ -45,8 +43,8 @@ pub enum RecoverError {
     },
     /// The log holds entries of a term the hard state never saw.
     #[error(
-        "recover log: it ends in term {last_term}, the hard state knows only {term}: its votes may \
-         be forgotten; {REJOIN}"
+        "the log ends in term {last_term}, but the persisted term is {term}: votes may be lost; \
+         {REJOIN}"
     )]
     TermBeyondHardState {
         /// Term of the last entry.
@@ -57,7 +55,8 @@ pub enum RecoverError {
     /// The store claims to hold what the log does not, or less than the
     /// snapshot.
     #[error(
-        "recover store: it holds {applied}, the snapshot {snapshot} and the log {last}; {REJOIN}"
+        "the applied index {applied} is not between the end of the snapshot ({snapshot}) and the \
+         end of the log ({last}); {REJOIN}"
     )]
     AppliedOutside {
         /// What the store holds.
@@ -68,7 +67,7 @@ pub enum RecoverError {
         last: LogIndex,
     },
     /// A membership whose sets do not fit together.
-    #[error("recover membership at {index}: its member sets are inconsistent; {REJOIN}")]
+    #[error("the membership at index {index} is inconsistent; {REJOIN}")]
     BadMembership {
         /// Its position.
         index: LogIndex,
@@ -113,8 +112,8 @@ pub enum Rejection {
     InvalidChange(#[from] ChangeError),
     /// A learner lacks too much to become a voter: commits would wait for it.
     #[error(
-        "membership change refused: {id} holds the log up to {match_index} of {last_index}: \
-         try again when it has caught up"
+        "membership change refused: node {id} has replicated the log up to index {match_index} of \
+         {last_index}; try again when it has caught up"
     )]
     NotCaughtUp {
         /// Who.
@@ -152,7 +151,7 @@ fn ask(leader: Option<NodeId>) -> String {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
     /// It names nobody.
-    #[error("{0} is not a member: let it join first")]
+    #[error("node {0} is not a member; let it join first")]
     UnknownMember(NodeId),
     /// Nobody could decide anything any more.
     #[error("it would leave no voter: promote another member first")]
@@ -170,15 +169,15 @@ pub enum ChangeError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TargetError {
     /// Nothing to hand over.
-    #[error("{0} is already the leader")]
+    #[error("node {0} is already the leader")]
     LeadsAlready(NodeId),
     /// It could not lead.
-    #[error("{0} is no voter: promote it first, or name another")]
+    #[error("node {0} is not a voter; promote it first, or choose another node")]
     NoVoter(NodeId),
     /// It would not hear of it.
-    #[error("{0} does not answer: name another, or none")]
+    #[error("node {0} is not responding; choose another node, or omit the name")]
     Silent(NodeId),
     /// The only voter, or the only one that answers.
-    #[error("no other voter answers: try again when one is up")]
+    #[error("no other voter is responding; try again when one is up")]
     Nobody,
 }

@@ -5,6 +5,7 @@ mod command;
 mod entry;
 mod ids;
 mod membership;
+mod names;
 mod pair;
 mod persist;
 mod repair;
@@ -17,6 +18,7 @@ pub use command::{
 pub use entry::{Entry, EntryPayload};
 pub use ids::{ByteCount, ClusterId, Incarnation, LogIndex, Millis, NodeId, Sequence, Term};
 pub use membership::{Member, Membership, MembershipChange};
+pub use names::{member_names, names_by_suffrage, with_names};
 pub use pair::{Pair, StoredValue};
 pub use persist::{HardState, LogWrite, Mark, SnapshotMeta};
 pub use repair::{RepairAnswer, RepairAsk, RepairMessage};

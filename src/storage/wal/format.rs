@@ -117,7 +117,7 @@ impl fmt::Display for Identity {
             node,
             incarnation,
         } = self;
-        write!(f, "{cluster:?} node {node} {incarnation:?}")
+        write!(f, "node {node} ({incarnation:?}, {cluster:?})")
     }
 }
 

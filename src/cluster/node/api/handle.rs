@@ -228,7 +228,7 @@ fn read_directory(
         *store = remnant;
     }
     if store.applied_index() == LogIndex(0) {
-        let reason = "nothing is left to unseal from".into();
+        let reason = "no readable state is left to unseal this node with".into();
         return Err(NodeError::Unrepairable(reason));
     }
     Ok((None, Facts::of_damaged(patient.cluster)))
@@ -317,11 +317,9 @@ impl RaftNode {
             .network
             .as_ref()
             .ok_or_else(|| unavailable("this node has no cluster transport".into()))?;
-        network
-            .transport
-            .dial_forward(leader)
-            .await
-            .map_err(|error| unavailable(chain(&error)))
+        let transport = &network.transport;
+        let dialled = transport.dial_forward(leader).await;
+        dialled.map_err(|error| unavailable(transport.names().applied_to(&chain(&error))))
     }
 
     /// Names the key that peers are called with, while running with a network.

@@ -1,7 +1,7 @@
 //! Who may join, who leaves, who votes, who leads next: asked of the leader, and
 //! waited for. `changes.rs` judges.
 
-use std::sync::PoisonError;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -13,7 +13,7 @@ use crate::membership::{AutopilotConfig, ClusterHealth, Forecast, Labels};
 use crate::physical::{JoinRequest, MemberWish, PhysicalError};
 use crate::raft::Status;
 use crate::sync::oneshot::Receiver;
-use crate::types::{Member, MembershipChange, Millis, NodeId};
+use crate::types::{Member, MembershipChange, Millis, NodeId, member_names, with_names};
 
 use super::handle::Inner;
 use crate::node::runtime::changes::LIVE_WITHIN;
@@ -203,9 +203,10 @@ impl Inner {
     pub(crate) async fn hand_over_to(&self, target: Option<NodeId>) -> Result<(), PhysicalError> {
         let events = self.leading()?;
         let mut leadership = self.leadership.subscribe();
+        let membership = Arc::clone(&self.status.newest().0.membership);
         let target = match events.transfer(target)?.await {
             Ok(Ok(target)) => target,
-            Ok(Err(rejection)) => return Err(refusal(rejection)),
+            Ok(Err(rejection)) => return Err(refusal(rejection, &membership)),
             Err(_) => return Err(PhysicalError::NotRunning),
         };
         let ceded = leadership.wait_for(|leadership| !leadership.is_leader);
@@ -213,8 +214,9 @@ impl Inner {
         if ceded {
             Ok(())
         } else {
+            let reason = format!("node {target} did not take over leadership in time");
             Err(PhysicalError::Unavailable {
-                reason: format!("{target} did not take over leadership in time"),
+                reason: with_names(&reason, member_names(&membership)),
             })
         }
     }

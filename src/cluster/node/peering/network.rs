@@ -260,12 +260,13 @@ impl Peers for Connected {
             return;
         }
         let (snapshots, transport) = (Arc::clone(&self.snapshots), Arc::clone(&self.transport));
-        let streams = Arc::clone(&self.streams);
+        let (streams, names) = (Arc::clone(&self.streams), transport.names().clone());
         self.runtime.spawn(async move {
             let delivered = match deliver(transport, &snapshots, to, info.clone()).await {
                 Ok(()) => Some(info.meta),
                 Err((error, casts_doubt)) => {
-                    tracing::warn!(%to, error, "snapshot stream failed");
+                    let (peer, error) = (names.of(to), names.applied_to(&error));
+                    tracing::warn!(%peer, %error, "snapshot stream failed");
                     // The core may ask again at once: not in a hot loop.
                     tokio::time::sleep(STREAM_RETRY_PAUSE).await;
                     if casts_doubt && is_set_aside(snapshots, info).await {
@@ -338,7 +339,7 @@ async fn deliver(
     let outcome = outcome
         .await
         .map_err(|_| ("the node is stopping".to_owned(), false))?;
-    outcome.map_err(|error| (error.to_string(), error.casts_doubt_on_the_file()))
+    outcome.map_err(|error| (chain(&error), error.casts_doubt_on_the_file()))
 }
 
 /// Whether a snapshot that a peer could not stage turns out to be damaged
@@ -348,7 +349,8 @@ async fn is_set_aside(snapshots: Arc<Snapshots>, info: SnapshotInfo) -> bool {
     match looked.await {
         Ok(Ok(is_set_aside)) => is_set_aside,
         Ok(Err(error)) => {
-            tracing::warn!(%error, "failed to read a snapshot that a peer rejected");
+            let error = chain(&error);
+            tracing::warn!(error, "failed to read a snapshot that a peer rejected");
             false
         }
         // The runtime is shutting down.
@@ -365,7 +367,7 @@ impl SnapshotSink for NothingLacks {
     }
 
     fn append(&mut self, _offset: u64, _bytes: &[u8]) -> Result<(), SinkError> {
-        Err(SinkError("nothing of this snapshot is wanted".to_owned()))
+        Err(SinkError("this node does not need the snapshot".to_owned()))
     }
 
     fn finish(self: Box<Self>) -> Result<(), SinkError> {

@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use crate::peer::{Goodbye, OwnDurableEnd, Refuser};
+use crate::peer::{Goodbye, OwnDurableEnd, PeerNames, Refuser};
 use crate::types::NodeId;
 
 use crate::node::data::identity::DirectoryIdentity;
@@ -25,6 +25,8 @@ pub(crate) struct Refusals {
     durable: Arc<OwnDurableEnd>,
     failure: Arc<Failure>,
     events: EventSender,
+    /// The transport fills it.
+    pub names: PeerNames,
     /// The last words about each peer: said once, not at every attempt.
     logged: Mutex<BTreeMap<NodeId, String>>,
 }
@@ -44,6 +46,7 @@ impl Refusals {
             durable,
             failure,
             events,
+            names: PeerNames::default(),
             logged: Mutex::default(),
         }
     }
@@ -55,8 +58,8 @@ impl Refusals {
             return;
         }
         if self.ends_this_process(goodbye) {
-            self.failure
-                .refuse(&format!("peer {peer} reported: {goodbye}"));
+            let peer = self.names.of(peer);
+            self.failure.refuse(&format!("{peer} reported: {goodbye}"));
             self.events.send(Event::Stop);
         } else if let Some(proof) = goodbye.proof() {
             self.events.send(Event::Excluded(proof.clone()));
@@ -87,13 +90,14 @@ impl Refusals {
         if logged.get(&peer) == Some(&text) {
             return;
         }
+        let (name, reason) = (self.names.of(peer), self.names.applied_to(&text));
         match (refuser, goodbye.is_lasting()) {
             (_, false) => {
-                tracing::debug!(%peer, reason = text, "peer connection temporarily refused")
+                tracing::debug!(peer = name, reason, "peer connection temporarily refused")
             }
-            (Refuser::This, true) => tracing::warn!(%peer, reason = text, "peer refused"),
+            (Refuser::This, true) => tracing::warn!(peer = name, reason, "refused a peer"),
             (Refuser::Peer, true) => {
-                tracing::warn!(%peer, reason = text, "refused by a peer");
+                tracing::warn!(peer = name, reason, "refused by a peer");
             }
         }
         if logged.len() < LOGGED_MAX || logged.contains_key(&peer) {

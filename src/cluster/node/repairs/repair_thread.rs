@@ -19,6 +19,7 @@ use crate::sync::queue::{Nothing, Receiver};
 use crate::sync::{Mutex, MutexGuard};
 use crate::types::{
     ClusterId, EntryPayload, LogIndex, Membership, NodeId, RepairMessage, SnapshotMeta, Term,
+    names_by_suffrage,
 };
 use crate::wal::{Position, Salvage, WalError, WalOptions, salvage};
 
@@ -46,8 +47,10 @@ pub(crate) struct Patient {
 impl Patient {
     /// An operator says who is left of the cluster: nobody else is asked.
     pub fn follow(&mut self, own: NodeId, survivors: Membership) {
+        let (voters, non_voters) = names_by_suffrage(&survivors);
         tracing::warn!(
-            ?survivors,
+            %voters,
+            %non_voters,
             "recovering from raft/peers.json: requesting lost entries only from the listed \
              servers"
         );
@@ -379,7 +382,7 @@ impl RepairThread {
             Event::Excluded(proof) if self.repair.is_removed_by(proof.index) => {
                 return Err(format!(
                     "this node is damaged, and was removed from its cluster by the membership at \
-                     log position {}: empty its data directory and let it join again",
+                     log index {}: empty its data directory and let it join again",
                     proof.index
                 ));
             }

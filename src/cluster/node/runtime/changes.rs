@@ -27,10 +27,12 @@ pub(crate) fn objection(
 pub(crate) fn told(status: &Status, changes: &[MembershipChange]) -> String {
     let name = |id: &NodeId| match status.membership.members.get(id) {
         Some(member) => member.name.clone(),
-        None => id.to_string(),
+        None => "a former member".to_owned(),
     };
     let told = changes.iter().map(|change| match change {
-        MembershipChange::AddLearner { id, .. } => format!("add {} as a non-voter", name(id)),
+        MembershipChange::AddLearner { member, .. } => {
+            format!("add {} as a non-voter", member.name)
+        }
         MembershipChange::Promote(id) => format!("promote {}", name(id)),
         MembershipChange::Demote(id) => format!("demote {}", name(id)),
         MembershipChange::StandBy(id) => format!("demote {} to a standby non-voter", name(id)),

@@ -11,13 +11,13 @@ use crate::membership::Labels;
 use crate::membership::autopilot::AutopilotConfig;
 use crate::peer::MembershipProof;
 use crate::physical::{JoinRequest, PhysicalError};
-use crate::raft::Rejection;
 use crate::raft::message::Message;
+use crate::raft::{ChangeError, Rejection};
 use crate::sync::permits::{Permit, Permits};
 use crate::sync::{oneshot, queue};
 use crate::types::{
-    Checkpoint, Command, EntryPayload, Incarnation, LogIndex, Mark, MembershipChange, NodeId,
-    Outcome, RepairMessage, SnapshotMeta, Term,
+    Checkpoint, Command, EntryPayload, Incarnation, LogIndex, Mark, Membership, MembershipChange,
+    NodeId, Outcome, RepairMessage, SnapshotMeta, Term, member_names, with_names,
 };
 
 use crate::store::View;
@@ -451,24 +451,25 @@ impl Drop for ConductedRestore {
     }
 }
 
-/// What a rejection means to the layers above.
-pub(crate) fn refusal(rejection: Rejection) -> PhysicalError {
+/// What a rejection means to the layers above; `membership` supplies the names.
+pub(crate) fn refusal(rejection: Rejection, membership: &Membership) -> PhysicalError {
+    let reason = || with_names(&rejection.to_string(), member_names(membership));
     match rejection {
         Rejection::NotLeader { .. } => PhysicalError::NotLeader,
         // Nothing was begun: the caller may simply try again.
         Rejection::Busy { .. } | Rejection::ChangeInProgress { .. } => PhysicalError::Busy,
-        Rejection::InvalidChange(_) | Rejection::InvalidTarget(_) => PhysicalError::Refused {
-            reason: rejection.to_string(),
+        // The caller found it by name, so a concurrent change has removed it.
+        Rejection::InvalidChange(ChangeError::UnknownMember(_)) => PhysicalError::Refused {
+            reason: "membership change refused: the node is no longer a member".into(),
         },
-        Rejection::Diverged(_) => PhysicalError::Failed {
-            reason: rejection.to_string(),
-        },
+        Rejection::InvalidChange(_) | Rejection::InvalidTarget(_) => {
+            PhysicalError::Refused { reason: reason() }
+        }
+        Rejection::Diverged(_) => PhysicalError::Failed { reason: reason() },
         Rejection::NotCaughtUp { .. }
         | Rejection::Transferring
         | Rejection::Unconfirmed
-        | Rejection::Removed => PhysicalError::Unavailable {
-            reason: rejection.to_string(),
-        },
+        | Rejection::Removed => PhysicalError::Unavailable { reason: reason() },
     }
 }
 

@@ -13,7 +13,8 @@ use crate::raft::{Divergence, Mismatch, Rejection, RequestId};
 use crate::sync::oneshot;
 use crate::sync::queue::Sender;
 use crate::types::{
-    Entry, LogIndex, LogWrite, Mark, Membership, NodeId, Outcome, SnapshotMeta, Term,
+    Entry, LogIndex, LogWrite, Mark, Membership, NodeId, Outcome, SnapshotMeta, Term, member_names,
+    with_names,
 };
 use crate::wal::{Damage, WalError, WalReader};
 
@@ -111,6 +112,8 @@ pub(crate) struct Pending {
     rounds: BTreeMap<RequestId, Vec<ReadReply>>,
     transfers: BTreeMap<RequestId, oneshot::Sender<Result<NodeId, Rejection>>>,
     unapplied: Unapplied,
+    /// The active membership, for the names in errors.
+    membership: Arc<Membership>,
 }
 
 impl Pending {
@@ -265,6 +268,7 @@ impl driver::Network for RuntimePorts {
 
     fn set_members(&mut self, index: LogIndex, membership: Arc<Membership>) {
         self.peers.set_members(index, &membership);
+        self.pending.membership = membership;
     }
 }
 
@@ -288,7 +292,9 @@ impl driver::Machine for RuntimePorts {
     }
 
     fn mismatched(&mut self, mismatch: Mismatch) {
-        tracing::error!(%mismatch, "replica states have diverged");
+        let names = member_names(&self.pending.membership);
+        let reason = with_names(&mismatch.to_string(), names);
+        tracing::error!(%reason, "replica states have diverged");
     }
 
     /// As with a failed disk: what this node would say is not to be trusted.
@@ -329,9 +335,9 @@ impl driver::Requests for RuntimePorts {
 
     fn rejected(&mut self, id: RequestId, reason: Rejection) {
         if let Some(reply) = self.pending.proposals.remove(&id) {
-            reply.finish(Err(refusal(reason)));
+            reply.finish(Err(refusal(reason, &self.pending.membership)));
         } else if let Some(replies) = self.pending.rounds.remove(&id) {
-            let error = match refusal(reason) {
+            let error = match refusal(reason, &self.pending.membership) {
                 // Any member may read: without a leader it is unavailable.
                 PhysicalError::NotLeader => PhysicalError::Unavailable {
                     reason: "no leader is known".into(),

@@ -88,6 +88,8 @@ pub(crate) struct Progress {
     next_prune: Millis,
     published: Millis,
     standing: Option<Standing>,
+    /// A membership has included this node since the thread started.
+    was_member: bool,
     transitions: TransitionLog,
     stopping: bool,
 }
@@ -386,7 +388,11 @@ impl RaftThread {
         self.status.publish(Arc::clone(&status), now);
         if changed {
             let own = self.driver.raft().id();
-            self.progress.transitions.observe(own, &status);
+            // A joining node has no names to log until the entry that adds it arrives.
+            self.progress.was_member |= status.membership.members.contains_key(&own);
+            if self.progress.was_member {
+                self.progress.transitions.observe(own, &status);
+            }
             let committed = &status.committed_membership;
             let peers = self.ports.peers.as_ref();
             peers.set_committed(status.committed_membership_index, committed);

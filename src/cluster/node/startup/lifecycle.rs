@@ -121,7 +121,7 @@ impl Inner {
         if let Some(index) = self.identity.removed_at {
             return Err(PhysicalError::Refused {
                 reason: format!(
-                    "this node was removed from its cluster by the membership at log position \
+                    "this node was removed from its cluster by the membership at log index \
                      {index}: let it join again"
                 ),
             });
@@ -263,12 +263,14 @@ impl Inner {
                 events.clone(),
             ),
         };
-        let transport = Transport::start(
+        let names = handler.refusals.names.clone();
+        let transport = Transport::start_with_names(
             &runtime,
             self.transport_options(),
             own,
             Arc::clone(&tls),
             Arc::new(handler),
+            names,
         );
         let transport = Arc::new(transport.map_err(|error| refused(&error))?);
         let connected = Connected {

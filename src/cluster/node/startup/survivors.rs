@@ -24,7 +24,9 @@ use serde::{Deserialize, Serialize};
 use crate::disk::{Disk, DiskError};
 use crate::peer::{AddressError, check_advertised};
 use crate::raft::Recovered;
-use crate::types::{EntryPayload, Incarnation, LogIndex, Member, Membership, Term};
+use crate::types::{
+    EntryPayload, Incarnation, LogIndex, Member, Membership, Term, names_by_suffrage,
+};
 
 use super::recovery::Recovery;
 use crate::node::data::identity::{
@@ -162,8 +164,10 @@ pub(crate) fn forced(
         }
         return Ok(None);
     }
+    let (voters, non_voters) = names_by_suffrage(&membership);
     tracing::warn!(
-        ?membership,
+        %voters,
+        %non_voters,
         "recovering from raft/peers.json: entries held only by unlisted servers are lost"
     );
     let known = known_members(recovered);

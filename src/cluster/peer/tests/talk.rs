@@ -198,7 +198,7 @@ async fn forwarding_connection_is_handed_over_authenticated() {
     let error = one.transport.dial_forward(NodeId(9)).await.err();
     assert_eq!(
         error.expect("unknown").to_string(),
-        "dial 0000000000000009: its address is not known"
+        "the address of node 0000000000000009 is not known"
     );
 }
 
