@@ -5,6 +5,8 @@
 //! many handshakes and connections there are at once is bounded, and a
 //! handshake that takes too long is cut off.
 
+use std::error::Error;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -17,7 +19,7 @@ use tokio::time::{sleep, timeout};
 use super::dial::{Caller, PeerStream, Refuser, accept_tls, certificate_of};
 use super::frame::{self, FrameError, FrameKind, PAYLOAD_BYTES_MAX};
 use super::handshakes::Handshake;
-use super::hello::{Goodbye, GreetingError, Hello, Printable, decode_goodbye, send, send_goodbye};
+use super::hello::{Goodbye, Hello, Printable, decode_goodbye, send, send_goodbye};
 use super::inquiry;
 use super::lines::Line;
 use super::link::Acceptor;
@@ -75,12 +77,16 @@ async fn admit(shared: Arc<Shared>, tcp: TcpStream, handshake: Handshake) {
             Ok(Caller::Peer(stream, service)) => (stream, service),
             Ok(Caller::Inquirer(stream, keyring)) => {
                 let answered = inquiry::answer(&shared, &keyring, stream, &from).await;
-                return answered.map(|()| None).map_err(|error| error.to_string());
+                return match answered {
+                    Err(error) if !is_disconnect(&error) => Err(error.to_string()),
+                    _ => Ok(None),
+                };
             }
             Ok(Caller::Secondary(stream, acceptor)) => {
                 serve_secondary(&shared, stream, acceptor);
                 return Ok(None);
             }
+            Err(error) if is_disconnect(&error) => return Ok(None),
             Err(error) => return Err(format!("TLS handshake: {error}")),
         };
         // Whoever has a key gives way to others who have one, not to strangers.
@@ -90,8 +96,11 @@ async fn admit(shared: Arc<Shared>, tcp: TcpStream, handshake: Handshake) {
             () = slot.cut.cancelled() => return Err(TOO_MANY.to_owned()),
             hello = shared.greet_caller(&mut stream, service, &before) => hello,
         };
-        let hello = hello.map_err(|error: GreetingError| chain(&error))?;
-        Ok::<_, String>(Some((stream, service, hello)))
+        match hello {
+            Ok(hello) => Ok(Some((stream, service, hello))),
+            Err(error) if is_disconnect(&error) => Ok(None),
+            Err(error) => Err(chain(&error)),
+        }
     };
     let outcome = tokio::select! {
         () = shared.stop.cancelled() => return,
@@ -101,16 +110,8 @@ async fn admit(shared: Arc<Shared>, tcp: TcpStream, handshake: Handshake) {
     let (mut stream, service, hello) = match outcome {
         Ok(Ok(Some(admitted))) => admitted,
         Ok(Ok(None)) => return,
-        failed => {
-            let reason = failed.map_or_else(
-                |_| "handshake timed out".to_owned(),
-                |f| f.err().unwrap_or_default(),
-            );
-            if shared.complaints.may_speak() {
-                tracing::info!(%from, %reason, "connection on the cluster port refused");
-            }
-            return;
-        }
+        Ok(Err(reason)) => return log_refusal(&shared, &from, &reason),
+        Err(_) => return log_refusal(&shared, &from, "handshake timed out"),
     };
     let Ok(_connection) = Arc::clone(&shared.connections).try_acquire_owned() else {
         let reason = "too many connections".to_owned();
@@ -130,6 +131,23 @@ async fn admit(shared: Arc<Shared>, tcp: TcpStream, handshake: Handshake) {
                 () = outdated(&shared, &certificate, FORWARD_GRACE) => {}
             }
         }
+    }
+}
+
+/// Whether the client closed the connection, as a stopping peer or a TCP health check does.
+/// This node refused nothing then.
+fn is_disconnect(error: &(dyn Error + 'static)) -> bool {
+    use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+    let kind = error.downcast_ref().map(io::Error::kind);
+    matches!(kind, Some(UnexpectedEof | ConnectionReset | BrokenPipe))
+        || matches!(error.downcast_ref(), Some(FrameError::Closed))
+        || error.source().is_some_and(is_disconnect)
+}
+
+fn log_refusal(shared: &Shared, from: &str, reason: &str) {
+    if shared.complaints.may_speak() {
+        let reason = shared.names.applied_to(reason);
+        tracing::info!(%from, %reason, "connection on the cluster port refused");
     }
 }
 
@@ -155,7 +173,7 @@ enum ListenEnd {
     #[error("the peer was silent for {0:?}")]
     Silent(Duration),
     #[error("failed to answer the peer's ping")]
-    Write(#[source] std::io::Error),
+    Write(#[source] io::Error),
 }
 
 /// Waits until the caller's key is no longer accepted, and `grace` is over.
@@ -181,7 +199,7 @@ async fn listen_to(shared: &Shared, stream: PeerStream, hello: &Hello) {
     if let ListenEnd::Goodbye(goodbye) = &end {
         shared.handler.refused(hello.node, goodbye, Refuser::Peer);
     }
-    tracing::debug!(peer = %hello.node, name = %Printable::new(&hello.name),
+    tracing::debug!(peer = %Printable::new(&hello.name),
         error = %chain(&end), "connection from peer ended");
     if matches!(end, ListenEnd::Decode(_) | ListenEnd::Unexpected(_)) {
         let reason = chain(&end);
