@@ -69,7 +69,7 @@ impl LeaderApi for DiscoveredLeader {
                 .exchange(hyper::Method::PUT, &format!("/v1/{path}"), &body)
                 .await;
             let (status, answer) =
-                answered.map_err(|error| unreachable(kind_of(&error), chain(&error)))?;
+                answered.map_err(|error| unreachable(kind_of(&error), with_remedy(&error)))?;
             if !status.is_success() {
                 return Err(LeaderApiError::Refused {
                     status: status.as_u16(),
@@ -152,6 +152,53 @@ async fn client_of(target: &JoinTarget) -> Result<LeaderClient, String> {
     let read = tokio::task::spawn_blocking(move || discovery::JoinTarget::new(&stanza));
     let target = read.await.map_err(|error| error.to_string())?;
     target.map(LeaderClient::new).map_err(|error| chain(&error))
+}
+
+/// The cause of a failed request to a member, and what to change in the join request.
+fn with_remedy(error: &ClientError) -> String {
+    let cause = chain(error);
+    let remedy = match error {
+        ClientError::Tls { source, .. } => handshake_remedy(source),
+        ClientError::Http { .. } if cause.contains("Certificate") => CLIENT_CERTIFICATE,
+        ClientError::Http { origin, .. } | ClientError::Shape { origin, .. } if !origin.secure => {
+            "use the member's api_addr, with https:// if it uses TLS"
+        }
+        ClientError::Connect { .. } => "check that the member is running at this api_addr",
+        _ => return cause,
+    };
+    format!("{cause}; {remedy}")
+}
+
+const CLIENT_CERTIFICATE: &str = "if the member requires a client certificate, pass \
+    -leader-client-cert and -leader-client-key (retry_join: leader_client_cert_file and \
+    leader_client_key_file)";
+
+fn handshake_remedy(error: &std::io::Error) -> &'static str {
+    use rustls::{AlertDescription, CertificateError as Cause, Error};
+    match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        _ if is_about_names(error) => {
+            "use one of the certificate's names in the address, or pass -leader-tls-servername \
+             (retry_join: leader_tls_servername)"
+        }
+        Some(Error::InvalidCertificate(
+            Cause::Expired
+            | Cause::ExpiredContext { .. }
+            | Cause::NotValidYet
+            | Cause::NotValidYetContext { .. },
+        )) => "renew the member's certificate, or correct this host's clock",
+        Some(Error::InvalidCertificate(_)) => {
+            "the member's certificate is not trusted: pass its CA with -leader-ca-cert=@FILE \
+             (retry_join: leader_ca_cert_file)"
+        }
+        Some(Error::AlertReceived(AlertDescription::NoApplicationProtocol)) => {
+            "this is probably the cluster port: use the member's api_addr"
+        }
+        Some(Error::AlertReceived(_)) => CLIENT_CERTIFICATE,
+        Some(Error::InvalidMessage(_)) => {
+            "if the member does not use TLS, start the address with http://"
+        }
+        _ => "check the member's api_addr and its listener's TLS settings",
+    }
 }
 
 /// Which step failed.

@@ -4,7 +4,7 @@ use std::fmt;
 
 use holdfast_cloud::outbound::{ClientError, chain};
 use http::StatusCode;
-use rustls::CertificateError;
+use rustls::{AlertDescription, CertificateError};
 
 use super::{Client, Reply};
 
@@ -57,6 +57,9 @@ fn handshake_remedy(error: Option<&rustls::Error>) -> &'static str {
             }
             _ => "the certificate is not trusted: set -ca-cert or BAO_CACERT to its CA's file",
         },
+        Some(rustls::Error::AlertReceived(AlertDescription::NoApplicationProtocol)) => {
+            "this is probably the cluster port: set -address or BAO_ADDR to the node's api_addr"
+        }
         Some(rustls::Error::AlertReceived(_)) => {
             "check the listener's TLS settings, and -client-cert if it requires one"
         }
