@@ -140,11 +140,38 @@ fn change(call: &Call, path: &str, success: &str) -> Outcome {
     let mut body = call.body(CHANGE);
     body["server_id"] = call.arguments[0].as_str().into();
     let response = request(call, Method::PUT, path, &body)?;
-    if call.is_set("dry-run") {
+    let is_dry_run = call.is_set("dry-run");
+    if is_dry_run && !call.output.is_table() {
         return show(&call.output, &response);
     }
     warn(&call.output, &response);
-    print(success)
+    match is_dry_run {
+        true => print(&forecast(&call.arguments[0], &response["data"])),
+        false => print(success),
+    }
+}
+
+/// The result of a dry run: the quorum before and after, and the verdict.
+fn forecast(node_id: &str, data: &Value) -> String {
+    const ROWS: [(&str, &str); 4] = [
+        ("Voters", "voters"),
+        ("Voters in Contact", "voters_in_contact"),
+        ("Quorum", "quorum"),
+        ("Failure Tolerance", "failure_tolerance"),
+    ];
+    if data["before"].is_null() {
+        return format!("Dry run: node {node_id:?} is not a member, so nothing would change.");
+    }
+    let rows = ROWS.map(|(title, name)| {
+        let [before, after] = ["before", "after"].map(|time| cell(&data[time][name]));
+        vec![title.to_owned(), before, after]
+    });
+    let verdict = match data["objection"].as_str() {
+        Some(objection) => format!("would be refused, because {objection}"),
+        None => "is allowed".to_owned(),
+    };
+    let table = table(&["Key", "Before", "After"], rows);
+    format!("{table}\n\nDry run: the change {verdict}.")
 }
 
 fn members(call: &Call) -> Outcome {
