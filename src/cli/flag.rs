@@ -14,6 +14,7 @@ pub(super) struct Flag {
     help: &'static str,
     field: Option<&'static str>,
     short: Option<&'static str>,
+    is_hidden: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -37,6 +38,7 @@ pub(super) const fn flag(name: &'static str, kind: Kind, help: &'static str) -> 
         help,
         field: None,
         short: None,
+        is_hidden: false,
     }
 }
 
@@ -53,6 +55,12 @@ impl Flag {
         self
     }
 
+    /// Leaves the flag out of the help.
+    pub const fn hidden(mut self) -> Self {
+        self.is_hidden = true;
+        self
+    }
+
     pub fn field(&self) -> String {
         self.field.unwrap_or(self.name).replace('-', "_")
     }
@@ -62,6 +70,7 @@ impl Flag {
         // `-f=true` reaches the parser as `--f=true`.
         let letter = self.short.and_then(|letter| letter.chars().next());
         let argument = argument.short(letter).aliases(self.short);
+        let argument = argument.hide(self.is_hidden);
         match self.kind {
             Kind::Switch => go_switch(argument),
             Kind::Text => argument.value_name("TEXT"),

@@ -28,11 +28,8 @@ pub(super) const COMMON: &[Flag] = &[
         Duration,
         "Return a wrapping token with this TTL [BAO_WRAP_TTL]",
     ),
-    flag(
-        "namespace",
-        Text,
-        "Namespace of the request [BAO_NAMESPACE]",
-    ),
+    // Holdfast has no namespaces. The flag is accepted for scripts written for `bao`.
+    flag("namespace", Text, "").hidden(),
     flag("non-interactive", Switch, "Fail instead of prompting"),
 ];
 
