@@ -59,7 +59,7 @@ impl Seals {
         if reasons.is_empty() {
             reasons.push(format!(
                 "storage uses a {:?} seal that this node is not configured with: add its seal \
-                 stanza, with disabled = \"true\" to migrate away from it",
+                 stanza and restart this node",
                 config.kind
             ));
         }

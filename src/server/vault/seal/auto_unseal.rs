@@ -22,6 +22,7 @@ use crate::vault::{Result, VaultError, lock};
 
 const IF_KEY_IS_LOST: &str = "If the seal's key is lost, open each node with `operator unseal \
      -emergency`, and add -migrate to move to a new seal";
+const IF_LEAVING_SEAL: &str = "Only to migrate away from that seal, add disabled = \"true\" to it";
 const POLL: Duration = Duration::from_millis(250);
 /// How often an unsealed node checks the key service while nothing changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(600);
@@ -244,13 +245,20 @@ impl Seal {
 
     /// Unwraps the root key. An error names emergency unseal, if that is a way out.
     pub(super) async fn unwrap_or_advise(&self, reader: &dyn Reader) -> Result<Option<Unwrapped>> {
-        let unwrapped = self.seals().unwrap_root_key(reader).await;
-        match unwrapped {
-            Err(error) if reader.value(EMERGENCY_KEY).await?.is_some() => {
-                Err(VaultError::Internal(format!("{error}. {IF_KEY_IS_LOST}")))
-            }
-            unwrapped => unwrapped,
+        let seals = self.seals();
+        let mut error = match seals.unwrap_root_key(reader).await {
+            Err(error) => error,
+            unwrapped => return unwrapped,
+        };
+        // An unsealed node lacks the stanza because the cluster has just migrated to that seal.
+        let lacks_stanza = |stored: SealConfig| !seals.has(&stored.kind);
+        if self.storage.is_sealed() && SealConfig::read(reader).await?.is_some_and(lacks_stanza) {
+            error = VaultError::Internal(format!("{error}. {IF_LEAVING_SEAL}"));
         }
+        if reader.value(EMERGENCY_KEY).await?.is_some() {
+            error = VaultError::Internal(format!("{error}. {IF_KEY_IS_LOST}"));
+        }
+        Err(error)
     }
 
     /// The seal for archives of the storage in `session`.
