@@ -30,9 +30,9 @@ pub(super) async fn run(with_secondary: bool) -> anyhow::Result<()> {
     let mut nodes = Vec::new();
     let outcome = tokio::select! {
         outcome = start_all(&folder, &mut nodes, with_secondary) => outcome,
-        wish = signals.next() => {
+        _ = signals.next() => {
             stop(nodes, &folder).await;
-            anyhow::bail!("interrupted while starting ({wish:?})");
+            anyhow::bail!("interrupted while starting");
         }
     };
     let failure = match outcome {

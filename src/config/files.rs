@@ -43,7 +43,7 @@ pub(crate) fn load_with_extras(
         }
     }
     if files == 0 {
-        let reason = "no configuration file: give -config=<file or folder> or use -dev";
+        let reason = "no configuration file: pass -config=PATH, or use -dev";
         return Err(ConfigError::Incomplete(reason.into()));
     }
     // A misspelled key is the likeliest reason why something is missing.

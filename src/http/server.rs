@@ -180,7 +180,7 @@ pub async fn serve(
             Err(error) => {
                 // Out of descriptors, most likely: accepting at once again
                 // would only burn the processor.
-                tracing::warn!(%error, "accept failed");
+                tracing::warn!(%error, "failed to accept a connection");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }

@@ -203,7 +203,7 @@ impl Uploads {
         let written = tokio::select! {
             biased;
             () = turn.cancelled() => {
-                let reason = "another request goes on with this upload, or ended it";
+                let reason = "another request has resumed or finished this upload";
                 Err(ReadError::Broken(reason.to_owned()))
             }
             written = write(spool, &mut file, body, pause_max) => written,

@@ -449,7 +449,7 @@ def test_nodes_report_a_database_that_their_cluster_cannot_write_to(database, tm
         edit = f"UPDATE unusable SET value = {replaced} WHERE {fence}"
         for statement, text in [
             (edit.format('"cluster":"', '"cluster":"00'), "belongs to another raft cluster"),
-            (edit.format('"term":', '"term":999'), "a later leader"),
+            (edit.format('"term":', '"term":999'), "unknown leader"),
         ]:
             database.query(statement)
             for node in cluster.nodes:

@@ -214,7 +214,7 @@ def test_rerun_trusts_neither_a_silent_source_nor_a_sealed_target(source, fresh_
     # As if the run had ended between sealing the source and the restore.
     journal.write_text(json.dumps(state | {"phase": "restoring"}))
     source.nodes[0].kill()
-    assert "does not answer" in run_import(source, target, tmp_path, code=1)
+    assert "is not responding" in run_import(source, target, tmp_path, code=1)
     source.nodes[0].start()
     target.nodes[0].kill()
     target.nodes[0].start()

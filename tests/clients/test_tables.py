@@ -124,7 +124,7 @@ def test_lost_pages_of_a_single_node_are_never_served_or_saved(fresh_cluster):
         joiner.request("PUT", "sys/unseal", json={"key": key}, timeout=60)
     replicas.restart(node, cluster.keys[:3])
     await_that("a failed read", lambda: node.read(lost, root) == 503)
-    await_that("a failed repair", lambda: "no other voter leads" in node.log_tail(100))
+    await_that("a failed repair", lambda: "every snapshot needs that" in node.log_tail(100))
     assert [node.read(path, root) for path in SECRETS] == found
     assert table.exists()
 

@@ -174,7 +174,8 @@ fn random_otp(length: usize) -> anyhow::Result<String> {
     let mut otp = String::new();
     while otp.len() < length {
         let mut byte = [0];
-        aws_lc_rs::rand::fill(&mut byte).map_err(|_| anyhow::anyhow!("no random numbers"))?;
+        aws_lc_rs::rand::fill(&mut byte)
+            .map_err(|_| anyhow::anyhow!("failed to read random bytes"))?;
         otp.extend(Some(char::from(byte[0])).filter(char::is_ascii_alphanumeric));
     }
     Ok(otp)

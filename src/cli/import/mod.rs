@@ -143,7 +143,7 @@ async fn resume(flags: &Import, journal: &Journal, is_sealed: bool) -> anyhow::R
     let state = if is_sealed {
         "is sealed"
     } else {
-        "does not answer"
+        "is not responding"
     };
     let taken = &journal.taken;
     eprintln!("the source {state}: continuing the import of its snapshot of {taken}");

@@ -105,7 +105,7 @@ impl Destination {
         loop {
             let error = match self.backend.commit(transaction.clone()).await {
                 Ok(Outcome::Applied) => return Ok(()),
-                Ok(outcome) => bail!("write: {outcome:?}"),
+                Ok(_) => bail!("storage_destination rejected a write"),
                 Err(error) => error,
             };
             let may_pass = matches!(

@@ -16,7 +16,7 @@ use crate::node::DataDirectory;
 use crate::physical::{EntryIterator, PhysicalError};
 use crate::shared::fence::{FENCE_KEY, Fence};
 use crate::shared::journal::Journal;
-use crate::shared::{Change, PAGE_BYTES, PAGE_ENTRIES_MAX, SharedStorage, stamp};
+use crate::shared::{Change, PAGE_BYTES, PAGE_ENTRIES_MAX, SharedStorage, StepError, stamp};
 use crate::store::Entries;
 use crate::types::Pair;
 
@@ -310,7 +310,14 @@ async fn set_mark(
         value: mark,
     };
     let taken = storage.step(present, &next, &[change]).await;
-    let taken = taken.map_err(|error| anyhow::anyhow!("write {MARK_KEY}: {error:?}"))?;
+    let taken = taken.map_err(|error| {
+        let reason = match error {
+            StepError::NotTaken(error) => error.to_string(),
+            StepError::Refused { reason } => reason,
+            StepError::Unknown { reason } => format!("outcome unknown: {reason}"),
+        };
+        anyhow::anyhow!("failed to write {MARK_KEY}: {reason}")
+    })?;
     ensure!(taken, "a server is writing to this storage: stop it");
     Ok(next)
 }

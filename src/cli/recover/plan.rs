@@ -215,7 +215,7 @@ impl fmt::Display for Plan {
             .map(|known| known.node_id.as_str())
             .collect();
         let lost = if lost.is_empty() {
-            "nobody".to_owned()
+            "none".to_owned()
         } else {
             lost.join(", ")
         };

@@ -140,7 +140,7 @@ impl Source {
                     let role = if server.voter { "voter" } else { "non-voter" };
                     lines.push(("member", format!("{} {} {role}", server.id, server.address)));
                 }
-                lines.push(("sums", SUMS.to_owned()));
+                lines.push(("checksums", SUMS.to_owned()));
             }
             Form::File(info) => {
                 lines.push(("cluster", hex::encode(info.cluster.0)));

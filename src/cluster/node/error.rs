@@ -51,7 +51,7 @@ pub enum NodeError {
     Load(String),
     /// Entries that no snapshot covers are gone from the log.
     #[error(
-        "the log begins at {first} and no readable snapshot reaches it (corrupt: {broken}): \
+        "the log begins at index {first} and no readable snapshot reaches it (corrupt: {broken}): \
          remove this node from the cluster and let it join with an empty directory"
     )]
     Gap {
@@ -80,7 +80,7 @@ pub enum NodeError {
     NoSurvivorHas(LogIndex),
     /// The log is shorter than what is known to be committed.
     #[error(
-        "the log ends at {last}, but {commit} was committed: acknowledged entries are lost; \
+        "the log ends at index {last}, but {commit} was committed: acknowledged entries are lost; \
          remove this node from the cluster and let it join with an empty directory"
     )]
     LostTail {

@@ -92,7 +92,7 @@ pub enum PhysicalError {
     /// The disk is nearly full: certainly not done. What shrinks the state is
     /// still accepted.
     #[error(
-        "storage is nearly full: {free} bytes are free on disk, writes are accepted again from {needed}; \
+        "storage is nearly full: {free} bytes are free on disk, and writes resume at {needed}; \
          deletes are still accepted while the log has space. Delete data or enlarge the disk"
     )]
     DiskFull {

@@ -27,7 +27,7 @@ const EMPTY: &str = "the storage is empty, but this node belongs to a cluster: r
 const NOT_SEIZED: &str = "the elected leader has not taken over the storage: check that the \
                           database accepts writes and that no OpenBao server uses it. The leader's \
                           log has the reason";
-const SUPERSEDED: &str = "a later leader than this node knows has written to the storage: stop any \
+const SUPERSEDED: &str = "a newer, unknown leader has written to the storage: stop any \
                           other server that uses it and restart this one. If raft directories were \
                           restored from older images, empty them and force a bootstrap";
 

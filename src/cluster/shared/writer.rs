@@ -364,7 +364,7 @@ fn gather(
     let mut next = Some(first);
     while let Some(waiting) = next {
         if waiting.deadline < now {
-            let reason = "the storage was busy or out of reach for too long".to_owned();
+            let reason = "the storage was busy or unreachable for too long".to_owned();
             let _ = waiting
                 .answer
                 .send(Err(PhysicalError::Unavailable { reason }));

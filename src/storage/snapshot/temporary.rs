@@ -4,6 +4,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use holdfast_formats::error::chain;
+
 use crate::disk::{Disk, DiskResult, File};
 
 use super::SnapshotError;
@@ -131,7 +133,10 @@ impl Drop for TemporaryFile {
         if !self.renamed
             && let Err(error) = self.disk.remove(&self.path)
         {
-            tracing::warn!(%error, "failed to remove an incomplete snapshot file; will retry at the next start");
+            tracing::warn!(
+                error = chain(&error),
+                "failed to remove an incomplete snapshot file; will retry at the next start"
+            );
         }
     }
 }

@@ -18,7 +18,7 @@ pub enum WalError {
     Disk(#[source] Arc<DiskError>),
     /// A write or sync failed, now or earlier. What is on the disk is unknown
     /// beyond the last acknowledged append; the process must stop and recover.
-    #[error("log is poisoned by a failed write: stop and restart this node")]
+    #[error("an earlier write to the log failed: check the disk and restart this node")]
     Poisoned(#[source] Arc<DiskError>),
     /// There is no room for another segment, and the reserve is used up.
     /// Nothing was begun that does not count: of an append, the first `done`
@@ -62,7 +62,7 @@ pub enum WalError {
     #[error("a log already exists in {}", .0.display())]
     Exists(PathBuf),
     /// The position is not in the log: purged, or not yet written.
-    #[error("log position {wanted} is not among those on disk ({first} to {last})")]
+    #[error("log index {wanted} is outside the range on disk ({first} to {last})")]
     Gone {
         /// The position asked for.
         wanted: LogIndex,

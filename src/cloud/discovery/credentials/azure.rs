@@ -193,7 +193,7 @@ fn assertion(url: &str, id: &str, pem: &str) -> Result<Zeroizing<String>, FindEr
             .ok_or("expected a certificate and its key in PEM")?;
         let thumbprint = URL_SAFE_NO_PAD.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, leaf));
         let mut nonce = [0; 16];
-        aws_lc_rs::rand::fill(&mut nonce).map_err(|_| "no random numbers")?;
+        aws_lc_rs::rand::fill(&mut nonce).map_err(|_| "failed to read random bytes")?;
         let (nonce, now) = (URL_SAFE_NO_PAD.encode(nonce), now());
         let claims =
             json!({"aud": url, "iss": id, "sub": id, "jti": nonce, "nbf": now, "exp": now + 600});

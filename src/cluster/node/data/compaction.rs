@@ -5,6 +5,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use holdfast_formats::error::chain;
+
 use crate::snapshot::{TableCare, file_bytes_max};
 use crate::store::{Layers, View};
 use crate::types::{Command, LogIndex, Transaction};
@@ -153,7 +155,8 @@ impl Compaction {
         match removed.and_then(|()| directory.give_up_used()) {
             Ok(()) => tracing::info!("deleted the older snapshot to make space on the disk"),
             Err(error) => {
-                tracing::warn!(%error, "failed to delete the older snapshot; will retry");
+                let error = chain(&error);
+                tracing::warn!(error, "failed to delete the older snapshot; will retry");
                 self.next_give_up = Instant::now() + RETRY;
             }
         }

@@ -311,7 +311,10 @@ fn read(disk: &dyn Disk, path: &Path) -> Result<DirectoryIdentity, IdentityError
         )));
     }
     if STARTS_MAX < stored.starts {
-        return Err(malformed(format!("starts {}", stored.starts)));
+        return Err(malformed(format!(
+            "starts is {}: expected at most {STARTS_MAX}",
+            stored.starts
+        )));
     }
     let incarnation = u64::from_str_radix(&stored.incarnation, 16)
         .map_err(|error| malformed(format!("incarnation: {error}")))?;

@@ -4,6 +4,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use holdfast_formats::error::chain;
+
 use super::sizing::SEGMENT_BYTES_MIN;
 use crate::disk::{Disk, DiskResult};
 
@@ -49,7 +51,10 @@ impl Reserve {
             && held < Some(bytes)
             && let Err(error) = self.create(bytes)
         {
-            tracing::warn!(%error, "failed to reserve disk space for compaction");
+            tracing::warn!(
+                error = chain(&error),
+                "failed to reserve disk space for compaction"
+            );
         }
     }
 

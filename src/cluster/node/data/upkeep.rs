@@ -208,7 +208,7 @@ impl Upkeep {
             return self.compaction.bound_log();
         }
         if let Err(error) = snapshots.give_up_used() {
-            tracing::warn!(%error, "failed to remove an obsolete file");
+            tracing::warn!(error = chain(&error), "failed to remove an obsolete file");
         }
         let is_stalled = self.tally.log_lacks_space();
         self.compaction.make_room(&state, &self.space, is_stalled);

@@ -110,7 +110,9 @@ impl Inner {
             self.hand_over(&running).await?;
             let leader = self.status.newest().0.leader;
             if leader.is_none_or(|leader| leader == self.identity.id) {
-                return Err("no other voter leads, and every snapshot needs that table".into());
+                return Err(
+                    "no other voter is the leader, and every snapshot needs that table".into(),
+                );
             }
         }
         self.restart(running, "reload the state").await

@@ -212,7 +212,8 @@ impl WalThread {
                 }
                 Err(WalError::NoRoom { done, source }) => {
                     if !self.tally.set_log_lacks_space(true) {
-                        tracing::error!(%source, "log writes are waiting for free disk space");
+                        let error = chain(&source);
+                        tracing::error!(error, "log writes are waiting for free disk space");
                     }
                     let durable = group.writes.drain(..done);
                     self.begun = durable.fold(self.begun, |end, write| end_after(end, &write));

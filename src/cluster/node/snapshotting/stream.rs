@@ -144,7 +144,7 @@ impl SnapshotSink for Sink {
             .map_err(|error| SinkError(chain(&error)))?;
         if staged.info().meta != self.meta {
             return Err(SinkError(
-                "the snapshot covers something else than was offered".into(),
+                "the snapshot's metadata does not match the offer".into(),
             ));
         }
         self.snapshots.stage(staged);

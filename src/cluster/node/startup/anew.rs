@@ -47,7 +47,7 @@ impl RaftNode {
         }
         let aside = self.succeed(&former, &mut lifecycle, set_aside).await?;
         tracing::warn!(
-            aside = %aside.unwrap_or_default().display(),
+            quarantine = %aside.unwrap_or_default().display(),
             "this removed node is rejoining; its old data is quarantined and can be deleted when \
              no longer needed"
         );

@@ -142,9 +142,7 @@ fn recover_once(
         verdict,
         ..
     } = opened;
-    if let Verdict::TornTail { .. } = verdict {
-        tracing::warn!(?verdict, "the log ended in an unfinished write");
-    }
+    log_torn_tail(verdict);
     let snapshot = first_state(snapshots, store, (owner.cluster, base.0), loaded, board)?;
     if let Some(meta) = &snapshot
         && !contains(&entries, base, meta)
@@ -181,6 +179,23 @@ fn recover_once(
             applied_index: store.applied_index(),
         },
     }))
+}
+
+fn log_torn_tail(verdict: Verdict) {
+    if let Verdict::TornTail {
+        segment,
+        offset,
+        discarded,
+    } = verdict
+    {
+        let entries = discarded.map(|(first, last)| format!("{first} to {last}"));
+        tracing::warn!(
+            segment,
+            offset,
+            entries,
+            "truncated an unfinished write at the end of the log"
+        );
+    }
 }
 
 fn own(identity: &DirectoryIdentity) -> (NodeId, Incarnation) {

@@ -60,7 +60,10 @@ impl Dialer {
                         config.password(&*password);
                     }
                 }
-                Err(error) => tracing::warn!(%error, ?path, "cannot read the PostgreSQL passfile"),
+                Err(error) => {
+                    let path = path.display();
+                    tracing::warn!(%error, %path, "failed to read the PostgreSQL passfile");
+                }
             }
         }
         let tls = self.tls.clone();

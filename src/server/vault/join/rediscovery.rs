@@ -36,7 +36,7 @@ impl Joiner {
             let addresses = self.configured_addresses().await;
             if logged.replace(addresses.clone()).as_ref() != Some(&addresses) {
                 tracing::info!(
-                    ?addresses,
+                    addresses = addresses.join(", "),
                     "no leader; probing cluster addresses from retry_join"
                 );
             }

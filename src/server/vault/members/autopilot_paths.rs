@@ -80,7 +80,16 @@ impl Members {
         match self.storage.commit_queued(batch).await? {
             Committed::Conflict => Ok(None),
             Committed::Applied => {
-                tracing::info!(?config, "autopilot configured");
+                tracing::info!(
+                    cleanup_dead_servers = config.cleanup_dead_servers,
+                    dead_server_last_contact_threshold = %config.dead_server_last_contact_threshold,
+                    last_contact_threshold = %config.last_contact_threshold,
+                    max_trailing_logs = config.max_trailing_logs,
+                    min_quorum = config.min_quorum,
+                    server_stabilization_time = %config.server_stabilization_time,
+                    disable_upgrade_migration = config.disable_upgrade_migration,
+                    "autopilot configured"
+                );
                 self.follow_autopilot(&session.unsealed).await;
                 Ok(Some(Response::default()))
             }

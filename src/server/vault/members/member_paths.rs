@@ -110,7 +110,16 @@ impl Members {
             Err(PhysicalError::CostsQuorum { reason }) => return refused(wish, &reason),
             changed => changed?,
         }
-        tracing::info!(node_id = ask.server_id, ?wish, "membership changed");
+        let action = match wish {
+            MemberWish::Remove => "remove-peer",
+            MemberWish::Promote => "promote",
+            MemberWish::Demote => "demote",
+        };
+        tracing::info!(
+            action,
+            node_id = ask.server_id,
+            "completed an operator's membership change"
+        );
         Ok(Response::default())
     }
 

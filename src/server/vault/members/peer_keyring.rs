@@ -144,7 +144,7 @@ impl Members {
             state.watch.note(&stored.keyring, now)
         };
         if is_new {
-            tracing::info!(phase = %stored.keyring.phase(), dials = stored.keyring.active_key_id,
+            tracing::info!(phase = %stored.keyring.phase(), active_key = stored.keyring.active_key_id,
                 keys = stored.keyring.keys.len(), "raft TLS keyring in use");
         }
         if self.storage.is_active() && !self.storage.is_restoring() {

@@ -90,7 +90,7 @@ async fn ask(replication: &Replication, edit: &Edit<'_>, force: bool) -> Verdict
         return match edit.state.source {
             // A demoted primary is final if it has no secondaries.
             Some(_) => edit.state.superseded(None).map_or_else(by_own_record, Err),
-            None => Err("this secondary has no primary that could agree".to_owned()),
+            None => Err("this secondary has no primary to confirm the promotion".to_owned()),
         };
     };
     let asking = async {
@@ -143,7 +143,7 @@ pub(super) async fn decide(mut edit: Edit<'_>, from: &Hello, claim: &Claim) -> R
         edit.save().await?;
         tracing::warn!(
             id = from.secondary_id,
-            "a DR secondary takes over from this cluster"
+            "a DR secondary is taking over from this cluster"
         );
     }
     Ok(verdict)

@@ -69,7 +69,7 @@ fn with_token() -> Vec<Route> {
             .responds(200, Body::Json(Schema::OBJECT))
             .run(roles::secondary_token),
         Route::new("replication/dr/primary/revoke-secondary")
-            .write("dr-primary-revoke-secondary", "Cut a secondary off.")
+            .write("dr-primary-revoke-secondary", "Revoke a secondary.")
             .takes(Schema::new("DrRevokeRequest", "id  string!"))
             .run(roles::revoke_secondary),
         Route::new("replication/dr/primary/demote")
@@ -77,7 +77,7 @@ fn with_token() -> Vec<Route> {
             .returns(Schema::NO_DATA)
             .run(roles::demote),
         Route::new("replication/dr/primary/disable")
-            .write("dr-primary-disable", "End replication.")
+            .write("dr-primary-disable", "Disable replication.")
             .returns(Schema::NO_DATA)
             .run(roles::disable_primary),
         Route::new("replication/dr/secondary/generate-public-key")
@@ -106,7 +106,10 @@ fn on_secondary() -> Vec<Route> {
             .returns(Schema::NO_DATA)
             .run(roles::update_primary),
         Route::new("replication/dr/secondary/disable")
-            .write("dr-secondary-disable", "End replication and serve clients.")
+            .write(
+                "dr-secondary-disable",
+                "Disable replication and serve clients.",
+            )
             .takes(OPERATION_REQUEST)
             .returns(Schema::NO_DATA)
             .run(roles::disable),

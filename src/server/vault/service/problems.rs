@@ -17,7 +17,7 @@ const LAG_MS_MAX: u64 = 10_000;
 
 const NO_LEADER: &str = "this node cannot reach an active node: start and unseal a majority of the \
                          voters, and check that their cluster ports are reachable. If a majority is \
-                         lost for good, recover the cluster with `operator recover`";
+                         permanently lost, recover the cluster with `operator recover`";
 const NO_CLUSTER: &str = "this node is in no raft cluster and accepts no writes: run `operator raft \
                           join`, or create the cluster with POST sys/storage/raft/bootstrap. If the \
                           storage's cluster is lost, add force=true and send a token, or each key share \

@@ -34,7 +34,8 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Vec<Listed>, String> {
 fn server(fields: &Map<String, Value>) -> Result<Listed, String> {
     for key in fields.keys() {
         if !KEYS.iter().any(|known| known.eq_ignore_ascii_case(key)) {
-            tracing::warn!(key, known = ?KEYS, "ignoring unknown key in raft/peers.json");
+            let known = KEYS.join(", ");
+            tracing::warn!(key, known, "ignoring unknown key in raft/peers.json");
         }
     }
     let text = |key| match field(fields, key)? {

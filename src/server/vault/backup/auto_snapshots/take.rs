@@ -163,7 +163,7 @@ impl Backups {
         match &stored {
             Ok(_) => tracing::info!(
                 name,
-                place = objects.place(),
+                destination = objects.place(),
                 file,
                 "automated snapshot stored"
             ),

@@ -44,7 +44,7 @@ impl Controls {
             if let (Err(error), true) = (&committed, is_wanted)
                 && !std::mem::replace(has_warned, true)
             {
-                tracing::warn!(%error, "failed to make standbys audit or forward; will retry");
+                tracing::warn!(%error, "failed to record that every node must audit; will retry");
             }
             if committed? == Committed::Conflict {
                 return Ok(());
