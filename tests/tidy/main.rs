@@ -16,6 +16,7 @@ mod owners;
 mod reachable;
 mod source;
 mod specification;
+mod troubleshooting;
 
 /// Fails with every violation, one a line.
 #[track_caller]

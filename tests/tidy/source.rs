@@ -36,6 +36,25 @@ pub fn product_code_of(text: &str) -> String {
     code
 }
 
+/// The string literals outside test items, with continued lines joined and quotes unescaped.
+pub fn product_strings_of(text: &str) -> Vec<String> {
+    let (characters, code): (Vec<char>, _) = (text.chars().collect(), code_of(text));
+    // Code without its comments and literals is ASCII, so its offsets count characters.
+    let tests = code.match_indices("#[cfg(test)]");
+    let tests: Vec<_> = tests.map(|(at, _)| at..end_of_item(&code, at)).collect();
+    let (mut strings, mut position) = (Vec::new(), 0);
+    while position < characters.len() {
+        let end = end_of_blank(&characters, position);
+        if characters[position] == '"' && !tests.iter().any(|test| test.contains(&position)) {
+            let literal: String = characters[position..end].iter().collect();
+            let joined: String = literal.split("\\\n").map(str::trim_start).collect();
+            strings.push(joined.replace("\\\"", "\""));
+        }
+        position = end.max(position + 1);
+    }
+    strings
+}
+
 /// Whether a file holds only tests: `tests.rs`, or anything in a `tests` folder.
 pub fn is_test_file(path: &str) -> bool {
     path.ends_with("/tests.rs") || path.contains("/tests/") || path.ends_with("_tests.rs")
