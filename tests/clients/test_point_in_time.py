@@ -1,7 +1,9 @@
 """Continuous schedules, and snapshots of earlier moments."""
 
 import hashlib
+import io
 import shutil
+import tarfile
 import threading
 import time
 from datetime import UTC, datetime
@@ -171,6 +173,8 @@ def test_window_survives_restarts_rotations_and_a_restore(single, tmp_path):
     await_windows(single)
 
     earlier, _, just_before = fetch(single, at=moments[0]), write(single, 3), now()
+    with tarfile.open(fileobj=io.BytesIO(earlier)) as file:
+        assert file.next().mtime == int(datetime.fromisoformat(moments[0]).timestamp())
     replicas.restore(single, earlier)
     assert read(single, "kv/a") == {"value": 0}
     gap = await_windows(single, 2)["gaps"][0]

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io;
 use std::io::Write;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use serde_json::json;
 
@@ -32,12 +32,15 @@ pub struct SnapshotSource {
     seal: ArchiveSeal,
     /// Why a walk of the entries ended early.
     failure: Arc<OnceLock<String>>,
+    time: Option<u64>,
 }
 
 /// The state for an archive. A walk of its entries ends early at a corrupt table, and says so.
 pub(crate) struct Captured {
     pub(crate) source: ArchiveSource,
     pub(super) failure: Arc<OnceLock<String>>,
+    /// For an earlier state, when the cluster had it, in microseconds since 1970.
+    pub(super) time: Option<u64>,
 }
 
 /// Ends `entries` at the first error, and stores that in `failure`.
@@ -61,16 +64,26 @@ impl Captured {
                 until_failure(reader.try_entries().into_iter().flatten(), &failure)
             });
         }
-        Ok(Self { source, failure })
+        Ok(Self {
+            source,
+            failure,
+            time: None,
+        })
     }
 }
 
 impl SnapshotSource {
-    pub(crate) fn new(Captured { source, failure }: Captured, seal: ArchiveSeal) -> Self {
+    pub(crate) fn new(captured: Captured, seal: ArchiveSeal) -> Self {
+        let Captured {
+            source,
+            failure,
+            time,
+        } = captured;
         Self {
             source,
             seal,
             failure,
+            time,
         }
     }
 
@@ -86,6 +99,7 @@ impl SnapshotSource {
             },
             seal: ArchiveSeal::Shamir(crate::barrier::UnsealKey::generate()),
             failure: Arc::default(),
+            time: None,
         }
     }
 
@@ -110,7 +124,8 @@ impl SnapshotSource {
         let entries: EntriesOf = Box::new(move || source());
         let archive = ArchiveWriter::prepare(&meta, entries, seal).map_err(io::Error::other)?;
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-        let modified = now.unwrap_or_default().as_secs();
+        let time = self.time.map(Duration::from_micros).or(now.ok());
+        let modified = time.unwrap_or_default().as_secs();
         let measured = try_measure(&archive, modified);
         if let Some(error) = self.failure.get() {
             return Err(io::Error::other(error.clone()));

@@ -34,6 +34,7 @@ pub(super) async fn rebuild(
         return bad(outside(point, std::slice::from_ref(window)));
     };
     let mut captured = download(objects, base, scratch).await?;
+    captured.time = Some(base.time);
     let (stream, end) = (window.stream, window.end.index);
     let names = objects.list(&stream.folder, &name_before(base.index)).await;
     let (names, hole) = chain(names.map_err(failed)?, base.index, end);
@@ -58,7 +59,7 @@ pub(super) async fn rebuild(
         );
         if let Some(last) = batch.changes.last() {
             (captured.source.index, captured.source.term) = (last.index, last.term);
-            digest = Some(last.digest.clone());
+            (captured.time, digest) = (Some(last.time), Some(last.digest.clone()));
         }
         let writes = batch.changes.into_iter().flat_map(|change| change.writes);
         let writes = writes.map(|write| (write.key, write.value));
@@ -73,8 +74,9 @@ pub(super) async fn rebuild(
             batch_name(after, last)
         )));
     }
-    if let Point::Index(index) = point {
-        captured.source.index = index;
+    match point {
+        Point::Index(index) => captured.source.index = index,
+        Point::Time(time) => captured.time = Some(time),
     }
     let captured = overlay.over(captured);
     match digest {
@@ -157,7 +159,11 @@ fn captured(file: Arc<File>, archive: ArchiveReader) -> Captured {
         membership_index: meta.configuration_index,
         entries: Arc::new(entries),
     };
-    Captured { source, failure }
+    Captured {
+        source,
+        failure,
+        time: None,
+    }
 }
 
 /// Reads a shared file from an offset of its own.
