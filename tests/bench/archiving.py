@@ -9,7 +9,7 @@ from measuring import VALUE, Call, cpu_seconds, heading, put, row, unstarted, wr
 from servers import Cluster
 
 AUTO = "sys/storage/raft/snapshot-auto"
-TURNS, SECONDS = 16, 4
+TURNS, SECONDS = 9, 4
 CALLS: list[Call] = [("PUT", f"/v1/kv/{n}", VALUE) for n in range(1000)]
 
 
@@ -38,12 +38,9 @@ def main() -> None:
         folder = active.directory / "backups"
         place = {"storage_type": "local", "path_prefix": str(folder), "local_max_space": 1 << 34}
         put(active, token, f"{AUTO}/config/main", continuous=True, interval="24h", **place)
-        turns = []
-        for turn in range(TURNS):
-            # Each goes first in half of the turns, because the host's speed drifts.
-            order = (plain, archiving) if turn % 2 else (archiving, plain)
-            loads = {cluster: load(cluster) for cluster in order}
-            turns.append((loads[plain][1], *loads[archiving]))
+        # Both are under load at once, because the host's speed drifts.
+        loads = [list(pool.map(load, (plain, archiving))) for _ in range(TURNS)]
+        turns = [(base, writes, cost) for (_, base), (writes, cost) in loads]
         per_write = archived_bytes(folder) / sum(writes for _, writes, _ in turns)
 
         # Polling costs CPU time, so the lag has a turn of its own.
