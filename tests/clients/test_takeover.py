@@ -137,3 +137,25 @@ def test_database_outage_right_after_an_election_leaves_metrics_and_seal_working
         for node in cluster.nodes:
             assert node.request("GET", "sys/metrics", token).status_code == 200
         assert active.request("PUT", "sys/seal", token).status_code == 204
+
+
+def test_takeover_right_after_a_rollback_uses_the_restored_keys(database, tmp_path):
+    cluster, outside = Cluster(tmp_path, size=0), in_table(database, "rolled_back")
+    cluster.nodes = old, new = [SharedNode(name, tmp_path, outside) for name in ("old", "new")]
+    with running(cluster):
+        old.start()
+        cluster.initialise(1, 1)
+        old.unseal(cluster.keys)
+        cluster.mount_kv()
+        database.query("CREATE TABLE earlier AS TABLE rolled_back")
+        call(old, cluster.root_token, "PUT", "sys/rotate")
+        old.kill()
+        new.start().unseal(cluster.keys)
+        (new.data / "raft" / "force-bootstrap").touch()
+        database.query(
+            "BEGIN; DELETE FROM rolled_back; INSERT INTO rolled_back TABLE earlier; COMMIT"
+        )
+        assert force(new).status_code == 200
+        new.kill()
+        new.start().unseal(cluster.keys)
+        call(cluster.await_active(), cluster.root_token, "PUT", "kv/secret", **SECRET)

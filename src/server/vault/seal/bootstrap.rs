@@ -10,8 +10,10 @@ use super::Seal;
 use crate::logical::bad;
 use crate::physical::{PhysicalError, RaftRole};
 use crate::vault::members::autopilot_paths::AUTOPILOT;
-use crate::vault::storage::{Batch, CLUSTER_INFO, PEER_KEYRING, SERVING_WITHIN, Unsealed};
-use crate::vault::{Result, VaultError, uuid};
+use crate::vault::storage::{
+    Batch, CLUSTER_INFO, Committed, PEER_KEYRING, SERVING_WITHIN, Unsealed,
+};
+use crate::vault::{Result, VaultError, internal, uuid};
 
 /// The delay between write attempts during an election.
 const ELECTION_PAUSE: Duration = Duration::from_millis(100);
@@ -29,6 +31,7 @@ impl Seal {
         let has_policy = self.backend.local().value(AUTOPILOT).await?.is_some();
         loop {
             let mut batch = Batch::new(&keys.barrier);
+            batch.expect(keys.fence.0, Some(&keys.fence.1));
             batch.put(PEER_KEYRING, &keyring);
             if !has_policy {
                 self.members.put_initial_autopilot(&mut batch);
@@ -41,6 +44,11 @@ impl Seal {
                 // The election is still under way.
                 Err(PhysicalError::NotLeader) if Instant::now() < deadline => {
                     tokio::time::sleep(ELECTION_PAUSE).await;
+                }
+                Ok(Committed::Conflict) => {
+                    return internal(
+                        "the stored keys changed during the bootstrap: restart and unseal this node",
+                    );
                 }
                 written => break written.map(drop)?,
             }

@@ -93,6 +93,10 @@ fn check_mode(seal: &Seal) -> Result<()> {
 }
 
 async fn create_cluster(seal: &Seal, force: bool) -> Result<()> {
+    if seal.backend.cluster_id().is_none() {
+        // Opens the keyring of a database that was restored a moment ago.
+        seal.storage.session().await?;
+    }
     let _guard = seal.transition.lock().await;
     let Some(keys) = seal.storage.keys() else {
         return sealed();
