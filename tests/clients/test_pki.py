@@ -376,3 +376,19 @@ def test_random_roles_issue_nothing_that_openbao_refuses(cluster, fresh_cluster)
     print(counts)
     assert not differences, "\n".join(differences.values())
     assert min(counts[True, True], counts[False, False]) > counts.total() / 10
+
+
+@pytest.mark.beyond_openbao("restores differently")
+def test_issuer_that_a_restore_removes_during_signing_stores_nothing(fresh_cluster):
+    cluster = fresh_cluster(size=1)
+    root = root_of(cluster)
+    path = mount(root, "pki")
+    empty = root.snapshot()
+    root.put(f"{path}/root/generate/internal", common_name="Root", ttl="2h", key_type="ec")
+    root.put(f"{path}/roles/slow", allow_any_name=True, key_bits=4096, ttl="1h")
+    request = ("PUT", f"{path}/issue/slow", {"common_name": "a"})
+    with ThreadPoolExecutor() as pool:
+        issued = [pool.submit(root_of(cluster).status, *request) for _ in range(4)]
+        await_that("a certificate", lambda: any(each.done() for each in issued))
+        assert root.node.request("POST", "sys/storage/raft/snapshot", root.token, data=empty).ok
+    assert root.status("LIST", f"{path}/certs") == 404

@@ -161,7 +161,7 @@ impl Pipeline {
         trail: &mut Trail,
     ) -> Result<Output> {
         let (mut visitor, mut login_turn, mut has_waited) = (Visitor::default(), None, false);
-        let mut suspended: Option<(Option<Arc<StoredMount>>, Handler<Context>)> = None;
+        let mut suspended: Option<(Option<Arc<StoredMount>>, u64, Handler<Context>)> = None;
         let leave_turn = || context.client.turn.iter().for_each(|turn| turn.leave());
         for _ in 0..ATTEMPTS_MAX {
             if let Some(turn) = &context.client.turn {
@@ -181,10 +181,10 @@ impl Pipeline {
                 login_turn = Some(self.logins.admit(context.client.address.into()).await);
                 continue;
             }
-            let mount = target.mount.clone();
-            // Another mount may have taken the path during the wait.
-            suspended.take_if(|(on, _)| uuid_of(on) != uuid_of(&mount));
-            let resumed = suspended.as_ref().map(|(_, handler)| Arc::clone(handler));
+            let (mount, epoch) = (target.mount.clone(), session.reader.restore_epoch());
+            // Another mount may have taken the path during the wait, or a restore its data.
+            suspended.take_if(|(on, then, _)| uuid_of(on) != uuid_of(&mount) || *then != epoch);
+            let resumed = suspended.as_ref().map(|(.., handler)| Arc::clone(handler));
             let tentative = session.tentative.clone();
             let mut reply = self
                 .attempt(session, target, request, &mut visitor, trail, resumed)
@@ -215,7 +215,7 @@ impl Pipeline {
                 }
                 Reply::Suspend(work) => {
                     leave_turn();
-                    suspended = Some((mount, work.0.await?));
+                    suspended = Some((mount, epoch, work.0.await?));
                     continue;
                 }
                 _ => continue,
