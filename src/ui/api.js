@@ -5,6 +5,7 @@
 const READ_TIMEOUT_MS = 10_000;
 
 let token = "";
+let session = 0;
 
 /** A failed request. `status` is 0 if no response arrived. */
 export class ApiError extends Error {
@@ -19,6 +20,13 @@ export class ApiError extends Error {
 /** @param {string} value The empty string signs out. */
 export function setToken(value) {
   token = value;
+  session += 1;
+}
+
+/** Returns a function that tells whether the user has signed in or out since this call. */
+export function watchSession() {
+  const begun = session;
+  return () => session !== begun;
 }
 
 export function hasToken() {

@@ -61,13 +61,13 @@ onSubmit("editor-form", async () => {
   const [saving, text] = [draft, field.value];
   if (!saving) return;
   check(text);
-  const { place, revision } = saving.base;
+  const { place } = saving.base;
   const path = place.mount + place.name;
   const question = { title: `Replace ${path}?`, body: [create("p", "", saving.warning)] };
   if (saving.warning && !(await confirm({ ...question, verb: "Replace", isDestructive: true }))) return;
 
   field.readOnly = true;
-  const isSaved = await save(place, text, revision).finally(() => (field.readOnly = false)).catch((error) => {
+  const isSaved = await save(saving.base, text).finally(() => (field.readOnly = false)).catch((error) => {
     throw new Error(`${isUncertain(error) ? "the outcome is unknown" : "not saved"}: ${reason(error)}`);
   });
   if (isSaved) notify(`Saved ${path}.`, "good");
@@ -89,6 +89,12 @@ function check(text) {
   if (typeof value !== "object" || value === null || Array.isArray(value)) {
     throw new Error('a secret is a JSON object, such as {"key": "value"}');
   }
+  if (countKeys(text) !== countKeys(JSON.stringify(value))) throw new Error("a key appears twice");
+}
+
+/** @param {string} json */
+function countKeys(json) {
+  return (json.match(/"(?:[^"\\]|\\.)*"\s*:?/g) ?? []).filter((it) => it.endsWith(":")).length;
 }
 
 /** Shows the secret that caused a conflict, lets the next save replace it, and explains that. */

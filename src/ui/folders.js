@@ -25,6 +25,7 @@ export function render() {
   if (isUsed && (!hasToken() || isRejected())) {
     isUsed = false;
     dismiss();
+    byId("path-form").querySelector(".error")?.replaceChildren();
     editor.close();
     secret.close();
     enter("");

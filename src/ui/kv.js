@@ -68,14 +68,18 @@ export async function load(place, wanted) {
 }
 
 /**
- * Writes JSON text as it is. Resolves to false if the secret is no longer at `revision`.
+ * Writes JSON text as it is. Resolves to false if the secret is no longer `base`.
  * KV version 1 has no check-and-set, so a write just after the comparison goes unnoticed.
- * @param {Place} place
+ * @param {Secret} base
  * @param {string} json
- * @param {Secret["revision"]} revision
  */
-export async function save(place, json, revision) {
-  if (!place.isVersioned && (await load(place)).revision !== revision) return false;
+export async function save(base, json) {
+  const { place, revision } = base;
+  const now = await load(place);
+  // After a restore or a deletion of the metadata, another write can have the same version.
+  /** @param {Secret} it */
+  const created = (it) => it.versions.find(({ version }) => version === revision)?.created_time;
+  if (place.isVersioned ? created(now) !== created(base) : now.revision !== revision) return false;
   const body = place.isVersioned ? `{"options":{"cas":${revision ?? 0}},"data":${json}}` : json;
   return send(url(place, "data"), { method: "POST", body }).then(() => true, (error) => {
     if (error.status === 400 && error.message.includes("check-and-set")) return false;

@@ -1,7 +1,7 @@
 // Restoring a snapshot: a dry run, its report for the operator to confirm, then the restore.
 
 /** @import { SnapshotReport } from "./types.js" */
-import { isUncertain, upload } from "./api.js";
+import { isUncertain, upload, watchSession } from "./api.js";
 import { timeOf } from "./archive.js";
 import { confirm } from "./dialog.js";
 import { byId, create, guardUnload, input, notify, onSubmit } from "./dom.js";
@@ -44,7 +44,9 @@ byId("restore-source").addEventListener("change", () => {
 });
 
 onSubmit("restore-form", async () => {
+  const hasLeft = watchSession();
   const { file, name, time } = await source();
+  if (hasLeft()) return;
   const bootstraps = isEmpty();
   const path = `sys/storage/raft/snapshot${input("restore-force").checked ? "-force" : ""}`;
 
@@ -52,6 +54,7 @@ onSubmit("restore-form", async () => {
   const report = await post(`${path}?dry_run=true`, file, "Verifying…").catch((error) => {
     throw new Error(`the dry run failed: ${reason(error)}`);
   });
+  if (hasLeft()) return;
   const body = explain(report, file, time, bootstraps);
   if (!(await confirm({ title: `Restore ${name}?`, body, verb: "Restore", isDestructive: true }))) {
     return;

@@ -23,6 +23,7 @@ export function render() {
 
 method.addEventListener("change", () => {
   oidc.cancel();
+  ["token", "password"].forEach(take);
   render();
 });
 
@@ -57,6 +58,7 @@ async function logIn() {
 
 function signOut() {
   show("notice", false);
+  setText(byId("notice-text"), "");
   if (ownsToken && !isRejected()) {
     send("auth/token/revoke-self", { method: "POST", keepalive: true }).catch((error) => {
       notify(`Signed out, but the token may stay valid until it expires: ${reason(error)}.`, "warn");

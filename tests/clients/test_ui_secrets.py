@@ -18,6 +18,7 @@ EXACT = (
     '{"__proto__":{"deep":[1.10,{"x":null},[]]},"big":12345678901234567890123,'
     '"lines":"a\\r\\nb ","password":"hunter2","text":"007"}'
 )
+TWICE = ('{"a": [{"b\\":": ":", "k": 1, "k": 2}]}', "appears twice")
 
 
 @pytest.fixture(scope="module")
@@ -110,7 +111,7 @@ def test_browse_reveal_and_edit_by_keyboard(page, browser, cluster, mount):
 def test_conflict_keeps_the_text(page, browser, cluster, path):
     open_secret(page, cluster, path)
     press(page, "#secret", "Create")
-    for text, error in [('{"a":', "Invalid JSON"), ("[1]", "is a JSON object")]:
+    for text, error in [('{"a":', "Invalid JSON"), ("[1]", "is a JSON object"), TWICE]:
         save(page, text)
         page.shows("#editor .error", error)
     put(cluster, path, '{"theirs":1}')
@@ -134,6 +135,18 @@ def test_conflict_keeps_the_text(page, browser, cluster, path):
     page.click("#dialog-confirm")
     page.shows("#notice.good", "Saved")
     assert stored(cluster, path) == {"mine": 1}
+
+
+def test_another_secret_with_the_same_version_is_a_conflict(page, cluster):
+    path = "team/v2/recreated"
+    put(cluster, path)
+    open_secret(page, cluster, path)
+    press(page, "#secret", "Edit")
+    call(cluster, "DELETE", "team/v2/metadata/recreated")
+    put(cluster, path, '{"theirs":1}')
+    save(page, '{"mine": 1}')
+    page.shows("#editor .error", "Not saved: another client")
+    assert stored(cluster, path) == {"theirs": 1}
 
 
 def test_versions_delete_and_undelete(page, cluster):

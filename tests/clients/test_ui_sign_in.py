@@ -63,6 +63,14 @@ def test_password_login_is_revoked_at_sign_out_and_reload(page, browser, cluster
         await_that("the token to be revoked", lambda: tokens(cluster, "userpass") == 0)
 
 
+def test_unused_password_is_not_kept(page, browser, cluster):
+    page.open(cluster.nodes[0].address)
+    page.select("#method", "userpass")
+    browser.fill("#password", "hunter2")
+    page.select("#method", "token")
+    assert browser.each("#password", "e.value") == [""]
+
+
 def test_pasted_token_is_not_revoked(page, cluster):
     token = token_with(cluster, 'path "none" { capabilities = ["read"] }')
     page.open(cluster.nodes[0].address, token, "cluster")
