@@ -38,24 +38,36 @@ pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::new("storage/raft/remove-peer")
             .on_secondary(Secondary::Served)
-            .write("raft-remove-peer", "Remove a server from the cluster.")
+            .write(
+                "raft-remove-peer",
+                "Remove a server; an unknown one is no error.",
+            )
             .takes(MEMBER_REQUEST)
             .may_return(FORECAST)
             .run(|call| change(call, MemberWish::Remove)),
         Route::new("storage/raft/promote")
             .on_secondary(Secondary::Served)
-            .write("raft-promote", "Make a server a voter.")
+            .write(
+                "raft-promote",
+                "Make a server a voter; 500 if it is unknown.",
+            )
             .takes(MEMBER_REQUEST)
             .may_return(FORECAST)
             .run(|call| change(call, MemberWish::Promote)),
         Route::new("storage/raft/demote")
             .on_secondary(Secondary::Served)
-            .write("raft-demote", "Make a server a non-voter.")
+            .write(
+                "raft-demote",
+                "Make a server a non-voter; 500 if it is unknown.",
+            )
             .takes(MEMBER_REQUEST)
             .may_return(FORECAST)
             .run(|call| change(call, MemberWish::Demote)),
         Route::new("storage/raft/transfer-leader")
-            .write("raft-transfer-leader", "Transfer leadership to a server.")
+            .write(
+                "raft-transfer-leader",
+                "Transfer leadership to a voter; 500 if it is unknown or does not respond.",
+            )
             .takes(TRANSFER_REQUEST)
             .may_return(FORECAST)
             .run(async |call| call.owner.transfer_leader(&call.request).await),
@@ -202,9 +214,9 @@ impl Members {
 fn refused<T>(wish: MemberWish, objection: &str) -> Result<T> {
     match wish {
         MemberWish::Promote => bad(objection),
-        MemberWish::Remove | MemberWish::Demote => {
-            bad(format!("{objection}; set force to proceed anyway"))
-        }
+        MemberWish::Remove | MemberWish::Demote => bad(format!(
+            "{objection}; set force (-force in the CLI) to proceed anyway"
+        )),
     }
 }
 
