@@ -127,6 +127,17 @@ def test_restore_does_not_bring_back_a_retired_seal(fresh_cluster, change):
     assert accepts(cluster, cluster.keys)
 
 
+def test_foreign_snapshot_without_shares_takes_those_of_a_shamir_cluster(fresh_cluster):
+    other = form(fresh_cluster(1, formed=False), static(), shares=0)
+    post(other, "kv/a", value="theirs")
+    cluster = form(fresh_cluster(1, formed=False), static())
+    migrate(cluster, disabled(static()))
+    restore(cluster, save(other), force=True)
+    restart(with_seal(cluster.nodes[0], ""), cluster.keys)
+    cluster.root_token = other.root_token
+    cluster.await_everywhere("kv/a", {"value": "theirs"})
+
+
 def test_joiner_that_waited_through_a_rekey_takes_the_new_shares(fresh_cluster):
     """It kept a challenge that only the retired shares could open."""
     cluster = fresh_cluster(1)

@@ -40,7 +40,9 @@ pub(super) async fn kept_keys(
     // Nothing tells the operator that an auto seal's shares changed, and a secondary may need
     // them to unseal. `force` asks for the snapshot's, if it has any and they would not decrypt.
     let is_auto = archived_shares.is_auto();
-    let keeps_shares = keeps_settings
+    // Without any, a Shamir cluster would depend on the seal that it has left.
+    let needs_shares = archived_shares.secret_threshold == 0 && !live_shares.is_auto();
+    let keeps_shares = (keeps_settings || needs_shares)
         && is_auto
         && 0 < live_shares.secret_threshold
         && (!force || emergency_unseal || archived_shares.secret_threshold == 0)
