@@ -175,6 +175,7 @@ impl Server {
         let vault = open_vault(&config, Arc::clone(&opened.backend), Arc::clone(&scratch));
         vault.configure(extras.settings);
         vault.start_auto_unseal(extras.seals);
+        holdfast_server::vault::diagnostics::record_version(&vault);
         // Before anybody can ask for a new cluster.
         let targets: anyhow::Result<Vec<_>> =
             config.storage.retry_join.iter().map(join_target).collect();

@@ -201,7 +201,6 @@ impl Vault {
             Box::pin(async { Ok(()) })
         });
         mounts::upgrade::start(&self.storage, tasks);
-        system::versions::start(&self.storage, tasks);
         self.controls.start(tasks);
         self.tokens.start(tasks);
         self.members.start(tasks);

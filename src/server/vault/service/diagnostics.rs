@@ -57,6 +57,12 @@ async fn read_session(storage: &Storage) -> Result<Session> {
     }
 }
 
+/// Adds this version to `sys/version-history` whenever the node leads a cluster that lacks it.
+/// Only the program calls this, so a vault in a library makes no such write.
+pub fn record_version(vault: &Vault) {
+    crate::vault::system::versions::start(&vault.storage, &vault.tasks);
+}
+
 /// The id that a request's response and audit records share.
 pub fn request_id(exchange: &Exchange) -> &str {
     exchange.id()
