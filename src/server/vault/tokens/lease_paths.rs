@@ -68,6 +68,7 @@ pub(crate) fn routes() -> Vec<Route> {
             )
             .query("type  string!  irrevocable.")
             .returns(LEASE_COUNT)
+            .responds(404, Body::ERRORS)
             .run(count_irrevocable),
         Route::new("leases/tidy")
             .tolerate_slash()
