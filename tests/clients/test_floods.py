@@ -19,7 +19,7 @@ from floods import (
     request,
     send,
 )
-from logins import Key
+from logins import Key, Mount
 from servers import REPOSITORY, Cluster
 from test_logins import KEY, Ready, serving_provider
 from waiting import await_that
@@ -74,10 +74,15 @@ def test_every_tokenless_route_withstands_a_flood(tmp_path, provider):
         node.environment["VAULT_DISABLE_USER_LOCKOUT"] = "true"
     with running(cluster):
         cluster.form(1, 1).mount_kv()
-        mounts = [Ready(cluster, kind, provider) for kind in auth_methods()]
+        # Without TLS, a certificate login is flooded but cannot succeed.
+        mounts = [Ready(cluster, kind, provider) for kind in auth_methods() if kind != "cert"]
+        cert = Mount(cluster, "cert")
+        cert.put("/sys/mounts/pki", type="pki")
+        cert.put("/pki/root/generate/internal", common_name="Root", issuer_name="r", key_type="ec")
         node, token = cluster.await_active(), cluster.root_token
         operations = sorted(tokenless_operations(node, token))
         assert {("POST", f"{it.path}/{it.login_path}") for it in mounts} < set(operations)
+        assert {("POST", f"{cert.path}/login"), ("POST", "pki/ocsp")} < set(operations)
         since, memory = node.request("GET", "sys/leader").json()["active_time"], Memory(node)
         for method, path in operations:
             own = [mount for mount in mounts if path.startswith(f"{mount.path}/")]
