@@ -169,7 +169,8 @@ def test_state_of_a_healthy_cluster(cluster, bao):
         assert shown["leader"] == cluster.await_active().name
         assert shown["voters"] == ["node1", "node2", "node3"]
         for name, server in shown["servers"].items():
-            assert set(server) == SERVER_FIELDS
+            added = {"holdfast_version", "feature_level"} if node.kind == "holdfast" else set()
+            assert set(server) == SERVER_FIELDS | added
             assert server["id"] == server["name"] == name
             assert server["status"] == ("leader" if name == shown["leader"] else "voter")
             assert (server["node_status"], server["node_type"]) == ("alive", "voter")
