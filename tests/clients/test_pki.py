@@ -316,6 +316,12 @@ def signing_request(rng, names):
     return request.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM).decode()
 
 
+def hosts_of(csr):
+    values = [it.value for it in x509.load_pem_x509_csr(csr.encode()).extensions]
+    lists = [it for it in values if isinstance(it, x509.SubjectAlternativeName)]
+    return [host for it in lists for host in it.get_values_for_type(x509.DNSName)]
+
+
 def content(answer):
     """What a certificate asserts, without its keys and in minutes."""
     certificate = x509.load_pem_x509_certificate(answer.json()["data"]["certificate"].encode())
@@ -344,7 +350,9 @@ def test_random_roles_issue_nothing_that_openbao_refuses(cluster, fresh_cluster)
             for root, path in zip(servers, paths, strict=True)
         ]
 
-    for seed in range(*map(int, os.environ.get("DIFFERENTIAL_SEEDS", "0..40").split(".."))):
+    seeds = range(*map(int, os.environ.get("DIFFERENTIAL_SEEDS", "0..40").split("..")))
+    # These two put an empty host name into a CSR.
+    for seed in [*seeds, 772, 952]:
         rng = random.Random(seed)
         role = {"allowed_domains": "example.com", "allow_subdomains": True} | some(rng, ROLE, 0.3)
         ours, theirs = both("roles/r", {"key_type": "ec", "ttl": "1h"} | role)
@@ -355,15 +363,19 @@ def test_random_roles_issue_nothing_that_openbao_refuses(cluster, fresh_cluster)
                 rng, REQUEST | {"alt_names": names}, 0.08
             )
             route = rng.choices(["issue/r", "sign/r", "sign-verbatim/r"], [6, 3, 1])[0]
-            ours, theirs = both(
-                route, body | ({} if route == "issue/r" else {"csr": signing_request(rng, names)})
-            )
+            csr = {} if route == "issue/r" else {"csr": signing_request(rng, names)}
+            ours, theirs = both(route, body | csr)
             counts[ours.ok, theirs.ok] += 1
             seen = [
                 content(it) if ours.ok and theirs.ok else it.status_code for it in (ours, theirs)
             ]
-            # OpenBao issues a certificate that ends before it begins.
-            if seen[0] != seen[1] and "Not Before is not earlier" not in ours.text:
+            # OpenBao issues a certificate that ends before it begins. It also stops checking
+            # at an empty host name, and copies one when it signs verbatim.
+            has_empty = csr and "" in hosts_of(csr["csr"])
+            is_stricter = "Not Before is not earlier" in ours.text or (
+                has_empty and ("subject alternate name" in ours.text or "verbatim" in route)
+            )
+            if seen[0] != seen[1] and not is_stricter:
                 errors = [it.json().get("errors") for it in (ours, theirs)]
                 if ours.ok and theirs.ok:
                     seen = [

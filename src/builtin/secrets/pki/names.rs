@@ -118,6 +118,7 @@ impl Names {
 
     fn add_from_csr(&mut self, name: &GeneralName) -> Result<(), VaultError> {
         match name {
+            GeneralName::DnsName(text) | GeneralName::Rfc822Name(text) if text.is_empty() => {}
             GeneralName::DnsName(host) => self.hosts.push(host.to_string()),
             GeneralName::Rfc822Name(email) => self.emails.push(email.to_string()),
             GeneralName::UniformResourceIdentifier(uri) => self.uris.push(uri.to_string()),
