@@ -111,8 +111,9 @@ impl Agenda {
         self.ledger.clear();
         self.cursors.clear();
         self.has_warned = false;
-        self.unread.clear();
-        self.failed.clear();
+        // A revocation may fail before the task's first step.
+        self.failed.retain(|_| made_for.is_some());
+        self.unread.clone_from(&self.failed);
         self.deleted.clear();
     }
 
@@ -124,14 +125,22 @@ impl Agenda {
             Some((origin, due)) => self.ledger.insert(key, origin, due),
             None if self.unread.contains(key) || self.in_doubt.contains(key) => {}
             None if self.ledger.due_of(key) == Some(Due::RESERVED) => {}
-            None => self.ledger.remove(key),
+            None => {
+                self.ledger.remove(key);
+                self.failed.remove(key);
+            }
         }
     }
 
     /// Counts a lease as irrevocable until it is deleted.
     pub(super) fn note_failed(&mut self, key: &str) {
-        if self.ledger.due_of(key).is_some() {
-            self.failed.insert(key.to_owned());
+        if self.deleted.contains(key) {
+            return;
+        }
+        self.failed.insert(key.to_owned());
+        // It is new or just gone, which the task finds out.
+        if self.ledger.due_of(key).is_none() {
+            self.unread.insert(key.to_owned());
         }
     }
 
@@ -437,5 +446,21 @@ pub(crate) fn name_of(lease: &str) -> Option<String> {
 impl Tokens {
     pub(crate) fn scheduled_leases(&self) -> usize {
         self.expiry.agenda().ledger.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Agenda;
+
+    #[test]
+    fn failure_counts_before_the_lease_is_read_and_until_it_is_gone() {
+        let mut agenda = Agenda::default();
+        agenda.note_failed("lease");
+        agenda.reset(Some((1, 0)));
+        assert!(agenda.failed.contains("lease"));
+        assert_eq!(agenda.take_due(std::time::UNIX_EPOCH), ["lease"]);
+        agenda.note("lease", None);
+        assert!(agenda.failed.is_empty());
     }
 }
