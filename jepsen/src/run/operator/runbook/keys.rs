@@ -93,8 +93,10 @@ impl Operator<'_> {
             let reply = host
                 .send(Request::put(format!("{path}/update"), body))
                 .await?;
-            ensure!(reply.status < 500, "{reply}");
             progress = reply.json();
+            // The server could not store the token, which is no verdict on the shares.
+            let is_unstored = progress["errors"].to_string().contains("key shares again");
+            ensure!(reply.status < 500 && !is_unstored, "{reply}");
         }
         let Some(encoded) = progress["encoded_token"]
             .as_str()
