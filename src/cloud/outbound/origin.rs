@@ -33,7 +33,9 @@ impl Origin {
         let host = authority.host().to_ascii_lowercase();
         let bare = host.strip_prefix('[').and_then(|h| h.strip_suffix(']'));
         let host = bare.unwrap_or(&host).to_owned();
-        if host.is_empty() || host.contains(['[', ']']) {
+        // Only an IPv6 address has a zone.
+        let has_stray_zone = host.contains('%') && !host.contains(':');
+        if host.is_empty() || host.contains(['[', ']']) || has_stray_zone {
             return None;
         }
         // `Authority::port` treats an invalid port as an absent one.
@@ -105,6 +107,7 @@ mod tests {
             "https://vault:82OO",
             "https://[::1]8200",
             "https://a[b:1]",
+            "http://[%!]",
         ] {
             assert_eq!(Origin::parse(address), None, "{address}");
         }
