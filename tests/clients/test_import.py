@@ -188,7 +188,7 @@ def test_interrupted_import_is_finished_by_another_run(source, fresh_cluster, tm
         if moment == "restored":
             await_that(
                 "a restore",
-                lambda: json.loads(journal.read_text())["phase"] in ("restored", "done"),
+                lambda: json.loads(journal.read_text())["phase"] not in ("sealing", "restoring"),
             )
         else:
             assert any(moment in line for line in iter(process.stdout.readline, ""))
@@ -197,6 +197,19 @@ def test_interrupted_import_is_finished_by_another_run(source, fresh_cluster, tm
     target.root_token = source.root_token
     post(target, "kv/secret", a=2)
     assert "Success!" in runbook.run("Cut over", stdin=answers)
+    target.await_everywhere("kv/secret", {"a": 2})
+
+
+def test_import_that_ended_between_two_unseals_is_finished(source, fresh_cluster, tmp_path):
+    """The unsealed node has no quorum, so the rerun must not wait for it to serve."""
+    target, journal = fresh_cluster(2), tmp_path / "work" / "import.json"
+    run_import(source, target, tmp_path)
+    journal.write_text(json.dumps(json.loads(journal.read_text()) | {"phase": "unsealing"}))
+    target.nodes[1].kill()
+    target.nodes[1].start()
+    assert "Success!" in run_import(source, target, tmp_path)
+    target.root_token = source.root_token
+    post(target, "kv/secret", a=2)
     target.await_everywhere("kv/secret", {"a": 2})
 
 

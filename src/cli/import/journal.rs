@@ -23,6 +23,8 @@ pub(super) enum Phase {
     Sealing,
     Restoring,
     Restored,
+    /// Every node has received the restore.
+    Unsealing,
     Done,
 }
 

@@ -282,17 +282,24 @@ async fn cut_over(
     // Once clients may have written to the target, it must never be restored again. But one that
     // still has an id of its own was only sealed when an earlier run looked.
     let has_own_id = journal.target.cluster_id != journal.source.cluster_id;
-    if journal.phase == Phase::Restoring || (journal.phase == Phase::Restored && has_own_id) {
-        if !journal.target.is_replaced(to).await? {
-            eprintln!("restoring the snapshot");
-            let restored = send_archive(to, &journal.snapshot(), true, false).await;
-            restored.context("restore the snapshot")?;
-        }
-        journal.advance(Phase::Restored)?;
+    let may_restore =
+        journal.phase == Phase::Restoring || (journal.phase < Phase::Done && has_own_id);
+    if may_restore && !journal.target.is_replaced(to).await? {
+        journal.advance(Phase::Restoring)?;
+        eprintln!("restoring the snapshot");
+        let restored = send_archive(to, &journal.snapshot(), true, false).await;
+        restored.context("restore the snapshot")?;
     }
     let to = to.with_token(from.token());
+    // An unseal restarts Raft, so first every node must have received the restore. A later run
+    // cannot wait for that again: a node that is unsealed alone has no quorum to serve with.
+    if journal.phase < Phase::Unsealing {
+        journal.advance(Phase::Restored)?;
+        journal.target.await_restore(&to, keys).await?;
+        journal.advance(Phase::Unsealing)?;
+    }
     journal.target.unseal(&to, keys).await?;
-    if journal.phase == Phase::Restored {
+    if journal.phase == Phase::Unsealing {
         let found = inventory(&to).await.context("verify the target")?;
         let differing = differences(&found, &journal.inventory);
         ensure!(

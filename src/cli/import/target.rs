@@ -86,21 +86,31 @@ impl Target {
         Ok(status["initialized"] == true && is_other)
     }
 
-    /// Returns when every node accepts the token of `client`, which is the source's.
+    /// Returns when every node is sealed, or accepts the token of `client`, which is the source's.
+    pub async fn await_restore(&self, client: &Client, keys: &Keys) -> anyhow::Result<()> {
+        let nodes = self.clients(client)?;
+        try_join_all(nodes.iter().map(|node| settle(node, !keys.is_empty()))).await?;
+        Ok(())
+    }
+
+    /// Returns when every node accepts the token of `client`.
     pub async fn unseal(&self, client: &Client, keys: &Keys) -> anyhow::Result<()> {
+        let open = async |node: &Client| {
+            if settle(node, !keys.is_empty()).await? {
+                unseal(node, keys).await?;
+            }
+            settle(node, false).await
+        };
+        try_join_all(self.clients(client)?.iter().map(open)).await?;
+        Ok(())
+    }
+
+    fn clients(&self, client: &Client) -> anyhow::Result<Vec<Client>> {
         let at = |address: &String| match address.as_str() {
             "" => Ok(client.clone()),
             address => client.at(address),
         };
-        let nodes = self.nodes.iter().map(at);
-        let nodes = nodes.collect::<anyhow::Result<Vec<Client>>>()?;
-        // An unseal restarts Raft, so first every node must have received the restore.
-        let has_restored = |node| settle(node, !keys.is_empty());
-        let sealed = try_join_all(nodes.iter().map(has_restored)).await?;
-        let waiting = nodes.iter().zip(sealed).filter(|(_, is_sealed)| *is_sealed);
-        try_join_all(waiting.map(|(node, _)| unseal(node, keys))).await?;
-        try_join_all(nodes.iter().map(|node| settle(node, false))).await?;
-        Ok(())
+        self.nodes.iter().map(at).collect()
     }
 }
 
