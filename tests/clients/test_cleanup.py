@@ -18,13 +18,15 @@ COUNT, META = 20, {"m": "x" * 20_000}
 
 
 def logged_bytes(cluster):
-    """The size of all entries in the node's WAL. Restarts the node."""
+    """The size of all entries in the node's WAL. Restarts the node, and leaves its log idle."""
     [node] = cluster.nodes
     node.stop()
     command = [program_of("holdfast"), "wal", "dump", node.data]
     dump = subprocess.run(command, check=True, capture_output=True, text=True).stdout
     node.start().unseal(cluster.keys[:3])
     cluster.await_active()
+    # This write counts the key's use ahead. Otherwise a background write would, during the test.
+    Session(node, cluster.root_token).put("cubbyhole/first", value="write")
     return sum(map(int, re.findall(r"command (\d+) bytes", dump)))
 
 
