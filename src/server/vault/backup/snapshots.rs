@@ -17,7 +17,7 @@ use crate::snapshot::archive::try_measure;
 use crate::snapshot::archive::{ArchiveMeta, ArchiveServer, ArchiveWriter};
 use crate::types::Pair;
 use crate::vault::auto_seal::{ArchiveSeal, Seals};
-use crate::vault::members::lineage;
+use crate::vault::members::{labels, lineage};
 use crate::vault::replication::without_dr_state;
 use crate::vault::seal::OpenError;
 use crate::vault::storage::restore_status::{Progress, RestoreTurn, Restoring};
@@ -248,6 +248,7 @@ impl Backups {
         let session = self.storage.session().await?;
         if let Some(opened) = &opened {
             overrides.extend(self.kept_schedule(&session, &opened.barrier).await?);
+            overrides.extend(labels::after_restore(&session, &opened.barrier).await?);
         }
         let lineage =
             lineage::after_restore(&self.storage, &session, &archived.opening, opened.as_ref());

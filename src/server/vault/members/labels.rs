@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Members;
+use crate::barrier::Barrier;
 use crate::membership::{Label, Labels};
 use crate::vault::storage::level::level_of;
 use crate::vault::storage::{Session, Unsealed};
@@ -14,6 +15,16 @@ use crate::vault::{Result, lock};
 const LABELS: &str = "core/raft/autopilot/members";
 /// Longer than a write takes while there is a quorum.
 const KEPT_WITHIN: Duration = Duration::from_secs(1);
+
+/// The entry that carries the labels through a restore, encrypted for the restored state. A restore
+/// does not change the members, so the snapshot's labels would be outdated or another cluster's.
+pub(crate) async fn after_restore(
+    session: &Session,
+    restored: &Barrier,
+) -> Result<Option<(String, Vec<u8>)>> {
+    let labels = session.value(LABELS).await?;
+    Ok(labels.map(|json| (LABELS.to_owned(), restored.encrypt(LABELS, &json))))
+}
 
 impl Members {
     /// Applies the stored labels. The active node also stores those that members have announced.

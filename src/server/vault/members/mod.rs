@@ -5,7 +5,7 @@ pub(super) mod advertisement;
 pub(super) mod autopilot_paths;
 mod autopilot_state;
 pub(super) mod key_notice;
-mod labels;
+pub(super) mod labels;
 pub(super) mod lineage;
 pub(super) mod member_paths;
 mod peer_keyring;

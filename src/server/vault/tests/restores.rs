@@ -148,3 +148,36 @@ async fn rollback_between_two_reads_is_not_taken_for_another_cluster() {
         assert!(!matches!(opened, Err(OpenError::WrongRootKey)), "{reads}");
     }
 }
+
+// A later leader has no other record of the zone and feature level of a member that is down.
+#[tokio::test]
+async fn restore_keeps_the_members_labels() {
+    let node = leader(false).await;
+    node.vault.tasks.stop();
+    let store_zone = async |zone: &str| {
+        let label = crate::membership::Label {
+            redundancy_zone: zone.to_owned(),
+            ..Default::default()
+        };
+        let keys = node.vault.storage.session().await.unwrap().unsealed;
+        // The first step applies what is stored.
+        node.vault.members.follow_labels(&keys).await;
+        node.backend
+            .set_labels([("node1".to_owned(), label)].into());
+        node.vault.members.follow_labels(&keys).await;
+    };
+    let without_labels = saved(&node).await;
+    store_zone("former").await;
+    let with_labels = saved(&node).await;
+    node.call(Method::Update, "sys/rotate", None).await.unwrap();
+    store_zone("present").await;
+    for archive in [with_labels, without_labels] {
+        let token = Some(node.root_token.as_str());
+        let restored = node.vault.snapshot_restore(token, archive, false);
+        restored.await.unwrap();
+        let session = node.vault.storage.session().await.unwrap();
+        let stored = session.value("core/raft/autopilot/members").await;
+        let stored = String::from_utf8(stored.unwrap().unwrap().to_vec()).unwrap();
+        assert!(stored.contains("present"), "{stored}");
+    }
+}
