@@ -248,7 +248,7 @@ impl Backups {
         let session = self.storage.session().await?;
         if let Some(opened) = &opened {
             overrides.extend(self.kept_schedule(&session, &opened.barrier).await?);
-            overrides.extend(labels::after_restore(&session, &opened.barrier).await?);
+            overrides.extend(labels::after_restore(&session, &opened.barrier).await);
         }
         let lineage =
             lineage::after_restore(&self.storage, &session, &archived.opening, opened.as_ref());

@@ -21,9 +21,10 @@ const KEPT_WITHIN: Duration = Duration::from_secs(1);
 pub(crate) async fn after_restore(
     session: &Session,
     restored: &Barrier,
-) -> Result<Option<(String, Vec<u8>)>> {
-    let labels = session.value(LABELS).await?;
-    Ok(labels.map(|json| (LABELS.to_owned(), restored.encrypt(LABELS, &json))))
+) -> Option<(String, Vec<u8>)> {
+    // A corrupt entry must not block the restore that replaces it.
+    let json = session.value(LABELS).await.ok()??;
+    Some((LABELS.to_owned(), restored.encrypt(LABELS, &json)))
 }
 
 impl Members {

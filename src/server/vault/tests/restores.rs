@@ -181,3 +181,18 @@ async fn restore_keeps_the_members_labels() {
         assert!(stored.contains("present"), "{stored}");
     }
 }
+
+#[tokio::test]
+async fn corrupt_labels_do_not_block_a_restore() {
+    let node = leader(false).await;
+    let (archive, key) = (saved(&node).await, "core/raft/autopilot/members");
+    let session = node.vault.storage.session().await.unwrap();
+    let mut batch = session.batch();
+    batch.put_plain(key, b"corrupt".to_vec());
+    node.vault.storage.commit(batch).await.unwrap();
+    let token = Some(node.root_token.as_str());
+    let restored = node.vault.snapshot_restore(token, archive, false);
+    restored.await.unwrap();
+    let session = node.vault.storage.session().await.unwrap();
+    assert!(session.value(key).await.unwrap().is_none());
+}
