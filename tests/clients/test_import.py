@@ -213,6 +213,29 @@ def test_import_that_ended_between_two_unseals_is_finished(source, fresh_cluster
     target.await_everywhere("kv/secret", {"a": 2})
 
 
+def test_second_import_does_not_take_a_restart_for_its_restore(source, fresh_cluster, tmp_path):
+    """The source's keys and token open the first import's data too."""
+    target, journal = fresh_cluster(1), tmp_path / "work" / "import.json"
+    run_import(source, target, tmp_path / "first")
+    target.root_token = source.root_token
+    source.nodes[0].unseal(source.keys[:3])
+    source.await_active()
+    post(source, "kv/secret", a=2)
+    run_import(source, fresh_cluster(1), tmp_path)
+    state, address = json.loads(journal.read_text()), target.nodes[0].address
+    cluster_id = target.nodes[0].seal_status()["cluster_id"]
+    assert cluster_id == state["source"]["cluster_id"]
+    state["target"] |= {"address": address, "nodes": [address], "cluster_id": cluster_id}
+    journal.write_text(json.dumps(state | {"phase": "restoring"}))
+    target.nodes[0].kill()
+    target.nodes[0].start()
+    assert "unseal every node" in run_import(source, target, tmp_path, code=1)
+    target.nodes[0].unseal(source.keys[:3])
+    target.await_active()
+    run_import(source, target, tmp_path)
+    assert read(target, "kv/secret") == {"a": 2}
+
+
 def advertise(node, address):
     old, new = (f'api_addr = "{it}"' for it in (node.address, address))
     node.config.write_text(node.config.read_text().replace(old, new))

@@ -285,16 +285,23 @@ async fn cut_over(
     let may_restore =
         journal.phase == Phase::Restoring || (journal.phase < Phase::Done && has_own_id);
     if may_restore && !journal.target.is_replaced(to).await? {
-        journal.advance(Phase::Restoring)?;
         eprintln!("restoring the snapshot");
         let restored = send_archive(to, &journal.snapshot(), true, false).await;
         restored.context("restore the snapshot")?;
+        journal.advance(Phase::Restored)?;
+    } else if journal.phase == Phase::Restoring {
+        // The source's keys and token would open the earlier data too.
+        ensure!(
+            has_own_id,
+            "the target is sealed and may still hold an earlier copy of the source: unseal every \
+             node of the target first"
+        );
+        journal.advance(Phase::Restored)?;
     }
     let to = to.with_token(from.token());
     // An unseal restarts Raft, so first every node must have received the restore. A later run
     // cannot wait for that again: a node that is unsealed alone has no quorum to serve with.
-    if journal.phase < Phase::Unsealing {
-        journal.advance(Phase::Restored)?;
+    if journal.phase == Phase::Restored {
         journal.target.await_restore(&to, keys).await?;
         journal.advance(Phase::Unsealing)?;
     }
