@@ -56,12 +56,13 @@ impl Lines {
     pub(super) async fn answers(&self, peer: NodeId, run: Run, patience: Duration) -> bool {
         let before = self.frames(peer, run);
         let deadline = Instant::now() + patience;
-        while Instant::now() < deadline {
-            match (self.frames(peer, run), before) {
-                (None, _) => return false,
-                (now, before) if now != before => return true,
-                _ => sleep(LOOK).await,
+        while let Some(frames) = self.frames(peer, run) {
+            if Some(frames) != before {
+                return true;
+            } else if deadline <= Instant::now() {
+                break;
             }
+            sleep(LOOK).await;
         }
         false
     }
@@ -124,9 +125,22 @@ mod tests {
             sleep(PATIENCE / 2).await;
             line.heard();
         };
-        let (answers, ()) = tokio::join!(lines.answers(PEER, run(1), PATIENCE), speaking);
+        let waiting = lines.answers(PEER, run(1), Duration::from_secs(60));
+        let (answers, ()) = tokio::join!(waiting, speaking);
         assert!(answers);
         assert!(!lines.answers(PEER, run(2), PATIENCE).await);
+    }
+
+    #[tokio::test]
+    async fn frame_counts_although_the_wait_resumes_after_its_deadline() {
+        let lines = Lines::default();
+        let line = lines.register(PEER, run(1), CancellationToken::new());
+        let stalling = async {
+            line.heard();
+            std::thread::sleep(PATIENCE);
+        };
+        let (answers, ()) = tokio::join!(lines.answers(PEER, run(1), PATIENCE), stalling);
+        assert!(answers);
     }
 
     #[tokio::test]
