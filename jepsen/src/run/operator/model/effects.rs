@@ -242,6 +242,7 @@ impl Cluster {
         cluster.table = action.has("postgresql").then_some(now);
         cluster.stored.seal = Seal::new(action.words[0], now);
         cluster.stored.data = Data {
+            origin: Some(now),
             shares: vec![if action.has("shares") { now } else { NO_SHARES }],
             is_granted: Some(false),
             is_enabled: Some(true),
@@ -268,11 +269,11 @@ impl Cluster {
         let is_alike = data.has_emergency_unseal == former.has_emergency_unseal;
         data.has_emergency_unseal
             .take_if(|_| !is_alike || has_other_seal);
-        let is_own = data
-            .shares
-            .iter()
-            .all(|id| former.retired_shares.contains(id));
-        if is_own && !is_forced && former.has_shares() {
+        // What a cluster held before it became a secondary counts as another cluster's.
+        let is_own = data.origin.is_some() && data.origin == former.origin;
+        let keeps_shares = is_own || self.stored.dr.role == Role::Primary;
+        let are_retired = (data.shares.iter()).all(|id| former.retired_shares.contains(id));
+        if keeps_shares && are_retired && !is_forced && former.has_shares() {
             // Only `-force` may take away the keys that the operator was last given.
             (data.shares, data.retired_shares) = (former.shares, former.retired_shares);
         } else if !seals {

@@ -90,6 +90,8 @@ pub struct Seal {
 /// What snapshots and replication carry from one cluster to another.
 #[derive(Clone, Default)]
 pub struct Data {
+    /// The `init` that created its keyring, if that is known.
+    origin: Option<Id>,
     /// Acknowledged writes that it certainly holds.
     pub writes: BTreeSet<u64>,
     /// One of these sets of key shares is valid.
@@ -175,6 +177,7 @@ impl Model {
         let theirs = self.clusters[primary].stored.data.clone();
         let Stored { data, dr, .. } = &mut self.clusters[secondary].stored;
         data.allow_shares(&theirs.shares);
+        data.origin.take_if(|it| Some(*it) != theirs.origin);
         data.is_granted.take_if(|it| Some(*it) != theirs.is_granted);
         data.is_enabled.take_if(|it| Some(*it) != theirs.is_enabled);
         (data.has_emergency_unseal).take_if(|it| Some(*it) != theirs.has_emergency_unseal);

@@ -72,6 +72,17 @@ fn only_a_forced_restore_may_bring_retired_shares_back() {
 }
 
 #[test]
+fn snapshot_from_before_a_cluster_was_a_secondary_may_bring_its_shares() {
+    let copied = "init A; dr-enable A; init B static; save B; dr-add B A; dr-force-promote B";
+    let shares = |rest| {
+        let model = after(&format!("{copied}; {rest}"));
+        model.clusters[1].stored.data.shares.clone()
+    };
+    assert_eq!(shares("dr-disable B; restore B"), [1, 3]);
+    assert_eq!(shares("restore B"), [1]);
+}
+
+#[test]
 fn stalled_secondary_may_have_either_set_of_shares() {
     let model = after(&format!("{PAIR}; fill-disk B; rekey A"));
     assert_eq!(model.clusters[1].stored.data.shares, [6, 1]);
