@@ -40,6 +40,8 @@ pub struct Process {
     address: SocketAddr,
     environment: Vec<(&'static str, PathBuf)>,
     child: Option<Child>,
+    /// The length of the log at the last start.
+    log_offset: usize,
 }
 
 impl ServerKind {
@@ -98,6 +100,7 @@ impl Process {
             address,
             environment: Vec::new(),
             child: None,
+            log_offset: 0,
         })
     }
 
@@ -170,6 +173,7 @@ impl Process {
             .append(true)
             .open(self.log_path())
             .with_context(|| format!("open {}", self.log_path().display()))?;
+        self.log_offset = usize::try_from(log.metadata()?.len())?;
         let errors = log.try_clone().context("share the log")?;
         // `ip netns exec` becomes the program: the child is the server itself.
         let mut command = match &self.namespace {
@@ -222,6 +226,12 @@ impl Process {
     pub fn log(&self) -> String {
         let log = fs::read(self.log_path()).unwrap_or_default();
         String::from_utf8_lossy(&log).into_owned()
+    }
+
+    /// What the node has logged since it was last started.
+    pub(crate) fn log_since_start(&self) -> String {
+        let log = fs::read(self.log_path()).unwrap_or_default();
+        String::from_utf8_lossy(log.get(self.log_offset..).unwrap_or_default()).into_owned()
     }
 
     /// The last lines of the node's log.

@@ -77,14 +77,15 @@ impl Nemesis for Corrupt {
             if recovers(bed, position).await? {
                 return Ok(());
             }
-            let log = node.process().log_tail(10);
+            let log = node.process().log_since_start();
+            let is_advice = |line: &str| line.contains("join") && !line.contains(" INFO ");
             // After other faults, even mild damage can hit the node's only snapshot or last vote.
             let must_repair = target.is_repairable() && 0 < bed.options.large_writes;
             let message = format!(
                 "{} exited after corruption of {target:?}:\n{log}",
                 node.name
             );
-            ensure!(log.contains("join") && !must_repair, Stuck(message));
+            ensure!(log.lines().any(is_advice) && !must_repair, Stuck(message));
             bed.change("remove-peer", position).await?;
             node.wipe().await?;
             bed.join(position).await
