@@ -26,6 +26,16 @@ def push_out(cluster, count=48):
         call(cluster.await_active(), cluster.root_token, "PUT", "kv/pad", n=n)
 
 
+def truncate_log(cluster):
+    """Writes until the log has lost its first segment, so that no node can rebuild the state from it.
+    A restore then puts all entries in one table, in which the keys come first."""
+    for _ in range(24):
+        call(cluster.await_active(), cluster.root_token, "PUT", "kv/pad", v="x" * 500_000)
+    push_out(cluster)
+    replicas.restore(cluster, replicas.save(cluster))
+    push_out(cluster)
+
+
 def filled(cluster, count=48):
     cluster.mount_kv()
     for path, secret in SECRETS.items():
@@ -105,6 +115,8 @@ def test_single_node_rewrites_a_table_from_its_parity(fresh_cluster):
 def test_lost_pages_of_a_single_node_are_never_served_or_saved(fresh_cluster):
     cluster = filled(fresh_cluster(1, **SMALL))
     node, root = cluster.nodes[0], cluster.root_token
+    # Otherwise the joiner below would replay the log, take over and repair the node.
+    truncate_log(cluster)
     node.stop()
     # Two pages of one parity group, in the middle of the secrets.
     table = corrupt(node, (6, 14))
@@ -126,19 +138,14 @@ def test_lost_pages_of_a_single_node_are_never_served_or_saved(fresh_cluster):
     await_that("a failed read", lambda: node.read(lost, root) == 503)
     await_that("a failed repair", lambda: "every snapshot needs that" in node.log_tail(100))
     assert [node.read(path, root) for path in SECRETS] == found
+    assert joiner.seal_status()["sealed"]
     assert table.exists()
 
 
 def test_member_whose_keys_are_lost_says_so_and_stays_initialized(fresh_cluster):
     cluster = filled(fresh_cluster(**SMALL))
     node = cluster.standbys()[0]
-    # It could rebuild its state from a log that still has its first segment.
-    for _ in range(24):
-        call(cluster.await_active(), cluster.root_token, "PUT", "kv/pad", v="x" * 500_000)
-    push_out(cluster)
-    # A restore puts all entries in one table, in which the keys come first.
-    replicas.restore(cluster, replicas.save(cluster))
-    push_out(cluster)
+    truncate_log(cluster)
     node.stop()
     push_out(cluster)
     corrupt(node, range(16))
