@@ -27,8 +27,8 @@ def push_out(cluster, count=48):
 
 
 def truncate_log(cluster):
-    """Writes until the log has lost its first segment, so that no node can rebuild the state from it.
-    A restore then puts all entries in one table, in which the keys come first."""
+    """Writes until the log has lost its first segment, so that no node can rebuild the state
+    from it. A restore then puts all entries in one table, in which the keys come first."""
     for _ in range(24):
         call(cluster.await_active(), cluster.root_token, "PUT", "kv/pad", v="x" * 500_000)
     push_out(cluster)
