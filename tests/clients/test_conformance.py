@@ -22,7 +22,6 @@ HEADERS = ("Content-Type", "Cache-Control", "Strict-Transport-Security", "Locati
 LONGER = "names what failed: OpenBao writes it to its log only"
 BY_PROXY = "streams for the active node: clients lose a redirected archive"
 WRAPPED = "wraps the refusal as all other logical paths do"
-OWN_ADDRESS = "knows the API addresses of the active node and of the peers it talks to"
 SEALS_ITSELF = "a standby seals like any node, with a token"
 RECOVERS = "has the loaded snapshots of Vault Enterprise, and its verb"
 
@@ -32,8 +31,6 @@ DIFFERENCES = {
     "uninitialised: join {'leader_api_addr': 'http://127.0.0.1:1'}": LONGER,
     "uninitialised: join {'auto_join': 'provider=nope'}": LONGER,
     "uninitialised: join {'auto_join': 'nope'}": LONGER,
-    "active: sys/ha-status as root": OWN_ADDRESS,
-    "standby: sys/ha-status as root": OWN_ADDRESS,
     "active: GET sys/storage/raft/bootstrap/challenge": WRAPPED,
     "standby: GET sys/storage/raft/bootstrap/challenge": WRAPPED,
     "standby: DELETE sys/storage/raft/snapshot": BY_PROXY,
@@ -306,6 +303,10 @@ def answer_of(cluster, node, asked):
     except ValueError:
         body = renamed(answer.text[:300], names)
     body = without_added(asked.path, body)
+    if asked.path == "sys/ha-status" and answer.ok:
+        # OpenBao sorts the nodes by address, and their ports are random.
+        for fields in (body, body["data"]):
+            fields["nodes"].sort(key=lambda it: it["api_address"])
     headers = {name: answer.headers.get(name) for name in HEADERS}
     headers = {name: renamed(value, names) for name, value in headers.items() if value}
     return {"status": answer.status_code, "headers": headers, "body": body}
@@ -334,6 +335,9 @@ def answers_of(directory, kind):
             node.unseal(cluster.keys[:2])
         cluster.await_voters(3)
         await_that("everybody to be healthy", lambda: is_healthy(cluster, first))
+        # OpenBao lists a standby only after its first echo.
+        listed = lambda: first.read("sys/ha-status", cluster.root_token)["nodes"]
+        await_that("three listed nodes", lambda: len(listed()) == 3)
         for phase, node in (("active", first), ("standby", others[0])):
             run(anybody(phase), node)
             run(behind_a_token(phase), node)
