@@ -144,13 +144,22 @@ def test_refusal_names_the_setting_and_spares_tokens_and_health(fresh_cluster, t
         path = f"{Ready(cluster, 'jwt', issuer).path}/login"
         issuer.responsive.clear()
         body = {"role": "r", "jwt": forged(KEY)}
+
+        def is_refused(token=None):
+            status, text = send(node, FLOODER, "POST", path, body, token)
+            return status == 429 and "max_unauthenticated_memory" in text
+
+        def between_refusals():
+            """The budget has room whenever a login of the flood gives memory back."""
+            if not is_refused():
+                return None
+            health = send(node, FLOODER, "GET", "sys/health")[0]
+            write = send(node, FLOODER, "POST", "kv/a", body, cluster.root_token)[0]
+            return is_refused(cluster.root_token) and (health, write)
+
         with Flood(node, [request("POST", path, compact(body))], 40) as flood:
             await_that("a refusal", lambda: flood.statuses[429])
-            status, text = send(node, FLOODER, "POST", path, body)
-            assert status == 429 and "max_unauthenticated_memory" in text
-            assert send(node, FLOODER, "POST", path, body, cluster.root_token)[0] == 429
-            assert send(node, FLOODER, "GET", "sys/health")[0] == 200
-            assert send(node, FLOODER, "POST", "kv/a", body, cluster.root_token)[0] == 204
+            assert await_that("two refused logins", between_refusals) == (200, 204)
 
 
 def test_form_with_millions_of_fields_is_refused_before_it_is_decoded(single):
