@@ -2,8 +2,11 @@
 
     record_api.py COMMIT DOC_DIRECTORY > testdata/COMMIT/api.rs.in
 
-DOC_DIRECTORY holds the release's rustdoc JSON (format 57, from Rust 1.95), built with
-`-Zunstable-options --output-format json --document-private-items --document-hidden-items`.
+DOC_DIRECTORY holds the release's rustdoc JSON (format 57, from Rust 1.95). This builds it:
+
+    RUSTC_BOOTSTRAP=1 RUSTDOCFLAGS="-Zunstable-options --output-format json \\
+        --document-private-items --document-hidden-items" \\
+        cargo doc --workspace --lib --no-deps --features sim
 """
 
 import collections
@@ -63,6 +66,8 @@ class Api:
                     self.definitions[*entry["path"], entry["kind"]] = Item(crate, int(number))
         self.items = {}
         self.walk(Item(crates["holdfast"], crates["holdfast"]["root"]), "h")
+        for item in self.items.values():  # A re-export may rename it.
+            item.name = self.path(item).rpartition("::")[2]
         names = collections.Counter(item.name for item in self.items.values())
         self.imported = {
             key
@@ -100,7 +105,8 @@ class Api:
         return min(self.paths[item.key], key=lambda path: (path.count(":"), path))
 
     def name(self, item):
-        return item.name if item.key in self.imported else self.path(item)
+        path = self.path(item)
+        return path.rpartition("::")[2] if item.key in self.imported else path
 
 
 class Printer:
@@ -342,12 +348,17 @@ def trait(api, item):
     if any("generic" in one.inner["for"] for one in item.children(item.inner["implementations"])):
         yield f"{{ fn f<X: {bounds}>() {{ implements!(X: {name}); }} }}"
         return
-    try:
-        lines = [(method.inner["has_body"], stub(printer, method)) for method in methods]
-    except Unnameable:  # Users can only call this trait.
+    lines, is_implementable = [], True
+    for method in methods:
+        try:
+            lines.append((method.inner["has_body"], stub(printer, method)))
+        except Unnameable:  # Users can only call this method.
+            is_implementable &= method.inner["has_body"]
+    if len(lines) < len(methods):
         for method in methods:
             own = printer.binding({"Self": f"(dyn {name} + 'static)"})
             yield function(own, method, f"{name}::{method.name}")
+    if not is_implementable:
         return
     required = [line for is_provided, line in lines if not is_provided]
     for chosen in [required] + [[line for _, line in lines]] * (len(required) < len(lines)):
