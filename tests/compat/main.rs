@@ -39,3 +39,8 @@ mod commit_e4c60fc {
     use super::{any, send};
     include!("testdata/e4c60fc/api.rs.in");
 }
+
+mod commit_e18621d5 {
+    use super::{any, send};
+    include!("testdata/e18621d5/api.rs.in");
+}
