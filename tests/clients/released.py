@@ -1,9 +1,12 @@
 """The contents of the compatibility fixtures, and the check that they are all there."""
 
+import contextlib
 import hashlib
 import pathlib
 import re
+import shutil
 import subprocess
+from collections.abc import Iterator
 from typing import Any
 
 import requests
@@ -11,14 +14,19 @@ from databases import Postgres
 from logins import Key
 from replicas import with_seal
 from servers import REPOSITORY, Cluster, Node, program_of
+from snapshots import entries
 from test_ha_only import SharedNode, in_table
 
 FIXTURES = REPOSITORY / "tests" / "compat" / "testdata"
 # Each release has a folder in FIXTURES.
-FIRST, SECOND = RELEASES = ("95290b9", "e4c60fc")
+FIRST, SECOND, THIRD = RELEASES = ("95290b9", "e4c60fc", "e18621d5")
 # The fixtures' tokens must not expire.
 CENTURY = "876000h"
 SEAL = f'seal "static" {{\n  current_key_id = "fixture"\n  current_key = "{"5a" * 32}"\n}}\n'
+# A schedule stores its folder's absolute path, and forgets its files if that changes.
+BACKUPS = pathlib.Path("/tmp/holdfast-fixture-backups")
+# Path parameters for which "x" is unrouted.
+SAMPLES = {"form": "pem", "serial": "01"}
 POLICY = """path "kv/*" { capabilities = ["read"] }
 path "kv/early/1" { capabilities = ["deny"] }
 """
@@ -191,6 +199,27 @@ def dr_pair(folder: pathlib.Path) -> tuple[Cluster, Cluster]:
     return on_fixed_ports(east), on_fixed_ports(west, 32_752)
 
 
+def tables_cluster(folder: pathlib.Path) -> Cluster:
+    return on_fixed_ports(Cluster(folder, size=1, snapshot_threshold=16, trailing_logs=4))
+
+
+@contextlib.contextmanager
+def backups() -> Iterator[pathlib.Path]:
+    """Removes BACKUPS before and after its use."""
+    shutil.rmtree(BACKUPS, ignore_errors=True)
+    BACKUPS.mkdir(mode=0o700)
+    try:
+        yield BACKUPS
+    finally:
+        shutil.rmtree(BACKUPS, ignore_errors=True)
+
+
+def digest_of_secrets(archive: bytes) -> str:
+    """Of the stored entries of a snapshot's secrets engines."""
+    stored = sorted(it for it in entries(archive).items() if it[0].startswith("logical/"))
+    return hashlib.sha256(repr(stored).encode()).hexdigest()
+
+
 def postgresql_cluster(folder: pathlib.Path, database: Postgres) -> Cluster:
     cluster = Cluster(folder, size=0)
     cluster.nodes = [SharedNode("node", folder, in_table(database))]
@@ -220,6 +249,11 @@ def with_every_backend(cluster: Cluster, release: str) -> Cluster:
         call(node, root, "POST", f"sys/auth/{kind}", type=kind)
     if release != FIRST:
         call(node, root, "POST", "sys/mounts/versions", type="kv-v2")
+    if release not in (FIRST, SECOND):
+        for kind in ("cert", "oidc"):
+            call(node, root, "POST", f"sys/auth/{kind}", type=kind)
+        for kind in ("transit", "pki", "database"):
+            call(node, root, "POST", f"sys/mounts/{kind}", type=kind)
     return cluster
 
 
@@ -229,9 +263,11 @@ def probe(cluster: Cluster, method: str, template: str) -> str:
     token = call(node, cluster.root_token, "POST", "auth/token/create")["auth"]["client_token"]
     if template.startswith("/auth/approle/role/{role_name}/"):  # unrouted without the role
         call(node, token, "POST", "auth/approle/role/x", secret_id_bound_cidrs="127.0.0.1/32")
-    url = f"{node.address}/v1" + re.sub(r"\{\w+\}", "x", template)
-    answer = requests.request(method, url, headers={"X-Vault-Token": token}, timeout=60)
+    url = f"{node.address}/v1" + re.sub(r"\{(\w+)\}", lambda it: SAMPLES.get(it[1], "x"), template)
+    # The body of sys/monitor never ends.
+    options = {"headers": {"X-Vault-Token": token}, "stream": True, "timeout": 60}
+    with requests.request(method, url, **options) as answer:
+        is_unrouted = not answer.ok and re.search("unsupported path|no handler", answer.text)
     if template == "/sys/seal":
         node.unseal(cluster.keys)
-    is_unrouted = not answer.ok and re.search("unsupported path|no handler", answer.text)
     return "unrouted" if is_unrouted else str(answer.status_code)

@@ -2,6 +2,7 @@
 tests/compat/record.py recorded the fixtures from the released binaries."""
 
 import contextlib
+import itertools
 import json
 import shutil
 import subprocess
@@ -9,14 +10,18 @@ import subprocess
 import pytest
 import released
 import replicas
+import test_point_in_time as continuous
 from conftest import running
 from databases import Postgres
-from released import FIRST, FIXTURES, RELEASES, SEAL, SECOND, call, help_of, probe
+from released import FIRST, FIXTURES, RELEASES, SEAL, SECOND, THIRD, call, help_of, probe
+from released_engines import check_engines, use_engines
+from runbooks import holdfast
 from waiting import await_that
 
 pytestmark = pytest.mark.beyond_openbao("these are Holdfast's own formats")
 DIRECTORIES = [(FIRST, "raft"), (FIRST, "file")]
-DIRECTORIES += [(SECOND, name) for name in ("auto-seal", "file", "postgresql", "dr")]
+DIRECTORIES += itertools.product((SECOND, THIRD), ("auto-seal", "file", "postgresql", "dr"))
+DIRECTORIES += [(THIRD, "tables"), (THIRD, "changes")]
 
 
 def access_to(release, name):
@@ -29,18 +34,24 @@ def unpacked(release, name, folder):
     with contextlib.ExitStack() as stack:
         if name == "postgresql":
             database = stack.enter_context(contextlib.closing(Postgres())).start()
+        if name == "changes":
+            backups = stack.enter_context(released.backups())
         make = {
             "raft": lambda: [released.raft_cluster(folder)],
             "file": lambda: [released.file_cluster(folder)],
             "auto-seal": lambda: [released.auto_seal_cluster(folder)],
             "postgresql": lambda: [released.postgresql_cluster(folder, database)],
             "dr": lambda: released.dr_pair(folder),
+            "tables": lambda: [released.tables_cluster(folder)],
+            "changes": lambda: [released.tables_cluster(folder)],
         }
         clusters = [stack.enter_context(running(cluster)) for cluster in make[name]()]
         archive = FIXTURES / release / f"{name}.tar.xz"
         subprocess.run(["tar", "-xof", archive, "-C", folder], check=True)
         if name == "postgresql":
             database.query(f"\\i {shutil.copy(folder / 'database.sql', database.directory)}")
+        if name == "changes":
+            shutil.copytree(folder / "backups", backups, dirs_exist_ok=True)
         yield clusters, access_to(release, name)
 
 
@@ -54,15 +65,21 @@ def start(cluster, access):
     cluster.root_token = access["root"]
 
 
+def check_node(node, access):
+    released.check(node, access["root"], access["filled"])
+    if "features" in access:
+        released.check_features(node, access["root"], access["features"])
+    if "engines" in access:
+        check_engines(node, access["root"], access["engines"])
+
+
 def check(cluster, access):
     """The cluster takes writes, and every node serves all that the release stored."""
     root = cluster.root_token = access["root"]
     call(cluster.await_active(), root, "PUT", "kv/new", a=1)
     cluster.await_everywhere("kv/new", {"a": 1})
     for node in cluster.nodes:
-        released.check(node, root, access["filled"])
-        if "features" in access:
-            released.check_features(node, root, access["features"])
+        check_node(node, access)
     if "features" in access:
         call(node, root, "POST", "versions/undelete/a/b", versions=[2, 3])
         assert node.read("versions/data/a/b?version=2", root) == 404
@@ -85,12 +102,41 @@ def test_data_directories_open_whole(release, name, tmp_path):
         check(cluster, access)
         if name != "file":
             cluster.await_voters(len(cluster.nodes))
+        if name == "tables":
+            use_engines(cluster.nodes[0], access["root"], access["engines"])
+        for value, moment in enumerate(access.get("moments", [])):
+            assert continuous.value_at(cluster, at=moment["at"]) == value
 
 
-@pytest.mark.parametrize(
-    "release, name, seal", [(FIRST, "raft", ""), (SECOND, "auto-seal", SEAL)], ids=RELEASES
-)
-def test_archive_restores_whole(release, name, seal, fresh_cluster):
+def test_change_archive_rebuilds_each_moment_and_the_newest_state(fresh_cluster, tmp_path):
+    access, output = access_to(THIRD, "changes"), tmp_path / "rebuilt.snap"
+    archive = FIXTURES / THIRD / "changes.tar.xz"
+    subprocess.run(["tar", "-xof", archive, "-C", tmp_path, "backups"], check=True)
+    place = continuous.fields(continuous.local(tmp_path / "backups"))
+    points = [([f"-at={moment['at']}"], moment) for moment in access["moments"]]
+    for flags, moment in [*points, ([], access["moments"][-1])]:
+        holdfast(*continuous.CLI, "rebuild", output, *place, *flags)
+        assert released.digest_of_secrets(output.read_bytes()) == moment["digest"]
+    cluster = fresh_cluster(1, formed=False)
+    # It continues the schedule.
+    with released.backups():
+        holdfast(*continuous.CLI, "restore", output, node=cluster.nodes[0].start())
+        cluster.nodes[0].unseal(access["keys"][:2])
+        check(cluster, access)
+        cluster.stop_all()
+
+
+def test_recovery_keys_open_an_archive_without_its_seal(fresh_cluster):
+    access, node = access_to(THIRD, "auto-seal"), fresh_cluster(1, formed=False).nodes[0].start()
+    holdfast(*continuous.CLI, "restore", FIXTURES / THIRD / "archive.snap", node=node)
+    for key in access["keys"][:2]:
+        call(node, None, "PUT", "sys/unseal", key=key, emergency=True)
+    await_that("the restored data", lambda: node.read("kv/pad", access["root"]) == {"a": 1})
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_archive_restores_whole(release, fresh_cluster):
+    name, seal = ("raft", "") if release == FIRST else ("auto-seal", SEAL)
     access = access_to(release, name)
     cluster = replicas.form(fresh_cluster(size=1, formed=False), seal)
     node = cluster.nodes[0]

@@ -9,6 +9,7 @@ import contextlib
 import json
 import pathlib
 import re
+import shutil
 import sys
 import tarfile
 import tempfile
@@ -17,9 +18,12 @@ from typing import Any
 import conftest
 import released
 import replicas
+import test_point_in_time as continuous
 from databases import Postgres
-from released import CENTURY, FIRST, FIXTURES, call, fill, fill_features, help_of, probe
+from released import CENTURY, FIRST, FIXTURES, SECOND, call, fill, fill_features, help_of, probe
+from released_engines import fill_engines
 from servers import Cluster
+from test_tables import push_out, tables
 from waiting import await_that
 
 RELEASE = sys.argv[1]
@@ -33,7 +37,7 @@ def running(cluster: Cluster) -> contextlib.AbstractContextManager[Cluster]:
 def pack(folder: pathlib.Path, name: str, cluster: Cluster, **access: Any) -> None:
     cluster.stop_all()
     with tarfile.open(OUTPUT / f"{name}.tar.xz", "w:xz", preset=1) as archive:
-        for path in sorted([*folder.rglob("data"), *folder.glob("*.sql")]):
+        for path in sorted([*folder.rglob("data"), *folder.glob("*.sql"), *folder.glob("backups")]):
             archive.add(path, path.relative_to(folder))
     access = {"keys": cluster.keys, "root": cluster.root_token, **access}
     (OUTPUT / f"{name}.json").write_text(json.dumps(access, indent=1) + "\n")
@@ -42,6 +46,8 @@ def pack(folder: pathlib.Path, name: str, cluster: Cluster, **access: Any) -> No
 def contents(cluster: Cluster) -> dict[str, Any]:
     node, root = cluster.await_active(), cluster.root_token
     access = {"filled": {"early": fill(node, root, "early")}}
+    if RELEASE not in (FIRST, SECOND):
+        access["engines"] = fill_engines(node, root)
     return access if RELEASE == FIRST else access | {"features": fill_features(node, root)}
 
 
@@ -120,6 +126,69 @@ def record_dr(folder: pathlib.Path) -> None:
         pack(folder, "dr", east, operation_token=token, **access)
 
 
+def record_tables(folder: pathlib.Path) -> None:
+    """Its one node was renamed to node1, and so has version 3 of node.json."""
+    with running(released.tables_cluster(folder)) as cluster:
+        node = cluster.nodes[0]
+        config = node.config.read_text()
+        node.config.write_text(config.replace('"node1"', '"former"'))
+        cluster.form(3, 2).mount_kv()
+        access = contents(cluster)
+        node.stop()
+        node.config.write_text(config)
+        (node.data / "raft").mkdir(exist_ok=True)
+        peers = [{"id": node.name, "address": node.cluster_address}]
+        (node.data / "raft" / "peers.json").write_text(json.dumps(peers))
+        node.start().unseal(cluster.keys[:2])
+        push_out(cluster)
+        access["filled"]["late"] = fill(node, cluster.root_token, "late")
+        node.stop()
+        assert 1 < len(tables(node))
+        assert json.loads((node.data / "node.json").read_text())["version"] == 3
+        pack(folder, "tables", cluster, **access)
+
+
+def record_changes(folder: pathlib.Path) -> None:
+    """A restore of the first moment separates two streams. Each has several bases."""
+    with released.backups() as backups, running(released.tables_cluster(folder)) as cluster:
+        node, root = cluster.form(3, 2).nodes[0], cluster.root_token
+        cluster.mount_kv()
+        filled, moments = {"early": fill(node, root, "early")}, []
+
+        def schedule(interval: str) -> None:
+            settings = {"continuous": True, "interval": interval, "retain": 20}
+            replicas.post(cluster, continuous.CONFIG, **settings, **continuous.local(backups))
+
+        def write() -> bytes:
+            time, archive = continuous.write(cluster, len(moments)), replicas.save(cluster)
+            moments.append({"at": time, "digest": released.digest_of_secrets(archive)})
+            return archive
+
+        def add_base() -> None:
+            count = len(list(backups.glob("*/*.base")))
+            schedule("1s")
+            await_that("a base", lambda: count < len(list(backups.glob("*/*.base"))))
+            schedule(CENTURY)
+
+        schedule(CENTURY)
+        continuous.await_windows(cluster)
+        first = write()
+        write()
+        add_base()
+        write()
+        continuous.await_windows(cluster)
+        replicas.restore(cluster, first)
+        continuous.await_windows(cluster, 2)
+        write()
+        add_base()
+        filled["late"] = fill(node, root, "late")
+        write()
+        continuous.await_windows(cluster, 2)
+        node.stop()
+        shutil.copytree(backups, folder / "backups")
+        pack(folder, "changes", cluster, filled=filled, moments=moments)
+
+
 def record_routes(folder: pathlib.Path) -> None:
     with conftest.running(Cluster(folder, size=1)) as cluster:
         node, lines = released.with_every_backend(cluster, RELEASE).nodes[0], []
@@ -147,6 +216,7 @@ def flags(command: list[str]) -> str:
     if command == ["server"]:  # hidden from the help
         hidden = ["--dev-root-token-id=", "--dev-no-store-token", "--exit-with-parent="]
         names += [name for name in hidden if name not in names]
+    names += ["--namespace="] * ("--non-interactive" in names)  # hidden too
     children = re.findall(
         r"^  (\w\S*)", text.partition("Commands:")[2].split("\n\n")[0], re.MULTILINE
     )
@@ -157,7 +227,8 @@ def flags(command: list[str]) -> str:
 if __name__ == "__main__":
     OUTPUT.mkdir(exist_ok=True)
     (OUTPUT / "flags.txt").write_text(flags([]))
-    later = (record_auto_seal, record_dr, record_postgresql)
+    later = [record_auto_seal, record_dr, record_postgresql]
+    later += [record_tables, record_changes] * (RELEASE != SECOND)
     for record in (record_file, record_routes, *([record_raft] if RELEASE == FIRST else later)):
         with tempfile.TemporaryDirectory() as temporary:
             record(pathlib.Path(temporary))

@@ -2,7 +2,7 @@
 # Checks this tree against each released commit. Usage: run.sh [STEP...] (default: all)
 #
 #   build    build the released server from git
-#   callers  compile the released jepsen and fuzz crates against this tree's library
+#   callers  compile the jepsen and fuzz crates of 0.1.0 against this tree's library
 #   upgrade  upgrade running clusters from the released server, and downgrade them again
 #
 # HOLDFAST_RELEASED_<commit>  that release's binary, to use instead of building one
@@ -12,7 +12,12 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
-commits=(95290b919b034f34a5762cdd756d8f207aa09d0f e4c60fc9c7c1308b6d909c7be94be7516589591d)
+# Each release's name in testdata, and its commit.
+releases=(
+    95290b9:95290b919b034f34a5762cdd756d8f207aa09d0f
+    e4c60fc:e4c60fc9c7c1308b6d909c7be94be7516589591d
+    e18621d5:e18621d558c82a5d31a4ef38d34117501578d97e
+)
 : "${HOLDFAST_RELEASED_95290b9:=${HOLDFAST_RELEASED:-}}"
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 scratch=$(realpath -m "${COMPAT_DIR:-$target/compat}")
@@ -49,6 +54,8 @@ build() {
 }
 
 callers() {
+    # In later releases these crates use the internal ones, which promise nothing.
+    [[ $release =~ ^(95290b9|e4c60fc)$ ]] || return 0
     local tree=$scratch/callers-$release
     # The fuzz targets include test code from the crates.
     extract "$tree" jepsen fuzz $(git ls-tree --name-only "$commit" src/consensus/tests)
@@ -76,8 +83,8 @@ upgrade() {
 for step; do
     [[ $step =~ ^(build|callers|upgrade)$ ]] ||
         { echo "unknown step $step: expected build, callers or upgrade" >&2; exit 2; }
-    for commit in "${commits[@]}"; do
-        release=${commit:0:7}
+    for pinned in "${releases[@]}"; do
+        release=${pinned%:*} commit=${pinned#*:}
         echo "=== compat: $step $release"
         "$step"
     done

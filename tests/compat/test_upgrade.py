@@ -17,6 +17,7 @@ from released import (
     FIRST,
     RELEASES,
     SECOND,
+    THIRD,
     allowing_audit,
     call,
     check,
@@ -24,10 +25,12 @@ from released import (
     fill,
     fill_features,
 )
+from released_engines import check_engines, fill_engines, use_engines
 from servers import Cluster, program_of
 from test_fail_closed import rule
 from test_identity import BROAD, Admin, deny_own
 from test_tables import SECRETS, SMALL, await_secrets, push_out, tables
+from test_tables import filled as with_tables
 from waiting import await_that
 
 
@@ -66,6 +69,7 @@ def test_rolling_upgrade_loses_nothing(release, tmp_path, monkeypatch, request):
     cluster.form(1, 1).mount_kv()
     root, stop = cluster.root_token, threading.Event()
     filled = {"early": fill(cluster.await_active(), root, "early")}
+    engines = release not in (FIRST, SECOND) and fill_engines(cluster.await_active(), root)
     features = release != FIRST and fill_features(cluster.await_active(), root)
     written = {node: [] for node in cluster.nodes}
 
@@ -93,6 +97,8 @@ def test_rolling_upgrade_loses_nothing(release, tmp_path, monkeypatch, request):
                     restart(last, released)
                     lead(cluster, last)
                 check(last, root, filled)
+                if engines:
+                    check_engines(last, root, engines)
         finally:
             stop.set()
             for writer in writers:
@@ -105,6 +111,8 @@ def test_rolling_upgrade_loses_nothing(release, tmp_path, monkeypatch, request):
             check_features(node, root, features)
         for key in itertools.chain(*written.values()):
             assert call(node, root, "GET", key)["data"] == {"key": key}
+    if engines:
+        use_engines(node, root, engines)
 
 
 @pytest.mark.parametrize("release", [FIRST])
@@ -179,7 +187,8 @@ def test_autopilot_replaces_old_nodes_and_then_level_2_applies(release, tmp_path
         voters = {name for name, server in cluster.servers().items() if server["voter"]}
         assert voters == {"new1", "new2", "new3"}
         for node in old:
-            assert node.name in replicas.refusal(cluster, "sys/rotate/config", interval="48h")
+            if release in (FIRST, SECOND):
+                assert node.name in replicas.refusal(cluster, "sys/rotate/config", interval="48h")
             replicas.post(cluster, "sys/storage/raft/remove-peer", server_id=node.name)
             node.kill()
         call(cluster.await_active(), root, "POST", "sys/rotate/config", interval="48h")
@@ -195,9 +204,7 @@ def test_downgrade_opens_what_the_new_version_wrote(release, name, tmp_path, use
             for cluster in clusters:
                 test_released.start(cluster, access)
             node, root = primary.await_active(), access["root"]
-            check(node, root, access["filled"])
-            if "features" in access:
-                check_features(node, root, access["features"])
+            test_released.check_node(node, access)
             call(node, root, "POST", "sys/rotate")
             turn = f"turn{len(access['filled'])}"
             access["filled"][turn] = fill(node, root, turn)
@@ -256,7 +263,22 @@ def test_rolling_downgrade_and_restore_of_a_new_snapshot(release, tmp_path, use)
         check(node, root, {"early": filled["early"]})
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", [THIRD])
+def test_tables_go_both_ways(release, tmp_path, use):
+    with running(Cluster(tmp_path, size=1, **SMALL)) as cluster:
+        use("old")
+        with_tables(cluster.form(1, 1))
+        for which in ("new", "old"):
+            use(which)
+            cluster.join([cluster.node(which)], 1)
+            await_secrets(cluster, cluster.nodes[-1])
+            assert tables(cluster.nodes[-1])
+            cluster.promote(cluster.nodes[-1])
+            lead(cluster, cluster.nodes[-1])
+            push_out(cluster)
+
+
+@pytest.mark.parametrize("release", [FIRST, SECOND])
 def test_tables_wait_for_all_and_snapshots_go_both_ways(release, tmp_path, use):
     with running(Cluster(tmp_path, size=1, **SMALL)) as cluster:
         use("old")
