@@ -102,6 +102,12 @@ pub(crate) fn unix_seconds(time: SystemTime) -> u64 {
     since.unwrap_or_default().as_secs()
 }
 
+/// Whether a clock that was ahead has stored `time`. Work that waits for such a time is due.
+pub(crate) fn is_in_future(time: SystemTime, now: SystemTime) -> bool {
+    time.duration_since(now)
+        .is_ok_and(|ahead| Duration::from_secs(60) < ahead)
+}
+
 /// RFC 3339.
 pub(crate) fn time_text(time: SystemTime) -> String {
     let since = time

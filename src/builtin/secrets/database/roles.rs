@@ -9,7 +9,7 @@ use super::connection::Connection;
 use super::rotation::{self, Pending, Target};
 use super::statements::listed;
 use crate::logical::{Context, Reply, Response, Storage, VaultError, bad, data, object};
-use crate::stored::{NEVER, Stored, is_zero, parse_time};
+use crate::stored::{NEVER, Stored, is_in_future, is_zero, parse_time};
 
 pub(super) const DYNAMIC: &str = "role/";
 pub(super) const STATIC: &str = "static-role/";
@@ -74,6 +74,7 @@ impl Account {
     /// The seconds until the next rotation; `None` if it has no period.
     pub(super) fn ttl(&self, now: std::time::SystemTime) -> Option<u64> {
         let age = parse_time(&self.last_vault_rotation)
+            .filter(|last| !is_in_future(*last, now))
             .map(|last| now.duration_since(last).unwrap_or_default());
         let period = Some(self.rotation_period / NANOSECONDS).filter(|it| 0 < *it)?;
         Some(age.map_or(0, |age| period.saturating_sub(age.as_secs())))

@@ -29,7 +29,7 @@ use crate::crypto::{random, to_pem};
 use crate::logical::fairness::{Source, compute};
 use crate::logical::fields::nanoseconds;
 use crate::logical::{Context, Method, Reply, Response, Storage, VaultError, bad, data, object};
-use crate::stored::{Stored, parse_time, time_text};
+use crate::stored::{Stored, is_in_future, parse_time, time_text};
 
 const CONFIG: &str = "config/crl";
 const STATE: &str = "crls/config";
@@ -119,7 +119,7 @@ async fn marker(storage: &dyn Storage) -> Result<String, VaultError> {
     Ok(String::from_utf8_lossy(&storage.get(MARKER).await?.unwrap_or_default()).into_owned())
 }
 
-/// Whether the CRLs lack a change, or will expire soon.
+/// Whether the CRLs lack a change, will expire soon, or are not valid yet.
 pub(super) async fn is_stale(storage: &dyn Storage, now: SystemTime) -> Result<bool, VaultError> {
     let Some(state) = State::get_cached(storage, STATE).await? else {
         return Ok(!Issuer::all(storage).await?.is_empty());
@@ -127,7 +127,10 @@ pub(super) async fn is_stale(storage: &dyn Storage, now: SystemTime) -> Result<b
     let config = Config::read(storage).await?;
     let grace = duration(&config.auto_rebuild_grace_period).min(config.lifetime() / 2);
     let ends_soon = |text: &String| parse_time(text).is_none_or(|end| end <= now + grace);
+    let made = state.other.get(LAST_MODIFIED);
+    let made = made.and_then(|it| parse_time(it.as_str()?));
     Ok(state.built_for != Some(marker(storage).await?)
+        || made.is_some_and(|made| is_in_future(made, now))
         || state.crl_expiration_map.values().any(ends_soon))
 }
 

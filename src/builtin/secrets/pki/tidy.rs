@@ -16,7 +16,7 @@ use crate::logical::{
     Context, Fields, Method, Page, Periodic, Reply, Response, Step, Storage, VaultError, bad, data,
     object,
 };
-use crate::stored::{Stored, parse_time, time_text};
+use crate::stored::{Stored, is_in_future, parse_time, time_text};
 
 const AUTO_TIDY: &str = "config/auto-tidy";
 const STATUS: &str = "config/tidy-status";
@@ -149,6 +149,7 @@ fn next_page() -> Step {
                 .await?
                 .unwrap_or_default();
             let last = status.time_finished.as_deref().and_then(parse_time);
+            let last = last.filter(|last| !is_in_future(*last, now));
             let interval = Duration::from_nanos(settings.interval_duration);
             if !settings.enabled || last.is_some_and(|last| now < last + interval) {
                 return Ok(Vec::new());

@@ -12,7 +12,7 @@ use crate::logical::fairness::{Source, compute};
 use crate::logical::{
     Context, Fields, Page, Periodic, Reply, Response, Step, Storage, VaultError, bad, data, object,
 };
-use crate::stored::{Stored, parse_time};
+use crate::stored::{Stored, is_in_future, parse_time};
 
 const NANOSECONDS: i64 = 1_000_000_000;
 const KEYS_PER_STEP: usize = 128;
@@ -385,7 +385,10 @@ fn is_due(key: &Key, now: SystemTime) -> bool {
         .version(key.latest_version)
         .ok()
         .and_then(|it| parse_time(&it.time));
-    let age = created.and_then(|created| now.duration_since(created).ok());
+    let age = created.map(|created| match is_in_future(created, now) {
+        true => Duration::MAX,
+        false => now.duration_since(created).unwrap_or_default(),
+    });
     let is_old = period
         .zip(age)
         .is_some_and(|(it, age)| Duration::from_nanos(it) <= age);
