@@ -1,4 +1,5 @@
-//! Text formats shared with Vault: HCL, and Go's durations and timestamps.
+//! Text formats shared with Vault: HCL, and Go's durations and timestamps. Also the clock
+//! that those timestamps come from.
 
 pub mod hcl;
 
@@ -9,3 +10,5 @@ pub mod timestamp;
 pub mod error;
 
 pub mod text;
+
+pub mod clock;

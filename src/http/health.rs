@@ -3,6 +3,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use holdfast_cluster::physical::Problem;
+use holdfast_server::vault::host;
 use holdfast_server::vault::{self, Health};
 use hyper::{Method, StatusCode};
 use serde::Serialize;
@@ -17,7 +18,12 @@ pub(super) async fn serve(router: &Router, call: Call) -> Reply {
     let dr_mode = router.vault.dr_mode().await;
     let version = &router.identity.version;
     match answer(&call, health, problems(router), dr_mode, version) {
-        Ok((status, body)) => bare(status, &body),
+        Ok((status, mut body)) => {
+            if let Some(vault) = router.vault.as_vault() {
+                body.clock_skew_ms = host::clock_skew_ms(vault);
+            }
+            bare(status, &body)
+        }
         Err(refusal) => *refusal,
     }
 }
@@ -169,7 +175,7 @@ pub(super) struct HealthBody {
     #[serde(skip_serializing_if = "Option::is_none")]
     cluster_id: Option<String>,
     echo_duration_ms: u64,
-    clock_skew_ms: u64,
+    clock_skew_ms: i64,
     replication_primary_canary_age_ms: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     ha_connection_healthy: Option<bool>,

@@ -9,6 +9,7 @@ use crate::source::{is_test_file, product_code_of};
 const TABLE: &[(&str, &[&str])] = &[
     ("types", &[]),
     ("hcl", &[]),
+    ("clock", &[]),
     ("sync", &[]),
     ("codec", &["types"]),
     ("raft", &["types", "codec"]),
@@ -48,6 +49,7 @@ const TABLE: &[(&str, &[&str])] = &[
             "unsupported",
             "outbound",
             "timestamp",
+            "clock",
             "shared::postgresql",
         ],
     ),
@@ -57,7 +59,7 @@ const TABLE: &[(&str, &[&str])] = &[
     ("depot", &["discovery", "outbound"]),
     ("kms", &["discovery", "outbound"]),
     // The policy's settings and pictures are part of what storage is asked.
-    ("physical", &["types", "node", "membership"]),
+    ("physical", &["types", "node", "membership", "clock"]),
     ("shared", &["types", "physical", "membership"]),
     (
         "vault",
@@ -68,6 +70,7 @@ const TABLE: &[(&str, &[&str])] = &[
             "builtin",
             // Policies are written as configuration is.
             "hcl",
+            "clock",
             "seal",
             "physical",
             "membership",

@@ -8,10 +8,9 @@ use crate::source::{end_of_item, is_test_file, product_code_of, words};
 const FOLDER: &str = "src/server/vault/";
 
 /// The modules of `vault`. Each may use only those before it, so no two import each other.
-const LAYERS: [&str; 22] = [
+const LAYERS: [&str; 21] = [
     "printable",
     "api",
-    "clock",
     "events",
     "settings",
     "storage",

@@ -238,10 +238,12 @@ async fn deliver(
                 Err(error) => return ListenEnd::Decode(error),
             },
             FrameKind::Ping => {
+                let gossip = shared.handler.gossip();
                 // Whoever leads waits for the keyring, or looks for room.
                 let pong = Pong {
                     keyring: shared.tls.loaded().map(|loaded| loaded.digest),
                     has_room: !shared.options.is_full.load(Ordering::Relaxed),
+                    gossip: &gossip,
                 };
                 let answer = pong.encode();
                 let answered = timeout(patience, send(stream, FrameKind::Pong, &answer)).await;

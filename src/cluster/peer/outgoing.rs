@@ -223,7 +223,7 @@ async fn converse(
     let (read_half, write_half) = tokio::io::split(stream);
     let mut writer = BufWriter::with_capacity(WRITE_BUFFER_BYTES, write_half);
     let pulse = Pulse::default();
-    let listening = listen(read_half, peer, &pulse, line);
+    let listening = listen(shared, read_half, peer, &pulse, line);
     tokio::pin!(listening);
     let mut ticks = interval(timing.ping_interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -349,6 +349,7 @@ impl Pulse {
 
 /// Reads the few frames that come back on an outgoing connection.
 async fn listen(
+    shared: &Shared,
     mut stream: ReadHalf<PeerStream>,
     peer: &Peer,
     pulse: &Pulse,
@@ -360,9 +361,11 @@ async fn listen(
         match frame {
             Ok(frame) => match frame.kind {
                 FrameKind::Pong => {
+                    let (pong, round_trip) = (Pong::decode(&frame.payload), pulse.pong_received());
+                    let (name, delay) = (shared.names.of(peer.id), round_trip.unwrap_or_default());
+                    shared.handler.hear_gossip(&name, pong.gossip, delay);
                     let mut status = peer.status();
-                    status.round_trip = pulse.pong_received();
-                    let pong = Pong::decode(&frame.payload);
+                    status.round_trip = round_trip;
                     status.keyring = pong.keyring;
                     status.has_room = Some(pong.has_room);
                 }

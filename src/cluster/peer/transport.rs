@@ -66,6 +66,16 @@ pub trait Handler: Send + Sync + 'static {
         Err(SinkError("this node does not accept snapshots".to_owned()))
     }
 
+    /// What this node adds to its response to a ping.
+    #[doc(hidden)]
+    fn gossip(&self) -> Vec<u8> {
+        Vec::new()
+    }
+
+    /// What the peer `node_id` has added to its response.
+    #[doc(hidden)]
+    fn hear_gossip(&self, _node_id: &str, _gossip: &[u8], _round_trip: Duration) {}
+
     /// What serves DR secondaries.
     #[doc(hidden)]
     fn link_acceptor(&self) -> Option<Arc<dyn super::link::Acceptor>> {

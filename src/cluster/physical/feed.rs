@@ -9,6 +9,8 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
+use holdfast_formats::clock;
+
 use crate::types::{Precondition, Transaction};
 
 /// A node fills its feed while this storage entry exists.
@@ -125,7 +127,8 @@ impl Feed {
     /// Adds the current time to a transaction that is about to be proposed, if that is turned on.
     pub(crate) fn timestamp(&self, transaction: &mut Transaction) {
         if self.is_timestamped.load(Relaxed) {
-            let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+            let now = clock::now().duration_since(SystemTime::UNIX_EPOCH);
+            let now = now.unwrap_or_default();
             transaction.preconditions.push(Precondition {
                 key: format!("{TIMESTAMP_PREFIX}{}", now.as_micros() as u64),
                 expected: None,

@@ -8,6 +8,7 @@
 pub mod bounds;
 #[doc(hidden)]
 pub mod feed;
+pub mod gossip;
 pub mod in_memory;
 pub mod measure;
 mod problem;
@@ -629,6 +630,9 @@ pub trait Backend: Physical {
     /// Sets what responds to [`Self::request_notice`] on this node's cluster port.
     #[doc(hidden)]
     fn serve_notices(&self, _source: NoticeSource) {}
+    /// Sets what this node exchanges with the other members.
+    #[doc(hidden)]
+    fn serve_gossip(&self, _gossip: Arc<dyn gossip::Gossip>) {}
 
     /// Requests a notice from the cluster port at `address`, even while Raft is stopped. Returns
     /// the connection's binding and the unverified response. The caller sets a timeout.

@@ -376,6 +376,12 @@ impl Backend for SharedBackend {
         }
     }
 
+    fn serve_gossip(&self, gossip: Arc<dyn crate::physical::gossip::Gossip>) {
+        if let Some(raft) = &self.inner.raft {
+            raft.serve_gossip(gossip);
+        }
+    }
+
     fn members_without(&self, keyring: KeyringDigest) -> Vec<String> {
         let raft = self.inner.raft.as_ref();
         raft.map_or_else(Vec::new, |raft| raft.members_without(keyring))

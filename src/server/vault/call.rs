@@ -4,8 +4,8 @@
 //! pipeline's route table lends that owner, so a handler cannot reach another.
 
 use std::sync::Arc;
-use std::time::SystemTime;
 
+use crate::clock;
 use crate::logical::{
     Context, Environment, Fields, Handler, LeaseLimits, Page, Params, Reply, Schema, Storage as _,
     bad, page_response,
@@ -63,7 +63,7 @@ impl<O> Call<O> {
                 default_seconds: mount.default_lease_seconds(&settings),
                 max_seconds: mount.max_lease_seconds(&settings),
             },
-            now: SystemTime::now(),
+            now: clock::now(),
             client_address: self.session.client.address,
             client_chain: self.session.client.chain.clone(),
             page: self.page.clone(),

@@ -13,7 +13,6 @@ mod api;
 mod auto_seal;
 mod backup;
 mod call;
-mod clock;
 mod controls;
 mod events;
 mod identity;
@@ -76,9 +75,10 @@ pub use service::ambient::{client_address, client_chain, with_client, with_clien
 pub use service::{
     bootstrap_with_share, note_refusal, problems::problems, reload_seal_credentials, serve,
 };
-pub use service::{diagnostics, emergency_unseal, snapshots::save_variant};
+pub use service::{diagnostics, emergency_unseal, host, snapshots::save_variant};
 #[doc(hidden)]
 pub use settings::{AuditDevice, AuditSettings, Settings, UserLockout};
+pub use storage::gossip::Host;
 pub use tokens::wrapping::wrap_ttl;
 
 type Result<T, E = VaultError> = std::result::Result<T, E>;
@@ -144,14 +144,14 @@ impl Vault {
         options: VaultOptions,
         parts: VaultParts,
     ) -> Arc<Self> {
-        let (storage, clock) = (Storage::new(backend, options.completed()), Arc::default());
+        let storage = Storage::new(backend, options.completed());
         let members = Members::new(&storage, parts.generate_peer_keyring);
         let joiner = Joiner::new(&storage, parts.leader_api);
-        let seal = Seal::new(&storage, &members, &joiner, &clock);
-        let replication = Replication::new(&storage, &seal, &clock);
+        let seal = Seal::new(&storage, &members, &joiner);
+        let replication = Replication::new(&storage, &seal);
         let backups = Backups::new(&storage, &seal, &replication, parts.scratch);
         let controls = Controls::new(&storage);
-        let tokens = Tokens::new(&storage, &controls, &clock);
+        let tokens = Tokens::new(&storage, &controls);
         let owners = Owners {
             controls: controls.clone(),
             tokens: tokens.clone(),
@@ -173,6 +173,7 @@ impl Vault {
             backups,
         });
         vault.start();
+        service::host::watch_clock(&vault);
         service::problems::start(&vault);
         vault
     }

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use holdfast_formats::clock;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
@@ -182,7 +183,7 @@ async fn login_role(
             storage,
             names,
             presented(chain)?,
-            SystemTime::now(),
+            clock::now(),
             Source::default(),
         )
         .await
@@ -256,7 +257,7 @@ async fn renew(storage: Arc<dyn Storage>, token: Issued) -> Result<Grant, VaultE
             &*storage,
             vec![name],
             chain,
-            SystemTime::now(),
+            clock::now(),
             Source::default(),
         )
         .await?;

@@ -1,11 +1,11 @@
 //! One version of a key. Go stores the numbers of an RSA or ECDSA key as JSON integers.
 
 use std::sync::{Arc, OnceLock};
-use std::time::SystemTime;
 
 use aws_lc_rs::encoding::{AsBigEndian as _, AsDer as _, EcPrivateKeyBin};
 use aws_lc_rs::rsa::{KeyPairComponents, PublicKeyComponents};
 use aws_lc_rs::signature::{EcdsaKeyPair, Ed25519KeyPair, KeyPair as _, RsaKeyPair};
+use holdfast_formats::clock;
 use num_bigint::BigUint;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -117,9 +117,7 @@ fn never() -> String {
 impl Version {
     /// `hmac_bytes` is the size of a key of that type. May block for seconds.
     pub(super) fn generate(key_type: KeyType, hmac_bytes: usize) -> Result<Self, VaultError> {
-        let (now, secret) = (SystemTime::now(), |bytes: &[u8]| {
-            Some(to_base64(bytes).into())
-        });
+        let (now, secret) = (clock::now(), |bytes: &[u8]| Some(to_base64(bytes).into()));
         let mut version = Self {
             key: None,
             hmac_key: secret(&random(32)),

@@ -435,6 +435,12 @@ impl Backend for RaftNode {
         slot.notices = Some(source);
     }
 
+    fn serve_gossip(&self, gossip: Arc<dyn crate::physical::gossip::Gossip>) {
+        let inner = self.inner();
+        let mut slot = inner.forward.lock().unwrap_or_else(PoisonError::into_inner);
+        slot.gossip = Some(gossip);
+    }
+
     fn request_notice(
         &self,
         address: String,

@@ -15,6 +15,7 @@ use crate::peer::{
     SnapshotOffer, SnapshotSink, Transport,
 };
 use crate::physical::NoticeSource;
+use crate::physical::gossip::Gossip;
 use crate::raft::message::Message;
 use crate::snapshot::SnapshotInfo;
 use crate::types::{Incarnation, LogIndex, Member, Membership, NodeId, RepairMessage};
@@ -38,6 +39,7 @@ pub(crate) struct Services {
     pub forward: Option<ForwardHandler>,
     pub link: Option<Arc<dyn Acceptor>>,
     pub notices: Option<NoticeSource>,
+    pub gossip: Option<Arc<dyn Gossip>>,
 }
 
 /// What nodes said of themselves, this one included.
@@ -422,6 +424,23 @@ impl Handler for PeerHandler {
             return Ok(Box::new(NothingLacks(offer.bytes)));
         }
         self.incoming.begin(&self.snapshots, offer)
+    }
+
+    fn gossip(&self) -> Vec<u8> {
+        let services = self.forward.lock().unwrap_or_else(PoisonError::into_inner);
+        services
+            .gossip
+            .as_ref()
+            .map_or_else(Vec::new, |it| it.own())
+    }
+
+    fn hear_gossip(&self, node_id: &str, gossip: &[u8], round_trip: std::time::Duration) {
+        let services = self.forward.lock().unwrap_or_else(PoisonError::into_inner);
+        let listener = services.gossip.clone();
+        drop(services);
+        if let Some(listener) = listener {
+            listener.hear(node_id, gossip, round_trip);
+        }
     }
 
     fn link_acceptor(&self) -> Option<Arc<dyn Acceptor>> {

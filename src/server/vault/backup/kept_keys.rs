@@ -1,11 +1,10 @@
 //! What a restore must not roll back: the seal and its wrapping key, the recovery keys, emergency
 //! unseal, the revocation of batch tokens, and the count of encryptions.
 
-use std::time::SystemTime;
-
 use super::Backups;
 use crate::barrier::keyring::BatchTokens;
 use crate::barrier::{Barrier, Keyring, RootKey};
+use crate::clock;
 use crate::physical::Reader;
 use crate::vault::auto_seal::{Shares, emergency, put_seal_under};
 use crate::vault::storage::dr::Role;
@@ -90,7 +89,7 @@ fn with_revocation(live: &Keyring, archived: &Keyring, is_exposed: bool) -> Opti
     let (now, then) = (live.batch_tokens, archived.batch_tokens);
     if is_exposed || live.has_revoked_since(archived) {
         // None of the snapshot's keys may vouch for a token.
-        let mut keyring = archived.with_next_term(rfc3339(SystemTime::now()));
+        let mut keyring = archived.with_next_term(rfc3339(clock::now()));
         keyring.batch_tokens = BatchTokens {
             term_min: keyring.active_term(),
             ..now

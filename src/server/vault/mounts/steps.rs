@@ -7,6 +7,7 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
 use super::{MountStorage, StoredMount};
+use crate::clock;
 use crate::logical::{NextSteps, Step};
 use crate::vault::storage::{Committed, Storage};
 use crate::vault::{Result, VaultError, internal, is_for_others};
@@ -93,7 +94,7 @@ impl<'a> Steps<'a> {
             return Ok(None);
         }
         let entries = MountStorage::of(Arc::clone(&session), &self.mount.entry);
-        let next = step(entries.clone(), SystemTime::now()).await?;
+        let next = step(entries.clone(), clock::now()).await?;
         if !entries.has_writes() {
             return Ok(Some(next));
         }

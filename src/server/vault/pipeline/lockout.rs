@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use super::Pipeline;
 use super::login::Logins;
+use crate::clock;
 use crate::logical::Credential;
 use crate::vault::mounts::{MountEntry, StoredMount};
 use crate::vault::storage::Session;
@@ -117,7 +118,7 @@ async fn has_stored_lock(
     name: &str,
     rules: &Rules,
 ) -> Result<bool> {
-    let now = SystemTime::now()
+    let now = clock::now()
         .duration_since(SystemTime::UNIX_EPOCH)
         .unwrap_or_default();
     for folder in mount.lockout_folders() {
@@ -176,7 +177,7 @@ impl Pipeline {
             name = matches!(credential, Credential::Password(_)).then_some(name),
             "user locked out after too many failed logins"
         );
-        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
+        let now = clock::now().duration_since(SystemTime::UNIX_EPOCH);
         let now = format!("{}\n", now.unwrap_or_default().as_secs());
         let mut batch = session.batch();
         let [folder, _] = mount.entry.lockout_folders();

@@ -26,7 +26,6 @@ mod wire;
 use std::sync::{Arc, Mutex};
 
 use crate::physical::{Backend, RaftRole};
-use crate::vault::clock::Clock;
 use crate::vault::events::{Event, Subscriber};
 use crate::vault::seal::Seal;
 use crate::vault::storage::Storage;
@@ -47,7 +46,6 @@ pub(super) struct Replication {
     backend: Arc<dyn Backend>,
     options: Arc<VaultOptions>,
     seal: Arc<Seal>,
-    clock: Arc<Clock>,
     activity: Mutex<status::Activity>,
     history: history::History,
 }
@@ -63,13 +61,12 @@ impl Subscriber for Replication {
 }
 
 impl Replication {
-    pub(super) fn new(storage: &Arc<Storage>, seal: &Arc<Seal>, clock: &Arc<Clock>) -> Arc<Self> {
+    pub(super) fn new(storage: &Arc<Storage>, seal: &Arc<Seal>) -> Arc<Self> {
         Arc::new(Self {
             storage: Arc::clone(storage),
             backend: Arc::clone(storage.backend()),
             options: Arc::clone(storage.options()),
             seal: Arc::clone(seal),
-            clock: Arc::clone(clock),
             activity: Mutex::default(),
             history: history::History::default(),
         })

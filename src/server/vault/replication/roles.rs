@@ -14,6 +14,7 @@ use super::state::{
 };
 use super::{Call, history};
 use crate::barrier::random_bytes;
+use crate::clock;
 use crate::logical::{Shape, bad, data, object};
 use crate::vault::storage::dr::Role;
 use crate::vault::{Response, Result, lock, rfc3339, uuid};
@@ -145,7 +146,7 @@ pub(super) async fn disable(call: Call) -> Result<Response> {
 }
 
 pub(super) async fn secondary_token(call: Call) -> Result<Response> {
-    let (fields, now) = (call.fields(), call.owner.clock.now());
+    let (fields, now) = (call.fields(), clock::now());
     let id = fields.text("id")?;
     if id.is_empty() || ID_BYTES_MAX < id.len() || id.contains(char::is_control) {
         return bad(format!(

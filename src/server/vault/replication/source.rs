@@ -16,6 +16,7 @@ use super::wire::{
     Ask, BATCH_BYTES, Claim, Greeting, Hello, Node, Poll, Round, Welcome, Wire, bytes_of,
 };
 use super::{Replication, failed, history, promotion};
+use crate::clock;
 use crate::codec;
 use crate::peer::link::{Acceptor, PeerStream, Trust};
 use crate::physical::BoxFuture;
@@ -178,7 +179,7 @@ impl Connection<'_> {
     }
 
     fn registration<'s>(&self, state: &'s mut State) -> Result<&'s mut Registration> {
-        let now = unix_ms(self.replication.clock.now());
+        let now = unix_ms(clock::now());
         let known = state
             .source
             .as_mut()

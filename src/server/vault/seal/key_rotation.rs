@@ -10,6 +10,7 @@ use serde_json::json;
 use super::{Call, Route, Seal};
 use crate::barrier::keyring::{OPERATIONS_MAX, Rotation};
 use crate::barrier::{Barrier, KEYRING_PATH, Keyring, ROOT_KEY_PATH, upgrade_path};
+use crate::clock;
 use crate::logical::{Access, Schema, bad, data};
 use crate::membership::GoDuration;
 use crate::membership::timestamp::Timestamp;
@@ -89,7 +90,7 @@ async fn rotate(call: Call) -> Result<Option<Response>> {
 pub(super) async fn next_keyring(session: &Session) -> Result<Keyring> {
     let keyring = session.unsealed.barrier.keyring();
     let keyring = keyring.with_encryptions(session.encryptions().await?);
-    Ok(keyring.with_next_term(rfc3339(SystemTime::now())))
+    Ok(keyring.with_next_term(rfc3339(clock::now())))
 }
 
 /// Stores the keyring of `next` in place of the one in `held`.
@@ -171,7 +172,7 @@ pub(crate) async fn maintain(seal: &Seal, is_failing: &mut bool) -> Result<()> {
     let (storage, session) = (&*seal.storage, seal.storage.local_session().await?);
     seal.forget_upgrades(&session).await;
     let held = &session.unsealed;
-    let result = match reason_to_rotate(held, seal.clock.now()) {
+    let result = match reason_to_rotate(held, clock::now()) {
         _ if !storage.serves_clients() => Ok(()),
         Some(reason) => rotate_automatically(storage, &session, reason).await,
         None if held.key_usage.needs_block(&held.barrier) => count(storage, &session).await,

@@ -28,7 +28,6 @@ use std::time::Duration;
 
 use crate::physical::Backend;
 use crate::seal::Progress;
-use crate::vault::clock::Clock;
 use crate::vault::events::{Event, Subscriber};
 use crate::vault::join::Joiner;
 use crate::vault::members::Members;
@@ -56,7 +55,6 @@ pub(super) struct Seal {
     backend: Arc<dyn Backend>,
     members: Arc<Members>,
     joiner: Arc<Joiner>,
-    clock: Arc<Clock>,
     /// Held to change the keys, or to start or stop Raft. A request takes it only to follow a
     /// new keyring.
     transition: tokio::sync::Mutex<()>,
@@ -121,7 +119,6 @@ impl Seal {
         storage: &Arc<Storage>,
         members: &Arc<Members>,
         joiner: &Arc<Joiner>,
-        clock: &Arc<Clock>,
     ) -> Arc<Self> {
         Arc::new_cyclic(|this| Self {
             this: Weak::clone(this),
@@ -129,7 +126,6 @@ impl Seal {
             backend: Arc::clone(storage.backend()),
             members: Arc::clone(members),
             joiner: Arc::clone(joiner),
-            clock: Arc::clone(clock),
             transition: tokio::sync::Mutex::default(),
             init_turn: tokio::sync::Mutex::default(),
             auto_seal_turn: tokio::sync::Mutex::default(),

@@ -3,6 +3,7 @@
 
 pub(super) mod ambient;
 pub mod diagnostics;
+pub mod host;
 mod metrics;
 pub(super) mod problems;
 pub(super) mod snapshots;

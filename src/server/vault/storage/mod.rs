@@ -6,6 +6,7 @@ mod batch;
 mod compression;
 mod contention;
 pub(crate) mod dr;
+pub(crate) mod gossip;
 pub(crate) mod key_usage;
 mod leadership;
 pub(crate) mod level;
@@ -68,6 +69,7 @@ pub(crate) struct Storage {
     last_restore: Arc<Mutex<RestoreTrace>>,
     dr_turn: tokio::sync::Mutex<()>,
     write_queues: WriteQueues,
+    hosts: Arc<gossip::Hosts>,
     hooks: OnceLock<Hooks>,
 }
 
@@ -110,6 +112,7 @@ impl Storage {
             last_restore: Arc::default(),
             dr_turn: tokio::sync::Mutex::default(),
             write_queues: WriteQueues::default(),
+            hosts: Arc::default(),
             hooks: OnceLock::new(),
         })
     }
@@ -117,6 +120,7 @@ impl Storage {
     /// Called once, before any other use.
     pub(crate) fn connect(&self, hooks: Hooks) {
         assert!(self.hooks.set(hooks).is_ok());
+        self.backend.serve_gossip(self.hosts.clone());
     }
 
     fn hooks(&self) -> &Hooks {

@@ -9,6 +9,7 @@ use super::{
     ACCESSOR_PREFIX, Call, Session, Token, TokenEntry, Tokens, VaultError, Zeroized, find, lease,
     malformed, object, present_salt, salted,
 };
+use crate::clock;
 use crate::logical::{Response, data};
 use crate::vault::Result;
 
@@ -90,7 +91,7 @@ impl Tokens {
         let session = &call.session;
         let token = self.live_token_of_accessor(call).await?;
         let lifetime = lease::lifetime(session, &token).await?;
-        let mut shown = token.entry.lookup(lifetime.as_deref(), self.clock.now());
+        let mut shown = token.entry.lookup(lifetime.as_deref(), clock::now());
         shown.insert("id".to_owned(), json!(""));
         Ok(data(shown))
     }

@@ -13,6 +13,7 @@ use super::{
     Call, GENERATIONS_MAX, REVOKED, Route, TYPE_BATCH, Token, TokenEntry, Tokens, Zeroized,
     batch_token, find, find_named, id_path, name_of, policies, present_salt, roles,
 };
+use crate::clock;
 use crate::logical::fields::{Fields, nanoseconds};
 use crate::logical::{Name, Schema, bad};
 use crate::vault::mounts::{MountEntry, MountTable};
@@ -76,7 +77,7 @@ impl Tokens {
         let parent = &caller.entry;
         check_parent(session, caller).await?;
         let is_sudo = self.has_sudo(session, caller, request).await?;
-        let now = self.clock.now();
+        let now = clock::now();
         let mut warnings = Vec::new();
         let is_batch = is_batch(fields, role)?;
         let spans = Spans::of(fields, role, is_batch, is_sudo, &mut warnings)?;

@@ -17,6 +17,7 @@ use super::lease::{Holder, Lease};
 use super::ledger::{Due, Ledger, Origin};
 use super::secret_leases::{SecretLease, engine_of};
 use super::{LEASES, Lifetime, Tokens, id_path, is_due};
+use crate::clock;
 use crate::types::{Operation, Transaction};
 use crate::vault::storage::dr::key_of;
 use crate::vault::storage::{LeaseChange, LeaseWatcher, Session};
@@ -228,7 +229,7 @@ impl Tokens {
             self.follow_state();
             self.settle_doubts().await?;
             let is_scanning = self.scan_some().await?;
-            let due = self.expiry.agenda().take_due(self.clock.now());
+            let due = self.expiry.agenda().take_due(clock::now());
             let has_more = is_scanning || due.len() == READ_MAX;
             self.handle_due(due).await?;
             if !has_more || !self.storage.serves_clients() {
@@ -280,7 +281,7 @@ impl Tokens {
     async fn find_ended(&self, keys: &[String]) -> Result<Vec<String>> {
         let (session, mut ended) = (self.storage.session().await?, Vec::new());
         for key in keys {
-            let (expires, now) = (self.read_lease(&session, key).await, self.clock.now());
+            let (expires, now) = (self.read_lease(&session, key).await, clock::now());
             let expires = expires.flatten();
             if is_due(expires, now) {
                 let is_claimed =
@@ -408,7 +409,7 @@ impl Tokens {
             Some(Err(error)) => {
                 tracing::warn!(%error, "failed to read a lease");
                 let origin = Origin::new(key, Holder::Client, "");
-                (Some((origin, Due::at(self.clock.now() + PAUSE))), None)
+                (Some((origin, Due::at(clock::now() + PAUSE))), None)
             }
         };
         self.expiry.agenda().note(key, found);
@@ -422,7 +423,7 @@ impl Tokens {
                 continue;
             };
             let lifetime = Lifetime::parse(&session.decrypt(key, &stored)?)?;
-            if !is_due(lifetime.expires, self.clock.now()) {
+            if !is_due(lifetime.expires, clock::now()) {
                 continue;
             }
             let Some(name) = name_of(key) else { continue };

@@ -10,6 +10,7 @@ use super::expiry::name_of;
 use super::lease::Lease;
 use super::secret_leases::{SecretLease, engine_of};
 use super::{Call, LEASES, Lifetime, Route, Tokens};
+use crate::clock;
 use crate::logical::{Access, Body, Fields, Name, Reply, Schema, bad, data};
 use crate::vault::mounts::MountTable;
 use crate::vault::storage::{Committed, Session, keys_below};
@@ -103,7 +104,7 @@ impl Tokens {
             "expire_time": lease.expires.map(rfc3339),
             "last_renewal": lease.renewed.map(rfc3339),
             "renewable": lease.is_renewable,
-            "ttl": lease.ttl(self.clock.now()),
+            "ttl": lease.ttl(clock::now()),
         })))
     }
 

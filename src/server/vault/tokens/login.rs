@@ -8,6 +8,7 @@ use super::lease::{Terms, role_of};
 use super::new_token::NewToken;
 use super::policies::{check_assignable, sanitized};
 use super::{TokenEntry, Tokens, present_salt};
+use crate::clock;
 use crate::logical::{Grant, bad, cidrs};
 use crate::vault::identity::{IdentityStore, identity_of_grant};
 use crate::vault::mounts::StoredMount;
@@ -39,7 +40,7 @@ impl Tokens {
         };
         let identity =
             identity_of_grant(&self.storage, session, &mount.entry, &grant, &mut batch).await?;
-        let now = self.clock.now();
+        let now = clock::now();
         let mut entry = TokenEntry {
             policies: Some(policies),
             path: path.to_owned(),

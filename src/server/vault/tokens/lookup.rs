@@ -1,6 +1,7 @@
 //! `auth/token/lookup…`: the properties of a token.
 
 use super::{Call, Route, Token, accessors, lease};
+use crate::clock;
 use crate::logical::{Access, Response, Schema, VaultError, data};
 use crate::vault::Result;
 
@@ -49,11 +50,7 @@ async fn named(call: Call) -> Result<Response> {
 
 async fn show(call: &Call, token: &Token) -> Result<Response> {
     let lifetime = lease::lifetime(&call.session, token).await?;
-    Ok(data(
-        token
-            .entry
-            .lookup(lifetime.as_deref(), call.tokens().clock.now()),
-    ))
+    Ok(data(token.entry.lookup(lifetime.as_deref(), clock::now())))
 }
 
 const TOKEN: Schema = Schema::new(

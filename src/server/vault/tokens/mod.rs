@@ -49,10 +49,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use zeroize::Zeroizing;
 
+use crate::clock;
 use crate::logical::bad;
 use crate::physical::measure::Series;
 use crate::types::StoredValue;
-use crate::vault::clock::Clock;
 use crate::vault::controls::Controls;
 use crate::vault::events::{Event, Subscriber};
 use crate::vault::policies::{Acl, AclMemo, Ask, Operation};
@@ -92,7 +92,6 @@ const GENERATIONS_MAX: usize = 256;
 /// Issues, checks, renews and revokes tokens.
 pub(super) struct Tokens {
     storage: Arc<Storage>,
-    clock: Arc<Clock>,
     controls: Arc<Controls>,
     expiry: Arc<Expiry>,
     secrets: Arc<secret_revocation::SecretRevoker>,
@@ -392,16 +391,11 @@ pub(super) fn put_root_token(batch: &mut Batch<'_>, salt: &str) -> Zeroizing<Str
 }
 
 impl Tokens {
-    pub(super) fn new(
-        storage: &Arc<Storage>,
-        controls: &Arc<Controls>,
-        clock: &Arc<Clock>,
-    ) -> Arc<Self> {
+    pub(super) fn new(storage: &Arc<Storage>, controls: &Arc<Controls>) -> Arc<Self> {
         let expiry = Arc::default();
         Arc::new(Self {
             secrets: secret_revocation::SecretRevoker::new(storage, &expiry),
             storage: Arc::clone(storage),
-            clock: Arc::clone(clock),
             controls: Arc::clone(controls),
             expiry,
             violations: Series::default(),
@@ -467,7 +461,7 @@ impl Tokens {
             return Ok(true);
         }
         let lifetime = lease::lifetime(session, token).await?;
-        let now = self.clock.now();
+        let now = clock::now();
         Ok(lifetime.is_some_and(|lifetime| lifetime.lasts(now)))
     }
 }

@@ -10,6 +10,7 @@ use super::creation::Limits;
 use super::identity::{renew_groups, with_policies};
 use super::lease::{LEASES, Moment, Terms};
 use super::{Call, Route, Session, Token, Tokens, VaultError, Zeroized, lease, roles};
+use crate::clock;
 use crate::logical::fields::nanoseconds;
 use crate::logical::{Issued, Reply, Response, Schema, bad};
 use crate::vault::Result;
@@ -67,7 +68,7 @@ impl Tokens {
             };
             (terms.lease, terms.period, terms.max_ttl) = (grant.ttl, grant.period, grant.max_ttl);
         }
-        let now = self.clock.now();
+        let now = clock::now();
         let issued = lease.issue_time.0.unwrap_or(SystemTime::UNIX_EPOCH);
         let mut warnings = Vec::new();
         let asked = if 0 < increment {

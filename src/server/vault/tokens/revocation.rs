@@ -20,6 +20,7 @@ use super::{
     ACCESSOR_PREFIX, Batch, Call, PARENT_PREFIX, REVOKED, Route, Session, Token, Tokens,
     VaultError, cubbyhole, find, find_named, lease, name_of, present_salt, salted, zeroized_json,
 };
+use crate::clock;
 use crate::logical::{Body, Response, Schema, bad};
 use crate::vault::storage::{Committed, bounded_count, keys_below};
 use crate::vault::{Result, internal, is_for_others};
@@ -182,7 +183,7 @@ impl Tokens {
 
     async fn has_time_left(&self, session: &Session, token: &Token) -> Result<bool> {
         let lifetime = lease::lifetime(session, token).await?;
-        Ok(lifetime.is_some_and(|lifetime| lifetime.lasts(self.clock.now())))
+        Ok(lifetime.is_some_and(|lifetime| lifetime.lasts(clock::now())))
     }
 
     /// Deletes the entries of marked tokens. Returns how many of `names` were processed.

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::lease::{Lease, Moment};
 use super::{LEASES, REVOKED, Token, Tokens, find, lease, name_of, present_salt};
+use crate::clock;
 use crate::logical::{
     CREATION_TIME_MAX, Class, Deferred, LeaseHooks, LeaseTerms, Leased, Output, Reply, bad,
 };
@@ -123,7 +124,7 @@ impl Tokens {
         if token.entry.num_uses == REVOKED {
             return bad("the token had one use left, so it cannot hold a leased secret");
         }
-        let (mut response, now) = (leased.response, self.clock.now());
+        let (mut response, now) = (leased.response, clock::now());
         let limit = end_of_batch_token(session, token).await?;
         let ttl = self.ttl(mount, leased.terms, (now, limit), &mut response)?;
         let is_pending = leased.create.is_some();
@@ -173,7 +174,7 @@ impl Tokens {
         mut found: SecretLease,
         increment: u64,
     ) -> Result<Reply> {
-        let (lease, now) = (&found.lease, self.clock.now());
+        let (lease, now) = (&found.lease, clock::now());
         let engine = found
             .engine
             .clone()
@@ -221,7 +222,7 @@ impl Tokens {
         (issued, limit): (SystemTime, Option<SystemTime>),
         response: &mut Response,
     ) -> Result<Duration> {
-        let (settings, now) = (self.storage.settings(), self.clock.now());
+        let (settings, now) = (self.storage.settings(), clock::now());
         let or = |seconds, default| if seconds == 0 { default } else { seconds };
         let wanted = or(terms.ttl, mount.entry.default_lease_seconds(&settings));
         let max = or(terms.max_ttl, u64::MAX).min(mount.entry.max_lease_seconds(&settings));

@@ -10,6 +10,7 @@ use super::expiry::{Expiry, name_of};
 use super::lease::Moment;
 use super::secret_leases::{BY_TOKEN, SecretLease, index_key};
 use super::{LEASES, Token};
+use crate::clock;
 use crate::logical::bad;
 use crate::vault::mounts::Steps;
 use crate::vault::storage::{Committed, Session, Storage};
@@ -77,7 +78,7 @@ impl SecretRevoker {
         for key in keys {
             self.make_due(key).await?;
         }
-        let revocations = keys.iter().map(|key| self.end(key, SystemTime::now()));
+        let revocations = keys.iter().map(|key| self.end(key, clock::now()));
         let ended = stream::iter(Vec::from_iter(revocations)).buffer_unordered(WORKERS_MAX);
         // It tries them all, because `revoke-force` discards those that remain.
         ended.fold(Ok(()), async |all, next| all.and(next)).await

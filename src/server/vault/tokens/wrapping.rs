@@ -8,6 +8,7 @@ use zeroize::Zeroizing;
 
 use super::cubbyhole::RESPONSE;
 use super::{Call, NewToken, Route, Token, Tokens, Visitor, cubbyhole, present_salt};
+use crate::clock;
 use crate::logical::fields::nanoseconds;
 use crate::logical::{Access, Body, Output, Schema, bad, data};
 use crate::vault::storage::{ATTEMPTS_MAX, Batch, Committed, Session, malformed};
@@ -225,7 +226,7 @@ impl Tokens {
         for _ in 0..ATTEMPTS_MAX {
             let session = self.storage.session().await?;
             let mut batch = session.batch();
-            let now = self.clock.now();
+            let now = clock::now();
             let response = wrapped
                 .put(&session, &mut batch, now, &request.path)
                 .await?;
@@ -279,7 +280,7 @@ async fn rewrap(call: Call) -> Result<Option<Response>> {
     };
     let mut batch = session.batch();
     put_removal(session, &mut batch, token).await?;
-    let now = tokens.clock.now();
+    let now = clock::now();
     let response = again.put(session, &mut batch, now, REWRAP).await?;
     call.storage.finish(batch, response).await
 }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::continuous::Stream;
+use crate::clock;
 use crate::vault::{object, rfc3339};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -269,7 +270,7 @@ impl Record {
             "last_snapshot_end": time(last.map(|last| last.ended)),
             "last_snapshot_error": last.map_or("", |last| &last.error),
             "last_snapshot_url": last.map_or("", |last| &last.url),
-            "next_snapshot_start": time(Some(self.due(interval_seconds, milliseconds(SystemTime::now())))),
+            "next_snapshot_start": time(Some(self.due(interval_seconds, milliseconds(clock::now())))),
             "snapshot_start": time(good.map(|good| good.started)),
             "snapshot_url": good.map_or("", |good| &good.url),
             "in_progress": self.begun.is_some(),

@@ -16,6 +16,7 @@ use super::config::Config;
 use super::continuous::{Base, Stream, add_base, continuous_name, microseconds, prune};
 use super::record::{Record, Snapshot, milliseconds};
 use super::{CONFIGS, RECORDS, read_config, read_record};
+use crate::clock;
 use crate::depot::{Depot, DepotError, Objects, Parcel, Place};
 use crate::snapshot::archive::ArchiveReader;
 use crate::vault::auto_seal::ArchiveSeal;
@@ -45,7 +46,7 @@ impl Backups {
             return Ok(None);
         }
         let session = self.storage.local_session().await?;
-        let now = milliseconds(SystemTime::now());
+        let now = milliseconds(clock::now());
         let continuous = continuous_name(&session).await?;
         let mut first: Option<(u64, String)> = None;
         for name in session.reader.list(CONFIGS).await? {
@@ -103,7 +104,7 @@ impl Backups {
         // Taken before the view, so that the stream has every change after it.
         let folder = self.archiving.folder().flatten().unwrap_or_default();
         let captured = Captured::from(&*self.backend).await?;
-        let (started, index) = (SystemTime::now(), captured.source.index);
+        let (started, index) = (clock::now(), captured.source.index);
         let now = milliseconds(started);
         let since = started.duration_since(SystemTime::UNIX_EPOCH);
         let (prefix, nanoseconds) = (&config.destination.file_prefix, since.unwrap_or_default());
@@ -171,7 +172,7 @@ impl Backups {
             Err(error) => tracing::warn!(name, %error, "automated snapshot failed"),
         }
         let outcome = stored.as_ref().map(drop).map_err(ToString::to_string);
-        let ended = milliseconds(SystemTime::now());
+        let ended = milliseconds(clock::now());
         // The record that a restore carries over must not name what retention deleted meanwhile.
         let may_retire = stream.is_none() || !self.storage.is_restoring();
         let record = self.record(name, |record| {

@@ -18,6 +18,7 @@ use std::time::{Duration, Instant, SystemTime};
 use super::config::Config;
 use super::{CONFIGS, RECORDS, read_config, read_record};
 use crate::barrier::Barrier;
+use crate::clock;
 use crate::depot::{Depot, DepotError, Objects};
 use crate::logical::bad;
 use crate::physical::feed::CONTINUOUS_PATH;
@@ -166,7 +167,7 @@ pub(super) fn open(config: &Config) -> Result<Objects> {
 
 /// Microseconds since 1970.
 fn now() -> u64 {
-    microseconds(SystemTime::now())
+    microseconds(clock::now())
 }
 
 pub(super) fn microseconds(time: SystemTime) -> u64 {
