@@ -1,6 +1,7 @@
 //! `holdfast server`: a configuration becomes a node, a vault over it and
 //! listeners before it; signals end or reload them.
 
+mod host;
 mod registration;
 mod sanitized;
 mod summary;
@@ -174,6 +175,7 @@ impl Server {
         let scratch = Arc::new(scratch(&config, &opened));
         let vault = open_vault(&config, Arc::clone(&opened.backend), Arc::clone(&scratch));
         vault.configure(extras.settings);
+        host::describe(&vault, &config, extras.is_drill);
         vault.start_auto_unseal(extras.seals);
         holdfast_server::vault::diagnostics::record_version(&vault);
         // Before anybody can ask for a new cluster.

@@ -93,7 +93,8 @@ impl Draft {
         kind: &str,
         block: Block<'_>,
     ) -> Result<(), ConfigError> {
-        const COMMON: [&str; 4] = [
+        const COMMON: [&str; 5] = [
+            "drill",
             "advertise_addr",
             "redirect_addr",
             "cluster_addr",
@@ -113,6 +114,7 @@ impl Draft {
             section.nonempty("cluster_addr")?,
         );
         self.read_clustering(&mut section)?;
+        self.extras.is_drill |= section.boolean("drill")? == Some(true);
         let mut entries = block.entries.to_vec();
         entries.retain(|entry| !COMMON.contains(&entry.key.as_str()));
         let block = Block {

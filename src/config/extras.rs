@@ -25,6 +25,7 @@ pub(crate) struct Extras {
     pub(crate) settings: Settings,
     pub(crate) size_limits: SizeLimits,
     pub(crate) leader_priority: Option<u32>,
+    pub(crate) is_drill: bool,
     pub(crate) log_file: LogFileConfig,
     pub(crate) disable_core_dumps: bool,
     pub(crate) unauthenticated_bytes_max: Option<usize>,

@@ -21,6 +21,7 @@ pub(super) async fn serve(router: &Router, call: Call) -> Reply {
         Ok((status, mut body)) => {
             if let Some(vault) = router.vault.as_vault() {
                 body.clock_skew_ms = host::clock_skew_ms(vault);
+                body.drill = host::is_drill(vault);
             }
             bare(status, &body)
         }
@@ -153,6 +154,7 @@ fn body(health: Health, dr_mode: &'static str, version: &str) -> HealthBody {
         removed_from_cluster: health.removed,
         standby_lag_entries: health.lag.map(|lag| lag.entries),
         standby_lag_ms: health.lag.and_then(|lag| lag.milliseconds),
+        drill: false,
         warnings: Vec::new(),
     }
 }
@@ -184,6 +186,8 @@ pub(super) struct HealthBody {
     standby_lag_entries: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     standby_lag_ms: Option<u64>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    drill: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
 }

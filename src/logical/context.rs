@@ -57,7 +57,14 @@ pub trait Storage: Send + Sync {
     /// Lets full storage accept these writes although they grow it a little. Only for writes
     /// that mark something as deleted, which a client cannot repeat.
     fn begin_removal(&self) {}
+    /// Fails, with the reason, on a cluster that must change nothing in other systems: a copy in
+    /// drill mode, or a DR primary that another has superseded.
+    async fn permit(&self) -> Result<Permit, VaultError>;
 }
+
+/// The result of [`Storage::permit`]. A function that acts on another system takes one.
+#[derive(Clone, Copy, Debug)]
+pub struct Permit;
 
 /// A result of [`Storage::get_parsed`].
 pub type Parsed = Arc<dyn Any + Send + Sync>;

@@ -27,7 +27,9 @@ pub use backend::{
     AuthMethod, Backend, Class, Grant, Issued, LoginRole, REPORTED_FOLDERS, Renew, Report,
     SecretsEngine,
 };
-pub use context::{Caller, ClientChain, Context, Environment, LeaseLimits, Parse, Parsed, Storage};
+pub use context::{
+    Caller, ClientChain, Context, Environment, LeaseLimits, Parse, Parsed, Permit, Storage,
+};
 pub use encoded::{Encoded, Output, Raw};
 pub use error::{VaultError, bad, malformed};
 pub use fields::Fields;

@@ -90,6 +90,10 @@ impl Transaction {
 
 #[async_trait::async_trait]
 impl Storage for Transaction {
+    async fn permit(&self) -> Result<super::Permit, VaultError> {
+        Ok(super::Permit)
+    }
+
     async fn get(&self, key: &str) -> Result<Option<Zeroizing<Vec<u8>>>, VaultError> {
         Ok(self.before.get(key).cloned().map(Zeroizing::new))
     }

@@ -27,8 +27,8 @@ use crate::config::{
 use crate::physical::feed::DR_STATE_PATH;
 use copying::Migration;
 use destination::Destination;
+use holdfast_server::vault::DRILL;
 use source::Source;
-use tally::DR_FOLDER;
 
 /// The command.
 #[derive(Args, Debug)]
@@ -92,8 +92,9 @@ pub(super) async fn run(command: &Migrate) -> anyhow::Result<()> {
     let destination = destination.context("storage_destination")?;
     let mut signals = Signals::listen(false)?;
     let is_raft = |storage: &MigrationStorage| matches!(storage, MigrationStorage::Raft(_));
-    let loses_dr_role =
-        is_raft(&config.source) && !is_raft(&config.destination) && has_dr_role(&source).await?;
+    let leaves_raft = is_raft(&config.source) && !is_raft(&config.destination);
+    let loses_dr_role = leaves_raft && has_entry(&source, DR_STATE_PATH).await?;
+    let loses_drill_mode = leaves_raft && has_entry(&source, DRILL).await?;
     let mut migration = Migration::new(&mut source, &destination, &command.start);
     migration.writes_max = command.max_parallel;
     // Other storage cannot replicate, and a snapshot's cluster may still be running.
@@ -113,16 +114,22 @@ pub(super) async fn run(command: &Migrate) -> anyhow::Result<()> {
     if loses_dr_role {
         println!("{DR_ENDS}");
     }
+    if loses_drill_mode {
+        println!("{DRILL_ENDS}");
+    }
     Ok(())
 }
 
+const DRILL_ENDS: &str = "The source is in drill mode, which only raft storage records. Set \
+    drill = true in the destination's storage stanza, or its servers will act on your databases.";
 const DR_ENDS: &str = "The source takes part in DR replication, which needs raft storage. The \
     destination does not: it serves clients as an independent cluster.";
 
 /// For a Raft source, whose keys are sorted.
-async fn has_dr_role(source: &Source) -> anyhow::Result<bool> {
-    let page = source.content.walk(Some(DR_FOLDER)).page().await?;
-    Ok(page.iter().any(|pair| pair.key() == DR_STATE_PATH))
+async fn has_entry(source: &Source, key: &str) -> anyhow::Result<bool> {
+    let (folder, _) = key.rsplit_once('/').unwrap_or_default();
+    let page = source.content.walk(Some(folder)).page().await?;
+    Ok(page.iter().any(|pair| pair.key() == key))
 }
 
 async fn stopped(signals: &mut Signals) {

@@ -11,6 +11,8 @@ use super::source::Walk;
 use crate::cli::snapshot::{Meter, readable_bytes};
 use crate::physical::KEY_BYTES_MAX;
 use crate::physical::bounds::{SizeLimits, VALUE_BYTES_CEILING};
+use holdfast_server::vault::DRILL;
+
 use crate::shared::fence::FENCE_KEY;
 use crate::types::Pair;
 
@@ -28,7 +30,7 @@ const LEFT_BEHIND: [&str; 7] = [
 ];
 
 /// A cluster's DR role and credentials.
-pub(super) const DR_FOLDER: &str = "core/dr/";
+const DR_FOLDER: &str = "core/dr/";
 
 /// Which entries are copied.
 #[derive(Clone, Copy)]
@@ -42,7 +44,7 @@ impl Selection<'_> {
     pub fn contains(self, key: &str) -> bool {
         self.start <= key
             && !LEFT_BEHIND.contains(&key)
-            && (self.has_dr_role || !key.starts_with(DR_FOLDER))
+            && (self.has_dr_role || !(key.starts_with(DR_FOLDER) || key == DRILL))
     }
 }
 

@@ -63,6 +63,7 @@ fn raft(config: &Config, extras: &Extras) -> Value {
     json!({
         "autopilot_redundancy_zone": raft.autopilot_redundancy_zone,
         "autopilot_upgrade_version": raft.autopilot_upgrade_version,
+        "drill": extras.is_drill,
         "leader_priority": extras.leader_priority,
         "max_entry_size": extras.settings.max_entry_size,
         "memory_quota_bytes": raft.memory_quota_bytes,

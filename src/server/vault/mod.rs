@@ -78,7 +78,7 @@ pub use service::{
 pub use service::{diagnostics, emergency_unseal, host, snapshots::save_variant};
 #[doc(hidden)]
 pub use settings::{AuditDevice, AuditSettings, Settings, UserLockout};
-pub use storage::gossip::Host;
+pub use storage::{gossip::Host, outside::DRILL};
 pub use tokens::wrapping::wrap_ttl;
 
 type Result<T, E = VaultError> = std::result::Result<T, E>;

@@ -258,11 +258,14 @@ pub(super) async fn write(cx: Context) -> Result<Reply, VaultError> {
         updated(&cx).await?,
         cx.fields().boolean("verify_connection")? != Some(false),
     );
+    let permit = match verifies {
+        true => Some(cx.storage().permit().await?),
+        false => None,
+    };
     let verifying = async move {
-        let opened = if verifies {
-            Connection::open(&config).await.map(drop)
-        } else {
-            Ok(())
+        let opened = match permit {
+            Some(permit) => Connection::open(&config, permit).await.map(drop),
+            None => Ok(()),
         };
         opened.or_else(|error| bad(format!("error verifying connection: {error}")))
     };

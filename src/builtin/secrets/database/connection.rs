@@ -14,7 +14,7 @@ use zeroize::Zeroizing;
 use super::config::{Config, Dialect};
 use super::{mysql, postgresql};
 use crate::crypto::Hash;
-use crate::logical::VaultError;
+use crate::logical::{Permit, VaultError};
 
 pub(super) const IDLE_SECONDS: u64 = 5;
 pub(super) const TIMEOUT: Duration = Duration::from_secs(15);
@@ -58,7 +58,7 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) async fn open(config: &Config) -> Result<Self, VaultError> {
+    pub(super) async fn open(config: &Config, _: Permit) -> Result<Self, VaultError> {
         let (dialect, slots) = (config.dialect()?, slots(config));
         let opening = async {
             let _slot = slots
@@ -143,14 +143,14 @@ async fn bounded<T>(
 
 /// Whether the database has just accepted a session. Background work asks this first, so that a
 /// database that does not respond holds up a round for a second at most.
-pub(super) async fn is_reachable(config: &Arc<Config>) -> bool {
+pub(super) async fn is_reachable(config: &Arc<Config>, permit: Permit) -> bool {
     /// Until when callers wait for it, and then its verdict and when that ends.
     type Probe = (Instant, watch::Receiver<Option<(bool, Instant)>>);
     static PROBES: Mutex<BTreeMap<Vec<u8>, Probe>> = Mutex::new(BTreeMap::new());
     let start = || {
         let (config, (sender, receiver)) = (Arc::clone(config), watch::channel(None));
         tokio::spawn(async move {
-            let opened = Connection::open(&config).await.map(drop);
+            let opened = Connection::open(&config, permit).await.map(drop);
             if let Err(error) = &opened {
                 tracing::warn!(%error, "failed to rotate a database password; will retry");
             }

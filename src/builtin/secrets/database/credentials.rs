@@ -74,9 +74,9 @@ pub(super) async fn create(cx: Context) -> Result<Reply, VaultError> {
         role_name: cx.param("name"),
         now: cx.now(),
     })?;
-    let password = config.new_password()?;
+    let (password, permit) = (config.new_password()?, cx.storage().permit().await?);
     let connecting = async move {
-        let mut connection = Connection::open(&config).await?;
+        let mut connection = Connection::open(&config, permit).await?;
         // The revocation after a failed creation would drop an account that is not ours.
         if connection.has_user(&name).await? == Some(true) {
             return Err(VaultError::Internal(format!(
@@ -170,6 +170,7 @@ fn text<'a>(lease: &'a Value, name: &str) -> &'a str {
 
 /// The lease has what is needed even if its role is gone, or now names another database.
 async fn revoke(storage: Arc<dyn Storage>, lease: Value) -> Result<Vec<Step>, VaultError> {
+    let permit = storage.permit().await?;
     let role = Role::find(&*storage, DYNAMIC, text(&lease, "role")).await?;
     let role = role.filter(|it| [&*it.db_name, ""].contains(&text(&lease, "db_name")));
     let (database, templates) = match &role {
@@ -191,7 +192,7 @@ async fn revoke(storage: Arc<dyn Storage>, lease: Value) -> Result<Vec<Step>, Va
         return Ok(Vec::new());
     }
     Ok(vec![Step::outside(async move {
-        let mut connection = Connection::open(&config).await?;
+        let mut connection = Connection::open(&config, permit).await?;
         connection
             .revoke(text(&lease, "username"), &statements)
             .await?;
@@ -214,6 +215,7 @@ async fn renew(
     storage: Arc<dyn Storage>,
     lease: Value,
 ) -> Result<(LeaseTerms, Effect), VaultError> {
+    let permit = storage.permit().await?;
     let role = Role::find(&*storage, DYNAMIC, text(&lease, "role")).await?;
     let role = role.filter(|it| [&*it.db_name, ""].contains(&text(&lease, "db_name")));
     let role = role.ok_or_else(|| {
@@ -236,7 +238,7 @@ async fn renew(
             let statements =
                 config.fill(&templates, text(&lease, "username"), "", &expiration(end))?;
             if !statements.is_empty() {
-                Connection::open(&config)
+                Connection::open(&config, permit)
                     .await?
                     .execute(&statements, "")
                     .await?;

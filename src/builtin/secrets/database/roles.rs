@@ -256,8 +256,13 @@ pub(super) async fn write_static(cx: Context) -> Result<Reply, VaultError> {
     if username == config.detail("username") {
         return bad("that is the connection's own account: use rotate-root for it");
     }
+    let permit = cx.storage().permit().await?;
     let checking = async move {
-        match Connection::open(&config).await?.has_user(&username).await? {
+        match Connection::open(&config, permit)
+            .await?
+            .has_user(&username)
+            .await?
+        {
             Some(false) => Err(VaultError::Internal(format!(
                 "the database has no user {username:?}"
             ))),

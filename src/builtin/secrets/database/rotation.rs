@@ -69,6 +69,7 @@ impl Target {
 
     /// Stores a pending password unless there is one, and returns the step that sets it.
     async fn begin(mut self, storage: &dyn Storage, now: SystemTime) -> Result<Step, VaultError> {
+        let permit = storage.permit().await?;
         let (config, username, mut templates) = match &self {
             Self::Root(_, config) => {
                 let templates = listed(&config.root_credentials_rotate_statements);
@@ -118,9 +119,13 @@ impl Target {
             statements,
         };
         Ok(Step::outside(async move {
-            Ok(vec![attempt.confirm(
-                Connection::open(&config).await.map_err(still_pending)?,
-            )])
+            Ok(vec![
+                attempt.confirm(
+                    Connection::open(&config, permit)
+                        .await
+                        .map_err(still_pending)?,
+                ),
+            ])
         }))
     }
 }
@@ -148,6 +153,7 @@ impl Attempt {
     /// Connecting may have taken long enough for another node to finish, and rotate again.
     fn confirm(self, mut connection: Connection) -> Step {
         Step::transaction(async move |storage: Arc<dyn Storage>, _| {
+            storage.permit().await?;
             let is_wanted = self.target(&*storage).await?.is_some();
             let setting = async move {
                 connection
@@ -230,6 +236,10 @@ pub(super) const PERIODIC: Periodic = Periodic {
 /// Plans the rotations of one page of `folder`, and the next page.
 fn find_due(folder: &'static str, after: String) -> Step {
     Step::transaction(async move |storage: Arc<dyn Storage>, now| {
+        // `sys/health` says why nothing rotates.
+        let Ok(permit) = storage.permit().await else {
+            return Ok(Vec::new());
+        };
         let names = storage
             .list_page(folder, &Page::after(&after, ENTRIES_PER_STEP))
             .await?;
@@ -246,7 +256,9 @@ fn find_due(folder: &'static str, after: String) -> Step {
                 }
             });
             steps.push(Step::outside(async move {
-                Ok(Vec::from_iter(is_reachable(&config).await.then_some(begin)))
+                Ok(Vec::from_iter(
+                    is_reachable(&config, permit).await.then_some(begin),
+                ))
             }));
         }
         Ok(steps)

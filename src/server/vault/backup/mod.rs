@@ -2,6 +2,7 @@
 
 mod archived;
 pub(super) mod auto_snapshots;
+pub(super) mod drill;
 mod founding;
 mod kept_keys;
 pub(super) mod loaded_snapshot;

@@ -8,10 +8,10 @@ use zeroize::Zeroizing;
 
 use super::{MountEntry, listing};
 use crate::logical;
-use crate::logical::{NameCodec, Page, Parse, Parsed, malformed};
+use crate::logical::{NameCodec, Page, Parse, Parsed, Permit, malformed};
 use crate::types::{Operation, StoredValue, Transaction};
-use crate::vault::storage::{Batch, Session};
-use crate::vault::{Result, lock};
+use crate::vault::storage::{Batch, Session, Storage};
+use crate::vault::{Result, internal, lock};
 
 /// Parsed entries by storage path, beside the ciphertexts they came from.
 struct ParsedCache(Cache<String, (StoredValue, Parsed)>);
@@ -29,27 +29,46 @@ pub(crate) struct MountStorage {
     backend_uuid: Arc<str>,
     pending: Mutex<Transaction>,
     is_removal: AtomicBool,
+    /// Decides on permits. Without it the backend gets none.
+    server: Option<Arc<Storage>>,
 }
 
 impl MountStorage {
     pub(crate) fn new(session: Arc<Session>, prefix: String) -> Arc<Self> {
-        Self::build(session, prefix.into(), Arc::default())
+        Arc::new(Self::build(session, prefix.into(), Arc::default()))
     }
 
     /// The storage of a mount whose entries all tokens share.
     pub(crate) fn of(session: Arc<Session>, mount: &MountEntry) -> Arc<Self> {
+        Arc::new(Self::shared(session, mount))
+    }
+
+    /// The same, for work that may act on other systems.
+    pub(crate) fn acting(
+        server: &Arc<Storage>,
+        session: Arc<Session>,
+        mount: &MountEntry,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            server: Some(Arc::clone(server)),
+            ..Self::shared(session, mount)
+        })
+    }
+
+    fn shared(session: Arc<Session>, mount: &MountEntry) -> Self {
         let (prefix, uuid) = (&mount.summary.data_prefix, &mount.summary.backend_uuid);
         Self::build(session, Arc::clone(prefix), Arc::clone(uuid))
     }
 
-    fn build(session: Arc<Session>, prefix: Arc<str>, backend_uuid: Arc<str>) -> Arc<Self> {
-        Arc::new(Self {
+    fn build(session: Arc<Session>, prefix: Arc<str>, backend_uuid: Arc<str>) -> Self {
+        Self {
             session,
             prefix,
             backend_uuid,
             pending: Mutex::default(),
             is_removal: AtomicBool::new(false),
-        })
+            server: None,
+        }
     }
 
     fn path(&self, key: &str) -> String {
@@ -155,5 +174,12 @@ impl logical::Storage for MountStorage {
 
     fn begin_removal(&self) {
         self.is_removal.store(true, Ordering::Relaxed);
+    }
+
+    async fn permit(&self) -> Result<Permit> {
+        match &self.server {
+            Some(server) => server.permit(&self.session).await,
+            None => internal("this work may not act on another system"),
+        }
     }
 }

@@ -16,7 +16,7 @@ const OUTSIDE_MAX: usize = 16;
 
 /// The steps of one mount that belong together.
 pub(crate) struct Steps<'a> {
-    storage: &'a Storage,
+    storage: &'a Arc<Storage>,
     mount: &'a StoredMount,
     /// Background work takes turns, so that it holds few views and database connections.
     turn: Option<&'a Mutex<()>>,
@@ -25,7 +25,7 @@ pub(crate) struct Steps<'a> {
 }
 
 impl<'a> Steps<'a> {
-    pub(crate) fn new(storage: &'a Storage, mount: &'a StoredMount) -> Self {
+    pub(crate) fn new(storage: &'a Arc<Storage>, mount: &'a StoredMount) -> Self {
         Self {
             storage,
             mount,
@@ -93,7 +93,7 @@ impl<'a> Steps<'a> {
         if *self.restore_epoch.get_or_insert(epoch) != epoch {
             return Ok(None);
         }
-        let entries = MountStorage::of(Arc::clone(&session), &self.mount.entry);
+        let entries = MountStorage::acting(self.storage, Arc::clone(&session), &self.mount.entry);
         let next = step(entries.clone(), clock::now()).await?;
         if !entries.has_writes() {
             return Ok(Some(next));

@@ -282,9 +282,11 @@ const HEALTH_QUERY: &str = "
     removedcode      integer  Status of a removed node.
     haunhealthycode  integer  Status of an unsealed node that cannot serve.";
 const RESTORE_QUERY: &str = "
-    dry_run  boolean  Only verify the archive and report what a restore would do.
-    wait     boolean  If false, respond as soon as the archive is verified.
-    upload   string   Restore this upload (32 hexadecimal digits) instead of the body.";
+    dry_run            boolean  Only verify the archive and report what a restore would do.
+    drill              boolean  Put the restored cluster in drill mode.
+    preserve_external  boolean  Keep transit versions, revocations, and database passwords and leases.
+    wait               boolean  If false, respond as soon as the archive is verified.
+    upload             string   Restore this upload (32 hexadecimal digits) instead of the body.";
 
 const INIT_REQUEST: Schema = Schema::new(
     "InitRequest",
@@ -349,7 +351,8 @@ const HEALTH: Schema = Schema::new(
      cluster_name                       string
      cluster_id                         string
      echo_duration_ms                   integer!
-     clock_skew_ms                      integer!
+     clock_skew_ms                      integer!  How far the system clock is ahead of the others'.
+     drill                              boolean   The cluster changes nothing outside itself.
      replication_primary_canary_age_ms  integer!
      ha_connection_healthy              boolean   Whether a standby reaches the active node.
      removed_from_cluster               boolean!
@@ -430,6 +433,9 @@ const LOADED_SNAPSHOT_IDS: Schema = Schema::new("LoadedSnapshotIds", "keys  [str
 const EXAMINED: Schema = Schema::new(
     "Examined",
     "dry_run           boolean!
+     drill             boolean!  The cluster would be in drill mode.
+     external          [object]! What it would undo or act on outside the cluster: kind, name and effect.
+     preserved         [object]! What preserve_external would keep instead: kind and name.
      index             integer!
      term              integer!
      servers           [string]!   The members when it was saved.

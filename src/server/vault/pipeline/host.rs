@@ -117,7 +117,7 @@ impl Call {
         let token = self.owner.permit.token.as_ref();
         Ok(match mount.entry.is_per_token() {
             true => MountStorage::new(session, storage_prefix(mount, token)?),
-            false => MountStorage::of(session, &mount.entry),
+            false => MountStorage::acting(&self.storage, session, &mount.entry),
         })
     }
 

@@ -131,6 +131,9 @@ impl Replication {
         upstream: &Upstream,
         identity: &Identity,
     ) -> Result<(Wire, Welcome)> {
+        let session = self.storage.local_session().await?;
+        self.storage.refuse_in_drill(&session).await?;
+        drop(session);
         let trust = identity.trusting([&upstream.certificate]);
         let hello = Hello {
             secondary_id: upstream.secondary_id.clone(),

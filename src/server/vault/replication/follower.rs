@@ -158,6 +158,7 @@ impl Follower<'_> {
     /// The local view, if this node should still follow this primary.
     pub(super) async fn current(&self) -> Result<(Session, State)> {
         let session = self.replication.storage.local_session().await?;
+        self.replication.storage.refuse_in_drill(&session).await?;
         let state = State::read(&session).await?;
         self.check(&state)?;
         Ok((session, state))

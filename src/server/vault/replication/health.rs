@@ -14,9 +14,10 @@ pub(super) const HALTED: &str = "DR replication is halted because this secondary
      sys/replication/dr/secondary/reindex";
 const NO_PRIMARY: &str = "this cluster is a DR secondary without a primary and serves no \
      clients: promote it, or give it a primary with sys/replication/dr/secondary/update-primary";
-const SUPERSEDED: &str = "a DR secondary has taken over from this cluster; see successor in \
-     sys/replication/dr/status. Demote this cluster and follow that one with update-primary, or \
-     revoke that one if you have discarded it";
+const SUPERSEDED: &str = "a DR secondary has taken over from this cluster, which now runs no \
+     database statement or snapshot schedule; see successor in sys/replication/dr/status. Demote \
+     this cluster and follow that one with update-primary, or revoke that one if you have \
+     discarded it";
 const INTERRUPTED: &str = "this DR secondary does not replicate: see last_error in \
      sys/replication/dr/status. If it was revoked or another cluster was promoted, give it a new \
      activation token with sys/replication/dr/secondary/update-primary";

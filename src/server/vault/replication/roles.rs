@@ -147,6 +147,7 @@ pub(super) async fn disable(call: Call) -> Result<Response> {
 
 pub(super) async fn secondary_token(call: Call) -> Result<Response> {
     let (fields, now) = (call.fields(), clock::now());
+    call.storage.refuse_in_drill(&call.session).await?;
     let id = fields.text("id")?;
     if id.is_empty() || ID_BYTES_MAX < id.len() || id.contains(char::is_control) {
         return bad(format!(
@@ -245,6 +246,7 @@ pub(super) async fn generate_public_key(call: Call) -> Result<Response> {
 }
 
 pub(super) async fn enable_secondary(call: Call) -> Result<Response> {
+    call.storage.refuse_in_drill(&call.session).await?;
     let activation = Activation::decode(&Zeroizing::new(call.fields().text("token")?))?;
     let mut edit = edit_to_enable(&call).await?;
     activation.redeem(&call.owner, &mut edit).await?;

@@ -47,6 +47,7 @@ impl Acceptor for Listener {
             let replication = replication.upgrade()?;
             replication.storage.needs_raft_storage().ok()?;
             let session = replication.storage.local_session().await.ok()?;
+            replication.storage.refuse_in_drill(&session).await.ok()?;
             let secondaries = State::read(&session).await.ok()?.source?.secondaries;
             let identity = Identity::read(&session).await.ok()?;
             Some(identity.trusting(secondaries.values().map(|known| &known.certificate)))
@@ -224,6 +225,7 @@ impl Connection<'_> {
             return Err(VaultError::Standby);
         }
         let session = self.replication.storage.session().await?;
+        self.replication.storage.refuse_in_drill(&session).await?;
         let mut state = State::read(&session).await?;
         match self.registration(&mut state)?.expires_ms {
             None => Ok((session, state)),

@@ -12,6 +12,11 @@ pub fn set_host(vault: &Vault, host: Host) {
     vault.storage.set_host(host);
 }
 
+/// `drill` of `sys/health`.
+pub fn is_drill(vault: &Vault) -> bool {
+    vault.storage.drill_problem().is_some()
+}
+
 /// `clock_skew_ms` of `sys/health`.
 pub fn clock_skew_ms(vault: &Vault) -> i64 {
     vault.storage.clock_skew_ms()

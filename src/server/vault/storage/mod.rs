@@ -10,6 +10,7 @@ pub(crate) mod gossip;
 pub(crate) mod key_usage;
 mod leadership;
 pub(crate) mod level;
+pub(crate) mod outside;
 pub(crate) mod restore_status;
 pub(crate) mod seal_config;
 mod session;

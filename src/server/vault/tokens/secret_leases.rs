@@ -186,7 +186,7 @@ impl Tokens {
         {
             return bad("lease expired");
         }
-        let entries = MountStorage::of(Arc::clone(session), &mount.entry);
+        let entries = MountStorage::acting(&self.storage, Arc::clone(session), &mount.entry);
         let (mut terms, extend) = renew(entries, found.internal_data()).await?;
         if 0 < increment {
             terms.ttl = increment;

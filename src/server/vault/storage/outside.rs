@@ -1,0 +1,83 @@
+//! Whether this cluster may change anything outside its log: databases, backup destinations and
+//! other clusters. `docs/internals/outside.md` has the reasons.
+
+use futures_util::FutureExt as _;
+
+use super::dr::{self, Role};
+use super::{Session, Storage};
+use crate::logical::{Permit, bad};
+use crate::physical::feed::DR_STATE_PATH;
+use crate::physical::{Problem, RaftRole};
+use crate::vault::Result;
+
+/// Entries that describe a cluster rather than its data. A restore keeps the cluster's and ignores
+/// the snapshot's, even without keys, so they are not encrypted.
+pub(crate) const CLUSTER_ENTRIES: &str = "core/raft/local/";
+/// Present in drill mode.
+pub const DRILL: &str = "core/raft/local/drill";
+/// A restore or promotion has ended the snapshot schedules that protected this data.
+pub(crate) const LAPSED_SCHEDULE: &str = "core/raft/local/lapsed-schedule";
+/// The same for emergency unseal.
+pub(crate) const LAPSED_EMERGENCY_UNSEAL: &str = "core/raft/local/lapsed-emergency-unseal";
+/// The value of those three.
+pub(crate) const MARK: &[u8] = b"true";
+
+const IN_DRILL: &str = "this cluster is in drill mode, so it runs no database statement, snapshot \
+     schedule or DR replication";
+const SUPERSEDED: &str = "a DR secondary has taken over from this cluster, so it runs no database \
+     statement or snapshot schedule: use the new primary, or revoke that secondary if you have \
+     discarded it";
+
+impl Storage {
+    /// Whether this node's Raft storage has the entry, sealed or not. It does not wait.
+    pub(crate) fn has_mark(&self, path: &str) -> bool {
+        let read = || self.backend.local().value(path).now_or_never();
+        self.backend.raft_role() == RaftRole::Storage && matches!(read(), Some(Ok(Some(_))))
+    }
+
+    /// A member whose configuration sets drill mode. One is enough, so that a copy stays harmless
+    /// if the operator missed a node.
+    pub(crate) fn drill_member(&self) -> Option<String> {
+        let mut hosts = self.hosts().into_iter();
+        hosts.find_map(|(node_id, host)| host.is_drill.then_some(node_id))
+    }
+
+    /// Why the cluster is in drill mode, if it is.
+    fn drill(&self, is_stored: bool) -> Option<String> {
+        let remedy = match self.drill_member() {
+            Some(id) => {
+                format!("remove drill = true from the storage stanza of {id:?}, and restart it")
+            }
+            None if is_stored => "write enabled=false to sys/storage/raft/drill".to_owned(),
+            None => return None,
+        };
+        Some(format!(
+            "{IN_DRILL}: if the original cluster is gone, {remedy}"
+        ))
+    }
+
+    pub(crate) fn drill_problem(&self) -> Option<Problem> {
+        self.drill(self.has_mark(DRILL)).map(Problem::warning)
+    }
+
+    pub(crate) async fn refuse_in_drill(&self, session: &Session) -> Result<()> {
+        let is_raft = self.backend.raft_role() == RaftRole::Storage;
+        let is_stored = is_raft && session.stored(DRILL).await?.is_some();
+        self.drill(is_stored).map_or(Ok(()), bad)
+    }
+
+    /// Fails in drill mode, and on a DR primary that knows its successor.
+    pub(crate) async fn permit(&self, session: &Session) -> Result<Permit> {
+        self.refuse_in_drill(session).await?;
+        if session.unsealed.dr_role != Role::Disabled
+            && let Some(state) = session.value(DR_STATE_PATH).await?
+            && !dr::is_in_charge(&state)
+        {
+            return bad(match session.unsealed.dr_role.is_secondary() {
+                true => dr::DISABLED,
+                false => SUPERSEDED,
+            });
+        }
+        Ok(Permit)
+    }
+}
