@@ -62,7 +62,7 @@ pub(super) async fn run(flags: &ServerFlags) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn config(listen: &str, log_level: &'static str) -> anyhow::Result<Config> {
+pub(super) fn config(listen: &str, log_level: &'static str) -> anyhow::Result<Config> {
     let address = HostPort::parse(listen);
     let address = address.with_context(|| format!("-dev-listen-address: {listen:?}"))?;
     let cluster = address.next_port();

@@ -6,10 +6,12 @@
 //! Values stay ciphertext and are never printed; keys of storage entries only
 //! as the prefixes that they begin with. Memory: one entry and the prefixes.
 
+mod drill;
 mod load;
 mod meter;
 mod prefixes;
 mod rebuild;
+mod restore;
 mod source;
 mod transfer;
 mod upload;
@@ -36,7 +38,10 @@ pub(super) enum SnapshotCommand {
     Save(transfer::Save),
     /// Replace the state of a running cluster, through any node. An uninitialized
     /// node bootstraps a cluster from the snapshot and requires no token.
-    Restore(transfer::Restore),
+    Restore(restore::Restore),
+    /// Prove that a snapshot is usable: restore it on a temporary node, unseal that, and decrypt
+    /// every entry. Needs no server, and changes nothing outside TMPDIR.
+    Drill(drill::Drill),
     /// Build a snapshot from the destination of a continuous schedule, without a server or
     /// keys. Without -at or -index it has the newest archived state.
     Rebuild(rebuild::Rebuild),
@@ -100,9 +105,8 @@ enum Format {
 pub(super) async fn run(command: &SnapshotCommand) -> anyhow::Result<Ending> {
     let outcome = match command {
         SnapshotCommand::Save(save) => transfer::save(save).await.map(|()| Ending::Fine),
-        SnapshotCommand::Restore(restore) => {
-            transfer::restore(restore).await.map(|()| Ending::Fine)
-        }
+        SnapshotCommand::Restore(flags) => restore::restore(flags).await.map(|()| Ending::Fine),
+        SnapshotCommand::Drill(flags) => drill::drill(flags).await,
         SnapshotCommand::Rebuild(flags) => rebuild::rebuild(flags).await.map(|()| Ending::Fine),
         SnapshotCommand::Status(server) => transfer::status(server).await.map(|()| Ending::Fine),
         SnapshotCommand::Load(load) => load::load(load).await.map(|()| Ending::Fine),

@@ -216,16 +216,8 @@ impl VaultService for Arc<Vault> {
     ) -> BoxFuture<'_, Result<(), VaultError>> {
         Box::pin(async move {
             let accepted = self.snapshot_accept(text(&token), archive, force).await?;
-            if waits {
-                return self.snapshot_apply(accepted).await;
-            }
             let vault = Arc::clone(self);
-            tokio::spawn(with_client_address(client_address(), async move {
-                if let Err(error) = vault.snapshot_apply(accepted).await {
-                    tracing::error!(%error, "failed to restore the accepted snapshot");
-                }
-            }));
-            Ok(())
+            apply(async move { vault.snapshot_apply(accepted).await }, waits).await
         })
     }
 
@@ -245,6 +237,22 @@ impl VaultService for Arc<Vault> {
     ) -> BoxFuture<'_, Result<Response, VaultError>> {
         Box::pin(async move { Vault::snapshot_load(self, text(&token), archive).await })
     }
+}
+
+/// Runs the second step of a restore, in the background unless the client `waits`.
+pub(super) async fn apply(
+    applying: impl Future<Output = Result<(), VaultError>> + Send + 'static,
+    waits: bool,
+) -> Result<(), VaultError> {
+    if waits {
+        return applying.await;
+    }
+    tokio::spawn(with_client_address(client_address(), async move {
+        if let Err(error) = applying.await {
+            tracing::error!(%error, "failed to restore the accepted snapshot");
+        }
+    }));
+    Ok(())
 }
 
 pub(super) async fn prepare(source: SnapshotSource) -> Result<Archive, VaultError> {

@@ -11,6 +11,7 @@
 //! nothing. A node without a cluster founds one of what it is sent, and asks for
 //! no token.
 
+use std::fs::File;
 use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +20,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use futures_util::stream;
-use holdfast_server::vault::{SnapshotVariant, save_variant};
+use holdfast_server::vault::snapshots::{self, save_variant};
+use holdfast_server::vault::{RestoreOptions, SnapshotVariant};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use hyper::header::{
@@ -34,10 +36,10 @@ use super::forward;
 use super::reply::{self, Reply, no_content, typed};
 use super::request::{Arrival, Call, flag, token};
 use super::router::{Router, not_done, to_its_end};
-use super::service::{Archive, ArchiveWriter, Token, prepare, text};
+use super::service::{Archive, ArchiveWriter, Token, VaultService, apply, prepare, text};
 use super::upload::{self, Sent};
 use super::urlencoded;
-use crate::vault::VaultError;
+use crate::vault::{Response, VaultError};
 
 pub(super) async fn serve(router: &Router, call: Call, arrival: &Arrival, force: bool) -> Reply {
     match call.method.as_str() {
@@ -200,13 +202,18 @@ pub(super) async fn load(router: &Router, call: Call, arrival: &Arrival) -> Repl
 }
 
 async fn restore(router: &Router, call: Call, arrival: &Arrival, force: bool) -> Reply {
+    let wanted = match Wanted::parse(&call.uri, force) {
+        Ok(wanted) => wanted,
+        Err(text) => return reply::errors(StatusCode::BAD_REQUEST, &[text]),
+    };
+    if let Some(vault) = router.vault.as_vault().filter(|_| !wanted.is_exact())
+        && let Err(error) = snapshots::may_forward_options(vault)
+    {
+        return refused(&error);
+    }
     let call = match for_this_node(router, call, arrival).await {
         Ok(call) => call,
         Err(reply) => return *reply,
-    };
-    let Wanted { dry_run, waits } = match Wanted::parse(&call.uri) {
-        Ok(wanted) => wanted,
-        Err(text) => return reply::errors(StatusCode::BAD_REQUEST, &[text]),
     };
     // Until the archive is verified, whatever becomes of the connection.
     let turn = match router.vault.health().await.sealed {
@@ -227,30 +234,17 @@ async fn restore(router: &Router, call: Call, arrival: &Arrival, force: bool) ->
         Err(reply) => return *reply,
     };
     let vault = Arc::clone(&router.vault);
-    if dry_run {
-        let examining = async move {
-            let examined = vault.snapshot_examine(token, archive, force).await;
-            if let Some(loan) = loan {
-                loan.end(examined.as_ref().err(), false);
-            }
-            drop(turn);
-            examined
-        };
-        return match to_its_end(examining).await {
-            Ok(response) => reply::logical(response),
-            Err(error) => refused(&error),
-        };
-    }
-    let restoring = async move {
-        let restored = vault.snapshot_restore(token, archive, force, waits).await;
+    let running = async move {
+        let outcome = wanted.run(vault, token, archive).await;
         if let Some(loan) = loan {
-            loan.end(restored.as_ref().err(), true);
+            loan.end(outcome.as_ref().err(), !wanted.dry_run);
         }
         drop(turn);
-        restored
+        outcome
     };
-    match to_its_end(restoring).await {
-        Ok(()) => no_content(),
+    match to_its_end(running).await {
+        Ok(Some(response)) => reply::logical(response),
+        Ok(None) => no_content(),
         Err(error) => refused(&error),
     }
 }
@@ -297,13 +291,15 @@ async fn taken(
 }
 
 /// What the query says about an archive.
+#[derive(Clone, Copy)]
 struct Wanted {
+    options: RestoreOptions,
     dry_run: bool,
     waits: bool,
 }
 
 impl Wanted {
-    fn parse(uri: &Uri) -> Result<Self, String> {
+    fn parse(uri: &Uri, force: bool) -> Result<Self, String> {
         let query = urlencoded::query(uri.query().unwrap_or_default());
         let flag = |name: &str, default| match query.get(name) {
             None => Ok(default),
@@ -314,7 +310,50 @@ impl Wanted {
         Ok(Self {
             dry_run: flag("dry_run", false)?,
             waits: flag("wait", true)?,
+            options: RestoreOptions {
+                force,
+                drill: flag("drill", false)?,
+                preserve_external: flag("preserve_external", false)?,
+            },
         })
+    }
+
+    /// Whether the released methods of [`VaultService`] can do it.
+    fn is_exact(self) -> bool {
+        !self.options.drill && !self.options.preserve_external
+    }
+
+    /// Returns the response of a dry run.
+    async fn run(
+        self,
+        service: Arc<dyn VaultService>,
+        token: Token,
+        archive: File,
+    ) -> Result<Option<Response>, VaultError> {
+        let (options, force) = (self.options, self.options.force);
+        if self.is_exact() && self.dry_run {
+            return service
+                .snapshot_examine(token, archive, force)
+                .await
+                .map(Some);
+        } else if self.is_exact() {
+            return service
+                .snapshot_restore(token, archive, force, self.waits)
+                .await
+                .map(|()| None);
+        }
+        let vault = service.as_vault().ok_or(VaultError::UnsupportedPath)?;
+        if self.dry_run {
+            return snapshots::examine(vault, text(&token), archive, options)
+                .await
+                .map(Some);
+        }
+        let accepted = snapshots::accept(vault, text(&token), archive, options).await?;
+        let applying = async move {
+            let vault = service.as_vault().ok_or(VaultError::UnsupportedPath)?;
+            vault.snapshot_apply(accepted).await
+        };
+        apply(applying, self.waits).await.map(|()| None)
     }
 }
 

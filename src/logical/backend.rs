@@ -7,8 +7,8 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use super::{
-    BoxFuture, ClientChain, Context, Fields, LeaseHooks, Periodic, Route, Storage, Upgrade,
-    VaultError,
+    BoxFuture, ClientChain, Context, External, Fields, LeaseHooks, Periodic, Route, Storage,
+    Upgrade, VaultError,
 };
 
 /// One type of mount.
@@ -43,11 +43,30 @@ pub struct SecretsEngine {
     pub leases: Option<LeaseHooks>,
     /// Present if another server may have stored something that it does not serve.
     pub report: Option<Report>,
+    /// Present if clients or other systems depend on what it has stored since a snapshot.
+    pub external: Option<External>,
+    /// Present if it has something to monitor.
+    pub gauges: Option<Gauges>,
 }
 
 /// Returns each unsupported item's path within the mount, and what that means. A dry run of a
 /// restore shows it only the entries below [`REPORTED_FOLDERS`].
 pub type Report = fn(Arc<dyn Storage>) -> BoxFuture<Result<Vec<(String, String)>, VaultError>>;
+
+/// Returns the gauges of one mount.
+pub type Gauges = fn(Arc<dyn Storage>) -> BoxFuture<Result<Vec<Gauge>, VaultError>>;
+
+/// One value for `sys/metrics`. The server adds the label `mount`.
+pub struct Gauge {
+    /// Such as `holdfast.pki.crl.next_update_time`.
+    pub name: &'static str,
+    /// Its help text.
+    pub about: &'static str,
+    /// A further label, and its value.
+    pub label: Option<(&'static str, String)>,
+    /// Its present value.
+    pub value: f64,
+}
 
 /// See [`Report`].
 pub const REPORTED_FOLDERS: [&str; 6] = ["cel", "cert", "config", "policy", "role", "static-role"];
@@ -59,6 +78,8 @@ impl SecretsEngine {
         periodic: None,
         leases: None,
         report: None,
+        external: None,
+        gauges: None,
     };
 }
 
@@ -68,6 +89,14 @@ impl Backend {
         match &self.class {
             Class::Secrets(engine) => engine.periodic.as_ref(),
             Class::Auth(method) => method.periodic.as_ref(),
+        }
+    }
+
+    /// `None` for an auth method.
+    pub fn engine(&self) -> Option<&SecretsEngine> {
+        match &self.class {
+            Class::Secrets(engine) => Some(engine),
+            Class::Auth(_) => None,
         }
     }
 

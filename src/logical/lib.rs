@@ -9,6 +9,7 @@ pub mod cidrs;
 mod context;
 mod encoded;
 mod error;
+mod external;
 pub mod fairness;
 pub mod fields;
 pub mod glob;
@@ -24,14 +25,15 @@ pub mod testing;
 mod upgrade;
 
 pub use backend::{
-    AuthMethod, Backend, Class, Grant, Issued, LoginRole, REPORTED_FOLDERS, Renew, Report,
-    SecretsEngine,
+    AuthMethod, Backend, Class, Gauge, Gauges, Grant, Issued, LoginRole, REPORTED_FOLDERS, Renew,
+    Report, SecretsEngine,
 };
 pub use context::{
     Caller, ClientChain, Context, Environment, LeaseLimits, Parse, Parsed, Permit, Storage,
 };
 pub use encoded::{Encoded, Output, Raw};
 pub use error::{VaultError, bad, malformed};
+pub use external::{COMPARED_FOLDERS, Consequence, Databases, External, Rollback};
 pub use fields::Fields;
 pub use leases::{CREATION_TIME_MAX, Effect, LeaseHooks, LeaseTerms, Leased, RenewLease};
 pub use listing::{NameCodec, Page, is_scan, page_response};

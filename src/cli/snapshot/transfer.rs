@@ -45,22 +45,6 @@ pub struct Save {
     server: Connection,
 }
 
-/// Flags of `restore`.
-#[derive(Args, Debug)]
-pub struct Restore {
-    /// A snapshot archive, or - for standard input.
-    #[arg(value_name = "FILE")]
-    file: PathBuf,
-    /// Accept an archive sealed with different keys, such as another cluster's.
-    #[arg(long)]
-    force: bool,
-    /// Report what the restore would do without changing anything.
-    #[arg(long)]
-    dry_run: bool,
-    #[command(flatten)]
-    server: Connection,
-}
-
 const PIECE_BYTES: usize = 256 << 10;
 const STATUS_PAUSE: Duration = Duration::from_millis(500);
 /// How long nobody may know of the restore before it is given up.
@@ -144,34 +128,6 @@ async fn receive(
     Ok((count, sha256.finish().as_ref().to_vec()))
 }
 
-/// Sends an archive and follows the restore to its end, even if the connection
-/// is lost once all is sent.
-///
-/// # Errors
-/// The server's words, a broken connection, a file that cannot be read.
-pub async fn restore(restore: &Restore) -> anyhow::Result<()> {
-    let server = restore.server.client()?;
-    let sent = send_archive(&server, &restore.file, restore.force, restore.dry_run).await;
-    let (told, length) =
-        sent.map_err(|error| match error.to_string().contains("snapshot-force") {
-            true => anyhow::anyhow!("{error:#}: pass -force"),
-            false => error,
-        })?;
-    if restore.dry_run {
-        println!("{}", serde_json::to_string_pretty(&told)?);
-    } else {
-        eprintln!("restored {} ({})", restore.file.display(), bytes(length));
-        let status = restore_status(&server).await.unwrap_or_default();
-        if status["founds"] == true {
-            eprintln!("bootstrapped a new cluster: unseal it with the keys of the snapshot");
-        } else if restore.force {
-            eprintln!("if the snapshot is from another cluster, unseal with that cluster's keys");
-        }
-        eprint!("{}", unsupported(&status));
-    }
-    Ok(())
-}
-
 /// Restores the archive in `name`. Returns the response's `data` and the archive's length.
 pub(in crate::cli) async fn send_archive(
     server: &Client,
@@ -179,15 +135,25 @@ pub(in crate::cli) async fn send_archive(
     force: bool,
     dry_run: bool,
 ) -> anyhow::Result<(Value, u64)> {
-    let place = || format!("read {}", name.display());
-    let file = File::open(source::input(name)?.path()).with_context(place)?;
-    let length = file.metadata().with_context(place)?.len();
-    let path = match (force, dry_run) {
-        (false, false) => "snapshot",
-        (true, false) => "snapshot-force",
-        (false, true) => "snapshot?dry_run=true",
-        (true, true) => "snapshot-force?dry_run=true",
-    };
+    let path = format!("{}?dry_run={dry_run}", restore_path(force));
+    let input = source::input(name)?;
+    let file = File::open(input.path()).with_context(|| format!("read {}", name.display()))?;
+    send_file(server, file, &path, dry_run).await
+}
+
+pub(super) fn restore_path(force: bool) -> &'static str {
+    if force { "snapshot-force" } else { "snapshot" }
+}
+
+/// Sends `file` to `path`, which has a query, and follows the restore to its end, even if the
+/// connection is lost once all is sent.
+pub(super) async fn send_file(
+    server: &Client,
+    file: File,
+    path: &str,
+    dry_run: bool,
+) -> anyhow::Result<(Value, u64)> {
+    let length = file.metadata().context("read the snapshot")?.len();
     let meter = Meter::new();
     // A server that cannot tell now will say so when it gets the archive.
     let before = restore_status(server).await.unwrap_or_default();
@@ -196,10 +162,7 @@ pub(in crate::cli) async fn send_archive(
         false => None,
     };
     let (path, body) = match uploaded {
-        Some(id) => {
-            let separator = if dry_run { '&' } else { '?' };
-            (format!("{path}{separator}upload={id}"), None)
-        }
+        Some(id) => (format!("{path}&upload={id}"), None),
         None => (path.to_owned(), Some(file)),
     };
     let answer = send(server, &path, body, length, &meter).await;
@@ -229,22 +192,33 @@ pub async fn status(flags: &Connection) -> anyhow::Result<()> {
     if let Some(error) = status["error"].as_str() {
         println!("error: {error}");
     }
-    print!("{}", unsupported(&status));
+    print!("{}{}", effects(&status), unsupported(&status));
     Ok(())
 }
 
 pub(in crate::cli) fn unsupported(status: &Value) -> String {
-    let Some(items) = status["unsupported"].as_array() else {
+    if !status["unsupported"].is_array() {
         return "once the cluster is unsealed, run `holdfast operator raft snapshot status` to \
                 list restored features that Holdfast does not support\n"
             .to_owned();
-    };
+    }
+    lines("not supported", &status["unsupported"])
+}
+
+/// The `external` and `preserved` items of a dry run or a restore's status.
+pub(in crate::cli) fn effects(report: &Value) -> String {
+    lines("external", &report["external"]) + &lines("preserved", &report["preserved"])
+}
+
+pub(super) fn lines(label: &str, items: &Value) -> String {
     let line = |item: &Value| {
         let [kind, name, effect] =
             ["kind", "name", "effect"].map(|key| item[key].as_str().unwrap_or_default());
-        format!("not supported: {kind} {name:?}: {effect}\n")
+        // A snapshot's author chose these texts.
+        let effect = effect.replace(char::is_control, " ");
+        format!("{label}: {kind} {name:?}: {effect}\n")
     };
-    items.iter().map(line).collect()
+    items.as_array().into_iter().flatten().map(line).collect()
 }
 
 /// Shows how far it is until there is an answer.
@@ -326,7 +300,7 @@ async fn follow(server: &Client, length: u64, meter: &Meter) -> std::convert::In
     }
 }
 
-async fn restore_status(server: &Client) -> anyhow::Result<Value> {
+pub(super) async fn restore_status(server: &Client) -> anyhow::Result<Value> {
     let path = "restore/status";
     server
         .data_of(server.ask(Method::GET, path, nothing(), 0).await?)

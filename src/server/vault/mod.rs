@@ -56,7 +56,9 @@ pub use api::*;
 #[doc(hidden)]
 pub use auto_seal::{Seals, Wrapper};
 pub use backup::{AcceptedSnapshot, PreparedSnapshot, Scratch, ScratchError, SnapshotSource};
-pub use backup::{Point, Rebuilt, SnapshotVariant, Survey, rebuild_snapshot, survey_snapshot};
+pub use backup::{
+    Point, Proof, Rebuilt, SnapshotVariant, Survey, rebuild_snapshot, survey_snapshot,
+};
 #[doc(hidden)]
 pub use {auto_seal::fuzzing::fuzz_seal, replication::fuzzing::fuzz_replication};
 
@@ -75,10 +77,10 @@ pub use service::ambient::{client_address, client_chain, with_client, with_clien
 pub use service::{
     bootstrap_with_share, note_refusal, problems::problems, reload_seal_credentials, serve,
 };
-pub use service::{diagnostics, emergency_unseal, host, snapshots::save_variant};
+pub use service::{diagnostics, emergency_unseal, host, snapshots};
 #[doc(hidden)]
 pub use settings::{AuditDevice, AuditSettings, Settings, UserLockout};
-pub use storage::{gossip::Host, outside::DRILL};
+pub use storage::{gossip::Host, outside::DRILL, restore_status::RestoreOptions};
 pub use tokens::wrapping::wrap_ttl;
 
 type Result<T, E = VaultError> = std::result::Result<T, E>;

@@ -40,7 +40,7 @@ pub(super) enum Dialect {
 pub(super) struct Config {
     pub(super) plugin_name: String,
     pub(super) connection_details: Map<String, Value>,
-    allowed_roles: Vec<String>,
+    pub(super) allowed_roles: Vec<String>,
     pub(super) root_credentials_rotate_statements: Value,
     password_policy: String,
     /// This and the next field are Holdfast's own.
@@ -307,7 +307,7 @@ pub(super) async fn read(cx: Context) -> Result<Response, VaultError> {
 }
 
 /// Hides a password that is written into the URL itself.
-fn redacted(url: &str) -> String {
+pub(super) fn redacted(url: &str) -> String {
     let mut url = url.to_owned();
     let start = url.find("://").map_or(0, |at| at + 3);
     if let Some((account, _)) = url[start..].rsplit_once('@')

@@ -129,9 +129,11 @@ async fn lease(cx: Context, opened: Arc<Opened>) -> Result<Reply, VaultError> {
     Ok(Reply::Leased(Box::new(leased)))
 }
 
+pub(super) const CLAIMS: &str = "claims/";
+
 fn claim_key(database: &str, name: &str) -> String {
     format!(
-        "claims/{database}/{}",
+        "{CLAIMS}{database}/{}",
         hex::encode(Hash::Sha256.digest(name.as_bytes()))
     )
 }

@@ -10,6 +10,7 @@ mod postgresql;
 #[path = "no_postgresql.rs"]
 mod postgresql;
 mod roles;
+mod rollback;
 mod rotation;
 mod statements;
 mod username;
@@ -31,6 +32,8 @@ pub const BACKEND: Backend = Backend {
         periodic: Some(rotation::PERIODIC),
         leases: Some(credentials::LEASES),
         report: Some(|storage| Box::pin(report(storage))),
+        external: Some(rollback::EXTERNAL),
+        gauges: Some(|storage| Box::pin(rotation::gauges(storage))),
         ..SecretsEngine::PLAIN
     }),
     routes: || Vec::from_iter(settings_routes().into_iter().chain(account_routes())),

@@ -13,7 +13,7 @@ use super::config::{self, CONFIGS, Config, Dialect};
 use super::connection::{Connection, is_reachable};
 use super::roles::{Role, STATIC};
 use super::statements::listed;
-use crate::logical::{Context, Page, Periodic, Reply, Step, Storage, VaultError, bad};
+use crate::logical::{Context, Gauge, Page, Periodic, Reply, Step, Storage, VaultError, bad};
 use crate::stored::{Stored, time_text, unix_seconds};
 
 /// How long the periodic work leaves a pending password to the attempt that made it.
@@ -294,4 +294,26 @@ async fn due(
     let config = Config::require(storage, database).await?;
     // The restore report lists what Holdfast cannot rotate, so the log need not.
     Ok(config.dialect().is_ok().then_some((target, config)))
+}
+
+/// Counts the rotations that are pending, or due and not begun.
+pub(super) async fn gauges(storage: Arc<dyn Storage>) -> Result<Vec<Gauge>, VaultError> {
+    let (mut count, now) = (0, holdfast_formats::clock::now());
+    for name in storage.list(CONFIGS).await? {
+        let config = Config::get(&*storage, &config::path(&name)).await?;
+        count += u32::from(config.is_some_and(|it| it.pending.is_some()));
+    }
+    for name in storage.list(STATIC).await? {
+        let role = Role::find(&*storage, STATIC, &name).await?;
+        let account = role.and_then(|it| it.static_account);
+        count +=
+            u32::from(account.is_some_and(|it| it.pending.is_some() || it.ttl(now) == Some(0)));
+        tokio::task::consume_budget().await;
+    }
+    Ok(vec![Gauge {
+        name: "holdfast.database.pending_rotations",
+        about: "Root and static passwords whose rotation is due or unfinished.",
+        label: None,
+        value: count.into(),
+    }])
 }

@@ -31,8 +31,8 @@ use crate::logical::fields::nanoseconds;
 use crate::logical::{Context, Method, Reply, Response, Storage, VaultError, bad, data, object};
 use crate::stored::{Stored, is_in_future, parse_time, time_text};
 
-const CONFIG: &str = "config/crl";
-const STATE: &str = "crls/config";
+pub(super) const CONFIG: &str = "config/crl";
+pub(super) const STATE: &str = "crls/config";
 const LAST_MODIFIED: &str = "last_modified";
 const MARKER: &str = "crls/changed";
 
@@ -41,7 +41,7 @@ const MARKER: &str = "crls/changed";
 pub(super) struct Config {
     version: u8,
     expiry: String,
-    disable: bool,
+    pub(super) disable: bool,
     pub(super) ocsp_disable: bool,
     pub(super) ocsp_expiry: String,
     auto_rebuild: bool,
@@ -96,12 +96,12 @@ pub(super) fn duration(text: &str) -> Duration {
 /// Issuers with the same subject and key share a CRL, which has an id.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-struct State {
-    issuer_id_crl_map: BTreeMap<String, String>,
+pub(super) struct State {
+    pub(super) issuer_id_crl_map: BTreeMap<String, String>,
     /// The next number of each.
-    crl_number_map: BTreeMap<String, u64>,
+    pub(super) crl_number_map: BTreeMap<String, u64>,
     last_complete_number_map: BTreeMap<String, u64>,
-    crl_expiration_map: BTreeMap<String, String>,
+    pub(super) crl_expiration_map: BTreeMap<String, String>,
     built_for: Option<String>,
     #[serde(flatten)]
     other: Map<String, Value>,

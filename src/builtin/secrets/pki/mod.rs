@@ -4,6 +4,7 @@ mod authorities;
 mod certificates;
 mod crl;
 mod csr;
+mod gauges;
 mod inventory;
 mod issuers;
 mod issuing;
@@ -13,6 +14,7 @@ mod ocsp;
 mod output;
 mod revocation;
 mod role;
+mod rollback;
 mod routes;
 mod template;
 mod tidy;
@@ -35,6 +37,8 @@ pub const BACKEND: Backend = Backend {
         periodic: Some(tidy::PERIODIC),
         leases: Some(revocation::LEASES),
         report: Some(|storage| Box::pin(report(storage))),
+        external: Some(rollback::EXTERNAL),
+        gauges: Some(|storage| Box::pin(gauges::gauges(storage))),
     }),
     routes: routes::all,
 };

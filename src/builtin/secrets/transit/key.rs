@@ -61,7 +61,7 @@ impl Stored for Key {
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Archive {
-    keys: Vec<Value>,
+    pub(super) keys: Vec<Value>,
 }
 
 impl Stored for Archive {

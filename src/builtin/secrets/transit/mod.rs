@@ -5,6 +5,7 @@ mod encryption;
 mod export;
 mod key;
 mod lifecycle;
+mod rollback;
 mod settings;
 mod signing;
 mod tools;
@@ -20,6 +21,7 @@ pub const BACKEND: Backend = Backend {
     class: Class::Secrets(SecretsEngine {
         periodic: Some(lifecycle::AUTO_ROTATION),
         report: Some(|storage| Box::pin(key::report(storage))),
+        external: Some(rollback::EXTERNAL),
         ..SecretsEngine::PLAIN
     }),
     routes: || {

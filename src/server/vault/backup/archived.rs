@@ -22,11 +22,12 @@ use crate::vault::auto_seal::emergency::EMERGENCY_KEY;
 use crate::vault::auto_seal::{ArchiveSeal, RECOVERY_KEY, RECOVERY_KEY_COPY};
 use crate::vault::members::lineage::LINEAGE;
 use crate::vault::mounts::Table;
+use crate::vault::storage::outside::CLUSTER_ENTRIES;
 use crate::vault::storage::restore_status::Progress;
 use crate::vault::storage::seal_config::RECOVERY_CONFIG;
 use crate::vault::storage::{CLUSTER_INFO, PEER_KEYRING, SEAL_CONFIG, SUCCESSION};
 use crate::vault::system::unsupported::is_read_by_report;
-use crate::vault::{Result, VaultError};
+use crate::vault::{Result, VaultError, blocking};
 
 /// Without these nobody could ever unseal what was restored.
 const REQUIRED: [&str; 4] = [
@@ -65,7 +66,7 @@ pub(crate) struct Archived {
     pub(crate) archive: ArchiveReader,
     pub(crate) opening: OpeningEntries,
     /// What a dry run needs to list unsupported features; `None` if it is too large.
-    pub(crate) metadata: Option<OpeningEntries>,
+    pub(crate) metadata: Option<Arc<OpeningEntries>>,
     /// Of all keys and values.
     pub(crate) bytes: u64,
     file: File,
@@ -75,25 +76,13 @@ impl Archived {
     /// Verifies everything before anything is changed. Blocks.
     ///
     /// # Errors
-    /// `BadRequest` for an archive sealed with another key than `sealed_with`,
-    /// where that is told, or one nobody could unseal; `Internal` for a file that
+    /// `BadRequest` for an archive that nobody could unseal; `Internal` for a file that
     /// is no archive.
-    pub(crate) fn verify(
-        file: File,
-        sealed_with: Option<&ArchiveSeal>,
-        progress: &Arc<Progress>,
-    ) -> Result<Self> {
+    pub(crate) fn verify(file: File, progress: &Arc<Progress>) -> Result<Self> {
         let mut input = &file;
         progress.expect(2 * file.metadata().map_err(unreadable)?.len());
         input.rewind().map_err(unreadable)?;
-        let archive = match sealed_with {
-            None => ArchiveReader::verify_unsealed(progress.of(input)),
-            Some(key) => {
-                let open = |sealed: &[u8]| key.open(sealed).map(|sums| sums.to_vec());
-                ArchiveReader::verify(progress.of(input), open)
-            }
-        };
-        let archive = archive.map_err(refused)?;
+        let archive = ArchiveReader::verify_unsealed(progress.of(input)).map_err(refused)?;
 
         input.rewind().map_err(unreadable)?;
         let mut missing: BTreeSet<&str> = REQUIRED.into_iter().collect();
@@ -119,10 +108,27 @@ impl Archived {
         Ok(Self {
             archive,
             opening,
-            metadata: (metadata_bytes <= METADATA_BYTES_MAX).then_some(metadata),
+            metadata: (metadata_bytes <= METADATA_BYTES_MAX).then(|| Arc::new(metadata)),
             bytes,
             file,
         })
+    }
+
+    /// Checks that `seal` has sealed the checksums.
+    pub(super) async fn check_seal(&self, seal: ArchiveSeal) -> Result<()> {
+        let archive = self.archive.clone();
+        let open = move |sealed: &[u8]| seal.open(sealed).map(|sums| sums.to_vec());
+        blocking(move || archive.check_seal(open).map_err(refused)).await
+    }
+
+    /// The entries as they are stored. Iterating blocks, and only one iterator may be in use.
+    pub(super) fn entries(
+        &self,
+    ) -> Result<impl Iterator<Item = io::Result<(String, Vec<u8>)>> + Send + use<>> {
+        let mut input = self.file.try_clone().map_err(unreadable)?;
+        input.rewind().map_err(unreadable)?;
+        let entries = self.archive.entries(input).map_err(refused)?;
+        Ok(entries.map(|entry| entry.map_err(io::Error::other)))
     }
 
     /// What is restored, with `succession` for the members that miss it. Reads the
@@ -157,7 +163,7 @@ impl Archived {
                 // A node that has opened the archive writes that entry anew, if it is to stay.
                 Ok((key, _)) if key == EMERGENCY_KEY && is_opened => None,
                 // For members of the archive's cluster.
-                Ok((key, _)) if key == SUCCESSION => None,
+                Ok((key, _)) if key == SUCCESSION || key.starts_with(CLUSTER_ENTRIES) => None,
                 Ok(entry) => Some(Ok(entry)),
                 Err(error) => Some(Err(PhysicalError::Refused {
                     reason: error.to_string(),
@@ -203,6 +209,10 @@ impl OpeningEntries {
             }
         }
         kept
+    }
+
+    pub(super) fn keys(&self) -> impl Iterator<Item = &str> {
+        self.0.keys().map(String::as_str)
     }
 
     pub(super) fn keep(&mut self, key: String, value: &[u8]) {

@@ -9,10 +9,15 @@ use std::sync::Arc;
 
 use super::Backups;
 use super::archived::{Archived, PeerKeyringAfter};
-use super::snapshots::{AcceptedSnapshot, accepted, examined, verified_archive};
-use crate::barrier::random_bytes;
+use super::external::Report;
+use super::restore::{AcceptedSnapshot, Plan, accepted, check_seal, examined, verified_archive};
+use crate::barrier::{UnsealKey, random_bytes};
+use crate::logical::bad;
 use crate::physical::RestoreEntries;
-use crate::vault::storage::restore_status::{Progress, Restoring};
+use crate::vault::seal::open_keyring;
+use crate::vault::storage::Unsealed;
+use crate::vault::storage::restore_status::{Progress, RestoreOptions, RestoreTurn, Restoring};
+use crate::vault::storage::seal_config::SealConfig;
 use crate::vault::{Method, Request, Response, Result, blocking};
 
 /// Served without a token while the node has no token store to check one against.
@@ -23,40 +28,86 @@ impl Backups {
     pub(crate) async fn accept_to_found(
         &self,
         spooled: File,
-        force: bool,
+        options: RestoreOptions,
     ) -> Result<AcceptedSnapshot> {
         let turn = {
             // From here on `init` and `join` are refused.
             let _guard = self.seal.lock_without_cluster().await?;
             let founds = true;
-            self.storage.begin_restore(Restoring { force, founds })?
+            self.storage.begin_restore(Restoring { options, founds })?
         };
-        let entries = self.entries_of_founder(spooled, &turn.progress);
-        accepted(entries.await, turn)
+        let entries = self.entries_of_founder(spooled, options, &turn).await;
+        accepted(entries, turn)
     }
 
     async fn entries_of_founder(
         &self,
         spooled: File,
-        progress: &Arc<Progress>,
+        options: RestoreOptions,
+        turn: &RestoreTurn,
     ) -> Result<RestoreEntries> {
-        let archived = self.archive_to_found(spooled, progress).await?;
-        let progress = Arc::clone(progress);
-        blocking(move || archived.into_entries(PeerKeyringAfter::None, None, &progress)).await
+        let progress = Arc::clone(&turn.progress);
+        let Plan {
+            archived, report, ..
+        } = self.plan_to_found(spooled, options, &progress).await?;
+        report.announce(turn);
+        let entries = move || archived.into_entries(PeerKeyringAfter::None, None, &progress);
+        let marks = report.marks().into_iter().map(Ok);
+        Ok(Box::new(blocking(entries).await?.chain(marks)))
     }
 
     /// The dry run of [`Self::accept_to_found`].
-    pub(crate) async fn examine_to_found(&self, spooled: File) -> Result<Response> {
+    pub(crate) async fn examine_to_found(
+        &self,
+        spooled: File,
+        options: RestoreOptions,
+    ) -> Result<Response> {
         self.seal.needs_no_cluster().await?;
-        let archived = self.archive_to_found(spooled, &Arc::default()).await?;
-        examined(archived, None).await
+        examined(
+            self.plan_to_found(spooled, options, &Arc::default())
+                .await?,
+        )
+        .await
     }
 
     /// Verifies the archive, and checks that it fits this node.
-    async fn archive_to_found(&self, spooled: File, progress: &Arc<Progress>) -> Result<Archived> {
-        let archived = verified_archive(spooled, None, &self.seal.seals(), progress).await?;
+    async fn plan_to_found(
+        &self,
+        spooled: File,
+        options: RestoreOptions,
+        progress: &Arc<Progress>,
+    ) -> Result<Plan> {
+        if options.preserve_external {
+            return bad(
+                "preserve_external needs a running cluster: this node has nothing to preserve",
+            );
+        }
+        let archived = verified_archive(spooled, progress).await?;
+        let config = archived.opening.seal_config();
+        if !archived.opening.has_emergency_key() || SealConfig::parse(config).is_none() {
+            check_seal(config, &self.seal.seals())?;
+        }
         self.backend.check_room_to_found(archived.bytes)?;
-        Ok(archived)
+        let mut report = Report::new(options);
+        if !report.is_drill() {
+            report
+                .name_targets(&archived, self.unwrapped(&archived).await)
+                .await;
+        }
+        Ok(Plan {
+            archived,
+            opened: None,
+            overrides: Vec::new(),
+            report,
+        })
+    }
+
+    /// The archive's keys, if this node's auto seal opens them.
+    async fn unwrapped(&self, archived: &Archived) -> Option<Arc<Unsealed>> {
+        let (seals, entries) = (self.seal.seals(), &archived.opening);
+        let root_key = seals.unwrap_root_key(entries).await.ok()??.root_key;
+        let opened = open_keyring(entries, &root_key, UnsealKey::generate(), &seals).await;
+        opened.ok().map(Arc::new)
     }
 
     /// Bootstraps a single-node cluster with `entries` as its state. The node stays sealed.

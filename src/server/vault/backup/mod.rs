@@ -3,10 +3,14 @@
 mod archived;
 pub(super) mod auto_snapshots;
 pub(super) mod drill;
+mod external;
 mod founding;
 mod kept_keys;
 pub(super) mod loaded_snapshot;
 mod overlay;
+mod proof;
+mod restore;
+mod rollback;
 mod scratch;
 mod snapshots;
 pub(super) mod status;
@@ -28,8 +32,10 @@ use crate::vault::{Result, lock};
 use auto_snapshots::Archiving;
 pub use auto_snapshots::{Point, Rebuilt, rebuild_snapshot};
 use loaded_snapshot::SnapshotSlot;
+pub use proof::Proof;
+pub use restore::AcceptedSnapshot;
 pub use scratch::{Scratch, ScratchError};
-pub use snapshots::{AcceptedSnapshot, PreparedSnapshot, SnapshotSource};
+pub use snapshots::{PreparedSnapshot, SnapshotSource};
 pub use survey::{Survey, survey_snapshot};
 pub use variants::SnapshotVariant;
 

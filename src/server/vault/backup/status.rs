@@ -39,6 +39,9 @@ const RESTORE_STATUS: Schema = Schema::new(
      bytes_done   integer!  Bytes of the archive read in this phase.
      bytes_total  integer!  Bytes to read in this phase.
      force        boolean!
+     drill        boolean!  It put the cluster in drill mode.
+     external     [object]! What it undid or acts on outside the cluster: kind, name and effect.
+     preserved    [object]! What preserve_external kept instead: kind and name.
      founds       boolean!  The archive bootstrapped a new cluster.
      unsupported  [object]  Stored features that are not served: kind, name and effect.
      begun        time?!

@@ -28,7 +28,7 @@ pub struct Survey {
 
 /// Verifies an archive, and that `shares` open it unless there are none.
 pub async fn survey_snapshot(file: File, shares: &[Zeroizing<String>]) -> Result<Survey> {
-    let archived = blocking(move || Archived::verify(file, None, &Arc::default())).await?;
+    let archived = blocking(move || Archived::verify(file, &Arc::default())).await?;
     let table = match &archived.metadata {
         Some(entries) => entries.value(Table::Secret.legacy_path()).await?,
         None => None,
@@ -55,7 +55,7 @@ pub async fn survey_snapshot(file: File, shares: &[Zeroizing<String>]) -> Result
         return bad("these unseal keys do not open the source's snapshot");
     };
     if let Some(entries) = archived.metadata {
-        let report = unsupported::report(&Session::new(Arc::new(entries), Arc::new(keys))).await?;
+        let report = unsupported::report(&Session::new(entries, Arc::new(keys))).await?;
         survey.unsupported = serde_json::to_value(report).expect("plain fields always encode");
     }
     Ok(survey)

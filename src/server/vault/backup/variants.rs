@@ -15,7 +15,8 @@ use super::snapshots::{Captured, SnapshotSource};
 use crate::logical::bad;
 use crate::vault::auto_seal::ArchiveSeal;
 use crate::vault::mounts::{MountTable, Table};
-use crate::vault::storage::{Session, malformed};
+use crate::vault::storage::seal_config::read_seal_config;
+use crate::vault::storage::{Session, Unsealed, malformed};
 use crate::vault::{Result, blocking};
 
 /// What a client asks for, beyond an ordinary snapshot.
@@ -60,10 +61,10 @@ impl Backups {
         let held = self.storage.session().await?.unsealed;
         let opened = self.seal.reopen_or_unwrap(&held, &core).await.ok();
         let then = opened.map(|keys| Session::new(Arc::new(core), Arc::new(keys)));
-        // An earlier state gets the seal that it had. Under the current one, a restore without
-        // `force` would bring back retired key shares.
+        // Under the current seal, a restore without `force` must not bring back retired key shares.
         let seal = match (variant.point, &then) {
             (None, _) => current_seal,
+            (_, Some(then)) if keeps_shares(&held, then).await? => current_seal,
             (_, Some(then)) => self.seal.archive_seal(then).await.unwrap_or_default(),
             (_, None) => ArchiveSeal::None,
         };
@@ -88,6 +89,12 @@ impl Backups {
         let index = captured.source.index;
         Ok((SnapshotSource::new(captured, seal), index))
     }
+}
+
+/// Whether a restore of `then` without `force` keeps the cluster's present seal and shares.
+pub(super) async fn keeps_shares(held: &Unsealed, then: &Session) -> Result<bool> {
+    let is_own = (held.barrier.keyring()).shares_key_with(then.unsealed.barrier.keyring(), 1);
+    Ok(is_own && read_seal_config(then).await?.is_auto())
 }
 
 /// The writes that replace one entry per mount with Vault's four tables.

@@ -36,6 +36,7 @@ pub(super) use access::{Admission, admit, has_operation_token};
 pub(super) use health::problem;
 pub(super) use routes::routes;
 pub(super) use scope::without_dr_state;
+pub(super) use state::new_fence;
 
 type Call = crate::vault::call::Call<Arc<Replication>>;
 type Route = crate::logical::Route<Call>;

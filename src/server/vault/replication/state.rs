@@ -370,7 +370,7 @@ impl<'a> Edit<'a> {
 }
 
 /// The entries that writes have as their precondition, encrypted again with new nonces.
-pub(super) fn new_fence(barrier: &Barrier, keyring: &Keyring) -> [(String, Vec<u8>); 2] {
+pub(crate) fn new_fence(barrier: &Barrier, keyring: &Keyring) -> [(String, Vec<u8>); 2] {
     let root_key = barrier.encrypt(ROOT_KEY_PATH, &keyring.root_key_entry());
     [
         (KEYRING_PATH.to_owned(), keyring.seal()),

@@ -6,7 +6,7 @@ pub mod diagnostics;
 pub mod host;
 mod metrics;
 pub(super) mod problems;
-pub(super) mod snapshots;
+pub mod snapshots;
 mod status;
 
 use std::sync::Arc;

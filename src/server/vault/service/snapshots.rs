@@ -3,9 +3,9 @@
 use std::fs::File;
 
 use crate::physical::BoxFuture;
-use crate::vault::backup::{AcceptedSnapshot, SnapshotSource, SnapshotVariant};
+use crate::vault::backup::{AcceptedSnapshot, Proof, SnapshotSource, SnapshotVariant};
 use crate::vault::policies::Operation;
-use crate::vault::{Response, Vault, VaultError};
+use crate::vault::{Response, RestoreOptions, Vault, VaultError};
 
 const SNAPSHOT: &str = "sys/storage/raft/snapshot";
 const SNAPSHOT_FORCE: &str = "sys/storage/raft/snapshot-force";
@@ -51,11 +51,7 @@ impl Vault {
         spooled: File,
         force: bool,
     ) -> Result<AcceptedSnapshot, VaultError> {
-        if self.storage.is_sealed() {
-            return self.backups.accept_to_found(spooled, force).await;
-        }
-        self.may_restore(token, restore_path(force)).await?;
-        self.backups.accept(spooled, force).await
+        accept(self, token, spooled, forced(force)).await
     }
 
     /// The second step of a restore: replaces the state.
@@ -76,11 +72,7 @@ impl Vault {
         spooled: File,
         force: bool,
     ) -> Result<Response, VaultError> {
-        if self.storage.is_sealed() {
-            return self.backups.examine_to_found(spooled).await;
-        }
-        self.may_restore(token, restore_path(force)).await?;
-        self.backups.examine(spooled, force).await
+        examine(self, token, spooled, forced(force)).await
     }
 
     /// `POST sys/storage/raft/snapshot-load` with the archive spooled to a file. Returns once the
@@ -172,6 +164,69 @@ pub fn save_variant<'a>(
             .await?;
         vault.backups.save_variant(&session, variant).await
     })
+}
+
+/// As [`Vault::snapshot_accept`], with further options.
+pub fn accept<'a>(
+    vault: &'a Vault,
+    token: Option<&'a str>,
+    spooled: File,
+    options: RestoreOptions,
+) -> BoxFuture<'a, Result<AcceptedSnapshot, VaultError>> {
+    Box::pin(async move {
+        if vault.storage.is_sealed() {
+            return vault.backups.accept_to_found(spooled, options).await;
+        }
+        vault
+            .may_restore(token, restore_path(options.force))
+            .await?;
+        vault.backups.accept(spooled, options).await
+    })
+}
+
+/// As [`Vault::snapshot_examine`], with further options.
+pub fn examine<'a>(
+    vault: &'a Vault,
+    token: Option<&'a str>,
+    spooled: File,
+    options: RestoreOptions,
+) -> BoxFuture<'a, Result<Response, VaultError>> {
+    Box::pin(async move {
+        if vault.storage.is_sealed() {
+            return vault.backups.examine_to_found(spooled, options).await;
+        }
+        vault
+            .may_restore(token, restore_path(options.force))
+            .await?;
+        vault.backups.examine(spooled, options).await
+    })
+}
+
+/// Fails on a standby whose active node may be of a version that ignores `drill` and
+/// `preserve_external`.
+pub fn may_forward_options(vault: &Vault) -> Result<(), VaultError> {
+    let leader = vault.storage.backend().leadership().borrow().leader.clone();
+    match leader.filter(|it| !vault.storage.hosts().contains_key(&it.node_id)) {
+        None => Ok(()),
+        Some(leader) => Err(VaultError::BadRequest(format!(
+            "drill and preserve_external need Holdfast 0.3.0 or later on the active node, and {:?} \
+             has not announced that",
+            leader.node_id
+        ))),
+    }
+}
+
+/// Decrypts every entry of the archive that the unsealed `vault` has restored. It checks no token,
+/// so only the program that started the node may call it.
+pub fn prove(vault: &Vault, archive: File) -> BoxFuture<'_, Result<Proof, VaultError>> {
+    Box::pin(vault.backups.prove(archive))
+}
+
+fn forced(force: bool) -> RestoreOptions {
+    RestoreOptions {
+        force,
+        ..RestoreOptions::default()
+    }
 }
 
 fn restore_path(force: bool) -> &'static str {

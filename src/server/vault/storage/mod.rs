@@ -220,6 +220,7 @@ impl Storage {
         &self,
         mut batch: Batch<'_>,
     ) -> Result<Option<String>, PhysicalError> {
+        self.refuse_if_paused(&batch.transaction)?;
         let _turn = self.fence_for_dr(&mut batch.transaction).await?;
         let bytes_max = self.entry_bytes_max();
         for (path, bytes) in batch.large_values(bytes_max) {

@@ -9,6 +9,9 @@ use std::time::SystemTime;
 use serde_json::{Map, Value, json};
 
 use super::Storage;
+use super::dr::{is_local, key_of};
+use crate::physical::PhysicalError;
+use crate::types::Transaction;
 use crate::vault::{Result, VaultError, lock, object, rfc3339};
 
 /// The phase of the last restore on this node.
@@ -61,10 +64,19 @@ impl<R: Read> Read for Counted<R> {
 }
 
 /// The options of a restore.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RestoreOptions {
+    /// Accept the archive regardless of the keys that sealed it.
+    pub force: bool,
+    /// Put the restored cluster in drill mode.
+    pub drill: bool,
+    /// Keep what clients and databases depend on.
+    pub preserve_external: bool,
+}
+
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Restoring {
-    /// Accept the archive regardless of the keys that sealed it.
-    pub(crate) force: bool,
+    pub(crate) options: RestoreOptions,
     /// The archive bootstraps a new cluster.
     pub(crate) founds: bool,
 }
@@ -77,6 +89,9 @@ pub(super) struct RestoreTrace {
     begun: Option<SystemTime>,
     ended: Option<SystemTime>,
     error: Option<String>,
+    /// The fields that describe its effects outside the cluster.
+    report: Map<String, Value>,
+    pauses_writes: bool,
 }
 
 impl RestoreTrace {
@@ -95,6 +110,7 @@ impl RestoreTrace {
             None => RestorePhase::Done,
             Some(_) => RestorePhase::Failed,
         };
+        self.pauses_writes = false;
         self.ended = Some(SystemTime::now());
         self.error = error.map(ToString::to_string);
     }
@@ -124,16 +140,21 @@ impl RestoreTrace {
             RestorePhase::Done => "done",
             RestorePhase::Failed => "failed",
         };
-        object(json!({
+        let mut status = object(json!({
             "phase": phase,
             "bytes_done": self.progress.done.load(Ordering::Relaxed),
             "bytes_total": self.progress.total.load(Ordering::Relaxed),
-            "force": self.restoring.force,
+            "force": self.restoring.options.force,
+            "drill": self.restoring.options.drill,
+            "external": [],
+            "preserved": [],
             "founds": self.restoring.founds,
             "begun": self.begun.map(rfc3339),
             "ended": self.ended.map(rfc3339),
             "error": self.error,
-        }))
+        }));
+        status.extend(self.report.clone());
+        status
     }
 }
 
@@ -161,6 +182,16 @@ impl RestoreTurn {
     /// Records that the archive is verified and is replacing the state.
     pub(crate) fn replace(&self) {
         lock(&self.trace).phase = RestorePhase::Restoring;
+    }
+
+    /// Adds `report` to the status.
+    pub(crate) fn report(&self, report: Map<String, Value>) {
+        lock(&self.trace).report = report;
+    }
+
+    /// Refuses writes of client data until the restore ends. Those under way may still commit.
+    pub(crate) fn pause_writes(&self) {
+        lock(&self.trace).pauses_writes = true;
     }
 
     /// Records the outcome.
@@ -194,6 +225,16 @@ impl Storage {
         lock(&self.last_restore).phase == RestorePhase::Restoring
     }
 
+    pub(super) fn refuse_if_paused(&self, transaction: &Transaction) -> Result<(), PhysicalError> {
+        let is_paused = lock(&self.last_restore).pauses_writes;
+        if !is_paused || transaction.operations.iter().map(key_of).all(is_local) {
+            return Ok(());
+        }
+        Err(PhysicalError::Unavailable {
+            reason: "a restore with preserve_external is replacing the state".to_owned(),
+        })
+    }
+
     pub(crate) fn refuse_during_restore(&self) -> Result<()> {
         lock(&self.last_restore).refuse_if_under_way()
     }
@@ -211,7 +252,11 @@ mod tests {
     use super::*;
 
     const FORCED: Restoring = Restoring {
-        force: true,
+        options: RestoreOptions {
+            force: true,
+            drill: false,
+            preserve_external: false,
+        },
         founds: false,
     };
 

@@ -48,6 +48,14 @@ impl Session {
         }
     }
 
+    /// A view of entries other than the node's own, which must not share its caches.
+    pub(crate) fn detached(reader: Arc<dyn Reader>, unsealed: Arc<Unsealed>) -> Self {
+        Self {
+            caches: Caches::new(reader.restore_epoch()),
+            ..Self::new(reader, unsealed)
+        }
+    }
+
     /// This view for a request of `client`.
     pub(crate) fn for_client(mut self, client: &Client) -> Self {
         self.client = client.clone();

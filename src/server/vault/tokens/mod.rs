@@ -33,6 +33,7 @@ pub(super) mod quotas;
 mod renewal;
 mod revocation;
 mod roles;
+pub(super) mod rollback;
 mod secret_leases;
 mod secret_revocation;
 mod signed_token;

@@ -21,12 +21,12 @@ use crate::vault::storage::{Batch, Session, malformed};
 use crate::vault::{Method, Response, Result, VaultError};
 use config::Config;
 pub(crate) use continuous::Archiving;
-use continuous::continuous_name;
+pub(super) use continuous::continuous_name;
 pub use continuous::{Point, Rebuilt, rebuild_snapshot};
 use load::loads_by_itself;
 use record::Record;
 
-const CONFIGS: &str = "core/raft/snapshot-auto/config/";
+pub(super) const CONFIGS: &str = "core/raft/snapshot-auto/config/";
 const RECORDS: &str = "core/raft/snapshot-auto/record/";
 /// The active node checks every schedule each second.
 const CONFIGS_MAX: usize = 100;
@@ -190,6 +190,17 @@ async fn read_config(session: &Session, name: &str) -> Result<Option<(Config, St
     let json: Zeroizing<Vec<u8>> = session.decrypt(&path, &stored)?;
     let config = Config::decode(&json).ok_or_else(|| malformed(&path))?;
     Ok(Some((config, stored)))
+}
+
+/// Each schedule's name, and the URL of its destination.
+pub(super) async fn destinations(session: &Session) -> Result<Vec<(String, String)>> {
+    let mut found = Vec::new();
+    for name in session.reader.list(CONFIGS).await? {
+        if let Some((config, _)) = read_config(session, &name).await? {
+            found.push((name, continuous::open(&config)?.place()));
+        }
+    }
+    Ok(found)
 }
 
 async fn read_record(session: &Session, name: &str) -> Result<(Record, Option<Stored>)> {

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use crate::physical::{BoxFuture, PhysicalError, Reader};
 use crate::types::{Pair, StoredValue};
+use crate::vault::{Scratch, VaultError};
 
 /// Sorted entries on disk.
 pub(super) struct Entries {
@@ -209,11 +210,34 @@ fn invalid(reason: &'static str) -> io::Error {
 }
 
 /// The entries as storage, read off the async threads.
-pub(super) struct LoadedReader(Arc<Entries>);
+pub(crate) struct LoadedReader(Arc<Entries>);
 
 impl LoadedReader {
     pub(super) fn new(entries: Entries) -> Self {
         Self(Arc::new(entries))
+    }
+
+    /// Writes `entries` to a scratch file, if that has room for `bytes`. Blocks.
+    pub(crate) fn extract(
+        scratch: &Scratch,
+        bytes: u64,
+        entries: impl Iterator<Item = io::Result<(String, Vec<u8>)>>,
+    ) -> Result<Self, VaultError> {
+        let mut unmeasured = 0;
+        let entries = entries.map(|entry| {
+            let (key, value) = entry?;
+            unmeasured += (key.len() + value.len()) as u64;
+            if Scratch::UNMEASURED_BYTES_MAX < unmeasured {
+                scratch.check_room(0).map_err(io::Error::other)?;
+                unmeasured = 0;
+            }
+            Ok((key, value))
+        });
+        let file = scratch.file(bytes).map_err(io::Error::other);
+        let written = file.and_then(|file| Entries::write(file, entries));
+        written
+            .map(Self::new)
+            .map_err(|error| VaultError::Internal(error.to_string()))
     }
 
     fn read<T: Send + 'static>(

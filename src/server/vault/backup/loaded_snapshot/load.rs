@@ -6,17 +6,16 @@ use std::sync::Arc;
 
 use tokio_util::sync::CancellationToken;
 
-use super::entries::{Entries, LoadedReader};
+use super::entries::LoadedReader;
 use super::{LoadedSnapshot, Origin, refuse_second};
 use crate::depot::Depot;
 use crate::logical::{bad, data};
-use crate::snapshot::archive::ArchiveError;
 use crate::vault::backup::Backups;
-use crate::vault::backup::archived::{Archived, PeerKeyringAfter};
-use crate::vault::backup::snapshots::verified_archive;
+use crate::vault::backup::archived::Archived;
+use crate::vault::backup::restore::verified_archive;
 use crate::vault::seal::OpenError;
 use crate::vault::storage::{Session, Unsealed};
-use crate::vault::{Response, Result, Scratch, VaultError, blocking};
+use crate::vault::{Response, Result, Scratch, VaultError};
 
 /// The data of secrets engines. Nothing else is extracted, so old tokens and keys stay unreadable.
 const SECRETS: &str = "logical/";
@@ -102,10 +101,10 @@ impl Backups {
     /// Verifies an archive and finds its keys. The current keys lead to them if it is this
     /// cluster's, even if it predates a rotation or postdates a restore.
     async fn own_archive(&self, spooled: File) -> Result<OwnArchive> {
-        let archived = verified_archive(spooled, None, &self.seal.seals(), &Arc::default()).await?;
+        let archived = verified_archive(spooled, &Arc::default()).await?;
         // Take the keys after the verification, so that they do not outlive a seal during it.
-        let held = self.storage.session().await?.unsealed;
-        let unsealed = match self.seal.reopen(&held, &archived.opening).await {
+        let live = self.storage.session().await?;
+        let unsealed = match self.seal.reopen(&live.unsealed, &archived.opening).await {
             // The id may differ: a cluster bootstrapped from an archive keeps the original's keys.
             Ok(unsealed) => unsealed,
             Err(OpenError::WrongRootKey) => return bad(FOREIGN),
@@ -113,14 +112,18 @@ impl Backups {
         };
         let unsealed = Arc::new(unsealed);
         let session = Session::new(Arc::new(archived.opening.clone()), Arc::clone(&unsealed));
-        let seal = self.seal.archive_seal(&session).await?;
-        let unseal = move |sealed: &[u8]| seal.open(sealed).map(|sums| sums.to_vec());
-        blocking(move || match archived.archive.check_seal(unseal) {
-            Ok(()) => Ok(OwnArchive { archived, unsealed }),
-            Err(ArchiveError::SealedSums { .. }) => bad(FOREIGN),
-            Err(error) => bad(error.to_string()),
-        })
-        .await
+        let check = async |state| {
+            archived
+                .check_seal(self.seal.archive_seal(state).await?)
+                .await
+        };
+        // After a seal migration, the server seals an earlier moment with the present seal.
+        if let Err(error) = check(&session).await
+            && check(&live).await.is_err()
+        {
+            return bad(format!("{OTHER_SEAL}: {error}"));
+        }
+        Ok(OwnArchive { archived, unsealed })
     }
 
     /// Extracts the entries in the background, until `loaded` is dropped or canceled.
@@ -128,9 +131,8 @@ impl Backups {
         let scratch = Arc::clone(&self.scratch);
         let (loaded, stop) = (Arc::downgrade(loaded), loaded.stop.clone());
         tokio::task::spawn_blocking(move || {
-            let entries = extracted(own.archived, &scratch, &stop);
-            let session = entries
-                .map(|entries| Session::new(Arc::new(LoadedReader::new(entries)), own.unsealed));
+            let entries = extracted(&own.archived, &scratch, &stop);
+            let session = entries.map(|entries| Session::new(Arc::new(entries), own.unsealed));
             if let Some(loaded) = loaded.upgrade() {
                 loaded.end(session);
             }
@@ -138,28 +140,21 @@ impl Backups {
     }
 }
 
+const OTHER_SEAL: &str = "the snapshot is not from this cluster, or the seal of its time is no \
+     longer configured";
 const FOREIGN: &str =
     "the snapshot is not from this cluster: this cluster's keys cannot decrypt it";
 
-fn extracted(archived: Archived, scratch: &Scratch, stop: &CancellationToken) -> Result<Entries> {
-    let failed = |reason: String| VaultError::Internal(reason);
-    let file = scratch.file(archived.bytes);
-    let file = file.map_err(|error| failed(error.to_string()))?;
-    let entries = archived.into_entries(PeerKeyringAfter::None, None, &Arc::default())?;
-    let mut unmeasured = 0;
-    let entries = entries.map(|entry| {
-        if stop.is_cancelled() {
-            return Err(io::Error::other("loading was canceled"));
-        }
-        let (key, value) = entry.map_err(io::Error::other)?;
-        unmeasured += (key.len() + value.len()) as u64;
-        if Scratch::UNMEASURED_BYTES_MAX < unmeasured {
-            scratch.check_room(0).map_err(io::Error::other)?;
-            unmeasured = 0;
-        }
-        Ok((key, value))
+fn extracted(
+    archived: &Archived,
+    scratch: &Scratch,
+    stop: &CancellationToken,
+) -> Result<LoadedReader> {
+    let entries = archived.entries()?.map(|entry| match stop.is_cancelled() {
+        true => Err(io::Error::other("loading was canceled")),
+        false => entry,
     });
     let is_secret = |(key, _): &(String, Vec<u8>)| key.starts_with(SECRETS);
     let entries = entries.filter(|entry| entry.as_ref().map_or(true, is_secret));
-    Entries::write(file, entries).map_err(|error| failed(error.to_string()))
+    LoadedReader::extract(scratch, archived.bytes, entries)
 }

@@ -4,7 +4,7 @@
 //! The active node holds one for 72 hours, plus a replacement while a schedule loads it. A
 //! step-down, a seal or an exit drops it. Its file is unlinked, and holds only ciphertext.
 
-mod entries;
+pub(super) mod entries;
 mod load;
 
 use std::sync::{Arc, Mutex, MutexGuard};

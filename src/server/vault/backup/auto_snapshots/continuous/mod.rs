@@ -83,7 +83,7 @@ impl Archiving {
 }
 
 /// The name of the schedule with `continuous=true`.
-pub(super) async fn continuous_name(session: &Session) -> Result<Option<String>> {
+pub(crate) async fn continuous_name(session: &Session) -> Result<Option<String>> {
     let name = session.value(CONTINUOUS_PATH).await?;
     Ok(name.map(|name| String::from_utf8_lossy(&name).into_owned()))
 }

@@ -1,0 +1,113 @@
+//! The revocations and CRL numbers that a restore would take back, and how they are kept.
+
+use std::collections::BTreeSet;
+
+use super::certificates::CERTIFICATES;
+use super::crl::{self, CONFIG, Config, STATE, State};
+use super::issuers::{DEFAULT_ISSUER, DEFAULT_KEY, ISSUERS, Issuer, KEYS, Key, Named as _};
+use super::revocation::REVOKED;
+use crate::logical::{External, Rollback, VaultError};
+use crate::stored::Stored as _;
+
+pub(super) const EXTERNAL: External = External {
+    compare: |rollback| Box::pin(compare(rollback)),
+    databases: None,
+};
+
+const REVOCATION: &str = "revocation";
+
+async fn compare(mut rollback: Rollback) -> Result<Rollback, VaultError> {
+    let known = BTreeSet::from_iter(rollback.restored.list(REVOKED).await?);
+    for serial in rollback.live.list(REVOKED).await? {
+        if !known.contains(&serial) {
+            let name = format!("cert/{}", serial.replace('-', ":"));
+            rollback.undoes(REVOCATION, &name, "the certificate is valid again");
+            (rollback.kept).extend([REVOKED, CERTIFICATES].map(|it| format!("{it}{serial}")));
+        }
+    }
+    let is_disabled = async |storage| Ok::<_, VaultError>(Config::read(storage).await?.disable);
+    let has_crls = rollback.live.get(STATE).await?.is_some();
+    if has_crls && is_disabled(&*rollback.restored).await? && !is_disabled(&*rollback.live).await? {
+        rollback.undoes(
+            REVOCATION,
+            CONFIG,
+            "the CRLs are disabled, so they list nothing",
+        );
+        rollback.kept.push(CONFIG.to_owned());
+    }
+    compare_numbers(&mut rollback).await?;
+    keep_issuers(&mut rollback).await?;
+    if !rollback.undone.is_empty() {
+        crl::note_change(&*rollback.restored);
+    }
+    Ok(rollback)
+}
+
+async fn compare_numbers(rollback: &mut Rollback) -> Result<(), VaultError> {
+    let live = State::get(&*rollback.live, STATE)
+        .await?
+        .unwrap_or_default();
+    let restored = State::get(&*rollback.restored, STATE).await?;
+    let restored = restored.unwrap_or_default();
+    let next = |state: &State, issuer: &str| {
+        let number = state
+            .issuer_id_crl_map
+            .get(issuer)
+            .and_then(|id| state.crl_number_map.get(id));
+        number.copied().unwrap_or(1)
+    };
+    let mut merged = restored.clone();
+    for (issuer, id) in &live.issuer_id_crl_map {
+        let (now, then) = (next(&live, issuer), next(&restored, issuer));
+        if then < now {
+            let effect = format!(
+                "the next number goes back from {now} to {then}, so clients may keep a newer CRL"
+            );
+            rollback.undoes("CRL number", &format!("issuer/{issuer}/crl"), effect);
+        }
+        // Issuers can share a CRL, under different ids in the two states.
+        for id in [id]
+            .into_iter()
+            .chain(restored.issuer_id_crl_map.get(issuer))
+        {
+            let number = merged.crl_number_map.entry(id.clone()).or_insert(now);
+            *number = now.max(then).max(*number);
+        }
+        merged.issuer_id_crl_map.insert(issuer.clone(), id.clone());
+    }
+    if !rollback.undone.is_empty() {
+        merged.put(&*rollback.restored, STATE);
+    }
+    Ok(())
+}
+
+/// A newer issuer must go on signing its CRL, and a revoked one must stay revoked.
+async fn keep_issuers(rollback: &mut Rollback) -> Result<(), VaultError> {
+    let (live, restored) = (&*rollback.live, &*rollback.restored);
+    let (issuers, keys) = (Issuer::all(restored).await?, Key::all(restored).await?);
+    let mut needed_keys = BTreeSet::new();
+    for issuer in Issuer::all(live).await? {
+        let mut kept = Issuer::clone(&issuer);
+        match issuers.iter().find(|it| it.id == issuer.id) {
+            Some(old) if old.revoked || !issuer.revoked => continue,
+            Some(old) => kept.name.clone_from(&old.name),
+            None if issuers.iter().any(|it| it.name == issuer.name) => kept.name.clear(),
+            None => {}
+        }
+        kept.put(restored, &format!("{ISSUERS}{}", kept.id));
+        needed_keys.insert(kept.key_id);
+    }
+    for key in Key::all(live).await? {
+        if needed_keys.contains(&key.id) && keys.iter().all(|it| it.id != key.id) {
+            let mut kept = Key::clone(&key);
+            if keys.iter().any(|it| it.name == key.name) {
+                kept.name.clear();
+            }
+            kept.put(restored, &format!("{KEYS}{}", kept.id));
+        }
+    }
+    if Issuer::default_id(restored).await?.is_empty() && !needed_keys.is_empty() {
+        (rollback.kept).extend([DEFAULT_ISSUER, DEFAULT_KEY].map(str::to_owned));
+    }
+    Ok(())
+}

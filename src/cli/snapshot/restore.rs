@@ -1,0 +1,127 @@
+//! `holdfast operator raft snapshot restore`: names the effects of a restore, then makes it.
+
+use std::fs::File;
+use std::io::{self, IsTerminal as _};
+use std::path::PathBuf;
+
+use anyhow::{Context, ensure};
+use clap::Args;
+use hyper::Method;
+use serde_json::Value;
+
+use super::meter::bytes;
+use super::source;
+use super::transfer::{effects, nothing, restore_path, restore_status, send_file, unsupported};
+use crate::cli::client::{Client, Connection};
+
+/// Flags of `restore`.
+#[derive(Args, Debug)]
+pub struct Restore {
+    /// A snapshot archive, or - for standard input.
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// Accept an archive sealed with different keys, such as another cluster's.
+    #[arg(long)]
+    force: bool,
+    /// Report what the restore would do without changing anything.
+    #[arg(long)]
+    dry_run: bool,
+    /// Put the cluster in drill mode, in which it changes no database, backup destination or
+    /// other cluster. Use it for a copy whose original is still running.
+    #[arg(long)]
+    drill: bool,
+    /// Keep today's transit versions, revocations, CRL numbers, and database passwords and leases.
+    #[arg(long)]
+    preserve_external: bool,
+    #[command(flatten)]
+    server: Connection,
+}
+
+pub(super) async fn restore(restore: &Restore) -> anyhow::Result<()> {
+    let (server, name) = (restore.server.client()?, restore.file.display());
+    let (input, path) = (source::input(&restore.file)?, restore_path(restore.force));
+    let options = [
+        ("drill", restore.drill),
+        ("preserve_external", restore.preserve_external),
+    ];
+    let options = options.iter().filter(|(_, is_set)| *is_set);
+    let options = String::from_iter(options.map(|(name, _)| format!("&{name}=true")));
+    let status = restore_status(&server).await.ok();
+    let knows_options = match &status {
+        Some(status) => status.get("drill").is_some(),
+        None => knows(&server, path, "drill").await?,
+    };
+    ensure!(
+        knows_options || options.is_empty(),
+        "the server would ignore -drill and -preserve-external, so nothing was restored: they need \
+         Holdfast 0.3.0 or later"
+    );
+    let send = async |dry_run: bool| {
+        let file = File::open(input.path()).with_context(|| format!("read {name}"))?;
+        let path = format!("{path}?dry_run={dry_run}{options}");
+        let sent = send_file(&server, file, &path, dry_run).await;
+        sent.map_err(|error| match error.to_string().contains("snapshot-force") {
+            true => anyhow::anyhow!("{error:#}: pass -force"),
+            false => error,
+        })
+    };
+    if restore.dry_run {
+        ensure!(
+            knows_options || status.is_some() || knows(&server, path, "dry_run").await?,
+            "the server would ignore -dry-run and restore the snapshot, so nothing was sent"
+        );
+        println!("{}", serde_json::to_string_pretty(&send(true).await?.0)?);
+        return Ok(());
+    }
+    if knows_options {
+        let (plan, _) = send(true).await?;
+        eprint!("{}", effects(&plan));
+        confirm_copy(&plan)?;
+    }
+    let (_, length) = send(false).await?;
+    eprintln!("restored {name} ({})", bytes(length));
+    let status = restore_status(&server).await.unwrap_or_default();
+    if status["founds"] == true {
+        eprintln!("bootstrapped a new cluster: unseal it with the keys of the snapshot");
+    } else if restore.force {
+        eprintln!("if the snapshot is from another cluster, unseal with that cluster's keys");
+    }
+    eprint!("{}", unsupported(&status));
+    Ok(())
+}
+
+/// Whether the server understands a query parameter, for a token that may not read the restore
+/// status. Such a server names an invalid value, and any other refuses the empty archive.
+async fn knows(server: &Client, path: &str, parameter: &str) -> anyhow::Result<bool> {
+    let path = format!("{path}?{parameter}=supported");
+    let answer = server.ask(Method::POST, &path, nothing(), 0).await?;
+    let is_denied = answer.status() == hyper::StatusCode::FORBIDDEN;
+    match server.data_of(answer).await {
+        Err(error) if is_denied => Err(error),
+        outcome => Ok(outcome.is_err_and(|it| it.to_string().contains("must be true or false"))),
+    }
+}
+
+/// On a terminal, asks before a second cluster begins to act on databases and destinations.
+fn confirm_copy(plan: &Value) -> anyhow::Result<()> {
+    let is_target =
+        |item: &Value| item["kind"] == "database" || item["kind"] == "snapshot destination";
+    if !plan["external"]
+        .as_array()
+        .is_some_and(|it| it.iter().any(is_target))
+    {
+        return Ok(());
+    }
+    eprintln!(
+        "If the snapshot's cluster is still running, both will act on these: pass -drill instead."
+    );
+    if io::stdin().is_terminal() {
+        eprint!("Is the original cluster gone? Type yes to restore: ");
+        let mut answer = String::new();
+        io::stdin()
+            .read_line(&mut answer)
+            .context("read the answer")?;
+        ensure!(answer.trim() == "yes", "canceled: nothing was restored");
+    }
+    Ok(())
+}

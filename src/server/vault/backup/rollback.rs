@@ -1,0 +1,249 @@
+//! Compares the engines' present data with a snapshot's, and carries over what `preserve_external`
+//! keeps. `docs/internals/outside.md` says why that is atomic.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tokio::runtime::Handle;
+
+use super::Backups;
+use super::archived::OpeningEntries;
+use super::external::{Report, is_own};
+use super::loaded_snapshot::entries::LoadedReader;
+use super::restore::Plan;
+use crate::logical::{COMPARED_FOLDERS, Consequence, External, Rollback, bad};
+use crate::physical::{PhysicalError, Reader, RestoreEntries};
+use crate::vault::mounts::{MountStorage, MountTable, StoredMount};
+use crate::vault::replication::new_fence;
+use crate::vault::storage::restore_status::RestoreTurn;
+use crate::vault::storage::{Batch, Committed, Session, keys_below};
+use crate::vault::tokens::LEASES;
+use crate::vault::tokens::rollback::compare_leases;
+use crate::vault::{Result, blocking, internal};
+
+/// The two states, and what the restore takes from the first.
+struct Comparison {
+    live: Arc<Session>,
+    restored: Arc<Session>,
+    /// Storage keys of live entries, which are read only while they are restored.
+    kept: Vec<String>,
+    /// Encrypted for the restored state.
+    merged: Vec<(String, Vec<u8>)>,
+}
+
+impl Backups {
+    /// Completes the plan's report, and returns the entries that `preserve_external` adds. `turn`
+    /// is `None` in a dry run.
+    pub(super) async fn compare(
+        &self,
+        plan: &mut Plan,
+        turn: Option<&RestoreTurn>,
+    ) -> Result<RestoreEntries> {
+        let term = self.backend.leadership().borrow().term;
+        let comparison = match self.comparison(plan, turn).await {
+            Ok(comparison) if plan.report.options.preserve_external => comparison,
+            Err(error) if plan.report.options.preserve_external => return Err(error),
+            // A restore is also the remedy for a state that cannot be read.
+            outcome => {
+                outcome
+                    .err()
+                    .inspect(|it| plan.report.external.incomplete(&it.to_string()));
+                return Ok(Box::new(std::iter::empty()));
+            }
+        };
+        let Comparison {
+            live,
+            restored,
+            kept,
+            merged,
+        } = comparison;
+        let (runtime, leadership) = (Handle::current(), self.backend.leadership());
+        let kept = kept.into_iter().filter_map(move |key| {
+            let plaintext = runtime.block_on(live.value(&key)).transpose()?;
+            let stored = plaintext.map(|it| restored.unsealed.barrier.encrypt(&key, &it));
+            Some(
+                stored
+                    .map(|stored| (key, stored))
+                    .map_err(|it| refused(&it.to_string())),
+            )
+        });
+        // Only this leader has paused its writes. The log keeps a restore within one term.
+        let last = std::iter::once_with(move || {
+            let is_same_term = leadership.borrow().term == term;
+            (!is_same_term).then(|| Err(refused("the leader changed during the restore")))
+        });
+        Ok(Box::new(
+            kept.chain(merged.into_iter().map(Ok)).chain(last.flatten()),
+        ))
+    }
+
+    async fn comparison(&self, plan: &mut Plan, turn: Option<&RestoreTurn>) -> Result<Comparison> {
+        let (live, preserves) = (
+            self.storage.session().await?,
+            plan.report.options.preserve_external,
+        );
+        let own_keys = plan.opened.clone().filter(|keys| is_own(&live, keys));
+        let mut is_needed =
+            preserves || !external_mounts(&*MountTable::read(&live).await?).is_empty();
+        if let Some((entries, keys)) = plan.archived.metadata.clone().zip(own_keys.clone()) {
+            let table = MountTable::read(&Session::new(entries, keys)).await?;
+            is_needed |= !external_mounts(&table).is_empty();
+        }
+        let held = Arc::clone(&live.unsealed);
+        drop(live);
+        // Another cluster's snapshot has nothing of this one's.
+        let mut entries: Arc<dyn Reader> = Arc::new(OpeningEntries::default());
+        if is_needed && own_keys.is_some() {
+            let (all, scratch) = (plan.archived.entries()?, Arc::clone(&self.scratch));
+            let wanted = all.filter(move |it| {
+                it.as_ref()
+                    .map_or(true, |(key, _)| is_compared(key, preserves))
+            });
+            entries = Arc::new(blocking(move || LoadedReader::extract(&scratch, 0, wanted)).await?);
+        }
+        if let Some(turn) = turn.filter(|_| preserves) {
+            self.pause_writes(turn).await?;
+        }
+        let mut comparison = Comparison {
+            live: Arc::new(self.storage.session().await?),
+            restored: Arc::new(Session::detached(entries, own_keys.unwrap_or(held))),
+            kept: Vec::new(),
+            merged: Vec::new(),
+        };
+        comparison.run(&mut plan.report).await.map(|()| comparison)
+    }
+
+    /// Afterwards a view has every write that will be acknowledged before the restore. A write that
+    /// passed the pause has the old fence, so it precedes this commit or fails.
+    async fn pause_writes(&self, turn: &RestoreTurn) -> Result<()> {
+        turn.pause_writes();
+        let session = self.storage.session().await?;
+        let (barrier, mut batch) = (&session.unsealed.barrier, session.batch());
+        for (path, stored) in new_fence(barrier, barrier.keyring()) {
+            batch.put_plain(&path, stored);
+        }
+        batch.begin_removal();
+        match self.storage.commit(batch).await? {
+            Committed::Applied => Ok(()),
+            Committed::Conflict => internal("the keyring changed during the restore: try again"),
+        }
+    }
+}
+
+impl Comparison {
+    async fn run(&mut self, report: &mut Report) -> Result<()> {
+        let live = MountTable::read(&self.live).await?;
+        let restored = MountTable::read(&self.restored).await?;
+        let (now, then) = (external_mounts(&live), external_mounts(&restored));
+        let disabled = then.iter().filter(|(uuid, _)| !now.contains_key(*uuid));
+        for (uuid, (mount, external)) in now.iter().chain(disabled) {
+            let (before, is_new) = (
+                (self.kept.len(), self.merged.len()),
+                !then.contains_key(uuid),
+            );
+            if !self.compare_mount(mount, external, report).await? && is_new {
+                self.kept.truncate(before.0);
+                self.merged.truncate(before.1);
+            } else if is_new && report.options.preserve_external {
+                self.merged.truncate(before.1);
+                self.keep_mount(mount, (&live, &restored)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether an exact restore would undo anything.
+    async fn compare_mount(
+        &mut self,
+        mount: &StoredMount,
+        external: &External,
+        report: &mut Report,
+    ) -> Result<bool> {
+        let (mount, path) = (&mount.entry, mount.entry.api_path());
+        let restored = MountStorage::of(Arc::clone(&self.restored), mount);
+        let live = MountStorage::of(Arc::clone(&self.live), mount);
+        let mut found = (external.compare)(Rollback::new(live, restored.clone())).await?;
+        let mut batch = Batch::new(&self.restored.unsealed.barrier);
+        restored.drain_into(&mut batch);
+        self.merged.extend(batch.into_puts());
+        (self.kept).extend(found.kept.iter().map(|key| mount.data_prefix() + key));
+        if external.databases.is_some() {
+            let states = (&*self.live, &*self.restored);
+            found
+                .undone
+                .extend(compare_leases(states, &path, &mut self.kept).await?);
+        }
+        let undoes_any = !found.undone.is_empty();
+        let named = |item: Consequence| Consequence {
+            name: format!("{path}{}", item.name),
+            ..item
+        };
+        for item in found.undone.into_iter().map(named) {
+            match report.options.preserve_external {
+                true => report.preserved.add(Consequence {
+                    effect: "kept".to_owned(),
+                    ..item
+                }),
+                false => report.external.add(item),
+            }
+        }
+        if report.options.preserve_external {
+            (found.side_effects.into_iter().map(named)).for_each(|it| report.external.add(it));
+        }
+        Ok(undoes_any)
+    }
+
+    /// Keeps a mount that was enabled after the snapshot, with all its data.
+    async fn keep_mount(
+        &mut self,
+        mount: &StoredMount,
+        (live, restored): (&MountTable, &MountTable),
+    ) -> Result<()> {
+        let path = mount.entry.api_path();
+        if let Some(other) = restored.conflict(&path) {
+            return bad(format!(
+                "preserve_external cannot keep the mount {path}, because the snapshot has another \
+                 at {}: move it with `secrets move`, or restore without preserve_external",
+                other.api_path()
+            ));
+        } else if live.is_legacy || restored.is_legacy {
+            return bad(format!(
+                "preserve_external cannot add the mount {path} to a mount table in Vault's format"
+            ));
+        }
+        self.kept.push(mount.storage_path.clone());
+        self.kept
+            .extend(keys_below(&self.live, mount.entry.data_prefix()).await?);
+        Ok(())
+    }
+}
+
+/// By UUID, which stays when a mount moves.
+fn external_mounts(table: &MountTable) -> BTreeMap<&str, (&StoredMount, &'static External)> {
+    let mounts = table.secrets().filter(|mount| !mount.entry.is_tainted());
+    let mounts = mounts.filter_map(|mount| {
+        let external = mount.entry.backend()?.engine()?.external.as_ref()?;
+        Some((mount.entry.uuid(), (&**mount, external)))
+    });
+    mounts.collect()
+}
+
+/// Whether a comparison reads the snapshot's entry at `key`.
+fn is_compared(key: &str, preserves: bool) -> bool {
+    let mut segments = key.split('/');
+    match segments.next() {
+        Some("core") => true,
+        Some("logical") => segments
+            .nth(1)
+            .is_some_and(|it| COMPARED_FOLDERS.contains(&it)),
+        // The leases of tokens are many, and only keeping their renewals needs them.
+        _ => key
+            .strip_prefix(LEASES)
+            .is_some_and(|id| preserves || !id.starts_with("auth/")),
+    }
+}
+
+fn refused(reason: &str) -> PhysicalError {
+    let reason = format!("failed to preserve the external state: {reason}");
+    PhysicalError::Refused { reason }
+}
