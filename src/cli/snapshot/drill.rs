@@ -65,7 +65,10 @@ fn seals(paths: &[PathBuf], folder: &Path) -> anyhow::Result<Seals> {
     let environment = |name: &str| std::env::var(name).ok();
     let loaded = config::load_with_extras(&[&[required], paths].concat(), &environment, None);
     let (_, extras) = loaded.context("-config")?;
-    ensure!(extras.seals.kind() != "shamir", "-config has no seal stanza");
+    ensure!(
+        extras.seals.kind() != "shamir",
+        "-config has no seal stanza"
+    );
     Ok(extras.seals)
 }
 

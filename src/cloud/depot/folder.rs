@@ -6,6 +6,7 @@ use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, BufReader, BufWriter, Seek, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use rustix::fs::{Advice, fadvise, statvfs};
 use tokio_util::sync::CancellationToken;
@@ -18,6 +19,8 @@ pub struct Folder {
     pub(super) path: PathBuf,
     file_prefix: String,
     bytes_max: u64,
+    /// Selects the names that do not count against the allowance.
+    pub(super) is_exempt: Arc<dyn Fn(&str) -> bool + Send + Sync>,
 }
 
 /// The log of this node may be on the same disk.
@@ -30,6 +33,7 @@ impl Folder {
             path: PathBuf::from(&destination.path_prefix),
             file_prefix: format!("{}-", destination.file_prefix),
             bytes_max: local.local_max_space,
+            is_exempt: Arc::new(|_| false),
         }
     }
 
@@ -120,7 +124,8 @@ impl Folder {
     /// Returns the bytes that count against `local_max_space`, down to `depth` subfolders.
     pub(super) fn create_and_measure(&self, depth: u8) -> Result<u64, DepotError> {
         self.create()?;
-        used(&self.path, &self.file_prefix, depth).map_err(failed("read directory", &self.path))
+        let counts = |name: &str| name.starts_with(&self.file_prefix) && !(self.is_exempt)(name);
+        used(&self.path, &counts, depth).map_err(failed("read directory", &self.path))
     }
 
     /// Refuses `bytes` more, before anything is written.
@@ -186,18 +191,17 @@ impl Folder {
     }
 }
 
-/// Bytes of the files whose names start with `prefix`, whoever wrote them, and of everything in
-/// such subfolders down to `depth`.
-fn used(path: &Path, prefix: &str, depth: u8) -> io::Result<u64> {
+/// Bytes of the files whose names `counts` selects, and of everything in such subfolders down to
+/// `depth`.
+fn used(path: &Path, counts: &dyn Fn(&str) -> bool, depth: u8) -> io::Result<u64> {
     let mut bytes = 0;
     for entry in fs::read_dir(path)? {
         let entry = entry?;
-        let name = entry.file_name();
-        if !name.as_encoded_bytes().starts_with(prefix.as_bytes()) {
+        if !counts(&entry.file_name().to_string_lossy()) {
             continue;
         }
         let size = |metadata: fs::Metadata| match metadata.is_dir() && 0 < depth {
-            true => used(&entry.path(), "", depth - 1),
+            true => used(&entry.path(), &|_| true, depth - 1),
             false => Ok(metadata.len()),
         };
         match entry.metadata().and_then(size) {

@@ -21,7 +21,7 @@ use folder::Folder;
 
 pub use clouds::Credentials;
 pub use destination::{AwsS3, AzureBlob, Destination, GoogleGcs, Local, Place};
-pub use objects::Objects;
+pub use objects::{Objects, Presence};
 
 /// An archive on its way.
 pub struct Parcel {

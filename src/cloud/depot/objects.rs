@@ -20,6 +20,17 @@ use super::{Depot, DepotError, Parcel};
 const MEASURE_INTERVAL: Duration = Duration::from_secs(60);
 const NAMES_MAX: usize = 4 << 20;
 
+/// Whether a destination has a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Presence {
+    /// It can be read.
+    Readable,
+    /// It exists but cannot be read, as in cold storage.
+    Unreadable,
+    /// It does not exist, or the credentials cannot see it.
+    Missing,
+}
+
 /// A destination's subfolders. Names hold only letters, digits, `.`, `_` and `-`.
 #[derive(Clone)]
 pub struct Objects {
@@ -35,6 +46,21 @@ impl Objects {
         Self {
             depot: Arc::new(depot),
             used: Arc::default(),
+        }
+    }
+
+    /// The same destination, where the files and folders that `is_exempt` selects do not count
+    /// against `local_max_space`.
+    #[must_use]
+    pub fn exempting(&self, is_exempt: impl Fn(&str) -> bool + Send + Sync + 'static) -> Self {
+        let Depot::Folder(local) = &*self.depot else {
+            return self.clone();
+        };
+        let mut local = local.clone();
+        local.is_exempt = Arc::new(is_exempt);
+        Self {
+            depot: Arc::new(Depot::Folder(local)),
+            used: Arc::clone(&self.used),
         }
     }
 
@@ -136,50 +162,120 @@ impl Objects {
         }
     }
 
-    /// The sorted names in `folder` that sort after `after`. A missing folder is empty.
-    pub async fn list(&self, folder: &str, after: &str) -> Result<Vec<String>, DepotError> {
-        let mut names = match &*self.depot {
+    /// Reads at most one byte of the object or snapshot at `path`.
+    pub async fn presence(&self, path: &str) -> Result<Presence, DepotError> {
+        use object_store::Error::{AlreadyExists, NotFound, PermissionDenied};
+        let bucket = match &*self.depot {
+            Depot::Bucket(bucket) => bucket,
             Depot::Folder(local) => {
-                let path = local.path.join(folder);
-                blocking(move || names_in(&path).map_err(failed("list", &path))).await?
-            }
-            Depot::Bucket(bucket) => {
-                let prefix = bucket.path(folder);
-                let mut objects = match after {
-                    "" => bucket.store.list(Some(&prefix)),
-                    _ => {
-                        let offset = prefix.clone().join(PathPart::from(after));
-                        bucket.store.list_with_offset(Some(&prefix), &offset)
-                    }
-                };
-                let failed = |error| bucket.failed("list", folder, &error);
-                let mut names = Vec::new();
-                while let Some(object) = objects.try_next().await.map_err(failed)?
-                    && names.len() <= NAMES_MAX
-                {
-                    names.extend(object.location.filename().map(str::to_owned));
-                }
-                names
+                let path = local.path.join(path);
+                return blocking(
+                    move || match File::open(&path).map_err(|it| (it.kind(), it)) {
+                        Ok(_) => Ok(Presence::Readable),
+                        Err((io::ErrorKind::NotFound, _)) => Ok(Presence::Missing),
+                        Err((io::ErrorKind::PermissionDenied, _)) if path.exists() => {
+                            Ok(Presence::Unreadable)
+                        }
+                        Err((_, error)) => Err(failed("open", &path)(error)),
+                    },
+                )
+                .await;
             }
         };
-        if NAMES_MAX < names.len() {
-            let text = format!("{}{folder} has over {NAMES_MAX} files", self.place());
-            return Err(DepotError::Settings(text));
+        let location = bucket.path(path);
+        let outcome = match bucket.store.get_range(&location, 0..1).await {
+            // S3 responds with 403 for an archived object, and Azure with 409.
+            Err(PermissionDenied { .. } | AlreadyExists { .. }) => {
+                (bucket.store.head(&location).await).map(|_| Presence::Unreadable)
+            }
+            outcome => outcome.map(|_| Presence::Readable),
+        };
+        match outcome {
+            // Without permission to list, S3 responds with 403 for a missing object too.
+            Err(NotFound { .. } | PermissionDenied { .. }) => Ok(Presence::Missing),
+            outcome => outcome.map_err(|error| bucket.failed("check", path, &error)),
         }
-        names.retain(|name| after < name.as_str());
-        names.sort();
-        Ok(names)
     }
 
-    /// The sorted names of the subfolders, and in a local destination of the files too.
-    pub async fn folders(&self) -> Result<Vec<String>, DepotError> {
-        let Depot::Bucket(bucket) = &*self.depot else {
-            return self.list("", "").await;
+    /// As [`Self::get`]; `None` if the object is missing.
+    pub async fn find(
+        &self,
+        path: (&str, &str),
+        bytes_max: u64,
+    ) -> Result<Option<Vec<u8>>, DepotError> {
+        match self.get(path, bytes_max).await {
+            Ok(content) => Ok(Some(content)),
+            Err(error) => match self.presence(&format!("{}/{}", path.0, path.1)).await? {
+                Presence::Readable => Err(error),
+                _ => Ok(None),
+            },
+        }
+    }
+
+    /// Passes `state` and each name in `folder` that sorts after `after` to `visit`, in any order.
+    /// A missing folder is empty.
+    pub async fn scan<S: Send + 'static>(
+        &self,
+        (folder, after): (&str, &str),
+        mut state: S,
+        visit: impl Fn(&mut S, &str) + Send + 'static,
+    ) -> Result<S, DepotError> {
+        let bucket = match &*self.depot {
+            Depot::Bucket(bucket) => bucket,
+            Depot::Folder(local) => {
+                let (path, after) = (local.path.join(folder), after.to_owned());
+                return blocking(move || {
+                    let listed = each_name(&path, |name| {
+                        if *after < *name {
+                            visit(&mut state, name);
+                        }
+                    });
+                    listed.map(|()| state).map_err(failed("list", &path))
+                })
+                .await;
+            }
         };
-        let listed = bucket.store.list_with_delimiter(Some(&bucket.folder)).await;
-        let listed = listed.map_err(|error| bucket.failed("list", "", &error))?;
-        let names = listed.common_prefixes.iter().filter_map(|it| it.filename());
-        let mut names: Vec<String> = names.map(str::to_owned).collect();
+        let prefix = bucket.path(folder);
+        let mut objects = match after {
+            "" => bucket.store.list(Some(&prefix)),
+            _ => {
+                let offset = prefix.clone().join(PathPart::from(after));
+                bucket.store.list_with_offset(Some(&prefix), &offset)
+            }
+        };
+        let failed = |error| bucket.failed("list", folder, &error);
+        while let Some(object) = objects.try_next().await.map_err(failed)? {
+            if let Some(name) = object.location.filename().filter(|name| after < *name) {
+                visit(&mut state, name);
+            }
+        }
+        Ok(state)
+    }
+
+    /// The sorted names of the snapshots and subfolders that start with `prefix`.
+    pub async fn top_level(&self, prefix: &str) -> Result<Vec<String>, DepotError> {
+        let own = prefix.to_owned();
+        let add = move |names: &mut Vec<String>, name: &str| {
+            if name.starts_with(&own) && names.len() <= NAMES_MAX {
+                names.push(name.to_owned());
+            }
+        };
+        let mut names = Vec::new();
+        if let Depot::Bucket(bucket) = &*self.depot {
+            let listed = bucket.store.list_with_delimiter(Some(&bucket.folder)).await;
+            let listed = listed.map_err(|error| bucket.failed("list", "", &error))?;
+            let objects = listed.objects.iter().map(|it| &it.location);
+            let found = listed.common_prefixes.iter().chain(objects);
+            found
+                .filter_map(|it| it.filename())
+                .for_each(|name| add(&mut names, name));
+        } else {
+            names = self.scan(("", ""), names, add).await?;
+        }
+        if NAMES_MAX < names.len() {
+            let text = format!("{} has over {NAMES_MAX} snapshots", self.place());
+            return Err(DepotError::Settings(text));
+        }
         names.sort();
         Ok(names)
     }
@@ -215,11 +311,12 @@ fn parcel(name: &str, content: Bytes) -> Parcel {
     }
 }
 
-fn names_in(path: &Path) -> io::Result<Vec<String>> {
+fn each_name(path: &Path, mut visit: impl FnMut(&str)) -> io::Result<()> {
     match fs::read_dir(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        entries => (entries?.take(NAMES_MAX + 1))
-            .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
-            .collect(),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        entries => entries?.try_for_each(|entry| {
+            visit(&entry?.file_name().to_string_lossy());
+            Ok(())
+        }),
     }
 }

@@ -3,8 +3,9 @@
 //! It also remembers why the last request failed. The client's own errors
 //! repeat the cloud's answer, and that repeats what was signed.
 
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use futures_util::stream;
@@ -28,10 +29,15 @@ pub(crate) struct Transport {
     /// Responses are small and are read whole.
     is_buffered: bool,
     trouble: Arc<Mutex<Option<String>>>,
+    /// Each doubles the time limit, so that a slow link is not taken for a stalled one.
+    timeouts: Arc<AtomicU32>,
 }
 
 /// Sending a part, and the head of the answer.
 const REQUEST_LIMIT: Duration = Duration::from_secs(300);
+/// A first attempt gets this time, and a second for every [`BYTES_PER_SECOND_MIN`].
+const FIRST_LIMIT: Duration = Duration::from_secs(4);
+const BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 /// Between two pieces of an answer.
 const PAUSE_LIMIT: Duration = Duration::from_secs(60);
 /// Of an error response or credentials.
@@ -70,6 +76,15 @@ impl Transport {
         HttpError::new_boxed(kind, reason.into())
     }
 
+    fn first_limit(&self, request: &HttpRequest) -> Duration {
+        let bytes = request.body().content_length() as u64;
+        // A store can take minutes to complete a multipart upload, which cannot be repeated.
+        match self.is_buffered || (request.method() == "POST" && bytes != 0) {
+            true => REQUEST_LIMIT,
+            false => FIRST_LIMIT + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN),
+        }
+    }
+
     async fn exchange(&self, request: HttpRequest) -> Result<Response<Incoming>, HttpError> {
         let refuse = |reason| Err(self.fail(HttpErrorKind::Unknown, reason));
         let Some(origin) = Origin::parse(&request.uri().to_string()) else {
@@ -79,7 +94,16 @@ impl Transport {
             return refuse(format!("refusing to contact {origin} without TLS"));
         }
         let remote = Remote::of(origin.clone());
-        let (kind, reason) = match timeout(REQUEST_LIMIT, pool::send(&remote, request)).await {
+        let (first_limit, begun) = (self.first_limit(&request), Instant::now());
+        let has_body = request.body().content_length() != 0;
+        let limit = first_limit.saturating_mul(1 << self.timeouts.load(Relaxed).min(8));
+        let outcome = timeout(limit.min(REQUEST_LIMIT), pool::send(&remote, request)).await;
+        match outcome {
+            Err(_) => drop(self.timeouts.fetch_add(1, Relaxed)),
+            Ok(_) if has_body && begun.elapsed() < first_limit => self.timeouts.store(0, Relaxed),
+            Ok(_) => {}
+        }
+        let (kind, reason) = match outcome {
             Ok(Ok(response)) => return Ok(response),
             Ok(Err(error @ ClientError::Http { .. })) => {
                 (HttpErrorKind::Interrupted, chain(&error))

@@ -5,6 +5,7 @@ pub(super) mod auto_snapshots;
 pub(super) mod drill;
 mod external;
 mod founding;
+mod health;
 mod kept_keys;
 pub(super) mod loaded_snapshot;
 mod overlay;
@@ -17,7 +18,7 @@ pub(super) mod status;
 mod survey;
 mod variants;
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Instant;
 
@@ -51,6 +52,12 @@ pub(super) struct Backups {
     scratch: Arc<Scratch>,
     loaded_snapshot: SnapshotSlot,
     archiving: Archiving,
+    /// The term in which this node has checked that the cluster is no copy.
+    branch_term: tokio::sync::Mutex<Option<u64>>,
+    /// A schedule lists snapshots from before this branch.
+    has_inherited: AtomicBool,
+    /// When a client last saved a snapshot from this node, in seconds since 1970.
+    last_save: AtomicU64,
     /// The time and URL of the last automatic load.
     last_autoload: Mutex<Option<(Instant, String)>>,
     /// The log does not list this state's unsupported features yet.
@@ -74,6 +81,8 @@ impl Subscriber for Backups {
             Event::Sealed | Event::SteppedDown | Event::DrRoleChanged
         ) {
             self.archiving.clear();
+            self.archiving.inventories.expire();
+            self.has_inherited.store(false, Ordering::Relaxed);
         }
     }
 }
@@ -94,6 +103,9 @@ impl Backups {
             scratch,
             loaded_snapshot: SnapshotSlot::default(),
             archiving: Archiving::default(),
+            branch_term: tokio::sync::Mutex::default(),
+            has_inherited: AtomicBool::new(false),
+            last_save: AtomicU64::new(0),
             last_autoload: Mutex::default(),
             is_report_due: AtomicBool::new(false),
         })
@@ -103,6 +115,12 @@ impl Backups {
         let task = ("snapshot schedules", When::Active, Wake::Every(2 * TICK));
         tasks.spawn(task, self, |backups, ()| {
             Box::pin(backups.follow_schedules())
+        });
+        let task = ("branch of backups", When::Active, Wake::OnLeadership);
+        tasks.spawn(task, self, |backups, ()| Box::pin(backups.follow_branch()));
+        let task = ("destination check", When::ServingClients, Wake::Every(TICK));
+        tasks.spawn(task, self, |backups, ()| {
+            Box::pin(backups.check_destination())
         });
         let task = ("change archiver", When::ServingClients, Wake::OnLeadership);
         tasks.spawn(task, self, |backups, archiver| {

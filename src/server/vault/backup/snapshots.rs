@@ -155,6 +155,7 @@ impl Backups {
     pub(crate) async fn save(&self, session: &Session) -> Result<SnapshotSource> {
         self.storage.needs_raft_storage()?;
         let source = Captured::from(&*self.backend).await?;
+        self.note_save();
         Ok(SnapshotSource::new(
             source,
             self.seal.archive_seal(session).await?,

@@ -11,6 +11,7 @@
 
 mod cache;
 mod changes;
+pub(crate) mod gauges;
 pub(crate) mod legacy_tables;
 mod listing;
 pub(crate) mod mount_settings;

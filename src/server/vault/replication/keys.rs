@@ -12,6 +12,7 @@ use crate::vault::auto_seal::emergency;
 use crate::vault::auto_seal::{Shares, put_seal_under};
 use crate::vault::seal::handover::handover;
 use crate::vault::storage::dr::Role;
+use crate::vault::storage::outside::{LAPSED_EMERGENCY_UNSEAL, MARK};
 use crate::vault::storage::seal_config::SealConfig;
 use crate::vault::storage::{
     Batch, SEAL_CONFIG, SUCCESSION, Session, decryption_failed, malformed,
@@ -31,6 +32,9 @@ pub(super) struct Keys {
     threshold: u8,
     #[serde(default)]
     emergency_unseal: bool,
+    /// The primary has no setting for emergency unseal, so the secondary keeps its own.
+    #[serde(default)]
+    is_shamir: bool,
 }
 
 impl Keys {
@@ -60,6 +64,7 @@ impl Keys {
             share_key: Blob::of(held.unseal_key.as_bytes()),
             shares: config.secret_shares,
             threshold: config.secret_threshold,
+            is_shamir: !config.is_auto(),
             emergency_unseal: emergency::is_enabled(&*session.reader, held).await?,
         })
     }
@@ -98,12 +103,21 @@ impl Keys {
             let (path, key) = handover(old)?;
             batch.put_plain(&path, key.seal_root_key(new));
         }
+        let is_first_copy = held.dr_role == Role::Bootstrapping;
+        let had_emergency_unseal = emergency::is_enabled(&*session.reader, held).await?;
+        let emergency_unseal =
+            self.emergency_unseal || (had_emergency_unseal && self.is_shamir && !is_first_copy);
+        if had_emergency_unseal && !emergency_unseal && (is_first_copy || !may_be_exposed) {
+            batch.put_plain(LAPSED_EMERGENCY_UNSEAL, MARK.to_vec());
+        } else if emergency_unseal {
+            batch.delete(LAPSED_EMERGENCY_UNSEAL);
+        }
         let is_wrapped = own.is_auto()
             && old == new
             && held.unseal_key.matches(share_key.as_bytes())
             && (own.secret_shares, own.secret_threshold) == (self.shares, self.threshold);
         // The primary may have enabled it because the key service is lost here too.
-        if is_wrapped && self.emergency_unseal {
+        if is_wrapped && emergency_unseal {
             batch.put_plain(KEYRING_PATH, keyring.seal());
             batch.put(ROOT_KEY_PATH, &keyring.root_key_entry());
             emergency::put(&mut batch, new, &share_key);
@@ -112,14 +126,13 @@ impl Keys {
         let config = SealConfig::shamir(self.shares, self.threshold);
         let seal = replication.seal.seal_in_use(session).await?;
         // An activated secondary of an earlier version may have none, and must keep following.
-        let is_first_copy = session.unsealed.dr_role == Role::Bootstrapping;
         if (seal.is_none() || is_first_copy) && !config.is_sound() {
             return bad(NO_SHARES);
         }
         let shares = Shares {
             key: &share_key,
             config: &config,
-            emergency_unseal: self.emergency_unseal,
+            emergency_unseal,
         };
         put_seal_under(seal.as_ref(), &mut batch, barrier.keyring(), shares).await?;
         Ok(batch)

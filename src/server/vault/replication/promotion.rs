@@ -29,7 +29,7 @@ pub(super) async fn promote(call: Call) -> Result<Response> {
     // Before the primary records the claim.
     let address = advertised_address(&call)?;
     let begun = Instant::now();
-    let edit = loop {
+    let mut edit = loop {
         let edit = edit_for(&call).await?;
         let is_ready = force || edit.position.is_final || CATCH_UP_TIMEOUT < begun.elapsed();
         match edit.state.role {
@@ -58,22 +58,25 @@ pub(super) async fn promote(call: Call) -> Result<Response> {
     };
     let (lossless, epoch) = (verdict.is_ok(), edit.state.epochs.len() + 1);
     let rival = edit.state.superseded(None);
+    let lapsed = edit.note_lapsed_schedule().await?;
     become_primary(&call, edit, address).await?;
     tracing::warn!(last_remote_wal = index, lossless, "promoted to DR primary");
     let mut text = match lossless {
         true => "This cluster is now the DR primary.".to_owned(),
         false => format!(
-            "This cluster is now the DR primary. It has none of the old primary's writes after index {index}; keep clients away from that cluster."
+            "This cluster is now the DR primary. It has none of the old primary's writes after index {index}; keep clients away from that cluster. Unless its status shows this one as its successor, it still acts on your databases and backups."
         ),
     };
     if rival.is_some() {
         text.push_str(" One of its secondaries had taken over, so there may be two primaries.");
     }
+    let mut response = warning(&text);
+    response.warnings.extend(lapsed);
     Ok(Response {
         data: Some(object(
             json!({"last_remote_wal": index, "lossless": lossless, "epoch": epoch}),
         )),
-        ..warning(&text)
+        ..response
     })
 }
 

@@ -10,12 +10,14 @@ use super::retry::Retry;
 use super::scope::point_of;
 use super::source::CERTIFICATE_BYTES_MAX;
 use super::state::{
-    Blob, Edit, Identity, Position, Registration, Source, State, Upstream, changed, unix_ms,
+    Blob, Edit, Identity, Position, Registration, Source, State, Upstream, changed, has_schedule,
+    unix_ms,
 };
 use super::{Call, history};
 use crate::barrier::random_bytes;
 use crate::clock;
 use crate::logical::{Shape, bad, data, object};
+use crate::vault::auto_seal::emergency;
 use crate::vault::storage::dr::Role;
 use crate::vault::{Response, Result, lock, rfc3339, uuid};
 
@@ -120,10 +122,16 @@ pub(super) async fn demote(call: Call) -> Result<Response> {
     edit.position.is_final = source_of(&mut edit.state)?.secondaries.is_empty();
     require_shares(&call).await?;
     edit.state.role = Role::Secondary;
+    let has_schedule = has_schedule(&edit.session).await?;
     edit.save_and_fence().await?;
-    Ok(warning(
+    let mut response = warning(
         "This cluster is now a DR secondary and serves no clients. Keep it running until another cluster is promoted.",
-    ))
+    );
+    let text = "Its snapshot schedules stop, and are not replicated: write one on the new primary.";
+    response
+        .warnings
+        .extend(has_schedule.then(|| text.to_owned()));
+    Ok(response)
 }
 
 pub(super) async fn disable_primary(call: Call) -> Result<Response> {
@@ -138,11 +146,21 @@ pub(super) async fn disable(call: Call) -> Result<Response> {
     if let Some(source) = &edit.state.source {
         edit.exposes_keys = source.secondaries.values().any(Registration::is_enrolled);
     }
+    let (lapsed, has_rival) = (
+        edit.note_lapsed_schedule().await?,
+        edit.state.role == Role::Secondary || edit.state.superseded(None).is_some(),
+    );
     edit.state = State::default();
     edit.save_and_fence().await?;
-    Ok(warning(
+    let mut response = warning(
         "DR replication is disabled. This cluster serves clients from the data that it holds.",
-    ))
+    );
+    response.warnings.extend(lapsed);
+    let text = "It also rotates passwords and drops accounts in the databases of that data. If the other \
+                cluster is still running, write enabled=true to sys/storage/raft/drill on this one.";
+    let acts = has_rival && call.storage.drill_problem().is_none();
+    response.warnings.extend(acts.then(|| text.to_owned()));
+    Ok(response)
 }
 
 pub(super) async fn secondary_token(call: Call) -> Result<Response> {
@@ -251,10 +269,27 @@ pub(super) async fn enable_secondary(call: Call) -> Result<Response> {
     let mut edit = edit_to_enable(&call).await?;
     activation.redeem(&call.owner, &mut edit).await?;
     edit.state.role = Role::Bootstrapping;
+    let session = &edit.session;
+    let own = [
+        (
+            has_schedule(session).await?,
+            "Its snapshot schedules stop until it is promoted.",
+        ),
+        (
+            emergency::is_enabled(&*session.reader, &session.unsealed).await?,
+            "Its emergency unseal ends, unless the primary has that enabled too.",
+        ),
+    ];
     edit.save_and_fence().await?;
-    Ok(warning(
+    let mut response = warning(
         "This cluster is now a DR secondary. The primary's data and key shares replace its own once the first copy is complete.",
-    ))
+    );
+    (response.warnings).extend(
+        own.iter()
+            .filter(|(holds, _)| *holds)
+            .map(|(_, text)| (*text).to_owned()),
+    );
+    Ok(response)
 }
 
 pub(super) async fn update_primary(call: Call) -> Result<Response> {

@@ -197,6 +197,7 @@ const STATUS: Schema = Schema::new(
      last_start                   string
      last_error                   string
      primary_demoted              boolean   The primary was demoted at last_remote_wal.
+     primary_has_snapshot_schedule  boolean  Schedules are not replicated, so write one after a promotion.
      full_copies                  integer
      digest_mismatches            integer",
 );

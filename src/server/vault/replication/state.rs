@@ -18,6 +18,7 @@ use crate::physical::PhysicalError;
 use crate::physical::feed::DR_STATE_PATH;
 use crate::types::{Outcome, Transaction};
 use crate::vault::storage::dr::Role;
+use crate::vault::storage::outside::{LAPSED_SCHEDULE, MARK, SCHEDULES};
 use crate::vault::storage::{Batch, Session, malformed};
 use crate::vault::{Result, VaultError, lock};
 
@@ -123,6 +124,9 @@ pub(super) struct Position {
     /// Only a part of the round that has this mark is stored.
     #[serde(default)]
     pub(super) is_partial: bool,
+    /// The primary has a snapshot schedule, or should have one.
+    #[serde(default)]
+    pub(super) has_schedule: bool,
 }
 
 /// A cluster's certificate and key for replication, in either role.
@@ -223,6 +227,8 @@ impl Position {
         Ok(Self {
             point: point_of(session).await?,
             keys_id: Keys::id(session).await?,
+            has_schedule: has_schedule(session).await?
+                || session.stored(LAPSED_SCHEDULE).await?.is_some(),
             ..Self::default()
         })
     }
@@ -235,6 +241,10 @@ impl Position {
     pub(super) async fn read(session: &Session) -> Result<Self> {
         Ok(session.json(POSITION).await?.unwrap_or_default())
     }
+}
+
+pub(super) async fn has_schedule(session: &Session) -> Result<bool> {
+    Ok(!session.reader.list(SCHEDULES).await?.is_empty())
 }
 
 pub(super) fn to_json(value: &impl Serialize) -> Zeroizing<Vec<u8>> {
@@ -259,6 +269,8 @@ pub(super) struct Edit<'a> {
     pub(super) position: Position,
     /// A secondary that holds the keys is being cut off. Needs [`Self::save_and_fence`].
     pub(super) exposes_keys: bool,
+    /// The cluster begins to serve data whose snapshot schedule it lacks.
+    lapses_schedule: bool,
     /// Replaces the stored marks.
     pub(super) marks: Option<Vec<Mark>>,
     _turn: tokio::sync::MutexGuard<'a, ()>,
@@ -276,6 +288,7 @@ impl<'a> Edit<'a> {
             position: Position::read(&session).await?,
             session,
             exposes_keys: false,
+            lapses_schedule: false,
             marks: None,
             _turn: turn,
         })
@@ -303,6 +316,14 @@ impl<'a> Edit<'a> {
         batch.put(IDENTITY, &to_json(&identity));
         self.commit(batch).await?;
         Ok(identity)
+    }
+
+    /// For a secondary that begins to serve clients. Returns a warning if that ends their backups.
+    pub(super) async fn note_lapsed_schedule(&mut self) -> Result<Option<String>> {
+        self.lapses_schedule = self.position.has_schedule && !has_schedule(&self.session).await?;
+        let text = "The old primary's snapshot schedules are not replicated, so this cluster has none: \
+                    write one now.";
+        Ok(self.lapses_schedule.then(|| text.to_owned()))
     }
 
     /// Stores a change that keeps the role and the primary.
@@ -346,6 +367,9 @@ impl<'a> Edit<'a> {
         let mut batch = self.session.batch();
         for path in [DR_STATE_PATH, POSITION] {
             batch.expect(path, self.session.stored(path).await?.as_deref());
+        }
+        if self.lapses_schedule {
+            batch.put_plain(LAPSED_SCHEDULE, MARK.to_vec());
         }
         if self.state.role == Role::Disabled {
             [DR_STATE_PATH, POSITION, IDENTITY, HEAD, TIMELINES]

@@ -185,6 +185,7 @@ impl Activity {
             "last_start": self.started.map(rfc3339).unwrap_or_default(),
             "last_error": error.unwrap_or_default(),
             "primary_demoted": position.is_final,
+            "primary_has_snapshot_schedule": position.has_schedule,
             "full_copies": self.copies,
             "digest_mismatches": self.mismatches,
         })

@@ -137,6 +137,7 @@ impl Round {
             is_final: false,
             mark: self.position.mark,
             is_partial: true,
+            has_schedule: self.position.has_schedule,
         }
     }
 }

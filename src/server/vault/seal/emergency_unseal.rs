@@ -9,6 +9,7 @@ use crate::barrier::{Barrier, KEYRING_PATH, RootKey};
 use crate::logical::{Access, Schema, bad, data};
 use crate::vault::auto_seal::emergency::{self, EMERGENCY_KEY};
 use crate::vault::auto_seal::{Shares, put_seal_under};
+use crate::vault::storage::outside::LAPSED_EMERGENCY_UNSEAL;
 use crate::vault::storage::seal_config::{SealConfig, read_seal_config};
 use crate::vault::storage::{Batch, Session, decryption_failed};
 use crate::vault::{Response, Result, object};
@@ -48,7 +49,7 @@ async fn configure(call: Call) -> Result<Option<Response>> {
     call.storage.refuse_on_standby(&call.request)?;
     let (session, config) = (&call.session, read_seal_config(&call.session).await?);
     let next;
-    let (batch, warnings) = match enabled {
+    let (mut batch, warnings) = match enabled {
         true if !config.is_auto() => {
             return bad(
                 "emergency unseal is for auto seals: unseal keys already open this cluster",
@@ -67,7 +68,10 @@ async fn configure(call: Call) -> Result<Option<Response>> {
             (batch, Vec::new())
         }
         false if session.stored(EMERGENCY_KEY).await?.is_none() => {
-            return Ok(Some(Response::default()));
+            if session.stored(LAPSED_EMERGENCY_UNSEAL).await?.is_none() {
+                return Ok(Some(Response::default()));
+            }
+            (session.batch(), Vec::new())
         }
         false => {
             next = unexposed_keys(session).await?;
@@ -77,6 +81,7 @@ async fn configure(call: Call) -> Result<Option<Response>> {
             )
         }
     };
+    batch.delete(LAPSED_EMERGENCY_UNSEAL);
     // A restore carries over the setting that it read when it began.
     call.storage.refuse_during_restore()?;
     let response = Response {

@@ -24,13 +24,23 @@ fn cluster_name(storage: &Storage) -> String {
     name.unwrap_or_default()
 }
 
-fn own_state(storage: &Storage) -> [Metric; 2] {
+fn own_state(storage: &Storage) -> [Metric; 4] {
     let cluster = cluster_name(storage);
     let is_unsealed = !storage.is_sealed();
     let is_active = is_unsealed && storage.is_active();
     [
         Metric::gauge("vault.core.unsealed", "1 if unsealed.", number(is_unsealed)),
         Metric::gauge("vault.core.active", "1 if active.", number(is_active)),
+        Metric::gauge(
+            "holdfast.core.drill",
+            "1 in drill mode.",
+            number(storage.drill_problem().is_some()),
+        ),
+        Metric::gauge(
+            "holdfast.core.clock_skew_seconds",
+            "How far this node's system clock is ahead of the other members'.",
+            storage.clock_skew_ms() as f64 / 1000.0,
+        ),
     ]
     .map(|metric| metric.of("cluster", &cluster))
 }

@@ -37,7 +37,7 @@ pub fn problems(vault: &Vault) -> Vec<Problem> {
     problems.extend(vault.seal.problems());
     problems.extend(vault.controls.problem());
     problems.extend(replication::problem(&vault.replication));
-    problems.extend(vault.backups.problem());
+    problems.extend(vault.backups.problems());
     problems.extend(vault.tasks.problems());
     problems
 }

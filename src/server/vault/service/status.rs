@@ -5,6 +5,7 @@ use serde_json::{Map, Value};
 use super::metrics;
 use crate::physical::measure::Metric;
 use crate::physical::{RaftRole, RaftStatus};
+use crate::vault::mounts::gauges;
 use crate::vault::policies::Operation;
 use crate::vault::seal::AutoSealStatus;
 use crate::vault::system::usage;
@@ -91,7 +92,13 @@ impl Vault {
         if let Some(session) = session.as_ref().filter(|_| self.storage.serves_clients()) {
             metrics.extend(self.tokens.quota_metrics(session).await);
             metrics.extend(usage::metrics(&self.storage, &self.tokens, session).await);
+            metrics.push(self.tokens.revocation_metric());
+            // Over shared storage, this view reads the database, which may be down.
+            if session.reader.is_consistent() || self.storage.backend().problems().is_empty() {
+                metrics.extend(gauges::metrics(session).await);
+            }
         }
+        metrics.extend(self.backups.last_save_metric());
         let has_schedules = self.storage.is_active() && self.storage.needs_raft_storage().is_ok();
         if let Some(session) = session.filter(|_| has_schedules) {
             metrics.extend(self.backups.auto_snapshot_metrics(&session).await);

@@ -15,12 +15,17 @@ use crate::vault::Result;
 pub(crate) const CLUSTER_ENTRIES: &str = "core/raft/local/";
 /// Present in drill mode.
 pub const DRILL: &str = "core/raft/local/drill";
+/// Which files at the backup destinations are this cluster's.
+pub(crate) const BRANCH: &str = "core/raft/local/branch";
 /// A restore or promotion has ended the snapshot schedules that protected this data.
 pub(crate) const LAPSED_SCHEDULE: &str = "core/raft/local/lapsed-schedule";
 /// The same for emergency unseal.
 pub(crate) const LAPSED_EMERGENCY_UNSEAL: &str = "core/raft/local/lapsed-emergency-unseal";
-/// The value of those three.
+/// The value of an entry whose presence is all that counts.
 pub(crate) const MARK: &[u8] = b"true";
+
+/// The configurations of the snapshot schedules.
+pub(crate) const SCHEDULES: &str = "core/raft/snapshot-auto/config/";
 
 const IN_DRILL: &str = "this cluster is in drill mode, so it runs no database statement, snapshot \
      schedule or DR replication";

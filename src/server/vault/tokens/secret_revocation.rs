@@ -12,6 +12,7 @@ use super::secret_leases::{BY_TOKEN, SecretLease, index_key};
 use super::{LEASES, Token};
 use crate::clock;
 use crate::logical::bad;
+use crate::physical::measure::Metric;
 use crate::vault::mounts::Steps;
 use crate::vault::storage::{Committed, Session, Storage};
 use crate::vault::{Result, internal, lock};
@@ -161,5 +162,13 @@ impl SecretRevoker {
         }
         batch.begin_removal();
         Ok(self.storage.commit(batch).await.map(drop)?)
+    }
+}
+
+impl super::Tokens {
+    pub(crate) fn revocation_metric(&self) -> Metric {
+        let about = "Leased secrets whose last revocation failed. Holdfast retries them.";
+        let count = self.expiry.agenda().failed.len();
+        Metric::gauge("vault.expire.num_irrevocable_leases", about, count as f64)
     }
 }

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::config::Config;
-use super::{CONFIGS, read_config, read_record};
+use super::{CONFIGS, read_config};
 use crate::depot::{Depot, Place};
 use crate::logical::{Fields, bad};
 use crate::vault::backup::loaded_snapshot::{KEPT_FOR, Origin};
@@ -69,10 +69,11 @@ impl Backups {
 
     async fn newest_to_load(&self, last_url: Option<&str>) -> Result<Option<(Config, Origin)>> {
         let session = self.storage.local_session().await?;
+        self.storage.refuse_in_drill(&session).await?;
         let Some((config_name, config)) = loads_by_itself(&session).await? else {
             return Ok(None);
         };
-        let (record, _) = read_record(&session, &config_name).await?;
+        let (record, _) = self.read_record(&session, &config_name).await?;
         let Some(url) = record.newest_url() else {
             return Ok(None);
         };

@@ -4,6 +4,8 @@
 //! The active node takes the snapshots by its own clock. Credentials are write-only. Retention
 //! deletes only files that the record names, never others in the same folder or bucket.
 
+mod adoption;
+mod branch;
 mod config;
 mod continuous;
 mod load;
@@ -17,6 +19,8 @@ use super::{Backups, Call, Route};
 use crate::logical::{Access, Fields, Name, Schema, bad, data, is_generic_name, keys};
 use crate::physical::feed::CONTINUOUS_PATH;
 use crate::physical::measure::Metric;
+use crate::vault::storage::outside::LAPSED_SCHEDULE;
+pub(super) use crate::vault::storage::outside::SCHEDULES as CONFIGS;
 use crate::vault::storage::{Batch, Session, malformed};
 use crate::vault::{Method, Response, Result, VaultError};
 use config::Config;
@@ -26,7 +30,6 @@ pub use continuous::{Point, Rebuilt, rebuild_snapshot};
 use load::loads_by_itself;
 use record::Record;
 
-pub(super) const CONFIGS: &str = "core/raft/snapshot-auto/config/";
 const RECORDS: &str = "core/raft/snapshot-auto/record/";
 /// The active node checks every schedule each second.
 const CONFIGS_MAX: usize = 100;
@@ -80,6 +83,16 @@ pub(crate) fn routes() -> Vec<Route> {
             )
             .returns(AUTO_SNAPSHOT_STATUS)
             .run(status),
+        Route::new("storage/raft/snapshot-auto/adopt/{name}")
+            .access(Access::Sudo)
+            .name(NAME)
+            .write(
+                "raft-adopt-auto-snapshots",
+                "Put older files at the destination under a schedule's retention.",
+            )
+            .takes(adoption::REQUEST)
+            .returns(adoption::RESPONSE)
+            .run(adoption::adopt),
         Route::new("storage/raft/snapshot-auto/snapshot-load/{name}")
             .name(NAME)
             .write(
@@ -95,10 +108,18 @@ pub(crate) fn routes() -> Vec<Route> {
 impl Backups {
     /// The metrics of every schedule whose record is readable.
     pub(crate) async fn auto_snapshot_metrics(&self, session: &Session) -> Vec<Metric> {
-        let mut metrics = Vec::new();
+        let names = session.reader.list(CONFIGS).await.unwrap_or_default();
+        let about = "Snapshot schedules of this cluster.";
+        let count = Metric::gauge(
+            "holdfast.autosnapshots.schedules",
+            about,
+            names.len() as f64,
+        );
+        // A DR secondary cannot have one.
+        let mut metrics = Vec::from_iter(self.storage.serves_clients().then_some(count));
         let continuous = continuous_name(session).await.unwrap_or_default();
-        for name in session.reader.list(CONFIGS).await.unwrap_or_default() {
-            let Ok((record, _)) = read_record(session, &name).await else {
+        for name in names {
+            let Ok((record, _)) = self.read_record(session, &name).await else {
                 continue;
             };
             let errors = Metric::gauge(
@@ -115,8 +136,10 @@ impl Backups {
             });
             let mut all = Vec::from_iter(success.into_iter().chain([errors]));
             if continuous.as_ref() == Some(&name) {
-                let streams = record.streams(&self.cluster(), record.place());
-                all.extend(self.archiving.metrics(streams));
+                all.extend(
+                    self.archiving
+                        .metrics(&name, record.streams(record.place())),
+                );
             }
             metrics.extend(
                 all.into_iter()
@@ -126,8 +149,20 @@ impl Backups {
         metrics
     }
 
+    /// The record as the cluster's present branch sees it.
+    async fn read_record(&self, session: &Session, name: &str) -> Result<(Record, Option<Stored>)> {
+        let path = format!("{RECORDS}{name}");
+        let (stored, mut record) = (session.stored(&path).await?, Record::default());
+        if let Some(stored) = &stored {
+            let json = session.decrypt(&path, stored)?;
+            record = serde_json::from_slice(&json).map_err(|_| malformed(&path))?;
+        }
+        Ok((record.on_branch(&self.branch(session).await?.id), stored))
+    }
+
     async fn configure_schedule(&self, call: &Call) -> Result<Option<Response>> {
         let (session, request, name) = (&call.session, &call.request, call.param("name"));
+        self.storage.permit(session).await?;
         let present = read_config(session, name).await?;
         let fields = Fields::of(request.body.as_ref());
         let config = Config::of(fields, present.as_ref().map(|(config, _)| config))?;
@@ -146,6 +181,7 @@ impl Backups {
         let mut batch = session.batch();
         batch.expect(&path, present.as_ref().map(|(_, stored)| &**stored));
         batch.put(&path, &config.encode());
+        batch.delete(LAPSED_SCHEDULE);
         let is_continuous = fields.boolean("continuous")?.unwrap_or(false);
         if is_continuous {
             self.storage.require_level(4, "continuous archiving")?;
@@ -203,16 +239,6 @@ pub(super) async fn destinations(session: &Session) -> Result<Vec<(String, Strin
     Ok(found)
 }
 
-async fn read_record(session: &Session, name: &str) -> Result<(Record, Option<Stored>)> {
-    let path = format!("{RECORDS}{name}");
-    let Some(stored) = session.stored(&path).await? else {
-        return Ok((Record::default(), None));
-    };
-    let json = session.decrypt(&path, &stored)?;
-    let record = serde_json::from_slice(&json).map_err(|_| malformed(&path))?;
-    Ok((record, Some(stored)))
-}
-
 async fn named(call: &Call) -> Result<Config> {
     Ok(read_config(&call.session, call.param("name"))
         .await?
@@ -235,6 +261,8 @@ async fn read(call: Call) -> Result<Response> {
 async fn delete(call: Call) -> Result<Option<Response>> {
     let mut batch = call.session.batch();
     set_continuous(&call.session, &mut batch, call.param("name"), false).await?;
+    batch.delete(LAPSED_SCHEDULE);
+    call.owner.archiving.inventories.expire();
     for prefix in [CONFIGS, RECORDS] {
         batch.delete(&format!("{prefix}{}", call.param("name")));
     }
@@ -242,15 +270,24 @@ async fn delete(call: Call) -> Result<Option<Response>> {
 }
 
 async fn status(call: Call) -> Result<Response> {
-    let (name, config) = (call.param("name"), named(&call).await?);
-    let (record, _) = read_record(&call.session, name).await?;
-    let mut shown = record.shown(config.interval_seconds);
+    let (name, config, backups) = (call.param("name"), named(&call).await?, &call.owner);
+    let (record, _) = backups.read_record(&call.session, name).await?;
+    let (inventory, keeper) = (backups.inventory(name).await, backups.keeper(&config));
+    let mut shown = record.shown(config.interval_seconds, (&inventory, &keeper));
+    let branch = backups.branch(&call.session).await?;
+    shown.insert("branch".to_owned(), branch.short_id().into());
     if is_continuous(&call).await? {
-        let streams = record.streams(&call.owner.cluster(), record.place());
-        shown.insert(
-            "continuous".to_owned(),
-            call.owner.archiving.status(streams),
-        );
+        let refusal = call
+            .storage
+            .permit(&call.session)
+            .await
+            .err()
+            .map(|it| it.to_string());
+        let continuous =
+            backups
+                .archiving
+                .status(record.streams(record.place()), &inventory, refusal);
+        shown.insert("continuous".to_owned(), continuous);
     }
     shown.extend(
         call.owner
@@ -311,7 +348,10 @@ const AUTO_SNAPSHOT_STATUS: Schema = Schema::new(
      in_progress                 boolean!
      retention_error             string!    Why old snapshots were not removed.
      snapshots                   [object]!  Those that are kept, oldest first.
-     continuous                  object     windows, gaps, lag_seconds and error of the archived changes.
+     missing_snapshots           [object]!  Those that the destination has lost.
+     destination_error           string!    Why the destination could not be checked.
+     branch                      string!    The branch of backups that this cluster writes.
+     continuous                  object     windows, gaps, lag_seconds, error and stream of the archived changes.
      loaded_snapshot_id          string     While one of them is loaded.
      loaded_snapshot_status      string
      loaded_snapshot_expires_at  time

@@ -1,19 +1,22 @@
 //! What became of a schedule's snapshots, and which are kept. Times are the
 //! clock of whoever led, in milliseconds since 1970.
 
+mod files;
+
+use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::continuous::Stream;
+use super::continuous::{Inventory, Stream};
 use crate::clock;
+use crate::depot::Presence;
 use crate::vault::{object, rfc3339};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Record {
-    /// Whose: in a copy of the cluster, restored from an archive, the snapshots
-    /// are still the original's.
+pub(crate) struct Record {
+    /// The id of the branch that wrote the record.
     cluster_id: String,
     /// What all their URLs begin with.
     place: String,
@@ -46,8 +49,8 @@ struct Attempt {
 }
 
 /// One that was begun, and perhaps stored.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Snapshot {
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Snapshot {
     pub(super) name: String,
     /// Whose folder it is in; empty for clouds.
     pub(super) node_id: String,
@@ -56,14 +59,20 @@ pub(super) struct Snapshot {
     /// It was taken early, for a new stream, and does not count against `retain`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_extra: bool,
+    /// It is from before this branch, so retention neither counts nor deletes it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_inherited: bool,
+    /// The destination lacked it when retention last looked, so it does not count against `retain`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_missing: bool,
 }
 
 /// Before the first attempt after a failure; doubled by each further one.
 const RETRY_MS: u64 = 60_000;
+/// Between two snapshots that replace a lost base.
+const LOST_BASE_SECONDS: u64 = 5;
 /// Attempts whose end is not known, at most.
 const UNFINISHED_MAX: usize = 16;
-/// Further extra snapshots count against `retain`.
-const EXTRA_MAX: usize = 8;
 /// Ended streams without a base, which only the node that has their folder can delete.
 const UNUSED_STREAMS_MAX: usize = 64;
 
@@ -89,10 +98,29 @@ impl Record {
         started.saturating_add(wait)
     }
 
+    /// The record as the branch `id` sees it. It inherits the files of an earlier branch of its Raft
+    /// cluster, and forgets those of the cluster whose snapshot it was restored from.
+    pub(super) fn on_branch(mut self, id: &str) -> Self {
+        if self.cluster_id.split('-').next() != id.split('-').next() {
+            self.snapshots.clear();
+            self.streams.clear();
+        } else if self.cluster_id != id {
+            self.snapshots.retain(|it| it.whole);
+            self.snapshots
+                .iter_mut()
+                .for_each(|it| it.is_inherited = true);
+            self.streams
+                .iter_mut()
+                .for_each(|it| it.is_inherited = true);
+        }
+        id.clone_into(&mut self.cluster_id);
+        self
+    }
+
     /// Before anything is written, so that nothing is forgotten. What was kept
-    /// in another place, or by another cluster, is not ours any more.
-    pub(super) fn begin(&mut self, now: u64, cluster_id: &str, place: &str, next: Snapshot) {
-        self.claim(cluster_id, place);
+    /// in another place is not ours any more.
+    pub(super) fn begin(&mut self, now: u64, place: &str, next: Snapshot) {
+        self.claim(place);
         self.begun = Some(now);
         self.snapshots.push(next);
         let unfinished = self
@@ -107,24 +135,20 @@ impl Record {
         }
     }
 
-    fn is_of(&self, cluster_id: &str, place: &str) -> bool {
-        (self.cluster_id.as_str(), self.place.as_str()) == (cluster_id, place)
-    }
-
-    fn claim(&mut self, cluster_id: &str, place: &str) {
-        if !self.is_of(cluster_id, place) {
-            cluster_id.clone_into(&mut self.cluster_id);
+    fn claim(&mut self, place: &str) {
+        if self.place != place {
             place.clone_into(&mut self.place);
             self.snapshots.clear();
             self.streams.clear();
         }
     }
 
-    /// The streams that this cluster wrote to `place`.
-    pub(super) fn streams(&self, cluster_id: &str, place: &str) -> &[Stream] {
-        match self.is_of(cluster_id, place) {
-            true => &self.streams,
-            false => &[],
+    /// The streams in `place`.
+    pub(super) fn streams(&self, place: &str) -> &[Stream] {
+        if self.place == place {
+            &self.streams
+        } else {
+            &[]
         }
     }
 
@@ -136,8 +160,8 @@ impl Record {
         self.streams.iter_mut().find(|it| it.folder == folder)
     }
 
-    pub(super) fn add_stream(&mut self, cluster_id: &str, place: &str, stream: &Stream) {
-        self.claim(cluster_id, place);
+    pub(super) fn add_stream(&mut self, place: &str, stream: &Stream) {
+        self.claim(place);
         let is_unused = |stream: &Stream| stream.bases.is_empty();
         if UNUSED_STREAMS_MAX <= self.streams.iter().filter(|it| is_unused(it)).count()
             && let Some(oldest) = self.streams.iter().position(is_unused)
@@ -147,32 +171,27 @@ impl Record {
         self.streams.push(stream.clone());
     }
 
-    /// When a snapshot is due for the open stream in `folder`, if that has no base.
-    pub(super) fn base_due(&self, folder: &str, now: u64) -> Option<u64> {
+    /// When a snapshot is due for the open stream in `folder`, unless `has_base` holds for it.
+    pub(super) fn base_due(
+        &self,
+        folder: &str,
+        now: u64,
+        has_base: impl Fn(&Stream) -> bool,
+    ) -> Option<u64> {
         let stream = self.streams.last().filter(|it| it.folder == folder)?;
         let started = self.begun.max(self.last.as_ref().map(|last| last.started));
-        let is_needed = stream.is_open() && stream.bases.is_empty();
-        is_needed.then(|| match started {
-            Some(started) if stream.opened / 1000 < started => self.due(RETRY_MS / 1000, now),
-            _ => now,
+        (stream.is_open() && !has_base(stream)).then(|| match started {
+            Some(started) if started <= stream.opened / 1000 => now,
+            _ if self.consecutive_errors == 0 && !stream.bases.is_empty() => {
+                self.due(LOST_BASE_SECONDS, now)
+            }
+            _ => self.due(RETRY_MS / 1000, now),
         })
     }
 
-    /// How many more snapshots `node_id` stores before retention deletes one.
-    pub(super) fn until_retention(&self, retain: usize, node_id: &str) -> usize {
-        let counts = |it: &&Snapshot| it.node_id == node_id && it.whole && !it.is_extra;
-        retain.saturating_sub(self.snapshots.iter().filter(counts).count()) + 1
-    }
-
-    /// Drops the bases beyond `retain`. Unlike snapshots they are not counted for each node, or a
-    /// node that no longer leads would keep all later changes.
-    pub(super) fn trim_bases(&mut self, retain: usize) {
-        let kept: Vec<&Snapshot> = newest(self.snapshots.iter(), retain).collect();
-        for stream in &mut self.streams {
-            stream
-                .bases
-                .retain(|base| kept.iter().any(|it| it.name == base.name));
-        }
+    /// Whether the last attempt seems to lie in the future, so the clock has gone back.
+    pub(super) fn is_ahead_of(&self, now: u64) -> bool {
+        self.last.as_ref().is_some_and(|last| now < last.started)
     }
 
     /// The attempt ended.
@@ -204,15 +223,6 @@ impl Record {
                 self.last = Some(attempt(String::new(), error.clone()));
             }
         }
-    }
-
-    /// Those older than the newest `retain` whole ones in the same place. Every
-    /// node has a folder of its own.
-    pub(super) fn surplus(&self, retain: usize, node_id: &str) -> Vec<Snapshot> {
-        let here = |snapshot: &&Snapshot| snapshot.node_id == node_id;
-        let kept = newest(self.snapshots.iter().filter(here), retain).count();
-        let newest_first = self.snapshots.iter().rev().filter(here);
-        newest_first.skip(kept).cloned().collect()
     }
 
     /// Those that were begun by this node and never got their names.
@@ -251,19 +261,34 @@ impl Record {
     }
 
     /// As the status tells it.
-    pub(super) fn shown(&self, interval_seconds: u64) -> Map<String, Value> {
+    pub(super) fn shown(
+        &self,
+        interval_seconds: u64,
+        (inventory, keeper): (&Inventory, &str),
+    ) -> Map<String, Value> {
         let time = |at: Option<u64>| at.map_or_else(String::new, |at| rfc3339(system_time(at)));
         let (last, good) = (self.last.as_ref(), self.good.as_ref());
         let whole = self.snapshots.iter().filter(|snapshot| snapshot.whole);
-        let snapshots: Vec<Value> = whole
-            .map(|snapshot| {
-                let url = format!("{}{}", self.place, snapshot.name);
-                match snapshot.node_id.as_str() {
-                    "" => json!({"url": url}),
-                    node_id => json!({"url": url, "node_id": node_id}),
-                }
-            })
-            .collect();
+        let is_lost = |it: &Snapshot| inventory.snapshots.get(&it.name) == Some(&Presence::Missing);
+        // Another node's folder may not be this one.
+        let visible = BTreeSet::from_iter(
+            whole
+                .clone()
+                .filter(|it| !is_lost(it))
+                .map(|it| &it.node_id),
+        );
+        let is_here = |it: &Snapshot| it.node_id == keeper || visible.contains(&it.node_id);
+        let (lost, present): (Vec<_>, Vec<_>) = whole.partition(|it| is_lost(it) && is_here(it));
+        let shown = |snapshot: &Snapshot| {
+            let mut shown = json!({"url": format!("{}{}", self.place, snapshot.name)});
+            if !snapshot.node_id.is_empty() {
+                shown["node_id"] = snapshot.node_id.clone().into();
+            }
+            if snapshot.is_inherited {
+                shown["inherited"] = true.into();
+            }
+            shown
+        };
         object(json!({
             "consecutive_errors": self.consecutive_errors(),
             "last_snapshot_start": time(last.map(|last| last.started)),
@@ -275,25 +300,25 @@ impl Record {
             "snapshot_url": good.map_or("", |good| &good.url),
             "in_progress": self.begun.is_some(),
             "retention_error": self.retention_error,
-            "snapshots": snapshots,
+            "snapshots": Vec::from_iter(present.into_iter().map(shown)),
+            "missing_snapshots": Vec::from_iter(lost.into_iter().map(shown)),
+            "destination_error": inventory.error.clone().unwrap_or_default(),
         }))
     }
 }
 
-/// The snapshots that `retain` keeps, newest first.
-fn newest<'a>(
-    snapshots: impl DoubleEndedIterator<Item = &'a Snapshot>,
-    retain: usize,
-) -> impl Iterator<Item = &'a Snapshot> {
-    let (mut counted, mut extra) = (0, 0);
-    snapshots.rev().take_while(move |snapshot| {
-        let is_kept = counted < retain;
-        match snapshot.whole {
-            true if snapshot.is_extra && extra < EXTRA_MAX => extra += 1,
-            whole => counted += usize::from(whole),
-        }
-        is_kept
-    })
+/// When a schedule with `file_prefix` took the snapshot `name`, in microseconds since 1970.
+pub(super) fn snapshot_time(name: &str, file_prefix: &str) -> Option<u64> {
+    let digits = name
+        .strip_prefix(file_prefix)?
+        .strip_prefix('-')?
+        .strip_suffix(".snap")?;
+    let is_time = digits.len() == 19 && digits.bytes().all(|it| it.is_ascii_digit());
+    digits
+        .parse::<u64>()
+        .ok()
+        .filter(|_| is_time)
+        .map(|it| it / 1000)
 }
 
 pub(super) fn milliseconds(time: SystemTime) -> u64 {
@@ -321,13 +346,12 @@ mod tests {
         Snapshot {
             name: name.into(),
             node_id: node_id.into(),
-            whole: false,
-            is_extra: false,
+            ..Snapshot::default()
         }
     }
 
     fn taken(record: &mut Record, name: &str, node_id: &str, outcome: Result<(), String>) {
-        record.begin(NOW, "c", "s3://", snapshot(name, node_id));
+        record.begin(NOW, "s3://", snapshot(name, node_id));
         record.end(NOW + 5, name, &outcome);
     }
 
@@ -362,7 +386,7 @@ mod tests {
     fn an_attempt_whose_leader_was_lost_is_made_again_soon() {
         let mut record = Record::default();
         taken(&mut record, "a", "", Ok(()));
-        record.begin(NOW + 1000, "c", "s3://", snapshot("b", ""));
+        record.begin(NOW + 1000, "s3://", snapshot("b", ""));
         assert_eq!(record.due(HOUR, NOW + 2000), NOW + 61_000);
     }
 
@@ -380,7 +404,7 @@ mod tests {
     fn only_so_many_extra_snapshots_are_exempt_from_retention() {
         let mut record = Record::default();
         taken(&mut record, "scheduled", "", Ok(()));
-        for number in 0..=EXTRA_MAX {
+        for number in 0..=files::EXTRA_MAX {
             assert!(record.surplus(1, "").is_empty());
             taken(&mut record, &number.to_string(), "", Ok(()));
             record.snapshots.last_mut().unwrap().is_extra = true;
@@ -409,7 +433,7 @@ mod tests {
         let mut record = Record::default();
         taken(&mut record, "whole", "", Ok(()));
         for number in 0..100 {
-            record.begin(NOW, "c", "s3://", snapshot(&number.to_string(), ""));
+            record.begin(NOW, "s3://", snapshot(&number.to_string(), ""));
         }
         assert_eq!(record.snapshots.len(), 1 + UNFINISHED_MAX);
         assert!(record.snapshots[0].whole);
@@ -419,7 +443,7 @@ mod tests {
     fn what_is_in_another_place_is_forgotten() {
         let mut record = Record::default();
         taken(&mut record, "a", "", Ok(()));
-        record.begin(NOW, "c", "file:///x/", snapshot("b", ""));
+        record.begin(NOW, "file:///x/", snapshot("b", ""));
         assert_eq!(names(&record.snapshots), ["b"]);
     }
 
@@ -430,10 +454,51 @@ mod tests {
         let mut record = Record::default();
         taken(&mut record, "a", "", Ok(()));
         taken(&mut record, "b", "", Ok(()));
-        record.begin(NOW, "copy", "s3://", snapshot("x", ""));
+        record = record.on_branch("copy");
+        record.begin(NOW, "s3://", snapshot("x", ""));
         record.end(NOW, "x", &Ok(()));
         assert_eq!(names(&record.surplus(1, "")), [""; 0]);
         assert_eq!(names(&record.snapshots), ["x"]);
+    }
+
+    #[test]
+    fn branch_deletes_only_what_it_wrote_until_it_adopts() {
+        let mut record = Record::default().on_branch("c");
+        taken(&mut record, "s-1", "", Ok(()));
+        record = record.on_branch("c-1");
+        taken(&mut record, "s-3", "", Ok(()));
+        taken(&mut record, "s-4", "", Ok(()));
+        assert_eq!(names(&record.surplus(1, "")), ["s-3"]);
+        record.adopt(("s3://", ""), &["s-1".into(), "s-2".into()], &[]);
+        assert_eq!(names(&record.surplus(1, "")), ["s-3", "s-2", "s-1"]);
+    }
+
+    #[test]
+    fn retention_follows_the_files() {
+        let mut record = Record::default();
+        for (name, node_id) in [
+            ("a", "n1"),
+            ("b", "n1"),
+            ("c", "n2"),
+            ("d", "n2"),
+            ("e", "n3"),
+        ] {
+            taken(&mut record, name, node_id, Ok(()));
+        }
+        let (here, gone) = (Presence::Readable, Presence::Missing);
+        let found = [
+            ("a", here),
+            ("b", here),
+            ("c", gone),
+            ("d", here),
+            ("e", gone),
+        ];
+        record.follow(
+            ("n2", &found.map(|(name, it)| (name.to_owned(), it)).into()),
+            2,
+        );
+        assert_eq!(names(&record.surplus(2, "n2")), ["a"]);
+        assert_eq!(names(&record.surplus(0, "n3")), ["e"]);
     }
 
     #[test]
@@ -441,7 +506,7 @@ mod tests {
         let mut record = Record::default();
         taken(&mut record, "a", "n1", Ok(()));
         taken(&mut record, "b", "n1", Err("disk full".into()));
-        let shown = record.shown(HOUR);
+        let shown = record.shown(HOUR, (&Inventory::default(), "n1"));
         assert_eq!(shown["last_snapshot_error"], "disk full");
         assert_eq!(shown["last_snapshot_url"], "");
         assert_eq!(shown["snapshot_url"], "s3://a");

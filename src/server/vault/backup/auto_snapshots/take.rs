@@ -7,15 +7,16 @@
 use std::io;
 use std::io::Read;
 use std::pin::pin;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use aws_lc_rs::digest::{Context, SHA256};
 use tokio_util::sync::CancellationToken;
 
 use super::config::Config;
-use super::continuous::{Base, Stream, add_base, continuous_name, microseconds, prune};
+use super::continuous::{Base, Stream, add_base, continuous_name, microseconds, presence, prune};
 use super::record::{Record, Snapshot, milliseconds};
-use super::{CONFIGS, RECORDS, read_config, read_record};
+use super::{CONFIGS, RECORDS, read_config};
 use crate::clock;
 use crate::depot::{Depot, DepotError, Objects, Parcel, Place};
 use crate::snapshot::archive::ArchiveReader;
@@ -23,6 +24,7 @@ use crate::vault::auto_seal::ArchiveSeal;
 use crate::vault::backup::Backups;
 use crate::vault::backup::snapshots::Captured;
 use crate::vault::storage::Committed;
+use crate::vault::storage::outside::BRANCH;
 use crate::vault::{PreparedSnapshot, Result, SnapshotSource, VaultError, internal};
 
 /// How often a running snapshot checks that this node is still active.
@@ -45,16 +47,21 @@ impl Backups {
         if !self.storage.serves_clients() {
             return Ok(None);
         }
+        self.follow_branch().await?;
         let session = self.storage.local_session().await?;
+        if self.storage.permit(&session).await.is_err() {
+            return Ok(None);
+        }
         let now = milliseconds(clock::now());
         let continuous = continuous_name(&session).await?;
-        let mut first: Option<(u64, String)> = None;
+        let (mut first, mut has_inherited): (Option<(u64, String)>, _) = (None, false);
         for name in session.reader.list(CONFIGS).await? {
             // An unreadable schedule does not block the others.
             let Ok(Some((config, _))) = read_config(&session, &name).await else {
                 continue;
             };
-            let (record, _) = read_record(&session, &name).await.unwrap_or_default();
+            let (record, _) = self.read_record(&session, &name).await.unwrap_or_default();
+            has_inherited |= record.has_inherited();
             let mut due = record.due(config.interval_seconds, now);
             if continuous.as_ref() == Some(&name) {
                 // A snapshot from before the archiver has found its stream would be no base.
@@ -63,13 +70,16 @@ impl Backups {
                 let Some(folder) = folder.filter(|_| !self.storage.is_restoring()) else {
                     continue;
                 };
-                let early = folder.and_then(|folder| record.base_due(&folder, now));
+                let early = folder.and_then(|folder| {
+                    record.base_due(&folder, now, |it| self.archiving.has_base(it))
+                });
                 due = due.min(early.unwrap_or(due));
             }
             if due <= now && first.as_ref().is_none_or(|(other, _)| due < *other) {
                 first = Some((due, name));
             }
         }
+        self.has_inherited.store(has_inherited, Ordering::Relaxed);
         Ok(first.map(|(_, name)| name))
     }
 
@@ -98,8 +108,9 @@ impl Backups {
         let Some((config, _)) = read_config(&session, name).await? else {
             return Ok(());
         };
+        self.storage.permit(&session).await?;
         let seal = self.seal.archive_seal(&session).await;
-        let (before, _) = read_record(&session, name).await.unwrap_or_default();
+        let (before, _) = self.read_record(&session, name).await.unwrap_or_default();
         drop(session);
         // Taken before the view, so that the stream has every change after it.
         let folder = self.archiving.folder().flatten().unwrap_or_default();
@@ -117,24 +128,29 @@ impl Backups {
                 return failed.await.map(drop);
             }
         };
+        // A snapshot that a wrong clock made due must not push an earlier one out.
+        let interval = Duration::from_secs(config.interval_seconds);
+        let has_stepped =
+            clock::last_step().is_some_and(|at| at.elapsed() < interval) || before.is_ahead_of(now);
         let next = Snapshot {
             name: file.clone(),
             node_id: self.keeper(&config),
-            whole: false,
-            is_extra: now < before.due(config.interval_seconds, now),
+            is_extra: has_stepped || now < before.due(config.interval_seconds, now),
+            ..Snapshot::default()
         };
-        let (cluster_id, place) = (self.cluster(), depot.place());
-        let begun = |record: &mut Record| record.begin(now, &cluster_id, &place, next.clone());
+        let place = depot.place();
+        let begun = |record: &mut Record| record.begin(now, &place, next.clone());
         let Some(record) = self.record(name, begun).await? else {
             return Ok(());
         };
         for left in record.unfinished(&next.node_id) {
             depot.sweep(&left.name).await;
         }
+        let objects = record.own_allowance(&Objects::new(depot), prefix);
         let stored = match seal {
             Ok(seal) => {
                 let source = SnapshotSource::new(captured, seal.clone());
-                store(&depot, source, &file, seal, stop).await
+                store(objects.depot(), source, &file, seal, stop).await
             }
             Err(error) => Err(DepotError::Settings(error.to_string())),
         };
@@ -143,10 +159,19 @@ impl Backups {
             index,
             time: microseconds(started),
             sha256: hex::encode(sha256),
+            earlier: Vec::new(),
         });
-        let streams = record.streams(&cluster_id, &place);
-        let stream = streams.iter().find(|stream| stream.folder == folder);
-        self.end_attempt((name, &config), Objects::new(depot), &file, (base, stream))
+        let streams = record.streams(&place);
+        let stream = streams
+            .iter()
+            .find(|it| it.folder == folder && !it.is_inherited);
+        let base = match (base, stream) {
+            (Ok(base), Some(stream)) => add_base(&objects, (stream, streams), &base)
+                .await
+                .map(|()| base),
+            (base, _) => base,
+        };
+        self.end_attempt((name, &config), &objects, &file, (base, stream))
             .await
     }
 
@@ -154,13 +179,10 @@ impl Backups {
     async fn end_attempt(
         &self,
         (name, config): (&str, &Config),
-        objects: Objects,
+        objects: &Objects,
         file: &str,
-        (mut stored, stream): (Result<Base, DepotError>, Option<&Stream>),
+        (stored, stream): (Result<Base, DepotError>, Option<&Stream>),
     ) -> Result<()> {
-        if let (Ok(base), Some(stream)) = (&stored, stream) {
-            stored = add_base(&objects, stream, base).await.and(stored);
-        }
         match &stored {
             Ok(_) => tracing::info!(
                 name,
@@ -172,9 +194,20 @@ impl Backups {
             Err(error) => tracing::warn!(name, %error, "automated snapshot failed"),
         }
         let outcome = stored.as_ref().map(drop).map_err(ToString::to_string);
+        let is_full = matches!(stored, Err(DepotError::Allowance { .. }));
         let ended = milliseconds(clock::now());
         // The record that a restore carries over must not name what retention deleted meanwhile.
-        let may_retire = stream.is_none() || !self.storage.is_restoring();
+        let may_retire =
+            (stored.is_ok() || is_full) && (stream.is_none() || !self.storage.is_restoring());
+        let (record, _) = self
+            .read_record(&self.storage.session().await?, name)
+            .await?;
+        let names = Vec::from_iter(
+            record
+                .snapshot_names()
+                .filter(|it| may_retire && it != file),
+        );
+        let (keeper, found) = (self.keeper(config), presence(objects, names).await);
         let record = self.record(name, |record| {
             record.end(ended, file, &outcome);
             if let (Ok(base), Some(stream)) = (&stored, stream)
@@ -182,34 +215,58 @@ impl Backups {
             {
                 stream.bases.push(base.clone());
             }
-            if may_retire {
-                record.trim_bases(config.retain);
+            match &found {
+                Ok(found) if may_retire => {
+                    if is_full {
+                        record.end_extras();
+                    }
+                    record.follow((&keeper, found), config.retain);
+                }
+                Ok(_) => {}
+                Err(error) => record.forget(&[], &error.to_string()),
             }
         });
-        match record.await?.filter(|_| may_retire) {
-            Some(record) if outcome.is_ok() => self.retire(name, config, &objects, &record).await,
-            _ => Ok(()),
+        match record.await?.filter(|_| may_retire && found.is_ok()) {
+            Some(record) => self.retire((name, config), objects, &record, is_full).await,
+            None => Ok(()),
         }
     }
 
-    /// Deletes the snapshots beyond the schedule's `retain`, and the changes that need them.
+    /// Deletes the snapshots beyond the schedule's `retain`, and the changes that need them. If the
+    /// folder `is_full`, also what lost leaders left there.
     async fn retire(
         &self,
-        name: &str,
-        config: &Config,
+        (name, config): (&str, &Config),
         objects: &Objects,
         record: &Record,
+        is_full: bool,
     ) -> Result<()> {
         let (keeper, mut outcomes) = (self.keeper(config), Vec::new());
         let session = self.storage.session().await?;
+        self.storage.permit(&session).await?;
         let is_continuous = continuous_name(&session).await?.as_deref() == Some(name);
         drop(session);
+        let streams = record.streams(&objects.place());
+        match self.is_contested(name, objects, streams).await {
+            Ok(false) => {}
+            Ok(true) => return Ok(()),
+            Err(error) => {
+                return self
+                    .record(name, |it| it.forget(&[], &error.to_string()))
+                    .await
+                    .map(drop);
+            }
+        }
         // The changes go first, so that no reader finds a base whose snapshot is gone.
-        for stream in record.streams(&self.cluster(), &objects.place()) {
+        for stream in streams.iter().filter(|it| !it.is_inherited) {
             let pruned = prune(objects, stream, is_continuous && stream.is_open(), &keeper).await;
             outcomes.push(pruned.map(|is_gone| is_gone.then(|| stream.folder.clone())));
         }
-        for snapshot in record.surplus(config.retain, &keeper) {
+        let mut surplus = record.surplus(config.retain, &keeper);
+        if is_full && record.until_retention(1) == 1 {
+            surplus.extend(record.unfinished(&keeper));
+        }
+        for snapshot in surplus {
             let removed = objects.depot().remove(&snapshot.name).await;
             outcomes.push(removed.map(|()| Some(snapshot.name)));
         }
@@ -225,11 +282,6 @@ impl Backups {
         }
         let forgotten = self.record(name, |record| record.forget(&gone, &retention_error));
         forgotten.await.map(drop)
-    }
-
-    /// The Raft cluster's id, which a copy of the cluster does not share.
-    pub(super) fn cluster(&self) -> String {
-        hex::encode(self.backend.cluster_id().unwrap_or_default())
     }
 
     /// The node whose disk holds the snapshots; empty for cloud storage.
@@ -252,12 +304,13 @@ impl Backups {
             let Some(present) = session.stored(&config).await? else {
                 return Ok(None);
             };
-            let (mut record, stored) = read_record(&session, name).await?;
+            let (mut record, stored) = self.read_record(&session, name).await?;
             change(&mut record);
             let path = format!("{RECORDS}{name}");
             let mut batch = session.batch();
             batch.expect(&config, Some(&present));
             batch.expect(&path, stored.as_deref());
+            batch.expect(BRANCH, session.stored(BRANCH).await?.as_deref());
             let json = serde_json::to_vec(&record).expect("plain fields always encode");
             batch.put(&path, &json);
             if self.storage.commit(batch).await? == Committed::Applied {

@@ -4,22 +4,29 @@
 //! A new leader continues from the last batch there. Batches are named by their range of indexes:
 //! one that a deposed leader finishes late only overlaps another, with the same changes.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::format::{self, Batch, Change, Write, batch_name, last_batch, name_before};
+use super::format::{self, Batch, Change, Write, batch_name, last_batch};
+use super::listing::Listing;
 use super::stream::{End, Position, Stream};
+use super::writer::{WRITER, new_mark, put_mark, read_mark};
 use super::{Progress, continuous_name, failed, now, open};
 use crate::codec::decode_command;
 use crate::depot::Objects;
-use crate::physical::feed::{Applied, timestamp_of};
+use crate::physical::feed::{Applied, DR_STATE_PATH, timestamp_of};
 use crate::types::{Command, Operation, StoredValue};
 use crate::vault::backup::Backups;
 use crate::vault::backup::auto_snapshots::config::Config;
-use crate::vault::backup::auto_snapshots::{CONFIGS, read_config, read_record};
+use crate::vault::backup::auto_snapshots::{CONFIGS, read_config};
+use crate::vault::storage::Unsealed;
+use crate::vault::storage::dr::is_in_charge;
 use crate::vault::{Result, blocking, lock};
 
 /// The time between batches, which is about how much the loss of all nodes loses.
 const INTERVAL: Duration = Duration::from_secs(2);
+/// The time between checks of the writer's mark on an idle cluster.
+const MARK_INTERVAL: Duration = Duration::from_secs(10);
 /// A batch ends with the transaction that takes it past this size.
 const BATCH_BYTES: usize = 4 << 20;
 /// How far the clock may go back within a stream, in microseconds.
@@ -30,6 +37,8 @@ const NOT_TIMED: &str = "continuous archiving was off, or an older version was t
 const NOT_IN_MEMORY: &str = "the active node no longer had the next changes, after an outage of \
                              the destination, a restart, or a time without continuous=true";
 const DIVERGED: &str = "the cluster lost changes that are archived, as after a forced recovery";
+const BRANCHED: &str = "the cluster began a new branch, because it is a copy or has one";
+const NOT_IN_CHARGE: &str = "the cluster was a DR secondary, or another had taken over from it";
 const CLOCK_WENT_BACK: &str = "the leader's clock went back";
 const RENAMED: &str = "file_prefix was changed";
 const NOT_FOUND: &str = "the active node did not find the earlier batches at the destination";
@@ -48,12 +57,16 @@ struct Head {
     stream: Stream,
     position: Position,
     digest: Vec<u8>,
+    /// This leader's mark, unless the destination refused it, and when it was last checked.
+    claim: Option<(Option<String>, Instant)>,
 }
 
 /// One step's view of the cluster.
 struct Round {
     name: String,
     config: Config,
+    objects: Objects,
+    keys: Arc<Unsealed>,
     position: Position,
     digest: Vec<u8>,
     /// The space for the snapshots that are due before retention frees any.
@@ -63,7 +76,8 @@ struct Round {
 impl Backups {
     pub(crate) async fn archive_changes(&self, archiver: &mut Option<Archiver>) -> Result<()> {
         let local = self.storage.local_session().await?;
-        let Some(name) = continuous_name(&local).await? else {
+        let may_archive = self.storage.permit(&local).await.is_ok();
+        let Some(name) = continuous_name(&local).await?.filter(|_| may_archive) else {
             *archiver = None;
             self.archiving.clear();
             return Ok(());
@@ -73,10 +87,13 @@ impl Backups {
             return Ok(());
         }
         // The lag grows while the first round waits for the destination, too.
-        lock(&self.archiving.progress).get_or_insert_with(|| Progress {
+        let first = || Progress {
             caught_up: now(),
             ..Progress::default()
-        });
+        };
+        lock(&self.archiving.progress)
+            .get_or_insert_with(first)
+            .round_begun = Some(Instant::now());
         let path = format!("{CONFIGS}{name}");
         let config = local.stored(&path).await?;
         drop(local);
@@ -100,10 +117,11 @@ impl Backups {
         let before = progress.as_ref().map_or_else(now, |it| it.caught_up);
         *progress = self.storage.serves_clients().then(|| Progress {
             head: head.map(|head| (head.stream.folder.clone(), head.position)),
-            caught_up: (head.filter(|head| !head.stream.bases.is_empty()))
+            caught_up: (head.filter(|head| self.archiving.has_base(&head.stream)))
                 .map_or(before, |head| head.position.time),
             error: error.unwrap_or_default(),
             has_attempted: true,
+            round_begun: None,
         });
         outcome
     }
@@ -118,8 +136,10 @@ impl Backups {
     }
 
     async fn archive_round(&self, slot: &mut Option<Archiver>) -> Result<()> {
+        self.follow_branch().await?;
         // The time comes first: the view then holds every write acknowledged before it.
         let (time, session) = (now(), self.storage.session().await?);
+        self.storage.permit(&session).await?;
         let name = continuous_name(&session).await?.unwrap_or_default();
         let Some((config, stored)) = read_config(&session, &name).await? else {
             *slot = None;
@@ -134,19 +154,20 @@ impl Backups {
                 last_attempt: None,
             }),
         };
-        let (record, _) = read_record(&session, &name).await?;
+        let (record, _) = self.read_record(&session, &name).await?;
         let index = session.reader.applied_index();
         let snapshot_bytes = session.reader.state_bytes().unwrap_or(0) / 8 * 9;
-        let snapshots = record.until_retention(config.retain, &self.keeper(&config));
         let round = Round {
-            headroom: snapshot_bytes.saturating_mul(snapshots as u64),
+            headroom: snapshot_bytes.saturating_mul(record.until_retention(config.retain) as u64),
+            objects: record.own_allowance(&archiver.objects, &config.destination.file_prefix),
+            keys: Arc::clone(&session.unsealed),
             name,
             config,
             position: Position { index, time },
             digest: digest_bytes(session.reader.digest().unwrap_or_default()),
         };
         drop(session);
-        let streams = record.streams(&self.cluster(), &archiver.objects.place());
+        let streams = record.streams(&round.objects.place());
         let stream = streams.last().filter(|stream| stream.is_open());
         let folder = stream.map(|stream| &stream.folder);
         archiver
@@ -162,7 +183,7 @@ impl Backups {
             archiver.head = None;
             self.close_stream(&round.name, stream, end).await?;
         }
-        archiver.head = Some(self.open_stream(&archiver.objects, &round).await?);
+        archiver.head = Some(self.open_stream(&round).await?);
         Ok(())
     }
 
@@ -175,55 +196,72 @@ impl Backups {
     ) -> Result<Option<End>> {
         let head = match &mut archiver.head {
             Some(head) => head,
-            none => match resume(&archiver.objects, stream).await? {
+            none => match resume(&round.objects, stream).await? {
                 Ok(head) => none.insert(head),
                 Err(end) => return Ok(Some(end)),
             },
         };
-        head.stream.bases.clone_from(&stream.bases);
-        // A deposed leader would see its successor's batches too, but cannot record an end.
-        if round.position.index < head.position.index {
-            let applied = self.storage.session().await?.reader.applied_index();
-            return Ok((applied < head.position.index).then(|| head.end(DIVERGED)));
-        }
-        if round.position.time.saturating_add(CLOCK_SKEW_MAX) < head.position.time {
-            return Ok(Some(head.end(CLOCK_WENT_BACK)));
+        head.stream.clone_from(stream);
+        if stream.is_inherited {
+            return Ok(Some(head.end(BRANCHED)));
         }
         let (base, last) = (head.position.index, round.position.index);
-        let Some(applied) = self.backend.applied_after(base, last) else {
+        // A deposed leader would see its successor's batches too, but cannot record an end.
+        if last < base && base <= self.storage.session().await?.reader.applied_index() {
+            return Ok(None);
+        }
+        let applied = self.backend.applied_after(base, last);
+        let previous = applied.as_ref().map(|applied| {
+            (applied.first()).map_or_else(
+                || round.digest.clone(),
+                |it| digest_bytes(it.previous_digest),
+            )
+        });
+        if last < base || previous.is_some_and(|digest| digest != head.digest) {
+            self.branch_off("its stream has changes that its log lacks")
+                .await?;
+            return Ok(Some(head.end(DIVERGED)));
+        } else if !self.holds_stream(head, round).await? {
+            return Ok(Some(head.end(BRANCHED)));
+        } else if round.position.time.saturating_add(CLOCK_SKEW_MAX) < head.position.time {
+            return Ok(Some(head.end(CLOCK_WENT_BACK)));
+        }
+        let Some(applied) = applied else {
             return Ok(Some(head.end(NOT_IN_MEMORY)));
         };
-        let previous = applied.first().map(|it| digest_bytes(it.previous_digest));
-        if head.digest != *previous.as_ref().unwrap_or(&round.digest) {
-            return Ok(Some(head.end(DIVERGED)));
-        }
         if base == last {
             head.position = round.position;
             return Ok(None);
         }
         archiver.last_attempt = Some(Instant::now());
-        let mut rest = applied.into_iter();
-        loop {
-            let (from, to) = ((head.position, head.digest.clone()), round.position);
-            let stream = stream.clone();
-            let cutting = move || {
-                let (after, (mut batch, stop)) = (from.0.index, cut(&mut rest, from, to));
-                let name = batch_name(after, batch.last);
-                let bytes = format::encode(&stream, &name, &batch);
-                batch.changes.clear();
-                Ok((rest, batch, stop, name, bytes))
-            };
-            let (left, batch, stop, name, bytes) = blocking(cutting).await?;
-            let path = (head.stream.folder.as_str(), name.as_str());
-            let stored = archiver.objects.put(path, bytes, round.headroom).await;
-            stored.map_err(failed)?;
-            (rest, head.position, head.digest) = (left, batch.end(), batch.digest);
-            match stop {
-                Stop::Full => {}
-                Stop::Done => return Ok(None),
-                Stop::Broken(reason) => return Ok(Some(head.end(reason))),
-            }
+        append(head, applied, round).await
+    }
+
+    /// Checks the writer's mark, and stores this leader's if it is not there.
+    async fn holds_stream(&self, head: &mut Head, round: &Round) -> Result<bool> {
+        let is_idle = head.position.index == round.position.index;
+        let claim = head.claim.as_ref();
+        if claim.is_some_and(|(_, checked)| is_idle && checked.elapsed() < MARK_INTERVAL) {
+            return Ok(true);
         }
+        let (name, place) = (&round.name, (&round.objects, &head.stream));
+        let found = read_mark(place.0, place.1).await?;
+        let is_own = claim.is_some_and(|(mark, _)| *mark == found);
+        if !is_own && self.yields_to(name, place, found.as_ref()).await? {
+            return Ok(false);
+        }
+        let mark = match claim {
+            Some((mark, _)) if is_own || mark.is_none() => mark.clone(),
+            claim => {
+                // The destination has lost the mark, so it may have lost more.
+                if claim.is_some() {
+                    self.archiving.inventories.expire();
+                }
+                self.claim(name, place.0, place.1).await?
+            }
+        };
+        head.claim = Some((mark, Instant::now()));
+        Ok(true)
     }
 
     async fn close_stream(&self, name: &str, stream: &Stream, end: End) -> Result<()> {
@@ -243,11 +281,19 @@ impl Backups {
     }
 
     /// Begins a stream with an empty batch, so that the next leader finds its position.
-    async fn open_stream(&self, objects: &Objects, round: &Round) -> Result<Head> {
-        let (Position { index, time }, prefix) = (round.position, &round.config.destination);
-        let stream = Stream::new(&prefix.file_prefix, self.keeper(&round.config), time);
+    async fn open_stream(&self, round: &Round) -> Result<Head> {
+        let (Position { index, time }, objects) = (round.position, &round.objects);
+        let branch = self.branch(&self.storage.session().await?).await?;
+        let name = (&*round.config.destination.file_prefix, branch.short_id());
+        let (mut stream, mark) = (
+            Stream::new(name, self.keeper(&round.config), round.position),
+            new_mark(),
+        );
+        stream.writers.push(mark.clone());
         // Without permission to list, nobody could read the stream.
-        objects.list(&stream.folder, "").await.map_err(failed)?;
+        Listing::read(objects, &stream.folder, 0)
+            .await
+            .map_err(failed)?;
         let batch = Batch {
             last: index,
             until: time,
@@ -262,20 +308,50 @@ impl Backups {
         let opening = async {
             let stored = objects.put(path, bytes, round.headroom).await;
             stored.map_err(failed)?;
-            let (cluster, place) = (self.cluster(), objects.place());
-            self.record(&round.name, |it| it.add_stream(&cluster, &place, &stream))
-                .await
+            let (is_marked, place) = (put_mark(objects, &stream, &mark).await, objects.place());
+            let recorded = self.record(&round.name, |it| it.add_stream(&place, &stream));
+            recorded.await.map(|_| is_marked)
         };
-        if let Err(error) = opening.await {
-            let _ = objects.remove(path).await;
-            objects.remove_folder(&stream.folder).await;
-            return Err(error);
+        match opening.await {
+            Ok(is_marked) => Ok(Head {
+                position: round.position,
+                digest: batch.digest,
+                claim: Some((is_marked.then_some(mark), Instant::now())),
+                stream,
+            }),
+            Err(error) => {
+                let _ = objects.remove(path).await;
+                let _ = objects.remove((&stream.folder, WRITER)).await;
+                objects.remove_folder(&stream.folder).await;
+                Err(error)
+            }
         }
-        Ok(Head {
-            position: round.position,
-            digest: batch.digest,
-            stream,
-        })
+    }
+}
+
+/// Stores `applied` in batches. Returns the stream's end if it cannot continue.
+async fn append(head: &mut Head, applied: Vec<Applied>, round: &Round) -> Result<Option<End>> {
+    let mut rest = applied.into_iter();
+    loop {
+        let (from, to) = ((head.position, head.digest.clone()), round.position);
+        let (stream, keys) = (head.stream.clone(), Arc::clone(&round.keys));
+        let cutting = move || {
+            let (after, (mut batch, stop)) = (from.0.index, cut(&mut rest, from, to, &keys));
+            let name = batch_name(after, batch.last);
+            let bytes = format::encode(&stream, &name, &batch);
+            batch.changes.clear();
+            Ok((rest, batch, stop, name, bytes))
+        };
+        let (left, batch, stop, name, bytes) = blocking(cutting).await?;
+        let path = (head.stream.folder.as_str(), name.as_str());
+        let stored = round.objects.put(path, bytes, round.headroom).await;
+        stored.map_err(failed)?;
+        (rest, head.position, head.digest) = (left, batch.end(), batch.digest);
+        match stop {
+            Stop::Full => {}
+            Stop::Done => return Ok(None),
+            Stop::Broken(reason) => return Ok(Some(head.end(reason))),
+        }
     }
 }
 
@@ -294,8 +370,8 @@ async fn resume(objects: &Objects, stream: &Stream) -> Result<Result<Head, End>>
     let (mut batch, mut flaw) = (None, None);
     for from in [base.unwrap_or_default().index, 0] {
         if batch.is_none() {
-            let names = objects.list(&stream.folder, &name_before(from)).await;
-            (batch, flaw) = last_batch(objects, stream, &names.map_err(failed)?).await?;
+            let listing = Listing::read(objects, &stream.folder, from).await;
+            (batch, flaw) = last_batch(objects, stream, &listing.map_err(failed)?).await?;
         }
     }
     Ok(match (batch, flaw) {
@@ -303,6 +379,7 @@ async fn resume(objects: &Objects, stream: &Stream) -> Result<Result<Head, End>>
             stream: stream.clone(),
             position: batch.end(),
             digest: batch.digest,
+            claim: None,
         }),
         (batch, flaw) => Err(End {
             position: batch.map(|it| it.end()).or(base).unwrap_or_default(),
@@ -325,6 +402,7 @@ fn cut(
     applied: &mut impl Iterator<Item = Applied>,
     (from, digest): (Position, Vec<u8>),
     to: Position,
+    keys: &Unsealed,
 ) -> (Batch, Stop) {
     let mut batch = Batch {
         last: from.index,
@@ -345,6 +423,14 @@ fn cut(
         let Some(time) = timestamp_of(&transaction) else {
             return (batch, Stop::Broken(NOT_TIMED));
         };
+        // From then on another cluster acknowledges the writes, and they arrive here later or never.
+        let gives_up_charge = |operation: &Operation| {
+            matches!(operation, Operation::Put { key, value } if key == DR_STATE_PATH
+                && !keys.barrier.decrypt(key, value).is_ok_and(|state| is_in_charge(&state)))
+        };
+        if transaction.operations.iter().any(gives_up_charge) {
+            return (batch, Stop::Broken(NOT_IN_CHARGE));
+        }
         let write = |operation| match operation {
             Operation::Put { key, value } => Write {
                 key,

@@ -3,6 +3,7 @@
 //! ```text
 //! <last>-<after>.batch   the changes after index `after`, up to and including `last`
 //! <index>.base           names the snapshot at that index
+//! writer                 the random mark of the leader that writes the stream, as plain text
 //!
 //! "HFCHNG01" | protobuf `File` | SHA-256 of both (32) | HMAC-SHA256 of that hash (32)
 //! ```
@@ -15,6 +16,7 @@ use aws_lc_rs::hmac;
 use prost::Message;
 
 use super::failed;
+use super::listing::Listing;
 use super::stream::{Position, Stream, StreamKey};
 use crate::depot::Objects;
 use crate::physical::feed::FEED_BYTES_MAX;
@@ -99,6 +101,11 @@ pub(super) fn base_name(index: u64) -> String {
     format!("{index:020}.base")
 }
 
+pub(super) fn base_index(name: &str) -> Option<u64> {
+    let index = name.strip_suffix(".base")?.parse().ok()?;
+    (base_name(index) == name).then_some(index)
+}
+
 /// Sorts directly before the files that reach `index`.
 pub(super) fn name_before(index: u64) -> String {
     format!("{index:020}")
@@ -170,15 +177,15 @@ pub(super) async fn fetch<M: Message + Default + 'static>(
     .await
 }
 
-/// The last valid batch among the sorted `names`, and the flaw of the one after it, if any.
+/// The last valid batch of `listing`, and the flaw of the one after it, if any.
 pub(super) async fn last_batch(
     objects: &Objects,
     stream: &Stream,
-    names: &[String],
+    listing: &Listing,
 ) -> Result<(Option<Batch>, Option<String>)> {
     let mut flaw = None;
-    for name in names.iter().rev().filter(|it| batch_range(it).is_some()) {
-        match fetch(objects, stream, name.clone()).await? {
+    for name in Vec::from_iter(listing.last_batches()) {
+        match fetch(objects, stream, name).await? {
             Ok(batch) => return Ok((Some(batch), flaw)),
             Err(found) => flaw = Some(found),
         }

@@ -6,17 +6,21 @@
 
 mod archiver;
 mod format;
+mod history;
+mod inventory;
+mod listing;
 mod offline;
 mod rebuild;
 mod retention;
 mod status;
 mod stream;
+mod writer;
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
 
 use super::config::Config;
-use super::{CONFIGS, RECORDS, read_config, read_record};
+use super::{CONFIGS, RECORDS, read_config};
 use crate::barrier::Barrier;
 use crate::clock;
 use crate::depot::{Depot, DepotError, Objects};
@@ -26,6 +30,9 @@ use crate::vault::backup::Backups;
 use crate::vault::backup::snapshots::Captured;
 use crate::vault::storage::Session;
 use crate::vault::{Result, VaultError, lock};
+pub(super) use history::foreign_stream;
+use inventory::Inventories;
+pub(super) use inventory::{Inventory, presence};
 pub use offline::{Rebuilt, rebuild_snapshot};
 pub(super) use retention::{add_base, prune};
 pub use stream::Point;
@@ -45,6 +52,7 @@ pub(crate) struct Archiving {
     progress: Mutex<Option<Progress>>,
     /// A rebuild takes disk space and memory, so only one runs.
     rebuild_turn: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) inventories: Inventories,
 }
 
 #[derive(Clone, Default)]
@@ -55,6 +63,8 @@ struct Progress {
     caught_up: u64,
     error: String,
     has_attempted: bool,
+    /// While a round is under way.
+    round_begun: Option<Instant>,
 }
 
 impl Archiving {
@@ -129,8 +139,8 @@ impl Backups {
                 );
             };
             let objects = open(&config)?;
-            let (record, _) = read_record(&session, &name).await?;
-            let streams = record.streams(&self.cluster(), &objects.place());
+            let (record, _) = self.read_record(&session, &name).await?;
+            let streams = record.streams(&objects.place());
             let windows = self.archiving.windows(streams);
             let index = session.reader.applied_index();
             let is_past = point.is_at_or_before(Position { index, time: now });

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
-use super::format::{fetch, last_batch};
-use super::rebuild::rebuild;
-use super::stream::{Base, End, FOLDER_SUFFIX, Point, Stream, Window, outside};
+use super::history::{Folder, History, histories};
+use super::rebuild::{download, replay};
+use super::stream::{FOLDER_SUFFIX, Point, Stream, outside, time_text};
 use super::{failed, open};
 use crate::depot::Objects;
 use crate::logical::{Fields, bad};
@@ -25,7 +25,8 @@ pub struct Rebuilt {
 }
 
 /// The state at `point`, or else the newest one. `fields` are those of the schedule.
-/// `folder` chooses among streams that overlap, such as those of a cluster and its copy.
+/// `folder` chooses among histories, such as those of a cluster and its copy: only that stream
+/// and the earlier ones of its history are used.
 pub async fn rebuild_snapshot(
     mut fields: Map<String, Value>,
     point: Option<Point>,
@@ -36,106 +37,192 @@ pub async fn rebuild_snapshot(
     }
     let config = Config::of(Fields::of(Some(&fields)), None)?;
     let (objects, prefix) = (open(&config)?, &config.destination.file_prefix);
-    let (mut streams, mut flaws) = (Vec::new(), Vec::new());
-    for name in objects.folders().await.map_err(failed)? {
-        if Stream::is_of(&name, prefix) && folder.is_none_or(|it| it == name) {
-            streams.push(read_stream(&objects, name, &mut flaws).await?);
-        }
-    }
-    if streams.is_empty() {
+    let mut folders = objects.top_level(prefix).await.map_err(failed)?;
+    folders.retain(|name| Stream::is_of(name, prefix));
+    if folders.is_empty() || folder.is_some_and(|name| !folders.iter().any(|it| it == name)) {
         return bad(format!(
-            "{} has no folder {prefix}-*{FOLDER_SUFFIX}: check path_prefix and file_prefix, and \
-             that the schedule had continuous=true",
-            objects.place()
+            "{} has no folder {}: check path_prefix and file_prefix, and that the schedule had \
+             continuous=true",
+            objects.place(),
+            folder.map_or_else(|| format!("{prefix}-*{FOLDER_SUFFIX}"), str::to_owned)
         ));
     }
-    let windows: Vec<Window<'_>> = streams.iter().filter_map(|it| it.window(None)).collect();
-    let (window, point) = choose(&windows, point, &flaws)?;
-    let captured = rebuild(&objects, window, point, (&Arc::default(), usize::MAX)).await?;
-    Ok(Rebuilt {
-        index: captured.source.index,
-        source: SnapshotSource::new(captured, ArchiveSeal::None),
-        window: window.to_string(),
-    })
-}
-
-/// Adds the folder and the flaw of each invalid file that it reads to `flaws`.
-async fn read_stream(
-    objects: &Objects,
-    folder: String,
-    flaws: &mut Vec<(String, String)>,
-) -> Result<Stream> {
-    let names = objects.list(&folder, "").await.map_err(failed)?;
-    let mut stream = Stream {
+    let opened = |name: &str| Stream::origin(name, prefix).map_or(0, |it| it.opened);
+    let history = choose(
+        histories(&objects, prefix, folders).await?,
+        point,
         folder,
-        ..Stream::default()
-    };
-    let (batch, flaw) = last_batch(objects, &stream, &names).await?;
-    let mut found = Vec::from_iter(flaw);
-    for name in names.into_iter().filter(|name| name.ends_with(".base")) {
-        match fetch::<Base>(objects, &stream, name.clone()).await? {
-            Ok(base) if base.name.contains('/') => {
-                found.push(format!("{name} names a snapshot outside the destination"));
-            }
-            Ok(base) => stream.bases.push(base),
-            Err(flaw) => found.push(flaw),
+        opened,
+    )?;
+    let mut flaws = Vec::new();
+    for name in candidates(&objects, &history, point, (folder, opened)).await? {
+        if let Some(rebuilt) = from_stream(&objects, name, point, &mut flaws).await? {
+            return Ok(rebuilt);
         }
     }
-    stream.end = Some(End {
-        position: batch.map(|batch| batch.end()).unwrap_or_default(),
-        reason: String::new(),
-    });
-    if found.is_empty() && stream.window(None).is_none() {
-        found.push(format!(
-            "{} lacks its snapshot or its batches",
-            stream.folder
-        ));
-    }
-    flaws.extend(found.into_iter().map(|flaw| (stream.folder.clone(), flaw)));
-    Ok(stream)
+    let streams = described(&objects, &history).await;
+    let windows = Vec::from_iter(streams.iter().filter_map(|it| it.window(None)));
+    let text = match (point, windows.last()) {
+        (Some(point), _) => outside(point, &windows),
+        (None, Some(newest)) => {
+            format!("the newest state is damaged, so choose a point within {newest}")
+        }
+        (None, None) => "there is no recoverable window".to_owned(),
+    };
+    bad(flaws
+        .iter()
+        .fold(text, |text, flaw| format!("{text}; {flaw}")))
 }
 
-fn choose<'a>(
-    windows: &'a [Window<'a>],
+/// The one history that the operator can mean. An idle cluster archives nothing, so a history also
+/// counts for the times after its end.
+fn choose(
+    mut histories: Vec<History>,
     point: Option<Point>,
-    flaws: &[(String, String)],
-) -> Result<(&'a Window<'a>, Point)> {
-    let with_flaws = |text: String, from: &str| {
-        let flaws = flaws.iter().filter(|(folder, _)| from <= folder.as_str());
-        flaws.fold(text, |text, (_, flaw)| format!("{text}; {flaw}"))
+    folder: Option<&str>,
+    opened: impl Fn(&str) -> u64,
+) -> Result<History> {
+    let has_begun = |history: &History| match point {
+        Some(Point::Time(time)) => history.iter().any(|name| opened(name) <= time),
+        _ => true,
     };
-    let newest = windows.iter().max_by_key(|window| window.end.time);
-    let (candidates, point): (Vec<_>, _) = match (point, newest) {
-        (Some(point), _) => (
-            windows.iter().filter(|it| it.contains(point)).collect(),
-            point,
-        ),
-        (None, None) => return bad(with_flaws("there is no recoverable window".to_owned(), "")),
+    if let Some(folder) = folder {
+        for history in &mut histories {
+            history.truncate(
+                history
+                    .iter()
+                    .position(|it| it == folder)
+                    .map_or(0, |at| at + 1),
+            );
+        }
+        histories.retain(|it| !it.is_empty());
+    } else if histories.iter().any(has_begun) {
+        histories.retain(has_begun);
+    }
+    if histories.len() == 1 {
+        return Ok(histories.remove(0));
+    }
+    let shown = histories.iter().rev().filter_map(|history| {
+        let (first, last) = history.first().zip(history.last())?;
+        Some(format!(
+            "-stream={last} has archived since {}",
+            time_text(opened(first))
+        ))
+    });
+    bad(format!(
+        "several clusters have written to this destination, so choose one with -stream: {}",
+        Vec::from_iter(shown).join("; ")
+    ))
+}
+
+/// The streams that may have `point`, in the order to try them.
+async fn candidates<'a>(
+    objects: &Objects,
+    history: &'a History,
+    point: Option<Point>,
+    (chosen, opened): (Option<&str>, impl Fn(&str) -> u64),
+) -> Result<Vec<&'a str>> {
+    let mut names = history.iter().rev().map(String::as_str);
+    let index = match point {
         // Never fall back silently to an older state.
-        (None, Some(newest)) if flaws.iter().any(|(it, _)| newest.stream.folder <= *it) => {
-            let text = format!("the newest state is damaged, so choose a point within {newest}");
-            return bad(with_flaws(text, &newest.stream.folder));
-        }
-        (None, Some(newest)) => {
-            let overlapping = windows.iter().filter(|it| newest.start.time < it.end.time);
-            let others = overlapping.filter(|it| !std::ptr::eq(*it, newest));
-            (
-                others.chain([newest]).collect(),
-                Point::Index(newest.end.index),
-            )
-        }
+        None => return Ok(names.take(1).collect()),
+        // A time that the clock passed twice means the later moment.
+        Some(Point::Time(time)) => return Ok(Vec::from_iter(names.find(|it| opened(it) <= time))),
+        Some(Point::Index(index)) => index,
     };
-    match candidates[..] {
-        [] => bad(with_flaws(outside(point, windows), "")),
-        [window] => Ok((window, point)),
-        _ => {
-            let shown = candidates
-                .iter()
-                .map(|it| format!("{} has {it}", it.stream.folder));
-            bad(format!(
-                "several histories overlap, so choose one with -stream: {}",
-                Vec::from_iter(shown).join("; ")
-            ))
+    let mut found = Vec::new();
+    for name in names {
+        let listing = Folder::open(objects, name).await?.listing;
+        if listing.bases.first().is_some_and(|it| *it <= index)
+            && Some(index) <= listing.last_index()
+        {
+            found.push(name);
         }
     }
+    // Streams can share their last and first index. Otherwise an adopted one has reused indexes.
+    if 1 < found.len() && chosen != Some(found[0]) {
+        return bad(format!(
+            "several streams have index {index}, so choose one with -stream: {}",
+            found.join(", ")
+        ));
+    }
+    found.truncate(1);
+    Ok(found)
+}
+
+/// Reads only the last batch, and the files from the newest usable base on. `None` if the stream
+/// lacks the point, with the reasons in `flaws`.
+async fn from_stream(
+    objects: &Objects,
+    name: &str,
+    point: Option<Point>,
+    flaws: &mut Vec<String>,
+) -> Result<Option<Rebuilt>> {
+    let (mut folder, scratch) = (Folder::open(objects, name).await?, Arc::default());
+    flaws.extend(folder.read_end(objects).await?);
+    if point.is_none() && !flaws.is_empty() {
+        return Ok(None);
+    }
+    for index in folder.listing.bases.clone().into_iter().rev() {
+        match folder.base(objects, index).await {
+            Ok(base) => folder.stream.bases = vec![base],
+            Err(flaw) => {
+                flaws.push(flaw);
+                continue;
+            }
+        }
+        let (window, base) = (folder.stream.window(None), &folder.stream.bases[0]);
+        let wanted = window
+            .as_ref()
+            .map(|it| point.unwrap_or(Point::Index(it.end.index)));
+        let Some((window, point)) = window.zip(wanted).filter(|(it, point)| it.contains(*point))
+        else {
+            match point {
+                Some(point) if point.is_before(base.position()) => continue,
+                None => continue,
+                Some(_) => break,
+            }
+        };
+        match download(objects, base, &scratch).await {
+            Err(error) => flaws.push(error.to_string()),
+            Ok(captured) => {
+                let captured = replay(
+                    objects,
+                    &window,
+                    (base, captured),
+                    point,
+                    (&scratch, usize::MAX),
+                )
+                .await?;
+                return Ok(Some(Rebuilt {
+                    index: captured.source.index,
+                    source: SnapshotSource::new(captured, ArchiveSeal::None),
+                    window: window.to_string(),
+                }));
+            }
+        }
+    }
+    if folder.listing.bases.is_empty() || folder.listing.last_index().is_none() {
+        flaws.push(format!("{name} lacks its snapshot or its batches"));
+    }
+    Ok(None)
+}
+
+/// The streams with their first base and their end, as far as those can be read.
+async fn described(objects: &Objects, history: &History) -> Vec<Stream> {
+    let mut streams = Vec::new();
+    for name in history {
+        if let Ok(mut folder) = Folder::open(objects, name).await
+            && folder.read_end(objects).await.is_ok()
+        {
+            for &index in &folder.listing.bases {
+                if let Ok(base) = folder.base(objects, index).await {
+                    folder.stream.bases.push(base);
+                    break;
+                }
+            }
+            streams.push(folder.stream);
+        }
+    }
+    streams
 }

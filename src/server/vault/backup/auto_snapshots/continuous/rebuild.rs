@@ -22,24 +22,51 @@ use crate::vault::backup::snapshots::{Captured, until_failure};
 use crate::vault::{Result, Scratch, VaultError, blocking};
 
 const DOWNLOADS_MAX: usize = 8;
+/// After one base: four years of batches, in 1 GiB.
+const BATCHES_MAX: usize = 64 << 20;
 
-/// The state at `point`, which `window` contains. `memory_max` limits the changed keys.
+/// The `after` and `last` of a batch.
+type Range = (u64, u64);
+
+/// The state at `point`, from the first base of `window` that can be read. `memory_max` limits the
+/// changed keys.
 pub(super) async fn rebuild(
     objects: &Objects,
     window: &Window<'_>,
     point: Point,
+    limits: (&Arc<Scratch>, usize),
+) -> Result<Captured> {
+    let mut failure = None;
+    for base in window.bases_for(point) {
+        match download(objects, &base, limits.0).await {
+            Ok(captured) => return replay(objects, window, (&base, captured), point, limits).await,
+            Err(error) => drop(failure.get_or_insert(error)),
+        }
+    }
+    failure.map_or_else(|| bad(outside(point, std::slice::from_ref(window))), Err)
+}
+
+/// Applies the changes after `base` to its state, up to `point`.
+pub(super) async fn replay(
+    objects: &Objects,
+    window: &Window<'_>,
+    (base, mut captured): (&Base, Captured),
+    point: Point,
     (scratch, memory_max): (&Arc<Scratch>, usize),
 ) -> Result<Captured> {
-    let Some(base) = window.base_for(point) else {
-        return bad(outside(point, std::slice::from_ref(window)));
-    };
-    let mut captured = download(objects, base, scratch).await?;
     captured.time = Some(base.time);
     let (stream, end) = (window.stream, window.end.index);
-    let names = objects.list(&stream.folder, &name_before(base.index)).await;
-    let (names, hole) = chain(names.map_err(failed)?, base.index, end);
-    let fetches = names.into_iter().map(|name| fetch(objects, stream, name));
-    let mut batches = stream::iter(Vec::from_iter(fetches)).buffered(DOWNLOADS_MAX);
+    let add = move |ranges: &mut Vec<_>, name: &str| {
+        ranges.extend(
+            batch_range(name).filter(|(after, _)| *after < end && ranges.len() < BATCHES_MAX),
+        );
+    };
+    let ranges = objects
+        .scan((&stream.folder, &name_before(base.index)), Vec::new(), add)
+        .await;
+    let (ranges, hole) = chain(ranges.map_err(failed)?, base.index, end);
+    let fetch = |(after, last)| fetch(objects, stream, batch_name(after, last));
+    let mut batches = stream::iter(ranges).map(fetch).buffered(DOWNLOADS_MAX);
     let mut overlay = Overlay::new(scratch, memory_max)?;
     let (mut position, mut digest) = (base.index, None);
     let mut is_reached = point == Point::Index(base.index);
@@ -86,18 +113,18 @@ pub(super) async fn rebuild(
 }
 
 /// The batches that lead from index `from` towards `to`, and the first range that none covers.
-fn chain(names: Vec<String>, from: u64, to: u64) -> (Vec<String>, Option<(u64, u64)>) {
+fn chain(mut ranges: Vec<Range>, from: u64, to: u64) -> (Vec<Range>, Option<Range>) {
+    ranges.sort_unstable_by_key(|&(after, last)| (last, after));
     let (mut chain, mut position, mut next) = (Vec::new(), from, to);
-    for name in names {
-        match batch_range(&name) {
-            Some((_, last)) if last <= position || to <= position => {}
-            Some((after, last)) if after <= position => {
-                (position, next) = (last, to);
-                chain.push(name);
-            }
+    for (after, last) in ranges {
+        if last <= position || to <= position {
+            continue;
+        } else if after <= position {
+            (position, next) = (last, to);
+            chain.push((after, last));
+        } else {
             // A longer batch that overlaps this one may still follow.
-            Some((after, _)) => next = next.min(after),
-            None => {}
+            next = next.min(after);
         }
     }
     (chain, (position < to).then_some((position, next)))
@@ -117,7 +144,11 @@ fn verified(captured: Captured, expected: &[u8]) -> Result<Captured> {
     }
 }
 
-async fn download(objects: &Objects, base: &Base, scratch: &Arc<Scratch>) -> Result<Captured> {
+pub(super) async fn download(
+    objects: &Objects,
+    base: &Base,
+    scratch: &Arc<Scratch>,
+) -> Result<Captured> {
     let (scratch, expected) = (Arc::clone(scratch), base.sha256.clone());
     let keep = move |input: &mut dyn Read| {
         let file = Arc::new(scratch.keep(input).map_err(|error| error.to_string())?);
@@ -184,11 +215,7 @@ mod tests {
     #[test]
     fn chain_passes_overlaps_and_stops_at_a_hole() {
         let check = |ranges: &[(u64, u64)], expected: &[(u64, u64)], hole| {
-            let mut names: Vec<String> = ranges.iter().map(|&(a, b)| batch_name(a, b)).collect();
-            names.extend(["notes.txt".to_owned(), batch_name(4, 9) + ".partial"]);
-            names.sort();
-            let (chain, found) = chain(names, 4, 12);
-            let chain: Vec<_> = chain.iter().filter_map(|it| batch_range(it)).collect();
+            let (chain, found) = chain(ranges.to_vec(), 4, 12);
             assert_eq!((&chain[..], found), (expected, hole));
         };
         check(

@@ -2,20 +2,38 @@
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
-use super::format::{self, base_name, batch_range, name_before};
+use super::format::{self, base_name, name_before};
+use super::listing::Listing;
 use super::stream::{Base, Stream};
+use super::writer::WRITER;
 use crate::depot::{DepotError, Objects};
 
 const DELETIONS_MAX: usize = 16;
+/// Names that one listing collects.
+const NAMES_MAX: usize = 1 << 20;
 
-/// Names the snapshot in the stream's folder, for a reader that has only the destination.
+/// Names the snapshot in the stream's folder, for a reader that has only the destination. `history`
+/// has all streams of the schedule.
 pub(crate) async fn add_base(
     objects: &Objects,
-    stream: &Stream,
+    (stream, history): (&Stream, &[Stream]),
     base: &Base,
 ) -> Result<(), DepotError> {
-    let name = base_name(base.index);
-    let bytes = format::encode(stream, &name, base);
+    let others = history
+        .iter()
+        .filter(|it| !it.is_inherited && it.folder != stream.folder);
+    let (name, earlier) = (
+        base_name(base.index),
+        others.map(|it| it.folder.clone()).collect(),
+    );
+    let bytes = format::encode(
+        stream,
+        &name,
+        &Base {
+            earlier,
+            ..base.clone()
+        },
+    );
     objects.put((&stream.folder, &name), bytes, 0).await
 }
 
@@ -27,27 +45,41 @@ pub(crate) async fn prune(
     in_use: bool,
     node_id: &str,
 ) -> Result<bool, DepotError> {
-    let first = stream.bases.first();
+    let (folder, first) = (&stream.folder, stream.bases.first().map(|base| base.index));
     if first.is_none() && in_use {
         return Ok(false);
     }
-    let mut names = objects.list(&stream.folder, "").await?;
-    // A local folder may be on another node's disk.
-    let is_gone = first.is_none() && (!names.is_empty() || stream.node_id == node_id);
-    if let Some(first) = first {
-        // The last batch says where the stream continues.
-        if let Some(last) = names.iter().rposition(|name| batch_range(name).is_some()) {
-            names.remove(last);
+    let last = Listing::read(objects, folder, first.unwrap_or(0))
+        .await?
+        .last_index();
+    // The last batch says where the stream continues, so one must stay.
+    let end = match first {
+        Some(_) if last.is_none() => return Ok(false),
+        first => name_before(first.unwrap_or(u64::MAX)),
+    };
+    loop {
+        let end = end.clone();
+        let add = move |names: &mut Vec<String>, name: &str| {
+            // Only the files of a stream start with an index.
+            let is_ours = name.bytes().take_while(u8::is_ascii_digit).count() == 20;
+            if is_ours && *name < *end && names.len() < NAMES_MAX {
+                names.push(name.to_owned());
+            }
+        };
+        let names = objects.scan((folder, ""), Vec::new(), add).await?;
+        let is_last = names.len() < NAMES_MAX;
+        let remove = |name: String| async move { objects.remove((folder, &name)).await };
+        let deletions = stream::iter(names).map(remove).buffered(DELETIONS_MAX);
+        deletions.try_collect::<()>().await?;
+        if is_last {
+            break;
         }
-        names.retain(|name| *name < name_before(first.index));
     }
-    // Only the files of a stream start with an index.
-    names.retain(|name| name.bytes().take_while(u8::is_ascii_digit).count() == 20);
-    let remove = |name: String| async move { objects.remove((&stream.folder, &name)).await };
-    let deletions = stream::iter(names).map(remove).buffered(DELETIONS_MAX);
-    deletions.try_collect::<()>().await?;
+    // A local folder may be on another node's disk.
+    let is_gone = first.is_none() && (last.is_some() || stream.node_id == node_id);
     if is_gone {
-        objects.remove_folder(&stream.folder).await;
+        objects.remove((folder, WRITER)).await?;
+        objects.remove_folder(folder).await;
     }
     Ok(is_gone)
 }

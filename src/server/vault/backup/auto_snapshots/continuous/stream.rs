@@ -44,13 +44,27 @@ pub(crate) struct Stream {
     pub(crate) bases: Vec<Base>,
     /// `None` while it is open.
     pub(super) end: Option<End>,
+    /// The marks that this branch's last leaders wrote to the folder, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) writers: Vec<String>,
+    /// It is from before this branch, so the cluster reads it but does not change it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_inherited: bool,
+}
+
+/// What a stream's name says: `<file_prefix>-<opened>-<branch><index>.changes`. Before 0.3.0 it
+/// had eight random digits in place of the last two.
+pub(super) struct Origin<'a> {
+    pub(super) opened: u64,
+    /// The branch, and the log index at which the stream began.
+    pub(super) branch: Option<(&'a str, u64)>,
 }
 
 /// Authenticates a stream's files. It is not a barrier key, because a restore can remove those.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct StreamKey(pub(super) [u8; 32]);
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct End {
     pub(super) position: Position,
     pub(super) reason: String,
@@ -70,13 +84,19 @@ pub(crate) struct Base {
     /// Of the file, in hexadecimal.
     #[prost(string, tag = "4")]
     pub(crate) sha256: String,
+    /// The other folders of the writer's history, adopted ones too. Only the file has them.
+    #[prost(string, repeated, tag = "5")]
+    #[serde(skip)]
+    pub(crate) earlier: Vec<String>,
 }
 
-/// The points that one stream can recover.
+/// The points that one stream, or an unbroken part of it, can recover.
 pub(super) struct Window<'a> {
     pub(super) stream: &'a Stream,
     pub(super) start: Position,
     pub(super) end: Position,
+    /// The stream goes on, but the next batch is missing.
+    pub(super) is_cut_short: bool,
 }
 
 impl Point {
@@ -118,22 +138,43 @@ impl Point {
 }
 
 impl Stream {
-    pub(super) fn new(file_prefix: &str, node_id: String, now: u64) -> Self {
-        let suffix = hex::encode(*random_bytes::<4>());
+    pub(super) fn new(
+        (file_prefix, branch): (&str, &str),
+        node_id: String,
+        start: Position,
+    ) -> Self {
+        let Position { index, time } = start;
         Self {
-            folder: format!("{file_prefix}-{now:016}-{suffix}{FOLDER_SUFFIX}"),
+            folder: format!("{file_prefix}-{time:016}-{branch}{index:016x}{FOLDER_SUFFIX}"),
             key: Some(StreamKey(*random_bytes())),
             node_id,
-            opened: now,
+            opened: time,
             ..Self::default()
         }
     }
 
-    /// Whether a schedule with `file_prefix` could have made `folder`.
-    pub(super) fn is_of(folder: &str, file_prefix: &str) -> bool {
-        let id = (folder.strip_prefix(file_prefix)).and_then(|it| it.strip_suffix(FOLDER_SUFFIX));
+    /// `None` unless a schedule with `file_prefix` could have made `folder`.
+    pub(super) fn origin<'a>(folder: &'a str, file_prefix: &str) -> Option<Origin<'a>> {
+        let id = folder
+            .strip_prefix(file_prefix)?
+            .strip_suffix(FOLDER_SUFFIX)?;
+        let (opened, rest) = id.strip_prefix('-')?.split_once('-')?;
+        let index = |(branch, index)| Some((branch, u64::from_str_radix(index, 16).ok()?));
         // The prefix "a" must not match the streams of "a-b".
-        id.is_some_and(|id| id.starts_with('-') && id.matches('-').count() == 2)
+        (!rest.contains('-')).then_some(Origin {
+            opened: opened.parse().ok()?,
+            branch: rest.split_at_checked(8).and_then(index),
+        })
+    }
+
+    pub(crate) fn is_of(folder: &str, file_prefix: &str) -> bool {
+        Self::origin(folder, file_prefix).is_some()
+    }
+
+    /// The other cluster's mark no longer counts.
+    pub(crate) fn adopt(&mut self) {
+        self.is_inherited = false;
+        self.writers.clear();
     }
 
     pub(crate) fn is_open(&self) -> bool {
@@ -150,6 +191,7 @@ impl Stream {
             stream: self,
             start,
             end,
+            is_cut_short: false,
         })
     }
 }
@@ -168,10 +210,16 @@ impl Window<'_> {
         !point.is_before(self.start) && point.is_at_or_before(self.end)
     }
 
-    /// The newest base that is not after `point`.
-    pub(super) fn base_for(&self, point: Point) -> Option<&Base> {
+    /// The bases that are not after `point`, newest first.
+    pub(super) fn bases_for(&self, point: Point) -> Vec<Base> {
         let fits = |base: &&Base| base.index <= self.end.index && !point.is_before(base.position());
-        self.stream.bases.iter().rev().find(fits)
+        self.stream
+            .bases
+            .iter()
+            .rev()
+            .filter(fits)
+            .cloned()
+            .collect()
     }
 }
 

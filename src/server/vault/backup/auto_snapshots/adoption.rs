@@ -1,0 +1,112 @@
+//! `snapshot-auto/adopt/NAME`: puts the files that a schedule did not write under its retention.
+
+use std::collections::BTreeSet;
+
+use serde_json::json;
+
+use super::config::Config;
+use super::continuous::{Stream, add_base, foreign_stream, open};
+use super::record::{Record, snapshot_time};
+use super::{CONFIGS, named};
+use crate::depot::Objects;
+use crate::logical::{Schema, bad, data};
+use crate::vault::backup::Call;
+use crate::vault::{Response, Result, VaultError, object};
+
+/// Keeps the record within the size of an entry.
+const FILES_MAX: usize = 1000;
+
+pub(super) async fn adopt(call: Call) -> Result<Response> {
+    let (backups, name, config) = (&call.owner, call.param("name"), named(&call).await?);
+    let flag = |name| Ok::<_, VaultError>(call.fields().boolean(name)? == Some(true));
+    let (is_dry_run, is_forced) = (flag("dry_run")?, flag("force")?);
+    call.storage.refuse_on_standby(&call.request)?;
+    call.storage.permit(&call.session).await?;
+    backups.follow_branch().await?;
+    let (objects, keeper) = (open(&config)?, backups.keeper(&config));
+    let (place, prefix) = (objects.place(), &config.destination.file_prefix);
+    let names = unowned(&call, &objects, &config).await?;
+    let (mut snapshots, mut streams, mut newest) = (Vec::new(), Vec::new(), (0, ""));
+    for file in names.iter().take(FILES_MAX) {
+        let time = match snapshot_time(file, prefix) {
+            Some(time) => (snapshots.push(file.clone()), time).1,
+            None => {
+                let (stream, time) = foreign_stream(&objects, file).await?;
+                (streams.push(stream), time).1
+            }
+        };
+        newest = newest.max((time, file));
+    }
+    let session = call.storage.session().await?;
+    if backups.branch(&session).await?.since < newest.0 && !is_forced {
+        return bad(format!(
+            "{place}{} was written after this cluster's branch began, so another cluster may \
+             still use these files: pass force=true only if it is gone",
+            newest.1
+        ));
+    }
+    let change = |record: &mut Record| record.adopt((&place, &keeper), &snapshots, &streams);
+    let (mut record, _) = backups.read_record(&session, name).await?;
+    change(&mut record);
+    if !is_dry_run {
+        call.storage.refuse_during_restore()?;
+        record = backups
+            .record(name, change)
+            .await?
+            .ok_or(VaultError::NotFound)?;
+        tracing::warn!(
+            name,
+            count = names.len().min(FILES_MAX),
+            "a snapshot schedule adopted older files"
+        );
+    }
+    let urls = |names: &[String]| Vec::from_iter(names.iter().map(|it| format!("{place}{it}")));
+    let mut response = data(object(json!({
+        "adopted": urls(&names[..names.len().min(FILES_MAX)]),
+        "expiring": urls(&record.expiring(config.retain, &keeper)),
+    })));
+    if FILES_MAX < names.len() {
+        let text = "there are further files: repeat the request after the next snapshot";
+        response.warnings.push(text.to_owned());
+    }
+    // `snapshot rebuild` learns from the newest base that the histories are one.
+    let history = record.streams(&place);
+    if let Some(stream) = history.last().filter(|it| !is_dry_run && it.is_open())
+        && let Some(base) = stream.bases.last()
+    {
+        let own = record.own_allowance(&objects, prefix);
+        let stored = add_base(&own, (stream, history), base).await;
+        response
+            .warnings
+            .extend(stored.err().map(|it| it.to_string()));
+    }
+    Ok(response)
+}
+
+/// The snapshots and streams with the schedule's prefix that no schedule of this cluster owns.
+async fn unowned(call: &Call, objects: &Objects, config: &Config) -> Result<Vec<String>> {
+    let prefix = &config.destination.file_prefix;
+    let names = objects.top_level(prefix).await;
+    let mut names = names.map_err(|error| VaultError::Internal(error.to_string()))?;
+    // A view from after the listing has the record of every file in it.
+    let (session, mut owned) = (call.storage.session().await?, BTreeSet::new());
+    for schedule in session.reader.list(CONFIGS).await? {
+        let (record, _) = call.owner.read_record(&session, &schedule).await?;
+        owned.extend(record.names(schedule != call.param("name")));
+    }
+    let is_backup =
+        |name: &str| snapshot_time(name, prefix).is_some() || Stream::is_of(name, prefix);
+    names.retain(|name| is_backup(name) && !owned.contains(name));
+    Ok(names)
+}
+
+pub(super) const REQUEST: Schema = Schema::new(
+    "AutoSnapshotAdoption",
+    "dry_run  boolean  Only list the files.
+     force    boolean  Also if another cluster has written there since this one's branch began.",
+);
+pub(super) const RESPONSE: Schema = Schema::new(
+    "AutoSnapshotsAdopted",
+    "adopted   [string]!  The URLs of the snapshots and streams that the schedule takes over.
+     expiring  [string]!  The snapshots that retention deletes after the next one.",
+);

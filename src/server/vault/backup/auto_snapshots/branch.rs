@@ -1,0 +1,187 @@
+//! Decides which files at the destinations are this cluster's to delete.
+//!
+//! A copy of a cluster has the original's records, and so would its retention. A cluster that may
+//! be a copy therefore begins a new *branch*, and leaves alone what was written before it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::CONFIGS;
+use super::continuous::microseconds;
+use crate::clock;
+use crate::vault::backup::Backups;
+use crate::vault::storage::outside::BRANCH;
+use crate::vault::storage::{Committed, Session};
+use crate::vault::{Result, VaultError, internal, random_hex};
+
+/// How long a new leader waits for a majority of the voters to describe their volumes.
+const GOSSIP_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Branch {
+    /// The Raft cluster id in hexadecimal, and after the first branch a random suffix.
+    pub(super) id: String,
+    /// When this branch began, in microseconds since 1970.
+    pub(super) since: u64,
+    /// The volume of each voter; empty if unknown.
+    volumes: BTreeMap<String, String>,
+}
+
+impl Branch {
+    /// As the names of its streams have it.
+    pub(super) fn short_id(&self) -> &str {
+        self.id
+            .get(self.id.len().saturating_sub(8)..)
+            .unwrap_or_default()
+    }
+
+    /// Whether most of the recorded voters are gone or on other volumes. Ordinary changes of the
+    /// membership affect one at a time, and the leader records each.
+    fn is_replaced_by(&self, volumes: &BTreeMap<String, String>) -> bool {
+        let is_lost = |(id, known): &(&String, &String)| {
+            (volumes.get(*id))
+                .is_none_or(|now| !known.is_empty() && !now.is_empty() && now != *known)
+        };
+        self.volumes.len() < 2 * self.volumes.iter().filter(is_lost).count()
+    }
+
+    fn begin_next(&mut self, reason: &str) {
+        let cluster = self.id.split('-').next().unwrap_or_default();
+        (self.id, self.since) = (
+            format!("{cluster}-{}", random_hex()),
+            microseconds(clock::now()),
+        );
+        tracing::warn!("this cluster begins a new branch of backups, because {reason}");
+    }
+}
+
+impl Backups {
+    pub(super) async fn branch(&self, session: &Session) -> Result<Branch> {
+        let id = hex::encode(self.backend.cluster_id().unwrap_or_default());
+        let stored = session.stored(BRANCH).await?;
+        let stored = stored.and_then(|it| serde_json::from_slice::<Branch>(&it).ok());
+        // A storage migration copies the entry into another Raft cluster.
+        Ok(stored
+            .filter(|it| it.id.starts_with(&id))
+            .unwrap_or_else(|| Branch {
+                id,
+                since: microseconds(clock::now()),
+                ..Branch::default()
+            }))
+    }
+
+    /// Records the voters' volumes, and once in each term checks them first. It must succeed before
+    /// the active node changes anything at a destination.
+    pub(crate) async fn follow_branch(&self) -> Result<()> {
+        let mut checked_term = self.branch_term.lock().await;
+        let term = self.backend.leadership().borrow().term;
+        if self.storage.needs_raft_storage().is_err() {
+            return Ok(());
+        }
+        let session = self.storage.local_session().await?;
+        if session.stored(BRANCH).await?.is_none() && session.reader.list(CONFIGS).await?.is_empty()
+        {
+            return Ok(());
+        }
+        let (mut branch, hosts) = (self.branch(&session).await?, self.storage.hosts());
+        let (_, servers) = self.backend.servers();
+        let volume_of = |id: &String| hosts.get(id).map(|it| it.volume.clone());
+        let members = servers.iter().map(|it| {
+            (
+                it.node_id.clone(),
+                volume_of(&it.node_id).unwrap_or_default(),
+            )
+        });
+        let (members, before) = (BTreeMap::from_iter(members), branch.clone());
+        let voters = Vec::from_iter(servers.iter().filter(|it| it.voter).map(|it| &it.node_id));
+        if *checked_term != Some(term) {
+            let heard = voters.iter().filter(|id| hosts.contains_key(**id)).count();
+            let is_waiting = self
+                .storage
+                .active_since()
+                .elapsed()
+                .is_ok_and(|it| it < GOSSIP_TIMEOUT);
+            if 2 * heard <= voters.len() && is_waiting {
+                return Err(VaultError::NoActiveNode);
+            } else if branch.is_replaced_by(&members) {
+                branch.begin_next("most of its voters were copied, moved or dropped at once");
+                branch.volumes.clear();
+            }
+        }
+        let known = |id: &String| {
+            volume_of(id)
+                .or(branch.volumes.get(id).cloned())
+                .unwrap_or_default()
+        };
+        branch.volumes = voters
+            .into_iter()
+            .map(|id| (id.clone(), known(id)))
+            .collect();
+        if branch != before {
+            self.put_branch(&session, &branch).await?;
+        }
+        *checked_term = Some(term);
+        Ok(())
+    }
+
+    /// Begins a branch because of what the destination shows.
+    pub(super) async fn branch_off(&self, reason: &str) -> Result<()> {
+        let (_turn, session) = (self.branch_term.lock().await, self.storage.session().await?);
+        let mut branch = self.branch(&session).await?;
+        branch.begin_next(reason);
+        self.put_branch(&session, &branch).await
+    }
+
+    async fn put_branch(&self, session: &Session, branch: &Branch) -> Result<()> {
+        // A restore carries over the entry that it read when it began.
+        self.storage.refuse_during_restore()?;
+        let mut batch = session.batch();
+        batch.expect(BRANCH, session.stored(BRANCH).await?.as_deref());
+        batch.put_plain(
+            BRANCH,
+            serde_json::to_vec(branch).expect("plain fields always encode"),
+        );
+        batch.begin_removal();
+        match self.storage.commit(batch).await? {
+            Committed::Applied => Ok(()),
+            Committed::Conflict => internal("the branch of backups changed meanwhile"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_loss_of_most_voters_makes_a_copy() {
+        let volumes = |text: &str| {
+            let pairs = text.split(' ').filter_map(|it| it.split_once('='));
+            BTreeMap::from_iter(pairs.map(|(id, volume)| (id.to_owned(), volume.to_owned())))
+        };
+        for (recorded, now, is_copy) in [
+            ("a=1", "a=1", false),
+            ("a=1", "a=2", true),
+            ("a=1 b=2 c=3", "a=1 b=9 c=", false),
+            ("a=1 b=2 c=3", "a=8 b=9 c=", true),
+            ("a=1 b=2 c=3", "a=1", true),
+            ("a=1 b=2 c=3", "a=1 b=2", false),
+            ("a=1 b=2", "b=2", false),
+            ("a=1 b= c=", "a= b=2 c=3", false),
+            ("", "a=1", false),
+        ] {
+            let branch = Branch {
+                volumes: volumes(recorded),
+                ..Branch::default()
+            };
+            assert_eq!(
+                branch.is_replaced_by(&volumes(now)),
+                is_copy,
+                "{recorded} to {now}"
+            );
+        }
+    }
+}

@@ -1,0 +1,257 @@
+//! Compares a schedule's record with its destination, which can lose files at any time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+
+use super::format::{Batch, fetch};
+use super::listing::Listing;
+use super::stream::{Position, Stream, Window};
+use super::{Archiving, continuous_name, failed, open};
+use crate::depot::{DepotError, Objects, Presence};
+use crate::vault::backup::Backups;
+use crate::vault::backup::auto_snapshots::read_config;
+use crate::vault::{Result, lock};
+
+/// Between the checks that nobody asks for.
+const INTERVAL_MIN: Duration = Duration::from_secs(60);
+/// The active node spends at most a tenth of its time on checks.
+const REST_FACTOR: u32 = 10;
+/// A check that is quicker than this is repeated for every request.
+const QUICK: Duration = Duration::from_secs(2);
+/// How long a request waits for its check.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+const REQUESTS_MAX: usize = 16;
+/// Further holes of a stream count as one.
+const HOLES_MAX: usize = 64;
+
+/// What a destination lacked. Files that were written since count as present.
+#[derive(Default)]
+pub(crate) struct Inventory {
+    /// The snapshots that are not readable.
+    pub(crate) snapshots: BTreeMap<String, Presence>,
+    /// By folder: the indexes of the bases that lack their file.
+    bases: BTreeSet<(String, u64)>,
+    /// By folder, in order: where the changes stop, and the last index that is missing.
+    holes: BTreeMap<String, Vec<(Position, u64)>>,
+    /// Why the check failed. Nothing counts as recoverable then.
+    pub(crate) error: Option<String>,
+}
+
+struct Check {
+    begun: Instant,
+    took: Duration,
+    inventory: Arc<Inventory>,
+}
+
+#[derive(Default)]
+pub(crate) struct Inventories {
+    by_schedule: Mutex<BTreeMap<String, Check>>,
+    request_turn: tokio::sync::Mutex<()>,
+}
+
+impl Inventories {
+    /// Makes the next checks due.
+    pub(crate) fn expire(&self) {
+        lock(&self.by_schedule).clear();
+    }
+
+    pub(crate) fn last(&self, name: &str) -> Arc<Inventory> {
+        let checks = lock(&self.by_schedule);
+        checks
+            .get(name)
+            .map(|it| Arc::clone(&it.inventory))
+            .unwrap_or_default()
+    }
+
+    fn satisfies(&self, name: &str, test: impl FnOnce(&Check) -> bool) -> bool {
+        lock(&self.by_schedule).get(name).is_some_and(test)
+    }
+
+    /// Whether the last batches of `stream` follow a readable base without a hole.
+    pub(super) fn has_base(&self, stream: &Stream) -> bool {
+        let is_usable = |check: &Check, base| {
+            let mut holes = check.inventory.holes_of(stream).iter();
+            check.inventory.has(stream, base) && holes.all(|(_, last)| *last <= base.index)
+        };
+        let checks = lock(&self.by_schedule);
+        (stream.bases.iter()).any(|base| checks.values().all(|check| is_usable(check, base)))
+    }
+}
+
+impl Inventory {
+    fn has(&self, stream: &Stream, base: &super::Base) -> bool {
+        !self.snapshots.contains_key(&base.name)
+            && !self.bases.contains(&(stream.folder.clone(), base.index))
+    }
+
+    fn holes_of(&self, stream: &Stream) -> &[(Position, u64)] {
+        self.holes.get(&stream.folder).map_or(&[], Vec::as_slice)
+    }
+
+    /// The parts of `whole` that its files can recover.
+    pub(super) fn parts_of<'a>(&self, whole: &Window<'a>) -> Vec<Window<'a>> {
+        let (stream, mut parts) = (whole.stream, Vec::<Window<'a>>::new());
+        for base in stream
+            .bases
+            .iter()
+            .filter(|it| self.error.is_none() && self.has(stream, it))
+        {
+            let hole = self
+                .holes_of(stream)
+                .iter()
+                .find(|(_, last)| base.index < *last);
+            let (start, end) = (base.position(), hole.map_or(whole.end, |(stop, _)| *stop));
+            let is_new = parts.last().is_none_or(|it| it.end.index < start.index);
+            if is_new && start.index <= end.index && start.time <= end.time {
+                parts.push(Window {
+                    stream,
+                    start,
+                    end,
+                    is_cut_short: hole.is_some(),
+                });
+            }
+        }
+        parts
+    }
+
+    async fn add_stream(&mut self, objects: &Objects, window: &Window<'_>) -> Result<()> {
+        let (stream, from) = (window.stream, window.start.index);
+        let listing = Listing::read(objects, &stream.folder, from)
+            .await
+            .map_err(failed)?;
+        let lost = stream
+            .bases
+            .iter()
+            .filter(|it| !listing.bases.contains(&it.index));
+        self.bases
+            .extend(lost.map(|it| (stream.folder.clone(), it.index)));
+        let mut missing = listing.missing(from, window.end.index);
+        // Only the first hole after each base ends a window.
+        let firsts = stream
+            .bases
+            .iter()
+            .filter_map(|base| missing.iter().find(|it| base.index < it.last));
+        let firsts = BTreeSet::from_iter(firsts.map(|it| it.after));
+        missing.retain(|it| firsts.contains(&it.after));
+        let mut holes = Vec::new();
+        for (number, hole) in missing.into_iter().enumerate() {
+            // A batch that cannot be read ends no window, so its base has none.
+            let batch = match hole.preceding.filter(|_| number < HOLES_MAX) {
+                Some(name) => fetch::<Batch>(objects, stream, name)
+                    .await
+                    .ok()
+                    .and_then(Result::ok),
+                None => None,
+            };
+            holes.push((batch.map(|it| it.end()).unwrap_or_default(), hole.last));
+        }
+        self.holes.insert(stream.folder.clone(), holes);
+        Ok(())
+    }
+}
+
+/// Looks for each of the snapshots `names`.
+pub(crate) async fn presence(
+    objects: &Objects,
+    names: Vec<String>,
+) -> Result<BTreeMap<String, Presence>, DepotError> {
+    let look =
+        |name: String| async move { objects.presence(&name).await.map(|found| (name, found)) };
+    stream::iter(names)
+        .map(look)
+        .buffered(REQUESTS_MAX)
+        .try_collect()
+        .await
+}
+
+impl Archiving {
+    pub(crate) fn has_base(&self, stream: &Stream) -> bool {
+        self.inventories.has_base(stream)
+    }
+}
+
+impl Backups {
+    /// Checks the continuous schedule's destination, if that is due.
+    pub(crate) async fn check_destination(&self) -> Result<()> {
+        let session = self.storage.local_session().await?;
+        let is_recent = |it: &Check| it.begun.elapsed() < INTERVAL_MIN.max(it.took * REST_FACTOR);
+        if let Some(name) = continuous_name(&session).await?
+            && self.archiving.folder().is_some()
+            && !self.archiving.inventories.satisfies(&name, is_recent)
+        {
+            drop(session);
+            self.check(&name).await;
+        }
+        Ok(())
+    }
+
+    /// The state of the destination now, or at the last check if checks are slow.
+    pub(in crate::vault::backup) async fn inventory(&self, name: &str) -> Arc<Inventory> {
+        let (inventories, asked) = (&self.archiving.inventories, Instant::now());
+        let is_recent = |it: &Check| {
+            let is_slow = QUICK < it.took && it.inventory.error.is_none();
+            asked <= it.begun
+                || (is_slow && it.begun.elapsed() < INTERVAL_MIN.max(it.took * REST_FACTOR))
+        };
+        let checking = async {
+            let _turn = inventories.request_turn.lock().await;
+            if !inventories.satisfies(name, is_recent) {
+                self.check(name).await;
+            }
+        };
+        match tokio::time::timeout(WAIT_MAX, checking).await {
+            Ok(()) => inventories.last(name),
+            Err(_) => Arc::new(Inventory {
+                error: Some(format!(
+                    "the check of the destination took over {WAIT_MAX:?}"
+                )),
+                ..Inventory::default()
+            }),
+        }
+    }
+
+    async fn check(&self, name: &str) {
+        let (begun, mut inventory) = (Instant::now(), Inventory::default());
+        if let Err(error) = self.fill(name, &mut inventory).await {
+            inventory = Inventory {
+                error: Some(format!("failed to check the destination: {error}")),
+                ..Inventory::default()
+            };
+        }
+        let check = Check {
+            begun,
+            took: begun.elapsed(),
+            inventory: Arc::new(inventory),
+        };
+        let mut checks = lock(&self.archiving.inventories.by_schedule);
+        if checks.get(name).is_none_or(|it| it.begun < begun) {
+            checks.insert(name.to_owned(), check);
+        }
+    }
+
+    async fn fill(&self, name: &str, inventory: &mut Inventory) -> Result<()> {
+        let session = self.storage.local_session().await?;
+        let Some((config, _)) = read_config(&session, name).await? else {
+            return Ok(());
+        };
+        let (objects, (record, _)) = (open(&config)?, self.read_record(&session, name).await?);
+        drop(session);
+        if record.place() != objects.place() {
+            return Ok(());
+        }
+        // The ends are read before the listing, so the destination must have everything up to them.
+        for window in self.archiving.windows(record.streams(record.place())) {
+            inventory.add_stream(&objects, &window).await?;
+        }
+        inventory.snapshots = presence(&objects, record.stored_names())
+            .await
+            .map_err(failed)?;
+        inventory
+            .snapshots
+            .retain(|_, found| *found != Presence::Readable);
+        Ok(())
+    }
+}

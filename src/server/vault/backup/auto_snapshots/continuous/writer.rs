@@ -1,0 +1,108 @@
+//! Detects a second cluster that writes to a stream, such as an exact copy of this one.
+//!
+//! Each leader commits a random mark, and then stores it in the stream's folder. A mark that the
+//! log lacks is therefore another cluster's.
+
+use super::failed;
+use super::stream::Stream;
+use crate::barrier::random_bytes;
+use crate::depot::Objects;
+use crate::vault::Result;
+use crate::vault::backup::Backups;
+
+pub(super) const WRITER: &str = "writer";
+const MARK_BYTES_MAX: u64 = 64;
+/// A deposed leader's mark can arrive after those of its successors.
+const MARKS_MAX: usize = 16;
+
+pub(super) fn new_mark() -> String {
+    hex::encode(*random_bytes::<8>())
+}
+
+/// Returns whether it is stored. Archiving goes on without it in a bucket that forbids overwriting.
+pub(super) async fn put_mark(objects: &Objects, stream: &Stream, mark: &str) -> bool {
+    let stored = objects.put((&stream.folder, WRITER), mark.into(), 0).await;
+    stored.is_ok()
+}
+
+pub(super) async fn read_mark(objects: &Objects, stream: &Stream) -> Result<Option<String>> {
+    let found = objects.find((&stream.folder, WRITER), MARK_BYTES_MAX).await;
+    Ok(found
+        .map_err(failed)?
+        .map(|it| String::from_utf8_lossy(&it).into_owned()))
+}
+
+impl Backups {
+    /// Commits and stores a new mark. `None` if the destination did not take it.
+    pub(super) async fn claim(
+        &self,
+        name: &str,
+        objects: &Objects,
+        stream: &Stream,
+    ) -> Result<Option<String>> {
+        let mark = new_mark();
+        let claiming = self.record(name, |record| {
+            if let Some(stream) = record.stream_mut(&stream.folder) {
+                stream.writers.push(mark.clone());
+                stream
+                    .writers
+                    .drain(..stream.writers.len().saturating_sub(MARKS_MAX));
+            }
+        });
+        claiming.await?;
+        Ok(put_mark(objects, stream, &mark).await.then_some(mark))
+    }
+
+    /// Begins a branch if `found`, the stream's stored mark, is another cluster's.
+    pub(super) async fn yields_to(
+        &self,
+        name: &str,
+        (objects, stream): (&Objects, &Stream),
+        found: Option<&String>,
+    ) -> Result<bool> {
+        // An older version keeps no marks, and drops them from the record.
+        let is_foreign = |stream: &Stream| {
+            !stream.writers.is_empty() && found.is_some_and(|it| !stream.writers.contains(it))
+        };
+        if !is_foreign(stream) {
+            return Ok(false);
+        }
+        // A mark is committed before it is stored, so a later view has every one of this cluster's.
+        let (mut record, _) = self
+            .read_record(&self.storage.session().await?, name)
+            .await?;
+        if !record
+            .stream_mut(&stream.folder)
+            .is_some_and(|it| is_foreign(it))
+        {
+            return Ok(false);
+        }
+        self.branch_off("another cluster has written to its stream")
+            .await?;
+        // Neither can tell which is the original, so the other must give up the older files too.
+        put_mark(objects, stream, &new_mark()).await;
+        Ok(true)
+    }
+
+    /// Whether another cluster has claimed one of `streams`. This one has then begun a branch.
+    pub(in crate::vault::backup) async fn is_contested(
+        &self,
+        name: &str,
+        objects: &Objects,
+        streams: &[Stream],
+    ) -> Result<bool> {
+        for stream in streams
+            .iter()
+            .filter(|it| !it.is_inherited && !it.writers.is_empty())
+        {
+            let found = read_mark(objects, stream).await?;
+            if self
+                .yields_to(name, (objects, stream), found.as_ref())
+                .await?
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
