@@ -100,8 +100,10 @@ async fn prove(vault: &Vault, path: &Path, flags: &Drill) -> anyhow::Result<Proo
             .snapshot_apply(snapshots::accept(vault, None, file, options).await?)
             .await
     };
+    let examined = snapshots::examine(vault, None, open()?, options).await;
+    let examined = examined.context("restore the snapshot")?.data;
+    let is_auto = examined.is_some_and(|it| it.get("seal_type").is_some_and(|it| it != "shamir"));
     restoring(open()?).await.context("restore the snapshot")?;
-    let is_auto = vault.seal_status().await.kind != "shamir";
     match is_auto && !flags.config.is_empty() {
         true => auto_unseal(vault).await?,
         false => unseal(vault, &flags.unseal_key_file, is_auto).await?,

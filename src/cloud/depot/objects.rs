@@ -162,7 +162,7 @@ impl Objects {
         }
     }
 
-    /// Reads at most one byte of the object or snapshot at `path`.
+    /// Opens the object or snapshot at `path`, and reads none of it.
     pub async fn presence(&self, path: &str) -> Result<Presence, DepotError> {
         use object_store::Error::{AlreadyExists, NotFound, PermissionDenied};
         let bucket = match &*self.depot {
@@ -183,7 +183,8 @@ impl Objects {
             }
         };
         let location = bucket.path(path);
-        let outcome = match bucket.store.get_range(&location, 0..1).await {
+        // HEAD succeeds for an archived object, and some stores mishandle ranges.
+        let outcome = match bucket.store.get(&location).await {
             // S3 responds with 403 for an archived object, and Azure with 409.
             Err(PermissionDenied { .. } | AlreadyExists { .. }) => {
                 (bucket.store.head(&location).await).map(|_| Presence::Unreadable)

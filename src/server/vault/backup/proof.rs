@@ -19,7 +19,7 @@ use crate::vault::system::unsupported;
 use crate::vault::{Result, VaultError, blocking};
 
 /// Prefixes of the entries that Holdfast, OpenBao or Vault do not encrypt with the keyring.
-const OUTSIDE_BARRIER: [&str; 14] = [
+const OUTSIDE_BARRIER: [&str; 15] = [
     CLUSTER_ENTRIES,
     KEYRING_PATH,
     LINEAGE,
@@ -29,6 +29,7 @@ const OUTSIDE_BARRIER: [&str; 14] = [
     SUCCESSION,
     UPGRADES,
     "core/hsm/",
+    "core/initialize-lock",
     "core/lock",
     "core/raft/fence",
     "core/recovery-keys-backup",
