@@ -12,12 +12,15 @@ import { windows } from "./schedules.js";
 import { isEmpty, isRestoring, node, offersDownload, offersRestore, refresh, restore } from "./state.js";
 import { isInView } from "./views.js";
 
+const EXTERNAL_MAX = 20;
+
 let isSending = false;
 
 export function render() {
   const bootstraps = isEmpty() && node.reading.value?.seal.storage_type === "raft";
   show("restore", (offersRestore() && isInView("backups")) || bootstraps || isSending);
   show("restore-foreign", !bootstraps);
+  show("restore-own", !bootstraps);
   const choice = input("restore-source");
   if (!offersDownload()) choice.value = "file";
   show("restore-choice", choice.value === "time" || (offersDownload() && windows().length > 0));
@@ -48,10 +51,15 @@ onSubmit("restore-form", async () => {
   const { file, name, time } = await source();
   if (hasLeft()) return;
   const bootstraps = isEmpty();
-  const path = `sys/storage/raft/snapshot${input("restore-force").checked ? "-force" : ""}`;
+  const route = `sys/storage/raft/snapshot${input("restore-force").checked ? "-force" : ""}`;
+  const query = new URLSearchParams();
+  if (input("restore-drill").checked) query.set("drill", "true");
+  if (input("restore-preserve").checked && !bootstraps) query.set("preserve_external", "true");
+  const path = query.size > 0 ? `${route}?${query}` : route;
+  query.set("dry_run", "true");
 
   /** @type {SnapshotReport} */
-  const report = await post(`${path}?dry_run=true`, file, "Verifying…").catch((error) => {
+  const report = await post(`${route}?${query}`, file, "Verifying…").catch((error) => {
     throw new Error(`the dry run failed: ${reason(error)}`);
   });
   if (hasLeft()) return;
@@ -67,7 +75,7 @@ onSubmit("restore-form", async () => {
     const next = report.seals ? " Unseal with the snapshot's keys." : "";
     notify(`Restored ${name}.${next}`, "good");
     input("restore-file").value = "";
-    input("restore-force").checked = false;
+    for (const option of ["force", "drill", "preserve"]) input(`restore-${option}`).checked = false;
   } catch (error) {
     const text = isUncertain(error)
       ? `The outcome of the restore is unknown: ${reason(error)}. Check the data before you retry.`
@@ -137,6 +145,15 @@ function explain(report, file, time, bootstraps) {
   } else {
     warnings.push("Every write since the snapshot is lost, and tokens revoked since then work again.");
     if (report.seals) warnings.push("All nodes will seal. You need the snapshot's keys to unseal them.");
+  }
+  if (report.drill) warnings.push("The cluster will be in drill mode.");
+  const external = report.external ?? [];
+  for (const { kind, name, effect } of external.slice(0, EXTERNAL_MAX)) {
+    warnings.push(`The ${kind} ${name}: ${effect}.`);
+  }
+  if (external.length > EXTERNAL_MAX) warnings.push("The CLI's dry run lists further effects.");
+  if (external.some(({ kind }) => kind === "database" || kind === "snapshot destination")) {
+    warnings.push("Unless the snapshot's cluster is gone, cancel and choose Drill.");
   }
   for (const { kind, name, effect } of report.unsupported ?? []) {
     warnings.push(`Unsupported ${kind} ${name}: ${effect}.`);

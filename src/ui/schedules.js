@@ -47,12 +47,15 @@ async function load() {
 function facts(status) {
   const { snapshot_start: last, next_snapshot_start: next, continuous } = status;
   const error = status.last_snapshot_error;
+  const missing = status.missing_snapshots?.length ?? 0;
   /** @type {Fact[]} */
   const facts = [
     last ? ["Last snapshot", dateTime(last)] : ["Last snapshot", "None yet", "warn"],
     ["Stored at", status.snapshot_url ?? ""],
     ["Next snapshot", next ? dateTime(next) : ""],
     ["Retained", count(status.snapshots?.length ?? 0, "snapshot")],
+    ["Missing", missing > 0 ? count(missing, "snapshot") : "", "bad"],
+    ["Destination", status.destination_error ?? "", "bad"],
     [count(status.consecutive_errors, "failure"), error || status.retention_error || "", "bad"],
     ...(continuous ? continuousFacts(continuous) : []),
   ];

@@ -95,6 +95,8 @@
  * @property {string | null} seal_type
  * @property {boolean} seals
  * @property {{kind: string, name: string, effect: string}[] | null} unsupported
+ * @property {{kind: string, name: string, effect: string}[]} [external]
+ * @property {boolean} [drill]
  */
 
 /**
@@ -115,6 +117,8 @@
  * @property {string} [snapshot_url]
  * @property {string} [next_snapshot_start]
  * @property {unknown[]} [snapshots]
+ * @property {unknown[]} [missing_snapshots]
+ * @property {string} [destination_error]
  * @property {{windows: {start: string, end: string}[], error: string,
  *   gaps: {start: string, end?: string, reason: string}[]}} [continuous]
  */
