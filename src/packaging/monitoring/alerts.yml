@@ -136,6 +136,17 @@ groups:
           summary: "The snapshot schedule {{ $labels.snapshot_config_name }} has not succeeded for two days."
           description: Save a snapshot manually, then repair the schedule.
 
+      - alert: HoldfastNoBackups
+        expr: >-
+          holdfast_autosnapshots_schedules{job=~"holdfast.*"} == 0
+          unless on (job) time() - max_over_time(holdfast_snapshot_last_save_time[2d]) < 48 * 3600
+        for: 15m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.job }} has no snapshot schedule, and no client has saved a snapshot for two days."
+          description: Write a schedule under sys/storage/raft/snapshot-auto/config. A DR promotion brings none with it.
+
       - alert: HoldfastArchiveLagging
         expr: holdfast_autosnapshots_continuous_lag_seconds{job=~"holdfast.*"} > 60
         for: 1m
@@ -144,6 +155,59 @@ groups:
         annotations:
           summary: "{{ $labels.job }} has not archived its changes for more than a minute."
           description: Read the schedule's status for the error. A long outage leaves a gap in the recoverable window.
+
+      - alert: HoldfastRevocationsFailing
+        expr: vault_expire_num_irrevocable_leases{job=~"holdfast.*"} > 0
+        for: 10m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.job }} cannot revoke {{ $value }} leased secrets, which may still work."
+          description: Read the active node's log for the database's error, and sys/health for drill mode.
+
+      - alert: HoldfastRotationPending
+        expr: holdfast_database_pending_rotations{job=~"holdfast.*"} > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A password rotation in {{ $labels.mount }} does not finish."
+          description: Read the active node's log for the database's error.
+
+      - alert: HoldfastIssuerExpiring
+        expr: holdfast_pki_issuer_expiry_time{job=~"holdfast.*"} - time() < 30 * 24 * 3600
+        labels:
+          severity: warning
+        annotations:
+          summary: "The issuer {{ $labels.issuer }} of {{ $labels.mount }} expires within 30 days."
+          description: Add a new issuer, make it the default, and remove issuing-certificates from this one's usage.
+
+      - alert: HoldfastCrlExpiring
+        expr: holdfast_pki_crl_expiry_time{job=~"holdfast.*"} - time() < 600
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The CRL of {{ $labels.issuer }} in {{ $labels.mount }} is not being renewed."
+          description: Read crl/rotate in that mount for the error.
+
+      - alert: HoldfastDrillMode
+        expr: holdfast_core_drill{job=~"holdfast.*"} == 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is in drill mode, so it revokes no accounts and takes no backups."
+          description: If this cluster is in production, end the mode as sys/health says.
+
+      - alert: HoldfastClockSkew
+        expr: abs(holdfast_core_clock_skew_seconds{job=~"holdfast.*"}) > 5
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The clock of {{ $labels.instance }} differs from the other members'."
+          description: Repair its time synchronization. If every node fires, the active node's clock is wrong.
 
       - alert: HoldfastReplicationStopped
         expr: holdfast_dr_streaming{job=~"holdfast.*"} == 0

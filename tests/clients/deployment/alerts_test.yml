@@ -45,6 +45,22 @@ tests:
       - {series: 'holdfast_autosnapshots_continuous_lag_seconds{job="holdfast", instance="n2"}', values: 2x20}
       - {series: 'vault_autosnapshots_last_success_time{job="holdfast-faulty", instance="n1"}', values: -200000x20}
       - {series: 'vault_autosnapshots_last_success_time{job="holdfast", instance="n2"}', values: 0x20}
+      - {series: 'holdfast_autosnapshots_schedules{job="holdfast-faulty", instance="n1"}', values: 0x20}
+      - {series: 'holdfast_autosnapshots_schedules{job="holdfast", instance="n2"}', values: 0x20}
+      - {series: 'holdfast_snapshot_last_save_time{job="holdfast-faulty", instance="n1"}', values: -200000x20}
+      - {series: 'holdfast_snapshot_last_save_time{job="holdfast", instance="n2"}', values: 0x20}
+      - {series: 'vault_expire_num_irrevocable_leases{job="holdfast-faulty", instance="n1"}', values: 1x20}
+      - {series: 'vault_expire_num_irrevocable_leases{job="holdfast", instance="n2"}', values: 0x20}
+      - {series: 'holdfast_database_pending_rotations{job="holdfast-faulty", instance="n1"}', values: 1x20}
+      - {series: 'holdfast_database_pending_rotations{job="holdfast", instance="n2"}', values: 0x20}
+      - {series: 'holdfast_pki_issuer_expiry_time{job="holdfast-faulty", instance="n1"}', values: 1e6x20}
+      - {series: 'holdfast_pki_issuer_expiry_time{job="holdfast", instance="n2"}', values: 1e7x20}
+      - {series: 'holdfast_pki_crl_expiry_time{job="holdfast-faulty", instance="n1"}', values: 0x20}
+      - {series: 'holdfast_pki_crl_expiry_time{job="holdfast", instance="n2"}', values: 1e5x20}
+      - {series: 'holdfast_core_drill{job="holdfast-faulty", instance="n1"}', values: 1x20}
+      - {series: 'holdfast_core_drill{job="holdfast", instance="n2"}', values: 0x20}
+      - {series: 'holdfast_core_clock_skew_seconds{job="holdfast-faulty", instance="n1"}', values: -9x20}
+      - {series: 'holdfast_core_clock_skew_seconds{job="holdfast", instance="n2"}', values: 0.1x20}
       - {series: 'holdfast_dr_streaming{job="holdfast-faulty", instance="n1"}', values: 0x20}
       - {series: 'holdfast_dr_streaming{job="holdfast", instance="n2"}', values: 1x20}
       - {series: 'holdfast_dr_lag_seconds{job="holdfast-faulty", instance="n1"}', values: 90x20}
@@ -71,6 +87,13 @@ tests:
           - {labels: '{alertname="HoldfastBackupFailing", job="holdfast-faulty"}', value: 1}
           - {labels: '{alertname="HoldfastBackupStale", job="holdfast-faulty"}', value: 1}
           - {labels: '{alertname="HoldfastArchiveLagging", job="holdfast-faulty"}', value: 1}
+          - {labels: '{alertname="HoldfastNoBackups", job="holdfast-faulty"}', value: 1}
+          - {labels: '{alertname="HoldfastRevocationsFailing", job="holdfast-faulty"}', value: 1}
+          - {labels: '{alertname="HoldfastRotationPending", job="holdfast-faulty"}', value: 1}
+          - {labels: '{alertname="HoldfastIssuerExpiring", job="holdfast-faulty"}', value: 1}
+          - {labels: '{alertname="HoldfastCrlExpiring", job="holdfast-faulty"}', value: 1}
+          - {labels: '{alertname="HoldfastDrillMode", job="holdfast-faulty"}', value: 1}
+          - {labels: '{alertname="HoldfastClockSkew", job="holdfast-faulty"}', value: 1}
           - {labels: '{alertname="HoldfastReplicationStopped", job="holdfast-faulty"}', value: 1}
           - {labels: '{alertname="HoldfastReplicationLagging", job="holdfast-faulty"}', value: 1}
           - {labels: '{alertname="HoldfastDatabaseWritesFailing", job="holdfast-faulty"}', value: 1}

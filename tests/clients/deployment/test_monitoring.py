@@ -9,7 +9,7 @@ import pytest
 import requests
 import yaml
 from packages import PACKAGING
-from replicas import post, replicate
+from replicas import post, replicate, save
 from servers import free_port, start_process
 from waiting import await_that
 
@@ -65,6 +65,11 @@ def clusters(fresh_cluster, tmp_path):
     primary.mount_kv()
     post(primary, "sys/quotas/lease-count/global", max_leases=100)
     post(primary, "auth/token/create", policies=["default"])
+    post(primary, "sys/mounts/database", type="database")
+    post(primary, "sys/mounts/pki", type="pki", config={"max_lease_ttl": "9000h"})
+    post(primary, "pki/root/generate/internal", common_name="Root", ttl="9000h")
+    primary.await_active().request("GET", "pki/crl").raise_for_status()
+    save(primary)
     schedule = {"interval": "24h", "storage_type": "local", "local_max_space": 1 << 30}
     schedule |= {"path_prefix": str(tmp_path), "continuous": True}
     path = "sys/storage/raft/snapshot-auto/config/daily"
