@@ -373,9 +373,10 @@ target/checked.toml: Makefile $(wildcard src/*/Cargo.toml)
 	done; } > $@
 
 ## 5 GB restored and saved: time, and memory beyond that of an idle node. Needs four
-## times the state on disk. ARCHIVE passes options.
-archive: server harness
+## times the state on disk. ARCHIVE passes options. Then a rebuild among millions of files.
+archive: server harness $(VENV)/installed
 	$(JEPSEN) archive $(ARCHIVE)
+	$(PYTEST) tests/clients/test_many_files.py
 
 archive-short: unit-build
 	$(CHECKED_JEPSEN) archive --megabytes 300 --program $(CHECKED_HOLDFAST)

@@ -7,10 +7,12 @@ import pytest
 
 from browsers import chromium
 from described import assert_described
+from outside import database, single, world  # noqa: F401
 from servers import KIND, Bao, Cluster, Tls
 
 # These run only when named, by their own make targets.
 collect_ignore = ["deployment", "test_dr_runbook.py", "test_real_kubernetes.py", "test_real_vault.py"]
+collect_ignore += ["test_many_files.py"]
 
 # Files with few tests that each run long.
 LONG = ("conformance", "differential", "interrupted_restores", "keyring", "openapi", "recordings")

@@ -1,6 +1,7 @@
 """Reads snapshot archives."""
 
 import gzip
+import hashlib
 import io
 import tarfile
 
@@ -22,3 +23,20 @@ def entries(archive):
         key = entry.read(1) and field(entry)
         found[key.decode()] = entry.read(1) and field(entry)
     return found
+
+
+def with_changed_value(archive, suffix):
+    """The archive with valid checksums, and one bit flipped in the value whose key ends so."""
+    with tarfile.open(fileobj=io.BytesIO(archive)) as file:
+        members = {it.name: file.extractfile(it).read() for it in file}
+    state = bytearray(members["state.bin"])
+    state[state.index(suffix) + len(suffix) + 24] ^= 1
+    old, new = (hashlib.sha256(it).hexdigest().encode() for it in (members["state.bin"], state))
+    members |= {"state.bin": state, "SHA256SUMS": members["SHA256SUMS"].replace(old, new)}
+    output = io.BytesIO()
+    with tarfile.open(fileobj=output, mode="w:gz") as file:
+        for name, content in members.items():
+            about = tarfile.TarInfo(name)
+            about.size = len(content)
+            file.addfile(about, io.BytesIO(content))
+    return output.getvalue()

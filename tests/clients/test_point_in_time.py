@@ -83,13 +83,6 @@ def value_at(cluster, **point):
 
 
 @pytest.fixture
-def single(fresh_cluster):
-    cluster = fresh_cluster(1)
-    cluster.mount_kv()
-    return cluster
-
-
-@pytest.fixture
 def place(request, tmp_path):
     if request.param == "local":
         yield local(tmp_path / "backups")

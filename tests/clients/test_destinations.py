@@ -1,0 +1,322 @@
+"""A destination that is shared with copies of the cluster, loses files, or stalls."""
+
+import json
+import shutil
+import threading
+import time
+from datetime import datetime
+
+import pytest
+import replicas
+import requests
+from clouds import S3
+from identities import Double
+from outside import CLI, SNAPSHOT, image, send, unseal
+from replicas import DR, post, read, refusal, replicate, save
+from runbooks import holdfast
+from test_point_in_time import (
+    CONFIG,
+    STATUS,
+    archive,
+    await_windows,
+    fetch,
+    fields,
+    local,
+    now,
+    status,
+    value_at,
+    write,
+)
+from waiting import await_that
+
+pytestmark = pytest.mark.beyond_openbao("has no snapshot schedules")
+ADOPT = f"{SNAPSHOT}-auto/adopt/main"
+
+
+def listed(cluster, field="snapshots"):
+    return {it["url"].rpartition("/")[2] for it in read(cluster, STATUS)[field]}
+
+
+def await_snapshots(cluster, count):
+    """Waits for so many further snapshots, and the retention after all but the last."""
+    seen = {read(cluster, STATUS)["snapshot_url"]}
+    await_that(
+        "snapshots", lambda: seen.add(read(cluster, STATUS)["snapshot_url"]) or count < len(seen)
+    )
+
+
+def await_archived(cluster):
+    moment = datetime.fromisoformat(now())
+    ends = lambda: [datetime.fromisoformat(it["end"]) for it in status(cluster)["windows"]]
+    await_that(
+        "this moment to be recoverable",
+        lambda: moment <= ends()[-1] and not status(cluster)["error"],
+    )
+
+
+def rebuild(tmp_path, place, *flags, code=0):
+    return holdfast(*CLI, "rebuild", tmp_path / "out", *fields(place), *flags, code=code)
+
+
+def rebuilt_value(cluster, tmp_path, place, *flags):
+    rebuild(tmp_path, place, *flags)
+    send(cluster, (tmp_path / "out").read_bytes(), force=True)
+    return read(cluster, "kv/a")["value"]
+
+
+def test_rebuild_asks_which_cluster_is_meant_until_one_adopts_the_other(
+    single, fresh_cluster, tmp_path
+):
+    place, copy = local(tmp_path / "backups"), fresh_cluster(1, formed=False)
+    archive(single, place)
+    early, snapshot = write(single, "old"), save(single)
+    write(single, "production")
+    await_archived(single)
+    copy.nodes[0].start()
+    send(copy, snapshot)
+    unseal(copy, single)
+    await_archived(copy)
+    late = write(copy, "drill")
+    await_archived(copy)
+    streams = [status(it)["stream"] for it in (single, copy)]
+    for flags in ([], [f"-at={late}"], ["-index=20"]):
+        error = rebuild(tmp_path, place, *flags, code=1)
+        assert "several clusters" in error and all(it in error for it in streams)
+    single.stop_all()
+    post(copy, ADOPT, force=True)
+    post(copy, "sys/storage/raft/drill", enabled=True)
+    assert rebuilt_value(copy, tmp_path, place) == "drill"
+    assert rebuilt_value(copy, tmp_path, place, f"-stream={streams[0]}") == "production"
+    assert rebuilt_value(copy, tmp_path, place, f"-at={early}") == "old"
+
+
+@pytest.mark.parametrize("continuous", [True, False])
+def test_copy_of_the_volume_deletes_only_what_it_wrote(single, fresh_cluster, tmp_path, continuous):
+    folder = tmp_path / "backups"
+    schedule = {"continuous": continuous, "retain": 2, **local(folder)}
+    post(single, CONFIG, interval="1h", **schedule)
+    await_that("a snapshot", lambda: listed(single))
+    copy, moment = image(single, fresh_cluster(1, formed=False)), write(single, "production")
+    if continuous:
+        await_archived(single)
+    files = set(folder.rglob("*"))
+    copy.nodes[0].start()
+    unseal(copy, single)
+    post(copy, CONFIG, interval="1s", **schedule)
+    await_snapshots(copy, 6)
+    assert files <= set(folder.rglob("*"))
+    assert read(copy, STATUS)["branch"] != read(single, STATUS)["branch"]
+    copy.nodes[0].await_warning("may be a copy")
+    if continuous:
+        assert value_at(single, at=moment) == "production"
+        write(single, "still running")
+        await_windows(single)
+        assert "another cluster may still use" in refusal(copy, ADOPT)
+    single.nodes[0].await_healthy()
+
+    single.stop_all()
+    planned = post(copy, ADOPT, dry_run=True, force=continuous)["data"]
+    assert {f"file://{it}" for it in files if it.parent == folder} == set(planned["adopted"])
+    await_snapshots(copy, 2)
+    assert files <= set(folder.rglob("*"))
+    post(copy, ADOPT, force=continuous)
+    await_that("retention", lambda: not files & set(folder.rglob("*")))
+    copy.nodes[0].await_healthy()
+
+
+def test_restart_and_the_move_of_one_member_begin_no_branch(fresh_cluster, tmp_path):
+    cluster = fresh_cluster()
+    archive(cluster, local(tmp_path / "backups"))
+    branch = read(cluster, STATUS)["branch"]
+    for node in cluster.nodes:
+        node.stop()
+        shutil.copytree(node.data.rename(node.directory / "old"), node.data)
+        replicas.restart(node, cluster.keys[:3])
+        await_archived(cluster)
+        time.sleep(1)
+    cluster.stop_all()
+    for node in cluster.nodes:
+        node.start()
+    for node in cluster.nodes:
+        node.request("PUT", "sys/unseal", json={"key": cluster.keys[0]})
+    for node in cluster.nodes:
+        for key in cluster.keys[1:3]:
+            node.request("PUT", "sys/unseal", json={"key": key})
+    await_windows(cluster)
+    assert read(cluster, STATUS)["branch"] == branch
+
+    survivor = cluster.await_active()
+    cluster.stop_all()
+    (survivor.data / "raft").mkdir(exist_ok=True)
+    peers = [{"id": survivor.name, "address": survivor.cluster_address}]
+    (survivor.data / "raft" / "peers.json").write_text(json.dumps(peers))
+    survivor.start().unseal(cluster.keys[:3])
+    survivor.await_warning("may be a copy")
+    await_windows(cluster, 2)
+    post(cluster, ADOPT)
+    survivor.await_healthy()
+
+
+def test_second_writer_of_a_stream_ends_it_for_both(single, tmp_path):
+    folder = tmp_path / "backups"
+    archive(single, local(folder))
+    before, (mark,) = write(single, "before"), folder.glob("*/writer")
+    await_archived(single)
+    mark.write_text("an exact copy's")
+    write(single, "after")
+    assert "new branch" in await_windows(single, 2)["gaps"][0]["reason"]
+    assert mark.read_text() != "an exact copy's" and value_at(single, at=before) == "before"
+    single.nodes[0].await_warning("may be a copy")
+
+
+def test_time_as_a_secondary_is_a_gap(single, fresh_cluster, tmp_path):
+    east, west = single, fresh_cluster(1)
+    token = replicate(east, west)
+    archive(east, local(tmp_path / "backups"))
+    write(east, "east")
+    post(east, DR + "primary/demote")
+    post(west, DR + "secondary/promote", dr_operation_token=token)
+    activation = replicas.activation(west, "east")
+    post(east, DR + "secondary/update-primary", dr_operation_token=token, token=activation)
+    replicas.await_sync(west, east)
+    east.nodes[0].stop()
+    during = write(west, "west")
+    replicas.restart(east.nodes[0], east.keys[:3])
+    replicas.await_sync(west, east)
+    post(west, DR + "primary/demote")
+    post(east, DR + "secondary/promote", dr_operation_token=token)
+    await_archived(east)
+    assert "outside the recoverable window" in fetch(east, 400, at=during)
+    assert "DR secondary" in status(east)["gaps"][0]["reason"]
+    assert value_at(east, at=status(east)["windows"][0]["end"]) == "east"
+    assert value_at(east, at=now()) == "west"
+
+
+def assert_windows_recover(cluster):
+    for window in status(cluster)["windows"]:
+        for edge in ("start", "end"):
+            fetch(cluster, at=window[edge])
+            fetch(cluster, index=window[f"{edge}_index"])
+
+
+def test_status_reports_what_the_destination_has(single, tmp_path):
+    folder = tmp_path / "backups"
+    archive(single, local(folder))
+    first = write(single, "first")
+    await_archived(single)
+    write(single, "second")
+    await_archived(single)
+
+    folder.rename(tmp_path / "mounted")
+    unmounted = write(single, "unmounted")
+    assert read(single, STATUS)["missing_snapshots"]
+    await_archived(single)
+    folder.rename(tmp_path / "beneath")
+    (tmp_path / "mounted").rename(folder)
+    assert_windows_recover(single)
+    write(single, "mounted")
+    assert "lost files" in await_windows(single, 2)["gaps"][0]["reason"]
+    assert_windows_recover(single)
+    assert value_at(single, at=first) == "first" and "missing" in fetch(single, 500, at=unmounted)
+
+    min(folder.glob("*.snap")).unlink()
+    (window,) = status(single)["windows"]
+    assert datetime.fromisoformat(first) < datetime.fromisoformat(window["start"])
+    assert listed(single) == {it.name for it in folder.glob("*.snap")}
+    assert rebuilt_value(single, tmp_path, local(folder)) == "mounted"
+
+
+class Gateway(Double):
+    """Passes requests on to a bucket, unless `intercept` returns a response."""
+
+    def __init__(self, cloud):
+        self.intercept = lambda _: None
+        super().__init__(lambda asked: self.intercept(asked) or self.forward(cloud, asked))
+
+    @staticmethod
+    def forward(cloud, asked):
+        url, headers = cloud.address + asked.path, {"accept-encoding": "identity", **asked.headers}
+        answer = requests.request(
+            asked.method, url, params=asked.query, headers=headers, data=asked.body
+        )
+        kept = ("ETag", "Last-Modified")
+        return (
+            answer.status_code,
+            answer.content,
+            {it: answer.headers[it] for it in kept if it in answer.headers},
+        )
+
+
+@pytest.fixture
+def bucket(tmp_path):
+    cloud = S3(tmp_path / "cloud").start()
+    try:
+        with Gateway(cloud) as gateway:
+            gateway.place = cloud.place() | {"aws_s3_endpoint": gateway.host}
+            yield gateway
+    finally:
+        cloud.stop()
+
+
+def test_files_in_cold_storage_do_not_block_a_newer_state(single, bucket, tmp_path):
+    archive(single, bucket.place)
+    write(single, "old")
+    replicas.restore(single, save(single))
+    await_windows(single, 2)
+    write(single, "older base")
+    await_archived(single)
+    cold = {
+        it.path for it in bucket.asked if it.method in ("PUT", "POST") and "writer" not in it.path
+    }
+    write(single, "between")
+    post(single, CONFIG, continuous=True, interval="1s", retain=99, **bucket.place)
+    await_snapshots(single, 2)
+    post(single, CONFIG, continuous=True, interval="1h", retain=99, **bucket.place)
+    write(single, "new")
+    await_archived(single)
+    archived = (403, b"<Error><Code>InvalidObjectState</Code></Error>")
+    bucket.intercept = lambda it: it.method == "GET" and it.path in cold and archived
+    assert len(status(single)["windows"]) == 1
+    assert_windows_recover(single)
+    post(single, "sys/storage/raft/drill", enabled=True)
+    bucket.asked.clear()
+    assert rebuilt_value(single, tmp_path, bucket.place) == "new"
+    assert not cold & {it.path for it in bucket.asked}
+
+
+def test_stalled_upload_is_reported_and_retried_within_seconds(single, bucket):
+    archive(single, bucket.place)
+    released = threading.Event()
+
+    def stall_once(asked):
+        if asked.method == "PUT":
+            bucket.intercept = lambda _: None
+            released.wait()
+
+    bucket.intercept = stall_once
+    moment = write(single, "stalled")
+    try:
+        await_that("an error", lambda: "slow" in status(single)["error"], seconds=30)
+        await_archived(single)
+    finally:
+        released.set()
+    assert value_at(single, at=moment) == "stalled" and len(status(single)["windows"]) == 1
+
+
+def test_shared_folder_of_the_documented_size_outlasts_failovers_and_neighbours(
+    fresh_cluster, tmp_path
+):
+    cluster, folder = fresh_cluster(), tmp_path / "backups"
+    cluster.mount_kv()
+    post(cluster, "kv/a", value="x" * 200_000)
+    size = len(save(cluster))
+    folder.mkdir()
+    neighbour = folder / f"vault-snapshot-{1:019}.snap"
+    neighbour.write_bytes(bytes(size))
+    post(cluster, CONFIG, interval="1s", retain=2, **local(folder, int(3.3 * size)))
+    for _ in range(3):
+        await_snapshots(cluster, 3)
+        post(cluster, "sys/step-down")
+        cluster.await_active()
+    await_snapshots(cluster, 3)
+    assert neighbour.exists() and len(list(folder.iterdir())) <= 4
