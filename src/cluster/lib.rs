@@ -4,6 +4,8 @@ use holdfast_consensus::{codec, raft, types};
 use holdfast_disk as disk;
 use holdfast_storage::{snapshot, store, sync, wal};
 
+pub mod clock;
+
 pub mod membership;
 
 pub mod physical;

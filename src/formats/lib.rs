@@ -1,5 +1,4 @@
-//! Text formats shared with Vault: HCL, and Go's durations and timestamps. Also the clock
-//! that those timestamps come from.
+//! Text formats shared with Vault: HCL, and Go's durations and timestamps.
 
 pub mod hcl;
 
@@ -10,5 +9,3 @@ pub mod timestamp;
 pub mod error;
 
 pub mod text;
-
-pub mod clock;

@@ -286,6 +286,8 @@ async fn paths_that_need_sudo_are_openbaos() {
             "/sys/rotate/root",
             "/sys/seal",
             "/sys/step-down",
+            "/sys/storage/raft/drill",
+            "/sys/storage/raft/snapshot-auto/adopt/{name}",
             "/sys/storage/raft/snapshot-auto/config",
             "/sys/storage/raft/snapshot-auto/config/{name}"
         ]

@@ -47,6 +47,7 @@ pub use schema::{Body, Schema};
 pub use steps::{NextSteps, Periodic, Step};
 pub use upgrade::{Upgrade, UpgradeHook};
 
+pub use holdfast_cluster::clock;
 pub use holdfast_formats::duration::GoDuration;
 
 // `VaultError` carries storage errors.

@@ -4,9 +4,9 @@ use holdfast_builtin as builtin;
 use holdfast_cloud::{depot, discovery, kms};
 #[cfg(test)]
 use holdfast_cluster::shared;
-use holdfast_cluster::{membership, peer, physical};
+use holdfast_cluster::{clock, membership, peer, physical};
 use holdfast_consensus::{codec, types};
-use holdfast_formats::{clock, hcl};
+use holdfast_formats::hcl;
 use holdfast_logical as logical;
 use holdfast_storage::snapshot;
 

@@ -38,7 +38,7 @@ const TABLE: &[(&str, &[&str])] = &[
             "physical",
         ],
     ),
-    ("logical", &["duration", "physical"]),
+    ("logical", &["clock", "duration", "physical"]),
     (
         "builtin",
         &[
@@ -49,7 +49,6 @@ const TABLE: &[(&str, &[&str])] = &[
             "unsupported",
             "outbound",
             "timestamp",
-            "clock",
             "shared::postgresql",
         ],
     ),

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
-use holdfast_formats::clock;
+use crate::clock;
 
 use crate::types::{Precondition, Transaction};
 

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use holdfast_formats::clock;
+use crate::logical::clock;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 

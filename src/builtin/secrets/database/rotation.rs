@@ -298,7 +298,7 @@ async fn due(
 
 /// Counts the rotations that are pending, or due and not begun.
 pub(super) async fn gauges(storage: Arc<dyn Storage>) -> Result<Vec<Gauge>, VaultError> {
-    let (mut count, now) = (0, holdfast_formats::clock::now());
+    let (mut count, now) = (0, crate::logical::clock::now());
     for name in storage.list(CONFIGS).await? {
         let config = Config::get(&*storage, &config::path(&name)).await?;
         count += u32::from(config.is_some_and(|it| it.pending.is_some()));

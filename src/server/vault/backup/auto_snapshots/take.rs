@@ -162,9 +162,8 @@ impl Backups {
             earlier: Vec::new(),
         });
         let streams = record.streams(&place);
-        let stream = streams
-            .iter()
-            .find(|it| it.folder == folder && !it.is_inherited);
+        let mut own = streams.iter().filter(|it| !it.is_inherited);
+        let stream = own.find(|it| it.folder == folder);
         let base = match (base, stream) {
             (Ok(base), Some(stream)) => add_base(&objects, (stream, streams), &base)
                 .await
