@@ -1,5 +1,6 @@
 //! What an engine has done outside the cluster, which a restore cannot take back.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{BoxFuture, Report, Storage, VaultError};
@@ -27,6 +28,8 @@ pub struct External {
 pub struct Databases {
     /// Returns the path of each connection within the mount, and its address.
     pub list: Report,
+    /// Returns the path of each role that rotates an account's password, and what identifies the account.
+    pub accounts: Report,
     /// For a snapshot that cannot be decrypted: given one mount's keys in the
     /// [`REPORTED_FOLDERS`](super::REPORTED_FOLDERS), the paths of what seem to be connections.
     pub guess: fn(&[&str]) -> Vec<String>,
@@ -38,12 +41,16 @@ pub struct Rollback {
     pub live: Arc<dyn Storage>,
     /// The snapshot's. Writes take effect only with `preserve_external`.
     pub restored: Arc<dyn Storage>,
+    /// By [account](Databases::accounts), the API path of the live role that rotates it, in any mount.
+    pub managed: Arc<BTreeMap<String, String>>,
     /// The keys of live entries that `preserve_external` keeps as they are.
     pub kept: Vec<String>,
     /// What an exact restore would undo, and `preserve_external` keeps.
     pub undone: Vec<Consequence>,
     /// What `preserve_external` does besides.
     pub side_effects: Vec<Consequence>,
+    /// What either kind of restore does.
+    pub unavoidable: Vec<Consequence>,
 }
 
 /// One item of a restore's report. It holds no secret.
@@ -71,9 +78,11 @@ impl Rollback {
         Self {
             live,
             restored,
+            managed: Arc::default(),
             kept: Vec::new(),
             undone: Vec::new(),
             side_effects: Vec::new(),
+            unavoidable: Vec::new(),
         }
     }
 

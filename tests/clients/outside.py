@@ -100,8 +100,8 @@ class World:
     def is_revoked(self, serial, path="pki/crl"):
         return int(serial.replace(":", ""), 16) in [it.serial_number for it in self.crl(path)]
 
-    def crl_number(self):
-        return self.crl().extensions.get_extension_for_class(x509.CRLNumber).value.crl_number
+    def crl_number(self, path="pki/crl"):
+        return self.crl(path).extensions.get_extension_for_class(x509.CRLNumber).value.crl_number
 
 
 def send(cluster, archive, code=204, force=False, **options):

@@ -7,6 +7,7 @@ import time
 
 import pytest
 import replicas
+from identities import Double
 from outside import CLI, SNAPSHOT, World, cli, health, image, metrics, named, send, unseal
 from replicas import DR, form, post, read, refusal, replicate, save
 from runbooks import holdfast
@@ -158,6 +159,7 @@ def test_restore_into_another_cluster_first_names_what_it_acts_on(
     assert original.address in refused.stderr and node.health() == 501
     assert on_terminal(b"yes\n").returncode == 0
     await_that("the log", lambda: original.address in node.log.read_text())
+    assert original.address not in node.request("GET", "sys/storage/raft/restore/status").text
 
 
 def test_snapshot_that_cannot_be_decrypted_still_names_its_targets(world, fresh_cluster, tmp_path):
@@ -178,6 +180,22 @@ def test_cli_sends_nothing_to_a_server_that_would_ignore_the_flag(flag, fresh_cl
     post(openbao, "kv/later", a=1)
     assert "would ignore" in cli(openbao, "restore", flag, tmp_path / "file", code=1)
     assert read(openbao, "kv/later") == {"a": 1}
+
+
+def test_cli_restores_through_a_proxy_that_loses_every_response(world, tmp_path):
+    cluster = world.cluster
+    (tmp_path / "file").write_bytes(save(cluster))
+    post(cluster, "transit/keys/later")
+
+    def forward(asked):
+        options = {"params": asked.query, "data": asked.body}
+        path = asked.path.removeprefix("/v1/")
+        answer = cluster.nodes[0].request(asked.method, path, cluster.root_token, **options)
+        return (504, b"") if asked.method == "POST" else (answer.status_code, answer.content)
+
+    with Double(forward) as proxy:
+        output = cli(cluster, "restore", f"-address={proxy.address}", tmp_path / "file")
+    assert output.index("was lost") < output.index("restored") < output.index("transit/keys/later")
 
 
 def test_token_that_may_only_restore_can_drill(world, tmp_path):

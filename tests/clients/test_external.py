@@ -73,7 +73,8 @@ def test_exact_restore_names_what_it_undoes(world, tmp_path):
     assert output.index('external: transit key "transit/keys/app": version 2') < output.index(
         "restored"
     )
-    assert named(read(cluster, "sys/storage/raft/restore/status")["external"]) == undone
+    shortened = {(kind, name[:-18] + "…" if "lease" in kind else name) for kind, name in undone}
+    assert named(read(cluster, "sys/storage/raft/restore/status")["external"]) == shortened
     assert not world.decrypts(*ciphertext) and not world.serves_the_password()
 
 
@@ -105,6 +106,67 @@ def test_preserving_restore_keeps_newer_mounts_issuers_and_roles(world):
     assert world.decrypts(*ciphertext) and world.is_revoked(serial, "pki/issuer/next/crl/der")
     assert "unused/" not in read(cluster, "sys/mounts")
     await_that("the role's new password", world.serves_the_password)
+
+
+def test_preserving_restore_after_one_that_went_too_far_keeps_the_later_state(world):
+    cluster, (lease, _) = world.cluster, world.account("60s")
+    early = save(cluster)
+    for path in ("rotate-root/main", "rotate-root/main", "rotate-role/app"):
+        post(cluster, f"database/{path}")
+    post(cluster, "sys/leases/renew", lease_id=lease, increment="1h")
+    late = save(cluster)
+    send(cluster, early)
+    assert send(cluster, late, 200, dry_run=True)["external"] == []
+    send(cluster, late, preserve_external=True)
+    assert world.serves_the_password() and world.database.admits(*world.account()[1])
+    assert 3000 < post(cluster, "sys/leases/lookup", lease_id=lease)["data"]["ttl"]
+
+
+def test_preserving_restore_follows_moved_mounts_accounts_and_addresses(world):
+    cluster, snapshot = world.cluster, save(world.cluster)
+    cluster.nodes[0].request("DELETE", "database/static-roles/app", cluster.root_token)
+    url = f"postgres://{world.admin}:first-password@{world.address}"
+    post(cluster, "database/config/main", connection_url=url)
+    role = {"db_name": "main", "username": world.user, "rotation_period": "1h"}
+    post(cluster, "database/static-roles/renamed", **role)
+    post(cluster, "sys/remount", **{"from": "database", "to": "moved"})
+    account = read(cluster, "moved/creds/r")["username"]
+    assert ("root password", "moved/config/main") in named(
+        send(cluster, snapshot, 200, dry_run=True)["external"]
+    )
+    for _ in range(2):
+        send(cluster, snapshot, preserve_external=True)
+    assert read(cluster, "moved/static-roles?list=true")["keys"] == ["renamed"]
+    cluster.nodes[0].request("DELETE", "sys/mounts/moved", cluster.root_token).raise_for_status()
+    assert account not in world.database.users()
+
+
+def test_exact_restore_names_an_account_whose_token_it_shortens(world):
+    cluster = world.cluster
+    parent = post(cluster, "auth/token/create", policies=["root"], ttl="1m")["auth"]["client_token"]
+    child = cluster.nodes[0].request("POST", "auth/token/create", parent, json={"ttl": "1h"})
+    leases = [world.account(token=child.json()["auth"]["client_token"])[0] for _ in range(2)]
+    snapshot = save(cluster)
+    post(cluster, "auth/token/renew", token=parent, increment="1h")
+    listed = send(cluster, snapshot, 200, dry_run=True)["external"]
+    assert named(listed) == {("lease renewal", it) for it in leases}
+
+
+def test_preserving_restore_keeps_the_default_crl_and_a_deleted_issuers_numbers(world):
+    cluster, old = world.cluster, read(world.cluster, "pki/issuer/default")["issuer_id"]
+    world.crl()
+    snapshot = save(cluster)
+    world.revoke()
+    number = world.crl_number()
+    post(cluster, "pki/root/rotate/internal", common_name="B", key_type="ec", issuer_name="next")
+    post(cluster, "pki/config/issuers", default="next")
+    cluster.nodes[0].request("DELETE", f"pki/issuer/{old}", cluster.root_token)
+    serial = world.revoke()
+    assert world.is_revoked(serial)
+    send(cluster, snapshot, preserve_external=True)
+    assert world.is_revoked(serial) and number < world.crl_number(f"pki/issuer/{old}/crl/der")
+    status = read(cluster, "sys/storage/raft/restore/status")
+    assert named(status["external"]) == {("revocation", f"pki/issuer/{old}/crl")}
 
 
 def test_preserving_restore_merges_trimmed_keys_and_never_mixes_two(world):

@@ -11,7 +11,9 @@ use serde_json::Value;
 
 use super::meter::bytes;
 use super::source;
-use super::transfer::{effects, nothing, restore_path, restore_status, send_file, unsupported};
+use super::transfer::{
+    LostDryRun, effects, nothing, restore_path, restore_status, send_file, unsupported,
+};
 use crate::cli::client::{Client, Connection};
 
 /// Flags of `restore`.
@@ -73,14 +75,28 @@ pub(super) async fn restore(restore: &Restore) -> anyhow::Result<()> {
         println!("{}", serde_json::to_string_pretty(&send(true).await?.0)?);
         return Ok(());
     }
+    let mut is_named = true;
     if knows_options {
-        let (plan, _) = send(true).await?;
-        eprint!("{}", effects(&plan));
-        confirm_copy(&plan)?;
+        match send(true).await {
+            Ok((plan, _)) => {
+                eprint!("{}", effects(&plan));
+                confirm_copy(&plan)?;
+            }
+            // A proxy may give up on every large archive.
+            Err(error) if error.is::<LostDryRun>() => {
+                eprintln!("warning: {error:#}");
+                confirm("The effects outside the cluster are unknown.")?;
+                is_named = false;
+            }
+            Err(error) => return Err(error),
+        }
     }
     let (_, length) = send(false).await?;
     eprintln!("restored {name} ({})", bytes(length));
     let status = restore_status(&server).await.unwrap_or_default();
+    if !is_named {
+        eprint!("{}", effects(&status));
+    }
     if status["founds"] == true {
         eprintln!("bootstrapped a new cluster: unseal it with the keys of the snapshot");
     } else if restore.force {
@@ -115,8 +131,12 @@ fn confirm_copy(plan: &Value) -> anyhow::Result<()> {
     eprintln!(
         "If the snapshot's cluster is still running, both will act on these: pass -drill instead."
     );
+    confirm("Is the original cluster gone?")
+}
+
+fn confirm(question: &str) -> anyhow::Result<()> {
     if io::stdin().is_terminal() {
-        eprint!("Is the original cluster gone? Type yes to restore: ");
+        eprint!("{question} Type yes to restore: ");
         let mut answer = String::new();
         io::stdin()
             .read_line(&mut answer)

@@ -141,6 +141,11 @@ pub(in crate::cli) async fn send_archive(
     send_file(server, file, &path, dry_run).await
 }
 
+/// The server has the whole archive, but its response did not arrive.
+#[derive(Debug, thiserror::Error)]
+#[error("the dry run's response was lost")]
+pub(super) struct LostDryRun;
+
 pub(super) fn restore_path(force: bool) -> &'static str {
     if force { "snapshot-force" } else { "snapshot" }
 }
@@ -166,12 +171,13 @@ pub(super) async fn send_file(
         None => (path.to_owned(), Some(file)),
     };
     let answer = send(server, &path, body, length, &meter).await;
-    let goes_on = !dry_run && is_lost(&answer) && meter.is_beyond(SENDING, length);
+    let goes_on = is_lost(&answer) && meter.is_beyond(SENDING, length);
     let told = match answer {
         Ok(answer) => server.data_of(answer).await,
         Err(error) => Err(error),
     };
     let told = match told {
+        Err(error) if goes_on && dry_run => Err(error.context(LostDryRun)),
         Err(error) if goes_on => await_end(server, &before, &meter, error).await,
         told => told,
     };

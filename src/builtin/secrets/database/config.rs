@@ -12,7 +12,7 @@ use super::{postgresql, statements, username};
 use crate::logical::{
     Context, Fields, Reply, Response, Storage, VaultError, bad, data, glob, is_generic_name, object,
 };
-use crate::stored::{Stored, is_zero};
+use crate::stored::{Stored, is_zero, time_text};
 
 pub(super) const CONFIGS: &str = "config/";
 
@@ -43,12 +43,15 @@ pub(super) struct Config {
     pub(super) allowed_roles: Vec<String>,
     pub(super) root_credentials_rotate_statements: Value,
     password_policy: String,
-    /// This and the next field are Holdfast's own.
+    /// This and the next two fields are Holdfast's own.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) pending: Option<Pending>,
     /// A deposed leader may still set it again.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) previous_password: Option<Zeroizing<String>>,
+    /// When the [`Self::login`] last changed, so that a restore can keep the later one.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(super) login_changed: String,
     #[serde(flatten)]
     other: Map<String, Value>,
 }
@@ -102,6 +105,12 @@ impl Config {
             Ok(0) | Err(_) => 4,
             Ok(count) => usize::try_from(count).unwrap_or(usize::MAX).min(256),
         }
+    }
+
+    /// Where Holdfast connects, as whom, and with which passwords.
+    pub(super) fn login(&self) -> ([&str; 3], Vec<&str>) {
+        let (url, username) = (self.detail("connection_url"), self.detail("username"));
+        ([&self.plugin_name, url, username], self.passwords())
     }
 
     /// Each that the database may have now, the likeliest first.
@@ -230,7 +239,11 @@ impl Config {
             // A rotation that is under way may still set its password.
             self.previous_password = self.pending.take().map(|it| it.password);
         }
+        let before = self.clone();
         self.connection_details.append(&mut details);
+        if before.login() != self.login() {
+            self.login_changed = time_text(cx.now());
+        }
         if self.detail("connection_url").is_empty() {
             return bad("connection_url cannot be empty");
         } else if !["", "password", "scram-sha-256"]

@@ -5,17 +5,19 @@ use std::sync::Arc;
 use super::config::{self, CONFIGS, Config};
 use super::credentials::CLAIMS;
 use super::roles::{DYNAMIC, Role, STATIC};
-use crate::logical::{Consequence, Databases, External, Rollback, Storage, VaultError};
-use crate::stored::{NEVER, Stored as _};
+use crate::logical::{Consequence, Databases, External, Rollback, Storage, VaultError, clock};
+use crate::stored::{NEVER, Stored as _, is_in_future, parse_time};
 
 pub(super) const EXTERNAL: External = External {
     compare: |rollback| Box::pin(compare(rollback)),
     databases: Some(Databases {
         list: |storage| Box::pin(list(storage)),
+        accounts: |storage| Box::pin(accounts(storage)),
         guess,
     }),
 };
 
+const ROOT_PASSWORD: &str = "root password";
 const STATIC_PASSWORD: &str = "static password";
 
 async fn compare(mut rollback: Rollback) -> Result<Rollback, VaultError> {
@@ -29,6 +31,13 @@ async fn compare(mut rollback: Rollback) -> Result<Rollback, VaultError> {
     for name in rollback.live.list(CONFIGS).await? {
         compare_connection(&mut rollback, &name, &kept_roles).await?;
     }
+    for name in rollback.restored.list(CONFIGS).await? {
+        let path = config::path(&name);
+        if rollback.live.get(&path).await?.is_none() {
+            let effect = "the deleted connection comes back, with a password that may be outdated";
+            (rollback.unavoidable).push(Consequence::new(ROOT_PASSWORD, path, effect));
+        }
+    }
     // Without its claim, the revocation of an earlier lease would drop a kept lease's account.
     for folder in rollback.live.list(CLAIMS).await? {
         let folder = format!("{CLAIMS}{folder}");
@@ -36,6 +45,12 @@ async fn compare(mut rollback: Rollback) -> Result<Rollback, VaultError> {
         (rollback.kept).extend(names.iter().map(|name| format!("{folder}{name}")));
     }
     Ok(rollback)
+}
+
+/// After a restore of a still earlier snapshot, the live state is the older one.
+fn is_later(restored: &str, live: &str) -> bool {
+    let restored = parse_time(restored).filter(|it| !is_in_future(*it, clock::now()));
+    parse_time(live) < restored
 }
 
 /// Returns the names of the connection and the role, if the role's password is kept.
@@ -52,8 +67,19 @@ async fn compare_role(
         let pending = account.pending.as_ref().map(|it| it.password.clone());
         Some((account.password.clone(), pending))
     };
+    let username = |role: &Role| role.static_account.as_ref().map(|it| it.username.clone());
+    let is_same = |it: &Role| it.db_name == live.db_name && username(it) == username(&live);
+    let is_ahead = |it: &Role| {
+        let accounts = it.static_account.as_ref().zip(live.static_account.as_ref());
+        accounts.is_some_and(|(then, now)| {
+            let is_settled = now.pending.is_none() && !now.password.is_empty();
+            is_same(it)
+                && is_settled
+                && is_later(&then.last_vault_rotation, &now.last_vault_rotation)
+        })
+    };
     let effect = match &restored {
-        Some(restored) if passwords(restored) == passwords(&live) => return Ok(None),
+        Some(it) if passwords(it) == passwords(&live) || is_ahead(it) => return Ok(None),
         Some(_) => {
             "Holdfast serves an earlier password, which the database refuses, until the next rotation"
         }
@@ -61,8 +87,7 @@ async fn compare_role(
     };
     rollback.undoes(STATIC_PASSWORD, &format!("static-roles/{name}"), effect);
     let (database, path) = (live.db_name.clone(), format!("{STATIC}{name}"));
-    let username = |role: &Role| role.static_account.as_ref().map(|it| it.username.clone());
-    match restored.filter(|it| it.db_name == database && username(it) == username(&live)) {
+    match restored.filter(is_same) {
         Some(mut merged) => {
             let period = merged.static_account.as_ref().map(|it| it.rotation_period);
             merged.static_account = live.static_account;
@@ -82,14 +107,24 @@ async fn take_over_again(rollback: &mut Rollback, name: &str) -> Result<(), Vaul
     if rollback.live.get(&path).await?.is_none()
         && let Some(mut role) = Role::get(&*rollback.restored, &path).await?
     {
-        let account = role.static_account.get_or_insert_default();
-        (account.password, account.pending) = (String::new().into(), None);
-        NEVER.clone_into(&mut account.last_vault_rotation);
-        role.put(&*rollback.restored, &path);
         let name = format!("static-roles/{name}");
         let effect = "the deleted role comes back, with a password that may be outdated";
         rollback.undoes(STATIC_PASSWORD, &name, effect);
-        let effect = "the deleted role comes back, and Holdfast rotates its password at once";
+        let mut rival = None;
+        for storage in [&rollback.live, &rollback.restored] {
+            let account = account(&**storage, &role).await;
+            rival = rival.or(account.and_then(|it| rollback.managed.get(&it)));
+        }
+        let effect = if let Some(rival) = rival {
+            rollback.restored.delete(&path);
+            format!("the role stays deleted, because {rival} has its account now")
+        } else {
+            let account = role.static_account.get_or_insert_default();
+            (account.password, account.pending) = (String::new().into(), None);
+            NEVER.clone_into(&mut account.last_vault_rotation);
+            role.put(&*rollback.restored, &path);
+            "the deleted role comes back, and Holdfast rotates its password at once".to_owned()
+        };
         (rollback.side_effects).push(Consequence::new(STATIC_PASSWORD, name, effect));
     }
     Ok(())
@@ -106,17 +141,21 @@ async fn compare_connection(
     );
     let Some(mut merged) = Config::get(&*rollback.restored, &path).await? else {
         rollback.undoes(
-            "root password",
+            ROOT_PASSWORD,
             &path,
             "the connection is lost, and with it its password",
         );
         rollback.kept.push(path);
         return Ok(());
     };
-    let mut is_changed = merged.passwords() != live.passwords();
+    let is_ahead = live.pending.is_none()
+        && (is_later(&merged.login_changed, &live.login_changed)
+            || live.login_changed.is_empty() && follows(&merged, &live));
+    let mut is_changed = merged.login() != live.login() && !is_ahead;
     if is_changed {
-        let effect = "Holdfast connects with an earlier password, which the database may refuse";
-        rollback.undoes("root password", &path, effect);
+        let effect =
+            "Holdfast connects with an earlier address, account or password, which may fail";
+        rollback.undoes(ROOT_PASSWORD, &path, effect);
         // The password belongs to an account at an address.
         merged.plugin_name.clone_from(&live.plugin_name);
         merged
@@ -124,6 +163,7 @@ async fn compare_connection(
             .clone_from(&live.connection_details);
         merged.previous_password.clone_from(&live.previous_password);
         merged.pending.clone_from(&live.pending);
+        merged.login_changed.clone_from(&live.login_changed);
     }
     for (_, role) in kept_roles.iter().filter(|(database, _)| database == name) {
         // The list also governs a dynamic role of that name.
@@ -139,6 +179,36 @@ async fn compare_connection(
         merged.put(&*rollback.restored, &path);
     }
     Ok(())
+}
+
+/// Whether one rotation leads from `earlier` to `later`.
+fn follows(later: &Config, earlier: &Config) -> bool {
+    let previous = later.previous_password.as_ref().map(|it| it.as_str());
+    later.login().0 == earlier.login().0 && previous == Some(earlier.detail("password"))
+}
+
+async fn accounts(storage: Arc<dyn Storage>) -> Result<Vec<(String, String)>, VaultError> {
+    let mut found = Vec::new();
+    for name in storage.list(STATIC).await? {
+        if let Some(role) = Role::find(&*storage, STATIC, &name).await? {
+            let path = format!("static-roles/{name}");
+            found.extend(account(&*storage, &role).await.map(|it| (path, it)));
+        }
+    }
+    Ok(found)
+}
+
+/// The server and username of a static role. An account belongs to all databases of a server.
+async fn account(storage: &dyn Storage, role: &Role) -> Option<String> {
+    let config = Config::require(storage, &role.db_name).await.ok()?;
+    let address = address(config.detail("connection_url"));
+    let server = address
+        .rsplit_once('/')
+        .map_or(&*address, |(server, _)| server);
+    Some(format!(
+        "{server} {}",
+        role.static_account.as_ref()?.username
+    ))
 }
 
 async fn list(storage: Arc<dyn Storage>) -> Result<Vec<(String, String)>, VaultError> {

@@ -174,6 +174,7 @@ impl Attempt {
             *target.pending() = None;
             match &mut target {
                 Target::Root(_, config) => {
+                    config.login_changed = time_text(now);
                     config.previous_password = Some(config.detail("password").to_owned().into());
                     config
                         .connection_details

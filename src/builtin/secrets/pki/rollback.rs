@@ -6,8 +6,8 @@ use super::certificates::CERTIFICATES;
 use super::crl::{self, CONFIG, Config, STATE, State};
 use super::issuers::{DEFAULT_ISSUER, DEFAULT_KEY, ISSUERS, Issuer, KEYS, Key, Named as _};
 use super::revocation::REVOKED;
-use crate::logical::{External, Rollback, VaultError};
-use crate::stored::Stored as _;
+use crate::logical::{Consequence, External, Rollback, VaultError, clock};
+use crate::stored::{Stored as _, unix_seconds};
 
 pub(super) const EXTERNAL: External = External {
     compare: |rollback| Box::pin(compare(rollback)),
@@ -75,6 +75,23 @@ async fn compare_numbers(rollback: &mut Rollback) -> Result<(), VaultError> {
         }
         merged.issuer_id_crl_map.insert(issuer.clone(), id.clone());
     }
+    for (issuer, id) in &restored.issuer_id_crl_map {
+        let is_deleted = rollback
+            .live
+            .get(&format!("{ISSUERS}{issuer}"))
+            .await?
+            .is_none();
+        if is_deleted && !live.issuer_id_crl_map.contains_key(issuer) {
+            // Its last number went with it. No issuer signs a CRL each millisecond.
+            let number = merged.crl_number_map.entry(id.clone()).or_default();
+            *number = (*number).max(unix_seconds(clock::now()).saturating_mul(1000));
+            let name = format!("issuer/{issuer}/crl");
+            let effect = "the deleted issuer comes back, and its numbers may go back";
+            rollback.undoes("CRL number", &name, effect);
+            let effect = "the deleted issuer comes back, and its CRL may lack later revocations";
+            (rollback.unavoidable).push(Consequence::new(REVOCATION, name, effect));
+        }
+    }
     if !rollback.undone.is_empty() {
         merged.put(&*rollback.restored, STATE);
     }
@@ -106,8 +123,16 @@ async fn keep_issuers(rollback: &mut Rollback) -> Result<(), VaultError> {
             kept.put(restored, &format!("{KEYS}{}", kept.id));
         }
     }
-    if Issuer::default_id(restored).await?.is_empty() && !needed_keys.is_empty() {
+    let (now, then) = (
+        Issuer::default_id(live).await?,
+        Issuer::default_id(restored).await?,
+    );
+    if then.is_empty() && !needed_keys.is_empty() {
         (rollback.kept).extend([DEFAULT_ISSUER, DEFAULT_KEY].map(str::to_owned));
+    } else if now != then && !now.is_empty() {
+        let effect = "the default issuer goes back, so this CRL lists another issuer's revocations";
+        rollback.undoes(REVOCATION, "crl", effect);
+        rollback.kept.push(DEFAULT_ISSUER.to_owned());
     }
     Ok(())
 }

@@ -19,6 +19,7 @@ use crate::vault::storage::outside::{
 use crate::vault::storage::restore_status::{RestoreOptions, RestoreTurn};
 use crate::vault::storage::seal_config::read_seal_config;
 use crate::vault::storage::{Session, Unsealed, keys_below};
+use crate::vault::tokens::rollback::{LEASE, RENEWAL};
 use crate::vault::{Result, object};
 
 /// Further items of a kind are only counted.
@@ -99,9 +100,16 @@ impl Report {
         }))
     }
 
-    /// Puts the report in the restore's status, and a summary in the log. A lease id is no secret,
-    /// but lets its holder renew the lease.
-    pub(super) fn announce(&self, turn: &RestoreTurn) {
+    /// Puts the report in the restore's status, and a summary in the log. Neither gets a whole
+    /// lease id, with which any token can shorten the lease.
+    pub(super) fn announce(mut self, turn: &RestoreTurn) {
+        let kinds = self.external.0.iter_mut().chain(&mut self.preserved.0);
+        let leases = kinds.filter(|(kind, _)| [LEASE, RENEWAL].contains(kind));
+        for lease in leases.flat_map(|(_, (items, _))| items) {
+            if let Some((role, id)) = lease.name.rsplit_once('/').filter(|(_, id)| !id.is_empty()) {
+                lease.name = format!("{role}/{}…", String::from_iter(id.chars().take(6)));
+            }
+        }
         turn.report(self.shown());
         for (kind, (items, count)) in &self.external.0 {
             match *kind {
@@ -116,9 +124,9 @@ impl Report {
     /// Names the databases and destinations that a cluster with the archive's state acts on.
     pub(super) async fn name_targets(&mut self, archived: &Archived, keys: Option<Arc<Unsealed>>) {
         let Some(metadata) = archived.metadata.clone() else {
-            return self
-                .external
-                .incomplete("the snapshot's settings are too large to examine");
+            let effect =
+                "the snapshot is too large to examine, and may have databases and destinations";
+            return self.external.push(DATABASE, "…", effect);
         };
         let Some(keys) = keys else {
             return self.guess_targets(metadata.keys());
@@ -236,7 +244,7 @@ impl Backups {
         let mut remaining = BTreeSet::from_iter(stored.filter_map(|it| it.strip_prefix(CONFIGS)));
         remaining.extend(continuous.as_deref());
         for name in live.reader.list(CONFIGS).await.unwrap_or_default() {
-            if !remaining.contains(name.as_str()) {
+            if archived.metadata.is_some() && !remaining.contains(name.as_str()) {
                 let effect = "it ends, because the snapshot lacks it: write it again";
                 report.external.push("snapshot schedule", &name, effect);
                 report

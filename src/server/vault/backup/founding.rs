@@ -50,9 +50,9 @@ impl Backups {
         let Plan {
             archived, report, ..
         } = self.plan_to_found(spooled, options, &progress).await?;
+        let marks = report.marks().into_iter().map(Ok);
         report.announce(turn);
         let entries = move || archived.into_entries(PeerKeyringAfter::None, None, &progress);
-        let marks = report.marks().into_iter().map(Ok);
         Ok(Box::new(blocking(entries).await?.chain(marks)))
     }
 
@@ -89,6 +89,7 @@ impl Backups {
         }
         self.backend.check_room_to_found(archived.bytes)?;
         let mut report = Report::new(options);
+        report.options.drill |= self.storage.drill_member().is_some();
         if !report.is_drill() {
             report
                 .name_targets(&archived, self.unwrapped(&archived).await)
@@ -124,10 +125,12 @@ impl Backups {
     /// Serves the restore status on a sealed node that has no cluster or bootstrapped one this way.
     pub(crate) async fn founding_status(&self, request: &Request) -> Option<Response> {
         let is_asked = request.path == STATUS_PATH && request.method == Method::Read;
-        let status = self.storage.restore_status();
+        let mut status = self.storage.restore_status();
         if !is_asked || (status["founds"] == false && self.seal.initialized().await) {
             return None;
         }
+        // This request has no token.
+        status.retain(|field, _| field != "external" && field != "preserved");
         Some(crate::logical::data(status))
     }
 }

@@ -181,9 +181,7 @@ impl Backups {
         let entries =
             blocking(move || archived.into_entries(peer_keyring, succession, &progress)).await?;
         let overrides = overrides.into_iter().map(Ok);
-        Ok(Box::new(
-            without_dr_state(entries).chain(overrides).chain(preserved),
-        ))
+        Ok(preserved.apply(Box::new(without_dr_state(entries).chain(overrides))))
     }
 
     /// The archive, and its keys if this node can open it.

@@ -1,14 +1,14 @@
 //! Compares the engines' present data with a snapshot's, and carries over what `preserve_external`
 //! keeps. `docs/internals/outside.md` says why that is atomic.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tokio::runtime::Handle;
 
 use super::Backups;
 use super::archived::OpeningEntries;
-use super::external::{Report, is_own};
+use super::external::{Report, databases_of, is_own};
 use super::loaded_snapshot::entries::LoadedReader;
 use super::restore::Plan;
 use crate::logical::{COMPARED_FOLDERS, Consequence, External, Rollback, bad};
@@ -18,7 +18,7 @@ use crate::vault::replication::new_fence;
 use crate::vault::storage::restore_status::RestoreTurn;
 use crate::vault::storage::{Batch, Committed, Session, keys_below};
 use crate::vault::tokens::LEASES;
-use crate::vault::tokens::rollback::compare_leases;
+use crate::vault::tokens::rollback::{LEASE, compare_leases};
 use crate::vault::{Result, blocking, internal};
 
 /// The two states, and what the restore takes from the first.
@@ -29,16 +29,34 @@ struct Comparison {
     kept: Vec<String>,
     /// Encrypted for the restored state.
     merged: Vec<(String, Vec<u8>)>,
+    dropped: BTreeSet<String>,
+    /// As in a [`Rollback`].
+    managed: Arc<BTreeMap<String, String>>,
+}
+
+/// How `preserve_external` changes the archive's entries.
+#[derive(Default)]
+pub(super) struct Preserved {
+    added: Option<RestoreEntries>,
+    dropped: BTreeSet<String>,
+}
+
+impl Preserved {
+    pub(super) fn apply(self, entries: RestoreEntries) -> RestoreEntries {
+        let Self { added, dropped } = self;
+        let entries =
+            entries.filter(move |it| !matches!(it, Ok((key, _)) if dropped.contains(key)));
+        Box::new(entries.chain(added.into_iter().flatten()))
+    }
 }
 
 impl Backups {
-    /// Completes the plan's report, and returns the entries that `preserve_external` adds. `turn`
-    /// is `None` in a dry run.
+    /// Completes the plan's report. `turn` is `None` in a dry run.
     pub(super) async fn compare(
         &self,
         plan: &mut Plan,
         turn: Option<&RestoreTurn>,
-    ) -> Result<RestoreEntries> {
+    ) -> Result<Preserved> {
         let term = self.backend.leadership().borrow().term;
         let comparison = match self.comparison(plan, turn).await {
             Ok(comparison) if plan.report.options.preserve_external => comparison,
@@ -48,7 +66,7 @@ impl Backups {
                 outcome
                     .err()
                     .inspect(|it| plan.report.external.incomplete(&it.to_string()));
-                return Ok(Box::new(std::iter::empty()));
+                return Ok(Preserved::default());
             }
         };
         let Comparison {
@@ -56,6 +74,8 @@ impl Backups {
             restored,
             kept,
             merged,
+            dropped,
+            ..
         } = comparison;
         let (runtime, leadership) = (Handle::current(), self.backend.leadership());
         let kept = kept.into_iter().filter_map(move |key| {
@@ -72,9 +92,9 @@ impl Backups {
             let is_same_term = leadership.borrow().term == term;
             (!is_same_term).then(|| Err(refused("the leader changed during the restore")))
         });
-        Ok(Box::new(
-            kept.chain(merged.into_iter().map(Ok)).chain(last.flatten()),
-        ))
+        let added = kept.chain(merged.into_iter().map(Ok)).chain(last.flatten());
+        let added = Some(Box::new(added) as RestoreEntries);
+        Ok(Preserved { added, dropped })
     }
 
     async fn comparison(&self, plan: &mut Plan, turn: Option<&RestoreTurn>) -> Result<Comparison> {
@@ -83,8 +103,10 @@ impl Backups {
             plan.report.options.preserve_external,
         );
         let own_keys = plan.opened.clone().filter(|keys| is_own(&live, keys));
-        let mut is_needed =
-            preserves || !external_mounts(&*MountTable::read(&live).await?).is_empty();
+        let table = MountTable::read(&live).await?;
+        let mounts = external_mounts(&table);
+        let has_leases = mounts.values().any(|(_, it)| it.databases.is_some());
+        let mut is_needed = preserves || !mounts.is_empty();
         if let Some((entries, keys)) = plan.archived.metadata.clone().zip(own_keys.clone()) {
             let table = MountTable::read(&Session::new(entries, keys)).await?;
             is_needed |= !external_mounts(&table).is_empty();
@@ -97,7 +119,7 @@ impl Backups {
             let (all, scratch) = (plan.archived.entries()?, Arc::clone(&self.scratch));
             let wanted = all.filter(move |it| {
                 it.as_ref()
-                    .map_or(true, |(key, _)| is_compared(key, preserves))
+                    .map_or(true, |(key, _)| is_compared(key, has_leases))
             });
             entries = Arc::new(blocking(move || LoadedReader::extract(&scratch, 0, wanted)).await?);
         }
@@ -109,6 +131,8 @@ impl Backups {
             restored: Arc::new(Session::detached(entries, own_keys.unwrap_or(held))),
             kept: Vec::new(),
             merged: Vec::new(),
+            dropped: BTreeSet::new(),
+            managed: Arc::default(),
         };
         comparison.run(&mut plan.report).await.map(|()| comparison)
     }
@@ -135,21 +159,47 @@ impl Comparison {
         let live = MountTable::read(&self.live).await?;
         let restored = MountTable::read(&self.restored).await?;
         let (now, then) = (external_mounts(&live), external_mounts(&restored));
+        self.managed = Arc::new(self.managed_accounts(&live).await?);
         let disabled = then.iter().filter(|(uuid, _)| !now.contains_key(*uuid));
         for (uuid, (mount, external)) in now.iter().chain(disabled) {
             let (before, is_new) = (
                 (self.kept.len(), self.merged.len()),
                 !then.contains_key(uuid),
             );
-            if !self.compare_mount(mount, external, report).await? && is_new {
+            let moved_from = then.get(uuid).map(|(it, _)| it.entry.api_path());
+            let moved_from = moved_from.filter(|it| *it != mount.entry.api_path());
+            let undoes_any = self.compare_mount(mount, external, report).await?;
+            if !undoes_any && is_new {
                 self.kept.truncate(before.0);
                 self.merged.truncate(before.1);
             } else if is_new && report.options.preserve_external {
                 self.merged.truncate(before.1);
-                self.keep_mount(mount, (&live, &restored)).await?;
+                self.keep_path(mount, (&live, &restored))?;
+                (self.kept).extend(keys_below(&self.live, mount.entry.data_prefix()).await?);
+            } else if let Some(path) = moved_from.filter(|_| report.options.preserve_external)
+                && self.kept[before.0..]
+                    .iter()
+                    .any(|it| it.starts_with(LEASES))
+            {
+                self.keep_path(mount, (&live, &restored))?;
+                let effect = format!("the mount stays here with its leases, instead of at {path}");
+                let name = mount.entry.api_path();
+                (report.external).add(Consequence::new(LEASE, name, effect));
             }
         }
         Ok(())
+    }
+
+    async fn managed_accounts(&self, live: &MountTable) -> Result<BTreeMap<String, String>> {
+        let mut managed = BTreeMap::new();
+        for mount in live.secrets().map(|mount| &mount.entry) {
+            if let Some(databases) = mount.backend().and_then(databases_of) {
+                let roles = (databases.accounts)(MountStorage::of(Arc::clone(&self.live), mount));
+                let by_account = |(role, account): (String, _)| (account, mount.api_path() + &role);
+                managed.extend(roles.await?.into_iter().map(by_account));
+            }
+        }
+        Ok(managed)
     }
 
     /// Returns whether an exact restore would undo anything.
@@ -162,9 +212,12 @@ impl Comparison {
         let (mount, path) = (&mount.entry, mount.entry.api_path());
         let restored = MountStorage::of(Arc::clone(&self.restored), mount);
         let live = MountStorage::of(Arc::clone(&self.live), mount);
-        let mut found = (external.compare)(Rollback::new(live, restored.clone())).await?;
+        let mut rollback = Rollback::new(live, restored.clone());
+        rollback.managed = Arc::clone(&self.managed);
+        let mut found = (external.compare)(rollback).await?;
         let mut batch = Batch::new(&self.restored.unsealed.barrier);
         restored.drain_into(&mut batch);
+        self.dropped.extend(batch.deleted());
         self.merged.extend(batch.into_puts());
         (self.kept).extend(found.kept.iter().map(|key| mount.data_prefix() + key));
         if external.databases.is_some() {
@@ -188,19 +241,23 @@ impl Comparison {
             }
         }
         if report.options.preserve_external {
-            (found.side_effects.into_iter().map(named)).for_each(|it| report.external.add(it));
+            found.unavoidable.append(&mut found.side_effects);
         }
+        (found.unavoidable.into_iter().map(named)).for_each(|it| report.external.add(it));
         Ok(undoes_any)
     }
 
-    /// Keeps a mount that was enabled after the snapshot, with all its data.
-    async fn keep_mount(
+    /// Keeps the mount table's entry of a mount that was enabled or moved after the snapshot.
+    fn keep_path(
         &mut self,
         mount: &StoredMount,
         (live, restored): (&MountTable, &MountTable),
     ) -> Result<()> {
         let path = mount.entry.api_path();
-        if let Some(other) = restored.conflict(&path) {
+        if let Some(other) = restored
+            .conflict(&path)
+            .filter(|it| it.uuid() != mount.entry.uuid())
+        {
             return bad(format!(
                 "preserve_external cannot keep the mount {path}, because the snapshot has another \
                  at {}: move it with `secrets move`, or restore without preserve_external",
@@ -212,8 +269,6 @@ impl Comparison {
             ));
         }
         self.kept.push(mount.storage_path.clone());
-        self.kept
-            .extend(keys_below(&self.live, mount.entry.data_prefix()).await?);
         Ok(())
     }
 }
@@ -229,17 +284,14 @@ fn external_mounts(table: &MountTable) -> BTreeMap<&str, (&StoredMount, &'static
 }
 
 /// Whether a comparison reads the snapshot's entry at `key`.
-fn is_compared(key: &str, preserves: bool) -> bool {
+fn is_compared(key: &str, has_leases: bool) -> bool {
     let mut segments = key.split('/');
     match segments.next() {
         Some("core") => true,
         Some("logical") => segments
             .nth(1)
             .is_some_and(|it| COMPARED_FOLDERS.contains(&it)),
-        // The leases of tokens are many, and only keeping their renewals needs them.
-        _ => key
-            .strip_prefix(LEASES)
-            .is_some_and(|id| preserves || !id.starts_with("auth/")),
+        _ => has_leases && key.starts_with(LEASES),
     }
 }
 

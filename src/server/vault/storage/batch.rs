@@ -96,6 +96,14 @@ impl<'a> Batch<'a> {
         append(other, &mut self.transaction);
     }
 
+    /// The keys that this batch deletes.
+    pub(crate) fn deleted(&self) -> impl Iterator<Item = String> {
+        (self.transaction.operations.iter()).filter_map(|operation| match operation {
+            Operation::Delete { key } => Some(key.clone()),
+            Operation::Put { .. } => None,
+        })
+    }
+
     /// The entries that this batch sets, for a restore.
     pub(crate) fn into_puts(self) -> Vec<(String, Vec<u8>)> {
         let entry = |operation| match operation {

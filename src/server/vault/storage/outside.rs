@@ -1,5 +1,5 @@
-//! Whether this cluster may change anything outside its log: databases, backup destinations and
-//! other clusters. `docs/internals/outside.md` has the reasons.
+//! Whether this cluster may change anything outside its log: databases, backup destinations and,
+//! in drill mode, other clusters. `docs/internals/outside.md` has the reasons.
 
 use futures_util::FutureExt as _;
 

@@ -1,6 +1,6 @@
 //! The leases of accounts that a restore would forget or shorten.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use super::lease::Lease;
 use super::secret_leases::index_key;
@@ -9,7 +9,8 @@ use crate::logical::Consequence;
 use crate::vault::Result;
 use crate::vault::storage::{Session, keys_below};
 
-const LEASE: &str = "database lease";
+pub(crate) const LEASE: &str = "database lease";
+pub(crate) const RENEWAL: &str = "lease renewal";
 
 /// Compares the leases below the API path `mount`, and adds the storage keys that preserve them to
 /// `kept`. A lease that only the snapshot has stays: its revocation tolerates a missing account.
@@ -18,25 +19,23 @@ pub(crate) async fn compare_leases(
     mount: &str,
     kept: &mut Vec<String>,
 ) -> Result<Vec<Consequence>> {
-    let (mut undone, mut owners) = (Vec::new(), BTreeSet::new());
+    let (mut undone, mut owners) = (Vec::new(), BTreeMap::new());
     let mut keys = keys_below(live, format!("{LEASES}{mount}")).await?;
     keys.sort();
     for key in keys {
         let (Some(now), then) = (read(live, &key).await?, read(restored, &key).await?) else {
             continue;
         };
-        keep_renewals(
-            (live, restored),
-            now.client_token.as_str(),
-            &mut owners,
-            kept,
-        )
-        .await?;
+        let token = now.client_token.as_str();
+        let has_renewed_token = keep_renewals((live, restored), token, &mut owners, kept).await?;
         let account = &now.secret["internal_data"]["username"];
+        let name = &key[LEASES.len() + mount.len()..];
         let (kind, effect) = match then {
-            Some(then)
-                if (then.expire_time, then.is_revoked) == (now.expire_time, now.is_revoked) =>
-            {
+            Some(then) if !is_behind(&then, &now) => {
+                let effect =
+                    format!("Holdfast drops the account {account} at its token's earlier end");
+                let is_shortened = has_renewed_token && !then.is_revoked;
+                undone.extend(is_shortened.then(|| Consequence::new(RENEWAL, name, effect)));
                 continue;
             }
             Some(_) if now.is_revoked => (
@@ -44,7 +43,7 @@ pub(crate) async fn compare_leases(
                 format!("the revocation of the account {account} is canceled"),
             ),
             Some(_) => (
-                "lease renewal",
+                RENEWAL,
                 format!("Holdfast drops the account {account} at the lease's earlier end"),
             ),
             None => (
@@ -52,40 +51,52 @@ pub(crate) async fn compare_leases(
                 format!("the lease is lost, so Holdfast never drops the account {account}"),
             ),
         };
-        undone.push(Consequence::new(
-            kind,
-            &key[LEASES.len() + mount.len()..],
-            effect,
-        ));
+        undone.push(Consequence::new(kind, name, effect));
         kept.extend(index_key(live, &now).await?);
         kept.push(key);
     }
     Ok(undone)
 }
 
+/// Whether the snapshot's lease lacks a change of the live one. It can also be the later of the two,
+/// after a restore of a still earlier snapshot.
+fn is_behind(then: &Lease, now: &Lease) -> bool {
+    let is_ahead = now.last_renewal_time.0 < then.last_renewal_time.0;
+    !then.is_revoked && (now.is_revoked || (then.expire_time != now.expire_time && !is_ahead))
+}
+
 /// An account ends with its token and that token's ancestors, so their renewals stay too. A token
-/// that the snapshot lacks stays lost.
+/// that the snapshot lacks stays lost. Returns whether any was renewed, which `seen` has by lease.
 async fn keep_renewals(
     (live, restored): (&Session, &Session),
     token: &str,
-    seen: &mut BTreeSet<String>,
+    seen: &mut BTreeMap<String, bool>,
     kept: &mut Vec<String>,
-) -> Result<()> {
-    let mut next = find(live, token).await?;
+) -> Result<bool> {
+    let (mut next, mut chain, mut is_renewed) = (find(live, token).await?, Vec::new(), false);
     while let Some(token) = next {
-        let key = format!("{LEASES}{}", token.lease_id());
-        if !token.entry.is_batch() && !seen.insert(key.clone()) {
-            break;
+        if !token.entry.is_batch() {
+            let key = format!("{LEASES}{}", token.lease_id());
+            if let Some(known) = seen.get(&key) {
+                is_renewed = *known;
+                break;
+            }
+            seen.insert(key.clone(), false);
+            chain.push(key);
         }
+        next = find(live, token.entry.parent.as_str()).await?;
+    }
+    for key in chain.into_iter().rev() {
         if let Some((now, then)) = read(live, &key).await?.zip(read(restored, &key).await?)
             && then.expire_time.0.is_some()
             && then.expire_time.0 < now.expire_time.0
         {
-            kept.push(key);
+            kept.push(key.clone());
+            is_renewed = true;
         }
-        next = find(live, token.entry.parent.as_str()).await?;
+        seen.insert(key, is_renewed);
     }
-    Ok(())
+    Ok(is_renewed)
 }
 
 async fn read(session: &Session, key: &str) -> Result<Option<Lease>> {
