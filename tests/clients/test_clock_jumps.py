@@ -9,7 +9,7 @@ import replicas
 from outside import World, health, metrics
 from replicas import post, read
 from servers import REPOSITORY
-from test_point_in_time import archive, await_windows, local, value_at, write
+from test_point_in_time import archive, await_windows, local, status, value_at, write
 from waiting import await_that
 
 pytestmark = pytest.mark.beyond_openbao("follows every step of the clock")
@@ -52,6 +52,9 @@ def test_brief_jump_damages_nothing(fresh_cluster, database, clock_of, tmp_path,
     archive(cluster, local(tmp_path / "backups"))
     leader, moment = cluster.await_active(), write(cluster, "before")
     serial, (_, account) = world.revoke(), world.account()
+    policy = 'path "kv/*" { capabilities = ["read"] }'
+    post(cluster, "sys/policies/acl/brief", policy=policy, ttl="1h")
+    token = post(cluster, "auth/token/create", policies=["brief"])["auth"]["client_token"]
     shifts[leader](DAYS)
     if restarts:
         replicas.restart(leader, cluster.keys)
@@ -63,6 +66,7 @@ def test_brief_jump_damages_nothing(fresh_cluster, database, clock_of, tmp_path,
     skew = lambda node: round(node.request("GET", "sys/health").json()["clock_skew_ms"] / 60_000)
     await_that("the skew", lambda: [skew(leader), skew(cluster.standbys()[0])] == [14400, -14400])
     leader.await_warning("system clock differs")
+    assert leader.request("GET", "kv/a", token).ok
     post(cluster, "pki/tidy", (202,), tidy_revoked_certs=True, safety_buffer="1s")
     world.revoke()
     world.crl()
@@ -74,6 +78,20 @@ def test_brief_jump_damages_nothing(fresh_cluster, database, clock_of, tmp_path,
     assert database.admits(*account)
     await_windows(cluster)
     assert [value_at(cluster, at=it) for it in (moment, during)] == ["before", "during"]
+
+
+def test_clock_that_is_corrected_after_the_boot_counts_at_once(world, clock_of):
+    cluster, node = world.cluster, world.cluster.nodes[0]
+    shift = clock_of(node)
+    for error, unseals_first in [(DAYS, False), (-DAYS, False), (3600, True)]:
+        node.stop()
+        shift(error)
+        node.start()
+        node.unseal(cluster.keys) if unseals_first else time.sleep(1.5)
+        shift(0)
+        node.unseal(cluster.keys)
+        created = post(cluster, "transit/keys/app/rotate")["data"]
+        assert abs(created["keys"][str(created["latest_version"])] - time.time()) < 60
 
 
 def test_times_that_a_wrong_clock_stored_do_not_stop_the_work(world, clock_of, tmp_path):
@@ -91,6 +109,8 @@ def test_times_that_a_wrong_clock_stored_do_not_stop_the_work(world, clock_of, t
     replicas.restart(node, cluster.keys)
     assert_undamaged(world, serial)
     await_windows(cluster, 2)
+    first, second = status(cluster)["windows"]
+    assert datetime.fromisoformat(first["end"]) <= datetime.fromisoformat(second["start"])
     assert value_at(cluster, at=moment) == "before" and health(cluster)["clock_skew_ms"] == 0
 
     issuer = read(cluster, "pki/issuer/default")["issuer_id"]

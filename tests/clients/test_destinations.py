@@ -1,10 +1,12 @@
 """A destination that is shared with copies of the cluster, loses files, or stalls."""
 
 import json
+import os
 import shutil
 import threading
 import time
 from datetime import datetime
+from pathlib import Path
 
 import pytest
 import replicas
@@ -77,7 +79,9 @@ def test_rebuild_asks_which_cluster_is_meant_until_one_adopts_the_other(
     unseal(copy, single)
     await_archived(copy)
     late = write(copy, "drill")
-    await_archived(copy)
+    for cluster in (single, copy):
+        post(cluster, "kv/b", value=1)
+        await_archived(cluster)
     streams = [status(it)["stream"] for it in (single, copy)]
     for flags in ([], [f"-at={late}"], ["-index=20"]):
         error = rebuild(tmp_path, place, *flags, code=1)
@@ -86,6 +90,7 @@ def test_rebuild_asks_which_cluster_is_meant_until_one_adopts_the_other(
     post(copy, ADOPT, force=True)
     post(copy, "sys/storage/raft/drill", enabled=True)
     assert rebuilt_value(copy, tmp_path, place) == "drill"
+    assert "several streams" in rebuild(tmp_path, place, f"-at={late}", code=1)
     assert rebuilt_value(copy, tmp_path, place, f"-stream={streams[0]}") == "production"
     assert rebuilt_value(copy, tmp_path, place, f"-at={early}") == "old"
 
@@ -122,6 +127,70 @@ def test_copy_of_the_volume_deletes_only_what_it_wrote(single, fresh_cluster, tm
     post(copy, ADOPT, force=continuous)
     await_that("retention", lambda: not files & set(folder.rglob("*")))
     copy.nodes[0].await_healthy()
+
+
+def test_copy_has_none_of_the_moments_after_it_parted(single, fresh_cluster, tmp_path):
+    archive(single, local(tmp_path / "backups"))
+    shared = write(single, "shared")
+    await_archived(single)
+    copy = image(single, fresh_cluster(1, formed=False), "drill = true")
+    replicas.restart(copy.nodes[0], single.keys[:3])
+    copy.root_token, config = single.root_token, copy.nodes[0].config
+    parted = write(copy, "copy")
+    write(single, "original")
+    await_archived(single)
+    config.write_text(config.read_text().replace("drill = true", ""))
+    replicas.restart(copy.nodes[0], single.keys[:3])
+    await_windows(copy, 2)
+    assert value_at(copy, at=shared) == "shared" and "outside" in fetch(copy, 400, at=parted)
+
+
+def test_old_image_whose_stream_is_deleted_begins_a_branch(single, tmp_path):
+    node, folder = single.nodes[0], tmp_path / "backups"
+    archive(single, local(folder))
+    first = status(single)["stream"]
+    node.stop()
+    shutil.copytree(node.data, tmp_path / "image")
+    replicas.restart(node, single.keys[:3])
+    for number in range(20):
+        write(single, number)
+    send(single, save(single))
+    await_windows(single, 2)
+    node.stop()
+    shutil.rmtree(folder / first)
+    for entry in node.data.iterdir():
+        (shutil.rmtree if entry.is_dir() else os.unlink)(entry)
+    shutil.copytree(tmp_path / "image", node.data, dirs_exist_ok=True)
+    replicas.restart(node, single.keys[:3])
+    node.await_warning("may be a copy")
+    await_archived(single)
+    assert "several clusters" in rebuild(tmp_path, local(folder), code=1)
+
+
+def test_restore_of_an_earlier_record_begins_no_branch(single, tmp_path):
+    place = local(tmp_path / "backups")
+    archive(single, place)
+    branch, snapshot = read(single, STATUS)["branch"], save(single)
+    replicas.restart(single.nodes[0], single.keys[:3])
+    await_archived(single)
+    post(single, CONFIG, interval="1h", **place)
+    send(single, snapshot)
+    await_archived(single)
+    assert read(single, STATUS)["branch"] == branch
+
+
+def test_hung_folder_blocks_one_check_and_a_slow_one_reports_its_last(single, tmp_path):
+    folder, node = tmp_path / "backups", single.nodes[0]
+    post(single, CONFIG, interval="1h", **local(folder))
+    (name,) = await_that("a snapshot", lambda: listed(single))
+    (folder / name).unlink()
+    os.mkfifo(folder / name)
+    for _ in range(2):
+        assert "takes over 5s" in str(read(single, STATUS))
+    waits = [it.read_text() for it in Path(f"/proc/{node.process.pid}/task").glob("*/wchan")]
+    assert sum("fifo" in it or "partner" in it for it in waits) == 1
+    os.close(os.open(folder / name, os.O_WRONLY))
+    assert listed(single) == {name}
 
 
 def test_restart_and_the_move_of_one_member_begin_no_branch(fresh_cluster, tmp_path):

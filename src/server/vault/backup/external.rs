@@ -37,6 +37,8 @@ pub(super) struct Report {
     pub(super) options: RestoreOptions,
     pub(super) external: Items,
     pub(super) preserved: Items,
+    /// The snapshot is another cluster's, and has snapshot schedules.
+    pub(super) inherits_schedules: bool,
     /// The restore sets these entries of [`CLUSTER_ENTRIES`].
     marks: BTreeSet<&'static str>,
 }
@@ -78,6 +80,7 @@ impl Report {
             options,
             external: Items::default(),
             preserved: Items::default(),
+            inherits_schedules: false,
             marks: options.drill.then_some(DRILL).into_iter().collect(),
         }
     }
@@ -212,7 +215,8 @@ impl Backups {
             return bad("preserve_external needs a snapshot of this cluster");
         }
         report.options.drill |= self.storage.refuse_in_drill(live).await.is_err();
-        if !report.is_drill() && keys.is_none_or(|keys| keys.cluster.id != held.cluster.id) {
+        let is_foreign = keys.is_none_or(|keys| keys.cluster.id != held.cluster.id);
+        if !report.is_drill() && is_foreign {
             report.name_targets(archived, opened.clone()).await;
         }
         if keys.is_none_or(|keys| !keys.unseal_key.matches(held.unseal_key.as_bytes())) {
@@ -242,6 +246,7 @@ impl Backups {
             .filter(|_| keys.is_some());
         let stored = archived.metadata.iter().flat_map(|it| it.keys());
         let mut remaining = BTreeSet::from_iter(stored.filter_map(|it| it.strip_prefix(CONFIGS)));
+        report.inherits_schedules = is_foreign && !remaining.is_empty();
         remaining.extend(continuous.as_deref());
         for name in live.reader.list(CONFIGS).await.unwrap_or_default() {
             if archived.metadata.is_some() && !remaining.contains(name.as_str()) {

@@ -146,6 +146,10 @@ impl Backups {
             overrides.extend(labels::after_restore(&session, &opened.barrier).await);
         }
         overrides.extend(cluster_entries(&session).await?);
+        overrides.extend(
+            self.branch_after_restore(&session, report.inherits_schedules)
+                .await?,
+        );
         overrides.extend(report.marks());
         let lineage = lineage::after_restore(
             &self.storage,

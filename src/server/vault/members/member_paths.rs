@@ -205,7 +205,8 @@ impl Members {
 
     /// Whether this leader has had the time to hear from every live member.
     fn knows_members(&self, asked: Instant) -> bool {
-        let leads_for = self.storage.active_since().elapsed().unwrap_or_default();
+        let leads_for = crate::clock::now().duration_since(self.storage.active_since());
+        let leads_for = leads_for.unwrap_or_default();
         HEARD_OF_WITHIN < leads_for.max(asked.elapsed())
     }
 }

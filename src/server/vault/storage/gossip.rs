@@ -96,11 +96,10 @@ impl Hosts {
             |it: &Heard| (it.guarded_time).saturating_add(it.at.elapsed().as_millis() as i64);
         let times = Vec::from_iter(voters.iter().filter_map(|id| heard.get(id)).map(now_at));
         if let Some(time) = agreed(&times, voters.len())
-            && SKEW_MS_MAX < time.abs_diff(milliseconds(clock::now()))
             && let Ok(time) = u64::try_from(time).map(Duration::from_millis)
             && let Some(time) = SystemTime::UNIX_EPOCH.checked_add(time)
         {
-            clock::correct_start(time);
+            clock::confirm_start(time, Duration::from_millis(SKEW_MS_MAX));
         }
     }
 }

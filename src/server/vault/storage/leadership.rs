@@ -34,7 +34,7 @@ impl Storage {
                 self.announce(Event::SteppedDown);
             }
             if let Some(term) = term {
-                observed.active = Some((term, SystemTime::now()));
+                observed.active = Some((term, crate::clock::now()));
                 self.announce(Event::BecameActive);
             }
         }
@@ -61,7 +61,7 @@ impl Storage {
     pub(crate) fn active_since(&self) -> SystemTime {
         self.observe();
         let active = lock(&self.observed).active;
-        active.map_or_else(SystemTime::now, |(_, since)| since)
+        active.map_or_else(crate::clock::now, |(_, since)| since)
     }
 
     pub(crate) fn refuse_on_standby(&self, request: &Request) -> Result<()> {

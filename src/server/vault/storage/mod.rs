@@ -179,6 +179,9 @@ impl Storage {
 
     /// Only `Seal` calls it, under its transition lock.
     pub(crate) fn set_keys(&self, keys: Option<Arc<Unsealed>>) {
+        if keys.is_some() {
+            crate::clock::begin();
+        }
         self.keys.store(keys);
     }
 

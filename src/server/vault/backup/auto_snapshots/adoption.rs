@@ -28,16 +28,18 @@ pub(super) async fn adopt(call: Call) -> Result<Response> {
     let names = unowned(&call, &objects, &config).await?;
     let (mut snapshots, mut streams, mut newest) = (Vec::new(), Vec::new(), (0, ""));
     for file in names.iter().take(FILES_MAX) {
-        let time = match snapshot_time(file, prefix) {
-            Some(time) => (snapshots.push(file.clone()), time).1,
-            None => {
-                let (stream, time) = foreign_stream(&objects, file).await?;
-                (streams.push(stream), time).1
-            }
-        };
-        newest = newest.max((time, file));
+        if Stream::is_of(file, prefix) {
+            let (stream, time) = foreign_stream(&objects, file).await?;
+            streams.push(stream);
+            newest = newest.max((time, file));
+        } else {
+            snapshots.push(file.clone());
+        }
     }
-    let session = call.storage.session().await?;
+    let times = names
+        .iter()
+        .filter_map(|it| Some((snapshot_time(it, prefix)?, &**it)));
+    let (newest, session) = (times.fold(newest, Ord::max), call.storage.session().await?);
     if backups.branch(&session).await?.since < newest.0 && !is_forced {
         return bad(format!(
             "{place}{} was written after this cluster's branch began, so another cluster may \

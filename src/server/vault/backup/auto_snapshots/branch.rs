@@ -4,7 +4,7 @@
 //! be a copy therefore begins a new *branch*, and leaves alone what was written before it.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 
@@ -26,6 +26,8 @@ pub(super) struct Branch {
     pub(super) id: String,
     /// When this branch began, in microseconds since 1970.
     pub(super) since: u64,
+    /// How many restores the cluster has had. Each may take a schedule's record back.
+    pub(super) restores: u64,
     /// The volume of each voter; empty if unknown.
     volumes: BTreeMap<String, String>,
 }
@@ -38,6 +40,10 @@ impl Branch {
             .unwrap_or_default()
     }
 
+    fn encoded(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("plain fields always encode")
+    }
+
     /// Whether most of the recorded voters are gone or on other volumes. Ordinary changes of the
     /// membership affect one at a time, and the leader records each.
     fn is_replaced_by(&self, volumes: &BTreeMap<String, String>) -> bool {
@@ -48,12 +54,9 @@ impl Branch {
         self.volumes.len() < 2 * self.volumes.iter().filter(is_lost).count()
     }
 
-    fn begin_next(&mut self, reason: &str) {
+    fn begin_next(&mut self, since: SystemTime, reason: &str) {
         let cluster = self.id.split('-').next().unwrap_or_default();
-        (self.id, self.since) = (
-            format!("{cluster}-{}", random_hex()),
-            microseconds(clock::now()),
-        );
+        (self.id, self.since) = (format!("{cluster}-{}", random_hex()), microseconds(since));
         tracing::warn!("this cluster begins a new branch of backups, because {reason}");
     }
 }
@@ -68,7 +71,7 @@ impl Backups {
             .filter(|it| it.id.starts_with(&id))
             .unwrap_or_else(|| Branch {
                 id,
-                since: microseconds(clock::now()),
+                since: microseconds(self.storage.active_since()),
                 ..Branch::default()
             }))
     }
@@ -99,15 +102,17 @@ impl Backups {
         let voters = Vec::from_iter(servers.iter().filter(|it| it.voter).map(|it| &it.node_id));
         if *checked_term != Some(term) {
             let heard = voters.iter().filter(|id| hosts.contains_key(**id)).count();
-            let is_waiting = self
-                .storage
-                .active_since()
-                .elapsed()
+            let since = self.storage.active_since();
+            let is_waiting = clock::now()
+                .duration_since(since)
                 .is_ok_and(|it| it < GOSSIP_TIMEOUT);
             if 2 * heard <= voters.len() && is_waiting {
                 return Err(VaultError::NoActiveNode);
             } else if branch.is_replaced_by(&members) {
-                branch.begin_next("most of its voters were copied, moved or dropped at once");
+                branch.begin_next(
+                    since,
+                    "most of its voters were copied, moved or dropped at once",
+                );
                 branch.volumes.clear();
             }
         }
@@ -131,8 +136,23 @@ impl Backups {
     pub(super) async fn branch_off(&self, reason: &str) -> Result<()> {
         let (_turn, session) = (self.branch_term.lock().await, self.storage.session().await?);
         let mut branch = self.branch(&session).await?;
-        branch.begin_next(reason);
+        branch.begin_next(clock::now(), reason);
         self.put_branch(&session, &branch).await
+    }
+
+    /// The entry that a restore leaves. `inherits`: the snapshot has another cluster's schedules.
+    pub(in crate::vault::backup) async fn branch_after_restore(
+        &self,
+        session: &Session,
+        inherits: bool,
+    ) -> Result<Option<(String, Vec<u8>)>> {
+        let mut branch = self.branch(session).await?;
+        branch.restores += 1;
+        if inherits {
+            branch.since = microseconds(clock::now());
+        }
+        let is_needed = inherits || session.stored(BRANCH).await?.is_some();
+        Ok(is_needed.then(|| (BRANCH.to_owned(), branch.encoded())))
     }
 
     async fn put_branch(&self, session: &Session, branch: &Branch) -> Result<()> {
@@ -140,10 +160,7 @@ impl Backups {
         self.storage.refuse_during_restore()?;
         let mut batch = session.batch();
         batch.expect(BRANCH, session.stored(BRANCH).await?.as_deref());
-        batch.put_plain(
-            BRANCH,
-            serde_json::to_vec(branch).expect("plain fields always encode"),
-        );
+        batch.put_plain(BRANCH, branch.encoded());
         batch.begin_removal();
         match self.storage.commit(batch).await? {
             Committed::Applied => Ok(()),

@@ -225,6 +225,12 @@ impl Record {
         }
     }
 
+    /// Of any node, because the folder may be shared.
+    pub(super) fn unfinished_names(&self) -> Vec<&str> {
+        let left = self.snapshots.iter().filter(|it| !it.whole);
+        left.map(|it| &*it.name).collect()
+    }
+
     /// Those that were begun by this node and never got their names.
     pub(super) fn unfinished(&self, node_id: &str) -> Vec<Snapshot> {
         let snapshots = self.snapshots.iter();

@@ -143,8 +143,8 @@ impl Backups {
         let Some(record) = self.record(name, begun).await? else {
             return Ok(());
         };
-        for left in record.unfinished(&next.node_id) {
-            depot.sweep(&left.name).await;
+        for left in record.unfinished_names() {
+            depot.sweep(left).await;
         }
         let objects = record.own_allowance(&Objects::new(depot), prefix);
         let stored = match seal {

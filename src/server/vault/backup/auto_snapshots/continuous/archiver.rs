@@ -9,9 +9,10 @@ use std::time::{Duration, Instant};
 
 use super::format::{self, Batch, Change, Write, batch_name, last_batch};
 use super::listing::Listing;
-use super::stream::{End, Position, Stream};
+use super::stream::{CLOCK_WENT_AHEAD, End, Position, Stream};
 use super::writer::{WRITER, new_mark, put_mark, read_mark};
-use super::{Progress, continuous_name, failed, now, open};
+use super::{Progress, continuous_name, failed, microseconds, now, open};
+use crate::clock;
 use crate::codec::decode_command;
 use crate::depot::Objects;
 use crate::physical::feed::{Applied, DR_STATE_PATH, timestamp_of};
@@ -59,6 +60,8 @@ struct Head {
     digest: Vec<u8>,
     /// This leader's mark, unless the destination refused it, and when it was last checked.
     claim: Option<(Option<String>, Instant)>,
+    /// The clock's last step when this node began to write.
+    last_step: Option<Instant>,
 }
 
 /// One step's view of the cluster.
@@ -69,6 +72,7 @@ struct Round {
     keys: Arc<Unsealed>,
     position: Position,
     digest: Vec<u8>,
+    last_step: Option<Instant>,
     /// The space for the snapshots that are due before retention frees any.
     headroom: u64,
 }
@@ -138,7 +142,7 @@ impl Backups {
     async fn archive_round(&self, slot: &mut Option<Archiver>) -> Result<()> {
         self.follow_branch().await?;
         // The time comes first: the view then holds every write acknowledged before it.
-        let (time, session) = (now(), self.storage.session().await?);
+        let (last_step, time, session) = (clock::last_step(), now(), self.storage.session().await?);
         self.storage.permit(&session).await?;
         let name = continuous_name(&session).await?.unwrap_or_default();
         let Some((config, stored)) = read_config(&session, &name).await? else {
@@ -164,6 +168,7 @@ impl Backups {
             name,
             config,
             position: Position { index, time },
+            last_step,
             digest: digest_bytes(session.reader.digest().unwrap_or_default()),
         };
         drop(session);
@@ -203,7 +208,8 @@ impl Backups {
         };
         head.stream.clone_from(stream);
         if stream.is_inherited {
-            return Ok(Some(head.end(BRANCHED)));
+            let branch = self.branch(&self.storage.session().await?).await?;
+            return Ok(Some(head.end_by(branch.since, BRANCHED)));
         }
         let (base, last) = (head.position.index, round.position.index);
         // A deposed leader would see its successor's batches too, but cannot record an end.
@@ -220,11 +226,14 @@ impl Backups {
         if last < base || previous.is_some_and(|digest| digest != head.digest) {
             self.branch_off("its stream has changes that its log lacks")
                 .await?;
-            return Ok(Some(head.end(DIVERGED)));
+            let since = microseconds(self.storage.active_since());
+            return Ok(Some(head.end_by(since, DIVERGED)));
         } else if !self.holds_stream(head, round).await? {
             return Ok(Some(head.end(BRANCHED)));
         } else if round.position.time.saturating_add(CLOCK_SKEW_MAX) < head.position.time {
             return Ok(Some(head.end(CLOCK_WENT_BACK)));
+        } else if head.last_step != clock::last_step() {
+            return Ok(Some(head.end(CLOCK_WENT_AHEAD)));
         }
         let Some(applied) = applied else {
             return Ok(Some(head.end(NOT_IN_MEMORY)));
@@ -257,7 +266,7 @@ impl Backups {
                 if claim.is_some() {
                     self.archiving.inventories.expire();
                 }
-                self.claim(name, place.0, place.1).await?
+                self.claim(name, place, found.as_ref()).await?
             }
         };
         head.claim = Some((mark, Instant::now()));
@@ -280,14 +289,30 @@ impl Backups {
         Ok(())
     }
 
+    /// An old image of the cluster may no longer find the stream that would show it to be one.
+    async fn branch_if_outdated(&self, round: &Round) -> Result<()> {
+        let prefix = &round.config.destination.file_prefix;
+        let names = round.objects.top_level(prefix).await.map_err(failed)?;
+        let session = self.storage.session().await?;
+        let (branch, index) = (self.branch(&session).await?, session.reader.applied_index());
+        let mut streams = names
+            .iter()
+            .filter_map(|it| Stream::origin(it, prefix)?.branch);
+        match streams.any(|(id, start)| id == branch.short_id() && index < start) {
+            true => self.branch_off("it has a stream that its log lacks").await,
+            false => Ok(()),
+        }
+    }
+
     /// Begins a stream with an empty batch, so that the next leader finds its position.
     async fn open_stream(&self, round: &Round) -> Result<Head> {
         let (Position { index, time }, objects) = (round.position, &round.objects);
+        self.branch_if_outdated(round).await?;
         let branch = self.branch(&self.storage.session().await?).await?;
         let name = (&*round.config.destination.file_prefix, branch.short_id());
         let (mut stream, mark) = (
             Stream::new(name, self.keeper(&round.config), round.position),
-            new_mark(),
+            new_mark(&branch),
         );
         stream.writers.push(mark.clone());
         // Without permission to list, nobody could read the stream.
@@ -317,6 +342,7 @@ impl Backups {
                 position: round.position,
                 digest: batch.digest,
                 claim: Some((is_marked.then_some(mark), Instant::now())),
+                last_step: round.last_step,
                 stream,
             }),
             Err(error) => {
@@ -356,6 +382,13 @@ async fn append(head: &mut Head, applied: Vec<Applied>, round: &Round) -> Result
 }
 
 impl Head {
+    /// The original of a copy goes on archiving, but lacks the copy's writes from `time` on.
+    fn end_by(&self, time: u64, reason: &str) -> End {
+        let mut end = self.end(reason);
+        end.position.time = end.position.time.min(time);
+        end
+    }
+
     fn end(&self, reason: &str) -> End {
         End {
             position: self.position,
@@ -380,6 +413,7 @@ async fn resume(objects: &Objects, stream: &Stream) -> Result<Result<Head, End>>
             position: batch.end(),
             digest: batch.digest,
             claim: None,
+            last_step: clock::last_step(),
         }),
         (batch, flaw) => Err(End {
             position: batch.map(|it| it.end()).or(base).unwrap_or_default(),

@@ -41,6 +41,12 @@ impl Folder {
         }
     }
 
+    /// The time of the last batch. One that cannot be read, as in cold storage, counts as old.
+    pub(super) async fn end_time(&mut self, objects: &Objects) -> u64 {
+        let _ = self.read_end(objects).await;
+        self.stream.end.as_ref().map_or(0, |end| end.position.time)
+    }
+
     /// Finds the stream's end, and returns the flaw of a later batch.
     pub(super) async fn read_end(&mut self, objects: &Objects) -> Result<Option<String>> {
         let (batch, flaw) = last_batch(objects, &self.stream, &self.listing).await?;
@@ -63,14 +69,9 @@ pub(crate) async fn foreign_stream(objects: &Objects, folder: &str) -> Result<(S
             ..base
         }));
     }
-    // A batch in cold storage is not recent.
-    let _ = folder.read_end(objects).await;
-    let end = folder
-        .stream
-        .end
-        .replace(End::default())
-        .unwrap_or_default();
-    Ok((folder.stream, end.position.time))
+    let time = folder.end_time(objects).await;
+    folder.stream.end = Some(End::default());
+    Ok((folder.stream, time))
 }
 
 /// `folders` are the sorted streams of `prefix`. If they are all of one branch, it reads nothing.
@@ -134,32 +135,26 @@ async fn adopted(objects: &Objects, own: &History) -> Result<Vec<String>> {
     Ok(Vec::new())
 }
 
-/// Version 0.2.0 recorded no branch. Its next stream is taken for the same cluster's if the log
-/// index went on growing, which it does not in a cluster that was bootstrapped from a snapshot.
+/// Version 0.2.0 recorded no branch. Its stream is taken for the same cluster's if it began after the
+/// end of the one before, and the log index went on growing, which it does not in a cluster that was
+/// bootstrapped from a snapshot.
 async fn continues(
     objects: &Objects,
     prefix: &str,
     before: &History,
     after: &History,
 ) -> Result<bool> {
-    let is_old =
-        |name: &&String| Stream::origin(name, prefix).is_some_and(|it| it.branch.is_none());
-    let Some((before, after)) = before
-        .last()
-        .filter(is_old)
-        .zip(after.first().filter(is_old))
-    else {
+    let origin = after
+        .first()
+        .and_then(|it| Some((it, Stream::origin(it, prefix)?)));
+    let origin = origin.filter(|(_, origin)| origin.branch.is_none());
+    let Some((before, (after, origin))) = before.last().zip(origin) else {
         return Ok(false);
     };
-    let (before, after) = (
+    let (mut before, after) = (
         Folder::open(objects, before).await?,
-        Folder::open(objects, after).await?,
+        Folder::open(objects, after).await?.listing,
     );
-    let first = after
-        .listing
-        .bases
-        .first()
-        .copied()
-        .or(after.listing.last_index());
-    Ok(before.listing.last_index() <= first)
+    let first = after.bases.first().copied().or(after.last_index());
+    Ok(before.listing.last_index() <= first && before.end_time(objects).await <= origin.opened)
 }

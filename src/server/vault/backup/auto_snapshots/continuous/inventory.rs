@@ -1,6 +1,7 @@
 //! Compares a schedule's record with its destination, which can lose files at any time.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -8,12 +9,13 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::format::{Batch, fetch};
 use super::listing::Listing;
-use super::stream::{Position, Stream, Window};
+use super::stream::{Position, Stream, Window, windows};
 use super::{Archiving, continuous_name, failed, open};
 use crate::depot::{DepotError, Objects, Presence};
 use crate::vault::backup::Backups;
 use crate::vault::backup::auto_snapshots::read_config;
-use crate::vault::{Result, lock};
+use crate::vault::backup::auto_snapshots::record::Record;
+use crate::vault::{Result, VaultError, lock};
 
 /// Between the checks that nobody asks for.
 const INTERVAL_MIN: Duration = Duration::from_secs(60);
@@ -46,10 +48,39 @@ struct Check {
     inventory: Arc<Inventory>,
 }
 
+/// The checks of one schedule.
+#[derive(Default)]
+struct Checks {
+    last: Mutex<Option<Check>>,
+    /// A check keeps it beyond its request, so that a hung folder blocks only one check's threads.
+    turn: Arc<tokio::sync::Mutex<()>>,
+}
+
 #[derive(Default)]
 pub(crate) struct Inventories {
-    by_schedule: Mutex<BTreeMap<String, Check>>,
-    request_turn: tokio::sync::Mutex<()>,
+    by_schedule: Mutex<BTreeMap<String, Arc<Checks>>>,
+}
+
+impl Check {
+    /// How long the active node waits before the next one.
+    fn rest(&self) -> Duration {
+        INTERVAL_MIN.max(self.took * REST_FACTOR)
+    }
+
+    /// Whether it took too long to repeat for each request, and is younger than so many rests.
+    fn stands_for(&self, rests: u32) -> bool {
+        let is_slow = QUICK < self.took && self.inventory.error.is_none();
+        is_slow && self.begun.elapsed() < self.rest() * rests
+    }
+}
+
+impl Checks {
+    fn satisfying(&self, test: impl FnOnce(&Check) -> bool) -> Option<Arc<Inventory>> {
+        let last = lock(&self.last);
+        last.as_ref()
+            .filter(|it| test(it))
+            .map(|it| Arc::clone(&it.inventory))
+    }
 }
 
 impl Inventories {
@@ -59,29 +90,54 @@ impl Inventories {
     }
 
     pub(crate) fn last(&self, name: &str) -> Arc<Inventory> {
-        let checks = lock(&self.by_schedule);
-        checks
-            .get(name)
-            .map(|it| Arc::clone(&it.inventory))
-            .unwrap_or_default()
+        self.of(name).satisfying(|_| true).unwrap_or_default()
     }
 
-    fn satisfies(&self, name: &str, test: impl FnOnce(&Check) -> bool) -> bool {
-        lock(&self.by_schedule).get(name).is_some_and(test)
+    fn of(&self, name: &str) -> Arc<Checks> {
+        Arc::clone(lock(&self.by_schedule).entry(name.to_owned()).or_default())
     }
 
     /// Whether the last batches of `stream` follow a readable base without a hole.
     pub(super) fn has_base(&self, stream: &Stream) -> bool {
-        let is_usable = |check: &Check, base| {
-            let mut holes = check.inventory.holes_of(stream).iter();
-            check.inventory.has(stream, base) && holes.all(|(_, last)| *last <= base.index)
+        let is_usable = |inventory: &Inventory, base| {
+            let mut holes = inventory.holes_of(stream).iter();
+            inventory.has(stream, base) && holes.all(|(_, last)| *last <= base.index)
         };
         let checks = lock(&self.by_schedule);
-        (stream.bases.iter()).any(|base| checks.values().all(|check| is_usable(check, base)))
+        let known = Vec::from_iter(checks.values().filter_map(|it| it.satisfying(|_| true)));
+        (stream.bases.iter()).any(|base| known.iter().all(|it| is_usable(it, base)))
     }
 }
 
 impl Inventory {
+    fn failed(reason: impl Display) -> Self {
+        Self {
+            error: Some(format!("failed to check the destination: {reason}")),
+            ..Self::default()
+        }
+    }
+
+    /// `head` is from before the listing, so the destination must have everything up to it.
+    async fn read(
+        objects: &Objects,
+        record: &Record,
+        head: Option<(String, Position)>,
+    ) -> Result<Self> {
+        let mut inventory = Self::default();
+        if record.place() == objects.place() {
+            for window in windows(record.streams(record.place()), head.as_ref()) {
+                inventory.add_stream(objects, &window).await?;
+            }
+            inventory.snapshots = presence(objects, record.stored_names())
+                .await
+                .map_err(failed)?;
+            inventory
+                .snapshots
+                .retain(|_, found| *found != Presence::Readable);
+        }
+        Ok(inventory)
+    }
+
     fn has(&self, stream: &Stream, base: &super::Base) -> bool {
         !self.snapshots.contains_key(&base.name)
             && !self.bases.contains(&(stream.folder.clone(), base.index))
@@ -177,81 +233,62 @@ impl Backups {
     /// Checks the continuous schedule's destination, if that is due.
     pub(crate) async fn check_destination(&self) -> Result<()> {
         let session = self.storage.local_session().await?;
-        let is_recent = |it: &Check| it.begun.elapsed() < INTERVAL_MIN.max(it.took * REST_FACTOR);
         if let Some(name) = continuous_name(&session).await?
             && self.archiving.folder().is_some()
-            && !self.archiving.inventories.satisfies(&name, is_recent)
         {
             drop(session);
-            self.check(&name).await;
+            self.check(&name, |it| it.begun.elapsed() < it.rest()).await;
         }
         Ok(())
     }
 
     /// The state of the destination now, or at the last check if checks are slow.
     pub(in crate::vault::backup) async fn inventory(&self, name: &str) -> Arc<Inventory> {
-        let (inventories, asked) = (&self.archiving.inventories, Instant::now());
-        let is_recent = |it: &Check| {
-            let is_slow = QUICK < it.took && it.inventory.error.is_none();
-            asked <= it.begun
-                || (is_slow && it.begun.elapsed() < INTERVAL_MIN.max(it.took * REST_FACTOR))
-        };
+        let asked = Instant::now();
+        self.check(name, |it| asked <= it.begun || it.stands_for(1))
+            .await
+    }
+
+    /// Makes a check unless the last one `is_recent`, and waits a while for it.
+    async fn check(&self, name: &str, is_recent: impl Fn(&Check) -> bool) -> Arc<Inventory> {
+        let checks = self.archiving.inventories.of(name);
         let checking = async {
-            let _turn = inventories.request_turn.lock().await;
-            if !inventories.satisfies(name, is_recent) {
-                self.check(name).await;
+            if let Some(recent) = checks.satisfying(&is_recent) {
+                return Ok(recent);
             }
+            let turn = Arc::clone(&checks.turn).lock_owned().await;
+            if let Some(recent) = checks.satisfying(&is_recent) {
+                return Ok(recent);
+            }
+            let (begun, session) = (Instant::now(), self.storage.local_session().await?);
+            let Some((config, _)) = read_config(&session, name).await? else {
+                return Ok(Arc::default());
+            };
+            let (record, _) = self.read_record(&session, name).await?;
+            let (head, checks) = (
+                self.archiving.progress().and_then(|it| it.head),
+                Arc::clone(&checks),
+            );
+            let task = tokio::spawn(async move {
+                let read = async { Inventory::read(&open(&config)?, &record, head).await };
+                let inventory = Arc::new(read.await.unwrap_or_else(Inventory::failed));
+                *lock(&checks.last) = Some(Check {
+                    begun,
+                    took: begun.elapsed(),
+                    inventory: Arc::clone(&inventory),
+                });
+                drop(turn);
+                inventory
+            });
+            drop(session);
+            task.await
+                .map_err(|error| VaultError::Internal(error.to_string()))
         };
         match tokio::time::timeout(WAIT_MAX, checking).await {
-            Ok(()) => inventories.last(name),
-            Err(_) => Arc::new(Inventory {
-                error: Some(format!(
-                    "the check of the destination took over {WAIT_MAX:?}"
-                )),
-                ..Inventory::default()
+            Ok(outcome) => outcome.unwrap_or_else(|error| Arc::new(Inventory::failed(error))),
+            Err(_) => (checks.satisfying(|it| it.stands_for(2))).unwrap_or_else(|| {
+                Arc::new(Inventory::failed(format!("it takes over {WAIT_MAX:?}")))
             }),
         }
-    }
-
-    async fn check(&self, name: &str) {
-        let (begun, mut inventory) = (Instant::now(), Inventory::default());
-        if let Err(error) = self.fill(name, &mut inventory).await {
-            inventory = Inventory {
-                error: Some(format!("failed to check the destination: {error}")),
-                ..Inventory::default()
-            };
-        }
-        let check = Check {
-            begun,
-            took: begun.elapsed(),
-            inventory: Arc::new(inventory),
-        };
-        let mut checks = lock(&self.archiving.inventories.by_schedule);
-        if checks.get(name).is_none_or(|it| it.begun < begun) {
-            checks.insert(name.to_owned(), check);
-        }
-    }
-
-    async fn fill(&self, name: &str, inventory: &mut Inventory) -> Result<()> {
-        let session = self.storage.local_session().await?;
-        let Some((config, _)) = read_config(&session, name).await? else {
-            return Ok(());
-        };
-        let (objects, (record, _)) = (open(&config)?, self.read_record(&session, name).await?);
-        drop(session);
-        if record.place() != objects.place() {
-            return Ok(());
-        }
-        // The ends are read before the listing, so the destination must have everything up to them.
-        for window in self.archiving.windows(record.streams(record.place())) {
-            inventory.add_stream(&objects, &window).await?;
-        }
-        inventory.snapshots = presence(&objects, record.stored_names())
-            .await
-            .map_err(failed)?;
-        inventory
-            .snapshots
-            .retain(|_, found| *found != Presence::Readable);
-        Ok(())
     }
 }

@@ -84,11 +84,7 @@ impl Archiving {
 
     fn windows<'a>(&self, streams: &'a [Stream]) -> Vec<Window<'a>> {
         let head = self.progress().and_then(|progress| progress.head);
-        let window = |stream: &'a Stream| {
-            let head = head.as_ref().filter(|(folder, _)| *folder == stream.folder);
-            stream.window(head.map(|(_, position)| *position))
-        };
-        streams.iter().filter_map(window).collect()
+        stream::windows(streams, head.as_ref())
     }
 }
 
@@ -144,10 +140,13 @@ impl Backups {
             let windows = self.archiving.windows(streams);
             let index = session.reader.applied_index();
             let is_past = point.is_at_or_before(Position { index, time: now });
-            // After a clock was ahead, an older window reaches into the time of the last stream.
-            let last = (streams.last())
-                .filter(|it| is_past && matches!(point, Point::Time(time) if it.opened <= time));
-            let counts = |it: &&Window<'_>| last.is_none_or(|last| last.folder == it.stream.folder);
+            // After a clock was ahead, an older window reaches into the time of later streams.
+            let has_begun = |it: &Stream| {
+                it.supersedes_times() && matches!(point, Point::Time(time) if it.opened <= time)
+            };
+            let first = streams.iter().rposition(|it| is_past && has_begun(it));
+            let later = &streams[first.unwrap_or(0)..];
+            let counts = |it: &&Window<'_>| later.iter().any(|own| own.folder == it.stream.folder);
             let mut candidates = windows.iter().rev().filter(counts);
             // After a forced recovery the log reuses indexes; the newest history counts.
             if let Some(window) = candidates.clone().find(|it| it.contains(point)) {

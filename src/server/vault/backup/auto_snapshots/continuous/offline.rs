@@ -1,5 +1,6 @@
 //! Rebuilds a snapshot from a schedule's destination alone, without a server or keys.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde_json::{Map, Value};
@@ -55,7 +56,7 @@ pub async fn rebuild_snapshot(
         opened,
     )?;
     let mut flaws = Vec::new();
-    for name in candidates(&objects, &history, point, (folder, opened)).await? {
+    for name in candidates(&objects, &history, point, (folder, prefix)).await? {
         if let Some(rebuilt) = from_stream(&objects, name, point, &mut flaws).await? {
             return Ok(rebuilt);
         }
@@ -120,16 +121,55 @@ async fn candidates<'a>(
     objects: &Objects,
     history: &'a History,
     point: Option<Point>,
-    (chosen, opened): (Option<&str>, impl Fn(&str) -> u64),
+    (chosen, prefix): (Option<&str>, &str),
 ) -> Result<Vec<&'a str>> {
-    let mut names = history.iter().rev().map(String::as_str);
-    let index = match point {
+    let names = history.iter().rev().map(String::as_str);
+    let found = match point {
         // Never fall back silently to an older state.
-        None => return Ok(names.take(1).collect()),
-        // A time that the clock passed twice means the later moment.
-        Some(Point::Time(time)) => return Ok(Vec::from_iter(names.find(|it| opened(it) <= time))),
-        Some(Point::Index(index)) => index,
+        None => names.take(1).collect(),
+        Some(Point::Time(time)) => with_time(objects, names, prefix, time).await?,
+        Some(Point::Index(index)) => with_index(objects, names, index).await?,
     };
+    // Streams can share their last and first index. Otherwise an adopted one overlaps another.
+    if let Some(point) = point.filter(|_| 1 < found.len() && chosen != Some(found[0])) {
+        return bad(format!(
+            "several streams have {point}, so choose one with -stream: {}",
+            found.join(", ")
+        ));
+    }
+    Ok(found.into_iter().take(1).collect())
+}
+
+/// At most one stream of each branch: a time that its clock passed twice means the later moment.
+async fn with_time<'a>(
+    objects: &Objects,
+    names: impl Iterator<Item = &'a str>,
+    prefix: &str,
+    time: u64,
+) -> Result<Vec<&'a str>> {
+    let (mut branches, mut found) = (BTreeSet::new(), Vec::new());
+    for name in names {
+        if let Some(origin) = Stream::origin(name, prefix)
+            && origin.opened <= time
+            && branches.insert(origin.branch.map(|(id, _)| id))
+        {
+            found.push(name);
+        }
+    }
+    let mut reaching = Vec::new();
+    for &name in found.iter().filter(|_| 1 < found.len()) {
+        let end = Folder::open(objects, name).await?.end_time(objects).await;
+        reaching.extend((time <= end).then_some(name));
+    }
+    found.truncate(1);
+    Ok(if reaching.is_empty() { found } else { reaching })
+}
+
+async fn with_index<'a>(
+    objects: &Objects,
+    names: impl Iterator<Item = &'a str>,
+    index: u64,
+) -> Result<Vec<&'a str>> {
     let mut found = Vec::new();
     for name in names {
         let listing = Folder::open(objects, name).await?.listing;
@@ -139,14 +179,6 @@ async fn candidates<'a>(
             found.push(name);
         }
     }
-    // Streams can share their last and first index. Otherwise an adopted one has reused indexes.
-    if 1 < found.len() && chosen != Some(found[0]) {
-        return bad(format!(
-            "several streams have index {index}, so choose one with -stream: {}",
-            found.join(", ")
-        ));
-    }
-    found.truncate(1);
     Ok(found)
 }
 

@@ -10,6 +10,8 @@ use crate::membership::timestamp::Timestamp;
 use crate::vault::Result;
 
 pub(super) const FOLDER_SUFFIX: &str = ".changes";
+/// A stored [`End::reason`] that has a meaning.
+pub(super) const CLOCK_WENT_AHEAD: &str = "the leader's clock jumped ahead";
 /// An error names at most this many windows, the newest.
 const WINDOWS_SHOWN_MAX: usize = 20;
 
@@ -181,6 +183,12 @@ impl Stream {
         self.end.is_none()
     }
 
+    /// Whether the times after its start are no longer those of earlier streams. They stay theirs
+    /// if the clock then jumped over them.
+    pub(super) fn supersedes_times(&self) -> bool {
+        (self.end.as_ref()).is_none_or(|end| end.reason != CLOCK_WENT_AHEAD)
+    }
+
     /// `head` is how far an open stream is archived, if that is known.
     pub(super) fn window(&self, head: Option<Position>) -> Option<Window<'_>> {
         let (first, last) = (self.bases.first()?, self.bases.last()?);
@@ -221,6 +229,27 @@ impl Window<'_> {
             .cloned()
             .collect()
     }
+}
+
+/// `head` is the open stream's folder, and how far it is archived.
+pub(super) fn windows<'a>(
+    streams: &'a [Stream],
+    head: Option<&(String, Position)>,
+) -> Vec<Window<'a>> {
+    let window = |(number, stream): (usize, &'a Stream)| {
+        let head = head.filter(|(folder, _)| *folder == stream.folder);
+        let mut window = stream.window(head.map(|(_, position)| *position))?;
+        for later in streams[number + 1..]
+            .iter()
+            .filter(|it| it.supersedes_times())
+        {
+            if window.start.time < later.opened {
+                window.end.time = window.end.time.min(later.opened);
+            }
+        }
+        Some(window)
+    };
+    streams.iter().enumerate().filter_map(window).collect()
 }
 
 /// The error for a point that no window contains.
@@ -265,5 +294,36 @@ impl fmt::Display for Window<'_> {
 impl fmt::Debug for StreamKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("StreamKey")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn later_stream_takes_over_the_times_that_it_passed() {
+        let stream = |(opened, time, reason): (u64, u64, &str)| Stream {
+            opened,
+            bases: vec![Base {
+                time: opened,
+                ..Base::default()
+            }],
+            end: Some(End {
+                position: Position { index: 0, time },
+                reason: reason.to_owned(),
+            }),
+            ..Stream::default()
+        };
+        for (reason, first_end) in [("an outage", 20), (CLOCK_WENT_AHEAD, 50)] {
+            let streams = [
+                (10, 90, "the clock went back"),
+                (20, 30, reason),
+                (50, 60, ""),
+            ]
+            .map(stream);
+            let ends = Vec::from_iter(windows(&streams, None).iter().map(|it| it.end.time));
+            assert_eq!(ends, [first_end, 30, 60]);
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! Detects a second cluster that writes to a stream, such as an exact copy of this one.
 //!
 //! Each leader commits a random mark, and then stores it in the stream's folder. A mark that the
-//! log lacks is therefore another cluster's.
+//! log lacks is therefore another cluster's, unless a restore has taken the record back since.
 
 use super::failed;
 use super::stream::Stream;
@@ -9,14 +9,15 @@ use crate::barrier::random_bytes;
 use crate::depot::Objects;
 use crate::vault::Result;
 use crate::vault::backup::Backups;
+use crate::vault::backup::auto_snapshots::branch::Branch;
 
 pub(super) const WRITER: &str = "writer";
 const MARK_BYTES_MAX: u64 = 64;
 /// A deposed leader's mark can arrive after those of its successors.
 const MARKS_MAX: usize = 16;
 
-pub(super) fn new_mark() -> String {
-    hex::encode(*random_bytes::<8>())
+pub(super) fn new_mark(branch: &Branch) -> String {
+    format!("{}-{}", branch.restores, hex::encode(*random_bytes::<8>()))
 }
 
 /// Returns whether it is stored. Archiving goes on without it in a bucket that forbids overwriting.
@@ -33,20 +34,20 @@ pub(super) async fn read_mark(objects: &Objects, stream: &Stream) -> Result<Opti
 }
 
 impl Backups {
-    /// Commits and stores a new mark. `None` if the destination did not take it.
+    /// Commits a new mark, and stores it in place of `found`. `None` if the destination did not take it.
     pub(super) async fn claim(
         &self,
         name: &str,
-        objects: &Objects,
-        stream: &Stream,
+        (objects, stream): (&Objects, &Stream),
+        found: Option<&String>,
     ) -> Result<Option<String>> {
-        let mark = new_mark();
+        let mark = new_mark(&self.branch(&self.storage.session().await?).await?);
         let claiming = self.record(name, |record| {
-            if let Some(stream) = record.stream_mut(&stream.folder) {
-                stream.writers.push(mark.clone());
-                stream
-                    .writers
-                    .drain(..stream.writers.len().saturating_sub(MARKS_MAX));
+            if let Some(Stream { writers, .. }) = record.stream_mut(&stream.folder) {
+                // It stays there if the destination refuses the new one.
+                writers.retain(|it| Some(it) != found);
+                writers.extend(found.into_iter().chain([&mark]).cloned());
+                writers.drain(..writers.len().saturating_sub(MARKS_MAX));
             }
         });
         claiming.await?;
@@ -68,19 +69,18 @@ impl Backups {
             return Ok(false);
         }
         // A mark is committed before it is stored, so a later view has every one of this cluster's.
-        let (mut record, _) = self
-            .read_record(&self.storage.session().await?, name)
-            .await?;
-        if !record
-            .stream_mut(&stream.folder)
-            .is_some_and(|it| is_foreign(it))
-        {
+        let session = self.storage.session().await?;
+        let (mut record, _) = self.read_record(&session, name).await?;
+        let branch = self.branch(&session).await?;
+        let is_current = |mark: &String| mark.starts_with(&format!("{}-", branch.restores));
+        let recorded = record.stream_mut(&stream.folder);
+        if !recorded.is_some_and(|it| is_foreign(it) && it.writers.last().is_some_and(is_current)) {
             return Ok(false);
         }
         self.branch_off("another cluster has written to its stream")
             .await?;
         // Neither can tell which is the original, so the other must give up the older files too.
-        put_mark(objects, stream, &new_mark()).await;
+        put_mark(objects, stream, &new_mark(&branch)).await;
         Ok(true)
     }
 
