@@ -5,6 +5,7 @@ import json
 import os
 import re
 import signal
+import socket
 import threading
 
 import pytest
@@ -12,8 +13,8 @@ import requests
 from identities import Double
 from replicas import post, read, restart
 from runbooks import Runbook, holdfast
-from servers import program_of
-from sessions import Session
+from servers import free_port, program_of
+from sessions import Session, root_of
 from test_auto_unseal import configure, initialize, static
 from waiting import await_that
 
@@ -300,6 +301,107 @@ def test_uninitialized_node_is_a_target(source, fresh_cluster, tmp_path):
     assert node.health() == 501
     run_import(source, target, tmp_path)
     assert node.read("kv/secret", source.root_token) == {"a": 1}
+
+
+def audited(fresh_cluster, **devices):
+    """A source whose devices have these options, and the types that begin their names."""
+    source = fresh_cluster(1, formed=False, kind=SOURCE)
+    for name, options in devices.items() if SOURCE == "openbao" else ():
+        add_stanza(source.nodes[0], name, **options)
+    source.form().mount_kv()
+    for name, options in devices.items() if SOURCE == "vault" else ():
+        post(source, f"sys/audit/{name}", type=name.split("_")[0], options=options)
+    await_that("the devices", lambda: len(read(source, "sys/audit")) == len(devices))
+    return source
+
+
+def add_stanza(node, name, **options):
+    lines = "".join(f'    {key} = "{value}"\n' for key, value in options.items())
+    stanza = f'audit "{name.split("_")[0]}" "{name}" {{\n  options {{\n{lines}  }}\n}}\n'
+    node.config.write_text(node.config.read_text() + stanza)
+
+
+def test_rehearsal_fails_until_every_node_can_audit(fresh_cluster, tmp_path):
+    """The source keeps its open file after a plain file has taken the place of the folder."""
+    folder = tmp_path / "logs"
+    source = audited(fresh_cluster, file={"file_path": f"{folder}/audit.log"})
+    folder.rename(tmp_path / "moved")
+    folder.touch()
+    target = fresh_cluster(2)
+    leader, standby = target.await_active(), target.standbys()[0]
+
+    def refused(target):
+        output = run_import(source, target, tmp_path, "-dry-run", code=1)
+        run_import(source, target, tmp_path, code=1)
+        assert source.nodes[0].health() == 200
+        return output
+
+    def override(node):
+        add_stanza(node, "file", file_path=tmp_path / f"{node.name}.log")
+        restart(node, target.keys[:3])
+        target.await_everywhere("sys/audit-hash/none", 405)
+
+    output = refused(target)
+    assert all(f"{node.address}: open {folder}/audit.log" in output for node in target.nodes)
+    empty = fresh_cluster(1, formed=False)
+    empty.nodes[0].start()
+    assert "initialize and unseal the target" in refused(empty)
+    run_import(source, empty, tmp_path, "-dry-run", "-skip-audit-check")
+    override(standby)
+    assert standby.address not in refused(target)
+    override(leader)
+    run_import(source, target, tmp_path)
+    target.root_token = source.root_token
+    post(target, "kv/new", a=1)
+    target.await_everywhere("kv/new", {"a": 1})
+
+
+def test_one_working_audit_device_is_enough(fresh_cluster, tmp_path):
+    folder, target = tmp_path / "logs", fresh_cluster(1)
+    with socket.create_server(("127.0.0.1", 0)) as collector:
+        address = f"127.0.0.1:{collector.getsockname()[1]}"
+        devices = {"file": {"file_path": f"{folder}/audit.log"}, "socket": {"address": address}}
+        source = audited(fresh_cluster, **devices)
+    folder.rename(tmp_path / "moved")
+    assert 'no record: audit device "socket/"' in run_import(source, target, tmp_path, "-dry-run")
+    assert not folder.exists()
+    run_import(source, target, tmp_path)
+    assert target.nodes[0].read("kv/none", source.root_token) == 404
+
+
+def test_audit_check_needs_the_right_to_restore_and_changes_no_file(fresh_cluster, tmp_path):
+    root, route = root_of(fresh_cluster(1)), "sys/import/audit-check"
+    folder = tmp_path / "logs"
+    folder.mkdir()
+    (folder / "old").write_text("half a line")
+    (folder / "old").chmod(0o644)
+    os.mkfifo(folder / "pipe")
+    files = {name: str(folder / name) for name in ("old", "new/a/b", "pipe", "old/a", ".")}
+    files |= {"full": "/dev/full", "stdout": "stdout"}
+    devices = {name: ("file", {"file_path": path}) for name, path in files.items()}
+    devices |= {
+        "tcp": ("socket", {"address": f"127.0.0.1:{free_port()}"}),
+        "syslog": ("syslog", {"socket_path": str(folder / "none")}),
+        "jsonx": ("file", {"file_path": "stdout", "format": "jsonx"}),
+        "http": ("http", {}),
+    }
+    body = [{"path": name, "type": kind, "options": it} for name, (kind, it) in devices.items()]
+    results = root.put(route, devices=body)["devices"]
+    assert results.keys() == devices.keys()
+    assert {name for name in results if not results[name]} == {"old", "new/a/b", "stdout"}
+    assert sorted(os.listdir(folder)) == ["old", "pipe"]
+    assert (folder / "old").read_text() == "half a line"
+    assert (folder / "old").stat().st_mode & 0o777 == 0o644
+
+    force = {"sys/storage/raft/snapshot-force": ["update"]}
+    for rules, status in [
+        ({route: ["update", "sudo"]}, 403),
+        ({route: ["update"]} | force, 403),
+        ({route: ["update", "sudo"]} | force, 200),
+    ]:
+        assert root.holder(rules).status("PUT", route, {"devices": []}) == status
+    for wrong in (None, "file", [1], [{}] * 65):
+        assert root.status("PUT", route, {"devices": wrong}) == 400
 
 
 def test_auto_seal_needs_the_same_key_and_no_shares(fresh_cluster, tmp_path):

@@ -3,6 +3,7 @@
 //! Nothing changes before the final snapshot is verified and on disk. From then on the
 //! [`Journal`] records each step, so that another run can finish an interrupted one.
 
+mod audit;
 mod journal;
 mod source;
 mod target;
@@ -56,6 +57,9 @@ pub(super) struct Import {
     /// Continue although the target has mounts, whose data is lost.
     #[arg(long)]
     overwrite: bool,
+    /// Do not check that the target's nodes can use the source's audit devices.
+    #[arg(long)]
+    skip_audit_check: bool,
     /// Do not ask before the cutover: the clients are already held.
     #[arg(long)]
     yes: bool,
@@ -210,6 +214,11 @@ async fn rehearse(
         print!("{}", unsupported(&json!({"unsupported": items})));
     }
     check_support(flags, &items)?;
+    if !flags.skip_audit_check {
+        for failure in audit::check(from, to, &target).await? {
+            println!("will accept no record: {failure}");
+        }
+    }
     Ok((source, target, keys))
 }
 
@@ -247,6 +256,10 @@ async fn take_final_snapshot(
         let survey = survey(&path, keys).await?;
         let is_ready = !target.is_replaced(to).await.context("target")?;
         ensure!(is_ready, "the target was sealed or initialized meanwhile");
+        // A device may have failed, or been added, since the rehearsal.
+        if !flags.skip_audit_check {
+            audit::check(from, to, &target).await?;
+        }
         if source::index(&active).await? == before {
             if !keys.is_empty() {
                 check_support(flags, &survey.unsupported)?;

@@ -105,7 +105,7 @@ impl Target {
         Ok(())
     }
 
-    fn clients(&self, client: &Client) -> anyhow::Result<Vec<Client>> {
+    pub fn clients(&self, client: &Client) -> anyhow::Result<Vec<Client>> {
         let at = |address: &String| match address.as_str() {
             "" => Ok(client.clone()),
             address => client.at(address),

@@ -1,5 +1,6 @@
 //! Audit devices: those in storage, and those in this node's configuration.
 
+mod check;
 pub(super) mod coverage;
 mod fields;
 mod options;
@@ -20,6 +21,7 @@ use super::{Controls, read};
 use crate::vault::mounts::legacy_tables;
 use crate::vault::storage::{AUDIT, LOCAL_AUDIT, Session, TOKEN_SALT, malformed};
 use crate::vault::{AuditDevice, AuditSettings, Result, Settings};
+pub(crate) use check::check;
 pub(crate) use fields::Fields;
 use options::Format;
 pub(super) use paths::{header_routes, routes};

@@ -12,7 +12,7 @@ use crate::vault::storage::{AUDIT, Batch, LOCAL_AUDIT};
 use crate::vault::{Response, Result, random_hex, text_field, uuid};
 
 /// Each device has a thread on every node.
-const DEVICES_MAX: usize = 64;
+pub(super) const DEVICES_MAX: usize = 64;
 const PATH: Name = Name {
     canonical: |path| Some(path.trim_matches('/').to_owned()).filter(|path| !path.is_empty()),
     ..Name::VERBATIM

@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use crate::vault::lock;
 
 /// The longest that a request waits for a device to accept one record.
-const WAIT_MAX: Duration = Duration::from_secs(5);
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(5);
 /// The most records in one write.
 const BATCH_MAX: usize = 64;
 const BLOCKED: &str = "timed out writing the record";
@@ -176,7 +176,7 @@ impl Destination {
             && rustix::io::ioctl_fionbio(file, false).is_ok()
     }
 
-    fn open(&self) -> io::Result<File> {
+    pub(super) fn open(&self) -> io::Result<File> {
         let (place, opened) = match self {
             Self::Discard => return File::options().write(true).open("/dev/null"),
             Self::Stdout => return Ok(io::stdout().as_fd().try_clone_to_owned()?.into()),
