@@ -277,6 +277,7 @@ async fn paths_that_need_sudo_are_openbaos() {
             "/sys/config/cors",
             "/sys/config/emergency-unseal",
             "/sys/import/audit-check",
+            "/sys/import/due-times",
             "/sys/leases/lookup/{prefix}",
             "/sys/leases/revoke-force/{prefix}",
             "/sys/leases/revoke-prefix/{prefix}",

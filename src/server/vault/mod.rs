@@ -55,6 +55,7 @@ use crate::{barrier, membership};
 pub use api::*;
 #[doc(hidden)]
 pub use auto_seal::{Seals, Wrapper};
+pub use backup::due_times::read_due_times;
 pub use backup::{AcceptedSnapshot, PreparedSnapshot, Scratch, ScratchError, SnapshotSource};
 pub use backup::{
     Point, Proof, Rebuilt, SnapshotVariant, Survey, rebuild_snapshot, survey_snapshot,

@@ -190,7 +190,7 @@ pub(crate) enum PeerKeyringAfter {
 
 /// The few entries of an archive that open the others.
 #[derive(Clone, Default)]
-pub(crate) struct OpeningEntries(BTreeMap<String, StoredValue>);
+pub(crate) struct OpeningEntries(pub(super) BTreeMap<String, StoredValue>);
 
 impl OpeningEntries {
     /// These entries and the mount tables, from a state in key order. Blocks.

@@ -3,6 +3,7 @@
 mod archived;
 pub(super) mod auto_snapshots;
 pub(super) mod drill;
+pub(super) mod due_times;
 mod external;
 mod founding;
 mod health;

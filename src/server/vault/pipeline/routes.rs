@@ -33,6 +33,7 @@ static SYSTEM: LazyLock<Vec<Route>> = LazyLock::new(|| {
         lend!(members, raft_paths::routes(), member_paths::routes()),
         lend!(members, autopilot_paths::routes(), admission::routes()),
         lend!(backups, backup::status::routes(), loaded_snapshot::routes()),
+        lend!(backups, backup::due_times::routes()),
         schedules.collect(),
     ];
     let others = [
