@@ -1,4 +1,4 @@
-//! A private PostgreSQL server for HA-only mode. Nodes reach it through the proxy.
+//! A private PostgreSQL server, for HA-only mode and the database engine.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -9,6 +9,7 @@ use std::sync::Mutex;
 
 use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
+use tokio_postgres::NoTls;
 
 use super::{Network, eventually};
 use crate::directory::Directory;
@@ -53,6 +54,8 @@ impl Database {
             "initdb: {}",
             String::from_utf8_lossy(&output.stderr)
         );
+        let rules = "host all jepsen 127.0.0.1/32 trust\nhost all all 127.0.0.1/32 md5\n";
+        fs::write(directory.path().join("data/pg_hba.conf"), rules)?;
         Ok(Self {
             endpoint: 0,
             owner: tokio::sync::Mutex::default(),
@@ -65,7 +68,26 @@ impl Database {
 
     /// Its connection string.
     pub fn url(&self) -> String {
-        format!("postgres://jepsen@{}/postgres?sslmode=disable", self.proxy)
+        self.url_for("jepsen")
+    }
+
+    /// The connection string of another account, given as `NAME:PASSWORD`.
+    pub fn url_for(&self, account: &str) -> String {
+        format!(
+            "postgres://{account}@{}/postgres?sslmode=disable",
+            self.proxy
+        )
+    }
+
+    /// Whether an account can log in. Fails if the server gives no verdict.
+    pub async fn accepts(&self, name: &str, password: &str) -> anyhow::Result<bool> {
+        let mut config: tokio_postgres::Config = self.url().parse()?;
+        match config.user(name).password(password).connect(NoTls).await {
+            Ok(_) => Ok(true),
+            // Class 28 is "invalid authorization specification".
+            Err(error) if error.code().is_some_and(|it| it.code().starts_with("28")) => Ok(false),
+            Err(error) => Err(error).context("log in to PostgreSQL"),
+        }
     }
 
     /// Runs statements in one transaction.
@@ -104,6 +126,8 @@ impl Database {
             .args(["-D", "data", "-h", "127.0.0.1", "-p", &port, "-k", "", "-N", "400"])
             // A commit is then durable only if the node asks for it, as it must.
             .args(["-c", "synchronous_commit=off", "-c", "wal_writer_delay=10s"])
+            // SCRAM would spend milliseconds on each of many thousand logins.
+            .args(["-c", "password_encryption=md5"])
             .stderr(Stdio::null())
             .spawn()
             .context("start postgres")?;

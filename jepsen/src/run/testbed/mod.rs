@@ -4,7 +4,7 @@
 //! prefix and the same recorder. Dropping it removes its processes, mounts and files.
 
 mod arguments;
-mod clock;
+pub mod clock;
 mod database;
 mod disk;
 mod namespaces;
