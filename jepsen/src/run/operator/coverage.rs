@@ -40,7 +40,11 @@ impl Trail {
             (self.clusters[action.cluster], self.last) = Default::default();
             return;
         }
-        let mut steps = self.before(model, action);
+        let mut steps = match action.step {
+            // The cluster receives nothing from the snapshot.
+            Step::DrillSnapshot => self.clusters[action.cluster].clone(),
+            _ => self.before(model, action),
+        };
         steps.insert(action.step);
         for at in reach(model, action) {
             self.clusters[at].clone_from(&steps);
@@ -72,7 +76,7 @@ pub struct Coverage {
 }
 
 /// A coarse view of a cluster: its role, those of the others, and its condition.
-type Situation = (Role, [Role; 2], [bool; 6]);
+type Situation = (Role, [Role; 2], [bool; 9]);
 
 impl Coverage {
     /// Counts an attempt. `model` is the state before it.
@@ -130,6 +134,9 @@ fn situate(model: &Model, action: &Action) -> (Step, Situation) {
         cluster.stored.data.has_shares(),
         cluster.table.is_some(),
         cluster.is_disk_full,
+        cluster.is_passive(),
+        model.points.iter().any(Option::is_some),
+        model.relatives(action.cluster).next().is_some(),
         cluster.is_key_service_down,
         cluster.nodes(State::Up).count() < cluster.member_count(),
     ];
@@ -154,7 +161,7 @@ mod tests {
         let text = "init A; init B; rekey A; save A; kill B; rotate-key B; restore B";
         for action in parse(text).unwrap() {
             coverage.record(&mut trail, &model, &action, action.step != Step::RotateKey);
-            model.apply(&action, Response::default()).unwrap();
+            model.apply(&action, &Response::default()).unwrap();
         }
         let ordered = [
             (Step::Save, Step::Restore),

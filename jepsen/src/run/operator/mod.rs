@@ -13,6 +13,7 @@ mod coverage;
 mod finding;
 mod machine;
 mod model;
+mod moment;
 mod planner;
 mod report;
 mod runbook;

@@ -154,7 +154,7 @@ impl Rehearsal {
                 let action = planner.next(&model, &trail, &coverage);
                 coverage.record(&mut trail, &model, &action, true);
                 model.now += 1;
-                if model.apply(&action, Response::default()).is_err() {
+                if model.apply(&action, &Response::default()).is_err() {
                     break;
                 }
                 for step in Step::paired() {
@@ -188,6 +188,8 @@ mod tests {
         let model = Model {
             lacks_volumes: true,
             lacks_postgresql: true,
+            lacks_clocks: true,
+            lacks_drills: true,
             ..Model::default()
         };
         let rehearsal = Rehearsal::run(&model, 10, 40);

@@ -99,7 +99,7 @@ fn reaches_end(actions: &[Action]) -> bool {
         is_allowed = model.allows(action).is_ok();
         if is_allowed {
             // A violation of the model's own may be the failure that is being shrunk.
-            let _ = model.apply(action, Response::default());
+            let _ = model.apply(action, &Response::default());
         }
     }
     is_allowed

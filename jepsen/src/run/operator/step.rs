@@ -27,11 +27,16 @@ const KILL: &str = "+kill";
 pub enum Step {
     Init,
     Save,
-    ArchiveChanges,
+    Schedule,
     SavePoint,
+    Adopt,
+    DisturbDestination,
     Restore,
     ForceRestore,
     Rebuild,
+    CopyVolumes,
+    EndDrill,
+    DrillSnapshot,
     BackUpDatabase,
     RestoreDatabase,
     MigrateStorage,
@@ -48,6 +53,9 @@ pub enum Step {
     KeyServiceUp,
     RevokeRoot,
     ChangeAccess,
+    UseKeys,
+    UseDatabase,
+    JumpClock,
     Prioritize,
     Kill,
     Stop,
@@ -84,6 +92,11 @@ impl Step {
         matches!(self, Self::Save | Self::SavePoint)
     }
 
+    /// Whether it turns empty nodes into a cluster.
+    pub fn creates(self) -> bool {
+        matches!(self, Self::Init | Self::Rebuild | Self::CopyVolumes)
+    }
+
     /// The words that each parameter can take, the simplest first.
     pub fn parameters(self) -> &'static [&'static [&'static str]] {
         match self {
@@ -96,7 +109,19 @@ impl Step {
             Self::Save => &[&SNAPSHOTS, &["file", "stdout"]],
             Self::SavePoint => &[&SNAPSHOTS, &["server", "offline"]],
             Self::ConfigureEmergency => &[&["enable", "disable"]],
-            Self::Restore | Self::ForceRestore | Self::Rebuild => &[&SNAPSHOTS],
+            Self::Schedule => &[&["daily", "rolling", "tight"]],
+            Self::Adopt => &[&["gently", "force"]],
+            Self::DisturbDestination => &[&["unmount", "expire", "drop-batch", "cold"]],
+            Self::Restore | Self::ForceRestore => &[&SNAPSHOTS, &["exact", "preserve", "drill"]],
+            Self::Rebuild => &[&SNAPSHOTS, &["live", "drill"]],
+            Self::CopyVolumes => &[&CLUSTERS, &["live", "drill"]],
+            Self::DrillSnapshot => &[&SNAPSHOTS],
+            Self::UseKeys => &[&["encrypt", "revoke"]],
+            Self::UseDatabase => &[
+                &["lease", "renew", "revoke", "rotate-static", "rotate-root"],
+                &["long", "short"],
+            ],
+            Self::JumpClock => &[&["4s", "8s", "20s"], &["active", "all"], &["idle", "busy"]],
             Self::Rekey => &[&["direct", "verify"], &["1-of-1", "2-of-3"]],
             Self::MigrateSeal | Self::LoseSealKey => &[&SEALS],
             Self::ChangeAccess => &[&["grant", "withdraw", "disable", "enable"]],

@@ -15,6 +15,14 @@ pub enum Invariant {
     Recovery,
     /// A node that cannot serve says so.
     Diagnosis,
+    /// A credential that the serving cluster issued works until its lease ends, and no longer.
+    Leases,
+    /// Ciphertexts, revocations and passwords stay valid, unless a command named their loss.
+    Outside,
+    /// Every moment in a reported window can be recovered, with the writes before it.
+    Windows,
+    /// No cluster deletes or displaces another's backups.
+    Backups,
 }
 
 #[derive(Clone, Debug, thiserror::Error)]

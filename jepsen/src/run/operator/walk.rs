@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::bail;
 
-use super::checks;
+use super::checks::{self, Backups};
 use super::machine::Machine;
 use super::model::{Model, State};
 use super::runbook::Operator;
@@ -33,6 +33,7 @@ pub struct Walk<'a> {
     pub actions: Vec<Action>,
     pub is_healing: bool,
     write_count: Cell<u64>,
+    backups: Backups,
 }
 
 impl<'a> Walk<'a> {
@@ -42,6 +43,7 @@ impl<'a> Walk<'a> {
             actions: Vec::new(),
             is_healing: false,
             write_count: Cell::new(0),
+            backups: Backups::default(),
         })
     }
 
@@ -75,12 +77,13 @@ impl<'a> Walk<'a> {
         }
         let refusal = match outcome {
             Ok(response) => {
-                self.operator.model.apply(action, response)?;
+                self.operator.model.apply(action, &response)?;
+                self.backups.excuse(&self.operator.model, action);
                 self.acknowledge(writes);
                 // A new secondary can receive its primary's shares before the step kills it.
                 self.operator.model.expect_replication(action.cluster);
                 let (outcome, writes) = self
-                    .amid_writes(None, self.operator.finish(action, response))
+                    .amid_writes(None, self.operator.finish(action, &response))
                     .await;
                 outcome.or_else(|error| fail_procedure(error.downcast()?))?;
                 self.acknowledge(writes);
@@ -102,6 +105,7 @@ impl<'a> Walk<'a> {
         let write = self.write_count.get();
         self.write_count.set(write + CLUSTERS.len() as u64);
         checks::check(&mut self.operator, write).await?;
+        checks::check_outside(&mut self.operator, &mut self.backups).await?;
         Ok(refusal)
     }
 
@@ -145,6 +149,10 @@ impl<'a> Walk<'a> {
                 let refusal = self.take(&Action::new(Step::DrDisable, at)).await?;
                 refusal.map_or(Ok(()), fail_procedure)?;
             }
+            while self.operator.cluster(at).is_drill() {
+                let refusal = self.take(&Action::new(Step::EndDrill, at)).await?;
+                refusal.map_or(Ok(()), fail_procedure)?;
+            }
             self.take(&Action::new(Step::Kill, at)).await?;
         }
         checks::check_logs(&self.operator)
@@ -180,7 +188,7 @@ impl<'a> Walk<'a> {
         let client = async {
             for &(at, host) in targets.iter().cycle() {
                 let number = self.write_count.replace(self.write_count.get() + 1);
-                if checks::write(host, number).await.is_ok() {
+                if checks::write(operator, host, number).await.is_ok() {
                     acknowledged.push((at, number));
                 }
                 tokio::time::sleep(WRITE_INTERVAL).await;

@@ -2,25 +2,31 @@
 //! show.
 
 mod access;
+mod backups;
+mod database;
 mod diagnosis;
+mod receipts;
 mod replication;
+mod snapshots;
+mod windows;
 
 use std::collections::BTreeSet;
-use std::time::Instant;
+use std::time::{Instant, SystemTime};
 
 use anyhow::{Context, bail, ensure};
 use serde_json::json;
 
 use super::machine::Host;
-use super::model::State;
-use super::runbook::{CLIENT, Operator};
+use super::model::{Role, State};
+use super::runbook::{CLIENT, Operator, WORLD};
 use super::step::CLUSTERS;
 use super::violation::Invariant;
 use crate::run::request::Request;
+pub use backups::Backups;
 pub use diagnosis::check_logs;
 pub use replication::reported_role;
 
-/// Checks all five invariants. `write` is a number that no write has used.
+/// Checks invariants 1 to 5. `write` is a number that no write has used.
 pub async fn check(operator: &mut Operator<'_>, write: u64) -> anyhow::Result<()> {
     let all = 0..CLUSTERS.len();
     (all.clone()).for_each(|at| operator.model.expect_replication(at));
@@ -48,10 +54,54 @@ pub async fn check(operator: &mut Operator<'_>, write: u64) -> anyhow::Result<()
     Ok(())
 }
 
+/// Checks invariants 6 to 9, which concern the world outside the log.
+pub async fn check_outside(
+    operator: &mut Operator<'_>,
+    backups: &mut Backups,
+) -> anyhow::Result<()> {
+    let mut serving = Vec::from_iter(0..CLUSTERS.len());
+    serving.retain(|&at| operator.cluster(at).serves_clients());
+    for &at in &serving {
+        observe(operator, at).await?;
+    }
+    operator.model.note_actors();
+    // Publishing a CRL and rotating a password both take a write.
+    serving.retain(|&at| !operator.cluster(at).is_disk_full);
+    for &at in &serving {
+        receipts::check(operator, at).await?;
+    }
+    backups.check(operator).await?;
+    for at in serving {
+        if operator.model.is_sole_actor(at) && !operator.model.lacks_postgresql {
+            database::check(operator, at).await?;
+            operator.model.clusters[at].confirm_database();
+        }
+    }
+    Ok(())
+}
+
+/// Learns whose data a cluster serves, and whether it may act outside.
+async fn observe(operator: &mut Operator<'_>, at: usize) -> anyhow::Result<()> {
+    let cluster = operator.cluster(at);
+    let world = serde_json::from_value(operator.read(at, WORLD).await?["id"].take())?;
+    let is_superseded = cluster.stored.dr.role == Role::Primary
+        && operator.read(at, "sys/replication/dr/status").await?["successor"].is_string();
+    let health = operator.ask(at, Request::get("sys/health")).await?.json();
+    if (health["drill"] == true) != cluster.is_drill() {
+        let detail = format!("{} reports drill={}", CLUSTERS[at], health["drill"]);
+        bail!(Invariant::Outside.broken("drill mode changes by itself", detail));
+    }
+    let stored = &mut operator.model.clusters[at].stored;
+    (stored.data.world, stored.dr.is_superseded) = (world, is_superseded);
+    Ok(())
+}
+
 /// Writes a secret whose name is `number`.
-pub async fn write(host: &Host, number: u64) -> anyhow::Result<()> {
+pub async fn write(operator: &Operator<'_>, host: &Host, number: u64) -> anyhow::Result<()> {
     let request = Request::put(format!("kv/{number}"), json!({"number": number}));
-    host.call(request.with_token(CLIENT)).await.map(drop)
+    host.call(request.with_token(CLIENT)).await?;
+    (operator.acknowledgements.borrow_mut()).insert(number, SystemTime::now());
+    Ok(())
 }
 
 /// The cluster holds what it must, and takes a new write unless its disk is full.
@@ -61,7 +111,7 @@ async fn check_writes(operator: &mut Operator<'_>, at: usize, number: u64) -> an
         operator.try_open(at).await?;
         let host = operator.find_active(at).await?;
         // A write that is still in flight can only add to what the cluster holds.
-        write(host, number)
+        write(operator, host, number)
             .await
             .or_else(|error| match cluster.is_disk_full {
                 true => Ok(()),

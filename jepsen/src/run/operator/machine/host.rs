@@ -6,13 +6,16 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use anyhow::{Context, bail, ensure};
+use rustix::process::Signal;
 use serde_json::Value;
 
-use super::{KeyService, Machine, Site, Volume};
+use super::{CLOCK_LIBRARY, KeyService, Machine, Site, Volume};
 use crate::client::{Client, Reply};
+use crate::loop_disk::run;
 use crate::process::{Placement, Process, free_address};
 use crate::run::operator::violation::{Invariant, Undecided};
 use crate::run::request::Request;
+use crate::run::testbed::clock::Clock;
 
 pub struct Host {
     pub name: String,
@@ -21,6 +24,8 @@ pub struct Host {
     /// Whether it has yet to join its cluster.
     pub is_joining: Cell<bool>,
     pub leader_priority: Cell<u32>,
+    /// `None` without a C compiler.
+    pub clock: Option<Clock>,
     idle_connections: RefCell<Vec<Client>>,
     // Declared before the volume, so it dies before the unmount.
     process: RefCell<Process>,
@@ -48,7 +53,9 @@ impl Host {
         for (variable, value) in key_service.environment() {
             process.set_variable(variable, value.into());
         }
+        let attach = |_| Clock::attach(&parent.join(CLOCK_LIBRARY), &mut process);
         Ok(Self {
+            clock: machine.clock_library.as_ref().map(attach).transpose()?,
             node_id: RefCell::new(name.clone()),
             cluster_address: free_address()?,
             is_joining: Cell::new(false),
@@ -97,11 +104,12 @@ impl Host {
     }
 
     /// Starts the server. `preamble` ends with the keyword of the Raft stanza.
-    pub fn start(&self, preamble: &str) -> anyhow::Result<()> {
+    pub fn start(&self, preamble: &str, is_drill: bool) -> anyhow::Result<()> {
         self.volume()?;
         let mut process = self.process.borrow_mut();
         let (api, cluster, data) = (process.address(), self.cluster_address, self.data());
-        // Older servers refuse the setting.
+        // Older servers refuse these settings.
+        let drill = if is_drill { "drill = true" } else { "" };
         let priority = match self.leader_priority.get() {
             1 => String::new(),
             priority => format!("leader_priority = {priority}"),
@@ -111,6 +119,7 @@ impl Host {
   path = {data:?}
   node_id = "{}"
   {priority}
+  {drill}
   wal_io = "cached"
   snapshot_threshold = 200
   trailing_logs = 100
@@ -135,6 +144,16 @@ disable_mlock = true
     pub fn kill(&self) {
         self.process.borrow_mut().kill();
         self.idle_connections.take();
+    }
+
+    /// Copies the data directory as a volume image would: at one instant, while the server runs.
+    pub fn copy_to(&self, target: &Self) -> anyhow::Result<()> {
+        target.volume()?;
+        let (process, from, to) = (self.process.borrow(), self.data().join("."), target.data());
+        process.signal(Signal::STOP);
+        let copied = run("cp", &["-a".as_ref(), from.as_ref(), to.as_ref()]);
+        process.signal(Signal::CONT);
+        copied.map(drop)
     }
 
     /// Kills the server and empties its data directory.

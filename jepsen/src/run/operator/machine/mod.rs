@@ -1,5 +1,6 @@
 //! The processes, volumes and services that a walk runs on.
 
+mod destination;
 mod host;
 mod key_service;
 mod volume;
@@ -13,10 +14,15 @@ use anyhow::Context;
 use super::model::{Id, Model};
 use super::step::{CLUSTERS, NODES};
 use crate::directory::Directory;
-use crate::run::testbed::Database;
+use crate::loop_disk::run;
+use crate::run::testbed::{Database, clock};
+pub use destination::{Destination, File};
 pub use host::Host;
 pub use key_service::KeyService;
 use volume::Volume;
+
+/// A site's link to the library. The nodes' clock files lie beside it.
+const CLOCK_LIBRARY: &str = "clock.so";
 
 /// What all walks of a campaign share.
 pub struct Machine {
@@ -24,16 +30,20 @@ pub struct Machine {
     /// How long a cluster may take for what it must eventually do.
     pub timeout: Duration,
     database: Option<Database>,
+    /// The library that shifts a node's clock, and the directory that holds it.
+    clock_library: Option<(PathBuf, Directory)>,
     has_volumes: bool,
+    has_drills: bool,
     keeps_data: bool,
     site_count: Cell<u32>,
 }
 
-/// The hosts and key services of one walk. Dropping it removes them.
+/// The hosts, key services and destination of one walk. Dropping it removes them.
 pub struct Site {
     /// By cluster and node.
     pub hosts: Vec<Vec<Host>>,
     pub key_services: Vec<KeyService>,
+    pub destination: Destination,
     number: u32,
     // Declared last, so it is removed after the processes and mounts in it.
     pub directory: Directory,
@@ -47,9 +57,22 @@ impl Machine {
             database.start().await.map(|()| database)
         };
         let volume = Directory::create(false).and_then(|it| Volume::mount(it.path()).map(drop));
+        let clock_library =
+            Directory::create(false).and_then(|it| Ok((clock::compile(it.path())?, it)));
+        let help = ["operator", "raft", "snapshot", "drill", "-help"].map(AsRef::as_ref);
+        let drills = run(&program.to_string_lossy(), &help)
+            .ok()
+            .context("the server lacks them");
         let report = |what| move |error: &anyhow::Error| eprintln!("skipping {what}: {error:#}");
         Self {
-            database: database.await.inspect_err(report("HA-only mode")).ok(),
+            database: database
+                .await
+                .inspect_err(report("HA-only mode and the database engine"))
+                .ok(),
+            clock_library: clock_library.inspect_err(report("clock jumps")).ok(),
+            has_drills: drills
+                .inspect_err(report("drill mode, -preserve-external and adoption"))
+                .is_ok(),
             has_volumes: volume.inspect_err(report("full disks")).is_ok(),
             site_count: Cell::new(0),
             program,
@@ -63,6 +86,8 @@ impl Machine {
         Model {
             lacks_volumes: !self.has_volumes,
             lacks_postgresql: self.database.is_none(),
+            lacks_clocks: self.clock_library.is_none(),
+            lacks_drills: !self.has_drills,
             ..Model::default()
         }
     }
@@ -73,11 +98,16 @@ impl Machine {
 
     /// Prepares a walk's hosts, without starting a server.
     pub fn site(&self) -> anyhow::Result<Site> {
+        let directory = Directory::create(self.keeps_data)?;
+        if let Some((library, _)) = &self.clock_library {
+            std::os::unix::fs::symlink(library, directory.path().join(CLOCK_LIBRARY))?;
+        }
         let mut site = Site {
+            destination: Destination::create(directory.path())?,
             hosts: Vec::new(),
             key_services: Vec::new(),
             number: self.site_count.replace(self.site_count.get() + 1),
-            directory: Directory::create(self.keeps_data)?,
+            directory,
         };
         for cluster in CLUSTERS {
             let service = KeyService::start()?;
@@ -91,7 +121,7 @@ impl Machine {
 }
 
 impl Site {
-    /// The name of a table in the database that all sites share.
+    /// A name for a step's table or accounts, in the database that all sites share.
     pub fn table(&self, id: Id) -> String {
         format!("site{}_step{id}", self.number)
     }

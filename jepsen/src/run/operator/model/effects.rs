@@ -1,25 +1,33 @@
 //! What an accepted step changes, according to the runbooks.
 
+use std::collections::BTreeSet;
+
 use super::{
-    Cluster, Data, Link, Member, Model, NO_SHARES, Replication, Revocation, Role, Seal, State,
-    Stored,
+    Cluster, Data, Link, Member, Model, NO_SHARES, Receipt, Replication, Revocation, Role, Seal,
+    State, Stored,
 };
 use crate::run::operator::step::{Action, CLUSTERS, Step};
 use crate::run::operator::violation::{Invariant, Violation};
 
 /// What the server said about a step that it accepted.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Default)]
 pub struct Response {
     /// A restore seals the nodes.
     pub seals: bool,
     /// A promotion lost no write.
     pub is_lossless: bool,
+    /// The names that a restore's dry run listed under `external`.
+    pub undone: BTreeSet<String>,
+    /// What the client received.
+    pub receipts: Vec<Receipt>,
 }
 
 impl Model {
     /// Applies an action that [`Model::allows`] and that the server accepted.
-    pub fn apply(&mut self, action: &Action, response: Response) -> Result<(), Violation> {
+    pub fn apply(&mut self, action: &Action, response: &Response) -> Result<(), Violation> {
+        let former = self.clusters[action.cluster].stored.clone();
         self.change_storage(action, response);
+        self.change_outside(action, response, former);
         self.change_keys(action);
         self.change_members(action);
         self.change_replication(action);
@@ -29,17 +37,20 @@ impl Model {
         }
     }
 
-    fn change_storage(&mut self, action: &Action, response: Response) {
+    fn change_storage(&mut self, action: &Action, response: &Response) {
         let (at, now) = (action.cluster, self.now);
         let slot = action.snapshot().unwrap_or(0);
         let snapshot = self.snapshots[slot].clone().unwrap_or_default();
         let source = self.clusters[action.other()].stored.clone();
         let cluster = &mut self.clusters[at];
         match action.step {
-            Step::ArchiveChanges => self.points[at] = Some(cluster.stored.clone()),
+            Step::Schedule if !action.has("tight") => {
+                (self.points[at], cluster.owns_point) = (Some(cluster.stored.clone()), true);
+            }
             Step::SavePoint => self.snapshots[slot].clone_from(&self.points[at]),
             Step::Import => {
                 cluster.restore(source, true, true);
+                cluster.owns_point = false;
                 self.clusters[action.other()].members = Default::default();
                 self.links_to(at).for_each(|link| link.may_discard = true);
                 self.forget_revocations(at);
@@ -54,6 +65,12 @@ impl Model {
                 *cluster = Cluster::default();
                 (cluster.stored.seal, cluster.stored.data) = (snapshot.seal, snapshot.data);
                 cluster.members[0] = Member::up();
+            }
+            Step::CopyVolumes => {
+                *cluster = Cluster::default();
+                (cluster.stored, cluster.members[0]) = (source, Member::up());
+                // The secondaries know only the original's addresses.
+                (cluster.stored.dr.line, cluster.stored.dr.secondaries) = (now, [None; 3]);
             }
             Step::BackUpDatabase => cluster.database_backup = Some(cluster.stored.clone()),
             Step::RestoreDatabase => {
@@ -70,15 +87,23 @@ impl Model {
             Step::FreeDisk => cluster.is_disk_full = false,
             _ => {}
         }
-        let replaces_keys = action.snapshot().is_some() && !action.step.saves();
-        if replaces_keys || matches!(action.step, Step::Init | Step::DrAdd | Step::DrRepoint) {
+        let replaces_keys = [
+            Step::Restore,
+            Step::ForceRestore,
+            Step::DrAdd,
+            Step::DrRepoint,
+        ];
+        if action.step.creates() {
+            self.clusters[at].incarnation = now;
+        }
+        if action.step.creates() || replaces_keys.contains(&action.step) {
             self.forget_revocations(at);
         }
     }
 
     fn change_keys(&mut self, action: &Action) {
         let cluster = &mut self.clusters[action.cluster];
-        let Stored { seal, data, dr } = &mut cluster.stored;
+        let Stored { seal, data, dr, .. } = &mut cluster.stored;
         let revocations = dr.revocations.iter_mut().flatten();
         match action.step {
             Step::Rekey => {
@@ -172,7 +197,7 @@ impl Model {
         }
     }
 
-    fn promote(&mut self, action: &Action, response: Response) -> Result<(), Violation> {
+    fn promote(&mut self, action: &Action, response: &Response) -> Result<(), Violation> {
         let (at, is_forced) = (action.cluster, action.step == Step::DrForcePromote);
         let line = self.clusters[at].stored.dr.line;
         for (other, name) in CLUSTERS.iter().enumerate() {
@@ -243,6 +268,7 @@ impl Cluster {
         cluster.stored.seal = Seal::new(action.words[0], now);
         cluster.stored.data = Data {
             origin: Some(now),
+            world: now,
             shares: vec![if action.has("shares") { now } else { NO_SHARES }],
             is_granted: Some(false),
             is_enabled: Some(true),

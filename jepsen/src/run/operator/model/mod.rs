@@ -1,9 +1,11 @@
 //! What the operator knows about the clusters. The model does no I/O.
 //!
 //! [`rules`] says when the runbooks allow a step, and [`effects`] what an accepted step
-//! changes. Where the runbooks leave an outcome open, the model keeps every possibility.
+//! changes. [`outside`] says what a cluster owes to the world outside its log.
+//! Where the runbooks leave an outcome open, the model keeps every possibility.
 
 mod effects;
+mod outside;
 mod rules;
 #[cfg(test)]
 mod tests;
@@ -12,6 +14,7 @@ use std::collections::BTreeSet;
 
 use super::violation::{Invariant, Violation};
 pub use effects::Response;
+pub use outside::{AUTOMATIC_ROLE, Proof, Receipt};
 
 /// Names keys, tokens, tables and links by the number of the step that created them.
 pub type Id = u32;
@@ -25,14 +28,19 @@ pub struct Model {
     pub now: Id,
     pub clusters: [Cluster; 3],
     pub snapshots: [Option<Stored>; 2],
-    /// What each cluster held when its changes were last set to be archived.
+    /// What each cluster held when its continuous schedule was last written.
     pub points: [Option<Stored>; 3],
     pub lacks_volumes: bool,
     pub lacks_postgresql: bool,
+    pub lacks_clocks: bool,
+    /// The server predates drill mode, `-preserve-external` and branches.
+    pub lacks_drills: bool,
 }
 
 #[derive(Clone, Default)]
 pub struct Cluster {
+    /// The step that created it.
+    pub incarnation: Id,
     pub stored: Stored,
     pub members: [Member; 3],
     /// Its table in HA-only mode.
@@ -44,6 +52,12 @@ pub struct Cluster {
     pub is_disk_full: bool,
     /// Writes that it has just claimed to hold, by reporting a lossless promotion.
     pub promised: BTreeSet<u64>,
+    pub has_drill_stanza: bool,
+    /// Its point belongs to its own history.
+    owns_point: bool,
+    /// The passwords and leases that a restore has named since the last check. `None` if the
+    /// cluster may have missed any change to its database.
+    excuses: Option<BTreeSet<String>>,
 }
 
 #[derive(Clone, Default)]
@@ -76,6 +90,8 @@ pub struct Stored {
     pub seal: Seal,
     pub data: Data,
     pub dr: Replication,
+    /// A restore has put it in drill mode.
+    pub is_drill: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -94,6 +110,10 @@ pub struct Data {
     origin: Option<Id>,
     /// Acknowledged writes that it certainly holds.
     pub writes: BTreeSet<u64>,
+    /// The `init` that created its transit key, its CA and its database accounts.
+    pub world: Id,
+    /// What clients hold, and it must honour.
+    pub receipts: BTreeSet<Receipt>,
     /// One of these sets of key shares is valid.
     pub shares: Vec<Id>,
     /// Sets that were replaced, the latest last.
@@ -115,6 +135,8 @@ pub struct Replication {
     promotions: Vec<Id>,
     /// One of its secondaries was promoted. That stops the others once it is demoted.
     has_successor: bool,
+    /// It is a primary, and reports that a secondary has taken over.
+    pub is_superseded: bool,
     pub upstream: Option<Link>,
     /// The registration of each cluster that may replicate from this one.
     pub secondaries: [Option<Id>; 3],
@@ -184,13 +206,14 @@ impl Model {
         data.revoked_roots = &data.revoked_roots & &theirs.revoked_roots;
         if dr.upstream.is_some_and(|link| link.may_discard) {
             data.writes = &data.writes & &theirs.writes;
+            data.receipts = &data.receipts & &theirs.receipts;
         }
     }
 
     /// Notes that a secondary now holds exactly its source's data.
     pub fn caught_up(&mut self, secondary: usize, primary: usize) -> Result<(), Violation> {
         let theirs = self.clusters[primary].stored.clone();
-        let Stored { data, dr, seal } = &mut self.clusters[secondary].stored;
+        let Stored { data, dr, seal, .. } = &mut self.clusters[secondary].stored;
         let lost = data.writes.difference(&theirs.data.writes).count();
         if lost != 0 {
             let detail = format!("it held {lost} writes that its primary lacks");

@@ -35,17 +35,26 @@ enum Need {
     Primary,
     Secondary,
     AnyRole,
+    Drill,
+    NoDrill,
+    Acting,
+    Archive,
 }
 
 /// What a step needs of its own cluster, in the order in which to provide it.
 fn needs(step: Step) -> &'static [Need] {
     use Need::*;
     match step {
-        Step::Init | Step::Rebuild => &[NoCluster],
+        Step::Init | Step::Rebuild | Step::CopyVolumes => &[NoCluster],
         Step::Kill | Step::Stop | Step::Start | Step::Lose => &[],
         Step::Save | Step::Restore | Step::ForceRestore => &[Raft, Clients, Quorum],
-        Step::ArchiveChanges => &[Raft, Clients, KeyService, Space, Quorum],
-        Step::SavePoint => &[],
+        Step::Schedule => &[Raft, Clients, Acting, KeyService, Space, Quorum],
+        Step::SavePoint | Step::DisturbDestination => &[Archive],
+        Step::Adopt => &[Archive, Raft, Clients, Acting, Space, Quorum],
+        Step::EndDrill => &[Drill, KeyService, Space, Quorum],
+        Step::DrillSnapshot => &[KeyService],
+        Step::UseKeys | Step::UseDatabase => &[Clients, Space, Quorum],
+        Step::JumpClock => &[Quorum],
         Step::Import => &[Raft, Clients, KeyService, Space, Quorum],
         Step::ConfigureEmergency => &[AutoSeal, Shares, Clients, Quorum],
         Step::LoseSealKey => &[
@@ -60,7 +69,7 @@ fn needs(step: Step) -> &'static [Need] {
         Step::Prioritize => &[Peers, KeyService, Space, Quorum],
         Step::BackUpDatabase => &[HaOnly],
         Step::RestoreDatabase => &[DatabaseBackup, KeyService, Quorum],
-        Step::MigrateStorage => &[KeyService, Space, Quorum],
+        Step::MigrateStorage => &[NoDrill, KeyService, Space, Quorum],
         Step::Rekey | Step::RotateKey | Step::RotateRoot | Step::RotatePeerKey => {
             &[Clients, Quorum]
         }
@@ -77,8 +86,8 @@ fn needs(step: Step) -> &'static [Need] {
         Step::TakeOver => &[HaOnly, KeyService],
         Step::FillDisk => &[Raft, Space, Quorum],
         Step::FreeDisk => &[FullDisk],
-        Step::DrEnable | Step::DrAdd => &[NoRole, Raft, Quorum],
-        Step::DrDemote | Step::DrRevoke => &[Primary, Quorum],
+        Step::DrEnable | Step::DrAdd => &[NoDrill, NoRole, Raft, Quorum],
+        Step::DrDemote | Step::DrRevoke => &[NoDrill, Primary, Quorum],
         Step::DrPromote | Step::DrForcePromote | Step::DrRepoint | Step::DrReindex => {
             &[Secondary, Quorum]
         }
@@ -93,7 +102,7 @@ impl Model {
         if let Some(need) = self.lacks_for(step) {
             return forbid(true, need);
         }
-        if !matches!(step, Step::Init | Step::Rebuild) && !action.has("offline") {
+        if !step.creates() && !action.has("offline") {
             self.require(at, Need::Cluster)?;
         }
         if let Some(snapshot) = action.snapshot().filter(|_| !step.saves()) {
@@ -120,10 +129,13 @@ impl Model {
             | Step::RestoreDatabase
             | Step::TakeOver
             | Step::MigrateStorage
+            | Step::UseDatabase
                 if self.lacks_postgresql =>
             {
                 Some("PostgreSQL")
             }
+            Step::JumpClock if self.lacks_clocks => Some("a C compiler"),
+            Step::EndDrill | Step::Adopt if self.lacks_drills => Some("a server with drill mode"),
             _ => None,
         }
     }
@@ -165,8 +177,18 @@ impl Model {
             Need::Secondary if role == Role::Primary => (false, "a DR secondary", Step::DrDemote),
             Need::Secondary => (it.is_secondary(), "a DR secondary", Step::DrAdd),
             Need::AnyRole => (role != Role::Disabled, "a DR role", Step::DrEnable),
+            Need::Drill => (it.is_drill(), "drill mode", Step::ForceRestore),
+            Need::Acting if !it.is_drill() => (!it.is_passive(), "no successor", Step::DrDisable),
+            Need::NoDrill | Need::Acting => (!it.is_drill(), "no drill mode", Step::EndDrill),
+            Need::Archive => (self.points[at].is_some(), "an archive", Step::Schedule),
         };
         require(holds, need, setup, at)
+    }
+
+    /// Requires a cluster that meets `needs` and has a quorum.
+    fn require_all(&self, at: usize, needs: &[Need]) -> Result<(), Unmet> {
+        let mut needs = [Need::Cluster].iter().chain(needs).chain(&[Need::Quorum]);
+        needs.try_for_each(|&need| self.require(at, need))
     }
 
     fn allows_node(&self, action: &Action) -> Result<(), Unmet> {
@@ -227,22 +249,24 @@ impl Model {
                 let kind = stored.seal.kind.unwrap_or("shamir");
                 forbid(action.has(kind), "another seal type")
             }
-            Step::SavePoint => {
-                require(
-                    self.points[at].is_some(),
-                    "archived changes",
-                    Step::ArchiveChanges,
-                    at,
-                )?;
-                let needs = [Need::Raft, Need::Clients, Need::Quorum].into_iter();
-                (needs.filter(|_| action.has("server"))).try_for_each(|it| self.require(at, it))
+            Step::SavePoint if action.has("server") => {
+                let owns_point = self.clusters[at].owns_point;
+                require(owns_point, "an archive of its own", Step::Schedule, at)?;
+                self.require_all(at, &[Need::Raft, Need::Clients])
+            }
+            // Drill mode would cut the secondaries off.
+            Step::Restore | Step::ForceRestore if action.has("drill") => {
+                self.require(at, Need::NoRole)
+            }
+            Step::CopyVolumes => {
+                forbid(other == at, "a second cluster")?;
+                let mut links = self.clusters.iter().filter_map(|it| it.stored.dr.upstream);
+                forbid(links.any(|it| it.primary == at), "unknown addresses")?;
+                self.require_all(other, &[Need::Raft, Need::Clients, Need::Space])
             }
             Step::Import => {
                 forbid(other == at, "a second cluster")?;
-                let needs = [Need::Cluster, Need::Raft, Need::Clients, Need::Quorum];
-                needs
-                    .into_iter()
-                    .try_for_each(|it| self.require(other, it))?;
+                self.require_all(other, &[Need::Raft, Need::Clients])?;
                 // Only Shamir seals are alike without sharing a key.
                 let has_keys = |at: usize| self.clusters[at].stored.seal.kind.is_none();
                 require(has_keys(at), "a Shamir seal", Step::MigrateSeal, at)?;
@@ -250,9 +274,7 @@ impl Model {
             }
             Step::DrAdd | Step::DrRepoint => {
                 forbid(other == at, "a second cluster")?;
-                for need in [Need::Cluster, Need::Primary, Need::Raft, Need::Quorum] {
-                    self.require(other, need)?;
-                }
+                self.require_all(other, &[Need::NoDrill, Need::Primary, Need::Raft])?;
                 match stored.seal.kind {
                     None => self.require(other, Need::Shares),
                     Some(_) => Ok(()),
@@ -280,6 +302,8 @@ fn is_killable(step: Step) -> bool {
         Step::ConfigureEmergency,
         Step::RevokeRoot,
         Step::ChangeAccess,
+        Step::UseKeys,
+        Step::UseDatabase,
     ];
     commands.contains(&step) || Step::DrToken <= step
 }

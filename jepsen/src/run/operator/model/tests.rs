@@ -9,7 +9,7 @@ fn walk(model: &mut Model, text: &str, response: Response) -> Result<(), Violati
     for action in parse(text).unwrap() {
         model.now += 1;
         model.allows(&action).expect(text);
-        model.apply(&action, response)?;
+        model.apply(&action, &response)?;
         for cluster in model.clusters.iter_mut().filter(|it| it.serves_clients()) {
             cluster.stored.data.writes.insert(model.now.into());
         }
@@ -142,4 +142,89 @@ fn nodes_that_a_restore_seals_wait_for_the_key_service() {
     assert!(!model.clusters[1].serves_clients());
     walk(&mut model, "key-service-up B", Response::default()).unwrap();
     assert!(model.clusters[1].serves_clients());
+}
+
+/// Cluster A, which has issued a receipt since its snapshot, after restores that name `undone`.
+fn after_restore(text: &str, undone: &[&str]) -> Cluster {
+    let mut model = after("init A; save A; init B; save B s2");
+    let receipt = Receipt {
+        name: "key".to_owned(),
+        proof: Proof::CrlNumber(1),
+    };
+    let issued = Response {
+        receipts: vec![receipt],
+        ..Response::default()
+    };
+    walk(&mut model, "use-keys A", issued).unwrap();
+    let named = Response {
+        undone: undone.iter().map(|&name| name.to_owned()).collect(),
+        ..Response::default()
+    };
+    walk(&mut model, text, named).unwrap();
+    model.clusters[0].clone()
+}
+
+#[test]
+fn restore_excuses_only_what_it_names_and_nothing_if_it_preserves() {
+    for (text, undone, is_excused) in [
+        ("restore A", &["other"][..], false),
+        ("restore A", &["key", "lease"], true),
+        ("restore A preserve", &["key", "lease"], false),
+        ("force-restore A s2", &[], true),
+        ("force-restore A s2 preserve", &[], false),
+        ("lose A; rebuild A", &[], true),
+    ] {
+        let cluster = after_restore(text, undone);
+        assert_eq!(
+            cluster.stored.data.receipts.is_empty(),
+            is_excused,
+            "{text}"
+        );
+        assert_eq!(cluster.is_excused("lease"), is_excused, "{text}");
+    }
+}
+
+#[test]
+fn only_a_lossless_promotion_answers_for_the_database() {
+    for is_lossless in [false, true] {
+        let mut model = after(&format!("{PAIR}; dr-demote A"));
+        let response = Response {
+            is_lossless,
+            ..Response::default()
+        };
+        walk(&mut model, "dr-force-promote B", response).unwrap();
+        assert!(model.is_sole_actor(1));
+        assert_eq!(model.clusters[1].is_excused("lease"), !is_lossless);
+    }
+}
+
+#[test]
+fn copy_excuses_the_original_unless_it_is_a_drill() {
+    for (text, is_excused) in [
+        ("rebuild B drill", false),
+        ("copy-volumes B A drill; kill B", false),
+        ("rebuild B drill; restore B", false),
+        ("rebuild B", true),
+        ("copy-volumes B A drill; end-drill B", true),
+    ] {
+        let mut model = after(&format!("init A; save A; {text}"));
+        model.note_actors();
+        assert_eq!(model.is_sole_actor(0), !is_excused, "{text}");
+        assert_eq!(model.clusters[0].is_excused("lease"), is_excused, "{text}");
+    }
+}
+
+#[test]
+fn older_server_makes_an_ordinary_copy_of_a_drill() {
+    let mut model = Model {
+        lacks_drills: true,
+        ..Model::default()
+    };
+    walk(
+        &mut model,
+        "init A; save A; rebuild B drill",
+        Response::default(),
+    )
+    .unwrap();
+    assert!(model.clusters[1].acts());
 }

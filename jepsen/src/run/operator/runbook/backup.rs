@@ -3,10 +3,12 @@
 
 use std::fs;
 
-use anyhow::{Context, bail};
-use serde_json::json;
+use anyhow::{Context, bail, ensure};
+use bytes::Bytes;
+use serde_json::{Value, json};
 
 use super::Operator;
+use crate::run::operator::machine::Host;
 use crate::run::operator::model::{Response, State, Stored};
 use crate::run::operator::step::{Action, Step};
 use crate::run::operator::violation::Invariant;
@@ -40,27 +42,80 @@ impl Operator<'_> {
     }
 
     pub(super) async fn restore(&self, action: &Action) -> anyhow::Result<Response> {
-        let (host, token) = (
-            self.active(action.cluster).await?,
-            self.token(action.cluster).await?,
-        );
-        let suffix = if action.step == Step::ForceRestore {
+        let at = action.cluster;
+        let (host, token) = (self.active(at).await?, self.token(at).await?);
+        let forecast = self.send_snapshot(action, host, Some(&token)).await?;
+        let seals = forecast["seals"] == true;
+        if seals {
+            self.await_sealing(action).await?;
+        }
+        let external = forecast["external"].as_array().into_iter().flatten();
+        let names = external.filter_map(|item| item["name"].as_str());
+        Ok(Response {
+            seals,
+            undone: names.map(str::to_owned).collect(),
+            ..Response::default()
+        })
+    }
+
+    /// Restores a snapshot after a dry run, and returns the dry run's report.
+    async fn send_snapshot(
+        &self,
+        action: &Action,
+        host: &Host,
+        token: Option<&str>,
+    ) -> anyhow::Result<Value> {
+        let file = Bytes::from(fs::read(self.site.directory.path().join(action.words[0]))?);
+        let force = if action.step == Step::ForceRestore {
             "-force"
         } else {
             ""
         };
-        let dry_run = self.upload(action, &format!("{suffix}?dry_run=true"))?;
-        let forecast = host.send(dry_run.with_token(&token)).await?.json();
-        let request = self.upload(action, suffix)?.with_token(&token);
-        self.command(host, request).await?;
-        let seals = forecast["data"]["seals"] == true;
-        if seals {
-            self.await_sealing(action).await?;
-        }
-        Ok(Response {
-            seals,
-            ..Response::default()
-        })
+        let option = match action.words[1] {
+            _ if self.model.lacks_drills => "",
+            "preserve" => "&preserve_external=true",
+            "drill" => "&drill=true",
+            _ => "",
+        };
+        let request = |is_dry: bool| {
+            let path = format!("sys/storage/raft/snapshot{force}?dry_run={is_dry}{option}");
+            Request {
+                token: token.map(str::to_owned),
+                ..Request::upload(path, file.clone())
+            }
+        };
+        let forecast = host.send(request(true)).await?.json()["data"].take();
+        self.note(format!("# the dry run lists {}", forecast["external"]));
+        self.command(host, request(false)).await?;
+        ensure!(!forecast.is_null(), "only the dry run failed");
+        self.check_warning(action, &forecast["external"])?;
+        Ok(forecast)
+    }
+
+    /// A restore into another cluster must name the database that the copy will act on.
+    fn check_warning(&self, action: &Action, external: &Value) -> anyhow::Result<()> {
+        let (model, cluster) = (&self.model, self.cluster(action.cluster));
+        let is_foreign = self.snapshot(action)?.data.world != cluster.stored.data.world;
+        let is_copy = is_foreign || action.step == Step::Rebuild;
+        let is_harmless = action.has("drill") || cluster.is_drill() || model.lacks_postgresql;
+        let is_named = external
+            .as_array()
+            .into_iter()
+            .flatten()
+            .any(|it| it["kind"] == "database");
+        let claim = "a restore does not name the database that the copy will act on";
+        let violation = Invariant::Outside.broken(claim, external.to_string());
+        ensure!(
+            !is_copy || is_harmless || is_named || model.lacks_drills,
+            violation
+        );
+        Ok(())
+    }
+
+    /// What the action's snapshot holds.
+    pub(super) fn snapshot(&self, action: &Action) -> anyhow::Result<&Stored> {
+        let slot = action.snapshot().context("no snapshot")?;
+        self.model.snapshots[slot].as_ref().context("no snapshot")
     }
 
     /// Waits until the nodes have sealed themselves, and stops them if they need another stanza.
@@ -75,10 +130,7 @@ impl Operator<'_> {
             })
             .await?;
         }
-        let snapshot = action
-            .snapshot()
-            .and_then(|it| self.model.snapshots[it].as_ref());
-        self.stop_for_seal(at, snapshot);
+        self.stop_for_seal(at, Some(self.snapshot(action)?));
         Ok(())
     }
 
@@ -89,19 +141,11 @@ impl Operator<'_> {
         }
     }
 
-    fn upload(&self, action: &Action, suffix: &str) -> anyhow::Result<Request> {
-        let file = fs::read(self.site.directory.path().join(action.words[0]))?;
-        Ok(Request::upload(
-            format!("sys/storage/raft/snapshot{suffix}"),
-            file.into(),
-        ))
-    }
-
     /// Restores a snapshot into an empty node.
     pub(super) async fn rebuild(&self, action: &Action) -> anyhow::Result<()> {
         self.start(action.cluster, 0).await?;
         let host = &self.site.hosts[action.cluster][0];
-        self.command(host, self.upload(action, "")?).await.map(drop)
+        self.send_snapshot(action, host, None).await.map(drop)
     }
 
     /// Moves the other cluster into this one, and then discards its nodes.

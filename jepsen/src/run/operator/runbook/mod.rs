@@ -4,16 +4,22 @@
 //! The model then changes, and [`Operator::finish`] runs the rest, which must succeed.
 
 mod backup;
+mod copies;
+mod database;
+mod disturbances;
 mod emergency;
 mod keys;
 mod members;
 mod nodes;
 mod point_in_time;
+mod receipts;
 mod replication;
+mod schedules;
 mod shell;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::time::SystemTime;
 
 use serde_json::json;
 
@@ -21,11 +27,16 @@ use super::machine::{Host, Machine, Site};
 use super::model::{Cluster, Id, Model, Response, State};
 use super::step::{Action, Step};
 use crate::run::request::Request;
+pub use database::{CONNECTION, Lease, MANUAL_ROLE};
+pub use point_in_time::writes_in;
+pub use schedules::{ARCHIVE, PLAIN, RETAIN, Schedule};
 
-/// A token of every cluster that reads and writes `kv/`.
+/// A token of every cluster that uses its engines and reads its backups.
 pub const CLIENT: &str = "client";
 /// A token of every cluster that can read only while its entity may.
 pub const ENTITY: &str = "entity";
+/// A secret of every cluster that names the `init` which its data comes from.
+pub const WORLD: &str = "kv/world";
 
 pub struct Operator<'a> {
     pub machine: &'a Machine,
@@ -37,10 +48,14 @@ pub struct Operator<'a> {
     shares: RefCell<BTreeMap<Id, Vec<String>>>,
     /// Root and DR operation tokens, the latest last.
     tokens: RefCell<Vec<String>>,
-    /// The folder and time of each of the model's points.
+    /// The stream and time of each of the model's points.
     points: RefCell<[(String, String); 3]>,
     /// A root token that each `revoke-root` step revoked.
     pub revoked_roots: RefCell<BTreeMap<Id, String>>,
+    /// When each write was acknowledged.
+    pub acknowledgements: RefCell<BTreeMap<u64, SystemTime>>,
+    /// The database accounts that the client holds, until it has seen them end.
+    pub leases: RefCell<Vec<Lease>>,
 }
 
 impl<'a> Operator<'a> {
@@ -54,6 +69,8 @@ impl<'a> Operator<'a> {
             tokens: RefCell::default(),
             points: RefCell::default(),
             revoked_roots: RefCell::default(),
+            acknowledgements: RefCell::default(),
+            leases: RefCell::default(),
         })
     }
 
@@ -73,9 +90,17 @@ impl<'a> Operator<'a> {
         match action.step {
             Step::Restore | Step::ForceRestore => return self.restore(action).await,
             Step::DrPromote | Step::DrForcePromote => return self.promote(action).await,
+            Step::UseKeys => return self.use_keys(action).await,
+            Step::UseDatabase => self.use_database(action).await?,
             Step::Init | Step::Rebuild | Step::Lose => self.clear(at)?,
             Step::Save => self.save(action).await?,
-            Step::ArchiveChanges => self.archive_changes(at).await?,
+            Step::Schedule => self.write_schedule(action).await?,
+            Step::Adopt => self.adopt(action).await?,
+            Step::DisturbDestination => self.disturb_destination(action).await?,
+            Step::JumpClock => self.jump_clock(action).await?,
+            Step::CopyVolumes => self.copy_volumes(action).await?,
+            Step::EndDrill => self.end_drill(at).await?,
+            Step::DrillSnapshot => self.drill_snapshot(action).await?,
             Step::SavePoint => self.save_point(action).await?,
             Step::Import => self.import(action).await?,
             Step::ConfigureEmergency => self.configure_emergency(action).await?,
@@ -108,27 +133,18 @@ impl<'a> Operator<'a> {
             Step::FillDisk => self.fill_disk(action).await?,
             Step::FreeDisk => self.free_disk(at).await?,
             Step::DrToken => self.create_operation_token(at).await?,
-            Step::DrEnable => {
-                self.trigger(at, "sys/replication/dr/primary/enable")
-                    .await?
-            }
-            Step::DrDemote => {
-                self.trigger(at, "sys/replication/dr/primary/demote")
-                    .await?
-            }
+            Step::DrEnable => self.trigger_dr(at, "primary/enable").await?,
+            Step::DrDemote => self.trigger_dr(at, "primary/demote").await?,
             Step::DrAdd | Step::DrRepoint => self.activate(action).await?,
             Step::DrRevoke => self.revoke_secondary(action).await?,
-            Step::DrReindex => {
-                self.trigger(at, "sys/replication/dr/secondary/reindex")
-                    .await?
-            }
+            Step::DrReindex => self.trigger_dr(at, "secondary/reindex").await?,
             Step::DrDisable => self.disable_replication(at).await?,
         }
         Ok(Response::default())
     }
 
     /// Runs the rest of an accepted step, and brings up the nodes that should be running.
-    pub async fn finish(&self, action: &Action, response: Response) -> anyhow::Result<()> {
+    pub async fn finish(&self, action: &Action, response: &Response) -> anyhow::Result<()> {
         let at = action.cluster;
         match action.step {
             Step::Init => self.initialize(action).await?,
@@ -143,6 +159,9 @@ impl<'a> Operator<'a> {
             self.kill(self.active(at).await?);
         }
         self.open(at).await?;
+        if action.has("drill") && self.model.lacks_drills {
+            self.delete_schedules(at).await?;
+        }
         match action.step {
             Step::Init | Step::Join | Step::Rejoin | Step::Replace | Step::Start => {
                 self.await_voters(at).await
@@ -170,7 +189,7 @@ impl<'a> Operator<'a> {
         Ok(())
     }
 
-    /// Creates the mount, policies and tokens that the checks use.
+    /// Creates the mounts, policies and tokens that the checks use.
     async fn provision(&self, at: usize) -> anyhow::Result<()> {
         let policy = |paths: &[&str]| {
             let rule = |path| format!(r#"path "{path}" {{ capabilities = [{CAPABILITIES}] }}"#);
@@ -181,20 +200,36 @@ impl<'a> Operator<'a> {
             "sys/storage/raft/*",
             "sys/step-down",
         ];
+        let outside = [
+            "transit/*",
+            "pki/*",
+            "database/*",
+            "sys/leases/*",
+            "sys/storage/raft/snapshot*",
+        ];
         let role = json!({"orphan": true, "allowed_entity_aliases": ENTITY});
-        let client = json!({"id": CLIENT, "policies": ["kv"]});
+        let client = json!({"id": CLIENT, "policies": ["kv", "outside"]});
         let entity = json!({"id": ENTITY, "policies": ["default"], "entity_alias": ENTITY});
         let (host, token) = (self.active(at).await?, self.token(at).await?);
         let write = |path: &str, body| host.call(Request::put(path, body).with_token(&token));
         write("sys/mounts/kv", json!({"type": "kv"})).await?;
         write("sys/policy/kv", policy(&["kv/*"])).await?;
+        write("sys/policy/outside", policy(&outside)).await?;
         write("sys/policy/dr-operator", policy(&dr)).await?;
         write("auth/token/roles/walk", role).await?;
         write("auth/token/roles/filler", json!({"orphan": true})).await?;
         write("auth/token/create/walk", client).await?;
         let id = write("auth/token/create/walk", entity).await?["auth"]["entity_id"].take();
         let path = format!("identity/entity/id/{}", id.as_str().unwrap_or_default());
-        write(&path, json!({"name": ENTITY})).await.map(drop)
+        write(&path, json!({"name": ENTITY})).await?;
+        write(WORLD, json!({"id": self.model.now})).await?;
+        for (path, body) in receipts::setup()
+            .into_iter()
+            .chain(self.prepare_database().await?)
+        {
+            write(&path, body).await?;
+        }
+        Ok(())
     }
 
     async fn change_access(&self, action: &Action) -> anyhow::Result<()> {
@@ -208,4 +243,4 @@ impl<'a> Operator<'a> {
     }
 }
 
-const CAPABILITIES: &str = r#""create", "read", "update", "list", "sudo""#;
+const CAPABILITIES: &str = r#""create", "read", "update", "delete", "list", "sudo""#;

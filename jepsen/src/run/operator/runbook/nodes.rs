@@ -48,10 +48,11 @@ impl Operator<'_> {
             let service = &self.site.key_services[at];
             let former = cluster.former_seal.map(|seal| service.stanza(seal, true));
             let seals = service.stanza(cluster.stored.seal, false) + &former.unwrap_or_default();
-            host.start(&match cluster.table {
+            let preamble = match cluster.table {
                 Some(table) => format!("{seals}storage {}ha_storage", self.table_stanza(table)?),
                 None => format!("{seals}storage"),
-            })?;
+            };
+            host.start(&preamble, cluster.has_drill_stanza)?;
             let (name, seal) = (&host.name, cluster.stored.seal.kind.unwrap_or("shamir"));
             self.note(format!(
                 "holdfast server -config={name}/config.hcl &  # {seal}"

@@ -57,6 +57,10 @@ impl Operator<'_> {
         } else {
             "primary"
         };
-        self.trigger(at, &format!("{DR}/{role}/disable")).await
+        self.trigger_dr(at, &format!("{role}/disable")).await
+    }
+
+    pub(super) async fn trigger_dr(&self, at: usize, path: &str) -> anyhow::Result<()> {
+        self.trigger(at, &format!("{DR}/{path}")).await
     }
 }

@@ -7,14 +7,15 @@ use anyhow::{Context, bail, ensure};
 use serde_json::{Value, json};
 use tokio::process::Command;
 
-use super::Operator;
-use crate::run::operator::machine::Host;
+use super::{CLIENT, Operator};
+use crate::client::Reply;
+use crate::run::operator::machine::{Host, KeyService};
 use crate::run::operator::model::State;
 use crate::run::operator::violation::{Invariant, Refused};
 use crate::run::request::Request;
 
 /// Fields whose values the transcript replaces by variables.
-const SECRETS: [&str; 4] = ["key", "nonce", "token", "dr_operation_token"];
+const SECRETS: [&str; 5] = ["key", "password", "nonce", "token", "dr_operation_token"];
 /// How the server says that a failed request may have taken effect.
 const UNKNOWN: [&str; 3] = ["outcome unknown", "may or may not", "forward"];
 
@@ -65,6 +66,28 @@ impl Operator<'_> {
         self.write(at, path, json!({})).await.map(drop)
     }
 
+    /// As [`Operator::write`], with the client's token.
+    pub async fn request(&self, at: usize, path: &str, body: Value) -> anyhow::Result<Value> {
+        let request = Request::put(path, body).with_token(CLIENT);
+        Ok(self.command(self.active(at).await?, request).await?["data"].take())
+    }
+
+    /// Sends a request with the client's token, until the active node accepts or refuses it.
+    pub async fn ask(&self, at: usize, request: Request) -> anyhow::Result<Reply> {
+        let request = request.with_token(CLIENT);
+        self.eventually("a cluster does not serve", async || {
+            let reply = self.find_active(at).await?.send(request.clone()).await?;
+            ensure!(reply.status < 500, "{}: {reply}", request.path);
+            Ok(reply)
+        })
+        .await
+    }
+
+    /// The `data` at a path; null if there is none.
+    pub async fn read(&self, at: usize, path: &str) -> anyhow::Result<Value> {
+        Ok(self.ask(at, Request::get(path)).await?.json()["data"].take())
+    }
+
     /// Sends a write to one node and records it. Fails with [`Refused`] if the node declines.
     pub async fn command(&self, host: &Host, request: Request) -> anyhow::Result<Value> {
         self.note(format!(
@@ -93,6 +116,12 @@ impl Operator<'_> {
         self.cli_with_input(arguments, (token, ""), stdout).await
     }
 
+    /// Runs a subcommand of `holdfast operator raft snapshot`.
+    pub async fn snapshot_cli(&self, arguments: &[&str], token: &str) -> anyhow::Result<()> {
+        let arguments = [&["operator", "raft", "snapshot"], arguments].concat();
+        self.cli(&arguments, token, None).await
+    }
+
     /// As [`Operator::cli`], with text on standard input.
     pub async fn cli_with_input(
         &self,
@@ -114,6 +143,7 @@ impl Operator<'_> {
             .args(arguments)
             .current_dir(directory)
             .env("HOLDFAST_TOKEN", token)
+            .envs(self.key_service().environment())
             .stdin(stdin)
             .stdout(stdout)
             .stderr(Stdio::piped())
@@ -128,6 +158,16 @@ impl Operator<'_> {
         );
         ensure!(output.status.success(), Refused(reason));
         Ok(())
+    }
+
+    /// The key service that commands use: one that is up, if there is any.
+    pub fn key_service(&self) -> &KeyService {
+        let up = self
+            .model
+            .clusters
+            .iter()
+            .position(|it| !it.is_key_service_down);
+        &self.site.key_services[up.unwrap_or(0)]
     }
 
     pub fn kill(&self, host: &Host) {

@@ -1,0 +1,220 @@
+//! Invariant 8: every moment in a reported window can be recovered, with the writes before it.
+
+use std::collections::BTreeSet;
+use std::time::SystemTime;
+
+use anyhow::{Context, bail, ensure};
+
+use crate::client::Reply;
+use crate::run::operator::model::Id;
+use crate::run::operator::moment;
+use crate::run::operator::runbook::{ARCHIVE, CLIENT, Operator, Schedule, writes_in};
+use crate::run::operator::step::{CLUSTERS, Step};
+use crate::run::operator::violation::Invariant;
+use crate::run::request::Request;
+
+/// Further snapshots that start a window count against `retain`.
+const EXTRA_SNAPSHOTS_MAX: usize = 8;
+
+/// What one cluster's continuous schedule must hold.
+#[derive(Default)]
+pub struct Archive {
+    /// The writes that it has archived, and has not discarded since.
+    pub newest: BTreeSet<u64>,
+    /// The oldest first.
+    marks: Vec<Mark>,
+    /// The moments that have been recovered since the destination last lost files.
+    recovered: BTreeSet<SystemTime>,
+    /// A moment that a daily schedule has reported, and so must keep.
+    oldest: Option<SystemTime>,
+    /// When the cluster last went back to a state that may lack later keys.
+    restored: Option<SystemTime>,
+}
+
+/// What the cluster held at one check.
+struct Mark {
+    time: SystemTime,
+    world: Id,
+    writes: BTreeSet<u64>,
+    /// When the first write that is new since the last mark was acknowledged.
+    first: Option<SystemTime>,
+}
+
+impl Archive {
+    pub fn forget_files(&mut self) {
+        self.newest.clear();
+        self.recovered.clear();
+        self.oldest = None;
+    }
+
+    /// Gives up what one of the cluster's own steps may take away.
+    pub fn excuse(&mut self, step: Step) {
+        use Step::*;
+        if matches!(
+            step,
+            Restore | ForceRestore | Import | Recover | MigrateStorage | DrAdd | DrRepoint
+        ) {
+            (self.oldest, self.restored) = (None, Some(SystemTime::now()));
+        }
+        self.oldest.take_if(|_| matches!(step, Schedule | Adopt));
+        if step == Import {
+            self.marks.clear();
+        }
+    }
+
+    /// What the cluster held at the last check.
+    pub fn held(&self) -> BTreeSet<u64> {
+        (self.marks.last()).map_or_else(BTreeSet::new, |mark| mark.writes.clone())
+    }
+
+    /// Notes what a serving cluster holds now.
+    pub fn mark(&mut self, operator: &Operator<'_>, at: usize) {
+        let (data, times) = (
+            &operator.cluster(at).stored.data,
+            operator.acknowledgements.borrow(),
+        );
+        self.marks.retain(|mark| mark.world == data.world);
+        self.newest = &self.newest & &data.writes;
+        let new = &data.writes - &self.held();
+        let first = new
+            .iter()
+            .filter_map(|write| times.get(write).copied())
+            .min();
+        self.marks.push(Mark {
+            time: SystemTime::now(),
+            world: data.world,
+            writes: data.writes.clone(),
+            first,
+        });
+    }
+
+    /// Recovers both ends of each window, and the first write of each step in it.
+    pub async fn check(
+        &mut self,
+        operator: &Operator<'_>,
+        at: usize,
+        schedule: &Schedule,
+    ) -> anyhow::Result<()> {
+        self.check_retention(at, schedule)?;
+        let windows = schedule.windows();
+        for &(start, end) in &windows {
+            let marks = self
+                .marks
+                .iter()
+                .filter(|it| start <= it.time && it.time <= end);
+            // A window is unbroken, so its last mark has the writes of all its moments.
+            let held = marks.clone().next_back().map(|it| it.writes.clone());
+            let firsts = marks
+                .filter_map(|it| it.first)
+                .filter(|&time| start <= time);
+            for time in [start, end].into_iter().chain(firsts) {
+                if self.recovered.insert(time)
+                    && let Some(snapshot) = recover(operator, at, time).await?
+                {
+                    check_content(operator, at, time, &snapshot, held.as_ref())?;
+                }
+            }
+            if let Some(held) = held.filter(|_| windows.last() == Some(&(start, end))) {
+                self.newest = &held & &operator.cluster(at).stored.data.writes;
+            }
+        }
+        match windows.iter().find(|window| self.restored < Some(window.0)) {
+            Some(&(start, _)) => check_restorable(operator, at, start).await,
+            None => Ok(()),
+        }
+    }
+
+    fn check_retention(&mut self, at: usize, schedule: &Schedule) -> anyhow::Result<()> {
+        // A retry counts against `retain` too.
+        let may_retire =
+            schedule.is_backing_off() || EXTRA_SNAPSHOTS_MAX < schedule.snapshots().count();
+        if !schedule.is_daily() || may_retire {
+            self.oldest = None;
+        } else if let Some(time) = self.oldest.filter(|&time| !schedule.reports(time)) {
+            let (time, windows) = (
+                moment::print(time),
+                &schedule.status["continuous"]["windows"],
+            );
+            let detail = format!("{} reported {time}, and now {windows}", CLUSTERS[at]);
+            bail!(Invariant::Windows.broken("a window is deleted before its time", detail));
+        } else {
+            self.oldest = schedule.windows().first().map(|window| window.0);
+        }
+        Ok(())
+    }
+}
+
+/// The snapshot of a moment; `None` if the server no longer reports that moment.
+async fn recover(
+    operator: &Operator<'_>,
+    at: usize,
+    time: SystemTime,
+) -> anyhow::Result<Option<Reply>> {
+    let path = format!("sys/storage/raft/snapshot?at={}", moment::print(time));
+    let claim = match operator.site.destination.has_lost_files() {
+        true => "a window is reported although its files are lost",
+        false => "a reported moment cannot be recovered",
+    };
+    let mut failure_count = 0;
+    let attempt = async || {
+        let host = operator.find_active(at).await?;
+        let reply = host.send(Request::get(&path).with_token(CLIENT)).await?;
+        if reply.is_success() {
+            return Ok(Some(reply));
+        }
+        let schedule = operator.schedule(at, ARCHIVE).await?;
+        if !schedule.context("no schedule")?.reports(time) {
+            return Ok(None);
+        }
+        // Waiting any longer would let retention hide the failure.
+        failure_count += u8::from(reply.status != 503);
+        let detail = format!("{path} on {}: {reply}", host.name);
+        ensure!(failure_count < 3, Invariant::Windows.broken(claim, detail));
+        bail!(detail)
+    };
+    (Invariant::Windows.within(operator.machine.timeout, claim, attempt)).await
+}
+
+fn check_content(
+    operator: &Operator<'_>,
+    at: usize,
+    time: SystemTime,
+    snapshot: &Reply,
+    held: Option<&BTreeSet<u64>>,
+) -> anyhow::Result<()> {
+    let (found, times) = (
+        writes_in(&snapshot.body)?,
+        operator.acknowledgements.borrow(),
+    );
+    let is_due = |write: &&u64| times.get(write).is_some_and(|&it| it <= time);
+    let due = held.into_iter().flatten().filter(is_due);
+    let count = due.filter(|write| !found.contains(write)).count();
+    let detail = format!("{} lacks {count} at {}", CLUSTERS[at], moment::print(time));
+    ensure!(
+        count == 0,
+        Invariant::Windows.broken("a recovered moment lacks acknowledged writes", detail)
+    );
+    Ok(())
+}
+
+/// The cluster accepts a moment of its own history, at least with `-force`.
+async fn check_restorable(
+    operator: &Operator<'_>,
+    at: usize,
+    time: SystemTime,
+) -> anyhow::Result<()> {
+    let Some(snapshot) = recover(operator, at, time).await? else {
+        return Ok(());
+    };
+    let dry_run = Request::upload(
+        "sys/storage/raft/snapshot-force?dry_run=true",
+        snapshot.body,
+    );
+    let reply = operator.ask(at, dry_run).await?;
+    let detail = format!("{}: {reply}", CLUSTERS[at]);
+    ensure!(
+        reply.is_success(),
+        Invariant::Windows.broken("a recovered moment cannot be restored", detail)
+    );
+    Ok(())
+}
