@@ -80,7 +80,7 @@ impl Backups {
         let cluster = operator.cluster(at);
         let own = self.archives.entry(cluster.incarnation).or_default();
         let former = own.held();
-        own.mark(operator, at);
+        own.mark(&cluster.stored.data);
         // A cluster that has taken over all of another's history may discard from it.
         let acts =
             |id| (operator.model.clusters.iter()).any(|it| it.incarnation == id && it.acts());

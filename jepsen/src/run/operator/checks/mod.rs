@@ -100,7 +100,8 @@ async fn observe(operator: &mut Operator<'_>, at: usize) -> anyhow::Result<()> {
 pub async fn write(operator: &Operator<'_>, host: &Host, number: u64) -> anyhow::Result<()> {
     let request = Request::put(format!("kv/{number}"), json!({"number": number}));
     host.call(request.with_token(CLIENT)).await?;
-    (operator.acknowledgements.borrow_mut()).insert(number, SystemTime::now());
+    (operator.acknowledgements.borrow_mut())
+        .insert(number, (operator.model.now, SystemTime::now()));
     Ok(())
 }
 

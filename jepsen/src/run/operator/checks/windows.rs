@@ -1,12 +1,12 @@
 //! Invariant 8: every moment in a reported window can be recovered, with the writes before it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
 use anyhow::{Context, bail, ensure};
 
 use crate::client::Reply;
-use crate::run::operator::model::Id;
+use crate::run::operator::model::{Data, Id};
 use crate::run::operator::moment;
 use crate::run::operator::runbook::{ARCHIVE, CLIENT, Operator, Schedule, writes_in};
 use crate::run::operator::step::{CLUSTERS, Step};
@@ -36,8 +36,6 @@ struct Mark {
     time: SystemTime,
     world: Id,
     writes: BTreeSet<u64>,
-    /// When the first write that is new since the last mark was acknowledged.
-    first: Option<SystemTime>,
 }
 
 impl Archive {
@@ -68,27 +66,17 @@ impl Archive {
     }
 
     /// Notes what a serving cluster holds now.
-    pub fn mark(&mut self, operator: &Operator<'_>, at: usize) {
-        let (data, times) = (
-            &operator.cluster(at).stored.data,
-            operator.acknowledgements.borrow(),
-        );
+    pub fn mark(&mut self, data: &Data) {
         self.marks.retain(|mark| mark.world == data.world);
         self.newest = &self.newest & &data.writes;
-        let new = &data.writes - &self.held();
-        let first = new
-            .iter()
-            .filter_map(|write| times.get(write).copied())
-            .min();
         self.marks.push(Mark {
             time: SystemTime::now(),
             world: data.world,
             writes: data.writes.clone(),
-            first,
         });
     }
 
-    /// Recovers both ends of each window, and the first write of each step in it.
+    /// Recovers both ends of each window, and the last write of each step in it.
     pub async fn check(
         &mut self,
         operator: &Operator<'_>,
@@ -98,20 +86,20 @@ impl Archive {
         self.check_retention(at, schedule)?;
         let windows = schedule.windows();
         for &(start, end) in &windows {
-            let marks = self
+            // A window is unbroken, so its last mark has the writes of all its moments.
+            let mark = self
                 .marks
                 .iter()
-                .filter(|it| start <= it.time && it.time <= end);
-            // A window is unbroken, so its last mark has the writes of all its moments.
-            let held = marks.clone().next_back().map(|it| it.writes.clone());
-            let firsts = marks
-                .filter_map(|it| it.first)
-                .filter(|&time| start <= time);
-            for time in [start, end].into_iter().chain(firsts) {
+                .rfind(|it| start <= it.time && it.time <= end);
+            let held = mark.map(|it| it.writes.clone());
+            let times = acknowledged(operator, held.as_ref());
+            let steps = BTreeMap::from_iter(times.values().copied());
+            let inner = steps.into_values().filter(|&time| start <= time);
+            for time in [start, end].into_iter().chain(inner) {
                 if self.recovered.insert(time)
                     && let Some(snapshot) = recover(operator, at, time).await?
                 {
-                    check_content(operator, at, time, &snapshot, held.as_ref())?;
+                    check_content(at, time, &snapshot, &times)?;
                 }
             }
             if let Some(held) = held.filter(|_| windows.last() == Some(&(start, end))) {
@@ -175,20 +163,27 @@ async fn recover(
     (Invariant::Windows.within(operator.machine.timeout, claim, attempt)).await
 }
 
-fn check_content(
+/// The step and time at which each of these writes was acknowledged, if it was.
+fn acknowledged(
     operator: &Operator<'_>,
+    writes: Option<&BTreeSet<u64>>,
+) -> BTreeMap<u64, (Id, SystemTime)> {
+    let mut times = operator.acknowledgements.borrow().clone();
+    times.retain(|write, _| writes.is_some_and(|it| it.contains(write)));
+    times
+}
+
+fn check_content(
     at: usize,
     time: SystemTime,
     snapshot: &Reply,
-    held: Option<&BTreeSet<u64>>,
+    writes: &BTreeMap<u64, (Id, SystemTime)>,
 ) -> anyhow::Result<()> {
-    let (found, times) = (
-        writes_in(&snapshot.body)?,
-        operator.acknowledgements.borrow(),
-    );
-    let is_due = |write: &&u64| times.get(write).is_some_and(|&it| it <= time);
-    let due = held.into_iter().flatten().filter(is_due);
-    let count = due.filter(|write| !found.contains(write)).count();
+    let found = writes_in(&snapshot.body)?;
+    let due = writes
+        .iter()
+        .filter(|(_, (_, acknowledged))| *acknowledged <= time);
+    let count = due.filter(|(write, _)| !found.contains(write)).count();
     let detail = format!("{} lacks {count} at {}", CLUSTERS[at], moment::print(time));
     ensure!(
         count == 0,

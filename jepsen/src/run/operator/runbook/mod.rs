@@ -52,8 +52,8 @@ pub struct Operator<'a> {
     points: RefCell<[(String, String); 3]>,
     /// A root token that each `revoke-root` step revoked.
     pub revoked_roots: RefCell<BTreeMap<Id, String>>,
-    /// When each write was acknowledged.
-    pub acknowledgements: RefCell<BTreeMap<u64, SystemTime>>,
+    /// The step and time at which each write was acknowledged.
+    pub acknowledgements: RefCell<BTreeMap<u64, (Id, SystemTime)>>,
     /// The database accounts that the client holds, until it has seen them end.
     pub leases: RefCell<Vec<Lease>>,
 }
