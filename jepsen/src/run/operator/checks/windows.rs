@@ -27,7 +27,8 @@ pub struct Archive {
     recovered: BTreeSet<SystemTime>,
     /// A moment that a daily schedule has reported, and so must keep.
     oldest: Option<SystemTime>,
-    /// When the cluster last went back to a state that may lack later keys.
+    /// When the cluster last got its state from elsewhere. Earlier windows may be another
+    /// cluster's, or need keys that it no longer has.
     restored: Option<SystemTime>,
 }
 
@@ -48,10 +49,16 @@ impl Archive {
     /// Gives up what one of the cluster's own steps may take away.
     pub fn excuse(&mut self, step: Step) {
         use Step::*;
-        if matches!(
-            step,
-            Restore | ForceRestore | Import | Recover | MigrateStorage | DrAdd | DrRepoint
-        ) {
+        let replacing = [
+            Restore,
+            ForceRestore,
+            Import,
+            Recover,
+            MigrateStorage,
+            DrAdd,
+            DrRepoint,
+        ];
+        if step.creates() || replacing.contains(&step) {
             (self.oldest, self.restored) = (None, Some(SystemTime::now()));
         }
         self.oldest.take_if(|_| matches!(step, Schedule | Adopt));
@@ -106,10 +113,16 @@ impl Archive {
                 self.newest = &held & &operator.cluster(at).stored.data.writes;
             }
         }
-        match windows.iter().find(|window| self.restored < Some(window.0)) {
-            Some(&(start, _)) => check_restorable(operator, at, start).await,
+        match self.first_own(schedule) {
+            Some(start) => check_restorable(operator, at, start).await,
             None => Ok(()),
         }
+    }
+
+    /// The first moment that the cluster has archived from its present state.
+    fn first_own(&self, schedule: &Schedule) -> Option<SystemTime> {
+        let mut starts = schedule.windows().into_iter().map(|window| window.0);
+        starts.find(|&start| self.restored < Some(start))
     }
 
     fn check_retention(&mut self, at: usize, schedule: &Schedule) -> anyhow::Result<()> {
@@ -126,7 +139,7 @@ impl Archive {
             let detail = format!("{} reported {time}, and now {windows}", CLUSTERS[at]);
             bail!(Invariant::Windows.broken("a window is deleted before its time", detail));
         } else {
-            self.oldest = schedule.windows().first().map(|window| window.0);
+            self.oldest = self.first_own(schedule);
         }
         Ok(())
     }
