@@ -1,5 +1,6 @@
 """`operator import` from a real server, and the way back. `make vault` runs these against Vault."""
 
+import base64
 import itertools
 import json
 import os
@@ -7,6 +8,7 @@ import re
 import signal
 import socket
 import threading
+import time
 
 import pytest
 import requests
@@ -15,7 +17,10 @@ from replicas import post, read, restart
 from runbooks import Runbook, holdfast
 from servers import free_port, program_of
 from sessions import Session, root_of
+from snapshots import entries
 from test_auto_unseal import configure, initialize, static
+from test_database_engine import account, await_gone, connect, create, postgres, role  # noqa: F401
+from test_pki import authority, number, revoked
 from waiting import await_that
 
 pytestmark = pytest.mark.beyond_openbao("a command of holdfast")
@@ -83,9 +88,9 @@ def test_runbook_moves_three_nodes_under_load_and_back(fresh_cluster, tmp_path):
     source.form().mount_kv()
     # Such standbys answer from stale state, so every request goes to the active node.
     active = source.await_active()
-    for number in range(100):
+    for index in range(100):
         body = {"value": "x" * 100_000}
-        active.request("PUT", f"kv/bulk/{number}", source.root_token, json=body).raise_for_status()
+        active.request("PUT", f"kv/bulk/{index}", source.root_token, json=body).raise_for_status()
     root = Session(active, source.root_token)
     root.put("sys/auth/approle", type="approle")
     root.put("auth/approle/role/app", token_policies="default")
@@ -283,6 +288,158 @@ def test_write_while_the_standbys_are_sealed_stops_the_import(source, fresh_clus
         await_that("the new address", lambda: proxy.address in str(read(source, "sys/ha-status")))
         assert "changed after the final snapshot" in run_import(source, target, tmp_path, code=1)
     assert node.health() == target.nodes[0].health() == 200
+
+
+def expire_steadily(source, seconds=15):
+    """Makes twenty tokens expire each second, some with a cubbyhole and a child. Returns a child
+    that has ended with its parent, and a token that outlasts the test."""
+    root, children = Session(source.await_active(), source.root_token), []
+    root.put("sys/policies/acl/parent", policy='path "auth/token/*" { capabilities = ["update"] }')
+    for step in range(20 * seconds):
+        ttl = 3 + step % seconds
+        token = root.put("auth/token/create", policies=["parent"], ttl=ttl)["client_token"]
+        if step % 7 == 0:
+            holder = Session(root.node, token)
+            holder.put("cubbyhole/a", a=1)
+            children.append(holder.put("auth/token/create", ttl="1h")["client_token"])
+    lasting = root.put("auth/token/create", policies=["default"], ttl="1h")["client_token"]
+    await_that("an expiry", lambda: not is_valid(source, children[0]))
+    return children[0], lasting
+
+
+def is_valid(cluster, token):
+    status = cluster.await_active().request("GET", "auth/token/lookup-self", token).status_code
+    return {200: True, 403: False}[status]
+
+
+def pair(fresh_cluster, seal):
+    """A source and a target of one node each, and the options of their import."""
+    if seal == "shamir":
+        source, target, options = fresh_cluster(1, kind=SOURCE), fresh_cluster(1), {}
+        source.mount_kv()
+        return source, target, options
+    # Vault has no static seal.
+    source, target = (fresh_cluster(1, formed=False, kind=it) for it in ("openbao", "holdfast"))
+    for cluster in (source, target):
+        configure(cluster.nodes[0], static("first")).start()
+        initialize(cluster)
+    return source, target, {"keys": []}
+
+
+@pytest.mark.parametrize("seal", ["shamir", "static"])
+def test_expiries_are_not_client_writes_but_revocations_are(fresh_cluster, tmp_path, seal):
+    source, target, options = pair(fresh_cluster, seal)
+    root, held, gone = root_of(source), threading.Event(), []
+    tokens = [root.put("auth/token/create", policies=["default"], ttl="1h") for _ in range(300)]
+    ended, lasting = expire_steadily(source, 25)
+
+    def revoke():
+        while not held.wait(0.05) and tokens:
+            gone.append(tokens.pop()["client_token"])
+            root.put("auth/token/revoke", token=gone[-1])
+
+    client = threading.Thread(target=revoke)
+    client.start()
+    try:
+        output = run_import(source, target, tmp_path, "-overwrite", code=1, **options)
+    finally:
+        held.set()
+        client.join()
+    assert "hold every client" in output and source.nodes[0].health() == 200
+    assert "a client" not in run_import(source, target, tmp_path, "-overwrite", **options)
+    assert not any(is_valid(target, token) for token in [*gone, ended])
+    assert is_valid(target, lasting)
+
+
+def test_target_reads_only_the_due_times_of_entries_under_its_seal(fresh_cluster):
+    source, target, _ = pair(fresh_cluster, "static")
+    root, route, hour = root_of(source), "sys/import/due-times", time.time() + 3600
+    root.put("sys/mounts/transit", type="transit")
+    root.put("transit/keys/a", auto_rotate_period="1h")
+    root.put("sys/auth/approle", type="approle")
+    root.put("auth/approle/role/a", secret_id_ttl="1h")
+    root.put("auth/approle/role/a/secret-id")
+    root.put("auth/token/create", ttl="1h")
+    root.put("kv/policy/a", expire_time="2030-01-01T00:00:00Z")
+    stored = entries(root.snapshot()).items()
+    stored = [{"path": path, "value": base64.b64encode(it).decode()} for path, it in stored]
+    body = {"opening": stored, "entries": stored}
+    due = [it for it in root_of(target).put(route, **body)["due"] if it]
+    assert due == [{"time": pytest.approx(hour, abs=60)}] * 3
+    assert root_of(target).holder({route: ["update"]}).status("PUT", route, body) == 403
+    assert root_of(fresh_cluster(1)).status("PUT", route, body) == 400
+    for wrong in ({}, {"opening": []}, body | {"entries": [{"path": "a", "value": "?"}]}):
+        assert root_of(target).status("PUT", route, wrong) == 400
+
+
+@pytest.mark.parametrize("standbys", ["sealable", "unsealable"])
+def test_three_nodes_with_expiries_are_imported(fresh_cluster, tmp_path, standbys):
+    source, target = fresh_cluster(formed=False, kind=SOURCE), fresh_cluster(1)
+    for node in source.nodes if standbys == "sealable" else ():
+        node.config.write_text(node.config.read_text().replace("disable_standby_reads = true", ""))
+    ended, lasting = expire_steadily(source.form())
+    assert "a client" not in run_import(source, target, tmp_path)
+    assert 200 not in [node.health() for node in source.nodes]
+    assert is_valid(target, lasting) and not is_valid(target, ended)
+
+
+def test_revocation_among_expiries_stops_the_sealing(source, fresh_cluster, tmp_path):
+    target, node, root = fresh_cluster(1), source.nodes[0], root_of(source)
+    tokens = [root.put("auth/token/create", policies=["default"], ttl="1h")["client_token"]]
+    victim = tokens[0]
+
+    def relay(asked):
+        if (tmp_path / "work" / "import.json").exists() and tokens:
+            root.put("auth/token/revoke", token=tokens.pop())
+        path, token = asked.path.removeprefix("/v1/"), asked.headers.get("x-vault-token")
+        answer = node.request(asked.method, path, token, params=asked.query, data=asked.body)
+        return answer.status_code, answer.content
+
+    with Double(relay) as proxy:
+        advertise(node, proxy.address)
+        restart(node, source.keys[:3])
+        await_that("the new address", lambda: proxy.address in str(read(source, "sys/ha-status")))
+        expire_steadily(source)
+        assert "a client wrote to sys/" in run_import(source, target, tmp_path, code=1)
+        if node.health() == 503:
+            assert "unseal its nodes" in run_import(source, target, tmp_path, code=1)
+            node.unseal(source.keys[:3])
+        source.await_active()
+        run_import(source, target, tmp_path)
+    assert not is_valid(target, victim)
+
+
+def test_engines_that_act_by_themselves_stay_true(source, fresh_cluster, postgres, tmp_path):  # noqa: F811
+    """The source drops accounts, rotates passwords and revokes certificates during the import."""
+    target, root = fresh_cluster(1), root_of(source)
+    database, (pki, _) = connect(root, postgres), authority(root)
+    role(root, database, postgres, default_ttl="1h")
+    root.put(f"{pki}/roles/any", allow_any_name=True, key_type="ec", ttl="1h", generate_lease=True)
+    users = [account(postgres) for _ in range(10)]
+    for user in users:
+        static = {"db_name": "main", "username": user, "rotation_period": 5}
+        root.put(f"{database}/static-roles/{user}", **static)
+    policy = root.policy({f"{database}/creds/app": ["read"], f"{pki}/issue/any": ["update"]})
+    kept, accounts, serials = create(root, database)[1], [], []
+    for step in range(60):
+        auth = root.put("auth/token/create", policies=[policy], ttl=5 + step // 6)
+        holder = Session(root.node, auth["client_token"])
+        accounts.append(create(holder, database)[1]["username"])
+        serials.append(number(holder.put(f"{pki}/issue/any", common_name="a.example")))
+    await_gone(postgres, accounts[0])
+    output = run_import(source, target, tmp_path)
+    assert "a client" not in output and "outdated" not in output
+
+    root = Session(target.nodes[0], source.root_token)
+    for user in users:
+        password = lambda user=user: root.get(f"{database}/static-creds/{user}")["password"]
+        # Holdfast may rotate it in between.
+        assert any(postgres.admits(user, password()) for _ in range(2))
+    await_that("the accounts to go", lambda: not set(accounts) & set(postgres.users()))
+    await_that("the revocations", lambda: revoked(root, pki) == set(serials))
+    leases = lambda: root.ok("LIST", f"sys/leases/lookup/{database}/creds/app")["keys"]
+    await_that("their leases to go", lambda: len(leases()) == 1)
+    assert postgres.admits(kept["username"], kept["password"])
 
 
 def test_nodes_behind_one_address_are_refused(source, fresh_cluster, tmp_path):

@@ -34,9 +34,6 @@ pub(super) struct Journal {
     #[serde(skip)]
     folder: PathBuf,
     pub phase: Phase,
-    /// The source's index at the final snapshot, in the run that took it.
-    #[serde(skip)]
-    pub index: Option<u64>,
     /// The time of the final snapshot.
     pub taken: String,
     pub is_from_vault: bool,
@@ -79,12 +76,11 @@ impl Journal {
         folder: &Path,
         source: Source,
         target: Target,
-        (index, inventory, is_from_vault): (u64, Value, bool),
+        (inventory, is_from_vault): (Value, bool),
     ) -> anyhow::Result<Self> {
         let mut journal = Self {
             folder: folder.to_owned(),
             phase: Phase::Sealing,
-            index: Some(index),
             taken: chrono::Utc::now().to_rfc3339_opts(chrono::SecondsFormat::Secs, true),
             is_from_vault,
             source,

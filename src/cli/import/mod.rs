@@ -4,6 +4,8 @@
 //! [`Journal`] records each step, so that another run can finish an interrupted one.
 
 mod audit;
+mod changes;
+mod final_snapshot;
 mod journal;
 mod source;
 mod target;
@@ -11,18 +13,20 @@ mod target;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, IsTerminal};
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use clap::Args;
 use holdfast_server::vault::{Survey, survey_snapshot};
 use hyper::Method;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use zeroize::Zeroizing;
 
 use super::client::{Client, Connection, SourceConnection, variable};
 use super::snapshot::{download, readable_bytes, send_archive, unsupported};
+use final_snapshot::FinalSnapshot;
 use journal::{Journal, Phase};
 use source::Source;
 use target::Target;
@@ -38,13 +42,16 @@ standard input.
 
 To finish an interrupted import, run the command again with the same -work-dir.";
 
-/// The time for which the source's index must stand still before the final snapshot.
+/// The time for which no client may write before the source is sealed.
 const QUIET: Duration = Duration::from_millis(200);
 const SNAPSHOT_ATTEMPTS: usize = 10;
+const SEALING_RETRIES: usize = 10;
 /// For sealing the source and an election on the target.
 const PAUSE_FIXED: Duration = Duration::from_secs(3);
 const UNFINISHED: &str = "the import is unfinished: keep the clients held and run the command \
                           again, or unseal the source to go back";
+const NOT_RESTORED: &str = "nothing was restored: first unseal the source's sealed nodes, and \
+                            check that every client is held";
 
 #[derive(Args, Debug)]
 pub(super) struct Import {
@@ -82,13 +89,15 @@ pub(super) async fn run(flags: &Import) -> anyhow::Result<()> {
     };
     let from = flags.source.client()?.with_token(&token);
     let to = flags.target.client()?;
-    let (mut journal, keys, begun) = match interrupted(flags, &from, &to).await? {
+    let keys;
+    let (mut journal, last, begun) = match interrupted(flags, &from, &to).await? {
         Some((journal, is_sealed)) => {
-            let keys = resume(flags, &journal, is_sealed).await;
-            (journal, keys.context(UNFINISHED)?, None)
+            keys = (resume(flags, &journal, is_sealed).await).context(UNFINISHED)?;
+            (journal, None, None)
         }
         None => {
-            let (source, target, keys) = rehearse(flags, &from, &to).await?;
+            let (source, target);
+            (source, target, keys) = rehearse(flags, &from, &to).await?;
             if flags.dry_run {
                 return Ok(());
             }
@@ -97,11 +106,12 @@ pub(super) async fn run(flags: &Import) -> anyhow::Result<()> {
             }
             let begun = Instant::now();
             let taken = take_final_snapshot(flags, &from, &to, (source, target, &keys)).await;
-            let journal = taken.context("nothing was changed, and the source still serves")?;
-            (journal, keys, Some(begun))
+            let (journal, last) =
+                taken.context("nothing was changed, and the source still serves")?;
+            (journal, Some(last), Some(begun))
         }
     };
-    let moved = cut_over(&mut journal, &from, &to, &keys).await;
+    let moved = cut_over(&mut journal, last, &from, &to, &keys).await;
     moved.context(UNFINISHED)?;
     if let Some(begun) = begun {
         println!("The cutover took {:.1} s.", begun.elapsed().as_secs_f64());
@@ -239,55 +249,94 @@ fn check_support(flags: &Import, items: &Value) -> anyhow::Result<()> {
     }
 }
 
-/// Takes snapshots until the source's log stands still during one.
-async fn take_final_snapshot(
+/// Takes snapshots until no client has written between the last two.
+async fn take_final_snapshot<'a>(
     flags: &Import,
     from: &Client,
-    to: &Client,
-    (source, target, keys): (Source, Target, &Keys),
-) -> anyhow::Result<Journal> {
+    to: &'a Client,
+    (source, target, keys): (Source, Target, &'a Keys),
+) -> anyhow::Result<(Journal, FinalSnapshot<'a>)> {
     let path = Journal::begin(&flags.work_dir)?;
+    let mut last = FinalSnapshot::take(&source.active(from).await?, path, keys, to).await?;
     for _ in 0..SNAPSHOT_ATTEMPTS {
         let active = source.active(from).await?;
-        let before = source::index(&active).await?;
-        // A write that is committed already must be applied before the snapshot.
         let (inventory, ()) = tokio::join!(inventory(&active), tokio::time::sleep(QUIET));
-        download(&active, "", &path).await?;
-        let survey = survey(&path, keys).await?;
-        let is_ready = !target.is_replaced(to).await.context("target")?;
-        ensure!(is_ready, "the target was sealed or initialized meanwhile");
         // A device may have failed, or been added, since the rehearsal.
         if !flags.skip_audit_check {
             audit::check(from, to, &target).await?;
         }
-        if source::index(&active).await? == before {
-            if !keys.is_empty() {
-                check_support(flags, &survey.unsupported)?;
-            }
-            let found = (before, inventory?, survey.is_from_vault);
-            return Journal::create(&flags.work_dir, source, target, found);
+        if let Some(place) = last.refresh(&active).await? {
+            eprintln!("a client has written to {place} in the source; checking again");
+            continue;
         }
-        eprintln!("the source has changed; taking another snapshot");
+        let is_ready = !target.is_replaced(to).await.context("target")?;
+        ensure!(is_ready, "the target was sealed or initialized meanwhile");
+        if !keys.is_empty() {
+            check_support(flags, &last.survey.unsupported)?;
+        }
+        let found = (inventory?, last.survey.is_from_vault);
+        let journal = Journal::create(&flags.work_dir, source, target, found)?;
+        return Ok((journal, last));
     }
     bail!("the source keeps changing: hold every client, and run the command again")
 }
 
+/// Seals the source so that `last` holds all that it has served. Returns the standbys that refuse.
+async fn seal_source(
+    journal: &Journal,
+    from: &Client,
+    mut last: Option<FinalSnapshot<'_>>,
+) -> anyhow::Result<Vec<String>> {
+    let check = |written: Option<String>| match written {
+        None => Ok(()),
+        Some(place) => Err(anyhow!(
+            "the source changed after the final snapshot, because a client wrote to {place}"
+        )),
+    };
+    // A change to a source that stood still is probably a client's, so look before any sealing.
+    if let Some(last) = last.as_mut().filter(|last| !last.is_source_busy) {
+        check(last.refresh(&journal.source.active(from).await?).await?)?;
+    }
+    let mut reason = String::new();
+    for round in 0..journal.source.nodes.len() + SEALING_RETRIES {
+        let active = match journal.source.seal_standbys(from).await? {
+            ControlFlow::Continue(active) => active,
+            ControlFlow::Break(_) if round == 0 && last.is_some() => {
+                bail!("the source stopped serving before its last check")
+            }
+            ControlFlow::Break(unsealed) => return Ok(unsealed),
+        };
+        if let Some(last) = &mut last
+            && !last.is_current(&active).await?
+        {
+            // If this run ends now, the next must not restore the outdated snapshot.
+            journal.discard()?;
+            check(last.refresh_and_seal(&active).await?)?;
+        } else if let Err(error) = source::seal_node(&active).await {
+            reason = format!(": {error:#}");
+            tokio::time::sleep(QUIET).await;
+        }
+    }
+    bail!("failed to seal a majority of the source's voters{reason}")
+}
+
+/// `last` is `None` if an earlier run took the final snapshot.
 async fn cut_over(
     journal: &mut Journal,
+    last: Option<FinalSnapshot<'_>>,
     from: &Client,
     to: &Client,
     keys: &Keys,
 ) -> anyhow::Result<()> {
     if journal.phase == Phase::Sealing {
         eprintln!("sealing the source");
-        let Some(unsealed) = journal.source.seal(from, journal.index).await? else {
+        let is_resumed = last.is_none();
+        let mut unsealed = seal_source(journal, from, last).await;
+        if unsealed.is_err() && !is_resumed {
             journal.discard()?;
-            bail!(
-                "the source changed after the final snapshot, so nothing was restored: first \
-                 unseal any sealed standbys, and check that every client is held"
-            );
-        };
-        for address in unsealed {
+            unsealed = unsealed.context(NOT_RESTORED);
+        }
+        for address in unsealed? {
             eprintln!("{address} cannot be sealed. It has no quorum; stop it when convenient");
         }
         journal.advance(Phase::Restoring)?;
@@ -327,6 +376,9 @@ async fn cut_over(
             "the target differs from the source in {}, which another run will not change",
             differing.join(", ")
         );
+        if let Err(error) = target::rotate_due_passwords(&to).await {
+            eprintln!("a static role's password may be outdated until it is rotated: {error:#}");
+        }
         journal.advance(Phase::Done)?;
     }
     Ok(())
@@ -372,18 +424,27 @@ If no client has written to Holdfast, step 2 is enough.",
 
 /// The mounts with their accessors, and the names of the policies.
 async fn inventory(client: &Client) -> anyhow::Result<Value> {
-    let mut mounts = serde_json::Map::new();
-    for (table, prefix) in [("sys/mounts", ""), ("sys/auth", "auth/")] {
-        let listed = get(client, table).await?;
-        for (path, mount) in listed["data"].as_object().into_iter().flatten() {
-            mounts.insert(format!("{prefix}{path}"), mount["accessor"].clone());
-        }
+    let mut mounts = mounts(client).await?;
+    for mount in mounts.values_mut() {
+        *mount = mount["accessor"].clone();
     }
     let listed = get(client, "sys/policies/acl?list=true").await?;
     let names = listed["data"]["keys"].as_array().into_iter().flatten();
     let mut policies: Vec<&str> = names.filter_map(Value::as_str).collect();
     policies.sort_unstable();
     Ok(json!({"mounts": mounts, "policies": policies}))
+}
+
+/// The secrets engines and auth methods, by path.
+async fn mounts(client: &Client) -> anyhow::Result<Map<String, Value>> {
+    let mut mounts = Map::new();
+    for (table, prefix) in [("sys/mounts", ""), ("sys/auth", "auth/")] {
+        let listed = get(client, table).await?;
+        for (path, mount) in listed["data"].as_object().into_iter().flatten() {
+            mounts.insert(format!("{prefix}{path}"), mount.clone());
+        }
+    }
+    Ok(mounts)
 }
 
 async fn get(client: &Client, path: &str) -> anyhow::Result<Value> {

@@ -1,5 +1,6 @@
 //! The OpenBao or Vault cluster that an import moves.
 
+use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
@@ -13,7 +14,9 @@ use crate::cli::client::Client;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Each sealed active node of Vault costs an election.
-const SEALING_TIMEOUT: Duration = Duration::from_secs(120);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(120);
+/// An active node that has lost its quorum steps down after 500 ms at the earliest.
+const STANDBYS_TIMEOUT: Duration = Duration::from_millis(200);
 const POLL: Duration = Duration::from_millis(50);
 
 #[derive(Serialize, Deserialize)]
@@ -48,6 +51,7 @@ impl Source {
             status["storage_type"] == "raft",
             "only raft storage has snapshots: use `holdfast operator migrate` for other storage"
         );
+        ensure!(status["sealed"] != true, "it is sealed: unseal its nodes");
         let paths = serde_json::json!({"paths": ["sys/seal"]});
         let granted = client.call(Method::POST, "sys/capabilities-self", &paths);
         let granted = granted.await?["data"]["sys/seal"].take();
@@ -110,50 +114,34 @@ impl Source {
         Ok((serves == may_serve).then_some(serves))
     }
 
-    /// Seals nodes until no quorum is left. Returns the standbys that refuse: those of Vault can
-    /// be sealed only while they are active. Returns `None`, and leaves the active node unsealed,
-    /// if its log has moved past `expected`.
-    pub async fn seal(
+    /// Waits for an active node, seals the standbys so that none takes over, and returns that node.
+    /// Once no quorum is left, it returns the standbys that refused instead: those of Vault can be
+    /// sealed only while they are active.
+    pub async fn seal_standbys(
         &self,
         client: &Client,
-        mut expected: Option<u64>,
-    ) -> anyhow::Result<Option<Vec<&str>>> {
-        let (deadline, mut last_error) = (Instant::now() + SEALING_TIMEOUT, None);
-        // Standbys go first, so that none takes over.
-        for wanted in [State::Standby, State::Active].into_iter().cycle() {
+    ) -> anyhow::Result<ControlFlow<Vec<String>, Client>> {
+        let deadline = Instant::now() + ELECTION_TIMEOUT;
+        while Instant::now() < deadline {
             let states = self.states(client).await?;
-            let with = |wanted| {
+            let with = |wanted| -> Vec<String> {
                 let nodes = self.nodes.iter().zip(&states);
-                let nodes = nodes.filter(move |(_, state)| **state == wanted);
-                nodes.map(|(node, _)| node.address.as_str())
+                let nodes = nodes.filter(|(_, state)| **state == wanted);
+                nodes.map(|(node, _)| node.address.clone()).collect()
             };
-            // Only the first active node is compared, because an election moves the index too.
-            if let (State::Active, Some(active)) = (wanted, with(State::Active).next())
-                && let Some(expected) = expected.take()
-                && index(&client.at(active)?)
-                    .await
-                    .is_ok_and(|it| it != expected)
-            {
-                return Ok(None);
+            let standbys = with(State::Standby);
+            if let Some(active) = with(State::Active).first() {
+                let nodes = standbys.iter().map(|address| client.at(address));
+                let nodes: Vec<Client> = nodes.collect::<anyhow::Result<_>>()?;
+                let sealing = join_all(nodes.iter().map(seal_node));
+                let _ = tokio::time::timeout(STANDBYS_TIMEOUT, sealing).await;
+                return Ok(ControlFlow::Continue(client.at(active)?));
+            } else if !self.has_quorum(&states, |state| state != State::Sealed) {
+                return Ok(ControlFlow::Break(standbys));
             }
-            let may_serve = self.has_quorum(&states, |state| state != State::Sealed);
-            if !may_serve && !states.contains(&State::Active) {
-                return Ok(Some(with(State::Standby).collect()));
-            } else if deadline <= Instant::now() {
-                break;
-            }
-            let seal = async |address| {
-                let node = client.at(address)?;
-                node.call(Method::PUT, "sys/seal", &Value::Null).await
-            };
-            let errors = join_all(with(wanted).map(seal)).await;
-            if wanted == State::Active {
-                last_error = errors.into_iter().find_map(Result::err).or(last_error);
-                tokio::time::sleep(POLL).await;
-            }
+            tokio::time::sleep(POLL).await;
         }
-        let reason = last_error.map_or_else(String::new, |error| format!(": {error:#}"));
-        bail!("failed to seal a majority of the source's voters{reason}")
+        bail!("failed to seal a majority of the source's voters")
     }
 
     fn has_quorum(&self, states: &[State], counts: impl Fn(State) -> bool) -> bool {
@@ -188,10 +176,12 @@ impl Source {
     }
 }
 
-/// The commit index of the active node.
-pub(super) async fn index(active: &Client) -> anyhow::Result<u64> {
-    let leader = get(active, "sys/leader").await?;
-    let index = leader["raft_committed_index"].as_u64();
-    let index = index.filter(|_| leader["is_self"] == true);
-    index.context("the source's active node has changed")
+pub(super) async fn seal_node(node: &Client) -> anyhow::Result<Value> {
+    node.call(Method::PUT, "sys/seal", &Value::Null).await
+}
+
+/// The last index in the node's log.
+pub(super) async fn index(node: &Client) -> anyhow::Result<u64> {
+    let index = get(node, "sys/leader").await?["raft_committed_index"].as_u64();
+    index.context("the source did not report its Raft index")
 }

@@ -4,15 +4,20 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use futures_util::future::try_join_all;
+use futures_util::{StreamExt as _, stream};
 use hyper::Method;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{Keys, check_distinct, get, inventory};
+use super::{Keys, check_distinct, get, inventory, mounts};
 use crate::cli::client::Client;
 
 const BUILT_IN: [&str; 4] = ["auth/token/", "cubbyhole/", "identity/", "sys/"];
 const TIMEOUT: Duration = Duration::from_secs(60);
+const ROTATIONS_MAX: usize = 8;
+const ROTATION_ATTEMPTS: usize = 3;
+const ROTATION_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(20);
 
 #[derive(Serialize, Deserialize)]
@@ -112,6 +117,52 @@ impl Target {
         };
         self.nodes.iter().map(at).collect()
     }
+}
+
+/// Rotates the static roles that are due. The source may have set another password in the database
+/// after its last snapshot, and the target would serve the old one until its own rotation.
+pub(super) async fn rotate_due_passwords(client: &Client) -> anyhow::Result<()> {
+    let mut rotations = Vec::new();
+    for (path, mount) in mounts(client).await? {
+        if mount["type"] == "database" {
+            let list = format!("{}static-roles?list=true", encoded(&path));
+            let listed = client.exchange(Method::GET, &list, &Value::Null).await?;
+            let names = listed.json["data"]["keys"].as_array().into_iter().flatten();
+            for name in names.filter_map(Value::as_str) {
+                rotations.push(rotate_if_due(client, path.clone(), name.to_owned()));
+            }
+        }
+    }
+    let all = stream::iter(rotations).buffer_unordered(ROTATIONS_MAX);
+    let all = tokio::time::timeout(ROTATION_TIMEOUT, all.collect::<Vec<_>>()).await;
+    all.context("a database is not responding")?
+        .into_iter()
+        .collect()
+}
+
+async fn rotate_if_due(client: &Client, mount: String, role: String) -> anyhow::Result<()> {
+    let [read, rotate] = ["static-creds", "rotate-role"].map(|it| format!("{mount}{it}/{role}"));
+    let mut outcome = Ok(());
+    // An attempt fails if it meets the target's own rotation.
+    for _ in 0..ROTATION_ATTEMPTS {
+        let found = (client.exchange(Method::GET, &encoded(&read), &Value::Null)).await?;
+        // The source rounds its due times down to whole seconds.
+        if !matches!(found.json["data"]["ttl"].as_u64(), Some(0 | 1)) {
+            return Ok(());
+        }
+        let rotated = (client.call(Method::POST, &encoded(&rotate), &Value::Null)).await;
+        outcome = rotated.map(drop);
+        if outcome.is_ok() {
+            break;
+        }
+        tokio::time::sleep(10 * POLL).await;
+    }
+    outcome.context(rotate)
+}
+
+fn encoded(path: &str) -> String {
+    let encoded = utf8_percent_encode(path, NON_ALPHANUMERIC);
+    encoded.to_string().replace("%2F", "/")
 }
 
 /// Waits until the node accepts the token, or `may_be_sealed` and is. Returns whether it is sealed.
