@@ -56,6 +56,7 @@ const CONFINED: [(&str, &[&str], &str); 5] = [
         "tokio::spawn(",
         &[
             "tasks.rs",
+            "backup/auto_snapshots/continuous/inventory.rs",
             "backup/loaded_snapshot/load.rs",
             "mounts/periodic.rs",
             "seal/farewell.rs",
