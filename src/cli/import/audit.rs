@@ -22,12 +22,8 @@ pub(super) async fn check(
     let listed = listed.with_context(|| format!("list the source's audit devices, {SKIP}"))?;
     let devices = listed["data"].as_object().into_iter().flatten();
     let devices: Vec<&Value> = devices.map(|(_, device)| device).collect();
-    if target.cluster_id.is_null() {
-        ensure!(
-            devices.is_empty(),
-            "an uninitialized node cannot check the source's audit devices: initialize and unseal \
-             the target, {SKIP}"
-        );
+    // An older release would respond that it is sealed.
+    if target.cluster_id.is_null() && devices.is_empty() {
         return Ok(Vec::new());
     }
     let (body, mut checked) = (json!({"devices": devices}), BTreeSet::new());

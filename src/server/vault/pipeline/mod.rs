@@ -38,6 +38,7 @@ use crate::vault::mounts::{Scheduler, StoredMount};
 use crate::vault::replication::Replication;
 use crate::vault::seal::Seal;
 use crate::vault::storage::{ATTEMPTS_MAX, Session, Storage};
+use crate::vault::system::audit_check;
 use crate::vault::tasks::{TICK, Tasks, Wake, When};
 use crate::vault::tokens::quotas::{EXCEEDED, is_counting};
 use crate::vault::tokens::{Tokens, Visitor};
@@ -116,16 +117,25 @@ impl Pipeline {
         });
     }
 
+    /// What a restore into an uninitialized node needs. Like that restore, it takes no token.
+    async fn handle_sealed(&self, request: &Request) -> Result<Response> {
+        if audit_check::is_asked(request) {
+            self.owners.seal.needs_no_cluster().await?;
+            return audit_check::checked(&self.storage, request).await;
+        }
+        let status = self.owners.backups.founding_status(request).await;
+        status.ok_or(VaultError::Sealed)
+    }
+
     pub(super) async fn handle(
         self: &Arc<Self>,
         request: Request,
         mut context: RequestContext,
     ) -> Result<Output> {
         if self.storage.is_sealed() {
-            return Box::pin(self.owners.backups.founding_status(&request))
+            return Box::pin(self.handle_sealed(&request))
                 .await
-                .map(Output::Decoded)
-                .ok_or(VaultError::Sealed);
+                .map(Output::Decoded);
         }
         let is_read = matches!(request.method, Method::Read | Method::List | Method::Help);
         let is_special = request.wrap_ttl.is_some() || is_about_snapshot(&request);

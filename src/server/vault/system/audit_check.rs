@@ -2,8 +2,9 @@
 
 use serde_json::json;
 
-use crate::logical::{Access, Schema, bad, data, object};
+use crate::logical::{Access, Method, Request, Schema, bad, data, object};
 use crate::vault::controls::audit::check;
+use crate::vault::storage::Storage;
 use crate::vault::tokens::{Call, Route};
 use crate::vault::{AuditDevice, Response, Result, VaultError};
 
@@ -31,15 +32,24 @@ async fn check_devices(call: Call) -> Result<Response> {
     if !granted.iter().any(|it| ["root", "update"].contains(it)) {
         return Err(VaultError::PermissionDenied);
     }
-    let given = call.request.body.as_ref().and_then(|it| it.get("devices"));
+    checked(&call.storage, &call.request).await
+}
+
+pub(crate) fn is_asked(request: &Request) -> bool {
+    request.path == "sys/import/audit-check" && request.method == Method::Update
+}
+
+/// It checks no permission.
+pub(crate) async fn checked(storage: &Storage, request: &Request) -> Result<Response> {
+    let given = request.body.as_ref().and_then(|it| it.get("devices"));
     let Some(Ok(stored)) = given
         .cloned()
         .map(serde_json::from_value::<Vec<AuditDevice>>)
     else {
         return bad("devices must be a list of audit devices, as sys/audit shows them");
     };
-    let devices = check(stored, &call.storage.settings().audit).await?;
-    let node_id = call.storage.backend().node_id();
+    let devices = check(stored, &storage.settings().audit).await?;
+    let node_id = storage.backend().node_id();
     Ok(data(object(
         json!({"node_id": node_id, "devices": devices}),
     )))
