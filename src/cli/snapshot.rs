@@ -29,7 +29,7 @@ use crate::types::Pair;
 pub(super) use meter::{Meter, bytes as readable_bytes};
 use prefixes::{Changes, Counts, Prefixes};
 use source::{Entries, Flaw, Source};
-pub(super) use transfer::{download, send_archive, unsupported};
+pub(super) use transfer::{download, effects, send_archive, unsupported};
 
 /// The commands.
 #[derive(Debug, Subcommand)]

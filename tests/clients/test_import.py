@@ -21,6 +21,7 @@ from snapshots import entries
 from test_auto_unseal import configure, initialize, static
 from test_database_engine import account, await_gone, connect, create, postgres, role  # noqa: F401
 from test_pki import authority, number, revoked
+from test_point_in_time import CONFIG, local
 from waiting import await_that
 
 pytestmark = pytest.mark.beyond_openbao("a command of holdfast")
@@ -460,6 +461,17 @@ def test_uninitialized_node_is_a_target(source, fresh_cluster, tmp_path):
     assert node.read("kv/secret", source.root_token) == {"a": 1}
 
 
+def test_rehearsal_names_the_protections_that_the_import_ends(fresh_cluster, tmp_path):
+    source, target, options = pair(fresh_cluster, "static")
+    post(target, CONFIG, interval="1h", **local(tmp_path / "backups"))
+    post(target, "sys/config/emergency-unseal", enabled=True)
+    output = run_import(source, target, tmp_path, "-overwrite", "-dry-run", **options)
+    assert "external: snapshot schedule" in output and "external: emergency unseal" in output
+    run_import(source, target, tmp_path, "-overwrite", **options)
+    for warning in ("takes no scheduled snapshots", "ended emergency unseal"):
+        target.nodes[0].await_warning(warning)
+
+
 def audited(fresh_cluster, **devices):
     """A source whose devices have these options, and the types that begin their names."""
     source = fresh_cluster(1, formed=False, kind=SOURCE)
@@ -502,7 +514,7 @@ def test_rehearsal_fails_until_every_node_can_audit(fresh_cluster, tmp_path):
     assert all(f"{node.address}: open {folder}/audit.log" in output for node in target.nodes)
     empty = fresh_cluster(1, formed=False)
     empty.nodes[0].start()
-    assert "initialize and unseal the target" in refused(empty)
+    assert f"open {folder}/audit.log" in refused(empty)
     run_import(source, empty, tmp_path, "-dry-run", "-skip-audit-check")
     override(standby)
     assert standby.address not in refused(target)

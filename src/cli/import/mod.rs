@@ -25,7 +25,7 @@ use serde_json::{Map, Value, json};
 use zeroize::Zeroizing;
 
 use super::client::{Client, Connection, SourceConnection, variable};
-use super::snapshot::{download, readable_bytes, send_archive, unsupported};
+use super::snapshot::{download, effects, readable_bytes, send_archive, unsupported};
 use final_snapshot::FinalSnapshot;
 use journal::{Journal, Phase};
 use source::Source;
@@ -220,6 +220,7 @@ async fn rehearse(
         target.nodes.len(),
         pause.as_secs_f64().ceil()
     );
+    print!("{}", effects(&examined));
     if items.is_array() {
         print!("{}", unsupported(&json!({"unsupported": items})));
     }
