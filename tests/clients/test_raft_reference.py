@@ -68,6 +68,7 @@ def snapshots(call, store):
         return status["continuous"]["windows"] and status["last_snapshot_url"]
 
     url = await_that("a scheduled snapshot", saved)
+    call("POST snapshot-auto/adopt/{name}", {"dry_run": True}, name="daily")
     for title, body in (
         ("POST snapshot-auto/snapshot-load/{name}", {"url": url}),
         ("POST snapshot-load", file),
@@ -80,6 +81,8 @@ def snapshots(call, store):
         call("GET snapshot-load", query="?list=true")
         call("DELETE snapshot-load/{snapshot_id}", **loaded)
     call("DELETE snapshot-auto/config/{name}", name="daily")
+    call("POST drill", {"enabled": False})
+    call("GET drill")
 
 
 def handshake(call, cluster):
