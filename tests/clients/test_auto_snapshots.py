@@ -125,8 +125,8 @@ def test_schedule_goes_on_under_the_next_leader(fresh_cluster, tmp_path):
     first.kill()
     second = cluster.await_active()
     status = status_that(cluster, "local", "a snapshot by the next leader", kept_by(second))
-    # What the first one keeps is its own to remove.
-    assert kept_by(first)(status)
+    # The folder is shared, so the first one's files become the second's to remove.
+    assert not kept_by(first)(status)
     newest = status["snapshot_url"].removeprefix("file://")
     verified = subprocess.run(
         [program_of("holdfast"), "operator", "raft", "snapshot", "verify", newest],

@@ -472,6 +472,25 @@ def test_snapshot_download_dry_run_and_restore(page, cluster, fresh_cluster, dow
     assert empty.read("kv/a", cluster.root_token) == {"value": "before"}
 
 
+def test_restore_names_what_it_undoes_and_offers_to_keep_it_or_drill(page, fresh_cluster, tmp_path):
+    cluster, file = with_ui(fresh_cluster(1, formed=False)).form(1, 1), tmp_path / "own.snap"
+    call(cluster, "PUT", "sys/mounts/transit", type="transit")
+    file.write_bytes(call(cluster, "GET", RAFT + "snapshot").content)
+    call(cluster, "PUT", "transit/keys/later", type="aes256-gcm96")
+    page.open(cluster.nodes[0].address, cluster.root_token, "backups")
+    page.dry_run(file)
+    page.shows("dialog", "transit/keys/later: version 1 is lost")
+    page.click("#dialog-cancel")
+    page.click("#restore-preserve")
+    page.click("#restore-drill")
+    page.dry_run(file)
+    page.shows("dialog", "will be in drill mode")
+    page.click("#dialog-confirm")
+    page.shows("#notice.good", "Restored")
+    page.shows("body", "is in drill mode")
+    assert call(cluster, "GET", "transit/keys/later").ok
+
+
 def test_restore_of_another_clusters_snapshot_asks_for_its_keys(
     page, cluster, fresh_cluster, tmp_path
 ):

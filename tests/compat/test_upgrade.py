@@ -13,6 +13,7 @@ import replicas
 import requests
 import test_released
 from conftest import running
+from outside import send, unseal
 from released import (
     FIRST,
     RELEASES,
@@ -27,8 +28,10 @@ from released import (
 )
 from released_engines import check_engines, fill_engines, use_engines
 from servers import Cluster, program_of
+from test_destinations import await_archived, await_snapshots, rebuild
 from test_fail_closed import rule
 from test_identity import BROAD, Admin, deny_own
+from test_point_in_time import CONFIG, archive, await_windows, local, write
 from test_tables import SECRETS, SMALL, await_secrets, push_out, tables
 from test_tables import filled as with_tables
 from waiting import await_that
@@ -261,6 +264,47 @@ def test_rolling_downgrade_and_restore_of_a_new_snapshot(release, tmp_path, use)
         replicas.restore(cluster, archive)
         cluster.await_everywhere("kv/node1/0", 404)
         check(node, root, {"early": filled["early"]})
+
+
+@pytest.mark.parametrize("release", [THIRD])
+def test_old_leader_gets_no_option_to_ignore_and_splits_no_history(release, tmp_path, use):
+    with running(Cluster(tmp_path, size=3)) as cluster:
+        use("old")
+        cluster.form(1, 1).mount_kv()
+        old, new, place = cluster.await_active(), cluster.standbys()[0], local(tmp_path / "backups")
+        archive(cluster, place, retain=5)
+        use("new")
+        replicas.restart(new, cluster.keys)
+        snapshot = replicas.save(cluster)
+        for option in ("drill", "preserve_external"):
+            path = f"sys/storage/raft/snapshot?{option}=true"
+            assert "0.3.0" in new.request("POST", path, cluster.root_token, data=snapshot).text
+        for count, node in enumerate((new, old), 2):
+            lead(cluster, node)
+            replicas.restore(cluster, snapshot)
+            await_windows(cluster, count)
+        rebuild(tmp_path, place)
+
+
+@pytest.mark.parametrize("release", [THIRD])
+def test_rebuild_does_not_join_old_clusters_that_ran_side_by_side(release, tmp_path, use):
+    use("old")
+    place = local(tmp_path / "backups")
+    first, copy = (Cluster(tmp_path / name, size=1) for name in ("first", "copy"))
+    with running(first), running(copy):
+        first.form(1, 1).mount_kv()
+        archive(first, place)
+        copy.nodes[0].start()
+        send(copy, replicas.save(first))
+        unseal(copy, first)
+        for number in range(40):
+            write(copy, number)
+        replicas.post(copy, CONFIG, continuous=True, interval="1s", **place)
+        await_snapshots(copy, 5)
+        write(first, "production")
+        await_archived(first)
+    use("new")
+    assert "several clusters" in rebuild(tmp_path, place, code=1)
 
 
 @pytest.mark.parametrize("release", [THIRD])
