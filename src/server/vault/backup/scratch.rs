@@ -86,15 +86,17 @@ impl Scratch {
     /// # Errors
     /// See [`ScratchError`]; `File` also if `input` breaks off.
     pub fn keep(&self, mut input: &mut dyn Read) -> Result<File, ScratchError> {
-        let mut file = self.file(0)?;
+        // A small file must not need the room of a large one.
+        let (mut file, mut bytes) = (self.file(0)?, 1 << 20);
         loop {
-            self.check_room(Self::UNMEASURED_BYTES_MAX)?;
-            let mut piece = (&mut input).take(Self::UNMEASURED_BYTES_MAX);
+            self.check_room(bytes)?;
+            let mut piece = (&mut input).take(bytes);
             let copied = io::copy(&mut piece, &mut file).map_err(ScratchError::File)?;
             if copied == 0 {
                 file.rewind().map_err(ScratchError::File)?;
                 return Ok(file);
             }
+            bytes = (bytes + copied).min(Self::UNMEASURED_BYTES_MAX);
         }
     }
 
@@ -164,6 +166,15 @@ mod tests {
         assert_eq!(mode(file.metadata().unwrap()), 0o600);
         assert_eq!(mode(fs::metadata(&folder).unwrap()), 0o700);
         assert_eq!(fs::read_dir(&folder).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn small_file_needs_little_room() {
+        let data = tempfile::tempdir().unwrap();
+        let path = data.path().to_owned();
+        let free = move || statvfs(&path).map(|it| it.f_bavail * it.f_frsize).unwrap();
+        let scratch = Scratch::within(data.path(), move || free().saturating_sub(32 << 20));
+        scratch.keep(&mut &b"archive"[..]).unwrap();
     }
 
     #[test]
