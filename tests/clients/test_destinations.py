@@ -129,6 +129,17 @@ def test_copy_of_the_volume_deletes_only_what_it_wrote(single, fresh_cluster, tm
     copy.nodes[0].await_healthy()
 
 
+def test_cluster_whose_files_are_adopted_by_force_notices(single, fresh_cluster, tmp_path):
+    place, other = local(tmp_path / "backups"), fresh_cluster(1)
+    for cluster in (single, other):
+        archive(cluster, place)
+    post(other, ADOPT, force=True)
+    write(single, "still running")
+    single.nodes[0].await_warning("may be a copy")
+    await_windows(single, 2)
+    assert "several clusters" in rebuild(tmp_path, place, code=1)
+
+
 def test_copy_has_none_of_the_moments_after_it_parted(single, fresh_cluster, tmp_path):
     archive(single, local(tmp_path / "backups"))
     shared = write(single, "shared")

@@ -102,7 +102,7 @@ impl Backups {
             let Some((id, archive)) = self
                 .archives
                 .iter()
-                .find(|it| !it.1.newest.is_subset(&writes))
+                .find(|(id, it)| !self.adopted.contains(id) && !it.newest.is_subset(&writes))
             else {
                 return Ok(());
             };

@@ -56,6 +56,9 @@ pub(super) async fn adopt(call: Call) -> Result<Response> {
             .record(name, change)
             .await?
             .ok_or(VaultError::NotFound)?;
+        backups
+            .contest(&record.own_allowance(&objects, prefix), &streams)
+            .await;
         tracing::warn!(
             name,
             count = names.len().min(FILES_MAX),

@@ -54,6 +54,14 @@ impl Backups {
         Ok(put_mark(objects, stream, &mark).await.then_some(mark))
     }
 
+    /// Makes a cluster that still uses one of `streams` begin a branch, as far as that is possible.
+    pub(in crate::vault::backup) async fn contest(&self, objects: &Objects, streams: &[Stream]) {
+        let mark = new_mark(&Branch::default());
+        for stream in streams {
+            put_mark(objects, stream, &mark).await;
+        }
+    }
+
     /// Begins a branch if `found`, the stream's stored mark, is another cluster's.
     pub(super) async fn yields_to(
         &self,
