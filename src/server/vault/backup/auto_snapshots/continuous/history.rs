@@ -97,25 +97,24 @@ pub(super) async fn histories(
     let mut unsorted = Vec::from_iter(branches.into_values().map(sorted));
     unsorted.sort_by(|a, b| a.last().cmp(&b.last()));
     let mut found = Vec::new();
+    let mut history = History::new();
     while let Some(own) = unsorted.pop() {
         let mut earlier = Vec::new();
         if !(unsorted.is_empty() && found.is_empty()) {
             earlier = adopted(objects, &own).await?;
         }
-        let mut history = History::new();
+        let mut taken = History::new();
         for other in unsorted.iter_mut().chain(&mut found) {
-            history.extend(other.extract_if(.., |folder| earlier.contains(folder)));
+            taken.extend(other.extract_if(.., |folder| earlier.contains(folder)));
         }
-        history.sort();
-        history.extend(own);
+        taken.sort();
+        history.splice(..0, taken.into_iter().chain(own));
         unsorted.retain(|it| !it.is_empty());
         found.retain(|it: &History| !it.is_empty());
-        while let Some(before) = unsorted.last()
-            && continues(objects, prefix, before, &history).await?
-        {
-            history.splice(..0, unsorted.pop().unwrap_or_default());
+        match unsorted.last() {
+            Some(before) if continues(objects, prefix, before, &history).await? => {}
+            _ => found.push(std::mem::take(&mut history)),
         }
-        found.push(history);
     }
     Ok(found)
 }

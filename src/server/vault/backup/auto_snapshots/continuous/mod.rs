@@ -162,7 +162,9 @@ impl Backups {
             }
             let is_recent = (candidates.next()).is_none_or(|it| !point.is_at_or_before(it.end));
             if !is_past || !is_recent || deadline <= Instant::now() {
-                return bad(outside(point, &windows));
+                let refusal = self.storage.permit(&session).await.err();
+                let hint = refusal.map(|it| format!("; later changes may be archived, but {it}"));
+                return bad(outside(point, &windows) + &hint.unwrap_or_default());
             }
             tokio::time::sleep(POLL).await;
         }

@@ -49,12 +49,8 @@ pub async fn rebuild_snapshot(
         ));
     }
     let opened = |name: &str| Stream::origin(name, prefix).map_or(0, |it| it.opened);
-    let history = choose(
-        histories(&objects, prefix, folders).await?,
-        point,
-        folder,
-        opened,
-    )?;
+    let histories = histories(&objects, prefix, folders).await?;
+    let history = choose(&objects, histories, point, (folder, opened)).await?;
     let mut flaws = Vec::new();
     for name in candidates(&objects, &history, point, (folder, prefix)).await? {
         if let Some(rebuilt) = from_stream(&objects, name, point, &mut flaws).await? {
@@ -66,7 +62,9 @@ pub async fn rebuild_snapshot(
     let text = match (point, windows.last()) {
         (Some(point), _) => outside(point, &windows),
         (None, Some(newest)) => {
-            format!("the newest state is damaged, so choose a point within {newest}")
+            format!(
+                "the newest state is damaged, so choose an earlier point than the damage in {newest}"
+            )
         }
         (None, None) => "there is no recoverable window".to_owned(),
     };
@@ -77,11 +75,11 @@ pub async fn rebuild_snapshot(
 
 /// The one history that the operator can mean. An idle cluster archives nothing, so a history also
 /// counts for the times after its end.
-fn choose(
+async fn choose(
+    objects: &Objects,
     mut histories: Vec<History>,
     point: Option<Point>,
-    folder: Option<&str>,
-    opened: impl Fn(&str) -> u64,
+    (folder, opened): (Option<&str>, impl Fn(&str) -> u64),
 ) -> Result<History> {
     let has_begun = |history: &History| match point {
         Some(Point::Time(time)) => history.iter().any(|name| opened(name) <= time),
@@ -103,16 +101,15 @@ fn choose(
     if histories.len() == 1 {
         return Ok(histories.remove(0));
     }
-    let shown = histories.iter().rev().filter_map(|history| {
-        let (first, last) = history.first().zip(history.last())?;
-        Some(format!(
-            "-stream={last} has archived since {}",
-            time_text(opened(first))
-        ))
-    });
+    let mut shown = Vec::new();
+    for last in histories.iter().rev().filter_map(|it| it.last()) {
+        let end = Folder::open(objects, last).await?.end_time(objects).await;
+        let (from, to) = (time_text(opened(last)), time_text(end.max(opened(last))));
+        shown.push(format!("-stream={last} has changes from {from} to {to}"));
+    }
     bad(format!(
         "several clusters have written to this destination, so choose one with -stream: {}",
-        Vec::from_iter(shown).join("; ")
+        shown.join("; ")
     ))
 }
 

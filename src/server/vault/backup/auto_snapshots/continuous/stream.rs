@@ -109,7 +109,7 @@ impl Point {
             (Some(_), Some(_)) => bad("give either at or index, not both"),
             (Some(None), _) => bad(format!(
                 "at must be an RFC 3339 time such as 2026-03-01T12:00:00Z{}",
-                match at.is_some_and(|at| at.contains(' ')) {
+                match at.is_some_and(|at| at.contains('T') && at.contains(' ')) {
                     true => "; in a URL, write + as %2B",
                     false => "",
                 }
