@@ -384,6 +384,10 @@ impl<'a> Section<'a> {
         };
         for entry in self.entries.iter().filter(unknown) {
             let key: String = entry.key.chars().take(CHARACTERS_SHOWN).collect();
+            // Without it a copy would act on production's databases.
+            if key.eq_ignore_ascii_case("drill") {
+                return Err(self.error(entry.line, &key, "to find it in the storage stanza"));
+            }
             let nearest = self
                 .known
                 .iter()

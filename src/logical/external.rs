@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{BoxFuture, Report, Storage, VaultError};
+use super::{Backend, BoxFuture, Report, Storage, VaultError};
 
 /// The only folders of a mount in which [`Rollback::restored`] has entries.
 pub const COMPARED_FOLDERS: [&str; 7] = [
@@ -62,6 +62,13 @@ pub struct Consequence {
     pub name: String,
     /// What happens to it.
     pub effect: String,
+}
+
+impl Backend {
+    /// `None` unless it acts on databases.
+    pub fn databases(&self) -> Option<&Databases> {
+        self.engine()?.external.as_ref()?.databases.as_ref()
+    }
 }
 
 impl Consequence {

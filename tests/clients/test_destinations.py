@@ -86,6 +86,7 @@ def test_rebuild_asks_which_cluster_is_meant_until_one_adopts_the_other(
     for flags in ([], [f"-at={late}"], ["-index=20"]):
         error = rebuild(tmp_path, place, *flags, code=1)
         assert "several clusters" in error and all(it in error for it in streams)
+    assert "write -at" in rebuild(tmp_path, place, f"at={early}", code=1)
     single.stop_all()
     post(copy, ADOPT, force=True)
     post(copy, "sys/storage/raft/drill", enabled=True)
@@ -120,6 +121,7 @@ def test_copy_of_the_volume_deletes_only_what_it_wrote(single, fresh_cluster, tm
     single.nodes[0].await_healthy()
 
     single.stop_all()
+    assert "only fields" in refusal(copy, ADOPT, **{"dry-run": True})
     planned = post(copy, ADOPT, dry_run=True, force=continuous)["data"]
     assert {f"file://{it}" for it in files if it.parent == folder} == set(planned["adopted"])
     await_snapshots(copy, 2)

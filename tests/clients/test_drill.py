@@ -91,6 +91,23 @@ def test_copy_of_a_secondary_in_drill_mode_does_not_supersede_the_primary(fresh_
     assert "drill mode" in refusal(copy, DR + "primary/secondary-token", id="north")
 
 
+def test_refused_revocation_does_not_run_when_the_drill_ends(world):
+    cluster, (lease, account) = world.cluster, world.account()
+    post(cluster, DRILL, enabled=True)
+    assert "drill mode" in refusal(cluster, "sys/leases/revoke", lease_id=lease)
+    unmounted = cluster.nodes[0].request("DELETE", "sys/mounts/database", cluster.root_token)
+    assert "drill mode" in unmounted.text
+    post(cluster, DRILL, enabled=False)
+    post(cluster, "sys/leases/renew", lease_id=lease)
+    assert world.database.admits(*account)
+
+
+def test_misplaced_setting_stops_the_server(fresh_cluster):
+    (node,) = fresh_cluster(1, formed=False).nodes
+    node.config.write_text("drill = true\n" + node.config.read_text())
+    assert "in the storage stanza" in holdfast("server", f"-config={node.config}", code=1)
+
+
 def test_one_member_with_the_setting_puts_the_cluster_in_drill_mode(fresh_cluster, tmp_path):
     cluster = fresh_cluster()
     node = cluster.standbys()[0]
@@ -203,7 +220,8 @@ def test_token_that_may_only_restore_can_drill(world, tmp_path):
     post(cluster, "sys/policy/r", policy=f'path "{SNAPSHOT}" {{ capabilities = ["update"] }}')
     token = post(cluster, "auth/token/create", policies=["r"])["auth"]["client_token"]
     (tmp_path / "file").write_bytes(save(cluster))
-    holdfast(*CLI, "restore", "-drill", tmp_path / "file", node=cluster.nodes[0], token=token)
+    flags = ("restore", "-drill", tmp_path / "file")
+    assert "this cluster's own" in holdfast(*CLI, *flags, node=cluster.nodes[0], token=token)
     assert health(cluster)["drill"]
 
 

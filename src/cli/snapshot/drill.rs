@@ -101,6 +101,10 @@ async fn prove(vault: &Vault, path: &Path, flags: &Drill) -> anyhow::Result<Proo
             .await
     };
     let examined = snapshots::examine(vault, None, open()?, options).await;
+    let examined = examined.map_err(|error| match error.to_string().contains("seal stanza") {
+        true => anyhow::anyhow!("{error}: pass it with -config"),
+        false => error.into(),
+    });
     let examined = examined.context("restore the snapshot")?.data;
     let is_auto = examined.is_some_and(|it| it.get("seal_type").is_some_and(|it| it != "shamir"));
     restoring(open()?).await.context("restore the snapshot")?;
@@ -165,7 +169,7 @@ async fn unseal(vault: &Vault, files: &[PathBuf], is_emergency: bool) -> anyhow:
             true => emergency_unseal(vault, request).await,
             false => vault.unseal(request).await,
         };
-        status = unsealed.context("the keys do not open the snapshot")?;
+        status = unsealed.context("the keys do not open the snapshot: give only keys, and those of the time when it was saved")?;
     }
     Ok(())
 }

@@ -58,6 +58,9 @@ pub(super) async fn rebuild(flags: &Rebuild) -> anyhow::Result<()> {
     for field in &flags.fields {
         // The text may be a credential, so the error does not quote it.
         let (key, value) = field.split_once('=').context("expected KEY=VALUE")?;
+        if ["at", "index", "stream"].contains(&key) {
+            anyhow::bail!("{key} is a flag: write -{key}");
+        }
         let value = match value.strip_prefix('@') {
             Some(path) => std::fs::read_to_string(path).with_context(|| format!("read {path}"))?,
             None => value.to_owned(),

@@ -97,6 +97,9 @@ pub(super) async fn restore(restore: &Restore) -> anyhow::Result<()> {
     if !is_named {
         eprint!("{}", effects(&status));
     }
+    if restore.drill {
+        eprintln!("{} is in drill mode", server.address());
+    }
     if status["founds"] == true {
         eprintln!("bootstrapped a new cluster: unseal it with the keys of the snapshot");
     } else if restore.force {
@@ -118,14 +121,18 @@ async fn knows(server: &Client, path: &str, parameter: &str) -> anyhow::Result<b
     }
 }
 
-/// On a terminal, asks before a second cluster begins to act on databases and destinations.
+/// On a terminal, asks before a second cluster begins to act on databases and destinations, and
+/// before the original stops doing so.
 fn confirm_copy(plan: &Value) -> anyhow::Result<()> {
-    let is_target =
-        |item: &Value| item["kind"] == "database" || item["kind"] == "snapshot destination";
-    if !plan["external"]
-        .as_array()
-        .is_some_and(|it| it.iter().any(is_target))
-    {
+    let items = plan["external"].as_array().into_iter().flatten();
+    let has = |kinds: &[&str]| {
+        items
+            .clone()
+            .any(|it| kinds.iter().any(|kind| it["kind"] == *kind))
+    };
+    if has(&["drill mode"]) {
+        return confirm("Is this a copy, and not production?");
+    } else if !has(&["database", "snapshot destination"]) {
         return Ok(());
     }
     eprintln!(

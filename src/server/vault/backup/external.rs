@@ -10,7 +10,7 @@ use super::archived::Archived;
 use super::auto_snapshots::{CONFIGS, continuous_name, destinations};
 use super::restore::Plan;
 use crate::builtin::REGISTRY;
-use crate::logical::{Backend, Consequence, Databases, bad};
+use crate::logical::{Backend, Consequence, bad};
 use crate::vault::auto_seal::emergency::{self, EMERGENCY_KEY};
 use crate::vault::mounts::{MountStorage, MountTable};
 use crate::vault::storage::outside::{
@@ -148,7 +148,7 @@ impl Report {
         }
         let table = MountTable::read(&restored).await?;
         for mount in table.secrets().map(|mount| &mount.entry) {
-            let Some(databases) = mount.backend().and_then(databases_of) else {
+            let Some(databases) = mount.backend().and_then(Backend::databases) else {
                 continue;
             };
             for (path, address) in
@@ -175,16 +175,12 @@ impl Report {
                 mounts.entry(mount).or_default().push(key);
             }
         }
-        for databases in REGISTRY.iter().filter_map(databases_of) {
+        for databases in REGISTRY.iter().filter_map(Backend::databases) {
             for path in mounts.values().flat_map(|keys| (databases.guess)(keys)) {
                 (self.external).push(DATABASE, &path, format!("{ON_DATABASE}; {ENCRYPTED}"));
             }
         }
     }
-}
-
-pub(super) fn databases_of(backend: &Backend) -> Option<&Databases> {
-    backend.engine()?.external.as_ref()?.databases.as_ref()
 }
 
 /// Whether the keys `restored` descend from the same initialization as those of `live`.
@@ -214,10 +210,18 @@ impl Backups {
         if report.options.preserve_external && !keys.is_some_and(|keys| is_own(live, keys)) {
             return bad("preserve_external needs a snapshot of this cluster");
         }
-        report.options.drill |= self.storage.refuse_in_drill(live).await.is_err();
+        let was_drill = self.storage.refuse_in_drill(live).await.is_err();
+        report.options.drill |= was_drill;
         let is_foreign = keys.is_none_or(|keys| keys.cluster.id != held.cluster.id);
         if !report.is_drill() && is_foreign {
             report.name_targets(archived, opened.clone()).await;
+        }
+        if report.is_drill() && !was_drill && !is_foreign {
+            let effect =
+                "the snapshot is this cluster's own, which stops its backups and database work";
+            report
+                .external
+                .push("drill mode", &held.cluster.name, effect);
         }
         if keys.is_none_or(|keys| !keys.unseal_key.matches(held.unseal_key.as_bytes())) {
             let name = match read_seal_config(live).await?.is_auto() {

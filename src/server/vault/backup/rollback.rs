@@ -8,10 +8,10 @@ use tokio::runtime::Handle;
 
 use super::Backups;
 use super::archived::OpeningEntries;
-use super::external::{Report, databases_of, is_own};
+use super::external::{Report, is_own};
 use super::loaded_snapshot::entries::LoadedReader;
 use super::restore::Plan;
-use crate::logical::{COMPARED_FOLDERS, Consequence, External, Rollback, bad};
+use crate::logical::{Backend, COMPARED_FOLDERS, Consequence, External, Rollback, bad};
 use crate::physical::{PhysicalError, Reader, RestoreEntries};
 use crate::vault::mounts::{MountStorage, MountTable, StoredMount};
 use crate::vault::replication::new_fence;
@@ -193,7 +193,7 @@ impl Comparison {
     async fn managed_accounts(&self, live: &MountTable) -> Result<BTreeMap<String, String>> {
         let mut managed = BTreeMap::new();
         for mount in live.secrets().map(|mount| &mount.entry) {
-            if let Some(databases) = mount.backend().and_then(databases_of) {
+            if let Some(databases) = mount.backend().and_then(Backend::databases) {
                 let roles = (databases.accounts)(MountStorage::of(Arc::clone(&self.live), mount));
                 let by_account = |(role, account): (String, _)| (account, mount.api_path() + &role);
                 managed.extend(roles.await?.into_iter().map(by_account));

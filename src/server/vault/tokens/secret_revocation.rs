@@ -11,7 +11,7 @@ use super::lease::Moment;
 use super::secret_leases::{BY_TOKEN, SecretLease, index_key};
 use super::{LEASES, Token};
 use crate::clock;
-use crate::logical::bad;
+use crate::logical::{Backend, bad};
 use crate::physical::measure::Metric;
 use crate::vault::mounts::Steps;
 use crate::vault::storage::{Committed, Session, Storage};
@@ -76,6 +76,7 @@ impl SecretRevoker {
     pub(super) async fn revoke(&self, keys: &[String]) -> Result<()> {
         let names: Vec<String> = keys.iter().filter_map(|key| name_of(key)).collect();
         let _claim = self.expiry.claim(&names);
+        self.refuse_without_permit(keys).await?;
         for key in keys {
             self.make_due(key).await?;
         }
@@ -83,6 +84,25 @@ impl SecretRevoker {
         let ended = stream::iter(Vec::from_iter(revocations)).buffer_unordered(WORKERS_MAX);
         // It tries them all, because `revoke-force` discards those that remain.
         ended.fold(Ok(()), async |all, next| all.and(next)).await
+    }
+
+    /// A refused request must not drop accounts later, when drill mode ends.
+    async fn refuse_without_permit(&self, keys: &[String]) -> Result<()> {
+        let session = self.storage.session().await?;
+        let Err(refusal) = self.storage.permit(&session).await else {
+            return Ok(());
+        };
+        for key in keys {
+            let engine = SecretLease::read(&session, key)
+                .await?
+                .and_then(|it| it.engine);
+            if engine.is_some_and(|(mount, _)| {
+                mount.entry.backend().and_then(Backend::databases).is_some()
+            }) {
+                return Err(refusal);
+            }
+        }
+        Ok(())
     }
 
     /// Makes the leases of a revoked token due, and deletes its index of them.

@@ -18,14 +18,14 @@ const FILES_MAX: usize = 1000;
 
 pub(super) async fn adopt(call: Call) -> Result<Response> {
     let (backups, name, config) = (&call.owner, call.param("name"), named(&call).await?);
-    let flag = |name| Ok::<_, VaultError>(call.fields().boolean(name)? == Some(true));
-    let (is_dry_run, is_forced) = (flag("dry_run")?, flag("force")?);
+    let (is_dry_run, is_forced) = flags(&call)?;
     call.storage.refuse_on_standby(&call.request)?;
     call.storage.permit(&call.session).await?;
     backups.follow_branch().await?;
     let (objects, keeper) = (open(&config)?, backups.keeper(&config));
     let (place, prefix) = (objects.place(), &config.destination.file_prefix);
     let names = unowned(&call, &objects, &config).await?;
+    let count = names.len().min(FILES_MAX);
     let (mut snapshots, mut streams, mut newest) = (Vec::new(), Vec::new(), (0, ""));
     for file in names.iter().take(FILES_MAX) {
         if Stream::is_of(file, prefix) {
@@ -59,15 +59,12 @@ pub(super) async fn adopt(call: Call) -> Result<Response> {
         backups
             .contest(&record.own_allowance(&objects, prefix), &streams)
             .await;
-        tracing::warn!(
-            name,
-            count = names.len().min(FILES_MAX),
-            "a snapshot schedule adopted older files"
-        );
+        tracing::warn!(name, count, "a snapshot schedule adopted older files");
     }
     let urls = |names: &[String]| Vec::from_iter(names.iter().map(|it| format!("{place}{it}")));
     let mut response = data(object(json!({
-        "adopted": urls(&names[..names.len().min(FILES_MAX)]),
+        "dry_run": is_dry_run,
+        "adopted": urls(&names[..count]),
         "expiring": urls(&record.expiring(config.retain, &keeper)),
     })));
     if FILES_MAX < names.len() {
@@ -86,6 +83,16 @@ pub(super) async fn adopt(call: Call) -> Result<Response> {
             .extend(stored.err().map(|it| it.to_string()));
     }
     Ok(response)
+}
+
+/// `dry_run` and `force`. A mistyped one must not lead to deletions.
+fn flags(call: &Call) -> Result<(bool, bool)> {
+    let mut given = call.request.body.iter().flat_map(|it| it.keys());
+    if given.any(|it| it != "dry_run" && it != "force") {
+        return bad("the only fields are dry_run and force, so nothing was adopted");
+    }
+    let flag = |name| Ok::<_, VaultError>(call.fields().boolean(name)? == Some(true));
+    Ok((flag("dry_run")?, flag("force")?))
 }
 
 /// The snapshots and streams with the schedule's prefix that no schedule of this cluster owns.
@@ -112,6 +119,7 @@ pub(super) const REQUEST: Schema = Schema::new(
 );
 pub(super) const RESPONSE: Schema = Schema::new(
     "AutoSnapshotsAdopted",
-    "adopted   [string]!  The URLs of the snapshots and streams that the schedule takes over.
+    "dry_run   boolean!   Nothing was changed.
+     adopted   [string]!  The URLs of the snapshots and streams that the schedule takes over.
      expiring  [string]!  The snapshots that retention deletes after the next one.",
 );
