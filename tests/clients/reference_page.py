@@ -21,6 +21,7 @@ GUIDES = {
     "autopilot": "[Autopilot](../operating/autopilot.md)",
     "bootstrap/": "[Join](api.md#join)",
     "bootstrap": "[HA-only mode](../operating/ha-only.md)",
+    "drill": "[Drills and copies](../operating/drills.md)",
     "events": "[Diagnostics](../operating/diagnostics.md)",
     "keyring": "[Security](../internals/security.md)",
     "snapshot-upload": "[Snapshot transfer](api.md#snapshot-transfer)",
