@@ -366,6 +366,20 @@ def test_files_in_cold_storage_do_not_block_a_newer_state(single, bucket, tmp_pa
     assert not cold & {it.path for it in bucket.asked}
 
 
+def test_snapshot_that_is_newer_than_the_last_batch_is_the_newest_state(single, tmp_path):
+    folder = tmp_path / "backups"
+    archive(single, local(folder))
+    batches = set(folder.glob("*/*.batch"))
+    write(single, "newer")
+    post(single, CONFIG, continuous=True, interval="1s", retain=99, **local(folder))
+    await_snapshots(single, 2)
+    post(single, "sys/storage/raft/drill", enabled=True)
+    time.sleep(1)
+    for batch in set(folder.glob("*/*.batch")) - batches:
+        batch.unlink()
+    assert rebuilt_value(single, tmp_path, local(folder)) == "newer"
+
+
 def test_stalled_upload_is_reported_and_retried_within_seconds(single, bucket):
     archive(single, bucket.place)
     released = threading.Event()

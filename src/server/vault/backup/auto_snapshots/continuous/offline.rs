@@ -194,7 +194,15 @@ async fn from_stream(
     }
     for index in folder.listing.bases.clone().into_iter().rev() {
         match folder.base(objects, index).await {
-            Ok(base) => folder.stream.bases = vec![base],
+            Ok(base) => {
+                // Until the next batch, a snapshot is newer than the stream's end.
+                if let (None, Some(end)) = (point, &mut folder.stream.end)
+                    && end.position.index < base.index
+                {
+                    end.position = base.position();
+                }
+                folder.stream.bases = vec![base];
+            }
             Err(flaw) => {
                 flaws.push(flaw);
                 continue;
