@@ -24,6 +24,8 @@ pub struct Backups {
     archives: BTreeMap<Id, Archive>,
     /// The incarnations whose files another cluster may have taken over.
     adopted: BTreeSet<Id>,
+    /// Who has adopted files in the last step. They count against its `retain`.
+    adopter: Option<Id>,
 }
 
 impl Backups {
@@ -32,7 +34,10 @@ impl Backups {
         let own = model.clusters[action.cluster].incarnation;
         self.archives.entry(own).or_default().excuse(action.step);
         match action.step {
-            Step::Adopt => (self.adopted).extend(self.archives.keys().filter(|&&id| id != own)),
+            Step::Adopt => {
+                (self.adopted).extend(self.archives.keys().filter(|&&id| id != own));
+                self.adopter = Some(own);
+            }
             Step::DisturbDestination => {
                 self.snapshots.forget(|_| true);
                 self.archives.values_mut().for_each(Archive::forget_files);
@@ -42,11 +47,14 @@ impl Backups {
     }
 
     pub async fn check(&mut self, operator: &Operator<'_>) -> anyhow::Result<()> {
-        self.snapshots.forget(|id| self.adopted.contains(&id));
+        let adopter = self.adopter.take();
+        self.snapshots
+            .forget(|id| self.adopted.contains(&id) || Some(id) == adopter);
         for id in &self.adopted {
             self.archives.entry(*id).and_modify(Archive::forget_files);
         }
         self.snapshots.check(operator)?;
+        self.snapshots.forget(|id| Some(id) == adopter);
         let mut archiving = Vec::new();
         for (at, cluster) in operator.model.clusters.iter().enumerate() {
             if cluster.serves_clients() {
