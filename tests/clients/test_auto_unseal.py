@@ -294,7 +294,8 @@ def test_own_snapshot_of_a_retired_key_is_rewrapped(single):
 def test_snapshots_move_from_openbao_and_back(kind, shares, single, openbao):
     seal = static() if kind == "static" else transit(openbao)
     (theirs, other), (ours, node) = single(seal, shares=shares, kind="openbao"), single(seal)
-    assert restore(ours, save(theirs)).status_code == 204
+    answer = restore(ours, save(theirs))
+    assert answer.status_code == 204, answer.text
     root = ours.root_token = theirs.root_token
     await_secret(ours)
     body = {"secret_shares": 2, "secret_threshold": 2}

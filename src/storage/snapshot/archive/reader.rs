@@ -1,6 +1,6 @@
 //! Reads an archive: once to verify everything, then again for its entries.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::io::{self, BufRead, BufReader, Read};
 
@@ -74,7 +74,8 @@ impl ArchiveReader {
         let opened = open(&self.sealed_sums).map_err(|error| ArchiveError::SealedSums {
             reason: error.to_string(),
         })?;
-        if opened != self.sums {
+        // Vault and OpenBao write each of the two lists in a random order.
+        if lines(&opened) != lines(&self.sums) {
             return Err(ArchiveError::content(
                 "the checksums do not match the sealed checksums",
             ));
@@ -291,6 +292,10 @@ impl Parts {
             sealed_sums: self.sealed_sums,
         })
     }
+}
+
+fn lines(text: &[u8]) -> BTreeSet<&[u8]> {
+    text.split(|&byte| byte == b'\n').collect()
 }
 
 type Decompressed<R> = BufReader<GzDecoder<BufReader<R>>>;

@@ -350,6 +350,21 @@ fn sealed_sums_that_do_not_open_are_refused_unless_skipped() {
 }
 
 #[test]
+fn sealed_sums_may_list_the_members_in_another_order() {
+    let archive = changed(SUMS, |sums| {
+        let lines: Vec<_> = sums.split_inclusive(|&byte| byte == b'\n').rev().collect();
+        Some(lines.concat())
+    });
+    let reader = ArchiveReader::verify(archive.as_slice(), invert).expect("the same sums");
+    reader.check_seal(invert).expect("the same sums");
+
+    let other = unpack(&write(&meta(), &entries(&[("a", b"other")])));
+    let (_, sums) = other.iter().find(|(name, _)| name == SUMS).expect("sums");
+    let refused = reader.check_seal(|_| Ok::<_, Infallible>(sums.clone()));
+    assert!(matches!(refused, Err(ArchiveError::Content { .. })));
+}
+
+#[test]
 fn sealing_that_fails_is_told_before_anything_is_written() {
     let failing = |_: &[u8]| Err::<Vec<u8>, _>("the seal is gone");
     let refused = ArchiveWriter::prepare(&meta(), || entries(&[]).into_iter(), failing);
