@@ -14,6 +14,9 @@ use holdfast_disk as disk;
 
 mod sync;
 
+#[path = "../../../src/cluster/clock.rs"]
+mod clock;
+
 #[path = "../../../src/storage/wal/mod.rs"]
 mod wal;
 
