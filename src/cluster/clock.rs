@@ -1,7 +1,7 @@
 //! The *guarded clock*: the time by which tokens and leases expire, engines work and backups are
 //! taken. Stored times are absolute, so the nodes' clocks must agree to within the required precision.
 //!
-//! A step of the system clock takes effect, and is assumed correct, only after [`BELIEVED_AFTER`];
+//! A step of the system clock takes effect, and is assumed correct, only after a minute;
 //! until then time follows the monotonic clock. A brief jump ahead thus expires nothing. Before a
 //! step back takes effect, the server has removed the tokens that expired by the old time.
 //!
