@@ -2,6 +2,8 @@
 
 import re
 
+from test_auto_unseal import save
+from test_drill import drill
 from test_migration import migrate, raft
 
 
@@ -22,3 +24,8 @@ def test_file_storage_migrates(fresh_cluster, tmp_path):
     migrate(tmp_path, f"storage_source {stanza}" + raft("destination", new))
     new.start().unseal(vault.keys)
     assert [new.read(path, vault.root_token)["at"] for path in paths] == paths
+
+
+def test_drill_finds_vaults_snapshot_usable(fresh_cluster, tmp_path):
+    vault = fresh_cluster(1, formed=False, kind="vault").form(1, 1)
+    assert "usable:" in drill(tmp_path, save(vault), keys=vault.keys)

@@ -19,7 +19,7 @@ use crate::vault::system::unsupported;
 use crate::vault::{Result, VaultError, blocking};
 
 /// Prefixes of the entries that Holdfast, OpenBao or Vault do not encrypt with the keyring.
-const OUTSIDE_BARRIER: [&str; 15] = [
+const OUTSIDE_BARRIER: [&str; 18] = [
     CLUSTER_ENTRIES,
     KEYRING_PATH,
     LINEAGE,
@@ -28,12 +28,15 @@ const OUTSIDE_BARRIER: [&str; 15] = [
     SEAL_CONFIG,
     SUCCESSION,
     UPGRADES,
+    "core/cluster/local/name",
     "core/hsm/",
     "core/initialize-lock",
     "core/lock",
+    "core/migration",
     "core/raft/fence",
     "core/recovery-keys-backup",
     "core/seal-gen-info",
+    "core/seal-initialization-flag",
     "core/unseal-keys-backup",
 ];
 const FAILURES_MAX: usize = 20;
