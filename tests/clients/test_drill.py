@@ -77,6 +77,16 @@ def test_restored_drill_serves_clients_and_acts_only_once_it_ends(
     await_that("the rotation", lambda: metrics(copy)[pending] == 0)
 
 
+def test_former_secondarys_own_snapshot_names_its_databases(database, fresh_cluster):
+    former, primary = (form(fresh_cluster(1, formed=False), static()) for _ in range(2))
+    snapshot = save(World(former, database, "former").cluster)
+    token = replicate(primary, former)
+    primary.stop_all()
+    post(former, DR + "secondary/promote", dr_operation_token=token, force=True)
+    report = await_that("a report", lambda: send(former, snapshot, 200, dry_run=True))
+    assert any(kind == "database" for kind, _ in named(report["external"]))
+
+
 def test_copy_of_a_secondary_in_drill_mode_does_not_supersede_the_primary(fresh_cluster):
     east, west = fresh_cluster(1), fresh_cluster(1, formed=False).form(1, 1)
     token = replicate(east, west)

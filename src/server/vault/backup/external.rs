@@ -213,7 +213,9 @@ impl Backups {
         let was_drill = self.storage.refuse_in_drill(live).await.is_err();
         report.options.drill |= was_drill;
         let is_foreign = keys.is_none_or(|keys| keys.cluster.id != held.cluster.id);
-        if !report.is_drill() && is_foreign {
+        // A DR secondary keeps its id, and takes another cluster's keys and data.
+        let is_replaced = keys.is_some_and(|keys| !is_own(live, keys));
+        if !report.is_drill() && (is_foreign || is_replaced) {
             report.name_targets(archived, opened.clone()).await;
         }
         if report.is_drill() && !was_drill && !is_foreign {
