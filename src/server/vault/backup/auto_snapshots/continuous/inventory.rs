@@ -159,7 +159,9 @@ impl Inventory {
                 .holes_of(stream)
                 .iter()
                 .find(|(_, last)| base.index < *last);
-            let (start, end) = (base.position(), hole.map_or(whole.end, |(stop, _)| *stop));
+            let (start, mut end) = (base.position(), hole.map_or(whole.end, |(stop, _)| *stop));
+            // The original of a copy may have gone on writing to the stream.
+            end.time = end.time.min(whole.end.time);
             let is_new = parts.last().is_none_or(|it| it.end.index < start.index);
             if is_new && start.index <= end.index && start.time <= end.time {
                 parts.push(Window {
@@ -289,6 +291,30 @@ impl Backups {
             Err(_) => (checks.satisfying(|it| it.stands_for(2))).unwrap_or_else(|| {
                 Arc::new(Inventory::failed(format!("it takes over {WAIT_MAX:?}")))
             }),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Base;
+    use super::*;
+
+    #[test]
+    fn hole_never_extends_a_window() {
+        let stream = Stream {
+            bases: vec![Base::default()],
+            ..Stream::default()
+        };
+        let whole = stream.window(Some(Position { index: 9, time: 50 }));
+        for (stop, end) in [(40, 40), (60, 50)] {
+            let (index, time) = (5, stop);
+            let inventory = Inventory {
+                holes: [(String::new(), vec![(Position { index, time }, 7)])].into(),
+                ..Inventory::default()
+            };
+            let parts = inventory.parts_of(whole.as_ref().unwrap());
+            assert_eq!(parts[0].end, Position { index, time: end });
         }
     }
 }
