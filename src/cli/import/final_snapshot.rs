@@ -90,7 +90,7 @@ impl<'a> FinalSnapshot<'a> {
             let _ = source::seal_node(active).await;
         };
         let (saved, ()) = tokio::join!(saving, sealing);
-        saved.context("save the last snapshot of the source")?;
+        saved.context("the source changed after the final snapshot, and saving another failed")?;
         self.compare(earlier).await
     }
 
