@@ -131,6 +131,18 @@ def test_copy_of_the_volume_deletes_only_what_it_wrote(single, fresh_cluster, tm
     copy.nodes[0].await_healthy()
 
 
+def test_copy_from_before_any_schedule_has_its_own_history(single, fresh_cluster, tmp_path):
+    copy, place = image(single, fresh_cluster(1, formed=False)), local(tmp_path / "backups")
+    copy.nodes[0].start()
+    unseal(copy, single)
+    for writes, cluster in ((0, single), (40, copy)):
+        for _ in range(writes):
+            write(cluster, "copy")
+        post(cluster, CONFIG, interval="1h", continuous=True, **place)
+        await_that("a snapshot", lambda cluster=cluster: listed(cluster))
+    assert "several clusters" in rebuild(tmp_path, place, code=1)
+
+
 def test_cluster_whose_files_are_adopted_by_force_notices(single, fresh_cluster, tmp_path):
     place, other = local(tmp_path / "backups"), fresh_cluster(1)
     for cluster in (single, other):

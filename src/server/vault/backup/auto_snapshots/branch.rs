@@ -24,6 +24,8 @@ const GOSSIP_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) struct Branch {
     /// The Raft cluster id in hexadecimal, and after the first branch a random suffix.
     pub(super) id: String,
+    /// Names its streams. It is random even in the first branch, whose id a copy may share.
+    label: String,
     /// When this branch began, in microseconds since 1970.
     pub(super) since: u64,
     /// How many restores the cluster has had. Each may take a schedule's record back.
@@ -35,9 +37,7 @@ pub(super) struct Branch {
 impl Branch {
     /// As the names of its streams have it.
     pub(super) fn short_id(&self) -> &str {
-        self.id
-            .get(self.id.len().saturating_sub(8)..)
-            .unwrap_or_default()
+        &self.label
     }
 
     fn encoded(&self) -> Vec<u8> {
@@ -56,7 +56,8 @@ impl Branch {
 
     fn begin_next(&mut self, since: SystemTime, reason: &str) {
         let cluster = self.id.split('-').next().unwrap_or_default();
-        (self.id, self.since) = (format!("{cluster}-{}", random_hex()), microseconds(since));
+        self.label = random_hex();
+        (self.id, self.since) = (format!("{cluster}-{}", self.label), microseconds(since));
         tracing::warn!("this cluster begins a new branch of backups, because {reason}");
     }
 }
@@ -115,6 +116,9 @@ impl Backups {
                 );
                 branch.volumes.clear();
             }
+        }
+        if branch.label.is_empty() {
+            branch.label = random_hex();
         }
         let known = |id: &String| {
             volume_of(id)
