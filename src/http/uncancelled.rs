@@ -7,14 +7,14 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
-use holdfast_server::vault::{client_chain, with_client};
+use holdfast_server::vault::{abandoned, client_chain, with_client};
 use tokio::runtime::Handle;
 
 use super::admission::{CHARGE, Charge};
 use crate::vault::{Exchange, VaultError, client_address};
 
-/// A future that runs to completion even if it is dropped. It keeps the memory of the current
-/// request charged until then, and turns a panic into an error.
+/// A future that runs to completion even if it is dropped, though without costly work. It keeps
+/// the memory of the current request charged until then, and turns a panic into an error.
 pub(super) struct Uncancelled<T: Send + 'static> {
     work: Option<BoxFuture<'static, Result<T, VaultError>>>,
     charge: Option<Arc<Charge>>,
@@ -47,7 +47,7 @@ impl<T: Send + 'static> Drop for Uncancelled<T> {
         if let Some(work) = self.work.take()
             && let Ok(runtime) = Handle::try_current()
         {
-            runtime.spawn(CHARGE.scope(self.charge.take(), work));
+            runtime.spawn(CHARGE.scope(self.charge.take(), abandoned(work)));
         }
     }
 }

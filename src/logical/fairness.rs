@@ -61,8 +61,18 @@ impl FairQueue {
     }
 }
 
+tokio::task_local! {
+    static ABANDONED: ();
+}
+
+/// Continues a `request` whose client has gone. It gets no further turn at [`compute`].
+pub fn abandoned<F: Future>(request: F) -> impl Future<Output = F::Output> {
+    ABANDONED.scope((), request)
+}
+
 /// Runs `work`, such as key generation or signing, off the request threads. The sources take turns
-/// at one slot per core.
+/// at one slot per core, so split long work into pieces of a few milliseconds. It fails once the
+/// client has gone, so call it only before the request has changed anything.
 pub async fn compute<T: Send + 'static>(
     source: Source,
     work: impl FnOnce() -> Result<T, VaultError> + Send + 'static,
@@ -71,6 +81,11 @@ pub async fn compute<T: Send + 'static>(
         FairQueue::new(std::thread::available_parallelism().map_or(2, usize::from))
     });
     let slot = CORES.enter(source).await;
+    if ABANDONED.try_with(|()| ()).is_ok() {
+        return Err(VaultError::Internal(
+            "the client has closed its connection".to_owned(),
+        ));
+    }
     let done = tokio::task::spawn_blocking(move || {
         let _slot = slot;
         work()

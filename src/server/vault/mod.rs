@@ -63,7 +63,7 @@ pub use backup::{
 #[doc(hidden)]
 pub use {auto_seal::fuzzing::fuzz_seal, replication::fuzzing::fuzz_replication};
 
-pub use crate::logical::fairness::Source;
+pub use crate::logical::fairness::{Source, abandoned};
 pub use crate::logical::{Encoded, Output, Raw};
 #[doc(hidden)]
 pub use holdfast_logical::ClientChain;
