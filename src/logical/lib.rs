@@ -7,6 +7,7 @@
 mod backend;
 pub mod cidrs;
 mod context;
+mod declared;
 mod encoded;
 mod error;
 mod external;
@@ -31,6 +32,7 @@ pub use backend::{
 pub use context::{
     Caller, ClientChain, Context, Environment, LeaseLimits, Parse, Parsed, Permit, Storage,
 };
+pub use declared::{Declared, Remarks};
 pub use encoded::{Encoded, Output, Raw};
 pub use error::{VaultError, bad, malformed};
 pub use external::{COMPARED_FOLDERS, Consequence, Databases, External, Rollback};

@@ -136,7 +136,7 @@ impl Document {
             .chain(Field::parse(scan))
             .chain(Field::parse(operation.query))
             .map(|field| {
-                let mut parameter = parameter(field.name, "query", schema(field.kind));
+                let mut parameter = parameter(field.name, "query", schema_of(&field));
                 parameter["required"] = json!(field.is_required);
                 parameter["description"] = json!(field.about);
                 parameter
@@ -181,10 +181,12 @@ impl Document {
         for nested in named.nested {
             self.register(*nested);
         }
-        if !named.fields.is_empty() {
+        if !self.schemas.contains_key(named.name)
+            && let fields = named.fields()
+            && !fields.is_empty()
+        {
             self.schemas
-                .entry(named.name)
-                .or_insert_with(|| object_of(named.fields));
+                .insert(named.name.to_owned(), object_of(fields));
         }
         schema(named.name)
     }
@@ -203,11 +205,15 @@ pub fn help<C>(route: &Route<C>) -> String {
             operation.summary
         ));
         let body = match operation.takes {
-            Body::Json(schema) => schema.fields,
-            _ => "",
+            Body::Json(schema) => schema.fields(),
+            _ => Vec::new(),
         };
-        for field in Field::parse(body).chain(Field::parse(operation.query)) {
-            let required = if field.is_required { ", required" } else { "" };
+        for field in body.into_iter().chain(Field::parse(operation.query)) {
+            let required = match field.default {
+                Some(default) => format!(", default {default}"),
+                None if field.is_required => ", required".to_owned(),
+                None => String::new(),
+            };
             let line = format!(
                 "        {} ({}{required})  {}",
                 field.name, field.kind, field.about
@@ -262,6 +268,10 @@ fn responses<C>(route: &Route<C>, operation: &Operation) -> Vec<(u16, Body)> {
             false => (204, Body::Empty),
         });
     }
+    // A warning about a field needs a body.
+    if route.handler(operation.method).is_ok() && all.iter().all(|(status, _)| *status != 200) {
+        all.push((200, Body::Data(Schema::NO_DATA)));
+    }
     all
 }
 
@@ -294,11 +304,11 @@ fn without_bodies(mut operation: Value, id: &str) -> Value {
     operation
 }
 
-fn object_of(fields: &'static str) -> Value {
+fn object_of(fields: impl IntoIterator<Item = Field>) -> Value {
     let mut properties = Map::new();
     let mut required = Vec::new();
-    for field in Field::parse(fields) {
-        let mut described = schema(field.kind);
+    for field in fields {
+        let mut described = schema_of(&field);
         if !field.about.is_empty() && described.get("$ref").is_none() {
             described["description"] = json!(field.about);
         }
@@ -312,6 +322,14 @@ fn object_of(fields: &'static str) -> Value {
         object["required"] = json!(required);
     }
     object
+}
+
+fn schema_of(field: &Field) -> Value {
+    let mut schema = schema(field.kind);
+    if let Some(default) = field.default_value() {
+        schema["default"] = default;
+    }
+    schema
 }
 
 /// From the notation of [`Schema`] to a schema.
@@ -356,7 +374,7 @@ fn parameter(name: &str, place: &str, schema: Value) -> Value {
 
 /// What is around `data` in every logical reply.
 fn envelope(data: Value) -> Value {
-    let mut envelope = object_of(ENVELOPE);
+    let mut envelope = object_of(Field::parse(ENVELOPE));
     envelope["properties"]["data"] = data;
     envelope["required"]
         .as_array_mut()

@@ -10,6 +10,12 @@ pub struct Params(pub(super) Arc<Captures>);
 type Captures = Vec<(&'static str, String)>;
 
 impl Params {
+    pub(super) fn has_value(&self, text: &str) -> bool {
+        self.0
+            .iter()
+            .any(|(_, value)| value.eq_ignore_ascii_case(text))
+    }
+
     /// The value of `name`; empty if the pattern has no such parameter.
     pub fn get(&self, name: &str) -> &str {
         let found = self.0.iter().find(|(known, _)| *known == name);

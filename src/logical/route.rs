@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use super::pattern::capture;
 use super::{
-    Body, Context, Encoded, Grant, Leased, Method, Name, Output, Params, Raw, Response, Schema,
-    Step, Storage, VaultError,
+    Body, Context, Declared, Encoded, Grant, Leased, Method, Name, Output, Params, Raw, Response,
+    Schema, Step, Storage, VaultError,
 };
 
 /// A future that owns its data.
@@ -219,6 +219,8 @@ pub struct Route<C> {
     pub is_scannable: bool,
     /// In the order of declaration.
     pub operations: Vec<Operation>,
+    /// What [`Route::takes`] and [`Route::query`] have declared.
+    pub declared: Declared,
     handlers: Vec<(Method, Handler<C>)>,
     name: Name,
     tolerates_slash: bool,
@@ -259,6 +261,7 @@ impl<C> Route<C> {
             recover: None,
             is_scannable: false,
             operations: Vec::new(),
+            declared: Declared::default(),
             handlers: Vec::new(),
             name: Name::VERBATIM,
             tolerates_slash: false,
@@ -374,8 +377,9 @@ impl<C> Route<C> {
         self.operation(Method::Delete, id, summary)
     }
 
-    /// Documents the JSON request body.
-    pub fn takes(self, schema: Schema) -> Self {
+    /// Declares the JSON request body.
+    pub fn takes(mut self, schema: Schema) -> Self {
+        self.declared.add_body(&schema);
         self.last(|operation| operation.takes = Body::Json(schema))
     }
 
@@ -384,8 +388,9 @@ impl<C> Route<C> {
         self.last(|operation| operation.takes = Body::Archive)
     }
 
-    /// Documents query parameters, in the notation of [`Schema`].
-    pub fn query(self, fields: &'static str) -> Self {
+    /// Declares query parameters, in the notation of [`Schema`].
+    pub fn query(mut self, fields: &'static str) -> Self {
+        self.declared.add_query(fields);
         self.last(|operation| operation.query = fields)
     }
 
@@ -466,6 +471,7 @@ impl<C> Route<C> {
             recover: self.recover,
             is_scannable: self.is_scannable,
             operations: self.operations,
+            declared: self.declared,
             name: self.name,
             tolerates_slash: self.tolerates_slash,
         }

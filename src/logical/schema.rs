@@ -1,15 +1,30 @@
-//! The bodies of requests and responses, for help and OpenAPI.
+//! The bodies of requests and responses, for help, OpenAPI and the check of a request's fields.
 
-/// A named object with one field per line: name, type, and an optional description.
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+/// A named object with one field per line: name, type, and what it means.
 ///
 /// Types are `string`, `integer`, `number`, `boolean`, `object`, `time`, `duration` and the
 /// names of nested schemas. `[T]` is a list and `{T}` a map. A trailing `?` allows null,
-/// and a final `!` makes the field required.
+/// and a final `!` makes the field required. `TYPE=VALUE` gives a default, which has no spaces;
+/// commas separate the items of a list. Without one, the default is empty, zero or false.
+///
+/// The server warns of a request's field that its route does not declare. A field that Holdfast
+/// does not honour has a meaning that begins with one of these words. They apply unless the value
+/// is the default.
+///
+/// - `Unsupported:` The server refuses the request. Use it if ignoring the field would grant more
+///   or change the result.
+/// - `Ignored:` The server adds a warning.
 #[derive(Clone, Copy)]
 pub struct Schema {
     pub(super) name: &'static str,
-    pub(super) fields: &'static str,
+    own: &'static str,
+    shared: &'static [&'static str],
     pub(super) nested: &'static [Self],
+    pub(super) is_open: bool,
 }
 
 impl Schema {
@@ -24,19 +39,40 @@ impl Schema {
     pub const fn new(name: &'static str, fields: &'static str) -> Self {
         Self {
             name,
-            fields,
+            own: fields,
+            shared: &[],
             nested: &[],
+            is_open: false,
         }
     }
 
     /// An unnamed type, such as `{Mount}`.
     pub const fn inline(kind: &'static str) -> Self {
-        Self::new(kind, "")
+        Self::new(kind, "").open()
     }
 
     /// Adds the schemas that this one refers to.
     pub const fn with(self, nested: &'static [Self]) -> Self {
         Self { nested, ..self }
+    }
+
+    /// Adds groups of fields that other schemas have too. A field's first line counts.
+    pub const fn including(self, shared: &'static [&'static str]) -> Self {
+        Self { shared, ..self }
+    }
+
+    /// Allows further fields, for which the handler answers.
+    pub const fn open(self) -> Self {
+        Self {
+            is_open: true,
+            ..self
+        }
+    }
+
+    pub(super) fn fields(&self) -> Vec<Field> {
+        let (groups, mut seen) = (self.shared.iter().copied(), BTreeSet::new());
+        let all = [self.own].into_iter().chain(groups).flat_map(Field::parse);
+        all.filter(|field| seen.insert(field.name)).collect()
     }
 }
 
@@ -63,10 +99,12 @@ impl Body {
 }
 
 /// One line of a schema.
+#[derive(Clone, Copy)]
 pub(super) struct Field {
     pub(super) name: &'static str,
     pub(super) kind: &'static str,
     pub(super) is_required: bool,
+    pub(super) default: Option<&'static str>,
     pub(super) about: &'static str,
 }
 
@@ -79,12 +117,25 @@ impl Field {
             .map(|line| {
                 let (name, rest) = line.split_once(' ').unwrap_or((line, ""));
                 let (kind, about) = rest.trim().split_once(' ').unwrap_or((rest.trim(), ""));
+                let (kind, default) = kind
+                    .split_once('=')
+                    .map_or((kind, None), |it| (it.0, Some(it.1)));
                 Self {
                     name,
+                    default,
                     kind: kind.trim_end_matches('!'),
                     is_required: kind.ends_with('!'),
                     about: about.trim(),
                 }
             })
+    }
+
+    pub(super) fn default_value(&self) -> Option<Value> {
+        let text = self.default?;
+        Some(match self.kind {
+            "string" | "time" => text.into(),
+            "[string]" => text.split(',').collect(),
+            _ => serde_json::from_str(text).unwrap_or_else(|_| text.into()),
+        })
     }
 }

@@ -195,7 +195,7 @@ impl Pipeline {
             // Another mount may have taken the path during the wait, or a restore its data.
             suspended.take_if(|(on, then, _)| uuid_of(on) != uuid_of(&mount) || *then != epoch);
             let resumed = suspended.as_ref().map(|(.., handler)| Arc::clone(handler));
-            let tentative = session.tentative.clone();
+            let (tentative, remarks) = (session.tentative.clone(), target.remarks(request));
             let mut reply = self
                 .attempt(session, target, request, &mut visitor, trail, resumed)
                 .await;
@@ -215,7 +215,7 @@ impl Pipeline {
             let output = match reply.map_err(|error| visitor.failure(error))? {
                 Reply::Response(response) => Output::Decoded(response),
                 Reply::Encoded(encoded) if request.wrap_ttl.is_none() => {
-                    return Ok(Output::Encoded(encoded));
+                    return remarks.add_to(Output::Encoded(encoded));
                 }
                 Reply::Encoded(encoded) => Output::Encoded(encoded),
                 Reply::Raw(raw) => Output::Raw(raw),
@@ -230,6 +230,7 @@ impl Pipeline {
                 }
                 _ => continue,
             };
+            let output = remarks.add_to(output)?;
             return self.page_and_wrap(request, access, &visitor, output).await;
         }
         Err(PhysicalError::Busy.into())
@@ -287,6 +288,7 @@ impl Pipeline {
         if is_scan(request) && !route.is_scannable {
             return Err(VaultError::UnsupportedOperation);
         }
+        route.declared.refuse_unsupported(request)?;
         let call = Call {
             page: match request.method {
                 Method::List => Page::of(request, visitor.page_max)?,

@@ -6,7 +6,7 @@ use super::host::hosted;
 use super::recovery::is_about_snapshot;
 use super::{Call, Pipeline, Route, routes};
 use crate::builtin::REGISTRY;
-use crate::logical::{Access, Backend, Class, Matched, Params, Secondary, find_route};
+use crate::logical::{Access, Backend, Class, Matched, Params, Remarks, Secondary, find_route};
 use crate::physical::reserve::first_view;
 use crate::vault::mounts::{MountEntry, MountStorage, MountTable, StoredMount, unserved};
 use crate::vault::storage::Session;
@@ -84,6 +84,16 @@ impl Target {
             Some(matched) => matched.route.access,
             None => Access::Token,
         }
+    }
+
+    pub(super) fn remarks(&self, request: &Request) -> Remarks {
+        let matched = self
+            .matched
+            .as_ref()
+            .filter(|_| request.method != Method::Help);
+        let remarks =
+            matched.and_then(|it| Some(it.route.declared.remarks(request, it.params.as_ref()?)));
+        remarks.unwrap_or_default()
     }
 
     /// The route of `sys/` that the path names exactly.
