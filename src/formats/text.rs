@@ -83,6 +83,12 @@ pub fn decode_hcl(bytes: &[u8]) -> io::Result<Zeroizing<String>> {
 }
 
 fn utf8(bytes: &[u8]) -> io::Result<Zeroizing<String>> {
+    // A sequence of 128 bytes or more, which is never UTF-8.
+    if let [0x30, 0x81 | 0x82, ..] = bytes {
+        return Err(invalid(
+            "binary DER: convert it to PEM, or a secret to base64",
+        ));
+    }
     let text = std::str::from_utf8(bytes).map_err(|error| {
         let before = &bytes[..error.valid_up_to()];
         let line = before.split(|byte| *byte == b'\n').count();
@@ -131,6 +137,7 @@ mod tests {
     fn other_bytes_are_refused_unquoted() {
         for (bytes, reason) in [
             (&b"a\nsecret\xe9"[..], "not UTF-8 text (line 2)"),
+            (b"\x30\x82\0\x06secret", "binary DER"),
             (b"\xff\xfes\0e", "not valid UTF-16"),
             (b"\xff\xfe\0\0s\0\0\0", "UTF-32"),
         ] {

@@ -2,7 +2,8 @@
 //!
 //! | Request | Counted in |
 //! |---|---|
-//! | small, and it presents a token or asks for the node's status | nothing |
+//! | small, and it asks for the node's status | nothing |
+//! | small, and it presents a token | the credit; beyond that, nothing if the token is valid |
 //! | large, with a valid token | the authenticated [`Pool`], for which it waits |
 //! | any other, which includes logins | the [`Budget`], which refuses it at once |
 //!
@@ -16,7 +17,8 @@ use http_body_util::BodyExt;
 use hyper::body::Body as _;
 use hyper::header::{AUTHORIZATION, HeaderValue};
 use hyper::{HeaderMap, Method, StatusCode, Uri};
-use tokio::time::Instant;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout};
 
 use super::body::{Body, ReadError};
 use super::budget::{Budget, SMALL_BYTES, Share};
@@ -35,6 +37,8 @@ const ANONYMOUS_BYTES_MAX: usize = 256 << 10;
 const ANONYMOUS_VALUES_MAX: usize = 256;
 const ANONYMOUS_POOL_BYTES: usize = 4 << 20;
 const AUTHENTICATED_POOL_BYTES: usize = 64 << 20;
+/// About 500 requests, which are spared a second check of their tokens.
+const CREDIT_BYTES: usize = 16 << 20;
 /// A sender is slow once the server has waited this long for it in total.
 const SLOW_AFTER: Duration = Duration::from_secs(2);
 
@@ -60,6 +64,8 @@ pub(super) struct Memory {
     /// Holds a large body of the budget while it arrives, so that a slow sender gives way.
     anonymous: Pool,
     authenticated: Pool,
+    /// For small requests whose token has not been checked. Their route may never check it.
+    credit: Arc<Semaphore>,
 }
 
 impl Default for Memory {
@@ -68,6 +74,7 @@ impl Default for Memory {
             budget: Arc::default(),
             anonymous: Pool::new(ANONYMOUS_POOL_BYTES),
             authenticated: Pool::new(AUTHENTICATED_POOL_BYTES),
+            credit: Arc::new(Semaphore::new(CREDIT_BYTES)),
         }
     }
 }
@@ -77,6 +84,7 @@ impl Default for Memory {
 pub(super) struct Charge {
     loan: Loan,
     share: Option<Share>,
+    credit: Option<OwnedSemaphorePermit>,
 }
 
 type Refusable<T> = Result<T, Box<Reply>>;
@@ -160,7 +168,22 @@ impl<'a> Admission<'a> {
         let cost = self.cost(body.len()) + 2 * complexity.tree_bytes();
         let is_small = self.verdict.is_none() && cost <= SMALL_BYTES;
         if is_small && !self.may_wait_without_token() {
-            return Ok(None);
+            if Endpoint::is_at(&self.call.path, Endpoint::is_status) {
+                return Ok(None);
+            }
+            let credit = Arc::clone(&self.router.memory.credit);
+            self.charge.credit = credit.try_acquire_many_owned(cost as u32).ok();
+            if self.charge.credit.is_some() {
+                return Ok(Some(Arc::new(self.charge)));
+            }
+            match Box::pin(timeout(SLOW_AFTER, self.is_authenticated())).await {
+                Ok(true) => return Ok(None),
+                Ok(false) => {}
+                Err(_) => self.take_share(cost).map_err(|_| {
+                    let text = "too many requests are waiting for a check of their tokens";
+                    reply::errors(StatusCode::SERVICE_UNAVAILABLE, &[text.to_owned()])
+                })?,
+            }
         }
         let may_use_pool = !is_small && self.presents_token() && !self.is_login();
         if may_use_pool && Box::pin(self.is_authenticated()).await {
@@ -174,7 +197,7 @@ impl<'a> Admission<'a> {
         Ok(Some(Arc::new(self.charge)))
     }
 
-    /// A request with a bad token for any other path ends as soon as the token is checked.
+    /// Whether the request is anonymous whatever token it presents.
     fn may_wait_without_token(&self) -> bool {
         let path = &self.call.path;
         match self.presents_token() {

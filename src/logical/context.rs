@@ -57,10 +57,15 @@ pub trait Storage: Send + Sync {
     /// Lets full storage accept these writes although they grow it a little. Only for writes
     /// that mark something as deleted, which a client cannot repeat.
     fn begin_removal(&self) {}
+    /// The stored form of a password policy, which all mounts share.
+    async fn password_policy(&self, name: &str) -> Result<Option<Zeroizing<Vec<u8>>>, VaultError>;
     /// Fails, with the reason, on a cluster that must change nothing in other systems: a copy in
     /// drill mode, or a DR primary that another has superseded.
     async fn permit(&self) -> Result<Permit, VaultError>;
 }
+
+/// The storage folder of [`Storage::password_policy`].
+pub const PASSWORD_POLICIES: &str = "sys/password_policy/";
 
 /// The result of [`Storage::permit`]. A function that acts on another system takes one.
 #[derive(Clone, Copy, Debug)]
@@ -113,6 +118,16 @@ pub trait Caller: Send + Sync {
     fn expand(&self, text: &str) -> Option<String>;
 }
 
+/// See [`Context::shared_body`].
+pub struct SharedBody(Arc<Request>);
+
+impl SharedBody {
+    /// `None` if the request has no body.
+    pub fn get(&self) -> Option<&Map<String, Value>> {
+        self.0.body.as_ref()
+    }
+}
+
 /// One authorized request to a backend. It does not expose the client's token.
 pub struct Context {
     request: Arc<Request>,
@@ -150,6 +165,11 @@ impl Context {
     /// The request body, unless it is absent or empty.
     pub fn body(&self) -> Option<&Map<String, Value>> {
         self.request.body.as_ref().filter(|body| !body.is_empty())
+    }
+
+    /// The same without a copy, for work that outlives this context.
+    pub fn shared_body(&self) -> SharedBody {
+        SharedBody(Arc::clone(&self.request))
     }
 
     /// The body's fields, converted as Vault converts them.

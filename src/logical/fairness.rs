@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError, Weak};
+use std::time::{Duration, Instant};
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -71,7 +72,7 @@ pub fn abandoned<F: Future>(request: F) -> impl Future<Output = F::Output> {
 }
 
 /// Runs `work`, such as key generation or signing, off the request threads. The sources take turns
-/// at one slot per core, so split long work into pieces of a few milliseconds. It fails once the
+/// at one slot per core, so use [`compute_all`] for a batch. It fails once the
 /// client has gone, so call it only before the request has changed anything.
 pub async fn compute<T: Send + 'static>(
     source: Source,
@@ -92,6 +93,29 @@ pub async fn compute<T: Send + 'static>(
     });
     let failed = |_| VaultError::Internal("a cryptographic operation was interrupted".to_owned());
     done.await.map_err(failed)?
+}
+
+/// Computes the lazy `items` of a batch, and gives way to other requests between them.
+pub async fn compute_all<T: Send + 'static>(
+    source: Source,
+    items: impl Iterator<Item = T> + Send + 'static,
+) -> Result<Vec<T>, VaultError> {
+    const TURN: Duration = Duration::from_millis(10);
+    let (mut rest, mut done) = (Some(items), Vec::new());
+    while let Some(mut items) = rest {
+        let turn = move || {
+            let start = Instant::now();
+            while let Some(item) = items.next() {
+                done.push(item);
+                if TURN <= start.elapsed() {
+                    return Ok((Some(items), done));
+                }
+            }
+            Ok((None, done))
+        };
+        (rest, done) = compute(source, turn).await?;
+    }
+    Ok(done)
 }
 
 #[cfg(test)]
@@ -121,6 +145,22 @@ mod tests {
             served.lock().unwrap()[..3],
             ["10.0.0.1", "10.0.0.2", "10.0.0.1"]
         );
+    }
+
+    #[tokio::test]
+    async fn endless_batches_give_way_and_stop_once_abandoned() {
+        let endless = || {
+            let items = std::iter::repeat_with(|| std::thread::sleep(Duration::from_millis(1)));
+            compute_all(Source::default(), items)
+        };
+        let cores = std::thread::available_parallelism().unwrap().get();
+        let _batches = tokio::task::JoinSet::from_iter((0..=cores).map(|_| endless()));
+        tokio::task::yield_now().await;
+        assert_eq!(
+            compute_all(Source::default(), 0..3).await.unwrap(),
+            [0, 1, 2]
+        );
+        assert!(abandoned(endless()).await.is_err());
     }
 
     #[test]

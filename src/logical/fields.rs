@@ -9,6 +9,9 @@ use serde_json::{Map, Value};
 use super::GoDuration;
 use super::VaultError;
 
+/// Commas make many items of little text, and each takes far more memory than its text.
+const ITEMS_MAX: usize = 100_000;
+
 /// The fields of one request.
 #[derive(Clone, Copy)]
 pub struct Fields<'a> {
@@ -119,7 +122,11 @@ impl<'a> Fields<'a> {
         let parts = texts
             .iter()
             .flat_map(|text| text.split(move |letter| is_text && letter == ','));
-        Ok(Some(parts.map(|part| part.trim().to_owned()).collect()))
+        let items = Vec::from_iter(parts.take(ITEMS_MAX + 1).map(|part| part.trim().to_owned()));
+        match items.len() <= ITEMS_MAX {
+            true => Ok(Some(items)),
+            false => Err(invalid(name, &format!("more than {ITEMS_MAX} items"))),
+        }
     }
 
     /// The [`items`](Self::items) that are not blank.
@@ -386,6 +393,13 @@ mod tests {
         ] {
             assert_eq!(refusal(fields(&given).seconds("x")), reason);
         }
+    }
+
+    #[test]
+    fn list_has_a_limit() {
+        let items = |count| fields(&json!({"x": ",".repeat(count)})).items("x");
+        assert_eq!(items(ITEMS_MAX - 1).unwrap().unwrap().len(), ITEMS_MAX);
+        assert_eq!(refusal(items(ITEMS_MAX)), "more than 100000 items");
     }
 
     #[test]

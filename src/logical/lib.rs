@@ -30,7 +30,8 @@ pub use backend::{
     Report, SecretsEngine,
 };
 pub use context::{
-    Caller, ClientChain, Context, Environment, LeaseLimits, Parse, Parsed, Permit, Storage,
+    Caller, ClientChain, Context, Environment, LeaseLimits, PASSWORD_POLICIES, Parse, Parsed,
+    Permit, SharedBody, Storage,
 };
 pub use declared::{Declared, Remarks};
 pub use encoded::{Encoded, Output, Raw};

@@ -53,7 +53,7 @@ pub struct Request {
 }
 
 /// A logical reply; `http` wraps it in the envelope.
-#[derive(Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Response {
     /// `data`; with no data, auth and warnings the reply is 204.
     pub data: Option<Map<String, Value>>,

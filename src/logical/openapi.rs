@@ -163,6 +163,9 @@ impl Document {
                 response["content"][media]["schema"] = schema;
             }
         }
+        if route.handler(operation.method).is_ok() {
+            allow_warning(&mut described["responses"]);
+        }
         described
     }
 
@@ -268,11 +271,24 @@ fn responses<C>(route: &Route<C>, operation: &Operation) -> Vec<(u16, Body)> {
             false => (204, Body::Empty),
         });
     }
-    // A warning about a field needs a body.
-    if route.handler(operation.method).is_ok() && all.iter().all(|(status, _)| *status != 200) {
-        all.push((200, Body::Data(Schema::NO_DATA)));
-    }
     all
+}
+
+/// A warning about a field turns a response without a body into one without data.
+fn allow_warning(responses: &mut Value) {
+    let (warned, has_empty) = (envelope(schema("object?")), responses.get("204").is_some());
+    let has_content = responses.get("200").is_some();
+    match responses.pointer_mut("/200/content/application~1json/schema") {
+        Some(usual) if has_empty && *usual != warned => {
+            *usual = json!({"anyOf": [usual.take(), warned]});
+        }
+        _ if has_content => {}
+        _ => {
+            let content = json!({"application/json": {"schema": warned}});
+            responses["200"] =
+                json!({"description": "Success, with a warning.", "content": content});
+        }
+    }
 }
 
 fn meaning(status: u16) -> &'static str {

@@ -414,7 +414,7 @@ impl<C> Route<C> {
         self.last(|operation| operation.head_id = Some(id))
     }
 
-    /// Sets the handler.
+    /// Sets the handler, in place of any earlier one for the method.
     pub fn run<F, R>(mut self, handler: impl Fn(C) -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Result<R, VaultError>> + Send + 'static,
@@ -438,7 +438,7 @@ impl<C> Route<C> {
 
     /// The handler of `method`.
     pub fn handler(&self, method: Method) -> Result<&Handler<C>, VaultError> {
-        let found = self.handlers.iter().find(|(served, _)| *served == method);
+        let found = self.handlers.iter().rfind(|(served, _)| *served == method);
         found
             .map(|(_, handler)| handler)
             .ok_or(VaultError::UnsupportedOperation)

@@ -23,6 +23,8 @@ pub struct Schema {
     pub(super) name: &'static str,
     own: &'static str,
     shared: &'static [&'static str],
+    /// If not empty, the only fields.
+    chosen: &'static [&'static str],
     pub(super) nested: &'static [Self],
     pub(super) is_open: bool,
 }
@@ -41,6 +43,7 @@ impl Schema {
             name,
             own: fields,
             shared: &[],
+            chosen: &[],
             nested: &[],
             is_open: false,
         }
@@ -61,6 +64,15 @@ impl Schema {
         Self { shared, ..self }
     }
 
+    /// Some of the fields, under another name.
+    pub const fn only(self, name: &'static str, chosen: &'static [&'static str]) -> Self {
+        Self {
+            name,
+            chosen,
+            ..self
+        }
+    }
+
     /// Allows further fields, for which the handler answers.
     pub const fn open(self) -> Self {
         Self {
@@ -72,7 +84,8 @@ impl Schema {
     pub(super) fn fields(&self) -> Vec<Field> {
         let (groups, mut seen) = (self.shared.iter().copied(), BTreeSet::new());
         let all = [self.own].into_iter().chain(groups).flat_map(Field::parse);
-        all.filter(|field| seen.insert(field.name)).collect()
+        let chosen = all.filter(|it| self.chosen.is_empty() || self.chosen.contains(&it.name));
+        chosen.filter(|field| seen.insert(field.name)).collect()
     }
 }
 

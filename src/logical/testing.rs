@@ -113,6 +113,11 @@ impl TestMount {
         outcome
     }
 
+    /// A view of the entries, whose writes are discarded.
+    pub fn storage(&self) -> Arc<dyn Storage> {
+        self.transaction()
+    }
+
     /// Ends the secret of a lease.
     pub async fn revoke(&mut self, internal_data: Value) -> Result<(), VaultError> {
         let Class::Secrets(engine) = &self.backend.class else {
@@ -227,6 +232,10 @@ impl Storage for Transaction {
         let mut names: Vec<String> = names.map(str::to_owned).collect();
         names.dedup();
         Ok(names)
+    }
+
+    async fn password_policy(&self, name: &str) -> Result<Option<Zeroizing<Vec<u8>>>, VaultError> {
+        self.get(&[super::PASSWORD_POLICIES, name].concat()).await
     }
 
     fn backend_uuid(&self) -> &str {

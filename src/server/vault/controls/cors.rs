@@ -102,7 +102,8 @@ const REQUEST: Schema = Schema::new(
     "CorsRequest",
     "allowed_origins    [string]!  Origins, or * alone.
      allowed_headers    [string]   Allowed in addition to the standard headers.
-     allow_credentials  boolean",
+     allow_credentials  boolean    Let browsers send cookies and client certificates.
+     enable             boolean    A write always enables CORS, and a delete disables it.",
 );
 const SETTINGS: Schema = Schema::new(
     "Cors",

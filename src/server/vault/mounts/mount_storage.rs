@@ -176,6 +176,11 @@ impl logical::Storage for MountStorage {
         self.is_removal.store(true, Ordering::Relaxed);
     }
 
+    async fn password_policy(&self, name: &str) -> Result<Option<Zeroizing<Vec<u8>>>> {
+        let path = [logical::PASSWORD_POLICIES, name].concat();
+        self.session.value(&path).await
+    }
+
     async fn permit(&self) -> Result<Permit> {
         match &self.server {
             Some(server) => server.permit(&self.session).await,

@@ -103,5 +103,6 @@ const GENERIC: &str = "generic_mount_paths";
 
 const DOCUMENT_REQUEST: Schema = Schema::new(
     "DocumentRequest",
-    "generic_mount_paths  boolean  Turn mount paths into parameters.",
+    "generic_mount_paths  boolean  Turn mount paths into parameters.
+     context              string   Ignored: the document has one form.",
 );

@@ -23,6 +23,7 @@ mod routes;
 mod routing;
 mod trail;
 
+use std::mem::replace;
 use std::sync::Arc;
 
 use serde_json::Value;
@@ -206,8 +207,7 @@ impl Pipeline {
                 login_turn = None;
                 leave_turn();
                 // The mount's own leases may be enough. A global quota needs all of them.
-                let path = mount.as_ref().filter(|_| !has_waited);
-                has_waited = true;
+                let path = mount.as_ref().filter(|_| !replace(&mut has_waited, true));
                 let path = path.map(|mount| mount.entry.api_path()).unwrap_or_default();
                 let counted = Box::pin(self.owners.tokens.await_count(&path)).await;
                 reply = counted.map(|()| Reply::Retry);

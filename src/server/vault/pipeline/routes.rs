@@ -42,7 +42,7 @@ static SYSTEM: LazyLock<Vec<Route>> = LazyLock::new(|| {
         documentation::routes(),
         lend!(@ caller, sys_paths::routes(), mount_paths::secrets_routes()),
         lend!(@ caller, mount_paths::auth_routes(), remount::routes()),
-        lend!(@ drop, policies::routes()),
+        lend!(@ drop, policies::routes(), policies::passwords::routes()),
         lend!(@ caller, capabilities::routes(), lease_paths::routes()),
         lend!(@ caller, wrapping::routes(), tools::routes()),
         lend!(@ caller, quotas::routes(), usage::routes(), versions::routes()),

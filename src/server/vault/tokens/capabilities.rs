@@ -102,12 +102,19 @@ fn paths_of(body: Option<&Map<String, Value>>) -> Result<Vec<String>> {
 
 const CAPABILITIES_REQUEST: Schema = Schema::new(
     "CapabilitiesRequest",
-    "token  string!
-     paths  [string]!",
+    "token  string!    The token to check.
+     paths  [string]!  The paths to check.
+     path   [string]   Their older name.",
 );
-const OWN_CAPABILITIES_REQUEST: Schema = Schema::new("OwnCapabilitiesRequest", "paths  [string]!");
+const OWN_CAPABILITIES_REQUEST: Schema = Schema::new(
+    "OwnCapabilitiesRequest",
+    "paths  [string]!  The paths to check.
+     path   [string]   Their older name.
+     token  string     Not used: the request's own token is checked.",
+);
 const ACCESSOR_CAPABILITIES_REQUEST: Schema = Schema::new(
     "AccessorCapabilitiesRequest",
-    "accessor  string!
-     paths     [string]!",
+    "accessor  string!    The accessor of the token to check.
+     paths     [string]!  The paths to check.
+     path      [string]   Their older name.",
 );

@@ -502,20 +502,20 @@ fn readable(nanoseconds: i64) -> String {
 
 const TOKEN_REQUEST: Schema = Schema::new(
     "TokenRequest",
-    "policies           [string]  Those of the request's token by default.
-     no_default_policy  boolean   Omit the default policy.
-     ttl                duration
-     explicit_max_ttl   duration  A limit that renewal cannot extend.
-     period             duration  The TTL after each renewal, without a limit.
-     renewable          boolean   true by default.
-     num_uses           integer   0 is unlimited.
-     no_parent          boolean   It outlives the request's token.
-     type               string    service or batch.
-     display_name       string
-     meta               {string}
-     id                 string    A custom token value.
-     lease              duration  The older name of ttl.
-     entity_alias       string    An alias that the role allows.",
+    "policies           [string]      Those of the request's token by default.
+     no_default_policy  boolean       Omit the default policy.
+     ttl                duration      The initial TTL. Default: the mount's.
+     explicit_max_ttl   duration      A limit that renewal cannot extend.
+     period             duration      The TTL after each renewal, without a limit.
+     renewable          boolean=true  Allow renewals.
+     num_uses           integer       0 is unlimited.
+     no_parent          boolean       It outlives the request's token.
+     type               string        service or batch.
+     display_name       string        Shown in the audit log.
+     meta               {string}      Free keys and values, shown in the audit log.
+     id                 string        A custom token value.
+     lease              duration      The older name of ttl.
+     entity_alias       string        An alias that the role allows.",
 );
 
 #[cfg(test)]

@@ -7,14 +7,14 @@
 //! Once the scan has passed a mount, the ledger has every stored lease of it that a quota counts:
 //! a request adds a lease before it proposes it, and removes it after its deletion is applied.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, SystemTime};
 
 use tokio::sync::Notify;
 
 use super::lease::{Holder, Lease};
-use super::ledger::{Due, Ledger, Origin};
+use super::ledger::{Due, Ledger, Origin, decrement};
 use super::secret_leases::{SecretLease, engine_of};
 use super::{LEASES, Lifetime, Tokens, id_path, is_due};
 use crate::clock;
@@ -57,8 +57,8 @@ pub(super) struct Agenda {
     deleted: BTreeSet<String>,
     /// Leases whose writes have an unknown outcome.
     in_doubt: BTreeSet<String>,
-    /// The names of the tokens that are being revoked.
-    claimed: BTreeSet<String>,
+    /// The names of the tokens that requests are revoking or spending, with their number.
+    claimed: BTreeMap<String, u64>,
     /// Leases of secrets whose engine has failed to revoke them.
     pub(super) failed: BTreeSet<String>,
 }
@@ -71,13 +71,13 @@ enum Cursor {
 }
 
 /// See [`Expiry::claim`].
-pub(crate) struct Claim<'a>(&'a Expiry, &'a [String]);
+pub(crate) struct Claim(Arc<Expiry>, Vec<String>);
 
-impl Drop for Claim<'_> {
+impl Drop for Claim {
     fn drop(&mut self) {
         let mut agenda = self.0.agenda();
-        for name in self.1 {
-            agenda.claimed.remove(name);
+        for name in &self.1 {
+            decrement(&mut agenda.claimed, name);
         }
     }
 }
@@ -206,9 +206,12 @@ impl Expiry {
 
     /// Keeps the expiry task from repeating the revocation of these tokens, whose leases are
     /// due while it runs. The task takes over if the claim is dropped before they are gone.
-    pub(crate) fn claim<'a>(&'a self, names: &'a [String]) -> Claim<'a> {
-        self.agenda().claimed.extend(names.iter().cloned());
-        Claim(self, names)
+    pub(crate) fn claim(self: &Arc<Self>, names: &[String]) -> Claim {
+        let mut agenda = self.agenda();
+        for name in names {
+            *agenda.claimed.entry(name.clone()).or_default() += 1;
+        }
+        Claim(Arc::clone(self), names.to_vec())
     }
 
     /// Drops the ledger, so that the next step scans all leases.
@@ -285,7 +288,7 @@ impl Tokens {
             let expires = expires.flatten();
             if is_due(expires, now) {
                 let is_claimed =
-                    name_of(key).is_some_and(|it| self.expiry.agenda().claimed.contains(&it));
+                    name_of(key).is_some_and(|it| self.expiry.agenda().claimed.contains_key(&it));
                 let wait = if is_claimed { CLAIM_WAIT } else { PAUSE };
                 (self.expiry.agenda().ledger).schedule(key, Due::at(now + wait));
                 match SecretLease::read(&session, key).await? {

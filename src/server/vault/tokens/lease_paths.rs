@@ -34,16 +34,18 @@ pub(crate) fn routes() -> Vec<Route> {
             .run(renew),
         Route::new("leases/renew/{*url_lease_id}")
             .write("", "Renew the lease of a secret.")
+            .takes(RENEWAL_REQUEST)
             .run(renew),
         Route::new("leases/revoke")
             .write(
                 "leases-revoke-lease",
                 "Revoke a secret, or a token and its descendants.",
             )
-            .takes(LEASE_REQUEST)
+            .takes(REVOCATION_REQUEST)
             .run(revoke),
         Route::new("leases/revoke/{*url_lease_id}")
             .write("", "Revoke a secret, or a token and its descendants.")
+            .takes(REVOCATION_REQUEST)
             .run(revoke),
         Route::new("leases/revoke-prefix/{*prefix}")
             .access(Access::Sudo)
@@ -52,6 +54,7 @@ pub(crate) fn routes() -> Vec<Route> {
                 "leases-revoke-lease-with-prefix",
                 "Revoke all tokens and secrets that were issued below a path.",
             )
+            .takes(PREFIX_REQUEST)
             .run(revoke_prefix),
         Route::new("leases/revoke-force/{*prefix}")
             .access(Access::Sudo)
@@ -60,6 +63,7 @@ pub(crate) fn routes() -> Vec<Route> {
                 "leases-force-revoke-lease-with-prefix",
                 "Like revoke-prefix, and discard the leases that cannot be revoked.",
             )
+            .takes(PREFIX_REQUEST)
             .run(revoke_force),
         Route::new("leases/count")
             .on_active()
@@ -258,11 +262,19 @@ async fn revoke_force(call: Call) -> Result<Reply> {
 
 const DISCARDS_PER_COMMIT: usize = 64;
 
-const LEASE_REQUEST: Schema = Schema::new("LeaseRequest", "lease_id  string!");
+const LEASE_REQUEST: Schema = Schema::new("LeaseRequest", "lease_id  string!  The lease.");
+const REVOCATION_REQUEST: Schema = Schema::new(
+    "LeaseRevocationRequest",
+    "lease_id      string        The lease.
+     url_lease_id  string        The same, as the path gives it.
+     sync          boolean=true  Wait for the revocation. Holdfast always does.",
+);
+const PREFIX_REQUEST: Schema = REVOCATION_REQUEST.only("PrefixRevocationRequest", &["sync"]);
 const RENEWAL_REQUEST: Schema = Schema::new(
     "LeaseRenewalRequest",
-    "lease_id   string!
-     increment  duration  The new TTL.",
+    "lease_id      string    The lease.
+     increment     duration  The new TTL.
+     url_lease_id  string    The same, as the path gives it.",
 );
 const LEASE: Schema = Schema::new(
     "Lease",

@@ -104,7 +104,7 @@ impl Origin {
     }
 
     fn quota(&self, quotas: &LeaseQuotas) -> Option<Arc<Rule>> {
-        let is_limited = self.holder == Holder::Client;
+        let is_limited = matches!(self.holder, Holder::Client | Holder::Secret);
         // A token role's `path_suffix` is no part of the request's path.
         let path = self.path();
         let suffix = path.strip_prefix(BY_ROLE).and_then(|role| role.find('/'));
@@ -307,7 +307,7 @@ impl Totals {
     }
 }
 
-fn decrement<K: Ord>(counts: &mut BTreeMap<K, u64>, key: &K) {
+pub(super) fn decrement<K: Ord>(counts: &mut BTreeMap<K, u64>, key: &K) {
     match counts.get_mut(key) {
         Some(count) if 1 < *count => *count -= 1,
         _ => drop(counts.remove(key)),

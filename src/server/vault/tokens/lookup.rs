@@ -78,6 +78,9 @@ const TOKEN: Schema = Schema::new(
      ttl                integer!    Remaining seconds; 0 if it does not expire.
      type               string!     service or batch.",
 );
-pub(super) const TOKEN_LOOKUP: Schema = Schema::new("TokenLookup", "token  string!");
+pub(super) const TOKEN_LOOKUP: Schema = Schema::new("TokenLookup", "token  string!  The token.");
 const TOKEN_NAMES: Schema = Schema::new("TokenNames", "keys  [string]!");
-pub(super) const ACCESSOR_REQUEST: Schema = Schema::new("AccessorRequest", "accessor  string!");
+pub(super) const ACCESSOR_REQUEST: Schema = Schema::new(
+    "AccessorRequest",
+    "accessor  string!  The token's accessor.",
+);

@@ -1,4 +1,4 @@
-//! Enforces lease-count quotas. Only the active node issues tokens, so it counts them in memory:
+//! Enforces lease-count quotas. Only the active node issues leases, so it counts them in memory:
 //! a stored counter would make all logins conflict.
 
 use std::cmp::Reverse;
@@ -97,21 +97,33 @@ impl Tokens {
     ) -> Result<Option<Response>> {
         let (key, terms) = (token.put(&mut batch, salt), &token.terms);
         let origin = Origin::new(&key, terms.holder(), role_of(&terms.internal_data));
+        self.commit_lease(session, (&key, origin), batch, response)
+            .await
+    }
+
+    /// The same for any new lease, which `batch` stores at `key`.
+    pub(super) async fn commit_lease(
+        &self,
+        session: &Session,
+        (key, origin): (&str, Origin),
+        mut batch: Batch<'_>,
+        response: Response,
+    ) -> Result<Option<Response>> {
         let reserve = |mut ledger: Counts<'_>| {
             if self.check(&ledger, &origin)? {
                 // Another leader may fill the quota before this node's next term.
                 batch.bind_to_term(session);
             }
             // Also without a quota, so that one that is created meanwhile counts the lease.
-            if ledger.due_of(&key).is_none() {
-                ledger.insert(&key, origin, Due::RESERVED);
+            if ledger.due_of(key).is_none() {
+                ledger.insert(key, origin, Due::RESERVED);
             }
             Ok(())
         };
         self.with_ledger(session, reserve).await?;
         let mut reservation = Reservation {
             expiry: &self.expiry,
-            key: &key,
+            key,
             is_stored: None,
         };
         let outcome = self.storage.finish(batch, response).await;
@@ -262,10 +274,10 @@ async fn show(call: Call) -> Result<Response> {
 
 const REQUEST: Schema = Schema::new(
     "LeaseCountQuotaRequest",
-    "max_leases   integer!  The most tokens that may exist at once.
+    "max_leases   integer!  The most tokens and leased secrets that may exist at once.
      path         string    A mount, or a path that may end in *. Empty covers everything.
      role         string    Cover only logins to this role.
-     inheritable  boolean",
+     inheritable  boolean   Stored only, because there is one namespace.",
 );
 const QUOTA: Schema = Schema::new(
     "LeaseCountQuota",
@@ -274,6 +286,6 @@ const QUOTA: Schema = Schema::new(
      path         string!
      role         string!
      max_leases   integer!
-     counter      integer!  The tokens that count toward it now.
+     counter      integer!  The leases that count toward it now.
      inheritable  boolean!",
 );

@@ -171,15 +171,16 @@ async fn ask_method(call: &Call, token: &Token, terms: &Terms) -> Result<Reply> 
 
 const OWN_RENEWAL: Schema = Schema::new(
     "OwnRenewal",
-    "increment  duration  The requested TTL, from now.",
+    "increment  duration  The requested TTL, from now.
+     token      string    Not used: the request's own token is renewed.",
 );
 const TOKEN_RENEWAL: Schema = Schema::new(
     "TokenRenewal",
-    "token      string!
+    "token      string!   The token.
      increment  duration  The requested TTL, from now.",
 );
 const ACCESSOR_RENEWAL: Schema = Schema::new(
     "AccessorRenewal",
-    "accessor   string!
+    "accessor   string!   The token's accessor.
      increment  duration  The requested TTL, from now.",
 );

@@ -409,21 +409,22 @@ const TOKEN_ROLE: Schema = Schema::new(
 );
 const TOKEN_ROLE_REQUEST: Schema = Schema::new(
     "TokenRoleRequest",
-    "allowed_policies          [string]  Allowed even if the creator lacks them.
-     allowed_policies_glob     [string]  The same, with * for any text.
-     allowed_entity_aliases    [string]  The values of entity_alias, with * for any text.
-     disallowed_policies       [string]
-     disallowed_policies_glob  [string]
-     orphan                    boolean
-     renewable                 boolean
-     path_suffix               string    Appended to the lease path of its tokens.
-     token_period              duration
-     token_explicit_max_ttl    duration
-     token_no_default_policy   boolean
-     token_num_uses            integer
-     token_type                string    service, batch, default-service or default-batch.
-     period                    duration  The older name of token_period.
-     explicit_max_ttl          duration  The older name of token_explicit_max_ttl.
-     token_bound_cidrs         [string]  Client addresses that may use the token.
-     token_strictly_bind_ip    boolean   Bind the token to the requesting address.",
+    "allowed_policies          [string]                Allowed even if the creator lacks them.
+     allowed_policies_glob     [string]                The same, with * for any text.
+     allowed_entity_aliases    [string]                The values of entity_alias, with * for any text.
+     disallowed_policies       [string]                Never allowed.
+     disallowed_policies_glob  [string]                The same, with *.
+     orphan                    boolean                 Its tokens have no parent.
+     renewable                 boolean=true            Its tokens can be renewed.
+     path_suffix               string                  Appended to the lease path of its tokens.
+     token_period              duration                Makes them periodic: each renewal gives this TTL.
+     token_explicit_max_ttl    duration                A limit that also holds for a periodic token.
+     token_no_default_policy   boolean                 Omit the default policy.
+     token_num_uses            integer                 How many requests one can make; 0 is unlimited.
+     token_type                string=default-service  service, batch, default-service or default-batch.
+     period                    duration                The older name of token_period.
+     explicit_max_ttl          duration                The older name of token_explicit_max_ttl.
+     token_bound_cidrs         [string]                Client addresses that may use the token.
+     token_strictly_bind_ip    boolean                 Bind the token to the requesting address.
+     bound_cidrs               [string]                The older name of token_bound_cidrs.",
 );

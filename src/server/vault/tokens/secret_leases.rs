@@ -8,7 +8,8 @@ use std::time::{Duration, SystemTime};
 
 use serde_json::{Value, json};
 
-use super::lease::{Lease, Moment};
+use super::lease::{Holder, Lease, Moment};
+use super::ledger::Origin;
 use super::{LEASES, REVOKED, Token, Tokens, find, lease, name_of, present_salt};
 use crate::clock;
 use crate::logical::{
@@ -153,9 +154,10 @@ impl Tokens {
             batch.put(&key, lease.lease_id.as_bytes());
         }
         let key = lease.put(&mut batch);
-        if self.storage.commit_queued(batch).await? == Committed::Conflict {
+        let counted = (key.as_str(), Origin::new(&key, Holder::Secret, ""));
+        let Some(response) = self.commit_lease(session, counted, batch, response).await? else {
             return Ok(Reply::Retry);
-        }
+        };
         let output = Output::Leased(response, lease.lease_id, leased.is_renewable);
         let (storage, mount) = (Arc::clone(&self.storage), Arc::clone(mount));
         let create = leased.create.map(|create| create(now + ttl));

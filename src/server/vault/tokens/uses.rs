@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use super::expiry::Claim;
 use super::{REVOKED, Token, TokenEntry, Tokens, find_named, lease};
 use crate::vault::storage::{Committed, Session};
 use crate::vault::{Request, Result, VaultError, internal, is_for_others};
@@ -35,6 +36,8 @@ pub(crate) struct Visitor {
     pub(crate) page_max: u64,
     // Keeps a retry from counting the use again.
     pub(crate) is_counted: bool,
+    /// Keeps a token whose last use is spent until the request ends.
+    pub(crate) claim: Option<Claim>,
     /// The client's listener requires a token where the route only prefers one.
     pub(crate) needs_token: bool,
 }
@@ -70,6 +73,7 @@ impl Tokens {
         let mut token = self.presented(session, text).await?;
         if token.entry.is_limited() {
             self.storage.refuse_on_standby(request)?;
+            visitor.claim = Some(self.expiry.claim(&[token.name.to_string()]));
             token = self.count_use(&token.name).await?;
             visitor.is_counted = true;
         }

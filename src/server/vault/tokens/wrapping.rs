@@ -3,6 +3,8 @@
 
 use std::time::{Duration, SystemTime};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Map, Value, json};
 use zeroize::Zeroizing;
 
@@ -10,7 +12,7 @@ use super::cubbyhole::RESPONSE;
 use super::{Call, NewToken, Route, Token, Tokens, Visitor, cubbyhole, present_salt};
 use crate::clock;
 use crate::logical::fields::nanoseconds;
-use crate::logical::{Access, Body, Output, Schema, bad, data};
+use crate::logical::{Access, Body, Output, Raw, Schema, bad, data};
 use crate::vault::storage::{ATTEMPTS_MAX, Batch, Committed, Session, malformed};
 use crate::vault::{
     Method, Request, Response, Result, Shape, VaultError, internal, object, rfc3339, text_field,
@@ -22,6 +24,7 @@ pub(super) const POLICY: &str = "response-wrapping";
 /// The metadata that `sys/wrapping/lookup` returns.
 const ABOUT: &str = "wrapinfo";
 const INVALID: &str = "wrapping token is not valid or does not exist";
+const JSON: &str = "application/json";
 const UNWRAP: &str = "sys/wrapping/unwrap";
 const REWRAP: &str = "sys/wrapping/rewrap";
 
@@ -184,7 +187,7 @@ impl Tokens {
         }
     }
 
-    /// Wraps `response`, unless it is empty or an error.
+    /// Wraps `response`, unless it is empty. One with an error status may have secrets too.
     pub(crate) async fn wrap(
         &self,
         request: &Request,
@@ -199,8 +202,7 @@ impl Tokens {
         let response = output.into_response()?;
         let is_empty =
             response.data.is_none() && response.auth.is_none() && response.warnings.is_empty();
-        let is_refusal = response.status.is_some_and(|status| 400 <= status);
-        if is_empty || is_refusal || [Method::Help].contains(&request.method) {
+        if is_empty || [Method::Help].contains(&request.method) {
             return Ok(response);
         }
         if request.path == REWRAP {
@@ -211,10 +213,19 @@ impl Tokens {
         let data = response.data.as_ref().filter(|_| is_secret_id);
         let accessor = accessor.or_else(|| data?.get("secret_id_accessor"));
         let accessor = accessor.and_then(Value::as_str).map(str::to_owned);
-        let body = match request.path.as_str() {
+        let refusal = response.status.filter(|status| 400 <= *status);
+        let mut body = match request.path.as_str() {
             UNWRAP => response.data.unwrap_or_default(),
-            _ => envelope(fields, response),
+            _ => envelope(fields.clone(), response),
         };
+        if let Some(status) = refusal {
+            let raw = Raw {
+                status,
+                content_type: JSON,
+                body: Value::Object(body).to_string().into(),
+            };
+            body = envelope(fields, raw.decode());
+        }
         let caller = visitor.token.as_ref();
         let wrapped = Wrapped {
             body: Zeroizing::new(Value::Object(body).to_string()),
@@ -262,7 +273,22 @@ async fn unwrap(call: Call) -> Result<Option<Response>> {
     let body = serde_json::from_str(&body).map_err(|_| malformed("cubbyhole/"))?;
     let mut batch = session.batch();
     put_removal(session, &mut batch, token).await?;
-    call.storage.finish(batch, whole(body)).await
+    let response = refusal_in(&body).unwrap_or_else(|| whole(body));
+    call.storage.finish(batch, response).await
+}
+
+/// The response with an error status that `body` holds, in OpenBao's form.
+fn refusal_in(body: &Map<String, Value>) -> Option<Response> {
+    let raw = body
+        .get("data")
+        .filter(|it| it["http_content_type"] == JSON)?;
+    let status = u16::try_from(raw["http_status_code"].as_u64()?).ok();
+    let text = raw["http_raw_body"].as_str()?;
+    let json = Zeroizing::new(BASE64.decode(text).unwrap_or_else(|_| text.into()));
+    Some(Response {
+        status: Some(status.filter(|it| (400..600).contains(it))?),
+        ..whole(serde_json::from_slice(&json).ok()?)
+    })
 }
 
 async fn rewrap(call: Call) -> Result<Option<Response>> {

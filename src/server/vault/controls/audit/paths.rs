@@ -41,7 +41,10 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new("audit-hash/{*path}")
             .name(PATH)
             .write("auditing-calculate-hash", "Hash a value as a device does.")
-            .takes(Schema::new("AuditHashRequest", "input  string!"))
+            .takes(Schema::new(
+                "AuditHashRequest",
+                "input  string!  The text to hash as the device would.",
+            ))
             .returns(Schema::new("AuditHash", "hash  string!"))
             .run(hash),
     ]
@@ -234,7 +237,7 @@ async fn set_header(call: Call, is_audited: bool) -> Result<Option<Response>> {
 const DEVICE: Schema = Schema::new(
     "AuditDeviceRequest",
     "type         string!   file, socket or syslog.
-     description  string
-     options      {string}
-     local        boolean",
+     description  string    Free text.
+     options      {string}  The device's settings, such as file_path.
+     local        boolean   Keep it out of replication.",
 );

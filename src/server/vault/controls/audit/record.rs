@@ -101,6 +101,7 @@ impl Line {
             let mut fields = Fields::with_capacity(512);
             for (name, part) in [
                 ("auth", Part::Auth),
+                ("secret", Part::Plain),
                 ("data", data),
                 ("wrap_info", Part::WrapInfo),
                 ("warnings", Part::Plain),

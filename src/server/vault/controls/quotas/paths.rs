@@ -173,12 +173,13 @@ const SETTINGS: Schema = Schema::new(
 );
 const REQUEST: Schema = Schema::new(
     "RateLimitQuotaRequest",
-    "rate            number!  Requests per interval and client address.
-     path            string   A mount, or a path that may end in *. Empty covers everything.
-     role            string   Cover only logins to this role.
-     interval        string   One second by default.
-     block_interval  string   How long a client that exceeds the rate is rejected.
-     inheritable     boolean",
+    "rate            number!            Requests per interval and client address.
+     path            string             A mount, or a path that may end in *. Empty covers everything.
+     role            string             Cover only logins to this role.
+     interval        string             One second by default.
+     block_interval  string             How long a client that exceeds the rate is rejected.
+     inheritable     boolean            Stored only, because there is one namespace.
+     type            string=rate-limit  Ignored: the path selects the type.",
 );
 const QUOTA: Schema = Schema::new(
     "RateLimitQuota",
