@@ -2,6 +2,7 @@
 
 mod auth;
 mod crypto;
+pub mod password_policy;
 mod secrets {
     pub mod database;
     pub mod kv1;

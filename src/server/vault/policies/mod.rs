@@ -6,6 +6,7 @@
 mod acl;
 mod capabilities;
 pub(super) mod memo;
+pub(super) mod passwords;
 mod permissions;
 mod requests;
 mod rules;

@@ -292,18 +292,22 @@ const OLDER_POLICY: Schema = Schema::new(
 );
 const POLICY_REQUEST: Schema = Schema::new(
     "PolicyRequest",
-    "policy        string!   HCL or JSON; also in base64.
-     cas           integer   The version that it replaces, -1 for none.
-     cas_required  boolean   Require cas in later writes.
-     expiration    time      When the policy expires.
-     ttl           duration  Time until the policy expires.",
+    "policy                                 string!   HCL or JSON; also in base64.
+     cas                                    integer   The version that it replaces, -1 for none.
+     cas_required                           boolean   Require cas in later writes.
+     expiration                             time      When the policy expires.
+     ttl                                    duration  Time until the policy expires.
+     allow_slashes_in_identity_templates    boolean   Let a template's value contain /.
+     allow_wildcards_in_identity_templates  boolean   Let it contain * and +.",
 );
 const OLDER_POLICY_REQUEST: Schema = Schema::new(
     "OlderPolicyRequest",
-    "policy        string    HCL or JSON; also in base64.
-     rules         string    Deprecated.
-     cas           integer   The version that it replaces, -1 for none.
-     cas_required  boolean   Require cas in later writes.
-     expiration    time      When the policy expires.
-     ttl           duration  Time until the policy expires.",
+    "policy                                 string    HCL or JSON; also in base64.
+     rules                                  string    Deprecated.
+     cas                                    integer   The version that it replaces, -1 for none.
+     cas_required                           boolean   Require cas in later writes.
+     expiration                             time      When the policy expires.
+     ttl                                    duration  Time until the policy expires.
+     allow_slashes_in_identity_templates    boolean   Let a template's value contain /.
+     allow_wildcards_in_identity_templates  boolean   Let it contain * and +.",
 );
