@@ -14,7 +14,7 @@ import subprocess
 import tempfile
 import threading
 
-from servers import Tls, die_with_parent, free_port, start_process
+from servers import REPOSITORY, Tls, die_with_parent, free_port, start_process
 from waiting import await_that
 
 
@@ -27,6 +27,11 @@ def _programs():
     initdb = shutil.which("initdb")
     assert initdb, "PostgreSQL is missing: install it and add initdb to PATH"
     return pathlib.Path(initdb).resolve().parent
+
+
+def _session(command: list, environment: dict | None) -> subprocess.Popen:
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+    return subprocess.Popen(command, env=environment, text=True, bufsize=1, **pipes)
 
 
 class Postgres:
@@ -138,6 +143,11 @@ class Postgres:
         done = subprocess.run(command, env={"PGPASSWORD": password}, capture_output=True, check=False)
         return done.returncode == 0
 
+    def session(self, user: str, password: str) -> subprocess.Popen:
+        """A client that stays connected and reads statements from its input."""
+        place = ["-h", "127.0.0.1", "-p", str(self.port), "-U", user, "-d", "postgres"]
+        return _session([self.programs / "psql", *place, "-qAtXw"], {"PGPASSWORD": password})
+
     def users(self) -> list[str]:
         return self.query("SELECT rolname FROM pg_roles")
 
@@ -147,11 +157,11 @@ class Postgres:
 
 
 class MariaDb:
-    """One server without TLS, whose account `vault` may do everything."""
+    """One server, whose account `vault` may do everything."""
 
     password = "only-for-tests-3f9a"
 
-    def __init__(self) -> None:
+    def __init__(self, tls: Tls | None = None) -> None:
         self.directory = pathlib.Path(tempfile.mkdtemp(prefix="holdfast-mariadb-"))
         self.port, socket_path = free_port(), self.directory / "socket"
         program = shutil.which("mariadbd", path=f"{os.environ['PATH']}:/usr/sbin")
@@ -163,6 +173,10 @@ class MariaDb:
         setup = self.directory / "setup.sql"
         setup.write_text(f"GRANT ALL ON *.* TO vault IDENTIFIED BY '{self.password}' WITH GRANT OPTION;\n")
         options += [f"--port={self.port}", "--bind-address=127.0.0.1", f"--socket={socket_path}"]
+        plugins = REPOSITORY / "target/tools/mariadb-server/usr/lib/mysql/plugin"
+        assert plugins.exists(), "MariaDB's plugins are missing: `make tools` installs them"
+        options += [f"--plugin-dir={plugins}"]
+        options += [f"--ssl-cert={tls.certificate}", f"--ssl-key={tls.key}"] if tls else []
         with (self.directory / "log").open("ab") as log:
             self.process = start_process([program, *options, f"--init-file={setup}"], log)
         await_that("MariaDB", lambda: self.query("SELECT 1") == ["1"])
@@ -179,6 +193,10 @@ class MariaDb:
 
     def admits(self, user: str, password: str) -> bool:
         return self.client("SELECT 1", user, password).returncode == 0
+
+    def session(self, user: str, password: str) -> subprocess.Popen:
+        place = ["--no-defaults", "-h127.0.0.1", f"-P{self.port}", f"-u{user}", f"-p{password}"]
+        return _session(["mariadb", *place, "-NBn", "--skip-reconnect"], None)
 
     def users(self) -> list[str]:
         return self.query("SELECT User FROM mysql.user")
@@ -230,6 +248,8 @@ class Relay(socketserver.ThreadingTCPServer):
         self.behind = ("127.0.0.1", port)
         self.is_cut = False
         self.bytes_passed = 0
+        # Loses the reply to the next request that has these bytes.
+        self.deaf_after = None
         self.passes = threading.Event()
         self.passes.set()
         threading.Thread(target=self.serve_forever, daemon=True).start()
@@ -245,6 +265,10 @@ class Relay(socketserver.ThreadingTCPServer):
                         return
                     self.bytes_passed += len(data)
                     other[ready].sendall(data)
+                    if self.deaf_after and self.deaf_after in data:
+                        self.deaf_after = None
+                        far.recv(65536)
+                        return
 
     @contextlib.contextmanager
     def failing(self, silently):

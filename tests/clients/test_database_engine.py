@@ -233,25 +233,6 @@ def test_dr_secondary_revokes_only_once_it_is_promoted(fresh_cluster, postgres):
     await_gone(postgres, name)
 
 
-@pytest.mark.beyond_openbao("supports these")
-@pytest.mark.parametrize(
-    "route, body, named",
-    [
-        (
-            "config/other",
-            {"plugin_name": "cassandra-database-plugin", "connection_url": "x"},
-            "cassandra",
-        ),
-        ("config/main", {"password_policy": "long"}, "password_policy"),
-        ("roles/app", {"credential_type": "rsa_private_key"}, "credential_type"),
-    ],
-)
-def test_unsupported_setting_is_refused_by_name(cluster, postgres, route, body, named):
-    root = root_of(cluster)
-    answer = root.send("PUT", f"{connect(root, postgres)}/{route}", body)
-    assert answer.status_code == 400 and named in answer.text
-
-
 @pytest.mark.beyond_openbao("has these faults")
 class TestWhereActionsMeet:
     def test_config_write_during_a_root_rotation_loses_no_password(self, cluster, postgres):

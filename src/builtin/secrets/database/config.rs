@@ -1,17 +1,20 @@
 //! The databases that a mount connects to.
 
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use zeroize::Zeroizing;
 
 use super::connection::Connection;
+use super::roles::Role;
 use super::rotation::Pending;
-use super::{postgresql, statements, username};
+use super::{mysql, postgresql, statements, username};
 use crate::logical::{
     Context, Fields, Reply, Response, Storage, VaultError, bad, data, glob, is_generic_name, object,
 };
+use crate::password_policy::{PasswordPolicy, StoredPasswordPolicy};
 use crate::stored::{Stored, is_zero, time_text};
 
 pub(super) const CONFIGS: &str = "config/";
@@ -87,10 +90,11 @@ impl Config {
     }
 
     pub(super) fn detail(&self, name: &str) -> &str {
-        self.connection_details
-            .get(name)
-            .and_then(Value::as_str)
-            .unwrap_or_default()
+        let text = self.connection_details.get(name).and_then(Value::as_str);
+        match name {
+            "password" => text.unwrap_or_default(),
+            _ => statements::without_mark(text.unwrap_or_default()),
+        }
     }
 
     pub(super) fn flag(&self, name: &str) -> bool {
@@ -126,6 +130,21 @@ impl Config {
             .collect()
     }
 
+    /// The same connection as another account; `None` if the URL fixes the account.
+    pub(super) fn as_user(&self, username: &str, password: &str) -> Option<Self> {
+        let url = self.detail("connection_url");
+        let is_own = username == self.detail("username");
+        let mut other = Self {
+            pending: None,
+            previous_password: None,
+            ..self.clone()
+        };
+        let account =
+            json!({"username": username, "password": password, "disable_escaping": false});
+        other.connection_details.extend(object(account));
+        (url.contains("{{password}}") && (is_own || url.contains("{{username}}"))).then_some(other)
+    }
+
     /// Fails for a database or a setting that Holdfast does not support.
     pub(super) fn dialect(&self) -> Result<Dialect, VaultError> {
         let (dialect, own): (_, &[&str]) = match self.plugin_name.strip_suffix("-database-plugin") {
@@ -159,11 +178,52 @@ impl Config {
         }
     }
 
-    pub(super) fn new_password(&self) -> Result<Zeroizing<String>, VaultError> {
-        match self.password_policy.is_empty() {
+    /// Returns the warnings about this connection. Fails if Holdfast would refuse to use it.
+    pub(super) fn check(&self, now: SystemTime) -> Result<Vec<String>, VaultError> {
+        if self.detail("connection_url").is_empty() {
+            return bad("connection_url cannot be empty");
+        } else if !["", "password", "scram-sha-256"]
+            .contains(&self.detail("password_authentication"))
+        {
+            return bad("password_authentication must be password or scram-sha-256");
+        }
+        self.username(&username::Inputs {
+            display_name: "token",
+            role_name: "role",
+            now,
+        })?;
+        let ignored = match self.dialect()? {
+            Dialect::Postgresql => postgresql::ignored(self),
+            Dialect::Mysql => mysql::ignored(self),
+        };
+        let ignored = ignored.or_else(|reason| bad(format!("connection_url: {reason}")))?;
+        let warning = |name| format!("Holdfast ignores the connection's option {name}");
+        Ok(ignored.into_iter().map(warning).collect())
+    }
+
+    /// For an account of `role`, or else for the connection's own.
+    pub(super) async fn new_password(
+        &self,
+        storage: &dyn Storage,
+        role: Option<&Role>,
+    ) -> Result<Zeroizing<String>, VaultError> {
+        let name = role.and_then(Role::password_policy);
+        let name = name.unwrap_or(&self.password_policy);
+        if name.is_empty() {
             // The prefix meets the usual rules for complexity.
-            true => Ok(format!("Aa1-{}", *Zeroizing::new(username::random_text(20))).into()),
-            false => bad("Holdfast does not support password_policy"),
+            return Ok(format!("Aa1-{}", *Zeroizing::new(username::random_text(20))).into());
+        }
+        let Some(stored) = StoredPasswordPolicy::find(storage, name).await? else {
+            return bad(format!("no password policy is named {name:?}"));
+        };
+        let is_unescaped = role.is_none() && self.flag("disable_escaping");
+        let breaks_url =
+            |it: char| is_unescaped && !it.is_ascii_alphanumeric() && !"-._~".contains(it);
+        let policy = PasswordPolicy::parse(&stored.policy)?;
+        let password = policy.generate(|it| statements::is_quoting(it) || breaks_url(it));
+        match password.contains(breaks_url) {
+            true => bad("the password policy needs characters that disable_escaping rules out"),
+            false => Ok(password),
         }
     }
 
@@ -175,11 +235,17 @@ impl Config {
         password: &str,
         expiration: &str,
     ) -> Result<Vec<Zeroizing<String>>, VaultError> {
-        let password = Zeroizing::new(match self.detail("password_authentication") {
-            "scram-sha-256" if !password.is_empty() => postgresql::scram(password),
-            _ => password.to_owned(),
+        let is_hashed = self.detail("password_authentication") == "scram-sha-256";
+        let password = Zeroizing::new(match is_hashed && !password.is_empty() {
+            true => postgresql::scram(password),
+            false => password.to_owned(),
         });
-        let values = [("password", password.as_str()), ("expiration", expiration)];
+        // A password is valid only within quotes.
+        let is_safe = is_hashed || !password.contains(statements::is_quoting);
+        let values = [
+            ("password", password.as_str(), is_safe),
+            ("expiration", expiration, true),
+        ];
         templates
             .iter()
             .map(|it| statements::fill(it, name, &values))
@@ -225,6 +291,14 @@ impl Config {
             "plugin_version",
         ];
         details.retain(|name, _| !own.contains(&name.as_str()));
+        // A negative lifetime means no limit.
+        if !fields.text("max_connection_lifetime")?.starts_with('-') {
+            fields.seconds("max_connection_lifetime")?;
+        }
+        fields.integer("max_open_connections")?;
+        fields.integer("max_idle_connections")?;
+        fields.boolean("disable_escaping")?;
+        fields.boolean("tls_skip_verify")?;
         let is_new =
             |name| Ok::<_, VaultError>(fields.has(name) && fields.text(name)? != self.detail(name));
         let (is_new_user, is_new_password) = (is_new("username")?, is_new("password")?);
@@ -244,30 +318,24 @@ impl Config {
         if before.login() != self.login() {
             self.login_changed = time_text(cx.now());
         }
-        if self.detail("connection_url").is_empty() {
-            return bad("connection_url cannot be empty");
-        } else if !["", "password", "scram-sha-256"]
-            .contains(&self.detail("password_authentication"))
-        {
-            return bad("password_authentication must be password or scram-sha-256");
-        }
-        let inputs = username::Inputs {
-            display_name: "token",
-            role_name: "role",
-            now: cx.now(),
-        };
-        self.username(&inputs).and(self.new_password()).map(drop)
+        Ok(())
     }
 }
 
-async fn updated(cx: &Context) -> Result<Config, VaultError> {
+/// The connection as the request leaves it, and the warnings about it.
+async fn updated(cx: &Context) -> Result<(Config, Vec<String>), VaultError> {
     let present = Config::get_for_update(cx.storage(), &path(cx.param("name"))).await?;
     let mut config = present.unwrap_or_default();
-    config.update(cx).map(|()| config)
+    config.update(cx)?;
+    let mut warnings = config.check(cx.now())?;
+    // Terraform may write the policy later.
+    let refusal = config.new_password(cx.storage(), None).await.err();
+    warnings.extend(refusal.map(|it| format!("Holdfast cannot generate passwords: {it}")));
+    Ok((config, warnings))
 }
 
 pub(super) async fn write(cx: Context) -> Result<Reply, VaultError> {
-    let (config, verifies) = (
+    let ((config, _), verifies) = (
         updated(&cx).await?,
         cx.fields().boolean("verify_connection")? != Some(false),
     );
@@ -276,17 +344,25 @@ pub(super) async fn write(cx: Context) -> Result<Reply, VaultError> {
         false => None,
     };
     let verifying = async move {
-        let opened = match permit {
-            Some(permit) => Connection::open(&config, permit).await.map(drop),
-            None => Ok(()),
+        let Some(permit) = permit else {
+            return Ok(None);
         };
-        opened.or_else(|error| bad(format!("error verifying connection: {error}")))
+        let checked = async {
+            Connection::open(&config, permit)
+                .await?
+                .missing_right()
+                .await
+        };
+        (checked.await).or_else(|it| bad(format!("error verifying connection: {}", it.text)))
     };
-    Ok(Reply::suspend(verifying, async |cx, _| {
-        updated(&cx)
-            .await?
-            .put(cx.storage(), &path(cx.param("name")));
-        Ok(())
+    Ok(Reply::suspend(verifying, async |cx, missing_right| {
+        let (config, mut warnings) = updated(&cx).await?;
+        warnings.extend(missing_right.map(str::to_owned));
+        config.put(cx.storage(), &path(cx.param("name")));
+        Ok(Response {
+            warnings,
+            ..Response::default()
+        })
     }))
 }
 

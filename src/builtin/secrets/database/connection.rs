@@ -4,9 +4,11 @@
 //! commits its intent second, so a node that is paused in between cannot act on it much later.
 
 use std::collections::BTreeMap;
+use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
 use zeroize::Zeroizing;
@@ -25,11 +27,31 @@ pub(super) struct Failure {
     pub(super) kind: FailureKind,
 }
 
-#[derive(PartialEq)]
+#[derive(Clone, Copy, PartialEq)]
 pub(super) enum FailureKind {
     WrongPassword,
+    /// The password is right, but the account may not use the database or run the statement.
+    NoAccess,
     NoSuchUser,
+    /// The account has or had the password that a statement sets.
+    ReusedPassword,
+    /// The database has answered that the statement had no effect.
+    Refused,
+    /// The outcome is unknown.
     Other,
+}
+
+impl From<Failure> for VaultError {
+    fn from(failure: Failure) -> Self {
+        Self::Internal(failure.text)
+    }
+}
+
+/// An account that can no longer log in, and that the database would not drop.
+pub(super) struct Undropped {
+    /// Tells it from a later account of the same name.
+    pub(super) id: u32,
+    pub(super) reason: String,
 }
 
 impl From<String> for Failure {
@@ -46,10 +68,23 @@ impl From<String> for Failure {
 pub(super) trait Driver: Send {
     /// `None` if the session may not look that up.
     async fn has_user(&mut self, name: &str) -> Result<Option<bool>, Failure>;
+    /// A warning, if revocations would leave an account's sessions open.
+    async fn missing_right(&mut self) -> Option<&'static str> {
+        None
+    }
     /// In one transaction, where the database has those for accounts. It ends the session's use.
     async fn execute(&mut self, statements: &[Zeroizing<String>]) -> Result<(), Failure>;
-    /// The revocation of a role that has no statements for it.
-    async fn drop_user(&mut self, name: &str) -> Result<(), Failure>;
+    /// Ends the account's login and sessions, and then runs `statements`, or drops the account if
+    /// there are none. They may name the account differently, so they run even if it is unknown.
+    async fn revoke(
+        &mut self,
+        name: &str,
+        statements: &[Zeroizing<String>],
+    ) -> Result<Option<Undropped>, Failure>;
+    /// Drops an [`Undropped`] account. Succeeds if it is gone, or somebody has let it log in again.
+    async fn drop_again(&mut self, _name: &str, _id: u32) -> Result<(), Failure> {
+        Ok(())
+    }
 }
 
 pub(super) struct Connection {
@@ -58,14 +93,12 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) async fn open(config: &Config, _: Permit) -> Result<Self, VaultError> {
-        let (dialect, slots) = (config.dialect()?, slots(config));
+    pub(super) async fn open(config: &Config, _: Permit) -> Result<Self, Failure> {
+        let dialect = config.dialect().map_err(|error| error.to_string())?;
         let opening = async {
-            let _slot = slots
-                .acquire_owned()
-                .await
-                .map_err(|error| error.to_string())?;
-            let mut refusal = Failure::from(String::new());
+            let slot = slots(config).acquire_owned().await;
+            let _slot = slot.map_err(|error| error.to_string())?;
+            let mut refusal = None;
             for password in config.passwords() {
                 let opened = match dialect {
                     Dialect::Postgresql => postgresql::open(config, password).await,
@@ -73,17 +106,22 @@ impl Connection {
                 };
                 match opened {
                     Ok(driver) => return Ok(Self { driver, _slot }),
-                    Err(failure) if failure.kind == FailureKind::WrongPassword => refusal = failure,
+                    Err(it) if it.kind == FailureKind::WrongPassword => refusal.get_or_insert(it),
                     Err(failure) => return Err(failure),
-                }
+                };
             }
-            Err(refusal)
+            Err(refusal.expect("a connection has a password"))
         };
         bounded("connect to the database", &config.passwords(), opening).await
     }
 
-    pub(super) async fn has_user(&mut self, name: &str) -> Result<Option<bool>, VaultError> {
+    pub(super) async fn has_user(&mut self, name: &str) -> Result<Option<bool>, Failure> {
         bounded("look up the user", &[], self.driver.has_user(name)).await
+    }
+
+    pub(super) async fn missing_right(&mut self) -> Result<Option<&'static str>, Failure> {
+        let checking = async { Ok(self.driver.missing_right().await) };
+        bounded("check the account's rights", &[], checking).await
     }
 
     /// An error does not reveal `secret`.
@@ -91,13 +129,10 @@ impl Connection {
         &mut self,
         statements: &[Zeroizing<String>],
         secret: &str,
-    ) -> Result<(), VaultError> {
-        bounded(
-            "execute a statement",
-            &[secret],
-            self.driver.execute(statements),
-        )
-        .await
+    ) -> Result<(), Failure> {
+        let quoted = Zeroizing::new(secret.replace('\'', "''"));
+        let executing = self.driver.execute(statements);
+        bounded("execute a statement", &[secret, &quoted], executing).await
     }
 
     /// Succeeds if the user is gone already.
@@ -105,23 +140,33 @@ impl Connection {
         &mut self,
         name: &str,
         statements: &[Zeroizing<String>],
-    ) -> Result<(), VaultError> {
-        let revoking = async {
-            let exists = self.driver.has_user(name).await?;
-            let revoked = match statements {
-                [] if exists == Some(false) => Ok(()),
-                [] => self.driver.drop_user(name).await,
-                // They may name the account differently, so they always run.
-                _ => self.driver.execute(statements).await,
-            };
-            revoked.or_else(|it| {
-                match exists.map_or(it.kind == FailureKind::NoSuchUser, |exists| !exists) {
-                    true => Ok(()),
-                    false => Err(it),
-                }
-            })
-        };
-        bounded("revoke the user", &[], revoking).await
+    ) -> Result<Option<Undropped>, Failure> {
+        bounded("revoke the user", &[], self.driver.revoke(name, statements)).await
+    }
+
+    pub(super) async fn drop_again(&mut self, name: &str, id: u32) -> Result<(), Failure> {
+        bounded("drop the user", &[], self.driver.drop_again(name, id)).await
+    }
+}
+
+/// Whether a rotation from `old` to `new` has taken effect; `None` if logins from this host do not
+/// tell. The old password goes first, because failed logins can lock an account.
+pub(super) async fn is_rotated(
+    (config, username): (&Config, &str),
+    (old, new): (&str, &str),
+    permit: Permit,
+) -> Option<bool> {
+    let admits = async |password: &str| {
+        let opened = Connection::open(&config.as_user(username, password)?, permit).await;
+        match opened.err().map(|it| it.kind) {
+            None | Some(FailureKind::NoAccess) => Some(true),
+            Some(FailureKind::WrongPassword) => Some(false),
+            _ => None,
+        }
+    };
+    match admits(old).await? {
+        true => Some(false),
+        false => admits(new).await?.then_some(true),
     }
 }
 
@@ -129,15 +174,20 @@ async fn bounded<T>(
     action: &str,
     secrets: &[&str],
     work: impl Future<Output = Result<T, Failure>>,
-) -> Result<T, VaultError> {
-    let outcome = tokio::time::timeout(TIMEOUT, work).await;
-    let outcome = outcome.unwrap_or_else(|_| Err(format!("no response within {TIMEOUT:?}").into()));
-    outcome.map_err(|failure| {
-        let secrets = secrets.iter().filter(|it| !it.is_empty());
-        let text = secrets.fold(failure.text, |text, secret| {
-            text.replace(secret, "[password]")
-        });
-        VaultError::Internal(format!("failed to {action}: {text}"))
+) -> Result<T, Failure> {
+    // The MySQL client panics at some malformed packets, such as an unreadable public key.
+    let work = AssertUnwindSafe(work).catch_unwind();
+    let failure = match tokio::time::timeout(TIMEOUT, work).await {
+        Ok(Ok(Ok(result))) => return Ok(result),
+        Ok(Ok(Err(failure))) => failure,
+        Ok(Err(_)) => "the database sent a malformed response".to_owned().into(),
+        Err(_) => format!("no response within {TIMEOUT:?}").into(),
+    };
+    let secrets = secrets.iter().filter(|it| !it.is_empty());
+    let text = secrets.fold(failure.text, |text, it| text.replace(it, "[password]"));
+    Err(Failure {
+        text: format!("failed to {action}: {text}"),
+        kind: failure.kind,
     })
 }
 
@@ -151,8 +201,8 @@ pub(super) async fn is_reachable(config: &Arc<Config>, permit: Permit) -> bool {
         let (config, (sender, receiver)) = (Arc::clone(config), watch::channel(None));
         tokio::spawn(async move {
             let opened = Connection::open(&config, permit).await.map(drop);
-            if let Err(error) = &opened {
-                tracing::warn!(%error, "failed to rotate a database password; will retry");
+            if let Err(Failure { text: error, .. }) = &opened {
+                tracing::warn!(%error, "failed to rotate a password or drop an account; will retry");
             }
             sender.send_replace(Some((
                 opened.is_ok(),

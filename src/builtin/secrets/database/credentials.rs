@@ -11,6 +11,7 @@ use super::config::{Config, Dialect};
 use super::connection::Connection;
 use super::roles::{DYNAMIC, NANOSECONDS, Role};
 use super::statements::{is_plain, listed};
+use super::undropped;
 use super::username::Inputs;
 use crate::crypto::Hash;
 use crate::logical::{
@@ -74,7 +75,8 @@ pub(super) async fn create(cx: Context) -> Result<Reply, VaultError> {
         role_name: cx.param("name"),
         now: cx.now(),
     })?;
-    let (password, permit) = (config.new_password()?, cx.storage().permit().await?);
+    let password = config.new_password(cx.storage(), Some(&role)).await?;
+    let permit = cx.storage().permit().await?;
     let connecting = async move {
         let mut connection = Connection::open(&config, permit).await?;
         // The revocation after a failed creation would drop an account that is not ours.
@@ -98,7 +100,7 @@ type Opened = (
 async fn lease(cx: Context, opened: Arc<Opened>) -> Result<Reply, VaultError> {
     let (_, (role, config), (name, password)) = &*opened;
     let templates = role.statements("creation_statements");
-    config.fill(&templates, name, "", "")?;
+    config.fill(&templates, name, password, "")?;
     let claim = claim(&cx, config, &role.db_name, name).await?;
     let mut leased = Leased {
         response: data(object(json!({"username": name, "password": password}))),
@@ -122,8 +124,8 @@ async fn lease(cx: Context, opened: Arc<Opened>) -> Result<Reply, VaultError> {
                 .lock()
                 .await
                 .execute(&statements, password)
-                .await
-                .map(|()| Vec::new())
+                .await?;
+            Ok(Vec::new())
         })
     }));
     Ok(Reply::Leased(Box::new(leased)))
@@ -193,13 +195,17 @@ async fn revoke(storage: Arc<dyn Storage>, lease: Value) -> Result<Vec<Step>, Va
     {
         return Ok(Vec::new());
     }
+    let database = database.to_owned();
     Ok(vec![Step::outside(async move {
         let mut connection = Connection::open(&config, permit).await?;
-        connection
+        let left = connection
             .revoke(text(&lease, "username"), &statements)
             .await?;
         Ok(vec![Step::transaction(
-            async move |storage: Arc<dyn Storage>, _| {
+            async move |storage: Arc<dyn Storage>, now| {
+                if let Some(left) = &left {
+                    undropped::record(&*storage, (&database, text(&lease, "username")), left, now);
+                }
                 if storage
                     .get_for_update(&key)
                     .await?

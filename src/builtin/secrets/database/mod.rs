@@ -13,12 +13,15 @@ mod roles;
 mod rollback;
 mod rotation;
 mod statements;
+#[cfg(test)]
+mod tests;
+mod undropped;
 mod username;
 
 use std::sync::Arc;
 
 use crate::logical::{
-    Backend, Class, Context, Name, Route, Schema, SecretsEngine, Storage, VaultError,
+    Backend, Class, Context, Name, Route, Schema, SecretsEngine, Storage, VaultError, clock,
 };
 use crate::stored::Stored as _;
 use config::{CONFIGS, Config};
@@ -73,6 +76,7 @@ fn settings_routes() -> Vec<Route<Context>> {
                 "Create or change a connection.",
             )
             .takes(CONNECTION)
+            .may_return(Schema::NO_DATA)
             .run(config::write)
             .delete("database-delete-connection", "Delete a connection.")
             .run(delete(CONFIGS)),
@@ -154,7 +158,7 @@ async fn report(storage: Arc<dyn Storage>) -> Result<Vec<(String, String)>, Vaul
         let config = Config::get(&*storage, &config::path(&name))
             .await?
             .unwrap_or_default();
-        let refusal = config.dialect().and(config.new_password()).err();
+        let refusal = config.check(clock::now()).err();
         found.extend(refusal.map(|it| (config::path(&name), it.to_string())));
     }
     for (folder, shown) in [(DYNAMIC, "roles"), (STATIC, "static-roles")] {
@@ -175,31 +179,51 @@ async fn report(storage: Arc<dyn Storage>) -> Result<Vec<(String, String)>, Vaul
     Ok(found)
 }
 
+// The handler refuses any other setting by name.
 const CONNECTION: Schema = Schema::new(
     "DatabaseConnection",
-    "plugin_name               string    postgresql-database-plugin or mysql-database-plugin.
-     connection_url            string    With {{username}} and {{password}}.
-     username                  string
-     password                  string
-     allowed_roles             [string]
-     username_template         string
-     root_rotation_statements  [string]
-     max_open_connections      integer   Default: 4.
-     verify_connection         boolean   Default: true.",
-);
+    "plugin_name               string        postgresql-database-plugin or mysql-database-plugin.
+     plugin_version            string        Ignored: the plugins are built in.
+     connection_url            string        With {{username}} and {{password}}.
+     username                  string        The account that Holdfast connects as.
+     password                  string        Its password, which is never returned.
+     disable_escaping          boolean       PostgreSQL: put both into the URL as they are.
+     allowed_roles             [string]      The roles that may use it. A name may begin or end in *.
+     username_template         string        Makes the names of dynamic accounts.
+     password_policy           string        Makes all new passwords, unless a role names another.
+     password_authentication   string        PostgreSQL: scram-sha-256 sends only the hash of a new password.
+     root_rotation_statements  [string]      Set the connection's own password.
+     max_open_connections      integer=4     How many operations run at a time.
+     max_idle_connections      integer       A limit that always holds, because no connection stays open.
+     max_connection_lifetime   duration      The same.
+     tls_ca                    string        MySQL: the server's CA, in PEM.
+     tls_certificate_key       string        MySQL: the client's certificate and key, in PEM.
+     tls_server_name           string        MySQL: the name in the server's certificate.
+     tls_skip_verify           boolean       MySQL: accept any certificate.
+     verify_connection         boolean=true  Connect before storing the settings.",
+)
+.open();
+const ROLE: &str = "db_name            string           The connection.
+     credential_type    string=password  Unsupported: accounts have passwords only.
+     credential_config  object           Its password_policy replaces the connection's.";
 const DYNAMIC_ROLE: Schema = Schema::new(
     "DatabaseRole",
-    "db_name                string
-     creation_statements    [string]  With {{name}}, {{password}} and {{expiration}}.
-     revocation_statements  [string]
-     renew_statements       [string]
-     default_ttl            duration
-     max_ttl                duration",
-);
+    "creation_statements    [string]  With {{name}}, {{password}} and {{expiration}}.
+     revocation_statements  [string]  Replace the default, which drops the account.
+     renew_statements       [string]  PostgreSQL: replace the default, which extends VALID UNTIL.
+     rollback_statements    [string]  Ignored: it revokes an account whose creation fails.
+     default_ttl            duration  The length of a lease. Default: the mount's.
+     max_ttl                duration  The limit for renewals. Default: the mount's.",
+)
+.including(&[ROLE]);
 const STATIC_ROLE: Schema = Schema::new(
     "DatabaseStaticRole",
-    "db_name              string
-     username             string
-     rotation_period      duration
-     rotation_statements  [string]",
-);
+    "username               string    An account that exists. It cannot change.
+     rotation_period        duration  At least 5 seconds.
+     rotation_statements    [string]  Set its password, with {{name}} and {{password}}.
+     rotation_schedule      string    Unsupported: use rotation_period.
+     rotation_window        duration  Unsupported: use rotation_period.
+     skip_import_rotation   boolean   Unsupported: a new role rotates at once.
+     self_managed_password  string    Unsupported: the connection's account sets the password.",
+)
+.including(&[ROLE]);

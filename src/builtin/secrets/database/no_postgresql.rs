@@ -11,6 +11,10 @@ pub(super) async fn open(_: &Config, _: &str) -> Result<Box<dyn Driver>, Failure
     )
 }
 
+pub(super) fn ignored(_: &Config) -> Result<Vec<String>, String> {
+    Ok(Vec::new())
+}
+
 pub(super) fn scram(_: &str) -> String {
     String::new()
 }

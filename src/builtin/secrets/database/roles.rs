@@ -14,6 +14,8 @@ use crate::stored::{NEVER, Stored, is_in_future, is_zero, parse_time};
 pub(super) const DYNAMIC: &str = "role/";
 pub(super) const STATIC: &str = "static-role/";
 pub(super) const NANOSECONDS: u64 = 1_000_000_000;
+const CREDENTIAL_CONFIG: &str = "credential_config";
+const PASSWORD_POLICY: &str = "password_policy";
 
 /// The API's names of the statements, and the stored ones.
 const STATEMENTS: [(&str, &str); 5] = [
@@ -114,16 +116,15 @@ impl Role {
     }
 
     pub(super) fn check_supported(&self) -> Result<(), VaultError> {
-        let policy = self
-            .other
-            .get("credential_config")
-            .and_then(|it| it.get("password_policy"));
-        match self.credential_type == 0 && policy.is_none_or(is_zero) {
-            true => Ok(()),
-            false => bad(
-                "Holdfast supports only the credential_type password, without a password_policy",
-            ),
+        match self.credential_type {
+            0 => Ok(()),
+            _ => bad("Holdfast supports only the credential_type password"),
         }
+    }
+
+    pub(super) fn password_policy(&self) -> Option<&str> {
+        let name = self.other.get(CREDENTIAL_CONFIG)?.get(PASSWORD_POLICY)?;
+        name.as_str().filter(|it| !it.is_empty())
     }
 
     /// `kind` is the API's name. Old roles store one text under it.
@@ -141,13 +142,22 @@ impl Role {
 
     async fn updated(cx: &Context, folder: &str) -> Result<Self, VaultError> {
         let (fields, path) = (cx.fields(), format!("{folder}{}", cx.param("name")));
-        let mut role = Self::get_for_update(cx.storage(), &path)
-            .await?
-            .unwrap_or_default();
+        let found = Self::get_for_update(cx.storage(), &path).await?;
+        // `allowed_roles` could not tell the two apart.
+        let (dynamic, rotation) = STATEMENTS.split_at(4);
+        let (other, statements) = match folder {
+            STATIC => (DYNAMIC, rotation),
+            _ => (STATIC, dynamic),
+        };
+        let other = format!("{other}{}", cx.param("name"));
+        if found.is_none() && cx.storage().get_for_update(&other).await?.is_some() {
+            return bad("Role and Static Role names must be unique");
+        }
+        let mut role = found.unwrap_or_default();
         if fields.has("db_name") {
             role.db_name = fields.text("db_name")?;
         }
-        for (name, stored) in STATEMENTS.into_iter().filter(|it| fields.has(it.0)) {
+        for (name, stored) in statements.iter().copied().filter(|it| fields.has(it.0)) {
             role.statements.remove(name);
             role.statements
                 .insert(stored.to_owned(), fields.texts(name)?.into());
@@ -156,25 +166,21 @@ impl Role {
             ("default_ttl", &mut role.default_ttl),
             ("max_ttl", &mut role.max_ttl),
         ] {
-            if fields.has_duration(name) {
+            if folder == DYNAMIC && fields.has_duration(name) {
                 *span = fields.seconds(name)?.saturating_mul(NANOSECONDS);
             }
         }
-        let is_set = |name: &&str| {
-            cx.body()
-                .and_then(|it| it.get(*name))
-                .is_some_and(|it| !is_zero(it) && it != "password")
-        };
-        let unsupported = [
-            "credential_type",
-            "credential_config",
-            "rotation_schedule",
-            "skip_import_rotation",
-        ];
-        match unsupported.into_iter().find(is_set) {
-            Some(name) => bad(format!("Holdfast does not support this {name}")),
-            None if role.db_name.is_empty() => bad("database name is required"),
-            None => Ok(role),
+        if let Some(mut config) = fields.pairs(CREDENTIAL_CONFIG)? {
+            config.retain(|_, value| !value.is_empty());
+            if config.keys().any(|name| name != PASSWORD_POLICY) {
+                return bad("Holdfast supports only password_policy in credential_config");
+            }
+            role.other
+                .insert(CREDENTIAL_CONFIG.to_owned(), json!(config));
+        }
+        match role.db_name.is_empty() {
+            true => bad("database name is required"),
+            false => Ok(role),
         }
     }
 
@@ -211,6 +217,8 @@ pub(super) async fn read(cx: Context, folder: &str) -> Result<Response, VaultErr
     let kind = ["password", "rsa_private_key", "client_certificate"]
         .get(usize::from(role.credential_type));
     let mut shown = object(json!({"db_name": role.db_name, "credential_type": kind}));
+    let config = role.other.get(CREDENTIAL_CONFIG).filter(|it| !is_zero(it));
+    shown.extend(config.map(|it| (CREDENTIAL_CONFIG.to_owned(), it.clone())));
     let (dynamic, rotation) = STATEMENTS.split_at(4);
     let (names, more) = match &role.static_account {
         Some(account) => (rotation, account.shown()),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::config::{self, CONFIGS, Config};
 use super::credentials::CLAIMS;
 use super::roles::{DYNAMIC, Role, STATIC};
+use super::undropped::UNDROPPED;
 use crate::logical::{Consequence, Databases, External, Rollback, Storage, VaultError, clock};
 use crate::stored::{NEVER, Stored as _, is_in_future, parse_time};
 
@@ -44,6 +45,8 @@ async fn compare(mut rollback: Rollback) -> Result<Rollback, VaultError> {
         let names = rollback.live.list(&folder).await?;
         (rollback.kept).extend(names.iter().map(|name| format!("{folder}{name}")));
     }
+    let names = rollback.live.list(UNDROPPED).await?;
+    (rollback.kept).extend(names.iter().map(|name| format!("{UNDROPPED}{name}")));
     Ok(rollback)
 }
 

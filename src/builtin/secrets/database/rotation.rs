@@ -1,7 +1,9 @@
 //! Rotates the passwords of connections and static roles, without ever losing one.
 //!
 //! The new password is committed as pending before the database hears of it. Until a second commit
-//! makes it current, every attempt sets that same password, whichever node makes it.
+//! makes it current, every attempt sets that same password, whichever node makes it. A database
+//! that keeps a history refuses a password twice, so an attempt first checks whether it is set.
+//! Only a password that the database has refused is replaced by another.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -10,10 +12,14 @@ use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use super::config::{self, CONFIGS, Config, Dialect};
-use super::connection::{Connection, is_reachable};
+use super::connection::{Connection, Failure, FailureKind, is_reachable, is_rotated};
 use super::roles::{Role, STATIC};
 use super::statements::listed;
-use crate::logical::{Context, Gauge, Page, Periodic, Reply, Step, Storage, VaultError, bad};
+use super::undropped::{self, UNDROPPED};
+use super::username::random_text;
+use crate::logical::{
+    Context, Gauge, Page, Periodic, Permit, Reply, Step, Storage, VaultError, bad,
+};
 use crate::stored::{Stored, time_text, unix_seconds};
 
 /// How long the periodic work leaves a pending password to the attempt that made it.
@@ -25,6 +31,9 @@ pub(super) struct Pending {
     pub(super) password: Zeroizing<String>,
     /// Seconds since 1970.
     since: u64,
+    /// The last attempt has failed, and left the account's password as it was.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    was_refused: bool,
 }
 
 /// An entry that has a password, with its name.
@@ -67,79 +76,110 @@ impl Target {
         }
     }
 
-    /// Stores a pending password unless there is one, and returns the step that sets it.
-    async fn begin(mut self, storage: &dyn Storage, now: SystemTime) -> Result<Step, VaultError> {
-        let permit = storage.permit().await?;
-        let (config, username, mut templates) = match &self {
-            Self::Root(_, config) => {
-                let templates = listed(&config.root_credentials_rotate_statements);
-                (
-                    Arc::new(Config::clone(config)),
-                    config.detail("username").to_owned(),
-                    templates,
-                )
-            }
+    /// The connection, the account's name, and the statements that set its password.
+    async fn plan(
+        &self,
+        storage: &dyn Storage,
+    ) -> Result<(Arc<Config>, String, Vec<String>), VaultError> {
+        let (config, username, mut templates) = match self {
+            Self::Root(_, config) => (
+                Arc::new(Config::clone(config)),
+                config.detail("username").to_owned(),
+                listed(&config.root_credentials_rotate_statements),
+            ),
             Self::Role(name, role) => {
                 let config = Config::require(storage, &role.db_name).await?;
                 config.check_allows(name).and(role.check_supported())?;
                 let username = role.static_account.as_ref().map(|it| it.username.clone());
-                (
-                    config,
-                    username.unwrap_or_default(),
-                    role.statements("rotation_statements"),
-                )
+                let templates = role.statements("rotation_statements");
+                (config, username.unwrap_or_default(), templates)
             }
         };
         if templates.is_empty() {
-            templates.push(match config.dialect()? {
-                Dialect::Postgresql => {
-                    r#"ALTER ROLE "{{name}}" WITH PASSWORD '{{password}}'"#.to_owned()
-                }
-                Dialect::Mysql => {
-                    "ALTER USER '{{name}}'@'%' IDENTIFIED BY '{{password}}'".to_owned()
-                }
-            });
+            templates.push(String::from(match config.dialect()? {
+                Dialect::Postgresql => r#"ALTER ROLE "{{name}}" WITH PASSWORD '{{password}}'"#,
+                Dialect::Mysql => "ALTER USER '{{name}}'@'%' IDENTIFIED BY '{{password}}'",
+            }));
         }
-        let password = match self.pending() {
-            Some(pending) => pending.password.clone(),
-            none => {
-                let password = config.new_password()?;
-                *none = Some(Pending {
-                    password: password.clone(),
-                    since: unix_seconds(now),
-                });
-                self.put(storage);
-                password
+        Ok((config, username, templates))
+    }
+
+    /// Stores a pending password unless there is one, and returns the step that sets it. A failure
+    /// removes a role that `is_new`.
+    async fn begin(
+        mut self,
+        storage: &dyn Storage,
+        now: SystemTime,
+        is_new: bool,
+    ) -> Result<Step, VaultError> {
+        let permit = storage.permit().await?;
+        let (config, username, templates) = self.plan(storage).await?;
+        let earlier = self.pending().take();
+        let is_in_doubt = earlier.as_ref().is_some_and(|it| !it.was_refused);
+        let old = Zeroizing::new(match &self {
+            Self::Root(_, config) => config.detail("password").to_owned(),
+            // A database that trusts this host takes any password.
+            Self::Role(_, role) => (role.static_account.as_ref())
+                .filter(|it| !it.password.is_empty())
+                .map_or_else(|| random_text(20), |it| it.password.to_string()),
+        });
+        let password = match (earlier, &mut self) {
+            (Some(pending), _) if is_in_doubt => pending.password,
+            (refused, Self::Root(_, own)) => {
+                // An attempt that overlapped the refused one may still set its password.
+                let previous = own.previous_password.take();
+                own.previous_password = refused.map(|it| it.password).or(previous);
+                config.new_password(storage, None).await?
             }
+            (_, Self::Role(_, role)) => config.new_password(storage, Some(role)).await?,
         };
-        let statements = config.fill(&templates, &username, &password, "")?;
-        let attempt = Attempt {
+        if !is_in_doubt {
+            *self.pending() = Some(Pending {
+                password: password.clone(),
+                since: unix_seconds(now),
+                was_refused: false,
+            });
+            self.put(storage);
+        }
+        let is_single =
+            matches!(&templates[..], [only] if !only.trim().trim_end_matches(';').contains(';'));
+        let mut attempt = Attempt {
             path: self.path(),
+            statements: config.fill(&templates, &username, &password, "")?,
+            is_atomic: is_single || config.dialect()? == Dialect::Postgresql,
+            account: (config, username),
+            old,
             password,
-            statements,
+            is_new,
+            is_set: false,
         };
         Ok(Step::outside(async move {
-            Ok(vec![
-                attempt.confirm(
-                    Connection::open(&config, permit)
-                        .await
-                        .map_err(still_pending)?,
-                ),
-            ])
+            attempt.is_set = is_in_doubt && attempt.has_taken_effect(permit).await == Some(true);
+            if attempt.is_set && attempt.is_atomic {
+                return Ok(vec![attempt.finish()]);
+            }
+            let opened = Connection::open(&attempt.account.0, permit).await;
+            Ok(vec![match opened {
+                Ok(connection) => attempt.confirm(connection),
+                Err(failure) => attempt.fail(failure, is_new),
+            }])
         }))
     }
 }
 
-fn still_pending(error: VaultError) -> VaultError {
-    VaultError::Internal(format!(
-        "{error}; the rotation stays pending, and Holdfast retries it"
-    ))
-}
-
 struct Attempt {
     path: String,
+    /// The connection, and the name of the account whose password changes.
+    account: (Arc<Config>, String),
+    old: Zeroizing<String>,
     password: Zeroizing<String>,
     statements: Vec<Zeroizing<String>>,
+    /// The request that makes it has created the role.
+    is_new: bool,
+    /// The statements take effect together or not at all.
+    is_atomic: bool,
+    /// An earlier attempt has set the password, but perhaps not run every statement.
+    is_set: bool,
 }
 
 impl Attempt {
@@ -151,18 +191,64 @@ impl Attempt {
     }
 
     /// Connecting may have taken long enough for another node to finish, and rotate again.
-    fn confirm(self, mut connection: Connection) -> Step {
+    fn confirm(self, connection: Connection) -> Step {
         Step::transaction(async move |storage: Arc<dyn Storage>, _| {
-            storage.permit().await?;
+            let permit = storage.permit().await?;
             let is_wanted = self.target(&*storage).await?.is_some();
-            let setting = async move {
-                connection
-                    .execute(&self.statements, &self.password)
-                    .await
-                    .map_err(still_pending)?;
-                Ok(vec![self.finish()])
-            };
+            let setting = async move { Ok(vec![self.execute(connection, permit).await]) };
             Ok(Vec::from_iter(is_wanted.then(|| Step::outside(setting))))
+        })
+    }
+
+    async fn has_taken_effect(&self, permit: Permit) -> Option<bool> {
+        let (config, username) = &self.account;
+        is_rotated((config, username), (&self.old, &self.password), permit).await
+    }
+
+    async fn execute(self, mut connection: Connection, permit: Permit) -> Step {
+        let Err(failure) = connection.execute(&self.statements, &self.password).await else {
+            return self.finish();
+        };
+        drop(connection);
+        let is_set = match failure.kind {
+            _ if self.is_set => Some(true),
+            FailureKind::ReusedPassword => Some(true),
+            FailureKind::Other => None,
+            // If an earlier attempt did set it, the administrator can still set another.
+            _ if self.is_atomic && self.path.starts_with(STATIC) => Some(false),
+            _ if self.is_new => None,
+            _ => self.has_taken_effect(permit).await,
+        };
+        if is_set != Some(true) {
+            return self.fail(failure, is_set.is_some());
+        }
+        let (path, error) = (&self.path, failure.text);
+        tracing::warn!(path, error, "a rotation failed, but its password is set");
+        self.finish()
+    }
+
+    fn fail(self, failure: Failure, was_refused: bool) -> Step {
+        Step::transaction(async move |storage: Arc<dyn Storage>, now| {
+            let outcome = match self.target(&*storage).await? {
+                // Another attempt has finished it, or an operator has ended it.
+                None => return Ok(Vec::new()),
+                Some(_) if self.is_new => {
+                    storage.delete(&self.path);
+                    match was_refused {
+                        true => "the role was not created",
+                        false => "the role was not created, and the password may have changed",
+                    }
+                }
+                Some(mut target) => {
+                    if let Some(pending) = target.pending().as_mut().filter(|_| was_refused) {
+                        (pending.was_refused, pending.since) = (true, unix_seconds(now));
+                        target.put(&*storage);
+                    }
+                    "the rotation stays pending, and Holdfast retries it"
+                }
+            };
+            let error = VaultError::Internal(format!("{}; {outcome}", failure.text));
+            Ok(vec![Step::outside(async { Err(error) })])
         })
     }
 
@@ -196,11 +282,10 @@ impl Attempt {
 
 /// Stores `target` and rotates its password while the client waits.
 pub(super) async fn start(cx: &Context, target: Target) -> Result<Reply, VaultError> {
+    let is_new = cx.storage().get(&target.path()).await?.is_none();
     target.put(cx.storage());
-    Ok(Reply::Steps(
-        target.begin(cx.storage(), cx.now()).await?,
-        Box::default(),
-    ))
+    let first = target.begin(cx.storage(), cx.now(), is_new).await?;
+    Ok(Reply::Steps(first, Box::default()))
 }
 
 pub(super) async fn rotate(cx: Context, folder: &str) -> Result<Reply, VaultError> {
@@ -229,6 +314,7 @@ pub(super) const PERIODIC: Periodic = Periodic {
             Ok(vec![
                 find_due(STATIC, String::new()),
                 find_due(CONFIGS, String::new()),
+                undropped::find_due(String::new()),
             ])
         })
     },
@@ -252,7 +338,7 @@ fn find_due(folder: &'static str, after: String) -> Step {
             };
             let begin = Step::transaction(async move |storage: Arc<dyn Storage>, now| {
                 match due(&*storage, &path, now).await? {
-                    Some((target, _)) => Ok(vec![target.begin(&*storage, now).await?]),
+                    Some((target, _)) => Ok(vec![target.begin(&*storage, now, false).await?]),
                     None => Ok(Vec::new()),
                 }
             });
@@ -311,10 +397,22 @@ pub(super) async fn gauges(storage: Arc<dyn Storage>) -> Result<Vec<Gauge>, Vaul
             u32::from(account.is_some_and(|it| it.pending.is_some() || it.ttl(now) == Some(0)));
         tokio::task::consume_budget().await;
     }
-    Ok(vec![Gauge {
-        name: "holdfast.database.pending_rotations",
-        about: "Root and static passwords whose rotation is due or unfinished.",
+    let gauge = |name, about, value| Gauge {
+        name,
+        about,
         label: None,
-        value: count.into(),
-    }])
+        value,
+    };
+    Ok(vec![
+        gauge(
+            "holdfast.database.pending_rotations",
+            "Root and static passwords whose rotation is due or unfinished.",
+            count.into(),
+        ),
+        gauge(
+            "holdfast.database.undropped_accounts",
+            "Revoked accounts that the database has not let Holdfast drop.",
+            storage.list(UNDROPPED).await?.len() as f64,
+        ),
+    ])
 }

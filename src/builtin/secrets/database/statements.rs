@@ -12,14 +12,20 @@ pub(super) fn listed(stored: &Value) -> Vec<String> {
         .as_array()
         .map_or(std::slice::from_ref(stored), Vec::as_slice);
     let decode = |text: &str| {
+        let text = without_mark(text);
         let decoded = from_base64(text, "")
             .ok()
             .and_then(|it| String::from_utf8(it.to_vec()).ok());
-        let text = decoded.unwrap_or_else(|| text.to_owned());
-        serde_json::from_str(&text).unwrap_or_else(|_| vec![text])
+        let text = without_mark(decoded.as_deref().unwrap_or(text));
+        serde_json::from_str(text).unwrap_or_else(|_| vec![text.to_owned()])
     };
     let all = items.iter().filter_map(Value::as_str).flat_map(decode);
     all.filter(|it: &String| !it.trim().is_empty()).collect()
+}
+
+/// Editors on Windows begin a file with a byte order mark, which `field=@FILE` sends along.
+pub(super) fn without_mark(text: &str) -> &str {
+    text.trim_start_matches('\u{feff}')
 }
 
 /// Whether `value` means the same inside any quotes, and cannot end a statement outside them.
@@ -29,47 +35,60 @@ pub(super) fn is_plain(value: &str) -> bool {
         .all(|it| it.is_ascii_alphanumeric() || b"_-.@".contains(&it))
 }
 
-/// Replaces `{{name}}` and `{{username}}` by `username`, and the other placeholders by `trusted`
-/// values, which the engine has made itself.
+/// Whether `character` can end or escape some kind of quotes.
+pub(super) fn is_quoting(character: char) -> bool {
+    "'\"`\\$".contains(character)
+}
+
+/// The value of a placeholder, and whether it can go into a statement as it is.
+pub(super) type Filler<'a> = (&'a str, &'a str, bool);
+
+/// Replaces `{{name}}` and `{{username}}` by `username`, and the `other` placeholders.
 pub(super) fn fill(
     statement: &str,
     username: &str,
-    trusted: &[(&str, &str)],
+    other: &[Filler<'_>],
 ) -> Result<Zeroizing<String>, VaultError> {
     // Comments, escapes and dollar quoting would hide which quote is open.
     let is_simple = !["$", "\\", "--", "/*", "#"]
         .iter()
         .any(|it| statement.contains(it));
+    let names = ["name", "username"].map(|name| (name, username, is_plain(username)));
     let (mut filled, mut open, mut rest) = (Zeroizing::new(String::new()), None, statement);
     while let Some(next) = rest.chars().next() {
-        let placeholder = rest.strip_prefix("{{").and_then(|it| it.split_once("}}"));
-        let value = placeholder.and_then(|(name, _)| trusted.iter().find(|it| it.0 == name));
-        match (placeholder, value, open) {
-            (Some(("name" | "username", _)), ..) if is_plain(username) => filled.push_str(username),
-            (Some(("name" | "username", after)), _, Some(quote))
+        let found = names.iter().chain(other).find_map(|filler| {
+            let after = rest.strip_prefix("{{")?.strip_prefix(filler.0)?;
+            Some((*filler, after.strip_prefix("}}")?))
+        });
+        rest = match (found, open) {
+            (Some(((_, value, true), after)), _) => {
+                filled.push_str(value);
+                after
+            }
+            (Some(((_, value, _), after)), Some(quote))
                 if is_simple
                     && filled.ends_with(quote)
                     && after.starts_with(quote)
-                    && !username.contains(['\\', '\0']) =>
+                    && !value.contains(['\\', '\0']) =>
             {
-                filled.push_str(&username.replace(quote, &String::from_iter([quote; 2])));
+                let doubled = String::from_iter([quote; 2]);
+                filled.push_str(&Zeroizing::new(value.replace(quote, &doubled)));
+                after
             }
-            (Some(("name" | "username", _)), ..) => {
-                return bad(
-                    "the username has special characters, which a statement does not quote safely",
-                );
+            (Some(((name, ..), _)), _) => {
+                let name = if name == "name" { "username" } else { name };
+                return bad(format!(
+                    "the {name} has special characters, which a statement does not quote safely"
+                ));
             }
-            (_, Some((_, value)), _) => filled.push_str(value),
-            _ => {
+            (None, _) => {
                 if "'\"`".contains(next) && open.is_none_or(|quote| quote == next) {
                     open = open.xor(Some(next));
                 }
                 filled.push(next);
-                rest = &rest[next.len_utf8()..];
-                continue;
+                &rest[next.len_utf8()..]
             }
-        }
-        rest = placeholder.map_or("", |(_, after)| after);
+        };
     }
     Ok(filled)
 }
@@ -79,9 +98,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn byte_order_mark_is_dropped_in_every_encoding() {
+        let encoded = crate::crypto::to_base64("\u{feff}DROP");
+        let stored = serde_json::json!(["\u{feff}DROP", "\u{feff}[\"DROP\"]", encoded]);
+        assert_eq!(listed(&stored), ["DROP"; 3]);
+    }
+
+    #[test]
     fn a_name_is_quoted_or_refused() {
         let filled = |statement, name| {
-            fill(statement, name, &[("password", "p")])
+            fill(statement, name, &[("password", "p", true)])
                 .map(|it| it.to_string())
                 .ok()
         };

@@ -2,7 +2,9 @@
 
 use std::time::SystemTime;
 
-use crate::crypto::{Hash, random, to_base64};
+use chrono::{DateTime, Utc};
+
+use crate::crypto::{Hash, from_base64, random, to_base64};
 use crate::logical::{VaultError, bad};
 
 const BYTES_MAX: usize = 1024;
@@ -154,11 +156,58 @@ fn call(function: &str, arguments: &[String], inputs: &Inputs<'_>) -> Result<Str
         ("replace", [from, to, text]) => text.replace(from, to),
         ("sha256", [text]) => sha256(text),
         ("base64", [text]) => to_base64(text),
+        ("hex", [text]) => hex::encode(text),
+        ("decode_base64", [text]) => decoded(from_base64(text, "").ok().as_deref())?,
+        ("decode_hex", [text]) => decoded(hex::decode(text).ok().as_ref())?,
+        ("timestamp", [layout]) => timestamp(layout, inputs.now.into()),
         ("unix_time", []) => since.as_secs().to_string(),
         ("unix_time_millis", []) => since.as_millis().to_string(),
         ("uuid", []) => uuid::Uuid::new_v4().to_string(),
         _ => return invalid(&format!("no {function} with {} arguments", arguments.len())),
     })
+}
+
+fn decoded(bytes: Option<&Vec<u8>>) -> Result<String, VaultError> {
+    let text = bytes.and_then(|it| String::from_utf8(it.clone()).ok());
+    text.map_or_else(|| invalid("a value does not decode to text"), Ok)
+}
+
+/// Formats `time` as Go does: `layout` shows how to write Monday, 2006-01-02 15:04:05.
+fn timestamp(mut layout: &str, time: DateTime<Utc>) -> String {
+    /// Each part of a layout with its `strftime` form. The first that matches counts.
+    const PARTS: &str = "January=%B Jan=%b Monday=%A Mon=%a MST=UTC 2006=%Y _2006=_%Y 002=%j \
+        __2=%_j _2=%e 01=%m 02=%d 03=%I 04=%M 05=%S 06=%y 15=%H 1=%-m 2=%-d 3=%-I 4=%-M 5=%-S \
+        PM=%p pm=%P Z07:00:00=Z Z070000=Z Z07:00=Z Z0700=Z Z07=Z -07:00:00=+00:00:00 \
+        -070000=+000000 -07:00=+00:00 -0700=+0000 -07=+00";
+    let (mut text, nanoseconds) = (String::new(), time.format("%9f").to_string());
+    while let Some(first) = layout.chars().next() {
+        let rest = &layout[first.len_utf8()..];
+        let digits = &rest[..rest.bytes().take_while(u8::is_ascii_digit).count()];
+        let is_fraction = |digit| {
+            ".,".contains(first) && !digits.is_empty() && digits.bytes().all(|it| it == digit)
+        };
+        let mut parts = PARTS.split_whitespace().filter_map(|it| it.split_once('='));
+        let part = parts.find_map(|(part, format)| {
+            let after = layout.strip_prefix(part)?;
+            let is_word = ["Jan", "Mon"].contains(&part) && after.starts_with(char::is_lowercase);
+            (!is_word).then_some((format, after))
+        });
+        layout = if is_fraction(b'0') || is_fraction(b'9') {
+            let fraction = format!("{first}{}", &nanoseconds[..digits.len().min(9)]);
+            text.push_str(match is_fraction(b'9') {
+                true => fraction.trim_end_matches('0').trim_end_matches(first),
+                false => &fraction,
+            });
+            &rest[digits.len()..]
+        } else if let Some((format, after)) = part {
+            text.push_str(&time.format(format).to_string());
+            after
+        } else {
+            text.push(first);
+            rest
+        };
+    }
+    text
 }
 
 #[cfg(test)]
@@ -175,6 +224,15 @@ mod tests {
             now: SystemTime::UNIX_EPOCH + Duration::from_secs(7),
         };
         for (template, expected) in [
+            (r#"{{timestamp "2006"}}"#, "1970"),
+            (
+                r#"{{timestamp "Mon_2 Jan 06-01-02T15:04:05.000,99Z07:00 3pm Month"}}"#,
+                "Thu 1 Jan 70-01-01T00:00:07.000Z 12am Month",
+            ),
+            (
+                "{{.RoleName | hex | decode_hex | base64 | decode_base64}}",
+                "Read",
+            ),
             ("v_{{.RoleName}}_{{unix_time}}", "v_Read_7"),
             ("a {{- .RoleName | lowercase -}} b", "areadb"),
             (

@@ -3,6 +3,7 @@
 use deadpool_postgres::{ConfigConnectImpl, Connect};
 use tokio::task::JoinHandle;
 use tokio_postgres::config::{Host, LoadBalanceHosts};
+use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config, Error};
 use tokio_postgres_rustls::MakeRustlsConnect;
 use zeroize::Zeroizing;
@@ -10,17 +11,35 @@ use zeroize::Zeroizing;
 use super::address::Address;
 use crate::physical::BoxFuture;
 
-/// Opens one connection outside any pool. The outer error is about `url`, and does not quote it.
-pub async fn connect_once(url: &str) -> Result<Result<Client, Error>, String> {
-    let address = Address::parse(url, &|_| None)?;
-    let tls = MakeRustlsConnect::new(super::tls::configure(&address.tls)?);
-    let dialer = Dialer { address, tls };
-    let connecting = async {
-        let (client, _) = dialer.connect(&Config::new()).await?;
-        client.batch_execute(&dialer.address.settings.sql()).await?;
-        Ok(client)
-    };
-    Ok(connecting.await)
+/// A connection string whose connections belong to no pool.
+pub struct Unpooled(Address);
+
+impl Unpooled {
+    /// Takes nothing from the environment. The error does not quote `url`.
+    pub fn parse(url: &str) -> Result<Self, String> {
+        Address::parse(url, &|_| None).map(Self)
+    }
+
+    /// Names the options that are accepted and not honoured.
+    pub fn ignored_options(&self) -> &[String] {
+        &self.0.settings.ignored
+    }
+
+    /// Statements that apply parameters such as `search_path` to the current transaction.
+    pub fn settings(&self) -> String {
+        self.0.settings.sql()
+    }
+
+    /// The outer error is about the TLS files.
+    pub async fn connect(self) -> Result<Result<Client, Error>, String> {
+        let tls = MakeRustlsConnect::new(super::tls::configure(&self.0.tls)?);
+        let dialer = Dialer {
+            address: self.0,
+            tls,
+        };
+        let connected = dialer.connect(&Config::new()).await;
+        Ok(connected.map(|(client, _)| client))
+    }
 }
 
 pub(super) struct Dialer {
@@ -37,13 +56,19 @@ impl Connect for Dialer {
             if hosts[0].get_load_balance_hosts() == LoadBalanceHosts::Random {
                 hosts.sort_by_cached_key(|_| uuid::Uuid::new_v4());
             }
-            let mut connected = self.connect_to(hosts[0]).await;
-            for host in &hosts[1..] {
-                if connected.is_err() {
-                    connected = self.connect_to(host).await;
+            let last = hosts.pop().expect("an address has a host");
+            for host in hosts {
+                // The library's own timeout ends once the host has accepted the connection.
+                let limit = host.get_connect_timeout().copied().unwrap_or_default();
+                match tokio::time::timeout(limit, self.connect_to(host)).await {
+                    Ok(Ok(connected)) => return Ok(connected),
+                    Ok(Err(error)) if error.code() == Some(&SqlState::INVALID_PASSWORD) => {
+                        return Err(error);
+                    }
+                    _ => {}
                 }
             }
-            connected
+            self.connect_to(last).await
         })
     }
 }

@@ -37,7 +37,7 @@ use crate::physical::{BoxFuture, PhysicalError, Reader};
 use crate::types::{Pair, StoredValue};
 pub use address::Address;
 use dialer::Dialer;
-pub use dialer::connect_once;
+pub use dialer::Unpooled;
 use picture::Picture;
 use seen::Seen;
 use sql::{Place, Statements, storage_path};

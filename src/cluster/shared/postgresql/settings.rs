@@ -10,7 +10,11 @@ use super::{Trouble, timed};
 use crate::physical::PhysicalError;
 
 #[derive(Clone)]
-pub(super) struct Settings(Vec<Setting>);
+pub(super) struct Settings {
+    applied: Vec<Setting>,
+    /// The labels of the options that have no effect, or another than they ask for.
+    pub(super) ignored: Vec<String>,
+}
 
 #[derive(Clone)]
 struct Setting {
@@ -29,10 +33,11 @@ impl Settings {
             let (_, rest) = startup.rsplit_once(&format!("{name}="))?;
             rest.split_whitespace().next().map(str::to_owned)
         };
+        let mut ignored = Vec::new();
         if let Some(level) = keywords.take(COMMIT).or_else(|| startup_value(COMMIT)) {
             let mut level = level.to_ascii_lowercase();
             if level != "on" && level != "remote_apply" {
-                tracing::warn!("storage \"postgresql\": using {COMMIT}=on to keep writes durable");
+                ignored.push(format!("{COMMIT:?}"));
                 level = "on".to_owned();
             }
             keywords.set_default(COMMIT, level);
@@ -41,6 +46,7 @@ impl Settings {
         for (name, keyword) in keywords.0 {
             let label = keyword.label;
             if NO_EFFECT.contains(&name.as_str()) || name.starts_with("pool_") {
+                ignored.push(label);
                 continue;
             }
             // Catch a misspelled security option before the password is sent without it.
@@ -54,15 +60,21 @@ impl Settings {
                 return Err(format!("invalid value for option {label}"));
             }
             let (name, value) = (literal(&name), literal(&keyword.value));
-            let sql = format!("SELECT WHERE set_config({name}, {value}, true) IS NULL;");
+            let sql = format!("SELECT WHERE pg_catalog.set_config({name}, {value}, true) IS NULL;");
             settings.push(Setting { label, sql });
         }
-        Ok(Self(settings))
+        Ok(Self {
+            applied: settings,
+            ignored,
+        })
     }
 
     /// Statements that apply the parameters to the current transaction and return no row.
     pub(super) fn sql(&self) -> String {
-        self.0.iter().map(|setting| setting.sql.as_str()).collect()
+        self.applied
+            .iter()
+            .map(|setting| setting.sql.as_str())
+            .collect()
     }
 
     /// Returns `Refused` if the server rejects a parameter, or if the entries would go
@@ -71,7 +83,10 @@ impl Settings {
         let refused = |reason: &str| PhysicalError::Refused {
             reason: format!("storage \"postgresql\": connection_url: {reason}"),
         };
-        for Setting { label, sql } in &self.0 {
+        for label in &self.ignored {
+            tracing::warn!("storage \"postgresql\": connection_url: ignoring option {label}");
+        }
+        for Setting { label, sql } in &self.applied {
             let result = timed(session.batch_execute(sql)).await;
             // The server's message quotes the option, which may be part of a password.
             if let Err(Trouble::Database(error)) = &result {
