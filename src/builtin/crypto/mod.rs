@@ -17,6 +17,8 @@ pub(crate) use public_key::PublicKey;
 
 pub(crate) type Secret = Zeroizing<Vec<u8>>;
 
+const ENCRYPTED: &str = "ENCRYPTED PRIVATE KEY";
+
 /// As lenient as Go's decoder.
 pub(crate) const BASE64: GeneralPurpose = GeneralPurpose::new(
     &alphabet::STANDARD,
@@ -52,9 +54,21 @@ pub(crate) fn to_pem(label: &str, der: &[u8]) -> String {
 
 /// The labels and contents of the PEM blocks in `text`.
 pub(crate) fn from_pem(text: &str) -> Result<Vec<(String, Secret)>, VaultError> {
+    // Clients turn the bytes of DER into replacement characters, or into base64 without the frame.
+    if ["0\u{fffd}", "MII", "MIH", "MIG"]
+        .iter()
+        .any(|it| text.starts_with(it))
+    {
+        return crate::logical::bad("the data is in DER: convert it to PEM");
+    }
     let invalid = |_| VaultError::BadRequest("failed to parse the PEM data".to_owned());
     let blocks = pem::parse_many(text).map_err(invalid)?.into_iter();
-    let parts = |block: pem::Pem| (block.tag().to_owned(), block.into_contents().into());
+    let parts = |block: pem::Pem| {
+        // The older form of an encrypted key has the label of a plain one.
+        let is_encrypted = block.headers().get("DEK-Info").is_some();
+        let label = if is_encrypted { ENCRYPTED } else { block.tag() };
+        (label.to_owned(), block.into_contents().into())
+    };
     Ok(blocks.map(parts).collect())
 }
 

@@ -9,7 +9,7 @@ use aws_lc_rs::signature::{
 };
 use x509_cert::der::Decode as _;
 
-use super::{Hash, PublicKey, Secret, failed};
+use super::{ENCRYPTED, Hash, PublicKey, Secret, failed};
 use crate::logical::{VaultError, bad};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,6 +103,20 @@ impl PrivateKey {
             KeyKind::Ed25519 => Ed25519KeyPair::generate().map(Self::Ed25519),
         };
         generated.map_err(failed("generate a key"))
+    }
+
+    /// Reads a PEM block. The error says what else it is.
+    pub(crate) fn from_block((label, der): &(String, Secret)) -> Result<Self, VaultError> {
+        match label.as_str() {
+            ENCRYPTED => bad("the private key is encrypted: decrypt it first"),
+            "OPENSSH PRIVATE KEY" => {
+                bad("the private key is in OpenSSH's format: convert it to PKCS #8")
+            }
+            _ if label.contains("PUBLIC") || label.contains("CERTIFICATE") => {
+                bad("expected a private key, not a public key, certificate or CSR")
+            }
+            _ => Self::from_der(der),
+        }
     }
 
     /// Reads PKCS #8, PKCS #1 or SEC 1.

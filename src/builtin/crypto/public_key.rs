@@ -1,6 +1,7 @@
 //! Public keys and the verification of signatures.
 
 use aws_lc_rs::signature::{self as sig, UnparsedPublicKey, VerificationAlgorithm};
+use num_bigint::BigUint;
 use x509_cert::der::oid::db::{rfc5912, rfc8410};
 use x509_cert::der::{Decode as _, Encode as _};
 use x509_cert::spki::{ObjectIdentifier, SubjectPublicKeyInfoOwned};
@@ -59,6 +60,45 @@ impl PublicKey {
         self.info.subject_public_key.raw_bytes()
     }
 
+    /// Fails for a key whose good signatures would all seem invalid.
+    pub(crate) fn check_supported(&self) -> Result<(), VaultError> {
+        match self.kind {
+            KeyKind::Rsa(bits @ (..2048 | 8193..)) => bad(format!(
+                "Holdfast does not support RSA keys of {bits} bits, only of 2048 to 8192"
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// The length of the salt, if `signature` is an RSA-PSS signature (RFC 8017, section 9.1.2).
+    /// It verifies nothing: aws-lc-rs does that, but only for a given length.
+    pub(crate) fn pss_salt_length(&self, hash: Hash, signature: &[u8]) -> Option<u16> {
+        let key = pkcs1::RsaPublicKey::from_der(self.bytes()).ok()?;
+        let [modulus, exponent] = [key.modulus, key.public_exponent].map(|it| it.as_bytes());
+        self.check_supported()
+            .ok()
+            .filter(|()| signature.len() == modulus.len() && exponent.len() <= 8)?;
+        let [modulus, exponent, signature] =
+            [modulus, exponent, signature].map(BigUint::from_bytes_be);
+        let bits = modulus.bits() as usize - 1;
+        let message = signature.modpow(&exponent, &modulus).to_bytes_be();
+        let message = [
+            vec![0; bits.div_ceil(8).checked_sub(message.len())?],
+            message,
+        ]
+        .concat();
+        let seed_bytes = hash.digest(&[]).len();
+        let (masked, seed) = message
+            .split_last()?
+            .1
+            .split_at(message.len() - 1 - seed_bytes);
+        let mask = (0_u32..).flat_map(|count| hash.digest(&[seed, &count.to_be_bytes()].concat()));
+        let mut block = Vec::from_iter(masked.iter().zip(mask).map(|(byte, mask)| byte ^ mask));
+        block[0] &= 0xff >> (8 * message.len() - bits);
+        let separator = block.iter().position(|byte| *byte != 0)?;
+        u16::try_from(block.len() - separator - 1).ok()
+    }
+
     /// The counterpart of `PrivateKey::sign`.
     pub(crate) fn verify(
         &self,
@@ -99,6 +139,7 @@ impl PublicKey {
         digest: &[u8],
         signature: &[u8],
     ) -> Result<bool, VaultError> {
+        self.check_supported()?;
         let parameters = match (scheme.hash, scheme.pss) {
             (Hash::Sha1, None) => sig::RSA_PKCS1_2048_8192_SHA1_FOR_LEGACY_USE_ONLY,
             (Hash::Sha256, None) => sig::RSA_PKCS1_2048_8192_SHA256,

@@ -1,4 +1,6 @@
 //! Certificates, and the signatures of X.509 objects.
+//!
+//! What another program has encoded is copied, never encoded again.
 
 use std::time::{Duration, SystemTime};
 
@@ -6,7 +8,7 @@ use aws_lc_rs::signature::RsaPssSaltLength;
 use pkcs1::RsaPssParams;
 use x509_cert::der::asn1::{AnyRef, BitString, GeneralizedTime, OctetString, UtcTime};
 use x509_cert::der::oid::AssociatedOid;
-use x509_cert::der::oid::db::{rfc5912 as oids, rfc8410};
+use x509_cert::der::oid::db::{DB, rfc5912 as oids, rfc8410};
 use x509_cert::der::{self, Any, Decode, DecodeOwned, Encode, Tag, Tagged as _};
 use x509_cert::ext::Extension;
 use x509_cert::ext::pkix::BasicConstraints;
@@ -43,10 +45,24 @@ const ALGORITHMS: [Algorithm; 3] = [
     ),
 ];
 
+const SHA_1: Algorithm = (
+    Hash::Sha1,
+    oids::ID_SHA_1,
+    oids::SHA_1_WITH_RSA_ENCRYPTION,
+    Oid::new_unwrap("1.2.840.10045.4.1"),
+);
+
+/// The positions of some [`fields`] of a certificate of version 3.
+pub(crate) const SIGNATURE: usize = 2;
+pub(crate) const ISSUER: usize = 3;
+pub(crate) const SUBJECT: usize = 5;
+
 /// A parsed certificate, with its original bytes.
 #[derive(Clone)]
 pub(crate) struct Certificate {
     pub(crate) der: Vec<u8>,
+    /// As it is encoded. The parser sorts the sets of a name, and clients compare names by bytes.
+    pub(crate) subject: Any,
     pub(crate) tbs: x509_cert::TbsCertificate,
 }
 
@@ -59,8 +75,14 @@ impl Certificate {
             .or_else(|_| x509_cert::Certificate::from_der(&starting_in_1970(der)));
         let parsed =
             parsed.or_else(|error| bad(format!("failed to parse a certificate: {error}")))?;
-        let (der, tbs) = (der.to_vec(), parsed.tbs_certificate);
-        Ok(Self { der, tbs })
+        let all = signed_fields(der)?;
+        let has_version = all.first().is_some_and(|it| it.tag() != Tag::Integer);
+        let subject = all.into_iter().nth(SUBJECT - usize::from(!has_version));
+        Ok(Self {
+            der: der.to_vec(),
+            subject: subject.ok_or(()).map_err(failed("parse a certificate"))?,
+            tbs: parsed.tbs_certificate,
+        })
     }
 
     /// Every certificate in `text`.
@@ -101,10 +123,27 @@ impl Certificate {
         self.extension::<BasicConstraints>().is_some_and(|it| it.ca)
     }
 
-    pub(crate) fn is_issued_by(&self, issuer: &Self) -> bool {
-        self.tbs.issuer == issuer.tbs.subject
-            && (issuer.public_key()).is_ok_and(|key| is_signed_by(&self.der, &key))
+    /// Fails if that cannot be checked.
+    pub(crate) fn is_issued_by(&self, issuer: &Self) -> Result<bool, VaultError> {
+        // Version 0.2.0 sorted the issuer's name in the certificates that it signed.
+        if self.tbs.issuer != issuer.tbs.subject {
+            return Ok(false);
+        }
+        let key = issuer.public_key()?;
+        Signature::of(&self.der, &key)?.refusing_sha1()?.is_by(&key)
     }
+}
+
+/// The fields of a sequence, each as it is encoded. They encode as that sequence again.
+pub(crate) fn fields(sequence: &impl Encode) -> Result<Vec<Any>, VaultError> {
+    let decoded = sequence.to_der().and_then(|der| Vec::from_der(&der));
+    decoded.map_err(failed("encode what is to be signed"))
+}
+
+/// The [`fields`] of what the certificate or request in `der` signs.
+pub(crate) fn signed_fields(der: &[u8]) -> Result<Vec<Any>, VaultError> {
+    let decoded = <[AnyRef<'_>; 3]>::from_der(der).and_then(|[content, ..]| content.decode_as());
+    decoded.or_else(|error| bad(format!("failed to parse the DER: {error}")))
 }
 
 /// The parser sorts every set in quadratic time, so check this before it sees a client's DER.
@@ -261,17 +300,14 @@ impl<'a> Signer<'a> {
         })
     }
 
-    pub(crate) fn signature(&self, content: &[u8]) -> Result<BitString, VaultError> {
-        BitString::from_bytes(&self.key.sign(self.scheme, content)?).map_err(failed("sign"))
-    }
-
-    /// Encodes a certificate, a CRL or a request, which all have this form.
+    /// Encodes a certificate, CRL, request or OCSP response, which all have this form.
     pub(crate) fn sign(&self, content: &impl Encode) -> Result<Vec<u8>, VaultError> {
         let content = content
             .to_der()
             .map_err(failed("encode what is to be signed"))?;
-        let signature = self.signature(&content)?;
+        let signature = self.key.sign(self.scheme, &content)?;
         let encode = || {
+            let signature = BitString::from_bytes(&signature)?;
             let parts = [content, self.algorithm.to_der()?, signature.to_der()?].concat();
             AnyRef::new(Tag::Sequence, &parts)?.to_der()
         };
@@ -279,30 +315,69 @@ impl<'a> Signer<'a> {
     }
 }
 
-/// Whether `key` has signed the certificate, CRL or request in `der`. SHA-1 does not count.
-pub(crate) fn is_signed_by(der: &[u8], key: &PublicKey) -> bool {
-    let verify = || {
-        let [content, algorithm, signature] = <[AnyRef<'_>; 3]>::from_der(der).ok()?;
-        let algorithm: AlgorithmIdentifierRef<'_> = algorithm.decode_as().ok()?;
-        let hash_by =
-            |fits: &dyn Fn(&Algorithm) -> bool| Some(ALGORITHMS.iter().find(|it| fits(it))?.0);
-        let (hash, pss) = match key.kind {
-            KeyKind::Rsa(_) if algorithm.oid == oids::ID_RSASSA_PSS => {
-                let parameters: RsaPssParams<'_> = algorithm.parameters?.decode_as().ok()?;
-                let salt = RsaPssSaltLength::Custom(parameters.salt_len.into());
-                (hash_by(&|it| it.1 == parameters.hash.oid)?, Some(salt))
-            }
-            KeyKind::Rsa(_) => (hash_by(&|it| it.2 == algorithm.oid)?, None),
-            KeyKind::Ec(_) => (hash_by(&|it| it.3 == algorithm.oid)?, None),
-            KeyKind::Ed25519 => (hash_by(&|_| algorithm.oid == rfc8410::ID_ED_25519)?, None),
+/// The signature of a certificate, CRL or request.
+pub(crate) struct Signature {
+    content: Vec<u8>,
+    value: BitString,
+    /// `None` if its algorithm is for another type of key.
+    scheme: Option<Scheme>,
+}
+
+impl Signature {
+    /// Fails if Holdfast could not tell whether `key` has made it.
+    pub(crate) fn of(der: &[u8], key: &PublicKey) -> Result<Self, VaultError> {
+        let parse = || {
+            let [content, algorithm, value] = <[AnyRef<'_>; 3]>::from_der(der)?;
+            let algorithm: AlgorithmIdentifierRef<'_> = algorithm.decode_as()?;
+            Ok::<_, der::Error>((content.to_der()?, algorithm, value.decode_as()?))
         };
-        let signature: BitString = signature.decode_as().ok()?;
-        key.verify(
-            Scheme { hash, pss },
-            &content.to_der().ok()?,
-            signature.as_bytes()?,
-        )
-        .ok()
-    };
-    verify() == Some(true)
+        let (content, algorithm, value) =
+            parse().or_else(|error| bad(format!("failed to parse a signature: {error}")))?;
+        let hash_by = |fits: &dyn Fn(&Algorithm) -> bool| {
+            Some(ALGORITHMS.iter().chain([&SHA_1]).find(|it| fits(it))?.0)
+        };
+        let pss = || {
+            let given: RsaPssParams<'_> = algorithm.parameters?.decode_as().ok()?;
+            let is_usual = given.mask_gen.parameters?.oid == given.hash.oid;
+            let hash = hash_by(&|it| it.1 == given.hash.oid && it.0 != Hash::Sha1 && is_usual)?;
+            Some((hash, Some(RsaPssSaltLength::Custom(given.salt_len.into()))))
+        };
+        let is_rsa = matches!(key.kind, KeyKind::Rsa(_));
+        let ((hash, pss), fits) = if let Some(hash) = hash_by(&|it| it.2 == algorithm.oid) {
+            ((hash, None), is_rsa)
+        } else if let Some(hash) = hash_by(&|it| it.3 == algorithm.oid) {
+            ((hash, None), matches!(key.kind, KeyKind::Ec(_)))
+        } else if let Some(scheme) = pss().filter(|_| algorithm.oid == oids::ID_RSASSA_PSS) {
+            (scheme, is_rsa)
+        } else if algorithm.oid == rfc8410::ID_ED_25519 {
+            ((Hash::Sha512, None), key.kind == KeyKind::Ed25519)
+        } else {
+            let name = DB.by_oid(&algorithm.oid).map(str::to_owned);
+            let name = name.unwrap_or_else(|| algorithm.oid.to_string());
+            return bad(format!(
+                "Holdfast does not support the signature algorithm {name}, or its parameters"
+            ));
+        };
+        key.check_supported()?;
+        Ok(Self {
+            content,
+            value,
+            scheme: fits.then_some(Scheme { hash, pss }),
+        })
+    }
+
+    /// Collisions of SHA-1 can forge a certificate, but not a request's proof of its own key.
+    pub(crate) fn refusing_sha1(self) -> Result<Self, VaultError> {
+        match self.scheme.is_some_and(|it| it.hash == Hash::Sha1) {
+            true => bad("Holdfast does not support certificates that are signed with SHA-1"),
+            false => Ok(self),
+        }
+    }
+
+    pub(crate) fn is_by(&self, key: &PublicKey) -> Result<bool, VaultError> {
+        match (self.scheme, self.value.as_bytes()) {
+            (Some(scheme), Some(value)) => key.verify(scheme, &self.content, value),
+            _ => Ok(false),
+        }
+    }
 }

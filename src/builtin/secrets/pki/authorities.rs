@@ -3,18 +3,20 @@
 use std::sync::Arc;
 
 use serde_json::json;
+use x509_cert::Version;
+use x509_cert::der::Any;
 
 use super::csr::Csr;
 use super::inventory::Inventory;
-use super::issuers::{Authority, Key, Named as _};
+use super::issuers::{Authority, CRL_SIGNING, Key, Named as _};
 use super::issuing::{Signed, picked, store, unrestricted};
 use super::output::Format;
 use super::role::Role;
 use super::template::{Template, authority_key_id};
-use super::{certificates, key_kind, key_type_name, urls};
-use crate::crypto::x509::{Certificate, Signer};
-use crate::crypto::{KeyKind, PrivateKey, from_pem};
-use crate::logical::fairness::compute;
+use super::{certificates, crl, invalid, key_kind, key_type_name, pem_blocks, pem_text, urls};
+use crate::crypto::x509::{self, Certificate, Signer};
+use crate::crypto::{KeyKind, PrivateKey};
+use crate::logical::fairness::{compute, compute_all};
 use crate::logical::{Context, Reply, Response, VaultError, bad, data, object};
 
 const ROLE_FIELDS: [&str; 15] = [
@@ -108,6 +110,7 @@ pub(super) async fn generate_root(cx: Context, is_rotation: bool) -> Result<Repl
     let mut template = Template::new(&cx, (&role_of(&cx)?, true), None, None)?;
     template.make_ca(cx.fields(), None)?;
     template.extend(urls::extensions(cx.storage(), None).await?);
+    (template.warnings).extend(urls::warning(cx.storage(), None).await?);
     let signing = compute(cx.source(), move || {
         let (key, warnings) = (source.key()?, std::mem::take(&mut template.warnings));
         let certificate = template.sign(key.public_key()?, None, &key)?;
@@ -157,6 +160,7 @@ pub(super) async fn generate_intermediate(cx: Context) -> Result<Reply, VaultErr
             Inventory::load(&cx).await?,
         );
         keep_key(&cx, &mut inventory, &done.1, &mut response)?;
+        (response.warnings).extend(urls::warning(cx.storage(), None).await?);
         inventory.save(&cx);
         Ok(response)
     }))
@@ -173,10 +177,10 @@ pub(super) async fn generate_key(cx: Context) -> Result<Reply, VaultError> {
 }
 
 pub(super) async fn import_key(cx: Context) -> Result<Response, VaultError> {
-    let mut blocks = from_pem(&zeroize::Zeroizing::new(cx.fields().text("pem_bundle")?))?;
+    let mut blocks = pem_blocks(&cx, &["pem_bundle"])?;
     blocks.retain(|(label, _)| label != "EC PARAMETERS");
     match &blocks[..] {
-        [(_, der)] => add_key(&cx, &Arc::new(PrivateKey::from_der(der)?)).await,
+        [block] => add_key(&cx, &Arc::new(PrivateKey::from_block(block)?)).await,
         _ => bad("pem_bundle must hold exactly one private key"),
     }
 }
@@ -214,6 +218,7 @@ pub(super) async fn sign_intermediate(cx: Context) -> Result<Reply, VaultError> 
     role.set("use_csr_sans", false.into());
     let mut template = Template::new(&cx, (&role, true), Some(&csr), None)?;
     template.extend(urls::extensions(cx.storage(), Some(&issuer.entry)).await?);
+    (template.warnings).extend(urls::warning(cx.storage(), Some(&issuer.entry)).await?);
     if fields.boolean("use_csr_values")? == Some(true) {
         template.copy(&csr);
     }
@@ -247,8 +252,9 @@ pub(super) async fn sign_intermediate(cx: Context) -> Result<Reply, VaultError> 
 
 /// Cross-signs another root as it is.
 pub(super) async fn sign_self_issued(cx: Context) -> Result<Reply, VaultError> {
-    let certificate = Certificate::from_pem(&cx.fields().text("certificate")?)?;
-    if !certificate.is_ca() || certificate.tbs.issuer != certificate.tbs.subject {
+    let certificate = Certificate::from_pem(&pem_text(&cx, &["certificate"])?)?;
+    let is_ca = certificate.is_ca() && certificate.tbs.version == Version::V3;
+    if !is_ca || certificate.tbs.issuer != certificate.tbs.subject {
         return bad("the certificate must be a CA's, and self-issued");
     }
     let issuer = issuer_of(&cx).await?;
@@ -262,16 +268,17 @@ pub(super) async fn sign_self_issued(cx: Context) -> Result<Reply, VaultError> {
         if must_match && signer.algorithm.oid != tbs.signature.oid {
             return bad("the issuer's signature algorithm does not match the certificate's");
         }
-        (tbs.issuer, tbs.signature) = (
-            issuer.certificate.tbs.subject.clone(),
-            signer.algorithm.clone(),
-        );
+        let mut content = x509::signed_fields(&certificate.der)?;
+        content[x509::SIGNATURE] = Any::encode_from(&signer.algorithm).map_err(invalid)?;
+        content[x509::ISSUER] = issuer.certificate.subject.clone();
         if let Some(authority) = authority_key_id(&issuer.certificate) {
             let extensions = tbs.extensions.get_or_insert_default();
             extensions.retain(|it| it.extn_id != authority.extn_id);
             extensions.push(authority);
+            content.pop();
+            content.extend(x509::fields(&tbs)?.pop());
         }
-        let signed = Certificate::from_der(&signer.sign(&tbs)?)?;
+        let signed = Certificate::from_der(&signer.sign(&content)?)?;
         let [own, above] =
             [&signed, &*issuer.certificate].map(|it| it.to_pem().trim_end().to_owned());
         Ok(data(object(
@@ -282,32 +289,26 @@ pub(super) async fn sign_self_issued(cx: Context) -> Result<Reply, VaultError> {
 
 /// Imports the certificates in a PEM bundle, and with `takes_keys` its keys.
 pub(super) async fn import(cx: Context, takes_keys: bool) -> Result<Reply, VaultError> {
-    const BYTES_MAX: usize = 1 << 20;
-    let text = zeroize::Zeroizing::new(
-        cx.fields().text("pem_bundle")? + &cx.fields().text("certificate")?,
-    );
-    let blocks = if text.len() <= BYTES_MAX {
-        from_pem(&text)?
-    } else {
-        Vec::new()
-    };
-    let parsing = compute(cx.source(), move || {
+    let blocks = pem_blocks(&cx, &["pem_bundle", "certificate"])?.into_iter();
+    let parsed = blocks.map(move |block| match block.0.as_str() {
+        "CERTIFICATE" | "X509 CERTIFICATE" => Ok((Some(Certificate::from_der(&block.1)?), None)),
+        "CRL" | "X509 CRL" | "EC PARAMS" | "EC PARAMETERS" => Ok((None, None)),
+        _ if takes_keys => Ok((None, Some(Arc::new(PrivateKey::from_block(&block)?)))),
+        _ => bad("this path takes no private keys: use issuers/import/bundle"),
+    });
+    let parsed = compute_all(cx.source(), parsed);
+    let parsing = async {
         let (mut certificates, mut keys) = (Vec::new(), Vec::new());
-        for (label, der) in &blocks {
-            match label.as_str() {
-                "CERTIFICATE" | "X509 CERTIFICATE" => {
-                    certificates.push(Certificate::from_der(der)?)
-                }
-                "CRL" | "X509 CRL" | "EC PARAMS" | "EC PARAMETERS" => {}
-                _ if takes_keys => keys.push(Arc::new(PrivateKey::from_der(der)?)),
-                _ => return bad("this path takes no private keys: use issuers/import/bundle"),
-            }
+        for block in parsed.await? {
+            let (certificate, key) = block?;
+            certificates.extend(certificate);
+            keys.extend(key);
         }
         match certificates.is_empty() && keys.is_empty() {
-            true => bad("the request has no PEM certificate or key, or is over 1 MiB"),
+            true => bad("the request has no PEM certificate or key"),
             false => Ok((certificates, keys)),
         }
-    });
+    };
     Ok(Reply::suspend(parsing, async |cx, parsed| {
         let mut inventory = Inventory::load(&cx).await?;
         let keys = parsed.1.iter().map(|key| inventory.add_key(key, ""));
@@ -327,15 +328,24 @@ pub(super) async fn import(cx: Context, takes_keys: bool) -> Result<Reply, Vault
             .items
             .iter()
             .filter(|it| issuers.iter().any(|(id, _)| *id == it.id));
+        let silent = imported
+            .clone()
+            .filter(|it| !it.key_id.is_empty() && !it.may(CRL_SIGNING));
+        let mut warnings = Vec::from_iter(silent.map(crl::cannot_sign));
+        warnings.extend(urls::warning(cx.storage(), None).await?);
         let mapping =
             serde_json::Map::from_iter(imported.map(|it| (it.id.clone(), json!(it.key_id))));
         inventory.save(&cx);
-        Ok(Reply::Tidy(data(object(json!({
+        let response = data(object(json!({
             "mapping": mapping,
             "imported_keys": ids(&keys, true),
             "imported_issuers": ids(&issuers, true),
             "existing_keys": ids(&keys, false),
             "existing_issuers": ids(&issuers, false),
-        })))))
+        })));
+        Ok(Reply::Tidy(Response {
+            warnings,
+            ..response
+        }))
     }))
 }

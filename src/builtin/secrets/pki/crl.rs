@@ -115,6 +115,15 @@ pub(super) fn note_change(storage: &dyn Storage) {
     storage.put(MARKER, hex::encode(random(16)).as_bytes());
 }
 
+/// A warning.
+pub(super) fn cannot_sign(issuer: &Issuer) -> String {
+    format!(
+        "the issuer {} lacks its key or the usage crl-signing, which needs the key usage cRLSign in \
+         its certificate, so no CRL lists new revocations",
+        issuer.id
+    )
+}
+
 async fn marker(storage: &dyn Storage) -> Result<String, VaultError> {
     Ok(String::from_utf8_lossy(&storage.get(MARKER).await?.unwrap_or_default()).into_owned())
 }
@@ -172,6 +181,11 @@ async fn revocations(
     Ok(all)
 }
 
+/// For all CRLs of a mount, which are written in one transaction.
+const STORED_BYTES_MAX: usize = 128 << 10;
+/// For a CRL that nobody can build again.
+const LAST_BYTES_MAX: usize = 768 << 10;
+
 /// A complete CRL and its delta CRL.
 type Pair = Arc<[Vec<u8>; 2]>;
 
@@ -187,8 +201,27 @@ pub(super) async fn rebuild(
     storage: &dyn Storage,
     now: SystemTime,
 ) -> Result<BTreeMap<String, Pair>, VaultError> {
-    /// For all CRLs of a mount, which are written in one transaction.
-    const STORED_BYTES_MAX: usize = 128 << 10;
+    store(storage, now, None).await
+}
+
+/// Stores the last CRL of an issuer that is about to stop signing. Returns a warning if it cannot.
+pub(super) async fn store_last(
+    storage: &dyn Storage,
+    now: SystemTime,
+    issuer: &str,
+) -> Result<Option<String>, VaultError> {
+    let built = store(storage, now, Some(issuer)).await?;
+    let large = built.get(issuer).filter(|it| LAST_BYTES_MAX < it[0].len());
+    let warning = "the issuer's CRL is too large to store, so it is no longer served: give the \
+                   issuer the usage crl-signing again";
+    Ok(large.map(|_| warning.to_owned()))
+}
+
+async fn store(
+    storage: &dyn Storage,
+    now: SystemTime,
+    retiring: Option<&str>,
+) -> Result<BTreeMap<String, Pair>, VaultError> {
     let before = State::get_for_update(storage, STATE)
         .await?
         .unwrap_or_default();
@@ -209,16 +242,26 @@ pub(super) async fn rebuild(
             pair.inspect(|it| bytes += it[0].len())
         });
     }
+    if let Some((id, pair)) =
+        retiring.and_then(|it| state.issuer_id_crl_map.get(it).zip(built.by_issuer.get(it)))
+        && pair[0].len() <= LAST_BYTES_MAX
+    {
+        stored.insert(id.clone(), Some(pair));
+    }
     let issuers = Issuer::all(storage).await?;
     for (issuer, id) in &before.issuer_id_crl_map {
-        stored.entry(id.clone()).or_default();
-        // An issuer that signs again later continues its numbers.
+        // An issuer that has stopped signing keeps its last CRL, and its numbers for later.
         if !built.state.crl_number_map.contains_key(id) && issuers.iter().any(|it| it.id == *issuer)
         {
             state.issuer_id_crl_map.insert(issuer.clone(), id.clone());
             state
                 .crl_number_map
                 .extend(before.crl_number_map.get(id).map(|it| (id.clone(), *it)));
+        }
+    }
+    for id in before.issuer_id_crl_map.values() {
+        if !state.issuer_id_crl_map.values().any(|kept| kept == id) {
+            stored.insert(id.clone(), None);
         }
     }
     for (id, pair) in stored {
@@ -290,12 +333,7 @@ async fn build(
         let Some(signer) = signer.ok().flatten().filter(is_wanted) else {
             continue;
         };
-        let is_alike = |other: &&Arc<Issuer>| {
-            let has_subject = other
-                .parsed()
-                .is_ok_and(|it| it.tbs.subject == signer.certificate.tbs.subject);
-            other.key_id == issuer.key_id && has_subject
-        };
+        let is_alike = |other: &&Arc<Issuer>| other.shares_crl_with(issuer);
         let group = Vec::from_iter(issuers.iter().filter(is_alike).map(|it| it.id.clone()));
         let id = group.iter().find_map(|it| ids.get(it).cloned());
         let id = id.unwrap_or_else(|| uuid::Uuid::new_v4().to_string());
@@ -353,17 +391,22 @@ fn sign(
     let mut list = TbsCertList {
         version: Version::V2,
         signature: signer.algorithm.clone(),
-        issuer: issuer.certificate.tbs.subject.clone(),
+        issuer: Default::default(),
         this_update: x509::time(now)?,
         next_update: Some(x509::time(end)?),
         revoked_certificates: Some(entries).filter(|it| !it.is_empty()),
         crl_extensions: Some([extensions.clone(), vec![numbered(number)?]].concat()),
     };
-    let (complete, mut base) = (signer.sign(&list)?, numbered(number)?);
+    let sign = |list: &TbsCertList| {
+        let mut content = x509::fields(list)?;
+        content[2] = issuer.certificate.subject.clone();
+        signer.sign(&content)
+    };
+    let (complete, mut base) = (sign(&list)?, numbered(number)?);
     (base.extn_id, base.critical) = (rfc5280::ID_CE_DELTA_CRL_INDICATOR, true);
     extensions.extend([numbered(number.saturating_add(1))?, base]);
     (list.revoked_certificates, list.crl_extensions) = (None, Some(extensions));
-    Ok([complete, signer.sign(&list)?])
+    Ok([complete, sign(&list)?])
 }
 
 /// An issuer's CRL in DER, with every revocation that has been acknowledged.
@@ -380,22 +423,23 @@ pub(super) async fn current(
             Err(Issuer::missing(reference))
         };
     };
-    if is_stale(storage, cx.now()).await? {
+    let is_stale = is_stale(storage, cx.now()).await?;
+    if is_stale {
         cx.require_active()?;
         storage.begin_removal();
-        let built = rebuild(storage, cx.now()).await?;
-        return Ok(built
-            .get(&issuer.id)
-            .map(|crls| crls[usize::from(is_delta)].clone()));
+        if let Some(crls) = rebuild(storage, cx.now()).await?.get(&issuer.id) {
+            return Ok(Some(crls[usize::from(is_delta)].clone()));
+        }
     }
     let state = State::get_cached(storage, STATE).await?.unwrap_or_default();
-    let id = state.issuer_id_crl_map.get(&issuer.id);
-    let Some(id) = id.filter(|id| state.last_complete_number_map.contains_key(*id)) else {
+    let Some(id) = state.issuer_id_crl_map.get(&issuer.id) else {
         return Ok(None);
     };
     let suffix = if is_delta { "-delta" } else { "" };
     if let Some(der) = storage.get(&format!("crls/{id}{suffix}")).await? {
         return Ok(Some(der.to_vec()));
+    } else if is_stale || !state.last_complete_number_map.contains_key(id) {
+        return Ok(None);
     }
     let made = state
         .other

@@ -1,7 +1,7 @@
 //! Certificate signing requests.
 
-use x509_cert::der::Decode as _;
 use x509_cert::der::oid::AssociatedOid as _;
+use x509_cert::der::{Any, Decode as _};
 use x509_cert::ext::Extension;
 use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::GeneralName;
@@ -9,7 +9,7 @@ use x509_cert::name::Name;
 use x509_cert::request::{CertReq, ExtensionReq};
 
 use super::role::Role;
-use crate::crypto::x509::is_signed_by;
+use crate::crypto::x509::{Signature, signed_fields};
 use crate::crypto::{KeyKind, PublicKey, from_pem};
 use crate::logical::{VaultError, bad};
 
@@ -18,6 +18,7 @@ const BYTES_MAX: usize = 64 << 10;
 pub(super) struct Csr {
     der: Vec<u8>,
     pub(super) subject: Name,
+    pub(super) encoded_subject: Any,
     pub(super) key: PublicKey,
     pub(super) extensions: Vec<Extension>,
     pub(super) alt_names: Vec<GeneralName>,
@@ -64,6 +65,7 @@ impl Csr {
             der: der.to_vec(),
             key: PublicKey::of(&info.public_key)?,
             subject: info.subject,
+            encoded_subject: signed_fields(der)?.swap_remove(1),
             alt_names: alt_names
                 .transpose()
                 .map_err(unreadable)?
@@ -95,7 +97,7 @@ impl Csr {
 
     /// Takes a core for a moment.
     pub(super) fn check_signature(&self) -> Result<(), VaultError> {
-        match is_signed_by(&self.der, &self.key) {
+        match Signature::of(&self.der, &self.key)?.is_by(&self.key)? {
             true => Ok(()),
             false => bad("request signature invalid"),
         }

@@ -236,7 +236,12 @@ impl Inventory {
         while let Some(Ok(child)) = chain.get(next).map(|it| it.parsed()) {
             for other in all {
                 let is_new = chain.iter().all(|it| it.id != other.id);
-                if is_new && other.parsed().is_ok_and(|it| child.is_issued_by(&it)) {
+                if is_new
+                    && matches!(
+                        other.parsed().and_then(|it| child.is_issued_by(&it)),
+                        Ok(true)
+                    )
+                {
                     chain.push(other);
                 }
             }

@@ -185,6 +185,12 @@ impl Issuer {
             .ok_or_else(unreadable)
     }
 
+    pub(super) fn shares_crl_with(&self, other: &Self) -> bool {
+        let certificates = self.parsed().ok().zip(other.parsed().ok());
+        self.key_id == other.key_id
+            && certificates.is_some_and(|(own, it)| own.subject == it.subject)
+    }
+
     pub(super) fn may(&self, usage: u8) -> bool {
         // Entries from before OCSP have version 0.
         let is_implied =

@@ -5,15 +5,17 @@ use std::sync::Arc;
 use serde_json::{Map, Value, json};
 
 use super::csr::Csr;
-use super::issuers::Authority;
+use super::issuers::{Authority, is_default};
 use super::output::Format;
 use super::role::{self, Role};
 use super::template::{Template, VERBATIM};
 use super::{certificates, key_kind, urls};
-use crate::crypto::PrivateKey;
 use crate::crypto::x509::Certificate;
+use crate::crypto::{KeyKind, PrivateKey};
 use crate::logical::fairness::compute;
-use crate::logical::{Context, LeaseTerms, Leased, Reply, Response, VaultError, bad, data, object};
+use crate::logical::{
+    Context, Fields, LeaseTerms, Leased, Reply, Response, VaultError, bad, data, object,
+};
 use crate::stored::{Stored, unix_seconds};
 
 /// A signed certificate, and the response that delivers it.
@@ -32,8 +34,7 @@ impl Signed {
     }
 }
 
-async fn role_of(cx: &Context) -> Result<Arc<Role>, VaultError> {
-    let name = cx.param("role");
+async fn role_of(cx: &Context, name: &str) -> Result<Arc<Role>, VaultError> {
     let role = Role::get_cached(cx.storage(), &role::path(name)).await?;
     let role = role.map_or_else(|| bad(format!("unknown role: {name}")), Ok)?;
     role.check_enforceable().map(|()| role)
@@ -70,11 +71,11 @@ pub(super) fn picked(cx: &Context, names: &[&str]) -> Map<String, Value> {
 }
 
 pub(super) async fn issue(cx: Context) -> Result<Reply, VaultError> {
-    run(&cx, &*role_of(&cx).await?, None).await
+    run(&cx, &*role_of(&cx, cx.param("role")).await?, None).await
 }
 
 pub(super) async fn sign(cx: Context) -> Result<Reply, VaultError> {
-    let role = role_of(&cx).await?;
+    let role = role_of(&cx, cx.param("role")).await?;
     run(&cx, &role, Some(Csr::parse(&cx.fields().text("csr")?)?)).await
 }
 
@@ -91,8 +92,12 @@ pub(super) async fn sign_verbatim(cx: Context) -> Result<Reply, VaultError> {
     ];
     let mut role = unrestricted(picked(&cx, &asked))?;
     role.set(VERBATIM, true.into());
-    if !cx.param("role").is_empty() {
-        let named = role_of(&cx).await?;
+    let name = match cx.param("role") {
+        "" => cx.fields().text("role")?,
+        in_path => in_path.to_owned(),
+    };
+    if !name.is_empty() {
+        let named = role_of(&cx, &name).await?;
         let kept = [
             "ttl",
             "max_ttl",
@@ -111,13 +116,27 @@ pub(super) async fn sign_verbatim(cx: Context) -> Result<Reply, VaultError> {
     run(&cx, &role, Some(Csr::parse(&cx.fields().text("csr")?)?)).await
 }
 
+fn new_key_kind(fields: Fields<'_>, role: &Role) -> Result<KeyKind, VaultError> {
+    match role.text("key_type") {
+        "any" if !fields.has("key_type") => {
+            bad("a role with key_type=any needs a key_type to issue")
+        }
+        "any" if fields.has("key_bits") => {
+            key_kind(&fields.text("key_type")?, fields.count("key_bits")?)
+        }
+        "any" => key_kind(&fields.text("key_type")?, role.number("key_bits")),
+        key_type => key_kind(key_type, role.number("key_bits")),
+    }
+}
+
 async fn run(cx: &Context, role: &Role, csr: Option<Csr>) -> Result<Reply, VaultError> {
     let (fields, is_stored) = (cx.fields(), !role.flag("no_store"));
     if is_stored {
         cx.require_active()?;
     }
+    let asked = fields.text("issuer_ref")?;
     let reference = match (cx.param("issuer_ref"), cx.param("role")) {
-        ("", "") => fields.text("issuer_ref")?,
+        ("", "") if !asked.is_empty() => asked.clone(),
         ("", _) => role.text("issuer_ref").to_owned(),
         (in_path, _) => in_path.to_owned(),
     };
@@ -125,22 +144,21 @@ async fn run(cx: &Context, role: &Role, csr: Option<Csr>) -> Result<Reply, Vault
         Authority::for_issuing(cx.storage(), &reference).await?,
         Format::of(fields)?,
     );
-    let kind = match role.text("key_type") {
-        _ if csr.is_some() => None,
-        "any" if !fields.has("key_type") => {
-            return bad("a role with key_type=any needs a key_type to issue");
-        }
-        "any" if fields.has("key_bits") => Some(key_kind(
-            &fields.text("key_type")?,
-            fields.count("key_bits")?,
-        )?),
-        "any" => Some(key_kind(
-            &fields.text("key_type")?,
-            role.number("key_bits"),
-        )?),
-        key_type => Some(key_kind(key_type, role.number("key_bits"))?),
-    };
+    let kind = csr
+        .is_none()
+        .then(|| new_key_kind(fields, role))
+        .transpose()?;
     let mut template = Template::new(cx, (role, false), csr.as_ref(), Some(&issuer))?;
+    if !is_default(&asked) && ![&reference, &issuer.entry.id, &issuer.entry.name].contains(&&asked)
+    {
+        let warning = "Holdfast ignores issuer_ref, because the path or the role names the issuer";
+        template.warnings.push(warning.to_owned());
+    }
+    let asks_for_key = !fields.text("key_type")?.is_empty() || 0 < fields.count("key_bits")?;
+    if asks_for_key && kind.is_some() && role.text("key_type") != "any" {
+        let warning = "Holdfast ignores key_type and key_bits, because the role sets them";
+        template.warnings.push(warning.to_owned());
+    }
     template.extend(urls::extensions(cx.storage(), Some(&issuer.entry)).await?);
     csr.iter()
         .filter(|_| role.flag(VERBATIM))

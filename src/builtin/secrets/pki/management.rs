@@ -3,6 +3,7 @@
 use serde_json::{Map, Value, json};
 use x509_cert::ext::pkix::KeyUsage;
 
+use super::crl;
 use super::inventory::Inventory;
 use super::issuers::{CRL_SIGNING, Defaults, ISSUING, Issuer, Key, Named, USAGES, is_default};
 use super::revocation::Revocation;
@@ -117,8 +118,14 @@ pub(super) async fn update_issuer(cx: Context) -> Result<Reply, VaultError> {
         )?;
         issuer.not_after_behavior = code as u8;
     }
+    let mut warning = None;
     if is_set("usage") {
-        issuer.usage = usage(&issuer, fields.items("usage")?)?;
+        let usage = usage(&issuer, fields.items("usage")?)?;
+        // Its last CRL must have every revocation so far.
+        if issuer.may(CRL_SIGNING) && usage & CRL_SIGNING == 0 {
+            warning = crl::store_last(cx.storage(), cx.now(), &issuer.id).await?;
+        }
+        issuer.usage = usage;
         issuer.version = 1;
     }
     if is_set("revocation_signature_algorithm") {
@@ -154,7 +161,9 @@ pub(super) async fn update_issuer(cx: Context) -> Result<Reply, VaultError> {
     let id = issuer.id.clone();
     *inventory.issuers.get(&id)? = issuer;
     inventory.save(&cx);
-    Ok(Reply::Tidy(shown(inventory.issuers.get(&id)?)))
+    let mut response = shown(inventory.issuers.get(&id)?);
+    response.warnings.extend(warning);
+    Ok(Reply::Tidy(response))
 }
 
 fn usage(issuer: &Issuer, names: Option<Vec<String>>) -> Result<u8, VaultError> {
@@ -308,7 +317,7 @@ pub(super) async fn configure_default<T: Named>(
             defaults.default_follows_latest_issuer = follows;
         }
         defaults.put(cx.storage(), T::DEFAULT);
-        super::crl::note_change(cx.storage());
+        crl::note_change(cx.storage());
     }
     let mut shown = object(json!(defaults));
     shown.retain(|name, _| name != follows || T::KIND == Issuer::KIND);

@@ -16,15 +16,23 @@ mod revocation;
 mod role;
 mod rollback;
 mod routes;
+mod schemas;
 mod template;
+#[cfg(test)]
+mod tests;
 mod tidy;
 mod urls;
 mod usages;
 
 use std::sync::Arc;
 
-use crate::crypto::{Curve, KeyKind};
-use crate::logical::{Backend, Class, SecretsEngine, Storage, VaultError, bad};
+use serde_json::json;
+use zeroize::Zeroizing;
+
+use crate::crypto::{Curve, KeyKind, Secret, from_pem};
+use crate::logical::{
+    Backend, Class, Context, Response, SecretsEngine, Storage, VaultError, bad, data, object,
+};
 use crate::stored::Stored as _;
 use issuers::Named as _;
 
@@ -75,6 +83,36 @@ async fn report(storage: Arc<dyn Storage>) -> Result<Vec<(String, String)>, Vaul
         );
     }
     Ok(found)
+}
+
+/// The text of these PEM fields, which is bounded because it is parsed on a request thread.
+fn pem_text(cx: &Context, names: &[&str]) -> Result<Zeroizing<String>, VaultError> {
+    const BYTES_MAX: usize = 1 << 20;
+    let mut text = Zeroizing::new(String::new());
+    for name in names {
+        text.push_str(&Zeroizing::new(cx.fields().text(name)?));
+    }
+    match text.len() <= BYTES_MAX {
+        true => Ok(text),
+        false => bad("the PEM data is over 1 MiB"),
+    }
+}
+
+fn pem_blocks(cx: &Context, names: &[&str]) -> Result<Vec<(String, Secret)>, VaultError> {
+    from_pem(&pem_text(cx, names)?)
+}
+
+/// `config/acme`, which health checks read.
+async fn read_acme(_: Context) -> Result<Response, VaultError> {
+    Ok(data(object(json!({
+        "enabled": false,
+        "allowed_issuers": ["*"],
+        "allowed_roles": ["*"],
+        "allow_role_ext_key_usage": false,
+        "default_directory_policy": "sign-verbatim",
+        "dns_resolver": "",
+        "eab_policy": "not-required",
+    }))))
 }
 
 /// `bits` of 0 selects the default size.

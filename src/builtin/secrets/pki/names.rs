@@ -28,6 +28,12 @@ const SUBJECT_FIELDS: [(&str, Oid); 7] = [
     ("ou", rfc4519::OU),
 ];
 
+/// For all names of a request together. No certificate that Holdfast signs is larger.
+const NAMES_BYTES_MAX: usize = 256 << 10;
+const NAMES_MAX: usize = 10_000;
+const VALUES_PER_ATTRIBUTE_MAX: usize = 64;
+const ALT_NAME_FIELDS: [&str; 3] = ["alt_names", "ip_sans", "uri_sans"];
+
 #[derive(Default)]
 pub(super) struct Names {
     common_name: String,
@@ -48,6 +54,7 @@ impl Names {
         role: &Role,
         csr: Option<&Csr>,
     ) -> Result<Self, VaultError> {
+        check_size(fields)?;
         let items = |name| fields.items(name).map(Option::unwrap_or_default);
         let in_csr = |oid| csr.map_or_else(Vec::new, |csr| attributes(&csr.subject, oid));
         let csr_name = in_csr(rfc4519::CN)
@@ -95,6 +102,28 @@ impl Names {
             names.uris = items("uri_sans")?;
         }
         Ok(names)
+    }
+
+    /// The warnings about fields in whose place the role takes the CSR's names.
+    pub(super) fn overridden(
+        fields: Fields<'_>,
+        role: &Role,
+        csr: &Csr,
+    ) -> Result<Vec<String>, VaultError> {
+        let warning = |name, flag| format!("Holdfast ignores {name}, because the role has {flag}");
+        let (mut warnings, asked) = (Vec::new(), fields.text("common_name")?);
+        let own = attributes(&csr.subject, rfc4519::CN)
+            .pop()
+            .unwrap_or_default();
+        if role.flag("use_csr_common_name") && ![&own, ""].contains(&&*asked) && !own.is_empty() {
+            warnings.push(warning("common_name", "use_csr_common_name"));
+        }
+        for name in ALT_NAME_FIELDS {
+            if role.flag("use_csr_sans") && !fields.texts(name)?.is_empty() {
+                warnings.push(warning(name, "use_csr_sans"));
+            }
+        }
+        Ok(warnings)
     }
 
     /// Removes the common name from the alternative names, unless the CSR has it there.
@@ -232,6 +261,11 @@ impl Names {
         let mut subject = RdnSequence::default();
         for (oid, values) in sets {
             let values = BTreeSet::from_iter(values.into_iter().filter(|it| !it.is_empty()));
+            if VALUES_PER_ATTRIBUTE_MAX < values.len() {
+                return bad(format!(
+                    "an attribute of the subject has at most {VALUES_PER_ATTRIBUTE_MAX} values"
+                ));
+            }
             let set: der::Result<Vec<_>> = values.iter().map(|it| attribute(oid, it)).collect();
             let set = set.and_then(SetOfVec::try_from).map_err(invalid)?;
             subject
@@ -262,6 +296,24 @@ impl Names {
             .chain(texts(&self.uris, GeneralName::UniformResourceIdentifier));
         names.collect::<der::Result<_>>().map_err(invalid)
     }
+}
+
+/// Runs before any name is parsed.
+fn check_size(fields: Fields<'_>) -> Result<(), VaultError> {
+    let (mut bytes, mut count) = (0, 0);
+    let others = ["common_name", "serial_number", "user_ids", "other_sans"];
+    for name in ALT_NAME_FIELDS.into_iter().chain(others) {
+        for text in fields.texts(name)? {
+            bytes += text.len();
+            count += text.split(',').take(NAMES_MAX + 1).count();
+            if NAMES_BYTES_MAX < bytes || NAMES_MAX < count {
+                return bad(format!(
+                    "a certificate has at most {NAMES_MAX} names, of 256 KiB in all"
+                ));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Reads `<oid>;UTF8:<value>`.

@@ -3,19 +3,20 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use x509_cert::der::asn1::{GeneralizedTime, Null};
+use x509_cert::der::asn1::{GeneralizedTime, Null, OctetString};
+use x509_cert::der::oid::AssociatedOid as _;
 use x509_cert::der::oid::db::rfc5912;
-use x509_cert::der::{Decode as _, Encode as _};
+use x509_cert::der::{Any, Decode as _, Encode as _, Tagged as _};
 use x509_ocsp::{
     BasicOcspResponse, CertId, CertStatus, OcspGeneralizedTime, OcspRequest, OcspResponse,
-    ResponderId, ResponseData, RevokedInfo, SingleResponse,
+    OcspResponseStatus, ResponderId, ResponseBytes, ResponseData, RevokedInfo, SingleResponse,
 };
 
 use super::crl::{Config, duration};
 use super::invalid;
 use super::issuers::{Authority, Issuer, Named as _, OCSP_SIGNING};
 use super::revocation::Revocation;
-use crate::crypto::x509::{Certificate, Signer, serial_text};
+use crate::crypto::x509::{self, Certificate, Signer, serial_text};
 use crate::crypto::{Hash, from_base64};
 use crate::logical::fairness::compute;
 use crate::logical::{Context, Deferred, Output, Raw, Reply, VaultError};
@@ -86,11 +87,11 @@ fn is_named(issuer: &Certificate, id: &CertId) -> bool {
         .subject_public_key
         .raw_bytes();
     hash.digest(key) == id.issuer_key_hash.as_bytes()
-        && issuer
-            .tbs
-            .subject
-            .to_der()
-            .is_ok_and(|it| hash.digest(&it) == id.issuer_name_hash.as_bytes())
+        // Version 0.2.0 sorted the issuer's name in the certificates that it signed.
+        && [issuer.subject.to_der(), issuer.tbs.subject.to_der()]
+            .iter()
+            .flatten()
+            .any(|it| hash.digest(it) == id.issuer_name_hash.as_bytes())
 }
 
 fn sign(
@@ -102,9 +103,9 @@ fn sign(
     let (key, now) = (issuer.key.parsed()?, unix_seconds(now));
     // Many clients cannot verify PSS in a response.
     let signer = Signer::new(&key, issuer.revocation_scheme().0, false)?;
-    let content = ResponseData {
+    let mut content = x509::fields(&ResponseData {
         version: Default::default(),
-        responder_id: ResponderId::ByName(issuer.certificate.tbs.subject.clone()),
+        responder_id: ResponderId::ByName(Default::default()),
         produced_at: time(now)?,
         responses: vec![SingleResponse {
             cert_id,
@@ -116,14 +117,19 @@ fn sign(
             single_extensions: None,
         }],
         response_extensions: None,
+    })?;
+    let name = issuer.certificate.subject.to_der();
+    content[0] = name
+        .and_then(|it| Any::new(content[0].tag(), it))
+        .map_err(invalid)?;
+    let response = OcspResponse {
+        response_status: OcspResponseStatus::Successful,
+        response_bytes: Some(ResponseBytes {
+            response_type: BasicOcspResponse::OID,
+            response: OctetString::new(signer.sign(&content)?).map_err(invalid)?,
+        }),
     };
-    let response = BasicOcspResponse {
-        signature: signer.signature(&content.to_der().map_err(invalid)?)?,
-        tbs_response_data: content,
-        signature_algorithm: signer.algorithm,
-        certs: None,
-    };
-    raw(200, &OcspResponse::successful(response).map_err(invalid)?)
+    raw(200, &response)
 }
 
 fn time(seconds: u64) -> Result<OcspGeneralizedTime, VaultError> {

@@ -78,8 +78,7 @@ impl Format {
         let chain = issuer.chain();
         let is_root = |it: &Certificate| it.tbs.issuer == it.tbs.subject;
         if self.is_bundle {
-            let above = chain.iter().filter(|it| !is_root(it));
-            let bundle = Vec::from_iter([own].into_iter().chain(above).map(encode));
+            let bundle = Vec::from_iter([own].into_iter().chain(chain).map(encode));
             shown.insert("certificate".to_owned(), bundle.join("\n").into());
         }
         let above = chain.iter().filter(|it| !(self.omits_roots && is_root(it)));

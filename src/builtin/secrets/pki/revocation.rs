@@ -6,11 +6,11 @@ use std::time::{Duration, SystemTime};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::certificates;
 use super::crl::{self, Config};
-use super::issuers::{Issuer, Named as _};
+use super::issuers::{CRL_SIGNING, Issuer, Named as _};
+use super::{certificates, pem_blocks, pem_text};
 use crate::crypto::x509::Certificate;
-use crate::crypto::{PrivateKey, from_base64, from_pem, to_base64};
+use crate::crypto::{PrivateKey, from_base64, to_base64};
 use crate::logical::{
     Context, LeaseHooks, Reply, Response, Step, Storage, VaultError, bad, data, object,
 };
@@ -80,14 +80,22 @@ impl Revocation {
 
 /// The id of an issuer that has signed `certificate`.
 pub(super) fn issuer_of(issuers: &[Arc<Issuer>], certificate: &Certificate) -> Option<String> {
-    let has_signed = |it: &&Arc<Issuer>| it.parsed().is_ok_and(|it| certificate.is_issued_by(&it));
+    let has_signed = |it: &&Arc<Issuer>| {
+        matches!(
+            it.parsed().and_then(|it| certificate.is_issued_by(&it)),
+            Ok(true)
+        )
+    };
     Some(issuers.iter().find(has_signed)?.id.clone())
 }
 
 /// With `needs_key`, the client must also show the certificate's private key.
 pub(super) async fn revoke(cx: Context, needs_key: bool) -> Result<Reply, VaultError> {
     let (storage, fields, issuers) = (cx.storage(), cx.fields(), Issuer::all(cx.storage()).await?);
-    let certificate = match (fields.text("serial_number")?, fields.text("certificate")?) {
+    let certificate = match (
+        fields.text("serial_number")?,
+        pem_text(&cx, &["certificate"])?,
+    ) {
         (serial, text) if serial.is_empty() == text.is_empty() => {
             return bad("give either the serial_number or the certificate to revoke");
         }
@@ -101,6 +109,9 @@ pub(super) async fn revoke(cx: Context, needs_key: bool) -> Result<Reply, VaultE
                 Some(der) if der == certificate.der => {}
                 Some(_) => return bad("another certificate with that serial number is stored"),
                 None if issuer_of(&issuers, &certificate).is_none() => {
+                    for issuer in issuers.iter().filter_map(|it| it.parsed().ok()) {
+                        certificate.is_issued_by(&issuer)?;
+                    }
                     return bad("no issuer of this mount has signed the certificate");
                 }
                 None => certificates::put(storage, &certificate),
@@ -109,8 +120,8 @@ pub(super) async fn revoke(cx: Context, needs_key: bool) -> Result<Reply, VaultE
         }
     };
     if needs_key {
-        let key = from_pem(&zeroize::Zeroizing::new(fields.text("private_key")?))?.pop();
-        let key = PrivateKey::from_der(&key.unwrap_or_default().1)?;
+        let key = pem_blocks(&cx, &["private_key"])?.pop();
+        let key = PrivateKey::from_block(&key.unwrap_or_default())?;
         if key.public_key()? != certificate.public_key()? {
             return bad("the private key does not belong to the certificate");
         }
@@ -136,11 +147,20 @@ pub(super) async fn revoke(cx: Context, needs_key: bool) -> Result<Reply, VaultE
         }
         .into());
     }
-    let mut shown = Revocation::record(storage, &certificate, cx.now())
-        .await?
-        .shown();
+    let revocation = Revocation::record(storage, &certificate, cx.now()).await?;
+    let mut shown = revocation.shown();
     shown.insert("state".to_owned(), "revoked".into());
-    Ok(Reply::Tidy(data(shown)))
+    let issuer = Issuer::find(storage, &revocation.issuer_id).await?;
+    let unlisted = issuer.filter(|it| !has_crl_signer(it, &issuers));
+    Ok(Reply::Tidy(Response {
+        warnings: Vec::from_iter(unlisted.map(|it| crl::cannot_sign(&it))),
+        ..data(shown)
+    }))
+}
+
+fn has_crl_signer(issuer: &Issuer, issuers: &[Arc<Issuer>]) -> bool {
+    let mut group = issuers.iter().filter(|it| it.shares_crl_with(issuer));
+    !issuer.key_id.is_empty() && group.any(|it| it.may(CRL_SIGNING))
 }
 
 async fn is_worth_revoking(

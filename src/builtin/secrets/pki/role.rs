@@ -6,7 +6,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::usages::{oid, policy};
+use super::usages::{self, oid, policy};
 use super::{NANOSECONDS, key_kind, names};
 use crate::crypto::{KeyKind, from_base64, to_base64};
 use crate::logical::{Context, Fields, Method, Response, VaultError, bad, data};
@@ -322,15 +322,12 @@ pub(super) async fn write(cx: Context) -> Result<Response, VaultError> {
         body = kept.shown();
     }
     body.extend(cx.body().cloned().unwrap_or_default());
-    if body
-        .get("serial_number_source")
-        .is_some_and(|it| !is_zero(it) && it != "json-csr")
-    {
-        return bad("Holdfast cannot enforce serial_number_source");
-    }
     let mut role = Role::of(&body)?;
     role.complete()?;
     kept.0.append(&mut role.0);
     kept.put(cx.storage(), &path);
-    Ok(data(kept.shown()))
+    Ok(Response {
+        warnings: usages::warnings(&kept),
+        ..data(kept.shown())
+    })
 }

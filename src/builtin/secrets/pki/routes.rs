@@ -5,7 +5,7 @@ use serde_json::json;
 use super::certificates::{self, CERTIFICATES};
 use super::issuers::{Issuer, Key};
 use super::revocation::{self, REVOKED};
-use super::{authorities, crl, issuing, management, ocsp, role, tidy, urls};
+use super::{authorities, crl, issuing, management, ocsp, role, schemas, tidy, urls};
 use crate::logical::{Access, Body, Context, Method, Name, Route, Schema};
 use crate::unsupported;
 
@@ -22,7 +22,12 @@ pub(super) fn all() -> Routes {
         .into_iter()
         .map(|it| it.access(Access::Unauthenticated));
     let others = [
-        unsupported("ACME", &["config/acme", "eab", "eab/{*id}"]),
+        Vec::from_iter(unsupported("ACME", &["config/acme"]).into_iter().map(|it| {
+            it.read("pki-read-acme-configuration", "Read that ACME is disabled.")
+                .returns(Schema::OBJECT)
+                .run(super::read_acme)
+        })),
+        unsupported("ACME", &["eab", "eab/{*id}"]),
         unsupported("CEL roles", &["cel/{*rest}"]),
         unsupported(
             "signing CRLs from input",
@@ -84,8 +89,8 @@ fn download(pattern: &'static str, id: &'static str, summary: &'static str) -> R
 
 /// A standby serves these for a role with `no_store`.
 fn issuing() -> Routes {
-    let route = |(pattern, id), summary| {
-        post(pattern, id, summary, ISSUE_REQUEST)
+    let route = |(pattern, id), summary, takes| {
+        post(pattern, id, summary, takes)
             .on_any_node()
             .with_caller()
     };
@@ -115,11 +120,15 @@ fn issuing() -> Routes {
             "pki-issuer-sign-verbatim-with-role",
         ),
     ];
-    let mut routes = Vec::from(
-        issue.map(|it| route(it, "Issue a certificate and its key.").run(issuing::issue)),
+    let mut routes = Vec::from(issue.map(|it| {
+        route(it, "Issue a certificate and its key.", schemas::ISSUE).run(issuing::issue)
+    }));
+    routes.extend(
+        sign.map(|it| route(it, "Sign a CSR within a role.", schemas::SIGN).run(issuing::sign)),
     );
-    routes.extend(sign.map(|it| route(it, "Sign a CSR within a role.").run(issuing::sign)));
-    routes.extend(verbatim.map(|it| route(it, "Sign a CSR as it is.").run(issuing::sign_verbatim)));
+    routes.extend(verbatim.map(|it| {
+        route(it, "Sign a CSR as it is.", schemas::SIGN_VERBATIM).run(issuing::sign_verbatim)
+    }));
     routes.extend([
         Route::new("roles")
             .list("pki-list-roles", "List the roles.")
@@ -128,11 +137,11 @@ fn issuing() -> Routes {
             .name(Name::GENERIC)
             .run(role::read)
             .write("pki-write-role", "Create or replace a role.")
-            .takes(Schema::OBJECT)
+            .takes(schemas::ROLE)
             .returns(Schema::OBJECT)
             .run(role::write)
             .patch("pki-patch-role", "Change a role.")
-            .takes(Schema::OBJECT)
+            .takes(schemas::ROLE)
             .returns(Schema::OBJECT)
             .run(role::write)
             .delete("pki-delete-role", "Delete a role.")
@@ -183,19 +192,30 @@ fn public() -> Routes {
 
 fn generation() -> Routes {
     let root = |pattern, id, is_rotation| {
-        post(pattern, id, "Generate a root.", CA_REQUEST)
+        post(pattern, id, "Generate a root.", schemas::ROOT)
             .run(move |cx| authorities::generate_root(cx, is_rotation))
     };
     let request = |pattern, id| {
-        post(pattern, id, "Generate an intermediate's CSR.", CA_REQUEST)
-            .run(authorities::generate_intermediate)
+        post(
+            pattern,
+            id,
+            "Generate an intermediate's CSR.",
+            schemas::INTERMEDIATE,
+        )
+        .run(authorities::generate_intermediate)
     };
     let sign = |pattern, id| {
-        post(pattern, id, "Sign an intermediate's CSR.", CA_REQUEST)
-            .run(authorities::sign_intermediate)
+        post(
+            pattern,
+            id,
+            "Sign an intermediate's CSR.",
+            schemas::SIGN_INTERMEDIATE,
+        )
+        .run(authorities::sign_intermediate)
     };
     let cross = |pattern, id| {
-        post(pattern, id, "Cross-sign a root.", IMPORT_REQUEST).run(authorities::sign_self_issued)
+        post(pattern, id, "Cross-sign a root.", schemas::SIGN_SELF_ISSUED)
+            .run(authorities::sign_self_issued)
     };
     vec![
         root("root/generate/{exported}", "pki-generate-root", false),
@@ -229,7 +249,7 @@ fn generation() -> Routes {
 
 fn imports_and_keys() -> Routes {
     let import = |pattern, id, takes_keys| {
-        post(pattern, id, "Import issuers.", IMPORT_REQUEST)
+        post(pattern, id, "Import issuers.", schemas::IMPORT)
             .run(move |cx| authorities::import(cx, takes_keys))
     };
     vec![
@@ -245,14 +265,14 @@ fn imports_and_keys() -> Routes {
             "keys/generate/{exported}",
             "pki-generate-key",
             "Generate a key.",
-            CA_REQUEST,
+            schemas::GENERATE_KEY,
         )
         .run(authorities::generate_key),
         post(
             "keys/import",
             "pki-import-key",
             "Import a key.",
-            IMPORT_REQUEST,
+            schemas::IMPORT_KEY,
         )
         .run(authorities::import_key),
     ]
@@ -263,7 +283,7 @@ fn management() -> Routes {
         get("issuer/{issuer_ref}", "pki-read-issuer", "Read an issuer.")
             .run(management::read_issuer)
             .write("pki-write-issuer", "Replace an issuer's settings.")
-            .takes(Schema::OBJECT)
+            .takes(schemas::ISSUER)
             .returns(Schema::OBJECT)
             .run(management::update_issuer)
             .also(Method::Patch)
@@ -285,7 +305,7 @@ fn management() -> Routes {
         )
         .run(management::read_key)
         .write("pki-write-key", "Rename a key.")
-        .takes(Schema::new("PkiKeyName", "key_name  string"))
+        .takes(Schema::new("PkiKeyName", "key_name  string  The new name."))
         .returns(Schema::OBJECT)
         .run(management::rename_key)
         .delete("pki-delete-key", "Delete a key that no issuer uses.")
@@ -294,7 +314,7 @@ fn management() -> Routes {
             "root/replace",
             "pki-replace-root",
             "Make the issuer `next` the default.",
-            Schema::OBJECT,
+            schemas::REPLACE_ROOT,
         )
         .run(|cx| management::configure_default::<Issuer>(cx, "next")),
     ]
@@ -306,21 +326,21 @@ fn revocation() -> Routes {
             "revoke",
             "pki-revoke",
             "Revoke a certificate.",
-            REVOKE_REQUEST,
+            schemas::REVOKE,
         )
         .run(|cx| revocation::revoke(cx, false)),
         post(
             "revoke-with-key",
             "pki-revoke-with-key",
             "Revoke a certificate by its key.",
-            REVOKE_REQUEST,
+            schemas::REVOKE_WITH_KEY,
         )
         .run(|cx| revocation::revoke(cx, true)),
         post(
             "issuer/{issuer_ref}/revoke",
             "pki-revoke-issuer",
             "Revoke an issuer.",
-            Schema::OBJECT,
+            Schema::new("PkiRevokeIssuerRequest", ""),
         )
         .run(management::revoke_issuer),
         Route::new("certs")
@@ -334,7 +354,7 @@ fn revocation() -> Routes {
                 "pki-tidy",
                 "Start deleting the records of expired certificates.",
             )
-            .takes(Schema::OBJECT)
+            .takes(schemas::TIDY)
             .responds(202, Body::Data(Schema::NO_DATA))
             .run(tidy::start),
         get(
@@ -348,85 +368,49 @@ fn revocation() -> Routes {
 
 /// One handler reads and writes each of these.
 fn settings() -> Routes {
-    let setting = |pattern, id, summary| post(pattern, id, summary, Schema::OBJECT);
     let routes = [
-        setting(
+        post(
             "config/urls",
             "pki-configure-urls",
             "The URLs in issued certificates.",
+            schemas::URLS,
         )
         .run(urls::configure),
-        setting(
+        post(
             "config/cluster",
             "pki-configure-cluster",
             "The values for URL templates.",
+            schemas::CLUSTER,
         )
         .run(urls::configure_cluster),
-        setting(
+        post(
             "config/crl",
             "pki-configure-crl",
             "The settings of CRLs and OCSP.",
+            schemas::CRL,
         )
         .run(crl::configure),
-        setting(
+        post(
             "config/auto-tidy",
             "pki-configure-auto-tidy",
             "The schedule for tidying.",
+            schemas::AUTO_TIDY,
         )
         .run(tidy::configure),
-        setting(
+        post(
             "config/issuers",
             "pki-configure-issuers",
             "The default issuer.",
+            schemas::DEFAULT_ISSUER,
         )
         .run(|cx| management::configure_default::<Issuer>(cx, "")),
-        setting("config/keys", "pki-configure-keys", "The default key.")
-            .run(|cx| management::configure_default::<Key>(cx, "")),
+        post(
+            "config/keys",
+            "pki-configure-keys",
+            "The default key.",
+            schemas::DEFAULT_KEY,
+        )
+        .run(|cx| management::configure_default::<Key>(cx, "")),
     ];
     routes.map(|route| route.also(Method::Read)).into()
 }
-
-const ISSUE_REQUEST: Schema = Schema::new(
-    "PkiIssueRequest",
-    "common_name              string
-     alt_names                string    Host names and mailboxes, with commas.
-     ip_sans                  [string]
-     uri_sans                 [string]
-     other_sans               [string]  Each as <oid>;UTF8:<value>.
-     user_ids                 [string]
-     serial_number            string    The subject's attribute.
-     exclude_cn_from_sans     boolean
-     ttl                      duration
-     not_before               string
-     not_after                string
-     csr                      string    For sign and sign-verbatim.
-     format                   string    pem, der or pem_bundle.
-     private_key_format       string    pkcs8, or else the key type's own.
-     remove_roots_from_chain  boolean",
-);
-const CA_REQUEST: Schema = Schema::new(
-    "PkiAuthorityRequest",
-    "common_name            string
-     ttl                    duration
-     key_type               string    rsa, ec or ed25519.
-     key_bits               integer
-     key_ref                string    For an existing key.
-     key_name               string
-     issuer_name            string
-     max_path_length        integer
-     permitted_dns_domains  [string]
-     csr                    string    For sign-intermediate.
-     use_csr_values         boolean
-     format                 string    pem, der or pem_bundle.",
-);
-const IMPORT_REQUEST: Schema = Schema::new(
-    "PkiImportRequest",
-    "pem_bundle   string  Certificates and unencrypted keys.
-     certificate  string",
-);
-const REVOKE_REQUEST: Schema = Schema::new(
-    "PkiRevokeRequest",
-    "serial_number  string
-     certificate    string  In place of serial_number.
-     private_key    string  For revoke-with-key.",
-);

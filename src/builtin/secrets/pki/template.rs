@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use x509_cert::attr::Attribute;
 use x509_cert::der::asn1::{Ia5String, OctetString};
 use x509_cert::der::oid::AssociatedOid as _;
-use x509_cert::der::{self};
+use x509_cert::der::{self, Any};
 use x509_cert::ext::Extension;
 use x509_cert::ext::pkix::constraints::name::GeneralSubtree;
 use x509_cert::ext::pkix::name::GeneralName;
@@ -28,21 +28,11 @@ use crate::crypto::{Hash, PrivateKey, PublicKey, random};
 use crate::logical::{Context, Fields, VaultError, bad};
 use crate::stored::{parse_time, time_text};
 
-/// Vault's other name constraints.
 /// A flag of the role that `sign-verbatim` makes up.
 pub(super) const VERBATIM: &str = "is_verbatim";
-const UNSUPPORTED: [&str; 7] = [
-    "excluded_dns_domains",
-    "permitted_ip_ranges",
-    "excluded_ip_ranges",
-    "permitted_email_addresses",
-    "excluded_email_addresses",
-    "permitted_uri_domains",
-    "excluded_uri_domains",
-];
 
 pub(super) struct Template {
-    subject: Name,
+    subject: Any,
     validity: Validity,
     extensions: Vec<Extension>,
     hash_bits: u64,
@@ -84,14 +74,20 @@ impl Template {
         if end <= start {
             return bad("the certificate's Not Before is not earlier than its Not After");
         }
+        if let Some(csr) = csr.filter(|_| !is_ca && !role.flag(VERBATIM)) {
+            warnings.extend(Names::overridden(cx.fields(), role, csr)?);
+        }
         Ok(Self {
-            subject,
+            subject: Any::encode_from(&subject).map_err(invalid)?,
             validity: Validity {
                 not_before: x509::time(start)?,
                 not_after: x509::time(end)?,
             },
             extensions,
-            hash_bits: role.number("signature_bits"),
+            // A role for RSA keys stores 256 by default, which is too little for a larger curve.
+            hash_bits: Some(role.number("signature_bits"))
+                .filter(|it| 256 < *it)
+                .unwrap_or(0),
             use_pss: role.flag("use_pss"),
             has_other_names: !names.others.is_empty(),
             warnings,
@@ -119,7 +115,7 @@ impl Template {
             self.extensions
                 .retain(|it| it.extn_id != SubjectAltName::OID);
         }
-        self.subject = csr.subject.clone();
+        self.subject = csr.encoded_subject.clone();
         self.extend(copied);
     }
 
@@ -129,11 +125,6 @@ impl Template {
         fields: Fields<'_>,
         issuer: Option<&Certificate>,
     ) -> Result<(), VaultError> {
-        for name in UNSUPPORTED {
-            if fields.items(name)?.is_some_and(|it| !it.is_empty()) {
-                return bad(format!("Holdfast cannot enforce {name}"));
-            }
-        }
         let above = issuer.and_then(|it| it.extension::<BasicConstraints>()?.path_len_constraint);
         let path_len_constraint = match fields.integer("max_path_length")? {
             _ if above == Some(0) => {
@@ -212,18 +203,21 @@ impl Template {
         let mut serial = random(20);
         serial[0] = serial[0] & 0x3f | 0x40;
         let signer = Signer::new(key, self.hash_bits, self.use_pss)?;
-        Certificate::from_der(&signer.sign(&TbsCertificate {
+        let mut content = x509::fields(&TbsCertificate {
             version: Version::V3,
             serial_number: SerialNumber::new(&serial).map_err(invalid)?,
             signature: signer.algorithm.clone(),
-            issuer: issuer.map_or(&self.subject, |it| &it.tbs.subject).clone(),
+            issuer: Name::default(),
             validity: self.validity,
-            subject: self.subject,
+            subject: Name::default(),
             subject_public_key_info: public.info,
             issuer_unique_id: None,
             subject_unique_id: None,
             extensions: Some(self.extensions),
-        })?)
+        })?;
+        content[x509::ISSUER] = issuer.map_or(&self.subject, |it| &it.subject).clone();
+        content[x509::SUBJECT] = self.subject;
+        Certificate::from_der(&signer.sign(&content)?)
     }
 
     /// A CSR for the same names.
@@ -245,7 +239,7 @@ impl Template {
         let attributes = Vec::from_iter(attribute.transpose().map_err(invalid)?);
         Signer::new(key, self.hash_bits, self.use_pss)?.sign(&CertReqInfo {
             version: x509_cert::request::Version::V1,
-            subject: self.subject,
+            subject: self.subject.decode_as().map_err(invalid)?,
             public_key: key.public_key()?.info,
             attributes: attributes.try_into().map_err(invalid)?,
         })

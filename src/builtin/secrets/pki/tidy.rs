@@ -72,11 +72,6 @@ impl Stored for Status {
 
 impl Settings {
     fn update(&mut self, fields: Fields<'_>) -> Result<(), VaultError> {
-        if fields.boolean("tidy_expired_issuers")? == Some(true) {
-            return bad(
-                "Holdfast does not support tidy_expired_issuers: delete the issuers instead",
-            );
-        }
         let span = |name| match fields.seconds(name)? {
             _ if !fields.has_duration(name) => Ok(None),
             0 => bad(format!("{name} must be greater than zero")),

@@ -95,6 +95,19 @@ impl Urls {
     }
 }
 
+/// The warning for a new CA, unless the mount or `issuer` has URLs.
+pub(super) async fn warning(
+    storage: &dyn Storage,
+    issuer: Option<&Issuer>,
+) -> Result<Option<String>, VaultError> {
+    let shared = Urls::get_cached(storage, URLS).await?;
+    let own = issuer.and_then(|it| it.aia_uris.as_ref());
+    let is_missing = own.into_iter().chain(shared.as_deref()).all(Urls::is_empty);
+    let text = "this mount has no authority information access (AIA) URLs, so clients cannot find \
+                the issuer or the CRL of its certificates: set them at config/urls";
+    Ok(is_missing.then(|| text.to_owned()))
+}
+
 /// The extensions for a certificate that `issuer` signs, or for a root.
 pub(super) async fn extensions(
     storage: &dyn Storage,

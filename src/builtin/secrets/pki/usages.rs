@@ -99,6 +99,19 @@ pub(super) fn policy(stored: &str) -> Result<PolicyInformation, VaultError> {
     })
 }
 
+/// About the usages that `role` misspells.
+pub(super) fn warnings(role: &Role) -> Vec<String> {
+    let (usages, purposes) = (USAGES.map(|it| it.0), PURPOSES.map(|it| it.0));
+    let lists = [("key_usage", &usages[..]), ("ext_key_usage", &purposes)];
+    let unknown = lists.into_iter().filter_map(|(field, known)| {
+        let is_known =
+            |name: &str| name.is_empty() || known.iter().any(|it| it.eq_ignore_ascii_case(name));
+        let name = role.list(field).into_iter().find(|it| !is_known(it))?;
+        Some(format!("Holdfast ignores the unknown {field} {name:?}"))
+    });
+    unknown.collect()
+}
+
 pub(super) fn extensions(role: &Role, is_ca: bool) -> Result<Vec<Extension>, VaultError> {
     let has = |field, name: &str| {
         role.list(field)
