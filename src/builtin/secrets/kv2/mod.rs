@@ -39,6 +39,7 @@ fn routes() -> Vec<Route<Context>> {
             .list("", INVALID)
             .run(|cx| invalid_path(cx, "list"))
             .write("", INVALID)
+            .takes(Schema::OBJECT.open())
             .run(|cx| invalid_path(cx, "put"))
             .patch("", INVALID)
             .run(|cx| invalid_path(cx, "patch"))
@@ -193,10 +194,14 @@ const RECOVERY_QUERY: &str = "
     cas                  integer  Recover only if this is the current version.";
 const WRITE_REQUEST: Schema = Schema::new(
     "KvV2WriteRequest",
-    "data     object!
-     options  object   cas: write only if this is the current version; 0 for a new secret.",
+    "data     object!  The secret's keys and values.
+     options  object   cas: write only if this is the current version; 0 for a new secret.
+     version  integer  Ignored: a write always makes the next version.",
 );
-const VERSIONS_REQUEST: Schema = Schema::new("KvV2VersionsRequest", "versions  [integer]!");
+const VERSIONS_REQUEST: Schema = Schema::new(
+    "KvV2VersionsRequest",
+    "versions  [integer]!  Their numbers.",
+);
 const VERSION: Schema = Schema::new(
     "KvV2Version",
     "version          integer!
@@ -227,8 +232,8 @@ const CONFIG: Schema = Schema::new(
 const METADATA_REQUEST: Schema = Schema::new(
     "KvV2MetadataRequest",
     "max_versions           integer   The larger of this and the mount's setting applies.
-     cas_required           boolean
-     metadata_cas_required  boolean
+     cas_required           boolean   Require cas in every write.
+     metadata_cas_required  boolean   Require metadata_cas in every change of these settings.
      delete_version_after   duration  The shorter of this and the mount's setting applies.
      custom_metadata        object    Up to 64 strings.
      metadata_cas           integer   Write only if this is current_metadata_version.",

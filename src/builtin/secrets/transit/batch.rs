@@ -2,11 +2,13 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::logical::fairness::compute;
+use crate::logical::fairness::compute_all;
 use crate::logical::{Context, Fields, Reply, Response, VaultError, bad, data, object};
 
 /// A longer batch leaves the request thread.
 const INLINE_ITEMS_MAX: usize = 32;
+const ITEMS_MAX: usize = 100_000;
+const COSTLY_ITEMS_MAX: usize = 10_000;
 
 pub(super) type Outcome = Result<Map<String, Value>, VaultError>;
 
@@ -37,8 +39,11 @@ pub(super) fn items(body: Option<&Map<String, Value>>) -> Result<Vec<Fields<'_>>
     match body.and_then(|body| body.get("batch_input")) {
         None | Some(Value::Null) => Ok(vec![Fields::of(body)]),
         Some(Value::Array(items)) if items.is_empty() => bad("missing batch input to process"),
+        Some(Value::Array(items)) if ITEMS_MAX < items.len() => {
+            bad(format!("a batch has at most {ITEMS_MAX} items"))
+        }
         Some(Value::Array(items)) => (items.iter())
-            .map(|item| Ok(Fields::of(Some(item.as_object().ok_or_else(invalid)?))))
+            .map(|item| supported(Fields::of(Some(item.as_object().ok_or_else(invalid)?))))
             .collect(),
         Some(_) => Err(invalid()),
     }
@@ -50,26 +55,48 @@ pub(super) fn respond(
     (is_costly, failures): (bool, Failures),
     operation: impl Fn(Fields<'_>) -> Outcome + Send + 'static,
 ) -> Result<Reply, VaultError> {
-    if !is_costly && items(cx.body())?.len() <= INLINE_ITEMS_MAX {
-        return run(cx.body(), failures, &operation).map(Reply::from);
+    let items = items(cx.body())?;
+    if is_costly && COSTLY_ITEMS_MAX < items.len() {
+        return bad(format!(
+            "a batch for an asymmetric key has at most {COSTLY_ITEMS_MAX} items"
+        ));
+    } else if !is_costly && items.len() <= INLINE_ITEMS_MAX {
+        let outcomes = items.into_iter().map(operation).collect();
+        return response(cx.body(), failures, outcomes).map(Reply::from);
     }
-    let body = cx.body().cloned();
-    let work = move || run(body.as_ref(), failures, &operation);
-    Ok(Reply::defer(compute(cx.source(), work)))
+    let outcomes = in_turns(cx, operation)?;
+    let body = cx.shared_body();
+    Ok(Reply::defer(async move {
+        response(body.get(), failures, outcomes.await?)
+    }))
 }
 
-pub(super) fn run(
+/// The outcome of each item. Other requests take turns with them.
+pub(super) fn in_turns<F: Fn(Fields<'_>) -> Outcome + Send + 'static>(
+    cx: &Context,
+    operation: F,
+) -> Result<impl Future<Output = Result<Vec<Outcome>, VaultError>> + use<F>, VaultError> {
+    let (count, body) = (items(cx.body())?.len(), cx.shared_body());
+    let outcomes = (0..count).map(move |index| {
+        let item = body
+            .get()
+            .and_then(|it| it.get("batch_input")?.get(index)?.as_object());
+        operation(Fields::of(item.or(body.get())))
+    });
+    Ok(compute_all(cx.source(), outcomes))
+}
+
+pub(super) fn response(
     body: Option<&Map<String, Value>>,
     failures: Failures,
-    operation: &dyn Fn(Fields<'_>) -> Outcome,
+    mut outcomes: Vec<Outcome>,
 ) -> Result<Response, VaultError> {
     let fields = Fields::of(body);
     if body.is_none_or(|body| body.get("batch_input").is_none_or(Value::is_null)) {
-        return operation(fields).map(data);
+        return outcomes.swap_remove(0).map(data);
     }
     let (mut results, mut status, mut has_success) = (Vec::new(), None, false);
-    for item in items(body)? {
-        let outcome = operation(item);
+    for (item, outcome) in items(body)?.into_iter().zip(outcomes) {
         has_success |= outcome.is_ok();
         let mut result = outcome.unwrap_or_else(|error| {
             let is_bad = matches!(error, VaultError::BadRequest(_)) || status == Some(400);
@@ -95,4 +122,14 @@ pub(super) fn run(
         }
     }
     Ok(response)
+}
+
+/// The router checks only the request's own fields.
+fn supported(item: Fields<'_>) -> Result<Fields<'_>, VaultError> {
+    for name in ["nonce", "signature_context"] {
+        if !item.text(name)?.is_empty() {
+            return bad(format!("Holdfast does not support {name}"));
+        }
+    }
+    Ok(item)
 }

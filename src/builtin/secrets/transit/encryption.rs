@@ -16,26 +16,39 @@ use super::settings;
 use super::version::{KeyType, Version};
 use crate::crypto::{Hash, Secret, failed, from_base64, random, to_base64};
 use crate::logical::fairness::compute;
-use crate::logical::{Context, Fields, Reply, VaultError, bad, data, object};
+use crate::logical::{BoxFuture, Context, Fields, Reply, VaultError, bad, data, object};
 
 const FAILS: Failures = Failures {
     set_status: true,
     ..Failures::QUIET
 };
 
-pub(super) async fn encrypt(cx: Context) -> Result<Reply, VaultError> {
-    let has_context = check_items(&cx, "plaintext")?;
+pub(super) fn encrypt(cx: Context) -> BoxFuture<Result<Reply, VaultError>> {
     let operation = |key: &Key, item: Fields<'_>| seal(key, item, &decoded(item, "plaintext")?);
-    if let Some(key) = Key::find(&cx).await? {
-        let cost = (!key.key_type()?.is_aead(), FAILS);
-        return batch::respond(&cx, cost, move |item| operation(&key, item));
-    }
-    let key = upsert(&cx, has_context).await?;
-    batch::run(cx.body(), FAILS, &|item| operation(&key, item)).map(Reply::from)
+    Box::pin(async move {
+        let has_context = check_items(&cx, "plaintext")?;
+        if let Some(key) = Key::find(&cx).await? {
+            let cost = (!key.key_type()?.is_aead(), FAILS);
+            return batch::respond(&cx, cost, move |item| operation(&key, item));
+        }
+        let key = new_key(&cx, has_context).await?;
+        let planned = key.clone();
+        let outcomes = batch::in_turns(&cx, move |item| operation(&planned, item))?;
+        let body = cx.shared_body();
+        let work = async move { Ok((batch::response(body.get(), FAILS, outcomes.await?)?, key)) };
+        Ok(Reply::suspend(work, async |cx, done| {
+            // Another request may have created the key meanwhile.
+            if Key::for_update(&cx).await?.is_some() {
+                return encrypt(cx).await;
+            }
+            done.1.clone().save(cx.storage()).await?;
+            Ok(done.0.clone().into())
+        }))
+    })
 }
 
-/// Creates the key that a client encrypts with.
-async fn upsert(cx: &Context, is_derived: bool) -> Result<Key, VaultError> {
+/// The key that `encrypt` creates.
+async fn new_key(cx: &Context, is_derived: bool) -> Result<Key, VaultError> {
     cx.require_active()?;
     let is_convergent = cx.fields().boolean("convergent_encryption")? == Some(true);
     let (key_type, code) = KeyType::named(&cx.fields().text("type")?)?;
@@ -49,10 +62,8 @@ async fn upsert(cx: &Context, is_derived: bool) -> Result<Key, VaultError> {
     } else if settings::is_upsert_disabled(cx.storage()).await? {
         return bad("encryption key not found");
     }
-    Key::for_update(cx).await?;
     let mut key = Key::new(cx.param("name"), code, is_derived, is_convergent);
     key.add(Version::generate(key_type, 0)?);
-    key.save(cx.storage()).await?;
     Ok(key)
 }
 
@@ -93,9 +104,9 @@ pub(super) async fn data_key(cx: Context) -> Result<Reply, VaultError> {
         Some(512) => random(64),
         Some(_) => return bad("invalid bit length"),
     };
-    let (is_cheap, body) = (key.key_type()?.is_aead(), cx.body().cloned());
+    let (is_cheap, body) = (key.key_type()?.is_aead(), cx.shared_body());
     let work = move || {
-        let mut sealed = seal(&key, Fields::of(body.as_ref()), &bytes)?;
+        let mut sealed = seal(&key, Fields::of(body.get()), &bytes)?;
         if shows_plaintext {
             sealed.insert("plaintext".to_owned(), to_base64(&bytes).into());
         }

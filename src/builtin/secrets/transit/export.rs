@@ -6,7 +6,7 @@ use zeroize::Zeroizing;
 use super::key::{Archive, Key, policy_path};
 use super::version::{KeyType, Version};
 use crate::crypto::{KeyKind, from_base64, to_base64, to_pem};
-use crate::logical::fairness::compute;
+use crate::logical::fairness::compute_all;
 use crate::logical::{Context, Reply, Response, VaultError, bad, data, is_generic_name, object};
 use crate::stored::{decode, time_text};
 
@@ -47,20 +47,22 @@ pub(super) async fn export(cx: Context) -> Result<Reply, VaultError> {
     };
     only.map(|number| key.version(number)).transpose()?;
     let format = format.to_owned();
-    Ok(Reply::defer(compute(cx.source(), move || {
-        let mut keys = Map::new();
-        for (number, version) in &key.keys {
-            if only.is_none_or(|only| only.to_string() == *number) {
-                keys.insert(
-                    number.clone(),
-                    exported(key_type, version, &part, &format)?.into(),
-                );
-            }
-        }
+    let wanted = |number: &&String| only.is_none_or(|only| only.to_string() == **number);
+    let (numbers, name) = (
+        Vec::from_iter(key.keys.keys().filter(wanted).cloned()),
+        key.name.clone(),
+    );
+    let versions = numbers.into_iter().map(move |number| {
+        let text = exported(key_type, &key.keys[&number], &part, &format)?;
+        Ok((number, text.into()))
+    });
+    let versions = compute_all(cx.source(), versions);
+    Ok(Reply::defer(async move {
+        let keys: Result<Map<_, _>, VaultError> = versions.await?.into_iter().collect();
         Ok(data(object(
-            json!({"name": key.name, "type": key_type.name(), "keys": keys}),
+            json!({"name": name, "type": key_type.name(), "keys": keys?}),
         )))
-    })))
+    }))
 }
 
 fn exported(
@@ -140,7 +142,7 @@ pub(super) async fn restore(cx: Context) -> Result<(), VaultError> {
         Some((key, archive.unwrap_or_default()))
     };
     let (mut key, archive) = parse().ok_or_else(|| refuse("the backup is invalid".to_owned()))?;
-    let names = [cx.param("name").to_owned(), key.name];
+    let names = [cx.param("name").to_owned(), fields.text("name")?, key.name];
     key.name = names
         .into_iter()
         .find(|name| !name.is_empty())

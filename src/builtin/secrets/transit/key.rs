@@ -19,7 +19,7 @@ pub(super) const HKDF: i64 = 1;
 /// The only construction of convergent nonces that is safe.
 pub(super) const CONVERGENT_VERSION: i64 = 3;
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Key {
     pub(super) name: String,

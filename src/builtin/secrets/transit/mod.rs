@@ -6,8 +6,11 @@ mod export;
 mod key;
 mod lifecycle;
 mod rollback;
+mod schemas;
 mod settings;
 mod signing;
+#[cfg(test)]
+mod tests;
 mod tools;
 mod version;
 
@@ -27,6 +30,7 @@ pub const BACKEND: Backend = Backend {
     routes: || {
         let groups = [
             key_routes(),
+            settings_routes(),
             transfer_routes(),
             cipher_routes(),
             digest_routes(),
@@ -58,10 +62,11 @@ fn key_routes() -> Vec<Route<Context>> {
             .run(async |cx: Context| cx.list_stored(key::POLICIES).await),
         named("keys/{name}")
             .read("transit-read-key", "Read a key's settings and public keys.")
+            .query("context  string  In base64. Selects the public keys of a derived key.")
             .returns(Schema::OBJECT)
             .run(lifecycle::read)
             .write("transit-create-key", "Create a key, unless it exists.")
-            .takes(KEY_REQUEST)
+            .takes(schemas::KEY)
             .returns(Schema::OBJECT)
             .run(lifecycle::create)
             .delete(
@@ -71,18 +76,19 @@ fn key_routes() -> Vec<Route<Context>> {
             .run(lifecycle::delete),
         named("keys/{name}/config")
             .write("transit-configure-key", "Change a key's settings.")
-            .takes(CONFIG_REQUEST)
+            .takes(schemas::KEY_CONFIG)
             .returns(Schema::OBJECT)
             .run(lifecycle::configure),
         named("keys/{name}/rotate")
             .write("transit-rotate-key", "Add a version.")
+            .takes(schemas::ROTATE)
             .returns(Schema::OBJECT)
             .run(lifecycle::rotate),
         named("keys/{name}/trim")
             .write("transit-trim-key", "Destroy the oldest versions.")
             .takes(Schema::new(
                 "TransitTrim",
-                "min_available_version  integer!",
+                "min_available_version  integer!  The oldest version to keep.",
             ))
             .returns(Schema::OBJECT)
             .run(lifecycle::trim),
@@ -94,30 +100,35 @@ fn key_routes() -> Vec<Route<Context>> {
             .write("transit-restore-soft-deleted-key", "Undo a soft delete.")
             .may_return(Schema::OBJECT)
             .run(|cx| lifecycle::set_soft_deleted(cx, false)),
+    ]
+}
+
+fn settings_routes() -> Vec<Route<Context>> {
+    vec![
         Route::new("config/keys")
             .read("transit-read-keys-configuration", "Read disable_upsert.")
-            .returns(KEYS_CONFIG)
+            .returns(schemas::KEYS_CONFIG)
             .run(settings::keys)
             .write(
                 "transit-configure-keys",
                 "Set whether encrypt creates keys.",
             )
-            .takes(KEYS_CONFIG)
-            .returns(KEYS_CONFIG)
+            .takes(schemas::KEYS_CONFIG)
+            .returns(schemas::KEYS_CONFIG)
             .run(settings::keys),
         Route::new("cache-config")
             .read(
                 "transit-read-cache-configuration",
                 "Read the stored cache size.",
             )
-            .returns(CACHE_CONFIG)
+            .returns(schemas::CACHE_CONFIG)
             .run(settings::cache)
             .write(
                 "transit-configure-cache",
                 "Store a cache size, which has no effect.",
             )
-            .takes(CACHE_CONFIG)
-            .returns(CACHE_CONFIG)
+            .takes(schemas::CACHE_CONFIG)
+            .returns(schemas::CACHE_CONFIG)
             .run(settings::cache),
     ]
 }
@@ -133,7 +144,7 @@ fn transfer_routes() -> Vec<Route<Context>> {
     let restore = |pattern, id| {
         named(pattern)
             .write(id, "Restore a key from its backup.")
-            .takes(RESTORE_REQUEST)
+            .takes(schemas::RESTORE)
             .run(export::restore)
     };
     vec![
@@ -172,7 +183,7 @@ fn cipher_routes() -> Vec<Route<Context>> {
             named("encrypt/{name}"),
             "transit-encrypt",
             "Encrypt.",
-            CIPHER_REQUEST,
+            schemas::ENCRYPT,
         )
         .stored_at(|params| key::policy_path(params.get("name")))
         .run(encryption::encrypt),
@@ -180,21 +191,21 @@ fn cipher_routes() -> Vec<Route<Context>> {
             named("decrypt/{name}"),
             "transit-decrypt",
             "Decrypt.",
-            CIPHER_REQUEST,
+            schemas::DECRYPT,
         )
         .run(encryption::decrypt),
         operation(
             named("rewrap/{name}"),
             "transit-rewrap",
             "Encrypt anew.",
-            CIPHER_REQUEST,
+            schemas::REWRAP,
         )
         .run(encryption::rewrap),
         operation(
             named("datakey/{plaintext}/{name}"),
             "transit-generate-data-key",
             "Generate a data key.",
-            DATA_KEY_REQUEST,
+            schemas::DATA_KEY,
         )
         .run(encryption::data_key),
     ]
@@ -213,14 +224,14 @@ fn digest_routes() -> Vec<Route<Context>> {
     };
     let patterns = ["sign/{name}", "sign/{name}/{urlalgorithm}"];
     routes.extend(
-        both(patterns, "transit-sign", "Sign.", SIGNATURE_REQUEST).map(|it| it.run(signing::sign)),
+        both(patterns, "transit-sign", "Sign.", schemas::SIGN).map(|it| it.run(signing::sign)),
     );
     let patterns = ["verify/{name}", "verify/{name}/{urlalgorithm}"];
     let verify = both(
         patterns,
         "transit-verify",
         "Verify a signature or HMAC.",
-        SIGNATURE_REQUEST,
+        schemas::VERIFY,
     );
     routes.extend(verify.map(|it| it.run(signing::verify)));
     let patterns = ["hmac/{name}", "hmac/{name}/{urlalgorithm}"];
@@ -228,14 +239,14 @@ fn digest_routes() -> Vec<Route<Context>> {
         patterns,
         "transit-generate-hmac",
         "Compute an HMAC.",
-        SIGNATURE_REQUEST,
+        schemas::HMAC,
     );
     routes.extend(hmac.map(|it| it.run(signing::hmac)));
     let hash = both(
         ["hash", "hash/{urlalgorithm}"],
         "transit-hash",
         "Hash.",
-        TOOL_REQUEST,
+        schemas::HASH,
     );
     routes.extend(hash.map(|it| it.run(tools::hash)));
     let patterns = ["random", "random/{*options}"];
@@ -243,76 +254,8 @@ fn digest_routes() -> Vec<Route<Context>> {
         patterns,
         "transit-generate-random",
         "Generate random bytes.",
-        TOOL_REQUEST,
+        schemas::RANDOM,
     );
     routes.extend(random.map(|it| it.run(tools::random)));
     routes
 }
-
-const KEY_REQUEST: Schema = Schema::new(
-    "TransitKeyRequest",
-    "type                    string    Default: aes256-gcm96.
-     key_size                integer   Bytes of an hmac key.
-     derived                 boolean   Each request selects a key by its context.
-     convergent_encryption   boolean   Equal plaintexts give equal ciphertexts.
-     exportable              boolean
-     allow_plaintext_backup  boolean
-     auto_rotate_period      duration  At least an hour.",
-);
-const CONFIG_REQUEST: Schema = Schema::new(
-    "TransitKeyConfig",
-    "min_decryption_version  integer
-     min_encryption_version  integer
-     deletion_allowed        boolean
-     exportable              boolean   Cannot be turned off.
-     allow_plaintext_backup  boolean   Cannot be turned off.
-     auto_rotate_period      duration",
-);
-const CIPHER_REQUEST: Schema = Schema::new(
-    "TransitCipherRequest",
-    "plaintext                      string    In base64.
-     ciphertext                     string
-     context                        string    In base64, for a derived key.
-     associated_data                string    In base64.
-     key_version                    integer
-     batch_input                    [object]  Items with the fields above and a reference.
-     partial_failure_response_code  integer   The status if only some items fail.
-     type                           string    Of a key that encrypt creates.
-     convergent_encryption          boolean   Of a key that encrypt creates.",
-);
-const DATA_KEY_REQUEST: Schema = Schema::new(
-    "TransitDataKeyRequest",
-    "bits             integer  128, 256 or 512.
-     context          string
-     associated_data  string
-     key_version      integer",
-);
-const SIGNATURE_REQUEST: Schema = Schema::new(
-    "TransitSignatureRequest",
-    "input                 string    In base64.
-     signature             string
-     hmac                  string
-     context               string
-     batch_input           [object]  Items with the fields above and a reference.
-     key_version           integer
-     hash_algorithm        string    Default: sha2-256. The hmac path calls it algorithm.
-     algorithm             string
-     prehashed             boolean
-     signature_algorithm   string    pss or pkcs1v15.
-     salt_length           string    auto or hash.
-     marshaling_algorithm  string    asn1 or jws.",
-);
-const TOOL_REQUEST: Schema = Schema::new(
-    "TransitToolRequest",
-    "input      string   To hash, in base64.
-     algorithm  string
-     bytes      integer  How many are random.
-     format     string   hex or base64.",
-);
-const RESTORE_REQUEST: Schema = Schema::new(
-    "TransitRestoreRequest",
-    "backup  string!
-     force   boolean  Replace a key of that name.",
-);
-const KEYS_CONFIG: Schema = Schema::new("TransitKeysConfig", "disable_upsert  boolean");
-const CACHE_CONFIG: Schema = Schema::new("TransitCacheConfig", "size  integer");

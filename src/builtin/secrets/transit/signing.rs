@@ -146,11 +146,16 @@ impl Signer {
             None => version.public_key(self.kind)?,
         };
         let verify = |pss| key.verify_prehashed(Scheme { pss, ..self.scheme }, &digest, &signature);
-        // `auto` also accepts the length that most other signers use.
+        // `auto` signs with the longest salt, and verifies any.
         let is_auto =
             matches!(self.kind, KeyKind::Rsa(_)) && self.scheme.pss == Some(RsaPssSaltLength::Max);
-        let is_valid =
-            verify(self.scheme.pss)? || (is_auto && verify(Some(RsaPssSaltLength::Digest))?);
+        let salt = || {
+            key.pss_salt_length(self.scheme.hash, &signature)
+                .map(RsaPssSaltLength::Custom)
+        };
+        let is_valid = verify(self.scheme.pss)?
+            || is_auto
+                && (verify(Some(RsaPssSaltLength::Digest))? || verify(salt().or(self.scheme.pss))?);
         Ok(object(json!({"valid": is_valid})))
     }
 }
@@ -170,7 +175,12 @@ fn input(item: Fields<'_>, is_required: bool) -> Result<Secret, VaultError> {
 /// The hash in the path, or else in `field` or `algorithm`.
 pub(super) fn hash_of(cx: &Context, field: &str) -> Result<Hash, VaultError> {
     let (fields, in_path) = (cx.fields(), cx.param("urlalgorithm").to_owned());
-    let names = [in_path, fields.text(field)?, fields.text("algorithm")?];
+    let names = [
+        in_path,
+        fields.text("urlalgorithm")?,
+        fields.text(field)?,
+        fields.text("algorithm")?,
+    ];
     let name = names.iter().find(|name| !name.is_empty());
     let name = name.map_or("sha2-256", String::as_str);
     Hash::named(name).map_or_else(|| bad(format!("unsupported algorithm {name}")), Ok)
