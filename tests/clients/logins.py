@@ -91,7 +91,8 @@ class Key:
 
 
 class Provider(ThreadingHTTPServer):
-    """Serves `documents` by path over TLS, and hangs while `responsive` is clear."""
+    """Serves `documents` by path over TLS, and hangs while `responsive` is clear. A document is
+    JSON or bytes, and may follow a status in a tuple."""
 
     request_queue_size = 64
 
@@ -117,8 +118,9 @@ class Handler(BaseHTTPRequestHandler):
         self.server.seen.append(self.headers.get("Authorization"))
         self.server.responsive.wait()
         document = self.server.documents.get(self.path)
-        body = json.dumps(document).encode()
-        self.send_response(404 if document is None else 200)
+        status, document = document if isinstance(document, tuple) else (200, document)
+        body = document if isinstance(document, bytes) else json.dumps(document).encode()
+        self.send_response(404 if document is None else status)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
         self.wfile.write(body)

@@ -103,6 +103,32 @@ def test_intermediate_must_be_an_unrevoked_authority(method, ca, tmp_path):
     assert method.login(client).ok
 
 
+def test_each_candidate_for_a_link_is_tried(method, ca, tmp_path):
+    method.trust(ca)
+    renewed = Certificate(tmp_path / "middle", ca, is_ca=True)
+    client = Certificate(tmp_path / "app", renewed)
+    other = Certificate(tmp_path / "other", is_ca=True)
+    links = [
+        Certificate(tmp_path / "middle", ca, is_ca=True, days=-1, private=renewed.private),
+        Certificate(tmp_path / "middle", other, is_ca=True, private=renewed.private),
+        Certificate(tmp_path / "middle", ca, is_ca=True),
+    ]
+    chain = [client, *links, renewed, ca]
+    client.certificate.write_bytes(b"".join(it.signed.public_bytes(PEM) for it in chain))
+    assert method.login(client).ok
+
+
+@pytest.mark.beyond_openbao("words these differently")
+def test_refusal_names_a_missing_issuer_or_an_unsupported_key(method, ca, tmp_path):
+    method.trust(ca)
+    omitted = Certificate(tmp_path / "omitted", ca, True)
+    assert not method.login(Certificate(tmp_path / "app", omitted)).ok
+    assert "CN=omitted" in method.cluster.await_active().log.read_text()
+    weak = Certificate(tmp_path / "weak", is_ca=True, private=rsa.generate_private_key(65537, 1024))
+    method.trust(weak)
+    assert "1024 bits" in method.login(Certificate(tmp_path / "app", weak)).text
+
+
 def test_role_constraints_select_the_role(method, ca, tmp_path):
     client = Certificate(tmp_path / "app", ca, name="app.example.com")
     for index, refusing in enumerate(

@@ -233,7 +233,39 @@ class TestFlow:
             flow.provider.documents["/me"] = {"sub": subject, "team": "a"}
             assert flow.finish().ok == is_accepted
 
+    def test_user_information_may_be_a_signed_jwt(self, flow):
+        flow.role(bound_claims={"team": "a"})
+        for key, is_accepted in ((Key("RS256"), False), (flow.key, True)):
+            flow.provider.documents["/me"] = key.token(team="a").encode()
+            assert flow.finish().ok == is_accepted
+
+    def test_failure_of_user_information_matters_only_if_the_role_needs_it(self, flow):
+        flow.provider.documents["/me"] = (503, {})
+        flow.role(claim_mappings={"team": "team"})
+        assert "503" in flow.finish().text
+        assert flow.finish(team="a").ok
+
+    def test_error_names_the_providers_code_and_not_its_description(self, flow):
+        refusal = {"error": "invalid_client", "error_description": "not hunter2"}
+        flow.provider.documents["/token"] = (400, refusal)
+        query = urlencode({"state": flow.start()["state"], "code": "c", "client_nonce": "mine"})
+        text = flow.first.send("GET", f"{flow.mount.path}/oidc/callback?{query}").text
+        assert "invalid_client" in text and "hunter2" not in text
+
+    def test_several_audiences_must_include_the_client(self, flow):
+        flow.role(bound_audiences="b")
+        verdicts = [flow.finish(aud=it, azp="vault").ok for it in (["b", "c"], ["b", "vault"], "b")]
+        assert verdicts == [False, True, True]
+
+    def test_key_that_cannot_be_checked_is_not_called_wrong(self, flow):
+        weak = flow.key.jwk | {"n": flow.key.jwk["n"][:172]}
+        flow.provider.documents["/keys"] = {"keys": [weak]}
+        flow.configure()
+        assert "does not support a key" in flow.finish().text
+
     def test_other_callback_modes_are_refused_by_name(self, flow):
-        flow.role(callback_mode="device")
-        answer = flow.first.send("PUT", f"{flow.mount.path}/oidc/auth_url", {"role": "r"})
+        body = {"callback_mode": "device"}
+        answer = Session(flow.first.node, flow.mount.cluster.root_token).send(
+            "PUT", f"{flow.mount.path}/role/r", body
+        )
         assert answer.status_code == 400 and "callback_mode" in answer.text

@@ -40,7 +40,7 @@ pub(super) async fn bounded<T, E: From<String>>(
     result.map_err(|_| format!("no response within {TIMEOUT:?}"))?
 }
 
-/// A failed request. It quotes neither the request nor the response.
+/// A failed request. Of the request and the response, it quotes only an OAuth error code.
 pub(super) struct Failure {
     pub(super) reason: String,
     /// The server has answered with a client error, so trying again would not help.
@@ -105,7 +105,10 @@ impl Client<'_> {
                 .and_then(|location| url.join(location.to_str().ok()?).ok())
                 .filter(|next| [url.scheme(), "https"].contains(&next.scheme()))
                 .ok_or_else(|| Failure {
-                    reason: format!("the server responded with {status}"),
+                    reason: format!(
+                        "the server responded with {status}{}",
+                        error_code(response.body()).unwrap_or_default()
+                    ),
                     is_final: status.is_client_error() && ![408, 429].contains(&status.as_u16()),
                 })?;
         }
@@ -148,6 +151,14 @@ impl Client<'_> {
         let response = call(&remote, request, RESPONSE_BYTES_MAX).await;
         response.map_err(|error| chain(&error))
     }
+}
+
+/// Such as ` (invalid_client)` (RFC 6749, section 5.2). The description could repeat a secret.
+fn error_code(body: &[u8]) -> Option<String> {
+    let body: Value = serde_json::from_slice(body).ok()?;
+    let is_name =
+        |it: &&str| it.len() <= 40 && it.bytes().all(|it| it.is_ascii_lowercase() || it == b'_');
+    Some(format!(" ({})", body["error"].as_str().filter(is_name)?))
 }
 
 /// Each origin has its own limit, so one that hangs does not delay the others.

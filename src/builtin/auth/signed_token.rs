@@ -19,12 +19,14 @@ use x509_parser::prelude::{FromDer as _, SubjectPublicKeyInfo, parse_x509_pem};
 use zeroize::Zeroizing;
 
 use super::token_fields::SECOND;
+use crate::crypto;
 use crate::logical::{VaultError, bad};
 
 /// Asymmetric only: a public key must never serve as an HMAC secret.
 pub(super) const ALGORITHMS: [&str; 10] = [
     "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA",
 ];
+const CURVES: [&str; 4] = ["P-256", "P-384", "P-521", "Ed25519"];
 const TOKEN_BYTES_MAX: usize = 64 << 10;
 const MALFORMED: &str = "malformed JWT";
 
@@ -32,6 +34,8 @@ pub(super) struct PublicKey {
     /// The `kid` of a key from a key set. A PEM key matches any.
     id: Option<String>,
     key: DecodingKey,
+    /// Otherwise its good signatures do not verify.
+    is_supported: bool,
 }
 
 impl PublicKey {
@@ -57,7 +61,13 @@ impl PublicKey {
             oid if *oid == OID_SIG_ED25519 => DecodingKey::from_ed_der(bytes),
             _ => return None,
         };
-        Some(Self { id: None, key })
+        let is_supported =
+            crypto::PublicKey::from_der(info.raw).is_ok_and(|it| it.check_supported().is_ok());
+        Some(Self {
+            id: None,
+            key,
+            is_supported,
+        })
     }
 
     /// The public signing keys of a JSON Web Key Set.
@@ -76,6 +86,7 @@ impl PublicKey {
     /// `None` for anything but a public signing key.
     pub(super) fn from_jwk(jwk: &Value) -> Option<Self> {
         let field = |name: &str| Some(jwk[name].as_str()?.trim_end_matches('='));
+        let mut is_supported = field("crv").is_none_or(|it| CURVES.contains(&it));
         let key = match field("kty").filter(|_| field("use") != Some("enc"))? {
             "RSA" => {
                 // Some providers send integers with a leading zero byte.
@@ -83,6 +94,7 @@ impl PublicKey {
                     let bytes = BASE64.decode(field(name)?).ok()?;
                     Some(bytes.into_iter().skip_while(|byte| *byte == 0).collect())
                 };
+                is_supported = (256..=1024).contains(&integer("n")?.len());
                 DecodingKey::from_rsa_raw_components(&integer("n")?, &integer("e")?)
             }
             "EC" => DecodingKey::from_ec_components(field("x")?, field("y")?).ok()?,
@@ -90,7 +102,11 @@ impl PublicKey {
             _ => return None,
         };
         let id = Some(jwk["kid"].as_str().unwrap_or_default().to_owned());
-        Some(Self { id, key })
+        Some(Self {
+            id,
+            key,
+            is_supported,
+        })
     }
 }
 
@@ -161,9 +177,20 @@ impl SignedToken {
     }
 
     pub(super) fn is_signed_by(&self, keys: &[PublicKey]) -> bool {
-        keys.iter()
+        (self.candidates(keys)).any(|key| self.verify(&key.key) == Some(true))
+    }
+
+    /// Why a token that `keys` do not verify may yet be good.
+    pub(super) fn unsupported(&self, keys: &[PublicKey]) -> Option<&'static str> {
+        self.candidates(keys).any(|key| !key.is_supported).then_some(
+            "Holdfast does not support a key that may have signed the token: keys must be RSA of \
+             2048 to 8192 bits, P-256, P-384, P-521 or Ed25519",
+        )
+    }
+
+    fn candidates<'a>(&self, keys: &'a [PublicKey]) -> impl Iterator<Item = &'a PublicKey> {
+        (keys.iter())
             .filter(|key| key.id.is_none() || self.key_id.is_none() || key.id == self.key_id)
-            .any(|key| self.verify(&key.key) == Some(true))
     }
 
     fn verify(&self, key: &DecodingKey) -> Option<bool> {

@@ -240,27 +240,35 @@ pub(super) fn nanoseconds(fields: Fields<'_>, name: &str) -> Result<i64, VaultEr
     Ok(seconds.saturating_mul(SECOND))
 }
 
+/// The request fields of every role or user.
+pub(super) const TOKEN_FIELDS: &str = "
+    token_policies           [string]  The token's policies, besides default.
+    token_ttl                duration  Its initial TTL. Default: the mount's.
+    token_max_ttl            duration  The limit for renewals. Default: the mount's.
+    token_explicit_max_ttl   duration  A limit that also holds for a periodic token.
+    token_period             duration  Makes it periodic: each renewal gives this TTL.
+    token_num_uses           integer   How many requests it can make; 0 is unlimited.
+    token_no_default_policy  boolean   Omit the default policy.
+    token_type               string    service, batch or default, which is the mount's.
+    token_bound_cidrs        [string]  Client addresses that may use the token.
+    token_strictly_bind_ip   boolean   Bind the token to the requesting address.
+    alias_metadata           {string}  Custom metadata for the entity alias.
+    policies                 [string]  The older name of token_policies.";
+/// Older names, which each method has some of.
+pub(super) const OLDER_LIMITS: &str = "
+    ttl          duration  The older name of token_ttl.
+    max_ttl      duration  The older name of token_max_ttl.
+    bound_cidrs  [string]  The older name of token_bound_cidrs.";
+pub(super) const OLDER_PERIOD: &str = "period  duration  The older name of token_period.";
+pub(super) const OLDER_USES: &str = "num_uses  integer  The older name of token_num_uses.";
+
 /// The schema of a request or response with its own fields and the token fields.
 macro_rules! schema {
-    (request $name:literal, $fields:literal) => {
-        $crate::logical::Schema::new(
-            $name,
-            concat!(
-                $fields,
-                "
-            alias_metadata           {string}  Custom metadata for the entity alias.
-            token_policies           [string]
-            token_ttl                duration
-            token_max_ttl            duration
-            token_explicit_max_ttl   duration
-            token_period             duration
-            token_num_uses           integer
-            token_no_default_policy  boolean
-            token_type               string    service, batch or default.
-            token_bound_cidrs        [string]  Client addresses that may use the token.
-            token_strictly_bind_ip   boolean   Bind the token to the requesting address."
-            ),
-        )
+    (request $name:literal, $fields:literal, $($older:ident),+) => {
+        $crate::logical::Schema::new($name, $fields).including(&[
+            $crate::auth::token_fields::TOKEN_FIELDS,
+            $($crate::auth::token_fields::$older),+
+        ])
     };
     (response $name:literal, $fields:literal) => {
         $crate::logical::Schema::new(

@@ -96,6 +96,6 @@ pub(super) async fn renew(storage: Arc<dyn Storage>, token: Issued) -> Result<Gr
 
 const LOGIN_REQUEST: Schema = Schema::new(
     "AppRoleLoginRequest",
-    "role_id    string!
-     secret_id  string",
+    "role_id    string!  The role's ID.
+     secret_id  string   Required unless the role has bind_secret_id=false.",
 );

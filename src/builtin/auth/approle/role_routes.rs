@@ -19,14 +19,14 @@ macro_rules! setting {
             .returns(Schema::OBJECT)
             .run(|cx| read_setting(cx, &$fields))
     };
-    (write $path:literal, $fields:expr) => {
+    (write $path:literal, $fields:expr, $name:literal) => {
         setting!(read $path, $fields)
             .write(concat!("app-role-write-", $path), "Change this setting of a role.")
-            .takes(Schema::OBJECT)
+            .takes(ROLE_REQUEST.only($name, &$fields))
             .run(|cx| write_setting(cx, &$fields))
     };
-    ($path:literal, $fields:expr) => {
-        setting!(write $path, $fields)
+    ($path:literal, $fields:expr, $name:literal) => {
+        setting!(write $path, $fields, $name)
             .delete(concat!("app-role-delete-", $path), "Reset this setting of a role.")
             .run(|cx| reset_setting(cx, $fields[0]))
     };
@@ -53,18 +53,38 @@ pub(super) fn routes() -> Vec<Route<Context>> {
             .delete("app-role-delete-role", "Delete a role and its secret IDs.")
             .run(delete),
         setting!(read "local-secret-ids", ["local_secret_ids"]),
-        setting!(write "role-id", ["role_id"]),
-        setting!("policies", ["token_policies", "policies"]),
-        setting!("period", ["token_period", "period"]),
-        setting!("bind-secret-id", ["bind_secret_id"]),
-        setting!("bound-cidr-list", ["bound_cidr_list"]),
-        setting!("secret-id-bound-cidrs", ["secret_id_bound_cidrs"]),
-        setting!("secret-id-num-uses", ["secret_id_num_uses"]),
-        setting!("secret-id-ttl", ["secret_id_ttl"]),
-        setting!("token-bound-cidrs", ["token_bound_cidrs"]),
-        setting!("token-num-uses", ["token_num_uses"]),
-        setting!("token-ttl", ["token_ttl"]),
-        setting!("token-max-ttl", ["token_max_ttl"]),
+        setting!(write "role-id", ["role_id"], "AppRoleRoleId"),
+        setting!(
+            "policies",
+            ["token_policies", "policies"],
+            "AppRolePolicies"
+        ),
+        setting!("period", ["token_period", "period"], "AppRolePeriod"),
+        setting!("bind-secret-id", ["bind_secret_id"], "AppRoleBindSecretId"),
+        setting!(
+            "bound-cidr-list",
+            ["bound_cidr_list"],
+            "AppRoleBoundCidrList"
+        ),
+        setting!(
+            "secret-id-bound-cidrs",
+            ["secret_id_bound_cidrs"],
+            "AppRoleSecretIdBoundCidrs"
+        ),
+        setting!(
+            "secret-id-num-uses",
+            ["secret_id_num_uses"],
+            "AppRoleSecretIdNumUses"
+        ),
+        setting!("secret-id-ttl", ["secret_id_ttl"], "AppRoleSecretIdTtl"),
+        setting!(
+            "token-bound-cidrs",
+            ["token_bound_cidrs"],
+            "AppRoleTokenBoundCidrs"
+        ),
+        setting!("token-num-uses", ["token_num_uses"], "AppRoleTokenNumUses"),
+        setting!("token-ttl", ["token_ttl"], "AppRoleTokenTtl"),
+        setting!("token-max-ttl", ["token_max_ttl"], "AppRoleTokenMaxTtl"),
     ]
 }
 
@@ -177,10 +197,12 @@ const ROLE: Schema = schema!(
 );
 const ROLE_REQUEST: Schema = schema!(
     request "AppRoleRequest",
-    "role_id                string    A random UUID by default.
-     bind_secret_id         boolean   Require a secret ID. True by default.
-     local_secret_ids       boolean   Accepted only at creation.
-     secret_id_bound_cidrs  [string]  Client addresses that may log in.
-     secret_id_num_uses     integer   Logins per secret ID; 0 is unlimited.
-     secret_id_ttl          duration  Lifetime of a secret ID; 0 is unlimited."
+    "role_id                string        A random UUID by default.
+     bind_secret_id         boolean=true  Require a secret ID.
+     local_secret_ids       boolean       Accepted only at creation.
+     secret_id_bound_cidrs  [string]      Client addresses that may log in.
+     secret_id_num_uses     integer       Logins per secret ID; 0 is unlimited.
+     secret_id_ttl          duration      Lifetime of a secret ID; 0 is unlimited.
+     bound_cidr_list        [string]      The older name of secret_id_bound_cidrs.",
+    OLDER_PERIOD
 );

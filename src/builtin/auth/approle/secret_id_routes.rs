@@ -48,7 +48,7 @@ pub(super) fn routes() -> Vec<Route<Context>> {
             .takes(ID_REQUEST)
             .run(|cx| destroy(cx, ID))
             .delete("app-role-delete-secret-id", "Destroy a secret ID.")
-            .query("secret_id  string!")
+            .query("secret_id  string!  The secret ID.")
             .run(|cx| delete(cx, ID)),
         route("role/{role_name}/secret-id-accessor/lookup")
             .write(
@@ -69,7 +69,7 @@ pub(super) fn routes() -> Vec<Route<Context>> {
                 "app-role-delete-secret-id-by-accessor",
                 "Destroy a secret ID.",
             )
-            .query("secret_id_accessor  string!")
+            .query("secret_id_accessor  string!  Its accessor.")
             .run(|cx| delete(cx, ACCESSOR)),
     ]
 }
@@ -243,9 +243,11 @@ fn no_role(cx: &Context) -> String {
 
 const NO_ACCESSOR: &str = "failed to find accessor entry for secret_id_accessor";
 
-const ID_REQUEST: Schema = Schema::new("SecretIdRequest", "secret_id  string!");
-const ACCESSOR_REQUEST: Schema =
-    Schema::new("SecretIdAccessorRequest", "secret_id_accessor  string!");
+const ID_REQUEST: Schema = Schema::new("SecretIdRequest", "secret_id  string!  The secret ID.");
+const ACCESSOR_REQUEST: Schema = Schema::new(
+    "SecretIdAccessorRequest",
+    "secret_id_accessor  string!  The secret ID's accessor.",
+);
 const NEW_REQUEST: Schema = Schema::new(
     "NewSecretIdRequest",
     "secret_id          string    Only for custom-secret-id.

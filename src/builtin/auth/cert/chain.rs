@@ -10,46 +10,102 @@ use x509_parser::asn1_rs::{Any, Tag};
 use x509_parser::num_bigint::BigInt;
 use x509_parser::prelude::{
     ASN1Time, AttributeTypeAndValue, FromDer as _, GeneralName, ParsedExtension, X509Certificate,
-    X509Extension,
+    X509Extension, X509Name,
 };
 
 use super::crls::Revoked;
+use crate::crypto::PublicKey;
+use crate::crypto::x509::Signature;
 use crate::logical::{ClientChain, VaultError, bad};
 use crate::stored::unix_seconds;
 
 pub(super) struct Client<'a> {
     chain: Vec<CertificateDer<'a>>,
     /// The names that the chain leads to.
-    issuers: Vec<Vec<u8>>,
+    issuers: Vec<X509Name<'a>>,
+    /// Those from which it leads no further.
+    missing: Vec<X509Name<'a>>,
     leaf: X509Certificate<'a>,
 }
 
 impl<'a> Client<'a> {
-    pub(super) fn parse(chain: &'a ClientChain) -> Result<Self, VaultError> {
+    pub(super) fn parse(chain: &'a ClientChain, now: SystemTime) -> Result<Self, VaultError> {
         let leaf = chain.first().and_then(|der| legacy::parse(der).ok());
         let Some(leaf) = leaf.filter(|leaf| leaf.extensions_map().is_ok()) else {
             return bad("failed to parse the client's certificate");
         };
-        // Path building tries every order of the certificates that share a name, so only the first
-        // of each stays.
-        let others = Vec::from_iter(
-            chain[1..]
-                .iter()
-                .filter_map(|der| Some((der, legacy::parse(der).ok()?))),
+        // Path building tries every order of the certificates that share a name, so only those
+        // that could issue stay. webpki bounds its work for the rest.
+        let parsed = chain[1..]
+            .iter()
+            .filter_map(|der| Some((der, legacy::parse(der).ok()?)));
+        let others = Vec::from_iter(parsed.filter(|(_, it)| may_issue(it, now)));
+        let (mut chain, mut issuers) = (
+            vec![chain[0].as_slice().into()],
+            vec![leaf.tbs_certificate.issuer.clone()],
         );
-        let (mut chain, mut issuers) = (vec![chain[0].as_slice().into()], Vec::new());
-        let mut wanted = Some(leaf.issuer().as_raw());
-        while let Some(name) = wanted.filter(|name| !issuers.iter().any(|it| it == name)) {
-            let found = others.iter().find(|(_, it)| it.subject().as_raw() == name);
-            chain.extend(found.map(|(der, _)| der.as_slice().into()));
-            issuers.push(name.to_vec());
-            wanted = found.map(|(_, it)| it.issuer().as_raw());
+        let (mut next, mut missing) = (0, Vec::new());
+        while let Some(name) = issuers.get(next).cloned() {
+            let found = others
+                .iter()
+                .filter(|(_, it)| it.subject().as_raw() == name.as_raw());
+            if found
+                .clone()
+                .all(|(_, it)| it.issuer().as_raw() == name.as_raw())
+            {
+                missing.push(name.clone());
+            }
+            for (der, it) in found {
+                chain.push(der.as_slice().into());
+                if issuers
+                    .iter()
+                    .all(|known| known.as_raw() != it.issuer().as_raw())
+                {
+                    issuers.push(it.tbs_certificate.issuer.clone());
+                }
+            }
+            next += 1;
         }
         Ok(Self {
             chain,
             issuers,
+            missing,
             leaf,
         })
+    }
+
+    /// The names at which the client's valid certificates end, for the log.
+    pub(super) fn missing_issuers(&self) -> String {
+        let names = Vec::from_iter(self.missing.iter().map(ToString::to_string));
+        names.join("; ").chars().take(512).collect()
+    }
+
+    /// Fails if a signature on the way to `trusted` may be good, but cannot be checked.
+    pub(super) fn check_supported(&self, trusted: &[Vec<u8>]) -> Result<(), VaultError> {
+        let own = self.chain.iter().map(|der| &der[..]);
+        let parse = |der| Some((der, legacy::parse(der).ok()?));
+        let anchors = Vec::from_iter(trusted.iter().map(Vec::as_slice).filter_map(parse));
+        if !anchors.iter().any(|(_, it)| self.leads_to(it)) {
+            return Ok(());
+        }
+        let links = Vec::from_iter(own.filter_map(parse));
+        for (der, link) in links
+            .iter()
+            .filter(|it| !trusted.iter().any(|der| der == it.0))
+        {
+            for (_, parent) in links.iter().chain(&anchors) {
+                if parent.subject().as_raw() == link.issuer().as_raw() {
+                    let key = PublicKey::from_der(parent.public_key().raw)?;
+                    Signature::of(der, &key)?.refusing_sha1()?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn leads_to(&self, authority: &X509Certificate<'_>) -> bool {
+        let name = authority.subject().as_raw();
+        self.issuers.iter().any(|it| it.as_raw() == name)
     }
 
     pub(super) fn check_validity(&self, now: SystemTime) -> Result<(), VaultError> {
@@ -84,14 +140,9 @@ impl<'a> Client<'a> {
         let time = UnixTime::since_unix_epoch(Duration::from_secs(unix_seconds(now)));
         let found = Cell::new(None);
         for der in trusted {
-            let is_named = |it: &X509Certificate<'_>| {
-                self.issuers
-                    .iter()
-                    .any(|name| name == it.subject().as_raw())
-            };
             let Some(authority) = legacy::parse(der)
                 .ok()
-                .filter(|it| is_named(it) && may_issue(it, now))
+                .filter(|it| self.leads_to(it) && may_issue(it, now))
             else {
                 continue;
             };
@@ -101,12 +152,7 @@ impl<'a> Client<'a> {
                 .value
                 .path_len_constraint;
             let accept = |between: Vec<CertificateDer<'_>>| {
-                let is_sound = |der: &CertificateDer<'_>| {
-                    legacy::parse(der).is_ok_and(|it| may_issue(&it, now))
-                };
-                if depth_max.is_some_and(|max| (max as usize) < between.len())
-                    || !between.iter().all(is_sound)
-                {
+                if depth_max.is_some_and(|max| (max as usize) < between.len()) {
                     return false;
                 }
                 let is_good = !is_revoked(leaf)

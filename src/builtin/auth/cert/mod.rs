@@ -6,7 +6,7 @@ mod crls;
 mod role;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
 use crate::logical::clock;
@@ -15,12 +15,12 @@ use serde_json::{Map, Value, json};
 
 use super::token_fields::check_same_policies;
 use crate::crypto::{to_base64, x509::colon_hex};
-use crate::logical::fairness::{Source, compute};
+use crate::logical::fairness::{Source, compute, compute_all};
 use crate::logical::{
     Access, AuthMethod, Backend, Class, ClientChain, Context, Credential, Fields, Grant, Issued,
     Response, Route, Schema, Storage, VaultError, bad, data, is_generic_name, object,
 };
-use crate::stored::Stored;
+use crate::stored::{Stored, unix_seconds};
 use chain::Client;
 use role::Role;
 
@@ -56,9 +56,9 @@ impl Stored for Config {
 fn routes() -> Vec<Route<Context>> {
     const SETTINGS: Schema = Schema::new(
         "CertConfig",
-        "disable_binding                 boolean  Renew tokens without their certificate.
-         enable_identity_alias_metadata  boolean  Copy the token's metadata to the entity alias.
-         ocsp_cache_size                 integer  Stored only.",
+        "disable_binding                 boolean      Renew tokens without their certificate.
+         enable_identity_alias_metadata  boolean      Copy the token's metadata to the entity alias.
+         ocsp_cache_size                 integer=100  Ignored: logins do not use OCSP.",
     );
     let mut routes = vec![
         Route::new("login")
@@ -121,7 +121,7 @@ async fn login(cx: Context) -> Result<Grant, VaultError> {
     let (name, role) = find_role(cx.storage(), names, chain, cx.now(), cx.source()).await?;
     // No token is issued if the role changes meanwhile.
     cx.storage().get_for_update(&role::key(&name)).await?;
-    let client = Client::parse(chain)?;
+    let client = Client::parse(chain, cx.now())?;
     let common_name = client.common_name();
     if common_name.is_empty() {
         return bad("the certificate has no common name, which the entity alias needs");
@@ -216,23 +216,73 @@ async fn find_role(
                 .map(|role| (name, role)),
         );
     }
-    let (chain, revoked) = (Arc::clone(chain), crls::Revoked::read(storage).await?);
-    compute(source, move || {
-        let client = Client::parse(&chain)?;
-        client.check_validity(now)?;
+    let client = Client::parse(chain, now)?;
+    client.check_validity(now)?;
+    let sorting = move || {
         roles.sort_by_cached_key(|(_, role)| role.trusts_an_authority());
-        let mut refusal = "invalid certificate or no client certificate supplied";
-        for (name, role) in roles {
-            match client.is_unrevoked_under(&role.trusted(), &revoked, now) {
-                None => {}
-                // Falling through to a later role would grant other policies than OpenBao does.
-                Some(true) if role.admits(&client) => return role.check_supported().map(|()| (name, role)),
-                Some(_) => refusal = "no chain matching all constraints could be found for this login certificate",
-            }
+        Ok(roles)
+    };
+    let (roles, revoked) = (
+        compute(source, sorting).await?,
+        crls::Revoked::read(storage).await?,
+    );
+    let (chain, mut is_found) = (Arc::clone(chain), false);
+    // Falling through to a later role would grant other policies than OpenBao does.
+    let verdicts = roles.into_iter().map_while(move |(name, role)| {
+        let verdict = (!is_found).then(|| judge(&chain, &role, &revoked, now))?;
+        is_found = matches!(verdict, Ok(true));
+        Some((name, role, verdict))
+    });
+    let mut refusal = None;
+    for (name, role, verdict) in compute_all(source, verdicts).await? {
+        match verdict {
+            Ok(true) => return role.check_supported().map(|()| (name, role)),
+            Ok(false) => {}
+            Err(error) => refusal = Some(error),
         }
-        bad(refusal)
-    })
-    .await
+    }
+    if refusal.is_none() && may_log(now) {
+        let issuer = client.missing_issuers();
+        tracing::warn!(
+            issuer,
+            "refused a certificate login: no role trusts this issuer, and the client sent no valid certificate that leads on from it"
+        );
+    }
+    refusal.map_or_else(
+        || bad("invalid certificate or no client certificate supplied"),
+        Err,
+    )
+}
+
+/// Whether `role` accepts `chain`. Fails if it trusts the chain's issuer and does not.
+fn judge(
+    chain: &ClientChain,
+    role: &Role,
+    revoked: &crls::Revoked,
+    now: SystemTime,
+) -> Result<bool, VaultError> {
+    let (client, trusted) = (Client::parse(chain, now)?, role.trusted());
+    match client.is_unrevoked_under(&trusted, revoked, now) {
+        None => match client.check_supported(&trusted) {
+            Ok(()) => Ok(false),
+            Err(error) => bad(format!("failed to verify client's certificate: {error}")),
+        },
+        Some(true) if role.admits(&client) => Ok(true),
+        Some(_) => {
+            bad("no chain matching all constraints could be found for this login certificate")
+        }
+    }
+}
+
+/// Anyone can fail a login, so the log gets at most ten such lines a second.
+fn may_log(now: SystemTime) -> bool {
+    static LOGGED: Mutex<(u64, u32)> = Mutex::new((0, 0));
+    let (second, count) = &mut *LOGGED.lock().unwrap_or_else(PoisonError::into_inner);
+    if std::mem::replace(second, unix_seconds(now)) != *second {
+        *count = 0;
+    }
+    *count = count.saturating_add(1);
+    *count <= 10
 }
 
 async fn renew(storage: Arc<dyn Storage>, token: Issued) -> Result<Grant, VaultError> {
@@ -270,7 +320,7 @@ fn is_same_certificate(token: &Issued, chain: &ClientChain) -> Result<bool, Vaul
         return Ok(original == to_base64(&chain[0]));
     }
     // Some versions of Vault keep only these. Anyone can copy them, but the role checks the issuer.
-    let client = Client::parse(chain)?;
+    let client = Client::parse(chain, clock::now())?;
     let (subject_key, authority_key) = client.key_ids();
     let (data, metadata) = (&token.internal_data, &token.metadata);
     Ok(data["subject_key_id"] == to_base64(subject_key)

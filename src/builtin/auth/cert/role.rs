@@ -247,12 +247,6 @@ async fn write(cx: Context) -> Result<Response, VaultError> {
     if role.display_name.is_empty() {
         name.clone_into(&mut role.display_name);
     }
-    if fields
-        .items("allowed_organizations")?
-        .is_some_and(|names| !names.is_empty())
-    {
-        return bad("Holdfast does not support allowed_organizations");
-    }
     if role
         .required_extensions
         .iter()
@@ -278,12 +272,21 @@ async fn write(cx: Context) -> Result<Response, VaultError> {
 const ROLE_REQUEST: Schema = schema!(
     request "CertRoleRequest",
     "certificate                   string    In PEM: CA certificates, or one client's own.
-     display_name                  string
-     allowed_common_names          [string]  Patterns with *, as in the next four.
-     allowed_dns_sans              [string]
-     allowed_email_sans            [string]
-     allowed_uri_sans              [string]
-     allowed_organizational_units  [string]
+     display_name                  string    For the token. Default: the role's name.
+     allowed_common_names          [string]  Patterns with *. One must match, as in the next five.
+     allowed_dns_sans              [string]  For the host names.
+     allowed_email_sans            [string]  For the mailboxes.
+     allowed_uri_sans              [string]  For the URIs.
+     allowed_organizational_units  [string]  For the subject's OU.
      required_extensions           [string]  Each as OID:PATTERN.
-     allowed_metadata_extensions   [string]  The OIDs to copy into the token's metadata."
+     allowed_metadata_extensions   [string]  The OIDs to copy into the token's metadata.
+     allowed_names                 [string]  For the common name, host names and mailboxes together.
+     allowed_organizations         [string]  Unsupported: use allowed_organizational_units.
+     lease                         duration  The oldest name of token_ttl.
+     ocsp_enabled                  boolean   Unsupported: use a CRL.
+     ocsp_ca_certificates          string    Ignored: logins do not use OCSP.
+     ocsp_servers_override         [string]  Ignored: logins do not use OCSP.
+     ocsp_fail_open                boolean   Ignored: logins do not use OCSP.
+     ocsp_query_all_servers        boolean   Ignored: logins do not use OCSP.",
+    OLDER_LIMITS, OLDER_PERIOD
 );

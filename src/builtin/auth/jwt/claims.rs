@@ -37,6 +37,16 @@ pub(super) fn grant(role: &Role, name: &str, token: &Claims) -> Result<Grant, Va
     })
 }
 
+/// Whether `claims` lack one that the role reads.
+pub(super) fn are_missing(role: &Role, claims: &Value) -> bool {
+    let bound = role.bound_claims.iter().flat_map(|it| it.keys());
+    let mapped = role.claim_mappings.iter().flat_map(BTreeMap::keys);
+    let mut names = bound
+        .chain(mapped)
+        .chain([&role.user_claim, &role.groups_claim]);
+    names.any(|name| !name.is_empty() && select(claims, name).is_null() && claims[name].is_null())
+}
+
 /// A name that starts with `/` is a JSON pointer. A missing claim is null.
 fn select<'a>(claims: &'a Value, name: &str) -> &'a Value {
     match name.starts_with('/') {

@@ -238,17 +238,21 @@ async fn try_all(sources: Vec<Source>) -> Result<(), String> {
 
 const CONFIG_REQUEST: Schema = Schema::new(
     "JwtConfigRequest",
-    "jwt_validation_pubkeys  [string]  Public keys or certificates in PEM.
-     jwks_url                string
-     jwks_ca_pem             string
-     jwks_pairs              [object]  Several of jwks_url and jwks_ca_pem.
-     oidc_discovery_url      string    The issuer's URL.
-     oidc_discovery_ca_pem   string
-     oidc_client_id          string    For browser logins.
-     oidc_client_secret      string
-     oidc_response_mode      string    query or form_post.
-     skip_jwks_validation    boolean   Store the configuration even if its URL fails.
-     jwt_supported_algs      [string]
-     bound_issuer            string    The required iss claim.
-     default_role            string",
+    "jwt_validation_pubkeys         [string]       Public keys or certificates in PEM.
+     jwks_url                       string         Where the key set is published.
+     jwks_ca_pem                    string         The CA of that server. Default: the system's.
+     jwks_pairs                     [object]       Several of jwks_url and jwks_ca_pem.
+     oidc_discovery_url             string         The issuer's URL.
+     oidc_discovery_ca_pem          string         The CA of that server. Default: the system's.
+     oidc_client_id                 string         For browser logins.
+     oidc_client_secret             string         Its secret, which is never returned.
+     oidc_response_mode             string         query or form_post.
+     skip_jwks_validation           boolean        Store the configuration even if its URL fails.
+     jwt_supported_algs             [string]       The accepted algorithms. Default: all, and RS256 in a browser.
+     bound_issuer                   string         The required iss claim.
+     default_role                   string         For a login that names none.
+     oidc_response_types            [string]=code  Unsupported: only the authorization code flow is served.
+     provider_config                object         Unsupported: it could add groups.
+     override_allowed_server_names  [string]       Ignored: a server's certificate must name its host.
+     namespace_in_state             boolean        Stored only, because there is one namespace.",
 );

@@ -210,7 +210,7 @@ pub(super) async fn find_signer(
     while let Some((keys, source)) = fetches.next().await {
         match keys {
             Ok(keys) if token.is_signed_by(&keys) => return Ok(source),
-            Ok(_) => {}
+            Ok(keys) => reason = token.unsupported(&keys).map_or(reason, str::to_owned),
             Err(_) if source.has_cached_key_of(token) => return Ok(source),
             Err(error) => reason = format!("failed to fetch the key set: {error}"),
         }

@@ -94,8 +94,8 @@ fn login(cx: Context, signer: Option<Source>) -> remote::Resumable {
             ));
         }
         let sources = config.sources();
-        let is_verified = token
-            .is_signed_by(&PublicKey::from_pems(&config.jwt_validation_pubkeys)?)
+        let keys = PublicKey::from_pems(&config.jwt_validation_pubkeys)?;
+        let is_verified = token.is_signed_by(&keys)
             || sources
                 .iter()
                 .any(|source| signer.as_ref() == Some(source) || source.has_cached_key_of(&token));
@@ -105,6 +105,8 @@ fn login(cx: Context, signer: Option<Source>) -> remote::Resumable {
                 .check(&role.expected(&config.bound_issuer), cx.now())
                 .map_err(invalid)?;
             return claims::grant(&role, &name, &token).map(Reply::from);
+        } else if let Some(reason) = token.unsupported(&keys) {
+            return Err(invalid(reason));
         }
         let search = async move {
             key_sets::find_signer(sources, &token)
@@ -168,6 +170,6 @@ fn invalid(reason: impl std::fmt::Display) -> VaultError {
 
 const LOGIN_REQUEST: Schema = Schema::new(
     "JwtLoginRequest",
-    "jwt   string!
+    "jwt   string!  The signed token.
      role  string   The configuration's default_role if absent.",
 );

@@ -1,6 +1,7 @@
 //! Browser logins: OpenID Connect's authorization code flow, with PKCE.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
@@ -25,6 +26,8 @@ use crate::logical::{
 use crate::stored::{Stored, unix_seconds};
 
 pub(super) const ONLY_CLIENT_MODE: &str = "Holdfast supports only the callback_mode \"client\"";
+/// Leaves a login time to finish without the user information.
+const USER_INFO_TIMEOUT: Duration = Duration::from_secs(5);
 const PARAMETER_BYTES_MAX: usize = 8 << 10;
 
 pub(super) fn start_route() -> Route<Context> {
@@ -52,7 +55,14 @@ pub(super) fn callback_route() -> Route<Context> {
         .access(Access::Login(Credential::Signed))
         .on_active()
         .read("jwt-oidc-callback", "Finish a browser login.")
-        .query("state  string!\ncode  string!\nclient_nonce  string")
+        .query(
+            "state              string!  From the provider's redirect.
+             code               string   From the same.
+             error              string   From the same, in place of the code.
+             error_description  string   From the same. It is not repeated.
+             client_nonce       string   The one that started the login.
+             id_token           string   Not used: the code yields the ID token.",
+        )
         .returns(Schema::NO_DATA)
         .run(callback)
 }
@@ -217,32 +227,14 @@ impl Login {
                 .as_str()
                 .ok_or("the provider returned no id_token")?,
         )?;
-        if !self.issuer.has_cached_key_of(&token) {
-            key_sets::find_signer(vec![self.issuer.clone()], &token).await?;
-        }
-        let mut user = Value::Null;
-        if let Some(bearer) = tokens["access_token"]
-            .as_str()
-            .filter(|_| !endpoints.user_info.is_empty())
-        {
-            let client = Client {
-                bearer: Some(bearer),
-                ..client
-            };
-            match client.json(&endpoints.user_info, Body::None).await {
-                Ok(claims) => user = claims,
-                // Some providers refuse their own access tokens there.
-                Err(failure) if failure.is_final => tracing::debug!(
-                    error = failure.reason,
-                    "the OIDC provider refused to return user information"
-                ),
-                Err(failure) => {
-                    return Err(format!(
-                        "failed to read the user's claims: {}",
-                        failure.reason
-                    ));
-                }
-            }
+        self.verify(&token).await?;
+        let bearer = tokens["access_token"].as_str();
+        let mut user = Ok(Value::Null);
+        if bearer.is_some() && !endpoints.user_info.is_empty() {
+            let reading = self.user_info(Client { bearer, ..client }, &endpoints.user_info);
+            let read = tokio::time::timeout(USER_INFO_TIMEOUT, reading).await;
+            user =
+                read.unwrap_or_else(|_| Err(format!("no response within {USER_INFO_TIMEOUT:?}")));
         }
         Ok(Exchanged {
             issuer: self.issuer,
@@ -250,6 +242,37 @@ impl Login {
             tokens,
             user,
         })
+    }
+
+    async fn verify(&self, token: &SignedToken) -> Result<(), String> {
+        if !self.issuer.has_cached_key_of(token) {
+            key_sets::find_signer(vec![self.issuer.clone()], token).await?;
+        }
+        Ok(())
+    }
+
+    /// The claims come as JSON, or in a JWT that the provider has signed.
+    async fn user_info(&self, client: Client<'_>, url: &str) -> Result<Value, String> {
+        let bytes = match client.bytes(url, Body::None).await {
+            // Some providers refuse their own access tokens there.
+            Err(failure) if failure.is_final => {
+                let error = failure.reason;
+                tracing::debug!(
+                    error,
+                    "the OIDC provider refused to return user information"
+                );
+                return Ok(Value::Null);
+            }
+            read => Zeroizing::new(read?),
+        };
+        if let Ok(claims) = serde_json::from_slice(&bytes) {
+            return Ok(claims);
+        }
+        let token = SignedToken::parse(str::from_utf8(&bytes).unwrap_or_default());
+        let token =
+            token.map_err(|it| format!("the response is not JSON or a signed JWT: {it}"))?;
+        self.verify(&token).await?;
+        Ok(token.claims()?.all)
     }
 
     async fn redeem(&self, client: &Client<'_>, url: &str, code: &str) -> Result<Value, String> {
@@ -273,9 +296,13 @@ impl Login {
             .json(url, Body::Form(&form, Some(&format!("{id}:{secret}"))))
             .await
         {
-            Err(failure) if failure.is_final => {
+            Err(first) if first.is_final => {
                 let form = format!("{form}&client_id={id}&client_secret={secret}");
-                client.json(url, Body::Form(&form, None)).await
+                let second = client.json(url, Body::Form(&form, None)).await;
+                second.map_err(|it| match it.reason == first.reason {
+                    true => it,
+                    false => format!("{}, and then {}", first.reason, it.reason).into(),
+                })
             }
             result => result,
         };
@@ -292,7 +319,8 @@ impl Login {
         let is_for_client = match all["azp"].as_str() {
             Some(party) => {
                 party == client
-                    && (token.audiences.contains(client) || !self.role.audiences().is_empty())
+                    && (token.audiences.contains(client)
+                        || token.audiences.len() == 1 && !self.role.audiences().is_empty())
             }
             None => token.audiences == [client.as_str()],
         };
@@ -325,7 +353,7 @@ struct Exchanged {
     issuer: Source,
     token: SignedToken,
     tokens: Value,
-    user: Value,
+    user: Result<Value, String>,
 }
 
 async fn callback(cx: Context) -> Result<Reply, VaultError> {
@@ -375,9 +403,24 @@ async fn finish(cx: Context, exchanged: Arc<Exchanged>) -> Result<Reply, VaultEr
     }) {
         return Err(unverified("the at_hash or c_hash claim does not match"));
     }
+    let user = match &exchanged.user {
+        Ok(user) => user,
+        Err(error) if claims::are_missing(&login.role, &token.all) => {
+            return Err(login_failed(format!(
+                "failed to read the user's claims: {error}"
+            )));
+        }
+        Err(error) => {
+            tracing::warn!(
+                error,
+                "failed to read an OIDC user's claims; using the ID token's"
+            );
+            &Value::Null
+        }
+    };
     if let (true, Some(user), Some(all)) = (
-        exchanged.user["sub"] == token.all["sub"],
-        exchanged.user.as_object(),
+        user["sub"] == token.all["sub"],
+        user.as_object(),
         token.all.as_object_mut(),
     ) {
         all.extend(user.clone());

@@ -128,10 +128,8 @@ impl Role {
         if fields.has_duration("max_age") {
             self.max_age = nanoseconds(fields, "max_age")?;
         }
-        match fields.boolean(TEMPLATES)? {
-            Some(true) => return bad(format!("Holdfast does not support {TEMPLATES}")),
-            Some(false) => drop(self.token.other.remove(TEMPLATES)),
-            None => {}
+        if fields.boolean(TEMPLATES)? == Some(false) {
+            self.token.other.remove(TEMPLATES);
         }
         self.validate()
     }
@@ -237,19 +235,26 @@ fn or<'a>(text: &'a str, default: &'a str) -> &'a str {
 
 const ROLE_REQUEST: Schema = schema!(
     request "JwtRoleRequest",
-    "role_type                string    oidc (default) for browser logins, or jwt.
-     allowed_redirect_uris    [string]  Where the provider may send the browser back to.
-     oidc_scopes              [string]  Requested besides openid.
-     max_age                  duration  How long ago the user may have authenticated.
-     user_claim               string    The claim that names the entity alias.
-     user_claim_json_pointer  boolean
-     groups_claim             string    The claim that names group aliases.
-     claim_mappings           {string}  Claims to copy, with their metadata keys.
-     bound_audiences          [string]
-     bound_subject            string
-     bound_claims             object    Claims with their accepted values.
-     bound_claims_type        string    string or glob.
-     clock_skew_leeway        duration
-     expiration_leeway        duration
-     not_before_leeway        duration"
+    "role_type                       string=oidc    oidc for browser logins, or jwt.
+     allowed_redirect_uris           [string]       Where the provider may send the browser back to.
+     oidc_scopes                     [string]       Requested besides openid.
+     max_age                         duration       How long ago the user may have authenticated.
+     user_claim                      string         The claim that names the entity alias.
+     user_claim_json_pointer         boolean        Read user_claim as a JSON pointer.
+     groups_claim                    string         The claim that names group aliases.
+     claim_mappings                  {string}       Claims to copy, with their metadata keys.
+     bound_audiences                 [string]       The aud claim must have one of them.
+     bound_subject                   string         The required sub claim.
+     bound_claims                    object         Claims with their accepted values.
+     bound_claims_type               string=string  string or glob.
+     clock_skew_leeway               duration=60    For all times. A negative one is none.
+     expiration_leeway               duration=150   The lifetime of a token without exp.
+     not_before_leeway               duration=150   The same for one without nbf and iat.
+     oauth2_metadata                 [string]       The provider's tokens to copy: id_token, access_token or refresh_token.
+     callback_mode                   string=client  Unsupported: the client receives the redirect.
+     token_policies_template_claims  boolean        Unsupported: policy names are not templates.
+     oidc_disable_confirmation       boolean        Ignored: it concerns only the callback_mode direct.
+     poll_interval                   integer        Ignored: it concerns only other callback modes.
+     verbose_oidc_logging            boolean        Ignored: claims are never logged.",
+    OLDER_LIMITS, OLDER_PERIOD, OLDER_USES
 );

@@ -126,12 +126,12 @@ async fn write(cx: Context) -> Result<(), VaultError> {
 
 const CONFIG_REQUEST: Schema = Schema::new(
     "KubernetesConfigRequest",
-    "kubernetes_host         string!   The API server's URL.
-     kubernetes_ca_cert      string    Its CA in PEM; that of this pod by default.
-     token_reviewer_jwt      string    The token for TokenReview; that of this pod by default.
-     disable_local_ca_jwt    boolean   Never use this pod's CA and token.
-     pem_keys                [string]  Public keys that must also verify a token.
-     issuer                  string
-     disable_iss_validation  boolean   True by default.
-     use_annotations_as_alias_metadata  boolean",
+    "kubernetes_host                    string!       The API server's URL.
+     kubernetes_ca_cert                 string        Its CA in PEM; that of this pod by default.
+     token_reviewer_jwt                 string        The token for TokenReview; that of this pod by default.
+     disable_local_ca_jwt               boolean       Never use this pod's CA and token.
+     pem_keys                           [string]      Public keys that must also verify a token.
+     issuer                             string        The required iss claim.
+     disable_iss_validation             boolean=true  Accept any iss claim.
+     use_annotations_as_alias_metadata  boolean       Copy the service account's annotations to the alias.",
 );

@@ -107,7 +107,8 @@ async fn prepare(cx: &Context, role: &Role, text: &str) -> Result<Review, VaultE
     let token = SignedToken::parse(text).map_err(VaultError::Forbidden)?;
     let keys = PublicKey::from_pems(&config.pem_keys)?;
     if !keys.is_empty() && !token.is_signed_by(&keys) {
-        return Err(VaultError::PermissionDenied);
+        let reason = token.unsupported(&keys);
+        return Err(reason.map_or(VaultError::PermissionDenied, VaultError::Forbidden));
     }
     let claims = token.claims().map_err(VaultError::Forbidden)?;
     let audiences = match role.audience.as_str() {
@@ -148,6 +149,6 @@ async fn renew(storage: Arc<dyn Storage>, token: Issued) -> Result<Grant, VaultE
 
 const LOGIN_REQUEST: Schema = Schema::new(
     "KubernetesLoginRequest",
-    "role  string!
-     jwt   string!",
+    "role  string!  The role.
+     jwt   string!  A service account's token.",
 );

@@ -180,9 +180,10 @@ async fn write(cx: Context) -> Result<Response, VaultError> {
 
 const ROLE_REQUEST: Schema = schema!(
     request "KubernetesRoleRequest",
-    "bound_service_account_names               [string]  Names or globs.
-     bound_service_account_namespaces          [string]  Names or globs.
-     bound_service_account_namespace_selector  string    matchLabels in JSON or YAML.
-     audience           string  The required aud claim.
-     alias_name_source  string  serviceaccount_uid or serviceaccount_name."
+    "bound_service_account_names               [string]                   Names or globs.
+     bound_service_account_namespaces          [string]                   Names or globs.
+     bound_service_account_namespace_selector  string                     matchLabels in JSON or YAML.
+     audience                                  string                     The required aud claim.
+     alias_name_source                         string=serviceaccount_uid  serviceaccount_uid or serviceaccount_name.",
+    OLDER_LIMITS, OLDER_PERIOD, OLDER_USES
 );

@@ -87,7 +87,7 @@ fn routes() -> Vec<Route<Context>> {
         Route::new("users/{username}/password")
             .name(OWNER)
             .write("userpass-reset-password", "Change a user's password.")
-            .takes(PASSWORD_REQUEST)
+            .takes(USER_REQUEST.only("PasswordChange", &["password", "password_hash"]))
             .run(|cx| write(cx, Changes::Password)),
         Route::new("users/{username}/policies")
             .name(OWNER)
@@ -221,8 +221,13 @@ const USER: Schema = schema!(
 const USER_REQUEST: Schema = schema!(
     request "UserRequest",
     "password       string  Of at most 72 bytes.
-     password_hash  string  A bcrypt hash, instead of the password."
+     password_hash  string  A bcrypt hash, instead of the password.",
+    OLDER_LIMITS
 );
-const USER_POLICIES_REQUEST: Schema =
-    Schema::new("UserPoliciesRequest", "token_policies  [string]");
-const PASSWORD_REQUEST: Schema = Schema::new("PasswordRequest", "password  string!");
+const USER_POLICIES_REQUEST: Schema = Schema::new(
+    "UserPoliciesRequest",
+    "token_policies  [string]  The policies of later tokens.
+     policies        [string]  Their older name.",
+);
+const PASSWORD_REQUEST: Schema =
+    Schema::new("PasswordRequest", "password  string!  The user's password.");
