@@ -2,6 +2,12 @@
 
 const query = location.search;
 history.replaceState(null, "", location.pathname);
-window.opener?.postMessage(query, location.origin);
+if (window.opener) {
+  window.opener.postMessage(query, location.origin);
+} else {
+  // A provider's Cross-Origin-Opener-Policy has cut the link between the two windows.
+  new BroadcastChannel("oidc").postMessage(query);
+  close();
+}
 
 export {};

@@ -47,8 +47,9 @@ function pastedToken() {
 /** @returns {Promise<string>} */
 async function logIn() {
   const mount = encodePath(input(`${method.value}-mount`).value.trim().replace(/^\/+|\/+$/g, ""));
+  const resume = () => /** @type {HTMLFormElement} */ (byId("sign-in-form")).requestSubmit();
   const { auth } = method.value === "oidc"
-    ? await oidc.logIn(mount, input("oidc-role").value.trim())
+    ? await oidc.logIn(mount, input("oidc-role").value.trim(), resume)
     : await write(`auth/${mount}/login/${encodePath(input("username").value.trim())}`, {
       password: take("password"),
     });
@@ -69,6 +70,7 @@ function signOut() {
 
 /** @param {string} token @param {boolean} isOwned */
 function useToken(token, isOwned) {
+  if (token) oidc.cancel();
   setToken(token);
   ownsToken = isOwned;
   return reset();

@@ -3,7 +3,7 @@
 const [module, port, ...redirects] = process.argv.slice(2);
 const { default: Provider } = await import(module);
 
-new Provider(`http://127.0.0.1:${port}`, {
+const provider = new Provider(`http://127.0.0.1:${port}`, {
   clients: [{ client_id: "vault", client_secret: "s3cret +/:", redirect_uris: redirects }],
   pkce: { required: () => true },
   claims: { openid: ["sub"], profile: ["name", "groups"] },
@@ -11,4 +11,10 @@ new Provider(`http://127.0.0.1:${port}`, {
     accountId: id,
     claims: () => ({ sub: id, name: `User ${id}`, groups: ["staff"] }),
   }),
-}).listen(Number(port), "127.0.0.1");
+});
+// A client that sends this cookie gets the header of Google's and Microsoft's providers.
+provider.use(async (context, next) => {
+  if (context.cookies.get("isolate", { signed: false })) context.set("Cross-Origin-Opener-Policy", "same-origin");
+  await next();
+});
+provider.listen(Number(port), "127.0.0.1");

@@ -37,8 +37,10 @@ def tokens(cluster, mount):
     return sum(row["count"] for row in usage if row["mount"] == f"auth/{mount}/")
 
 
-def start_oidc(page, role=""):
+def start_oidc(page, role="", is_isolated=False):
     page.browser.devtools("Network.clearBrowserCookies")
+    if is_isolated:
+        page.browser.devtools("Network.setCookie", name="isolate", value="1", domain="127.0.0.1")
     page.select("#method", "oidc")
     page.browser.fill("#oidc-role", role)
     page.submit("#oidc-mount", "corp/sso/")
@@ -91,6 +93,21 @@ def test_oidc_login_takes_only_its_own_popups_message(page, browser, cluster, ca
         sign_in(browser, "ada")
     page.view("cluster")
     assert tokens(cluster, "corp/sso") == 1
+    page.click("#sign-out")
+    await_that("the token to be revoked", lambda: tokens(cluster, "corp/sso") == 0)
+
+
+def test_oidc_login_works_when_the_provider_isolates_its_window(page, browser, cluster, callback):
+    page.open(cluster.nodes[0].address)
+    start_oidc(page, is_isolated=True)
+    with browser.popup():
+        await_that("the provider", lambda: browser.element("[name=login]"))
+        assert browser.evaluate("opener") is None
+    page.shows("#sign-in .error", "continue there")
+    with browser.popup():
+        sign_in(browser, "ada")
+    page.view("cluster")
+    browser.devtools("Network.clearBrowserCookies")
     page.click("#sign-out")
     await_that("the token to be revoked", lambda: tokens(cluster, "corp/sso") == 0)
 
