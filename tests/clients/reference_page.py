@@ -138,7 +138,8 @@ class Page:
         ]
         if "requestBody" in operation:
             facts.append(f"- Body: {self.body_of(operation['requestBody'])}")
-        responses = operation["responses"]
+        responses = operation["responses"].items()
+        responses = {code: it for code, it in responses if "a warning" not in it["description"]}
         facts += [f"- {code}: {self.body_of(it)}" for code, it in responses.items() if code < "300"]
         guide = next(it for start, it in GUIDES.items() if title.split()[1].startswith(start))
         about = " ".join(filter(None, [operation["summary"], access, f"See {guide}."]))

@@ -24,6 +24,7 @@ BY_PROXY = "streams for the active node: clients lose a redirected archive"
 WRAPPED = "wraps the refusal as all other logical paths do"
 SEALS_ITSELF = "a standby seals like any node, with a token"
 RECOVERS = "has the loaded snapshots of Vault Enterprise, and its verb"
+WARNS = "warns of an unknown field also where OpenBao's response has no body"
 
 # Label of a step → why the answers differ.
 DIFFERENCES = {
@@ -39,6 +40,8 @@ DIFFERENCES = {
     "standby: seal as None": SEALS_ITSELF,
     "active: GET sys/storage/raft/snapshot-load": RECOVERS,
     "standby: GET sys/storage/raft/snapshot-load": RECOVERS,
+    "active: autopilot an unknown field": WARNS,
+    "standby: autopilot an unknown field": WARNS,
     "active: RECOVER kv/x": RECOVERS,
     "standby: RECOVER kv/x": RECOVERS,
 }

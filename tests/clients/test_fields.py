@@ -18,6 +18,19 @@ UNITS = {"s": 1, "m": 60, "h": 3600}
 EXCEPTIONS = {
     "": {
         r"(post|patch) .* (after|limit)": "OpenBao lists the parameters of LIST under every verb",
+        r"post /auth/(?!token).* token_type": "OpenBao shows what its default means",
+    },
+    "auth/jwt": {
+        r"post /auth/jwt/role/{} .*": "OpenBao's document has the fields of a CEL role there",
+    },
+    "auth/token": {
+        r".*/lookup-self token": "OpenBao does not use it, and the warning says so",
+    },
+    "kv": {r"get .* scan": "the server reads it for every route"},
+    "kv2": {r"get .* scan": "the server reads it for every route"},
+    "pki": {
+        r".*/config/crl ocsp_expiry": "OpenBao documents 1h, and uses 12h",
+        r".*/(root/.*|sign-intermediate) key_usage": "OpenBao does not apply the default to a CA",
     },
 }
 
@@ -107,15 +120,14 @@ def test_routes_declare_openbaos_fields(documents, area):
 
 def test_unknown_field_gets_openbaos_warning(fresh_cluster):
     def warnings(cluster, path, **body):
-        return post(cluster, path, **body).get("warnings") or []
+        return (post(cluster, path, **body) or {}).get("warnings") or []
 
     ours, theirs = (fresh_cluster(1, kind=it) for it in ("holdfast", "openbao"))
     for cluster in (ours, theirs):
         post(cluster, "sys/mounts/pki", type="pki")
-        post(cluster, "sys/auth/approle", type="approle")
     (warning,) = [it for it in warnings(theirs, "pki/roles/a", max_tll="1h") if "max_tll" in it]
     assert warning in warnings(ours, "pki/roles/a", max_tll="1h")
-    assert warnings(ours, "auth/approle/role/a", max_tll="1h") == [warning]
-    assert not warnings(ours, "auth/approle/role/a", role_name="a", newer_field="")
+    assert warnings(ours, "auth/token/roles/a", max_tll="1h") == [warning]
+    assert not warnings(ours, "auth/token/roles/a", role_name="a", newer_field="")
     read = ours.nodes[0].request("GET", "pki/roles/a?max_tll=1h", ours.root_token)
     assert read.json()["warnings"] == [warning]

@@ -46,6 +46,8 @@ const TABLE: &[(&str, &[&str])] = &[
             "auth",
             "crypto",
             "stored",
+            "password_policy",
+            "hcl",
             "unsupported",
             "outbound",
             "timestamp",

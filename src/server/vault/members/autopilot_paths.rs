@@ -156,14 +156,14 @@ async fn read_config(call: Call) -> Result<Response> {
 
 const AUTOPILOT_UPDATE: Schema = Schema::new(
     "AutopilotUpdate",
-    "cleanup_dead_servers                boolean
-     dr_operation_token                  string
-     dead_server_last_contact_threshold  duration
-     last_contact_threshold              duration
-     max_trailing_logs                   integer
-     min_quorum                          integer
-     server_stabilization_time           duration
-     disable_upgrade_migration           boolean",
+    "cleanup_dead_servers                boolean   Remove dead servers.
+     dr_operation_token                  string    Authorizes the request on a DR secondary.
+     dead_server_last_contact_threshold  duration  The silence after which a server is dead.
+     last_contact_threshold              duration  The silence after which it is unhealthy.
+     max_trailing_logs                   integer   How many entries a healthy server may lack.
+     min_quorum                          integer   The fewest voters that a removal leaves.
+     server_stabilization_time           duration  How long a new server must be healthy to get a vote.
+     disable_upgrade_migration           boolean   Do not move votes to newer servers.",
 );
 const AUTOPILOT_CONFIGURATION: Schema = Schema::new(
     "AutopilotConfiguration",

@@ -70,7 +70,10 @@ fn with_token() -> Vec<Route> {
             .run(roles::secondary_token),
         Route::new("replication/dr/primary/revoke-secondary")
             .write("dr-primary-revoke-secondary", "Revoke a secondary.")
-            .takes(Schema::new("DrRevokeRequest", "id  string!"))
+            .takes(Schema::new(
+                "DrRevokeRequest",
+                "id  string!  The secondary's name.",
+            ))
             .run(roles::revoke_secondary),
         Route::new("replication/dr/primary/demote")
             .write("dr-primary-demote", "Make this primary a secondary.")
@@ -149,13 +152,13 @@ const SECONDARY_REQUEST: Schema = Schema::new(
 );
 const UPDATE_REQUEST: Schema = Schema::new(
     "DrUpdateRequest",
-    "dr_operation_token    string
+    "dr_operation_token    string    Authorizes the request on a DR secondary.
      token                 string    An activation token; empty to forget the primary.
      update_primary_addrs  [string]  Other cluster addresses of the same primary.",
 );
 const PROMOTE_REQUEST: Schema = Schema::new(
     "DrPromoteRequest",
-    "dr_operation_token    string
+    "dr_operation_token    string   Authorizes the request on a DR secondary.
      primary_cluster_addr  string   Where secondaries connect; by default, to any member.
      force                 boolean  Promote even though writes may be lost.",
 );

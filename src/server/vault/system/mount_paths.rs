@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
 
-use crate::logical::{Access, Fields, Name, Schema, bad, data_twice};
+use crate::logical::{Access, Fields, Name, Schema, bad, data, data_twice};
 use crate::vault::controls::quotas;
 use crate::vault::mounts::legacy_tables::convert_legacy_tables;
 use crate::vault::mounts::unserved::{self, described};
@@ -12,7 +12,7 @@ use crate::vault::mounts::upgrade::{check_upgrade, run_upgrade_hook, start_upgra
 use crate::vault::mounts::{MountEntry, MountTable, StoredMount, Table, find_backend};
 use crate::vault::storage::{bounded_count, keys_below};
 use crate::vault::tokens::{Call, Route};
-use crate::vault::{Response, Result, text_field};
+use crate::vault::{Response, Result, object, text_field, uuid};
 
 /// Paths that belong to the server.
 pub(crate) const PROTECTED: [&str; 5] = ["audit/", "auth/", "sys/", "cubbyhole/", "identity/"];
@@ -28,6 +28,14 @@ pub(crate) fn secrets_routes() -> Vec<Route> {
             .read("mounts-list-secrets-engines", "List the secrets engines.")
             .returns(Schema::inline("{Mount}").with(&[MOUNT]))
             .run(|call| list(call, "")),
+        Route::new("plugins/reload/backend")
+            .write(
+                "plugins-reload-backends",
+                "Succeed at once, because every change of a setting applies without a reload.",
+            )
+            .takes(RELOAD_REQUEST)
+            .returns(Schema::new("PluginReload", "reload_id  string!"))
+            .run(reload),
         Route::new("mounts/{*path}/tune")
             .tolerate_slash()
             .read("mounts-read-tuning-information", "Read a mount's settings.")
@@ -250,6 +258,19 @@ async fn read_tuning(call: Call, root: &str) -> Result<Response> {
     }
 }
 
+async fn reload(call: Call) -> Result<Response> {
+    let mounts = call.fields().comma_texts("mounts")?.unwrap_or_default();
+    if call.fields().text("plugin")?.is_empty() == mounts.is_empty() {
+        return bad("give either plugin or mounts");
+    }
+    let table = MountTable::read(&call.session).await?;
+    let is_mounted = |it: &&String| table.at(&format!("{}/", it.trim_matches('/'))).is_some();
+    match mounts.iter().find(|it| !is_mounted(it)) {
+        Some(path) => bad(format!("cannot fetch mount entry on {path:?}")),
+        None => Ok(data(object(json!({"reload_id": uuid()})))),
+    }
+}
+
 enum Change {
     Enable,
     Disable,
@@ -377,36 +398,51 @@ fn check_path(path: &str) -> Result<()> {
     }
 }
 
+const RELOAD_REQUEST: Schema = Schema::new(
+    "PluginReloadRequest",
+    "plugin  string    A plugin's name.
+     mounts  [string]  Or the paths of some mounts.
+     scope   string    global or empty. Every node is current either way.",
+);
 const MOUNT_REQUEST: Schema = Schema::new(
     "MountRequest",
-    "type         string!   The type of secrets engine.
-     description  string
-     config       object    force_no_cache and the fields of the tune request.
-     options      {string}  version: 1 or 2.
-     local        boolean
-     seal_wrap    boolean",
+    "type                     string!   The type of secrets engine.
+     description              string    Free text.
+     config                   object    force_no_cache and the fields of the tune request.
+     options                  {string}  version: 1 or 2.
+     local                    boolean   Keep it out of replication.
+     seal_wrap                boolean   Stored and shown. The barrier alone encrypts the entries.
+     plugin_name              string    Ignored: type selects the plugin.
+     external_entropy_access  boolean   Ignored: the operating system is the only source.
+     plugin_version           string    Ignored: the plugins are built in.",
 );
 const AUTH_REQUEST: Schema = Schema::new(
     "AuthRequest",
-    "type         string!  The type of auth method.
-     description  string
-     config       object   The fields of the tune request.
-     local        boolean
-     seal_wrap    boolean",
+    "type                     string!   The type of auth method.
+     description              string    Free text.
+     config                   object    The fields of the tune request.
+     local                    boolean   Keep it out of replication.
+     seal_wrap                boolean   Stored and shown. The barrier alone encrypts the entries.
+     plugin_name              string    Ignored: type selects the plugin.
+     external_entropy_access  boolean   Ignored: the operating system is the only source.
+     plugin_version           string    Ignored: the plugins are built in.
+     options                  {string}  Stored and shown.",
 );
 const TUNING_REQUEST: Schema = Schema::new(
     "TuningRequest",
     "default_lease_ttl             duration  `system` selects the server's value.
-     max_lease_ttl                 duration
-     description                   string
+     max_lease_ttl                 duration  The longest lease. `system` selects the server's.
+     description                   string    Free text.
      listing_visibility            string    hidden, or unauth to list it without a token.
      token_type                    string    Auth methods only.
-     passthrough_request_headers   [string]
-     allowed_response_headers      [string]
-     audit_non_hmac_request_keys   [string]
-     audit_non_hmac_response_keys  [string]
-     options                       {string}
-     user_lockout_config           object    lockout_threshold, lockout_duration, lockout_counter_reset_duration, lockout_disable.",
+     passthrough_request_headers   [string]  Stored and shown. No built-in backend reads a header.
+     allowed_response_headers      [string]  Stored and shown. No built-in backend sets one.
+     audit_non_hmac_request_keys   [string]  Request fields that the audit log does not hash.
+     audit_non_hmac_response_keys  [string]  The same for responses.
+     options                       {string}  version: 2 upgrades a KV mount.
+     user_lockout_config           object    lockout_threshold, lockout_duration, lockout_counter_reset_duration, lockout_disable.
+     force_no_cache                boolean   Ignored: only a new mount takes it.
+     plugin_version                string    Ignored: the plugins are built in.",
 );
 pub(crate) const MOUNT: Schema = Schema::new(
     "Mount",

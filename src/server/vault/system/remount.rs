@@ -172,8 +172,8 @@ fn ends(from: &str, to: &str) -> Result<(String, String)> {
 
 const REMOUNT_REQUEST: Schema = Schema::new(
     "RemountRequest",
-    "from  string!
-     to    string!",
+    "from  string!  The mount's path.
+     to    string!  Its new path.",
 );
 const REMOUNTED: Schema = Schema::new(
     "Remounted",

@@ -22,7 +22,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .run(random),
         Route::new("tools/random/{urlbytes}")
             .write("generate-random-with-bytes", "Generate random bytes.")
-            .takes(RANDOM_FORMAT)
+            .takes(RANDOM_REQUEST)
             .returns(RANDOM)
             .run(random),
         Route::new("tools/random/{source}/{*urlbytes}")
@@ -30,7 +30,7 @@ pub(crate) fn routes() -> Vec<Route> {
                 "generate-random-with-source-and-bytes",
                 "Generate random bytes; the source is always the platform.",
             )
-            .takes(RANDOM_FORMAT)
+            .takes(RANDOM_REQUEST)
             .returns(RANDOM)
             .run(random),
         Route::new("tools/hash")
@@ -137,15 +137,17 @@ fn encoding(format: &str, default: &str) -> Option<fn(&[u8]) -> String> {
 
 const RANDOM_REQUEST: Schema = Schema::new(
     "RandomRequest",
-    "bytes   integer  1 to 131072; 32 by default.
-     format  string   base64 or hex.",
+    "bytes     integer=32       1 to 131072, unless the path has the number.
+     format    string=base64    base64 or hex.
+     source    string=platform  Ignored: the operating system is the only source.
+     urlbytes  string           Unsupported: use bytes, or the path.",
 );
-const RANDOM_FORMAT: Schema = Schema::new("RandomFormat", "format  string  base64 or hex.");
 const HASH_REQUEST: Schema = Schema::new(
     "HashRequest",
-    "input      string!  In base64.
-     algorithm  string   sha2-224, sha2-256, sha2-384, sha2-512, sha3-256, sha3-384 or sha3-512.
-     format     string   hex or base64.",
+    "input         string!          In base64.
+     algorithm     string=sha2-256  sha2-224, sha2-256, sha2-384, sha2-512, sha3-256, sha3-384 or sha3-512.
+     format        string=hex       hex or base64.
+     urlalgorithm  string           Unsupported: use algorithm, or the path.",
 );
 const RANDOM: Schema = Schema::new("Random", "random_bytes  string!");
 const HASH: Schema = Schema::new("Hash", "sum  string!");

@@ -16,15 +16,15 @@ use crate::vault::storage::Session;
 use crate::vault::{Result, VaultError};
 
 /// Storage folders in which every name is one item: prefix, kind and effect.
-const FOLDERS: [(&str, &str, &str); 4] = [
-    ("sys/password_policy/", "password policy", "not used"),
+const FOLDERS: [(&str, &str, &str); 3] = [
     ("sys/config/", "system configuration", "not applied"),
     ("sys/ui/", "UI configuration", "not applied"),
     ("core/plugin-catalog/", "external plugin", "not run"),
 ];
 
 /// Folders of `sys/` that are served, are reported under their own kind, or hold statistics.
-const KNOWN: [&str; 8] = [
+const KNOWN: [&str; 9] = [
+    "password_policy/",
     "quotas/",
     "audited-headers-config/",
     "token/",

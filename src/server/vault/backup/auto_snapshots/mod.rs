@@ -307,28 +307,28 @@ const AUTO_SNAPSHOT_REQUEST: Schema = Schema::new(
      continuous                     boolean    Also archive every change, for point-in-time recovery.
      autoload_enabled               boolean    Keep the newest snapshot loaded.
      local_max_space                integer    A limit in bytes, required for local.
-     aws_s3_bucket                  string
-     aws_s3_region                  string
-     aws_s3_endpoint                string
-     aws_s3_disable_tls             boolean
-     aws_s3_force_path_style        boolean
-     aws_s3_enable_kms              boolean
-     aws_s3_kms_key                 string
-     aws_s3_server_side_encryption  boolean
-     aws_access_key_id              string
-     aws_secret_access_key          string
-     aws_session_token              string
-     google_gcs_bucket              string
-     google_endpoint                string
-     google_disable_tls             boolean
-     google_service_account_key     string
-     azure_container_name           string
-     azure_account_name             string
-     azure_account_key              string
-     azure_auth_mode                string
-     azure_client_id                string
-     azure_blob_environment         string
-     azure_endpoint                 string",
+     aws_s3_bucket                  string     The bucket.
+     aws_s3_region                  string     Its region.
+     aws_s3_endpoint                string     Another server than Amazon's.
+     aws_s3_disable_tls             boolean    Use plain HTTP.
+     aws_s3_force_path_style        boolean    Put the bucket into the path, not the host name.
+     aws_s3_enable_kms              boolean    Encrypt with KMS on the server.
+     aws_s3_kms_key                 string     The key for that.
+     aws_s3_server_side_encryption  boolean    Encrypt with the server's own keys.
+     aws_access_key_id              string     Default: the node's credentials.
+     aws_secret_access_key          string     Its secret.
+     aws_session_token              string     Its session token.
+     google_gcs_bucket              string     The bucket.
+     google_endpoint                string     Another server than Google's.
+     google_disable_tls             boolean    Use plain HTTP.
+     google_service_account_key     string     In JSON. Default: the node's credentials.
+     azure_container_name           string     The container.
+     azure_account_name             string     Its storage account.
+     azure_account_key              string     The account's shared key.
+     azure_auth_mode                string     How Holdfast authenticates, such as shared or managed.
+     azure_client_id                string     The managed identity.
+     azure_blob_environment         string     The Azure cloud. Default: the public one.
+     azure_endpoint                 string     Another server than that cloud's.",
 );
 const AUTO_SNAPSHOT_LOAD: Schema = Schema::new(
     "AutoSnapshotLoad",
