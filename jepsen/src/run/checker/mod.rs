@@ -15,6 +15,7 @@ mod limited_writes;
 mod linearizable;
 mod membership;
 mod model;
+pub mod pki;
 mod point_in_time;
 mod removals;
 mod set;
@@ -22,6 +23,7 @@ mod snapshot;
 #[cfg(test)]
 mod tests;
 pub mod token_trees;
+mod transit;
 
 use std::collections::BTreeMap;
 
@@ -36,7 +38,7 @@ trait Checker {
     fn check(&self, recording: &Recording) -> Result<Option<String>, Finding>;
 }
 
-const CHECKERS: [(&str, &dyn Checker); 15] = [
+const CHECKERS: [(&str, &dyn Checker); 18] = [
     ("dr", &dr::Dr),
     ("linearizable", &linearizable::Linearizable),
     ("set", &set::Set),
@@ -45,6 +47,9 @@ const CHECKERS: [(&str, &dyn Checker); 15] = [
     ("token-trees", &token_trees::TokenTrees),
     ("limited-writes", &limited_writes::LimitedWrites),
     ("identity", &identity::Identity),
+    ("transit", &transit::Transit),
+    ("crl", &pki::Crl),
+    ("lease-quota", &pki::LeaseQuota),
     ("removals", &removals::Removals),
     ("snapshot", &snapshot::Snapshot),
     ("point-in-time", &point_in_time::PointInTime),

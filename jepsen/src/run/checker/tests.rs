@@ -293,3 +293,29 @@ fn recovered_instant_holds_exactly_the_writes_before_it() {
         assert_violation(&history(illegal), summary);
     }
 }
+
+#[test]
+fn transit_keeps_every_version_and_ciphertext() {
+    rule(
+        "transit",
+        "same version",
+        "1 3 ok rotate 2; 2 4 ok rotate <3|2>",
+    );
+    rule("transit", "does not decrypt", "1 2 ok decrypt [<|'lost'>]");
+}
+
+#[test]
+fn crl_may_lack_only_an_unacknowledged_revocation() {
+    for text in [
+        "1 <4|2> ok revoke-certificate 7; 3 5 ok read-crl [7]",
+        "1 2 <info|ok> revoke-certificate 7; 3 5 ok read-crl [7]",
+    ] {
+        rule("crl", "lacks an acknowledged", text);
+    }
+}
+
+#[test]
+fn leases_stay_within_their_quota() {
+    let text = "1 2 ok list-leases [1,2,3,4<|,5>]";
+    rule("lease-quota", "more leases", text);
+}

@@ -8,6 +8,7 @@ mod identity;
 mod kv2;
 mod limited_writes;
 mod membership;
+mod pki;
 mod point_in_time;
 mod register;
 mod removals;
@@ -15,6 +16,7 @@ mod set;
 mod snapshot;
 mod token_trees;
 mod tokens;
+mod transit;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -95,6 +97,9 @@ fn catalogue(options: &Options) -> Vec<Named> {
             Arc::new(tokens::Tokens::new(tokens::SECRET_IDS)),
         ),
         ("identity", Episodes::<identity::Team>::shared()),
+        ("transit", Arc::new(transit::Transit::default())),
+        ("crl", Arc::new(pki::Crl::default())),
+        ("lease-quota", Arc::new(pki::LeaseQuota)),
         ("snapshot", Arc::new(snapshot::Snapshot::new(restores))),
         (
             "point-in-time",
@@ -126,17 +131,19 @@ fn obstacle(name: &str, options: &Options, server: &Server) -> Option<&'static s
         "snapshot" | "point-in-time" if options.is_ha_only() => {
             Some("HA-only mode has no snapshots")
         }
-        "membership" | "removals" if !server.is_holdfast() => Some("it needs a Holdfast server"),
+        "membership" | "removals" | "lease-quota" if !server.is_holdfast() => {
+            Some("it needs a Holdfast server")
+        }
         // Removing one of an even number of voters never costs a quorum that exists.
         "removals" if options.voters() < 3 || options.voters().is_multiple_of(2) => {
             Some("it needs an odd number of voters, at least three")
         }
-        "kv2" | "token-trees" | "limited-writes" | "identity" | "removals"
+        "kv2" | "token-trees" | "limited-writes" | "identity" | "removals" | "lease-quota"
             if options.old_server.is_some() =>
         {
             Some("the old server may lack what it checks")
         }
-        "cas-kv2" | "secret-ids" if options.old_server.is_some() => {
+        "cas-kv2" | "secret-ids" | "transit" | "crl" if options.old_server.is_some() => {
             Some("the old server lacks the backend")
         }
         _ => None,
@@ -315,6 +322,13 @@ impl Client {
 
     fn is_reader(&self) -> bool {
         self.slot == READER_SLOT
+    }
+
+    /// Sleeps until the next multiple of `period`, so that the clients' next requests race.
+    async fn await_beat(&self, period: Duration) {
+        let period = period.as_micros() as u64;
+        let left = period - self.bed.recorder.now() % period;
+        tokio::time::sleep(Duration::from_micros(left)).await;
     }
 
     /// A random node that is serving requests, rightly or not.

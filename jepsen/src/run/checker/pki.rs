@@ -1,0 +1,48 @@
+//! An acknowledged revocation is in every later CRL, and a lease-count quota is never exceeded.
+
+use jepsen::store::{Finding, Op, Recording};
+
+use super::{Checker, each_key, elements, violation};
+
+/// The quota of the `lease-quota` workload.
+pub const LEASES_MAX: usize = 4;
+
+pub struct Crl;
+
+impl Checker for Crl {
+    fn check(&self, recording: &Recording) -> Result<Option<String>, Finding> {
+        each_key(
+            recording,
+            |op| op.workload == "crl" && op.is_ok(),
+            check_crls,
+        )
+    }
+}
+
+fn check_crls(ops: &[&Op]) -> Result<(), Finding> {
+    let with = |f: &'static str| ops.iter().copied().filter(move |op| op.f == f);
+    for read in with("read-crl") {
+        let is_missed = |op: &&Op| op.end < read.start && elements(read).contains(&op.value);
+        if let Some(revocation) = with("revoke-certificate").find(is_missed) {
+            return violation(
+                "a CRL lacks an acknowledged revocation",
+                &[revocation, read],
+            );
+        }
+    }
+    Ok(())
+}
+
+pub struct LeaseQuota;
+
+impl Checker for LeaseQuota {
+    fn check(&self, recording: &Recording) -> Result<Option<String>, Finding> {
+        let is_selected = |op: &Op| op.f == "list-leases" && op.is_ok();
+        each_key(recording, is_selected, |ops| {
+            let exceeding = ops.iter().find(|op| LEASES_MAX < elements(op).len());
+            exceeding.map_or(Ok(()), |op| {
+                violation("a mount has more leases than its quota", &[op])
+            })
+        })
+    }
+}
