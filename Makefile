@@ -25,6 +25,7 @@ CARGO_DENY_VERSION := 0.19.0
 CARGO_MUTANTS := $(TOOLS)/bin/cargo-mutants
 CARGO_MUTANTS_VERSION := 27.1.0
 AZURITE := $(TOOLS)/azurite/node_modules/.bin/azurite-blob
+MARIADB_PLUGINS := $(TOOLS)/mariadb-server/usr/lib/mysql/plugin
 AZURITE_VERSION := 3.29.0
 ETCD := $(or $(shell command -v etcd),$(TOOLS)/etcd/bin/etcd)
 HOLDFAST := target/release/holdfast
@@ -88,7 +89,7 @@ test test-rest:
 ## Every long campaign at its default size, which takes hours and needs root. A second run
 ## skips those that have passed on the same code. CAMPAIGNS selects some.
 CAMPAIGNS ?= operator jepsen faults dr differential compat dist-test sim model mutants \
-    server-mutants fuzz
+    server-mutants floods fuzz
 .PHONY: release-check
 release-check:
 	@tests/release-check.sh $(CAMPAIGNS)
@@ -241,7 +242,7 @@ clients-rest: unit-build tools
 
 venv: $(VENV)/installed
 
-tools: system-tools $(VENV)/installed $(NODE_VAULT) $(OIDC_PROVIDER) $(AZURITE) $(VAULTRS)
+tools: system-tools $(VENV)/installed $(NODE_VAULT) $(OIDC_PROVIDER) $(AZURITE) $(VAULTRS) $(MARIADB_PLUGINS)
 
 # clippy runs within the build, so that the dependencies are compiled once.
 $(VAULTRS): $(wildcard tests/vaultrs/Cargo.* tests/vaultrs/src/*.rs)
@@ -265,9 +266,11 @@ reference: unit-build tools
 differential: server $(VENV)/installed
 	DIFFERENTIAL_SEEDS=$(or $(DIFFERENTIAL_SEEDS),0..1000) \
 	    $(PYTEST) --capture=no tests/clients/test_differential.py \
+	    tests/clients/test_differential_engines.py \
 	    tests/clients/test_pki.py::test_random_roles_issue_nothing_that_openbao_refuses
 
-## Floods each tokenless route and login for FLOOD_SECONDS, and prints the memory that it took.
+## Floods each tokenless route, login and costly engine route for FLOOD_SECONDS, and prints the
+## memory that it took.
 ## A short run is among the client tests.
 .PHONY: floods
 floods: server $(VENV)/installed
@@ -535,6 +538,10 @@ unpack = mkdir -p $(TOOLS)/$1 && cd $(TOOLS)/$1 && apt-get download $1 $2 && \
 # Newer Debian releases have a separate package for promtool.
 $(TOOLS)/prometheus/usr/bin/promtool:
 	$(call unpack,prometheus,$$(apt-cache pkgnames promtool))
+
+# MariaDB's plugins are in the package that installs its service.
+$(MARIADB_PLUGINS): | system-tools
+	$(call unpack,mariadb-server)
 
 # The image's /bin/sh.
 $(TOOLS)/busybox/busybox:

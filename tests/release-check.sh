@@ -15,7 +15,7 @@ results=target/release-check/${code:0:12}
 mkdir -p "$results"
 
 sizes=(SEEDS MODEL_SECONDS JEPSEN_SECONDS FUZZ_SECONDS FUZZ_TARGETS FUZZ_SANITIZER OPERATOR_SECONDS
-    DIFFERENTIAL_SEEDS MUTANTS OPERATOR DR BINARY)
+    DIFFERENTIAL_SEEDS FLOOD_SECONDS MUTANTS OPERATOR DR BINARY)
 status=0
 for target; do
     [[ -e $results/$target.passed ]] && continue

@@ -50,7 +50,7 @@ def send(node, source, method, path, body=None, token=None):
         headers = {"X-Vault-Token": token} if token else {}
         connection.request(method, f"/v1/{path}", body and compact(body), headers)
         response = connection.getresponse()
-        return response.status, response.read().decode()
+        return response.status, response.read().decode(errors="replace")
 
 
 class Flood:

@@ -1,5 +1,7 @@
-"""One address without a token can exhaust neither memory nor the other clients' turn."""
+"""One address, with or without a token, can exhaust neither memory nor the other clients' turn."""
 
+import base64
+import itertools
 import os
 import re
 import time
@@ -21,7 +23,9 @@ from floods import (
 )
 from logins import Key, Mount
 from servers import REPOSITORY, Cluster
+from sessions import root_of
 from test_logins import KEY, Ready, serving_provider
+from test_pki import authority
 from waiting import await_that
 
 SECONDS = float(os.environ.get("FLOOD_SECONDS", "0"))
@@ -29,6 +33,10 @@ CLIENTS = 300
 # The tests' build is too slow for `make floods`' load, so each route gets one small burst.
 FLOODERS = CLIENTS if SECONDS else 36
 GROWTH_MAX = 100_000_000
+# For serial number 1 of an unknown issuer, which the default issuer answers.
+OCSP_REQUEST = bytes.fromhex(
+    "30423040303e303c303a300906052b0e03021a0500" + ("0414" + "00" * 20) * 2 + "020101"
+)
 
 
 @pytest.fixture
@@ -98,6 +106,58 @@ def test_every_tokenless_route_withstands_a_flood(tmp_path, provider):
             print(f"{memory.growth() / 1e6:4.0f} MB  {method} {path} {dict(flood.statuses)}")
             assert memory.growth() < GROWTH_MAX, path
             assert node.request("GET", "sys/leader").json()["active_time"] == since, path
+
+
+def costly_engine_requests(root):
+    """Each as a route and a body."""
+    root.put("sys/mounts/transit", type="transit")
+    root.put("transit/keys/rsa", type="rsa-4096")
+    path, _ = authority(root, key_type="rsa", key_bits=4096)
+    root.put(f"{path}/roles/rsa", allow_any_name=True, key_bits=4096, ttl="1h", no_store=True)
+    return path, [
+        ("transit/sign/rsa", {"batch_input": [{"input": ""}] * 1200}),
+        ("transit/keys/rsa/rotate", {}),
+        (f"{path}/issue/rsa", {"common_name": "a"}),
+        (f"{path}/issue/any", {"common_name": "a", "ip_sans": "::1," * 60_000}),
+        (f"{path}/ocsp", {"req": base64.b64encode(OCSP_REQUEST).decode()}),
+    ]
+
+
+@pytest.mark.beyond_openbao("it has no budget for memory")
+def test_costly_engine_routes_withstand_a_flood_with_any_token(single):
+    node, root = single.nodes[0], root_of(single)
+    (path, requests), memory = costly_engine_requests(root), Memory(node)
+    for (route, body), token in itertools.product(requests, (None, "x", root.token)):
+        memory.reset_peak()
+        sent = [request("POST", route, compact(body), token)]
+        with Flood(node, sent, FLOODERS, once=not SECONDS) as flood:
+            time.sleep(SECONDS or 0.2)
+            begun = time.monotonic()
+            assert send(node, BYSTANDER, "GET", "sys/health")[0] == 200
+            for own in [("transit/sign/rsa", {"input": ""}, root.token), requests[-1]]:
+                assert send(node, BYSTANDER, "POST", *own)[0] == 200, route
+            waited = time.monotonic() - begun
+        kind = {None: "no", "x": "a bad"}.get(token, "a good")
+        cost = f"{memory.growth() / 1e6:4.0f} MB {waited:5.2f} s"
+        print(f"{cost}  {route}, {kind} token {dict(flood.statuses)}")
+        assert memory.growth() < (1 + (token == root.token)) * GROWTH_MAX, route
+    huge = {"common_name": "a", "ip_sans": "::1," * 7_000_000}
+    assert "at most" in root.send("PUT", f"{path}/issue/any", huge).text
+
+
+@pytest.mark.beyond_openbao("it has no budget for memory")
+def test_unverified_token_does_not_escape_the_budget(fresh_cluster):
+    cluster = fresh_cluster(1, formed=False)
+    (node,) = cluster.nodes
+    node.config.write_text(node.config.read_text() + "max_unauthenticated_memory = 8388608\n")
+    root = root_of(cluster.form(1, 1))
+    path, _ = authority(root, key_type="rsa", key_bits=4096)
+    body = compact({"req": base64.b64encode(OCSP_REQUEST).decode()})
+    # Each takes almost all that a small request may.
+    sent = request("POST", f"{path}/ocsp", body + b" " * 14_000, "x")
+    with Flood(node, [sent], 600) as flood:
+        await_that("a refusal", lambda: flood.statuses[429])
+        assert send(node, FLOODER, "GET", "auth/token/lookup-self", None, root.token)[0] == 200
 
 
 def test_password_logins_wait_and_addresses_take_turns(single):

@@ -53,8 +53,6 @@ def expected_refusal(caller: Caller, request: Request, ours: Outcome) -> str | N
     """Why Holdfast refuses a request that OpenBao serves; see docs/auth/policies.md."""
     if request.query == "help=1":
         return "not implemented: help"
-    if request.area == "kv2" and request.wrap_ttl and ours.status == 404:
-        return "both authorize; OpenBao wraps a 404 in a 200"
     path = unquote(request.path)
     if request.area not in ("kv", "cubbyhole") and re.search(r"//|/$|/users/.*[A-Z].*/", path):
         return "stricter: the path is not canonical"
