@@ -124,6 +124,9 @@ class Page:
     def body_of(self, message):
         for content in message.get("content", {}).values():
             schema = content["schema"]
+            # The second envelope is the one that only carries a warning.
+            if "request_id" in (first := schema.get("anyOf", [{}])[0]).get("properties", {}):
+                schema = first
             if "request_id" in schema.get("properties", {}):
                 return self.type_of(schema["properties"]["data"]) + " in `data`"
             return self.type_of(schema)
