@@ -86,7 +86,7 @@ fn utf8(bytes: &[u8]) -> io::Result<Zeroizing<String>> {
     // A sequence of 128 bytes or more, which is never UTF-8.
     if let [0x30, 0x81 | 0x82, ..] = bytes {
         return Err(invalid(
-            "binary DER: convert it to PEM, or a secret to base64",
+            "binary DER: convert it to PEM, or any other value to base64",
         ));
     }
     let text = std::str::from_utf8(bytes).map_err(|error| {
