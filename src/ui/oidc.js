@@ -8,7 +8,10 @@ const CLOSED = "the sign-in window was closed or has isolated itself; if it is s
 let popup = null;
 /** Ends the wait for the provider's response. */
 let waiting = new AbortController();
-/** A login whose response came after the page had lost sight of its popup. @type {(() => Promise<any>) | null} */
+/**
+ * A login whose response came after the page had lost sight of its popup.
+ * @type {(() => Promise<any>) | null}
+ */
 let late = null;
 
 /**
