@@ -99,6 +99,9 @@ impl Archive {
                 .iter()
                 .rfind(|it| start <= it.time && it.time <= end);
             let held = mark.map(|it| it.writes.clone());
+            // A restore may bring back writes of an old window, but they are archived only later.
+            let is_current = windows.last() == Some(&(start, end))
+                && mark.is_some_and(|it| self.restored < Some(it.time));
             let times = acknowledged(operator, held.as_ref());
             let steps = BTreeMap::from_iter(times.values().copied());
             let inner = steps.into_values().filter(|&time| start <= time);
@@ -109,7 +112,7 @@ impl Archive {
                     check_content(at, time, &snapshot, &times)?;
                 }
             }
-            if let Some(held) = held.filter(|_| windows.last() == Some(&(start, end))) {
+            if let Some(held) = held.filter(|_| is_current) {
                 self.newest = &held & &operator.cluster(at).stored.data.writes;
             }
         }
