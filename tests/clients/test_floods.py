@@ -127,7 +127,8 @@ def costly_engine_requests(root):
 def test_costly_engine_routes_withstand_a_flood_with_any_token(single):
     node, root = single.nodes[0], root_of(single)
     (path, requests), memory = costly_engine_requests(root), Memory(node)
-    for (route, body), token in itertools.product(requests, (None, "x", root.token)):
+    # The valid token comes last, because the allocator keeps what its larger bound allows.
+    for token, (route, body) in itertools.product((None, "x", root.token), requests):
         memory.reset_peak()
         sent = [request("POST", route, compact(body), token)]
         with Flood(node, sent, FLOODERS, once=not SECONDS) as flood:
