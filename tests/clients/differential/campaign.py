@@ -53,6 +53,12 @@ def expected_refusal(caller: Caller, request: Request, ours: Outcome) -> str | N
     """Why Holdfast refuses a request that OpenBao serves; see docs/auth/policies.md."""
     if request.query == "help=1":
         return "not implemented: help"
+    if (
+        request.area == "kv2"
+        and request.wrap_ttl
+        and (ours.status, ours.errors) == (404, ["no body"])
+    ):
+        return "both authorize; OpenBao wraps an empty 404 in a 200"
     path = unquote(request.path)
     if request.area not in ("kv", "cubbyhole") and re.search(r"//|/$|/users/.*[A-Z].*/", path):
         return "stricter: the path is not canonical"
