@@ -127,7 +127,10 @@ def test_transit_keys_behave_alike(pair):
             if choice == 0:
                 pair.agree(seed, "PUT", f"{key}/rotate", {}, KEY_FIELDS)
             elif choice == 1:
-                pair.agree(seed, "PUT", f"{key}/config", some(rng, KEY_CONFIG, 0.4), KEY_FIELDS)
+                config = some(rng, KEY_CONFIG, 0.4)
+                if not pair.agree(seed, "PUT", f"{key}/config", config, KEY_FIELDS):
+                    # OpenBao keeps the period of a request that it refuses.
+                    pair.agree(seed, "PUT", f"{key}/config", {"auto_rotate_period": 0}, KEY_FIELDS)
             elif choice == 2:
                 trim = {"min_available_version": rng.randrange(1, 4)}
                 pair.agree(seed, "PUT", f"{key}/trim", trim, KEY_FIELDS)
