@@ -8,11 +8,11 @@
 
 use std::cell::Cell;
 use std::ffi::c_int;
+use std::mem;
 use std::path::Path;
 use std::ptr::{self, NonNull};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering, compiler_fence};
-use std::{io, mem};
 
 use memmap2::{Advice, MmapRaw};
 
@@ -42,19 +42,20 @@ thread_local! {
 static PREVIOUS_HANDLER: OnceLock<libc::sigaction> = OnceLock::new();
 
 impl PagedFile {
-    pub(super) fn new(file: Box<dyn File>, map: MmapRaw, path: &Path) -> io::Result<Self> {
+    pub(super) fn new(file: Box<dyn File>, map: MmapRaw, path: &Path) -> Self {
         PREVIOUS_HANDLER.get_or_init(install_handler);
-        // `mlockall` would otherwise pin every page that is ever read.
-        map.unlock()?;
+        // `mlockall` would otherwise pin every page that is ever read. A sandbox that denies this
+        // call denies that one too.
+        let _ = map.unlock();
         let _ = map.advise(Advice::Random);
         let words = map.len().div_ceil(64 * BLOCK_BYTES);
         let path = path.display();
-        Ok(Self {
+        Self {
             file,
             was_read: (0..words).map(|_| AtomicU64::new(0)).collect(),
             map,
             message: format!("storage failed, stopping: failed to read a mapped page of {path}\n"),
-        })
+        }
     }
 
     fn copy(&self, start: usize, buffer: &mut [u8]) {

@@ -143,7 +143,7 @@ impl Disk for RealDisk {
         let file = fs::File::open(path).map_err(fail)?;
         let map = MmapOptions::new().map_raw_read_only(&file).map_err(fail)?;
         let paged = PagedFile::new(RealFile::boxed(file, path), map, path);
-        Ok(Box::new(paged.map_err(fail)?))
+        Ok(Box::new(paged))
     }
 
     fn lock(&self, path: &Path) -> DiskResult<Box<dyn Send + Sync>> {
