@@ -29,6 +29,7 @@ use tokio::sync::Mutex;
 use super::body::Body;
 use super::request::{Arrival, WORDS};
 use super::router::Router;
+use super::watched::{Watched, Watcher};
 use crate::physical::BoxFuture;
 use crate::vault::client_address;
 
@@ -96,15 +97,19 @@ pub struct Client<D> {
     connection: Mutex<Option<Connection>>,
 }
 
+#[derive(Clone)]
 struct Connection {
-    active: String,
+    active: Arc<str>,
     sender: SendRequest<Body>,
+    watcher: Watcher,
 }
 
 const DIAL_TIME_MAX: Duration = Duration::from_secs(2);
 /// A silent peer is given up after the sum of these two.
 const PING_INTERVAL: Duration = Duration::from_secs(2);
-const PING_TIME_MAX: Duration = Duration::from_secs(3);
+const PING_TIME_MAX: Duration = Duration::from_secs(28);
+/// After this time it gets no new request, and is given up once it is no longer the active node.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// What is on its way for one request.
 const WINDOW_BYTES: u32 = 1 << 20;
 /// And for all of them: who does not read an answer must not hold up the others'.
@@ -122,7 +127,7 @@ impl<D: Dial> Client<D> {
         }
     }
 
-    async fn sender(&self) -> Result<SendRequest<Body>, ForwardError> {
+    async fn connection(&self) -> Result<Connection, ForwardError> {
         let not_sent = |reason: String| ForwardError::NotSent { reason };
         let active = self
             .dial
@@ -130,16 +135,18 @@ impl<D: Dial> Client<D> {
             .ok_or_else(|| not_sent("no active node is known".into()))?;
         let mut connection = self.connection.lock().await;
         if let Some(present) = connection.as_ref()
-            && present.active == active
+            && *present.active == *active
             && !present.sender.is_closed()
+            && present.watcher.silence() < SILENCE_MAX
         {
-            return Ok(present.sender.clone());
+            return Ok(present.clone());
         }
         *connection = None;
         let stream = tokio::time::timeout(DIAL_TIME_MAX, self.dial.dial())
             .await
             .map_err(|_| not_sent("the connection attempt timed out".into()))?
             .map_err(|error| not_sent(error.to_string()))?;
+        let (stream, watcher) = Watched::new(stream);
         let (sender, driver) = http2::Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
             .keep_alive_interval(PING_INTERVAL)
@@ -155,17 +162,27 @@ impl<D: Dial> Client<D> {
                 tracing::debug!(%error, "forwarding connection ended");
             }
         });
-        *connection = Some(Connection {
-            active,
-            sender: sender.clone(),
-        });
-        Ok(sender)
+        let made = Connection {
+            active: active.into(),
+            sender,
+            watcher,
+        };
+        Ok(connection.insert(made).clone())
+    }
+
+    /// Waits until a node is both silent and deposed. One that still leads is only busy, and giving
+    /// up would leave the outcome of its requests unknown.
+    async fn await_loss(&self, node: &str, watcher: &Watcher) {
+        while watcher.silence() < SILENCE_MAX || self.dial.active().as_deref() == Some(node) {
+            let left = SILENCE_MAX.saturating_sub(watcher.silence());
+            tokio::time::sleep(left.max(SILENCE_MAX / 20)).await;
+        }
     }
 }
 
 impl<D: Dial> Forwarder for Client<D> {
     fn connect(&self) -> BoxFuture<'_, Result<(), ForwardError>> {
-        Box::pin(async move { self.sender().await.map(drop) })
+        Box::pin(async move { self.connection().await.map(drop) })
     }
 
     fn forward(
@@ -173,14 +190,26 @@ impl<D: Dial> Forwarder for Client<D> {
         request: Request<Body>,
     ) -> BoxFuture<'_, Result<Response<Body>, ForwardError>> {
         Box::pin(async move {
-            let mut sender = self.sender().await?;
+            let Connection {
+                active,
+                mut sender,
+                watcher,
+            } = self.connection().await?;
             sender
                 .ready()
                 .await
                 .map_err(|error| ForwardError::NotSent {
                     reason: error.to_string(),
                 })?;
-            match sender.try_send_request(request).await {
+            let sent = tokio::select! {
+                biased;
+                sent = sender.try_send_request(request) => sent,
+                () = self.await_loss(&active, &watcher) => {
+                    let reason = "the node is silent, and no longer active".to_owned();
+                    return Err(ForwardError::Lost { reason });
+                }
+            };
+            match sent {
                 Ok(response) => Ok(received(response)),
                 Err(mut error) => {
                     let returned = error.take_message().is_some();

@@ -15,6 +15,8 @@ mod entrance;
 mod errors;
 mod fields;
 pub mod forward;
+#[cfg(test)]
+mod forward_tests;
 mod health;
 mod init;
 pub mod json;
@@ -42,6 +44,7 @@ mod uncancelled;
 mod unix;
 mod upload;
 pub(crate) mod urlencoded;
+mod watched;
 
 pub use body::{Body, BodyError};
 pub(crate) use complexity::JsonLimits;

@@ -4,7 +4,6 @@ import subprocess
 
 import pytest
 from servers import program_of
-from waiting import await_that
 
 pytestmark = pytest.mark.beyond_openbao("it cannot migrate from a snapshot")
 LIMIT = 7 << 20
@@ -12,14 +11,7 @@ LARGE = {"v": "x" * (LIMIT - 100)}
 
 
 def put(cluster, path, value):
-    """Through a standby, which drops its connection if a busy host stalls the active node."""
-
-    def answered():
-        answer = cluster.nodes[-1].request("PUT", path, cluster.root_token, json=value)
-        assert "connection lost" not in answer.text
-        return [answer]
-
-    return await_that("the active node's response", answered, seconds=120)[0]
+    return cluster.nodes[-1].request("PUT", path, cluster.root_token, json=value)
 
 
 def test_large_entry_outlives_the_limit_that_admitted_it(fresh_cluster, tmp_path):
