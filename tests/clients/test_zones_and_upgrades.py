@@ -168,3 +168,11 @@ def test_servers_of_a_newer_version_take_over_from_the_old_ones(fresh_cluster, t
     print(f"{writer.acknowledged} writes, the longest {writer.longest:.3f} s; {seen}")
     assert seen[0] == "await-new-voters" and seen[-2:] == ["await-server-removal", "idle"]
     assert voters(cluster) == {"n1", "n2", "n3"}
+
+
+def test_newer_server_restores_failure_tolerance_before_an_upgrade(fresh_cluster, tmp_path):
+    cluster = formed(fresh_cluster, autopilot_upgrade_version='"1.0.0"')
+    add(cluster, tmp_path, "old", autopilot_upgrade_version='"1.0.0"')
+    await_that("two voters", lambda: voters(cluster) == {"node1", "old"})
+    add(cluster, tmp_path, "new", autopilot_upgrade_version='"2.0.0"')
+    await_that("three voters", lambda: voters(cluster) == {"node1", "old", "new"})

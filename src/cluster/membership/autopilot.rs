@@ -47,6 +47,8 @@ pub struct Stability {
     /// The term in which `members` was observed.
     term: Term,
     members: BTreeMap<NodeId, Health>,
+    /// Two recent commit indexes with their times, the older first.
+    commits: [(Millis, LogIndex); 2],
     repairing: BTreeMap<NodeId, Repairing>,
     labels: BTreeMap<NodeId, Label>,
     addresses: BTreeMap<NodeId, String>,
@@ -149,6 +151,11 @@ impl Stability {
         if std::mem::replace(&mut self.term, status.term) != status.term {
             self.members.clear();
         }
+        if self.members.is_empty() {
+            self.commits = [(now, status.commit_index); 2];
+        } else if LAG_MAX.0 / 2 <= now.0.saturating_sub(self.commits[1].0.0) {
+            self.commits = [self.commits[1], (now, status.commit_index)];
+        }
         let known = &status.membership.members;
         self.members.retain(|id, _| known.contains_key(id));
         for (id, member) in known {
@@ -216,10 +223,12 @@ impl Stability {
                 .is_some_and(|health| stabilization <= now.0.saturating_sub(health.stable_since.0))
     }
 
-    /// Whether a member is healthy and answers just now.
+    /// Whether a member is healthy, answers just now, and has what was committed a moment ago. A
+    /// few large entries on a slow link are within `max_trailing_logs`, yet would hold up commits.
     #[must_use]
     pub fn has_caught_up(&self, now: Millis, status: &Status, id: NodeId) -> bool {
-        let answers = |peer: &PeerStatus| LogIndex(0) < peer.match_index && is_here(now, peer);
+        let least = self.commits[0].1.max(LogIndex(1));
+        let answers = |peer: &PeerStatus| least <= peer.match_index && is_here(now, peer);
         status.peers.get(&id).is_some_and(answers)
             && self.members.get(&id).is_some_and(|health| health.healthy)
     }
@@ -312,6 +321,8 @@ fn is_healthy(now: Millis, config: &AutopilotConfig, status: &Status, id: NodeId
 
 /// Heartbeats leave every 100 ms to 1 s, as configured.
 pub const HERE_WITHIN: Millis = Millis(2500);
+/// A member that has caught up lacks no entry that was committed longer ago than this.
+const LAG_MAX: Millis = Millis(2000);
 /// A node that repairs its log asks five times a second.
 pub const REPAIR_SHOWN_FOR: Millis = Millis(5000);
 

@@ -232,6 +232,17 @@ impl<'a> Cluster<'a> {
         {
             chosen.push(best);
         }
+        // One voter more than an even number survives another failure, which outranks the order of
+        // an upgrade. Once the newest take over, that counts only if they would survive none.
+        let is_exposed = match self.takeover {
+            Takeover::Awaited => chosen.len().is_multiple_of(2),
+            _ => chosen.len() == SEATS_MIN - 1,
+        };
+        if let Some(best) = self.best(&rest, &chosen).filter(|_| is_exposed)
+            && (chosen.len() < SEATS_MIN || held(best, &chosen) == 0)
+        {
+            chosen.push(best);
+        }
         chosen.iter().map(|server| server.id).collect()
     }
 
@@ -295,11 +306,16 @@ impl<'a> Cluster<'a> {
 
     /// Whether these changes cost neither the quorum nor a failure that the
     /// cluster survives. What several voters of one zone give beyond one of each
-    /// does not count.
+    /// does not count, nor do older servers that are being replaced.
     fn is_free(&self, changes: &[MembershipChange]) -> bool {
         let Forecast { before, after } = self.forecast(changes);
         let servers: Vec<&Server<'_>> = self.servers.iter().collect();
-        let aim = (places(&servers).max(SEATS_MIN) - 1) / 2;
+        // In an upgrade in place, all older servers vote.
+        let is_replaced = |it: &Server<'_>| !it.votes && !self.is_newest(it);
+        let replaces = self.takeover == Takeover::Due && self.servers.iter().any(is_replaced);
+        let stays = |it: &&Server<'_>| !replaces || self.is_newest(it);
+        let staying = Vec::from_iter(self.servers.iter().filter(stays));
+        let aim = (places(&staying).max(SEATS_MIN) - 1) / 2;
         // Who is silent for a moment will be back.
         let alive = servers
             .iter()

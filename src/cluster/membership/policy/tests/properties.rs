@@ -87,18 +87,40 @@ fn tolerance(cluster: &Cluster, voters: &BTreeSet<NodeId>) -> Option<usize> {
 }
 
 /// How many voters there would be if each zone had one, three at least.
-fn seats(cluster: &Cluster) -> usize {
-    let members = cluster.membership.members.iter();
-    let able =
-        members.filter(|(id, member)| !member.non_voter || cluster.membership.voters.contains(id));
+fn seats(cluster: &Cluster, servers: &[NodeId]) -> usize {
     let (mut zones, mut alone) = (BTreeSet::new(), 0);
-    for (id, _) in able {
+    for id in servers {
         match cluster.servers[id].label.redundancy_zone.as_str() {
             "" => alone += 1,
             zone => drop(zones.insert(zone.to_owned())),
         }
     }
     (alone + zones.len()).max(3)
+}
+
+fn eligible(cluster: &Cluster) -> Vec<NodeId> {
+    let members = cluster.membership.members.iter();
+    let able =
+        members.filter(|(id, member)| !member.non_voter || cluster.membership.voters.contains(id));
+    able.map(|(id, _)| *id).collect()
+}
+
+/// The failure tolerance that no step may give up. While new servers replace old ones, that is
+/// what either group has alone.
+fn aim(cluster: &Cluster) -> usize {
+    let (all, version) = (eligible(cluster), |id: &NodeId| {
+        cluster.servers[id].label.version()
+    });
+    let latest = all.iter().map(version).max();
+    let (new, old): (Vec<_>, Vec<_>) = all.iter().partition(|id| Some(version(id)) == latest);
+    let replaces = !cluster.config.disable_upgrade_migration
+        && old.len() <= new.len()
+        && old.iter().any(|id| !cluster.membership.voters.contains(id));
+    let seats = match replaces {
+        true => seats(cluster, &new).max(seats(cluster, &old)),
+        false => seats(cluster, &all),
+    };
+    (seats - 1) / 2
 }
 
 /// One second.
@@ -115,7 +137,7 @@ fn judged_look(cluster: &mut Cluster) -> Outcome {
         Some(Step::Change(changes)) => changes,
         _ => Vec::new(),
     };
-    let aim = (seats(cluster) - 1) / 2;
+    let aim = aim(cluster);
     let outcome = cluster.look();
     let after = &cluster.membership.voters;
     let silent_for = cluster.config.last_contact_threshold.as_milliseconds();
@@ -166,7 +188,7 @@ fn rest(cluster: &mut Cluster) -> Option<()> {
 
 fn check(cluster: &mut Cluster) {
     let story = cluster.describe();
-    let seats = seats(cluster);
+    let seats = seats(cluster, &eligible(cluster));
     let migration = cluster.judge().migration;
     let able = |id: &&NodeId| {
         let member = &cluster.membership.members[id];
