@@ -50,7 +50,10 @@ impl Raft {
                 ..
             } => {
                 self.leader_commit = self.leader_commit.max(commit_index);
-                self.note_freshness();
+                // Without a commit index it does not say how far behind this node is.
+                if LogIndex(0) < commit_index {
+                    self.note_freshness();
+                }
                 self.believe_commit(LogIndex(0));
                 self.on_agreed(agreed);
                 let response = self.heartbeat_response(read_context);

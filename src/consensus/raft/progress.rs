@@ -67,9 +67,17 @@ pub(super) struct Progress {
     pub(super) pace: Pace,
     inflight: VecDeque<Inflight>,
     inflight_bytes: usize,
+    /// The entries of the last probe.
+    pub(super) probe_bytes: usize,
     /// An append the runtime fills from the disk is on its way since then; how
     /// many entries it carries is not known here.
     pub(super) disk_read_at: Option<Millis>,
+    /// It has answered a heartbeat in this step, but not a large append.
+    pub(super) needs_check: bool,
+    /// When an empty append last asked whether those before it have arrived.
+    pub(super) checked_at: Option<Millis>,
+    /// The read context of the first such append after the send from disk.
+    pub(super) check_context: Option<u64>,
     pub(super) last_contact: Option<Millis>,
     /// It has installed a snapshot and has not yet applied the log up to the trailing entries.
     pub(super) is_catching_up: bool,
@@ -95,7 +103,11 @@ impl Progress {
             pace: Pace::Probe { sent_at: None },
             inflight: VecDeque::new(),
             inflight_bytes: 0,
+            probe_bytes: 0,
             disk_read_at: None,
+            needs_check: false,
+            checked_at: None,
+            check_context: None,
             last_contact: None,
             is_catching_up: false,
             commit_sent: LogIndex(0),
@@ -175,6 +187,14 @@ impl Progress {
         news
     }
 
+    /// Notes a response's read context. A send from disk that is unanswered, although a later
+    /// check is answered, was lost.
+    pub(super) fn answered(&mut self, context: u64) {
+        if self.check_context.take_if(|it| *it <= context).is_some() {
+            self.disk_read_at = None;
+        }
+    }
+
     fn replicate(&mut self) {
         self.pace = Pace::Replicate;
         self.forget_inflight();
@@ -213,17 +233,26 @@ impl Progress {
             Pace::Probe { sent_at } => *sent_at,
             Pace::Replicate => self
                 .disk_read_at
-                .or(self.inflight.front().map(|m| m.sent_at)),
+                .or(self.inflight.front().map(|m| m.sent_at))
+                .map(|at| self.checked_at.map_or(at, |checked| checked.max(at))),
             Pace::Streaming => None,
             Pace::Installing { sent_at, .. } => Some(*sent_at),
         };
         sent_at.is_some_and(|at| patience.0 <= now.0.saturating_sub(at.0))
     }
 
+    /// The bytes of entries that are unanswered, if that is known.
+    pub(super) fn unanswered_bytes(&self) -> Option<usize> {
+        match self.pace {
+            Pace::Probe { .. } => Some(self.probe_bytes),
+            _ => self.disk_read_at.is_none().then_some(self.inflight_bytes),
+        }
+    }
+
     fn forget_inflight(&mut self) {
         self.inflight.clear();
         self.inflight_bytes = 0;
-        self.disk_read_at = None;
+        (self.disk_read_at, self.checked_at, self.check_context) = (None, None, None);
     }
 }
 
@@ -251,6 +280,16 @@ mod tests {
         assert!(!progress.has_room(window));
         progress.matched(LogIndex(6));
         assert!(progress.has_room(window));
+    }
+
+    #[test]
+    fn only_the_answer_to_a_later_check_repeats_a_send_from_disk() {
+        let mut progress = replicating(4);
+        (progress.disk_read_at, progress.check_context) = (Some(Millis(0)), Some(7));
+        progress.answered(6);
+        assert!(progress.disk_read_at.is_some());
+        progress.answered(7);
+        assert_eq!(progress.disk_read_at, None);
     }
 
     #[test]

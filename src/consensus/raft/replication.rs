@@ -12,6 +12,9 @@ use crate::raft::transfer::Transfer;
 use crate::raft::{Effect, PeerStatus, Raft, ReadMode, State};
 use crate::types::{Checkpoint, Incarnation, LogIndex, Millis, NodeId};
 
+/// Overdue entries up to this size are sent again at once, which no link notices.
+const RESEND_BYTES_MAX: usize = 512;
+
 /// What a node needs only while it leads.
 #[derive(Clone, Debug)]
 #[cfg_attr(feature = "sim", derive(serde::Serialize))]
@@ -264,6 +267,7 @@ impl Raft {
         match result {
             AppendResult::Matched { match_index } if match_index <= last => {
                 peer.matched(match_index);
+                peer.answered(read_context);
             }
             AppendResult::Rejected { prev_index, .. } => {
                 peer.rejected(prev_index, hint);
@@ -272,7 +276,7 @@ impl Raft {
         }
     }
 
-    /// A peer that answers heartbeats but not what was sent to it did not get
+    /// A peer that answers heartbeats but not what was sent to it may not have got
     /// it (R11, R12).
     pub(super) fn on_heartbeat_response(
         &mut self,
@@ -288,13 +292,18 @@ impl Raft {
         peer.acked_context = peer.acked_context.max(read_context);
         peer.patience = promised;
         self.on_peer_checkpoints(from, checkpoints);
+        let unserved = self.unserved();
         let Some(peer) = self.heard_from(from) else {
             return; // Its state made this node stop leading.
         };
         if !peer.is_overdue(now, patience) {
             return;
         }
+        let is_large = (peer.unanswered_bytes()).is_none_or(|bytes| RESEND_BYTES_MAX < bytes);
         match peer.pace {
+            Pace::Probe { .. } | Pace::Replicate if is_large && unserved < peer.next_index => {
+                peer.needs_check = true;
+            }
             // Where the probe got to stays: to begin again at the last certain
             // match would send a whole log for one lost message.
             Pace::Probe { .. } => peer.pace = Pace::Probe { sent_at: None },
@@ -302,6 +311,41 @@ impl Raft {
             Pace::Installing { .. } => self.retry_install(from),
             Pace::Streaming => {}
         }
+    }
+
+    /// Sends an empty append after those that are overdue. The answer shows whether they were lost.
+    /// Sending them again would flood a link that is only slow.
+    fn check_arrival(&mut self, to: NodeId) {
+        let unserved = self.unserved();
+        let State::Leader(lead) = &mut self.state else {
+            return;
+        };
+        let peer = lead.peers.get_mut(&to).expect("looked up by the caller");
+        // Later inputs of the step may have made the check needless.
+        if !std::mem::take(&mut peer.needs_check)
+            || !peer.is_overdue(self.now, self.config.election_timeout_min)
+            || peer.next_index <= unserved
+            || peer.in_snapshot()
+        {
+            return;
+        }
+        match &mut peer.pace {
+            Pace::Probe { sent_at } => *sent_at = Some(self.now),
+            _ => peer.checked_at = Some(self.now),
+        }
+        if peer.disk_read_at.is_some() && peer.check_context.is_none() {
+            peer.check_context = Some(self.reads.next_context());
+        }
+        let prev_index = peer.next_index.previous();
+        let check = Message::AppendEntries {
+            term: self.term,
+            prev_index,
+            prev_term: self.log.term_at(prev_index).expect("between base and last"),
+            entries: Vec::new(),
+            commit_index: self.log.commit(),
+            read_context: self.reads.context(),
+        };
+        self.outbox.send_now(to, check);
     }
 
     pub(super) fn on_unreachable(&mut self, peer: NodeId) {
@@ -320,6 +364,7 @@ impl Raft {
         };
         let peers: Vec<NodeId> = lead.peers.keys().copied().collect();
         for peer in peers {
+            self.check_arrival(peer);
             while self.replicate_to(peer) {}
         }
     }
@@ -382,7 +427,7 @@ impl Raft {
         };
         peer.commit_sent = peer.commit_sent.max(self.log.commit().min(end));
         if from_disk {
-            peer.disk_read_at = Some(self.now);
+            (peer.disk_read_at, peer.check_context) = (Some(self.now), None);
             // Evicted entries are applied, so the disk has them for certain.
             let last = self.log.applied();
             self.outbox.effect(Effect::SendFromLog {
@@ -395,6 +440,7 @@ impl Raft {
             return false;
         }
         if probing {
+            peer.probe_bytes = bytes;
             peer.pace = Pace::Probe {
                 sent_at: Some(self.now),
             };

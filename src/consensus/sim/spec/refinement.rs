@@ -203,6 +203,11 @@ impl Observer for Refinement {
                     format!("this leaves for {to:?}\n    {message:?}")
                 });
             }
+            // Both imply "I lead" alone, which the receiver's transport may say for the sender.
+            if let What::Append(..) | What::Beat(_) = key.2.what {
+                let (term, what) = (key.2.term, What::Beat((LogIndex(0), 0)));
+                (self.network).insert((key.0, key.1, Said { term, what }), Term(0));
+            }
             self.network.insert(key, term);
         }
         Ok(())
