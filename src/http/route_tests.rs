@@ -289,6 +289,8 @@ async fn paths_that_need_sudo_are_openbaos() {
             "/sys/seal",
             "/sys/step-down",
             "/sys/storage/raft/drill",
+            "/sys/storage/raft/lost-keys",
+            "/sys/storage/raft/purge",
             "/sys/storage/raft/snapshot-auto/adopt/{name}",
             "/sys/storage/raft/snapshot-auto/config",
             "/sys/storage/raft/snapshot-auto/config/{name}"

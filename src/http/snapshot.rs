@@ -314,13 +314,14 @@ impl Wanted {
                 force,
                 drill: flag("drill", false)?,
                 preserve_external: flag("preserve_external", false)?,
+                partial: flag("partial", false)?,
             },
         })
     }
 
     /// Whether the released methods of [`VaultService`] can do it.
     fn is_exact(self) -> bool {
-        !self.options.drill && !self.options.preserve_external
+        !self.options.drill && !self.options.preserve_external && !self.options.partial
     }
 
     /// Returns the response of a dry run.

@@ -47,6 +47,8 @@ pub struct SecretsEngine {
     pub external: Option<External>,
     /// Present if it has something to monitor.
     pub gauges: Option<Gauges>,
+    /// Present if its storage keys hide the paths. Returns each lost entry's key, and its API path.
+    pub lost: Option<Report>,
 }
 
 /// Returns each unsupported item's path within the mount, and what that means. A dry run of a
@@ -80,6 +82,7 @@ impl SecretsEngine {
         report: None,
         external: None,
         gauges: None,
+        lost: None,
     };
 }
 

@@ -57,6 +57,10 @@ pub trait Storage: Send + Sync {
     /// Lets full storage accept these writes although they grow it a little. Only for writes
     /// that mark something as deleted, which a client cannot repeat.
     fn begin_removal(&self) {}
+    /// Whether `key` has a value that is lost to corruption. It can still be deleted or replaced.
+    async fn has_lost(&self, _key: &str) -> bool {
+        false
+    }
     /// The stored form of a password policy, which all mounts share.
     async fn password_policy(&self, name: &str) -> Result<Option<Zeroizing<Vec<u8>>>, VaultError>;
     /// Fails, with the reason, on a cluster that must change nothing in other systems: a copy in

@@ -6,11 +6,12 @@ use std::collections::BTreeSet;
 use crate::raft::{Role, Status};
 use crate::types::{Membership, NodeId};
 
-use super::coverage::Mark;
+use super::coverage::{Mark, PathMark};
 use super::dice::Dice;
 use super::plan::Finale;
 use super::processes::Ending;
 use super::server::{DEAD_SECONDS, ELECTION_MAX, Presence};
+use super::tables::BULK_BYTES;
 use super::world::{Event, Failure, Step, World};
 
 impl World {
@@ -29,7 +30,13 @@ impl World {
             Finale::Rollback => self.roll_back(&mut dice)?,
             Finale::Starving => self.join_starving()?,
         }
+        match dice.below(6) {
+            0 => self.damage_every_member(&mut dice)?,
+            1 => self.replicate_slowly(&mut dice)?,
+            _ => {}
+        }
         self.heal()?;
+        self.run_until(self.network.idle_at().max(self.now))?;
         self.await_convergence()?;
         self.serve_everywhere()?;
         self.stay_quiet()
@@ -60,6 +67,49 @@ impl World {
             self.start(seat)?;
             self.request_turn(seat);
         }
+        Ok(())
+    }
+
+    /// Heals everything. Returns the seats of the leader and of all members.
+    pub fn calm_members(&mut self) -> Result<(usize, Vec<usize>), Failure> {
+        self.heal()?;
+        self.run_until(self.network.idle_at().max(self.now))?;
+        self.await_convergence()?;
+        let (leader, status) = (self.leader().zip(self.status_of_leader())).expect("it converged");
+        let members = status.membership.members.keys();
+        Ok((leader, members.map(|id| self.seats[id]).collect()))
+    }
+
+    /// L10: each entry takes longer than an election timeout to reach one member. It catches up at
+    /// nearly the speed of its link, and the leader stays.
+    fn replicate_slowly(&mut self, dice: &mut Dice) -> Step {
+        const ENTRIES: u64 = 6;
+        const SECONDS_EACH: u64 = 3;
+        let (leader, seats) = self.calm_members()?;
+        let (slow, before) = (dice.pick(&seats), self.status_of_leader());
+        let Some(before) = before.filter(|_| slow != leader) else {
+            return Ok(());
+        };
+        self.network
+            .throttle(leader, slow, Some(BULK_BYTES / SECONDS_EACH));
+        self.run_until(self.now.plus_milliseconds(500))?;
+        let end = self.now.plus_milliseconds(ENTRIES * SECONDS_EACH * 1500);
+        let (mut sent, mut applied) = (0, before.last_index);
+        while applied.0 < before.last_index.0 + ENTRIES {
+            let status = self.status_of_leader().filter(|it| it.term == before.term);
+            let Some(status) = status.filter(|_| self.now < end) else {
+                return Err(self.complain("L10: a slow link costs the leader or the member"));
+            };
+            // The limit on uncommitted entries may refuse one.
+            if sent < ENTRIES && status.commit_index == status.last_index {
+                self.write_bulk(leader, sent..sent + 1, dice.roll());
+                sent += 1;
+            }
+            self.run_until(self.now.plus_milliseconds(100))?;
+            let node = self.servers[slow].node.as_ref();
+            applied = node.map_or(applied, |it| it.view().applied_index());
+        }
+        self.coverage.hit_path(PathMark::SlowLinkServed);
         Ok(())
     }
 
@@ -300,6 +350,8 @@ impl World {
                     format!("has executed {applied:?} of {:?}", status.last_index)
                 } else if own.leader != status.leader || (own.role == Role::Leader) != is_leader {
                     "follows another leader".to_owned()
+                } else if self.has_damage(self.seats[&id]) {
+                    "has a damaged table".to_owned()
                 } else {
                     return None;
                 }

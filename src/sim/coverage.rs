@@ -153,7 +153,10 @@ marks! {
     TablesMerged: "step of a merge",
     PowerCutInMerge: "power failed with a merge under way",
     TableRewritten: "table with a corrupt page rewritten from parity",
-    TableLost: "state discarded for a table that parity cannot restore",
+    TableLost: "state reloaded for a table that lost both copies of its keys",
+    TableHealed: "damaged table replaced while the node served",
+    AllTablesHealed: "cluster healed with a damaged table on every member (L9)",
+    SlowLinkServed: "member caught up over a link of low bandwidth (L10)",
 }
 
 /// How often each mark was hit.

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::peer::{Goodbye, Hello};
+use crate::node::manual::deliver_storage;
+use crate::peer::{Goodbye, Hello, bare_heartbeat};
 use crate::raft::message::Message;
-use crate::types::{NodeId, RepairMessage};
+use crate::types::{Entry, NodeId, RepairMessage, Term};
 
 use super::agenda::Moment;
 use super::coverage::Mark;
@@ -22,6 +23,23 @@ pub(super) enum Letter {
     Core(Message),
     /// Of lost entries.
     Repair(RepairMessage),
+    /// About tables, encoded.
+    Storage(Vec<u8>),
+}
+
+impl Letter {
+    /// About its length on the wire.
+    fn bytes(&self) -> u64 {
+        let payload = match self {
+            Self::Core(Message::AppendEntries { entries, .. }) => {
+                entries.iter().map(Entry::size).sum()
+            }
+            Self::Core(_) => 0,
+            Self::Repair(message) => message.size(),
+            Self::Storage(payload) => payload.len(),
+        };
+        payload as u64 + 20
+    }
 }
 
 /// A message on its way.
@@ -60,6 +78,12 @@ struct Link {
     slowed: u32,
     /// When the last message arrives: none overtakes it on an orderly link.
     last_arrival: Moment,
+    /// Its bandwidth, unless that is unlimited.
+    bytes_per_second: Option<u64>,
+    /// When it has carried all that was sent.
+    busy_until: Moment,
+    /// The term in which the receiving transport knows the sender to lead.
+    leads: Option<Term>,
 }
 
 /// How a message travels.
@@ -76,6 +100,9 @@ impl Network {
             cuts: 0,
             slowed: 0,
             last_arrival: Moment(0),
+            bytes_per_second: None,
+            busy_until: Moment(0),
+            leads: None,
         });
         Self {
             weather,
@@ -116,11 +143,53 @@ impl Network {
         link.slowed = link.slowed.saturating_sub(1);
     }
 
+    /// Limits the bandwidth of a link, or lifts the limit.
+    pub fn throttle(&mut self, from: usize, to: usize, bytes_per_second: Option<u64>) {
+        self.link(from, to).bytes_per_second = bytes_per_second;
+    }
+
+    /// Queues a message on its link. Returns when it has left, and the heartbeats that
+    /// `peer/incoming.rs` makes meanwhile, with their times.
+    fn transmit(
+        &mut self,
+        now: Moment,
+        from: usize,
+        to: usize,
+        letter: &Letter,
+    ) -> (Moment, Vec<(Moment, Message)>) {
+        let link = self.link(from, to);
+        let mut leads = link.leads;
+        if let Letter::Core(message) = letter {
+            leads = leads.filter(|term| *term == message.term());
+            link.leads = match message {
+                Message::Heartbeat { term, .. } | Message::AppendEntries { term, .. } => {
+                    Some(*term)
+                }
+                _ => leads,
+            };
+        }
+        let Some(rate) = link.bytes_per_second else {
+            return (now, Vec::new());
+        };
+        let start = link.busy_until.max(now);
+        link.busy_until = start.plus(letter.bytes() * 1_000_000 / rate);
+        let times = (start.0..link.busy_until.0).step_by(HEARTBEAT_GAP).skip(1);
+        let beats = times.filter_map(|at| Some((Moment(at), bare_heartbeat(leads?))));
+        (link.busy_until, beats.collect())
+    }
+
+    /// When the links have carried what was sent while their bandwidth was limited.
+    pub fn idle_at(&self) -> Moment {
+        let ends = self.links.iter().map(|link| link.busy_until);
+        ends.max().unwrap_or(Moment(0))
+    }
+
     /// Everything works again.
     pub fn heal(&mut self) {
         for link in &mut self.links {
             link.cuts = 0;
             link.slowed = 0;
+            link.bytes_per_second = None;
         }
         self.is_rough = false;
     }
@@ -177,7 +246,8 @@ impl World {
             self.lose(from, seat);
             return;
         }
-        let Some(travel) = self.network.travel(self.now, from, seat) else {
+        let (sent, beats) = self.network.transmit(self.now, from, seat, &message);
+        let Some(travel) = self.network.travel(sent, from, seat) else {
             self.hit(Mark::LostMessage);
             self.lose(from, seat);
             return;
@@ -196,6 +266,9 @@ impl World {
                 message,
             }))
         };
+        for (at, beat) in beats {
+            self.agenda.add(at, packet(Letter::Core(beat)));
+        }
         if let Some(again) = travel.again {
             self.agenda.add(again, packet(message.clone()));
             self.coverage.hit(Mark::DoubledMessage);
@@ -226,7 +299,7 @@ impl World {
             return Ok(());
         }
         let hears = match &packet.message {
-            Letter::Core(_) => receiver.node.is_some(),
+            Letter::Core(_) | Letter::Storage(_) => receiver.node.is_some(),
             Letter::Repair(_) => receiver.is_running(),
         };
         if self.network.is_cut(from, to) || !hears {
@@ -267,6 +340,7 @@ impl World {
                 node.deliver(sender, packet.hello.incarnation, message);
             }
             (Letter::Repair(message), Some(node), _) => node.deliver_repair(sender, message),
+            (Letter::Storage(payload), Some(node), _) => deliver_storage(node, sender, &payload),
             (Letter::Repair(message), None, Some(repair)) => {
                 repair.deliver(sender, message);
                 return self.repair_turn(to);
@@ -406,3 +480,5 @@ impl World {
 
 /// What a slow link adds, in microseconds.
 const SLOW: u64 = 300_000;
+/// As in `peer/incoming.rs`, in microseconds.
+const HEARTBEAT_GAP: usize = 150_000;

@@ -1,7 +1,9 @@
 //! The life of processes: starting, the turns of their threads, ending.
 
 use crate::membership::challenge::ChallengeKey;
-use crate::node::manual::{Happening, ManualNode, create_directory, merge_tables};
+use crate::node::manual::{
+    Happening, ManualNode, create_directory, merge_tables, take_storage_letters,
+};
 use crate::node::{IdentityError, NodeError};
 use crate::raft::{Effect, Input, Recovered, Role, Status};
 use crate::types::{Membership, MembershipChange, Millis, NodeId, Term};
@@ -105,7 +107,7 @@ impl World {
                 server.node = Some(node);
                 server.presence = Presence::Up;
                 server.apply_is_due = false;
-                server.wants_snapshot = false;
+                (server.wants_snapshot, server.is_healing) = (false, false);
                 server.wake_at = None;
                 server.is_marked = false;
                 server.challenge_key = challenge_key(salt);
@@ -212,8 +214,12 @@ impl World {
         let Some(node) = &self.servers[seat].node else {
             return Ok(());
         };
+        let letters = take_storage_letters(node);
         for happening in node.take_happenings() {
             self.note(seat, happening)?;
+        }
+        for (to, payload) in letters {
+            self.post(seat, to, Letter::Storage(payload));
         }
         let Some(node) = &self.servers[seat].node else {
             return Ok(());
@@ -235,9 +241,7 @@ impl World {
                 self.storage_failed(seat, &reason)
             };
         }
-        if self.discards_damaged_state(seat)? {
-            return Ok(());
-        }
+        self.plan_healing(seat);
         self.poll(seat)?;
         self.look_after_joiners(seat)?;
         self.note_removal(seat)?;
@@ -382,9 +386,6 @@ impl World {
         let executed = node.apply_turn();
         let snapshots = node.begin_snapshot();
         let run = server.run;
-        if matches!(executed, Ok(Some(_))) && self.discards_damaged_state(seat)? {
-            return Ok(());
-        }
         if let Ok(Some(executed)) = executed {
             self.servers[seat].apply_is_due = true;
             let (first, last) = (executed.first, executed.last);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use crate::node::manual::{Answer, ConductedRestore, Executed, ManualNode, OrderedTicket, Ticket};
-use crate::store::View;
+use crate::store::{Layers, View};
 use crate::types::{Command, LogIndex, Outcome, RestoreStep};
 
 use super::agenda::Moment;
@@ -195,6 +195,9 @@ impl World {
 
 impl Restores {
     fn judge(&self, view: &View) -> Result<(), String> {
+        if view.damage().is_some() {
+            return Ok(());
+        }
         let header = view.header();
         let names = view.list(MARKED);
         let numbers = names.iter().map(|name| number_at(view, &marked(name)));

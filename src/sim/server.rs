@@ -95,6 +95,8 @@ pub(super) struct Server {
     pub rotten_tables: std::collections::BTreeSet<std::path::PathBuf>,
     /// Its snapshotter has a step of a merge ahead.
     pub is_merging: bool,
+    /// Its healer has a step ahead.
+    pub is_healing: bool,
     /// The disk has failed a call on purpose, or has no room.
     pub is_faulty: bool,
     /// Nothing on the disk could be mistaken for a torn write when it decays.
@@ -175,6 +177,7 @@ impl Server {
             is_rotten: false,
             rotten_tables: Default::default(),
             is_merging: false,
+            is_healing: false,
             is_faulty: false,
             is_marked: true,
             is_impostor: false,

@@ -1,14 +1,17 @@
 //! Tables in the simulator: who uses them, when they are merged, and their corruption.
 
-use std::path::Path;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
 
-use crate::disk::BLOCK_BYTES;
-use crate::node::manual::{discard_state, enable_tables, flawed_tables, merge_tables};
-use crate::store::Layers;
+use crate::disk::{BLOCK_BYTES, Disk, MemoryDisk};
+use crate::node::manual::{ManualNode, enable_tables, flawed_tables, heal, merge_tables};
+use crate::store::{Layered, Layers};
+use crate::types::{Command, Operation, Transaction};
 
 use super::coverage::PathMark;
+use super::dice::Dice;
 use super::processes::Ending;
-use super::world::{Event, Failure, Step, World};
+use super::world::{Event, Step, World};
 
 impl World {
     /// Servers switch to tables at different starts, so that most clusters are mixed for a while.
@@ -60,49 +63,153 @@ impl World {
         self.settle(seat)
     }
 
-    /// Overwrites a whole table. Its process ends, because clients may hold views of it.
-    pub fn destroy_table(&mut self, seat: usize, path: &Path, blocks: u64) -> Step {
-        let server = &mut self.servers[seat];
-        server.is_rotten = true;
-        let _ = server
+    /// Overwrites a whole table or mirror, and sometimes the other of the two.
+    pub fn destroy_table(
+        &mut self,
+        seat: usize,
+        path: &Path,
+        blocks: u64,
+        dice: &mut Dice,
+    ) -> Step {
+        self.overwrite(seat, path, 0..blocks);
+        let other = path.with_extension(dice.pick(&["tbl", "keys"]));
+        if let Ok(bytes) = self.servers[seat]
             .disk
-            .overwrite(path, 0, &vec![0xA5; blocks as usize * BLOCK_BYTES]);
-        let name = server.name.clone();
-        self.story.tell(self.now, || {
-            format!("* {name}: {} is destroyed", path.display())
-        });
-        if self.servers[seat].node.is_none() || self.discards_damaged_state(seat)? {
-            return Ok(());
+            .open(&other)
+            .and_then(|it| it.length())
+        {
+            self.overwrite(seat, &other, 0..bytes / BLOCK_BYTES as u64);
         }
-        self.restart_later(seat);
-        self.crash(seat, Ending::AnyDisk)
+        self.servers[seat].is_rotten = true;
+        self.settle(seat)
     }
 
-    /// Reads a server's whole state. If that fails, it discards the state and restarts, as
-    /// `mending.rs` has a real node do.
-    pub fn discards_damaged_state(&mut self, seat: usize) -> Result<bool, Failure> {
-        let server = &self.servers[seat];
-        let Some(node) = server
-            .node
-            .as_ref()
-            .filter(|_| !server.rotten_tables.is_empty())
-        else {
-            return Ok(false);
-        };
-        let view = node.view();
-        let read = view
-            .parts()
-            .flat_map(|part| part.scan())
-            .find_map(Result::err);
-        let Some(error) = read.or(view.damage()) else {
-            return Ok(false);
-        };
-        discard_state(node);
-        let name = server.name.clone();
-        self.story
-            .tell(self.now, || format!("{name} discards its state: {error}"));
-        self.coverage.hit_path(PathMark::TableLost);
-        self.restart_later(seat);
-        self.crash(seat, Ending::KeptDisk).map(|()| true)
+    fn overwrite(&mut self, seat: usize, path: &Path, blocks: impl Iterator<Item = u64>) {
+        let server = &mut self.servers[seat];
+        for block in blocks {
+            let _ = (server.disk).overwrite(path, block * BLOCK_BYTES as u64, &[0xA5; BLOCK_BYTES]);
+        }
+        server.rotten_tables.insert(path.to_owned());
+        self.story.tell(self.now, || {
+            format!("* {}: {} is damaged", server.name, path.display())
+        });
     }
+
+    /// Whether a server's state needs a damaged table. It reads all entries, as clients would.
+    pub fn has_damage(&self, seat: usize) -> bool {
+        let server = &self.servers[seat];
+        let node = (server.node.as_ref()).filter(|_| !server.rotten_tables.is_empty());
+        node.map(ManualNode::view).is_some_and(|view| {
+            view.damage().is_some() || view.parts().flat_map(Layered::scan).any(|it| it.is_err())
+        })
+    }
+
+    pub fn plan_healing(&mut self, seat: usize) {
+        if !self.servers[seat].is_healing && self.has_damage(seat) {
+            self.servers[seat].is_healing = true;
+            let (at, run) = (self.now.plus_milliseconds(50), self.servers[seat].run);
+            self.agenda.add(at, Event::Heal { seat, run });
+        }
+    }
+
+    /// A turn of the healer.
+    pub fn heal_tables(&mut self, seat: usize) -> Step {
+        let server = &mut self.servers[seat];
+        let Some(node) = &mut server.node else {
+            return Ok(());
+        };
+        (server.is_healing, server.wants_snapshot) = (false, true);
+        if heal(node, server.clock.read(self.now)) {
+            self.story
+                .tell(self.now, || format!("{} reloads its state", server.name));
+            self.coverage.hit_path(PathMark::TableLost);
+            self.agenda.add(self.now, Event::Start { seat });
+            return self.crash(seat, Ending::KeptDisk);
+        }
+        if !self.has_damage(seat) {
+            self.coverage.hit_path(PathMark::TableHealed);
+        }
+        self.plan_merge(seat);
+        self.request_turn(seat);
+        self.settle(seat)
+    }
+
+    /// L9: every member loses other values of its largest table, and all of them heal.
+    pub fn damage_every_member(&mut self, dice: &mut Dice) -> Step {
+        let (leader, seats) = self.calm_members()?;
+        if seats.len() < 2 || seats.iter().any(|seat| self.servers[*seat].is_rotten) {
+            return Ok(());
+        }
+        let nodes = seats
+            .iter()
+            .filter_map(|it| self.servers[*it].node.as_ref());
+        nodes.for_each(enable_tables);
+        self.write_bulk(leader, 0..BULK_KEYS, dice.roll());
+        // These push the values out of the log, from which each member could heal alone.
+        for _ in 0..3 {
+            self.await_service("L9: a calm cluster takes no write")?;
+            for seat in &seats {
+                self.servers[*seat].want_snapshot();
+                self.request_turn(*seat);
+            }
+            self.await_convergence()?;
+        }
+        for (number, &seat) in (0..).zip(&seats) {
+            let Some(table) = largest_table(&self.servers[seat].disk) else {
+                continue;
+            };
+            // Two pages of one parity group. No value has a part in those of all members.
+            let first = 2 * (number % 3);
+            self.overwrite(seat, &table, [first, first + 8].into_iter());
+            if number == 0 && dice.percent(50) {
+                self.overwrite(seat, &table.with_extension("keys"), 0..2);
+            }
+            if dice.percent(30) {
+                self.crash(seat, Ending::KeptDisk)?;
+            }
+        }
+        if dice.percent(50) {
+            // The first member has lost this key, and perhaps its hash too.
+            self.write_bulk(leader, 0..1, dice.roll());
+        }
+        self.heal()?;
+        self.await_convergence()?;
+        self.coverage.hit_path(PathMark::AllTablesHealed);
+        Ok(())
+    }
+
+    /// Proposes values of about a page each, in one entry. Clients do not use their keys.
+    pub fn write_bulk(&mut self, seat: usize, keys: Range<u64>, salt: u64) {
+        let put = |key: u64| Operation::Put {
+            key: format!("bulk/{key:02}"),
+            value: (salt ^ key).to_le_bytes().repeat(BULK_BYTES as usize / 8),
+        };
+        let command = Command::Transaction(Transaction {
+            preconditions: Vec::new(),
+            operations: keys.map(put).collect(),
+        });
+        if let Some(node) = &self.servers[seat].node {
+            node.propose(&command);
+        }
+        self.request_turn(seat);
+    }
+}
+
+/// The length of a value of [`World::write_bulk`].
+pub(super) const BULK_BYTES: u64 = 4000;
+const BULK_KEYS: u64 = 14;
+
+/// The newest table that is large enough to hold the bulk.
+fn largest_table(disk: &MemoryDisk) -> Option<PathBuf> {
+    let folder = Path::new("/data/snapshots");
+    let paths = disk
+        .list(folder)
+        .ok()?
+        .into_iter()
+        .map(|it| folder.join(it));
+    let tables = paths.filter(|path| path.extension().is_some_and(|it| it == "tbl"));
+    let length = |path: &PathBuf| disk.open(path).and_then(|it| it.length()).unwrap_or(0);
+    tables
+        .filter(|it| BULK_KEYS * BULK_BYTES < length(it))
+        .max()
 }

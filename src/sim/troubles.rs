@@ -261,9 +261,11 @@ impl World {
 
     fn slow_down(&mut self, dice: &mut Dice) {
         let seat = self.victim(dice);
+        let bandwidth = dice.pick(&[None, Some(2000), Some(20_000)]);
         for other in 0..self.servers.len() {
             self.network.slow(seat, other);
             self.network.slow(other, seat);
+            self.network.throttle(other, seat, bandwidth);
         }
         self.hit(Mark::Slowed);
         let ends = self.now.plus_milliseconds(dice.within(500, 8000));
@@ -283,6 +285,7 @@ impl World {
                 for other in 0..self.servers.len() {
                     self.network.hasten(seat, other);
                     self.network.hasten(other, seat);
+                    self.network.throttle(other, seat, None);
                 }
             }
             Trouble::Full(seat) => self.servers[seat].disk.set_full(false),
@@ -345,10 +348,12 @@ impl World {
         let Some((path, blocks)) = some_file(&server.disk, folder, dice) else {
             return Ok(());
         };
-        let is_table = path.extension().is_some_and(|it| it == "tbl");
+        let is_table = path
+            .extension()
+            .is_some_and(|it| it == "tbl" || it == "keys");
         let is_known = is_table && !self.servers[seat].rotten_tables.insert(path.clone());
         if is_known || (is_table && dice.percent(30)) {
-            return self.destroy_table(seat, &path, blocks);
+            return self.destroy_table(seat, &path, blocks, dice);
         }
         let offset = dice.below(blocks) * BLOCK_BYTES as u64;
         let bytes = if dice.percent(50) {

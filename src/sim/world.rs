@@ -35,6 +35,8 @@ pub(super) enum Event {
     SnapshotEnds { seat: usize, run: u64 },
     /// A snapshotter merges tables for a while.
     Merge { seat: usize, run: u64 },
+    /// A healer gets a turn.
+    Heal { seat: usize, run: u64 },
     /// The power fails while something is being written.
     PowerFails { seat: usize, run: u64 },
     /// Members that left are no longer spoken with.
@@ -189,6 +191,7 @@ impl World {
             Event::Apply { seat, .. } => self.apply(seat),
             Event::SnapshotEnds { seat, .. } => self.snapshot_ends(seat),
             Event::Merge { seat, .. } => self.merge(seat),
+            Event::Heal { seat, .. } => self.heal_tables(seat),
             Event::PowerFails { seat, .. } => self.power_fails(seat),
             Event::Forget { seat, .. } => {
                 self.hang_up_on_departed(seat);
@@ -295,6 +298,7 @@ impl Event {
             | Self::Apply { seat, run }
             | Self::SnapshotEnds { seat, run }
             | Self::Merge { seat, run }
+            | Self::Heal { seat, run }
             | Self::Forget { seat, run }
             | Self::PowerFails { seat, run }
             | Self::Serve { seat, run }

@@ -24,6 +24,8 @@ GUIDES = {
     "drill": "[Drills and copies](../operating/drills.md)",
     "events": "[Diagnostics](../operating/diagnostics.md)",
     "keyring": "[Security](../internals/security.md)",
+    "lost-keys": "[Lost entries](../operating/recovery.md#lost-entries)",
+    "purge": "[Recovery](../operating/recovery.md#remove-deleted-secrets-from-the-disk)",
     "snapshot-upload": "[Snapshot transfer](api.md#snapshot-transfer)",
     ("snapshot", "restore"): "[Backup and restore](../operating/backup.md)",
     "usage": "[Monitoring](../operating/monitoring.md#find-what-is-growing)",

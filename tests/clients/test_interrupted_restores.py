@@ -15,8 +15,6 @@ STATUS = "sys/storage/raft/restore/status"
 MARKS = [f"kv/mark/{number}" for number in range(5)]
 # Of the archive, when somebody is killed.
 PARTS = [0, 0.4, 0.9]
-# A large restore can stall the followers on a busy host. Only a kill may change the leader.
-SLOW_ELECTIONS = {"performance_multiplier": 4}
 
 
 def mark(cluster, value):
@@ -27,7 +25,7 @@ def mark(cluster, value):
 
 def other_cluster(fresh_cluster):
     """A cluster, another one, and a large archive of that."""
-    cluster, foreign = fresh_cluster(**SLOW_ELECTIONS), fresh_cluster(size=1)
+    cluster, foreign = fresh_cluster(), fresh_cluster(size=1)
     for each, value in ((cluster, "ours"), (foreign, "foreign")):
         each.mount_kv()
         mark(each, value)
@@ -120,7 +118,7 @@ def bring_back(node, keys):
 
 @pytest.mark.parametrize("leads", [True, False], ids=["leader", "follower"])
 def test_restore_is_whole_or_nothing_when_a_node_is_killed(fresh_cluster, leads):
-    cluster = fresh_cluster(**SLOW_ELECTIONS)
+    cluster = fresh_cluster()
     cluster.mount_kv()
     token = cluster.root_token
     mark(cluster, "archived")

@@ -13,9 +13,9 @@ from databases import Postgres
 from logins import Mount
 from replicas import DR, accepts, await_sync, post, read, replicate, restart, restore, save
 from servers import Bao, Cluster, program_of
+from table_files import PAGE, SMALL, corrupt, tables, truncate_log
 from test_ha_only import SharedCluster, in_table
 from test_metrics import DOCUMENTED, numbers
-from test_tables import PAGE, SMALL, corrupt, push_out, tables
 from waiting import await_that
 
 pytestmark = pytest.mark.beyond_openbao("only Vault Enterprise has lease-count quotas")
@@ -146,9 +146,7 @@ def test_unreadable_leases_stop_neither_expiry_nor_other_mounts(fresh_cluster):
     cluster.mount_kv()
     for _ in range(30):
         post(cluster, "auth/token/create", policies=["default"], meta={"m": "x" * 8000})
-    # A restore puts all leases in one table.
-    restore(cluster, save(cluster))
-    push_out(cluster)
+    truncate_log(cluster)
     node.stop()
     first = max((it.read_bytes() for it in tables(node)), key=len).find(b"expire/id/") // PAGE
     corrupt(node, (first + 20, first + 28))

@@ -9,6 +9,7 @@ from clouds import S3
 from reference_page import Page, without_samples
 from replicas import post, replicate
 from servers import REPOSITORY, free_port
+from table_files import in_one_table, with_hole
 from waiting import await_that
 
 PAGE = REPOSITORY / "docs/reference/raft-api.md"
@@ -83,6 +84,7 @@ def snapshots(call, store):
     call("DELETE snapshot-auto/config/{name}", name="daily")
     call("POST drill", {"enabled": False})
     call("GET drill")
+    call("POST purge")
 
 
 def handshake(call, cluster):
@@ -114,6 +116,12 @@ def ha_only(call, cluster, directory):
     call("POST bootstrap", query="?force=true", node=node)
 
 
+def lost_entries(call, cluster):
+    with_hole(cluster, (20, 28))
+    call.cluster = cluster
+    call("POST lost-keys", {"keys": [call("GET lost-keys")["keys"][0]["key"]]})
+
+
 def with_example_names(page, cluster, store):
     page = page.replace(f"127.0.0.1:{store.port}", "s3.example.com")
     for number, node in enumerate(cluster.nodes, 1):
@@ -140,6 +148,7 @@ def test_reference_describes_the_routes(fresh_cluster, store, tmp_path):
     secondary(call, cluster, fresh_cluster(size=1))
     handshake(call, cluster)
     ha_only(call, fresh_cluster(size=1, formed=False), tmp_path / "shared")
+    lost_entries(call, in_one_table(fresh_cluster, 1))
     page = with_example_names(Page(document.json()).render(call.exchanges), cluster, store)
     if os.environ.get("UPDATE"):
         PAGE.write_text(page)

@@ -184,6 +184,51 @@ async fn deleting_gives_room_back_to_the_disk() {
     cluster.write("more", "y").await;
 }
 
+/// Overwrites got `DiskFull` although a merge was about to make room.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn overwrites_on_a_tight_disk_wait_for_merges() {
+    let shape = Shape {
+        has_tables: true,
+        ..small_segments(10)
+    };
+    let (cluster, value) = (Cluster::of(1, shape).await, "x".repeat(50_000));
+    for number in 0..100 {
+        cluster.write(&format!("key-{number}"), &value).await;
+    }
+    leave_free(disk_of(&cluster, 0), 7_000_000);
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    for number in 0..200 {
+        let key = format!("key-{}", number % 100);
+        let outcome = put(cluster.members[0].node(), &key, &value).await;
+        assert!(outcome.is_ok(), "write {number}: {outcome:?}");
+    }
+}
+
+/// A request keeps its view while it waits. The merge that it waited for needed the space of that
+/// view's tables, so the request got `DiskFull`.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn write_does_not_wait_for_the_space_of_its_own_view() {
+    let shape = Shape {
+        has_tables: true,
+        ..small_segments(10)
+    };
+    let (cluster, value) = (Cluster::of(1, shape).await, "x".repeat(10_000));
+    let node = cluster.members[0].node();
+    for number in 0..300 {
+        cluster.write(&format!("key-{number}"), &value).await;
+    }
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    leave_free(disk_of(&cluster, 0), 5_000_000);
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let mut view = Some(node.local());
+    for number in 0..600 {
+        let (key, begun) = (format!("key-{}", number % 300), std::time::Instant::now());
+        let outcome = put(node, &key, &value).await;
+        assert!(outcome.is_ok(), "write {number}: {outcome:?}");
+        view.take_if(|_| Duration::from_secs(1) <= begun.elapsed());
+    }
+}
+
 fn expecting(key: &str, value: &str) -> Precondition {
     Precondition {
         key: key.into(),

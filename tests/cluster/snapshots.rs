@@ -139,8 +139,10 @@ async fn what_a_leader_began_to_send_is_continued_by_the_next() {
     let (lagging, next) = (followers[0], followers[1]);
     cluster.down(lagging).await;
     let large = "x".repeat(1 << 20);
+    // Overwritten values would make the quiet nodes take new snapshots.
     for number in 0..45 {
-        cluster.write(&format!("k/{}", number % 20), &large).await;
+        let value = if number < 20 { &large } else { "small" };
+        cluster.write(&format!("k/{number}"), value).await;
     }
     // The next leader's first entries must not make another snapshot due.
     let last = || cluster.members[leader].node().status().commit_index;

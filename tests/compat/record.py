@@ -23,7 +23,7 @@ from databases import Postgres
 from released import CENTURY, FIRST, FIXTURES, SECOND, call, fill, fill_features, help_of, probe
 from released_engines import fill_engines
 from servers import Cluster
-from test_tables import push_out, tables
+from table_files import push_out, tables
 from waiting import await_that
 
 RELEASE = sys.argv[1]

@@ -28,12 +28,12 @@ from released import (
 )
 from released_engines import check_engines, fill_engines, use_engines
 from servers import Cluster, program_of
+from table_files import SECRETS, SMALL, await_secrets, push_out, tables
+from table_files import filled as with_tables
 from test_destinations import await_archived, await_snapshots, rebuild
 from test_fail_closed import rule
 from test_identity import BROAD, Admin, deny_own
 from test_point_in_time import CONFIG, archive, await_windows, local, write
-from test_tables import SECRETS, SMALL, await_secrets, push_out, tables
-from test_tables import filled as with_tables
 from waiting import await_that
 
 

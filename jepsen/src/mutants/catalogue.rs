@@ -24,9 +24,9 @@ use super::patch::Patch;
 /// membership, snapshots, reads and sessions, storage.
 const CHAPTERS: [(&str, u32); 6] = [
     ("E", 20),
-    ("R", 20),
+    ("R", 22),
     ("M", 16),
-    ("S", 24),
+    ("S", 26),
     ("C", 11),
     ("W", 15),
 ];
@@ -184,7 +184,7 @@ mod tests {
 
     #[test]
     fn catalogue_has_all_its_numbers() {
-        assert_eq!(all_ids().len(), 106);
+        assert_eq!(all_ids().len(), 110);
     }
 
     // Also run by `make test`: every bug has a patch that fits the tree as it

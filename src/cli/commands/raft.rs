@@ -28,6 +28,12 @@ const CHANGE: &[Flag] = &[
     ),
 ];
 
+const PURGE: &[Flag] = &[flag(
+    "index",
+    Text,
+    "Wait for the unfinished purge of this log index",
+)];
+
 pub(super) const COMMANDS: &[Command] = &[
     Command {
         usage: "operator raft list-peers",
@@ -66,6 +72,27 @@ pub(super) const COMMANDS: &[Command] = &[
                 "Transferred leadership",
             )
         },
+    },
+    Command {
+        usage: "operator raft purge",
+        about: "Remove deleted and overwritten values from the files of all members",
+        flags: &[DR_TOKEN, PURGE],
+        run: |call| {
+            let response = request(call, Method::PUT, "purge", &call.body(PURGE))?;
+            match call.output.is_table() {
+                true => print(&format!(
+                    "Success! No member's files hold a value that was deleted up to log index {}",
+                    response["data"]["index"]
+                )),
+                false => show(&call.output, &response),
+            }
+        },
+    },
+    Command {
+        usage: "operator raft lost-keys",
+        about: "List the entries that this node has lost to corruption",
+        flags: &[],
+        run: lost_keys,
     },
     Command {
         usage: "operator step-down",
@@ -134,6 +161,29 @@ fn list_peers(call: &Call) -> Outcome {
         vec![node, address, state.to_owned(), voter]
     });
     print(&table(&["Node", "Address", "State", "Voter"], rows))
+}
+
+fn lost_keys(call: &Call) -> Outcome {
+    let response = request(call, Method::GET, "lost-keys", &Value::Null)?;
+    if !call.output.is_table() {
+        return show(&call.output, &response);
+    }
+    let data = &response["data"];
+    let items = |name: &str| data[name].as_array().into_iter().flatten();
+    let mut text = format!(
+        "{} has lost {} entries.",
+        cell(&data["node_id"]),
+        data["count"]
+    );
+    if data["count"] != 0 {
+        let rows = items("keys").map(|it| ["mount", "path", "key"].map(|n| cell(&it[n])).to_vec());
+        text += &format!("\n\n{}", table(&["Mount", "Path", "Storage Key"], rows));
+    }
+    for range in items("ranges") {
+        let (first, last) = (&range["first"], &range["last"]);
+        text += &format!("\nUnknown keys from {first} to {last} are lost too.");
+    }
+    print(&text)
 }
 
 fn change(call: &Call, path: &str, success: &str) -> Outcome {

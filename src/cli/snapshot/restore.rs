@@ -35,6 +35,9 @@ pub struct Restore {
     /// Keep today's transit versions, revocations, CRL numbers, and database passwords and leases.
     #[arg(long)]
     preserve_external: bool,
+    /// Accept a snapshot that was saved with -partial.
+    #[arg(long, requires = "force")]
+    partial: bool,
     #[command(flatten)]
     server: Connection,
 }
@@ -45,6 +48,7 @@ pub(super) async fn restore(restore: &Restore) -> anyhow::Result<()> {
     let options = [
         ("drill", restore.drill),
         ("preserve_external", restore.preserve_external),
+        ("partial", restore.partial),
     ];
     let options = options.iter().filter(|(_, is_set)| *is_set);
     let options = String::from_iter(options.map(|(name, _)| format!("&{name}=true")));
@@ -55,8 +59,8 @@ pub(super) async fn restore(restore: &Restore) -> anyhow::Result<()> {
     };
     ensure!(
         knows_options || options.is_empty(),
-        "the server would ignore -drill and -preserve-external, so nothing was restored: they need \
-         Holdfast 0.3.0 or later"
+        "the server would ignore -drill, -preserve-external and -partial, so nothing was restored: \
+         they need Holdfast 0.3.0 or later"
     );
     let send = async |dry_run: bool| {
         let file = File::open(input.path()).with_context(|| format!("read {name}"))?;

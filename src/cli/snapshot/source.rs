@@ -141,6 +141,10 @@ impl Source {
                     lines.push(("member", format!("{} {} {role}", server.id, server.address)));
                 }
                 lines.push(("checksums", SUMS.to_owned()));
+                if let Some(ranges) = reader.lost_ranges() {
+                    lines.push(("partial", "lost entries have placeholders".to_owned()));
+                    lines.extend((!ranges.is_empty()).then(|| ("absent", format!("{ranges:?}"))));
+                }
             }
             Form::File(info) => {
                 lines.push(("cluster", hex::encode(info.cluster.0)));

@@ -41,6 +41,10 @@ pub struct Save {
     /// With vault, write a snapshot that Vault can restore.
     #[arg(long, value_name = "FORMAT", value_parser = ["holdfast", "openbao", "vault"])]
     format: Option<String>,
+    /// Put placeholders for the entries that this node has lost, instead of failing. A restore then
+    /// needs -force and -partial.
+    #[arg(long)]
+    partial: bool,
     #[command(flatten)]
     server: Connection,
 }
@@ -57,9 +61,13 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 pub async fn save(save: &Save) -> anyhow::Result<()> {
     let mut query = save.point.query()?;
     query.extend((save.format.as_deref() == Some("vault")).then(|| "format=vault".to_owned()));
+    query.extend(save.partial.then(|| "partial=true".to_owned()));
     let (count, is_file) = download(&save.server.client()?, &query.join("&"), &save.file).await?;
     if is_file {
         eprintln!("saved {} ({})", save.file.display(), bytes(count));
+    }
+    if save.partial {
+        eprintln!("the snapshot is partial: `operator raft lost-keys` lists what it lacks");
     }
     Ok(())
 }
@@ -86,8 +94,8 @@ pub(in crate::cli) async fn download(
     }
     ensure!(
         query.is_empty() || answer.headers().contains_key("x-holdfast-snapshot-index"),
-        "the server ignored -at, -index or -format and sent its current state, so nothing was \
-         saved: upgrade the server"
+        "the server ignored -at, -index, -format or -partial and sent its current state, so nothing \
+         was saved: upgrade the server"
     );
     let header = |name: &str| answer.headers().get(name)?.to_str().ok().map(str::to_owned);
     let total = header(CONTENT_LENGTH.as_str()).and_then(|text| text.parse().ok());

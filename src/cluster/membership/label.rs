@@ -33,6 +33,10 @@ pub type Labels = BTreeMap<String, Label>;
 /// The feature level at which a member can keep its state in tables.
 pub const LEVEL_OF_TABLES: u32 = 3;
 
+/// The feature level at which members exchange lost entries, and purge on request.
+#[doc(hidden)]
+pub const LEVEL_OF_HEALING: u32 = 6;
+
 /// The feature level that a member announces; the operator's `upgrade_version` does not count.
 /// `docs/internals/requests.md` lists the levels.
 #[must_use]

@@ -6,22 +6,23 @@
 //! of a real node does.
 
 mod joining;
+mod recorder;
 mod repair;
 mod tables;
 mod writes;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use holdfast_formats::error::chain;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::watch;
 
 use crate::disk::Disk;
+use crate::membership::Labels;
 use crate::membership::autopilot::AutopilotConfig;
-use crate::membership::{Label, Labels};
 use crate::peer::{
     DurableEnd, Goodbye, Handler, Hello, MembershipProof, OwnDurableEnd, Refuser, Run,
     SnapshotOffer, SnapshotSink, SnapshotSource, Witness,
@@ -31,7 +32,7 @@ use crate::raft::message::Message;
 use crate::raft::{Config, Effect, Input, Recovered, Rejection, Status};
 use crate::snapshot::SnapshotDirectory;
 use crate::store::{Store, View};
-use crate::sync::oneshot;
+use crate::sync::{oneshot, queue};
 use crate::types::{
     ClusterId, Command, Incarnation, LogIndex, Mark, Member, Membership, MembershipChange, Millis,
     NodeId, Outcome, RepairMessage, SnapshotMeta,
@@ -42,13 +43,15 @@ use super::NodeError;
 use super::driver::Tap;
 use super::options::SnapshotThresholds;
 use crate::node::data::identity::DirectoryIdentity;
+use crate::node::data::purge::Purges;
 use crate::node::data::witness_file::WitnessFile;
 use crate::node::peering::belonging::OwnDirectory;
+use crate::node::peering::contacts::Contacts;
 use crate::node::peering::network::{ForwardSlot, Greetings, PeerHandler};
-use crate::node::peering::peers::Peers;
 use crate::node::peering::refusals::Refusals;
+use crate::node::repairs::healer::Healer;
 use crate::node::runtime::board::Board;
-use crate::node::runtime::event::{Event, EventSender};
+use crate::node::runtime::event::{Event, EventSender, Inbound};
 use crate::node::runtime::failure::Failure;
 use crate::node::runtime::threads::{Foundation, Parts};
 use crate::node::runtime::wal_thread::WalGroup;
@@ -60,8 +63,11 @@ use crate::node::status::standing::StatusBoard;
 
 pub use crate::node::runtime::event::ConductedRestore;
 pub use joining::{Admission, Admitted, remember_join};
+use recorder::Recorder;
 pub use repair::ManualRepair;
-pub use tables::{discard_state, enable_tables, flawed_tables, merge_tables};
+pub use tables::{
+    deliver_storage, enable_tables, flawed_tables, heal, merge_tables, take_storage_letters,
+};
 pub use writes::{Batch, TentativeView};
 
 /// What a node is opened with.
@@ -113,6 +119,7 @@ pub struct Executed {
 /// See the module.
 pub struct ManualNode {
     parts: Parts,
+    healer: (Healer, queue::Receiver<Inbound>),
     events: EventSender,
     handler: PeerHandler,
     snapshots: Arc<Snapshots>,
@@ -175,21 +182,17 @@ impl ManualNode {
         identity.run.id = options.run_id;
         let run = identity.run;
         let witness = WitnessFile::open(Arc::clone(disk), directory);
-        let snapshots = SnapshotDirectory::open(Arc::clone(disk), &directory.join("snapshots"))
-            .map_err(NodeError::Snapshots)?;
-        let snapshots = Arc::new(Snapshots::new(snapshots).with_tables_above(0));
+        let snapshots = open_snapshots(options)?;
         let mut store = Store::new();
         let path = wal_path(directory);
         let (wal, nobody) = (&options.wal, OpeningBoard::default());
         let recovery = recover(disk, &path, &identity, wal, &snapshots, &mut store, &nobody)?;
-        let Some(recovery) = recovery else {
-            return Err(NodeError::Load("the directory holds no log".into()));
-        };
+        let recovery = recovery.ok_or(NodeError::Load("the directory holds no log".into()))?;
         snapshots.set_cluster(recovery.cluster);
         let (recovered, was_torn) = (recovery.recovered.clone(), recovery.was_torn);
         let ((events, queue), happenings) = (EventSender::new(), Recorder::default());
         let board = Arc::new(Board::new(store.view()));
-        let (failure, is_refused) = latch();
+        let ((failure, is_refused), (to_healer, inbox)) = (latch(), queue::channel());
         let own = own_directory(options, &identity);
         let durable = Arc::clone(&own.durable);
         let foundation = Foundation {
@@ -209,7 +212,10 @@ impl ManualNode {
             peers: Arc::new(happenings.clone()),
             events: events.clone(),
             flaws: nobody_mends(),
+            healer: to_healer,
         };
+        let purges = Purges::new(Contacts::of(&foundation));
+        let healer = Healer::new(&foundation, recovery.wal.reader(), purges);
         let mut parts =
             Parts::new(&foundation, queue, store, recovery, now).map_err(NodeError::Load)?;
         let fuse = Fuse(Arc::new(AtomicU32::new(u32::MAX)));
@@ -220,6 +226,7 @@ impl ManualNode {
         let handler = handler(&foundation, identity);
         let node = Self {
             parts,
+            healer: (healer, inbox),
             events,
             handler,
             snapshots,
@@ -248,6 +255,9 @@ impl ManualNode {
     pub fn raft_turn(&mut self, now: Millis) {
         let first = self.parts.raft.events.try_recv().ok();
         self.parts.raft.turn(first, || now);
+        while let Ok(inbound) = self.healer.1.try_recv() {
+            self.healer.0.handle(inbound);
+        }
     }
 
     /// When a turn is due though nothing happens.
@@ -595,6 +605,13 @@ fn nobody_mends() -> UnboundedSender<Damage> {
     unbounded_channel().0
 }
 
+fn open_snapshots(options: &ManualOptions) -> Result<Arc<Snapshots>, NodeError> {
+    let path = options.directory.join("snapshots");
+    let files = SnapshotDirectory::open(Arc::clone(&options.disk), &path);
+    let snapshots = Snapshots::new(files.map_err(NodeError::Snapshots)?);
+    Ok(Arc::new(snapshots.with_tables_above(0)))
+}
+
 fn wal_path(directory: &Path) -> PathBuf {
     directory.join("wal")
 }
@@ -681,57 +698,6 @@ impl Transfer {
 /// Effects the process lives to carry out; at 0 it is dead.
 #[derive(Clone)]
 struct Fuse(Arc<AtomicU32>);
-
-/// Notes what leaves the node.
-#[derive(Clone, Default)]
-struct Recorder(Arc<Mutex<Vec<Happening>>>);
-
-impl Recorder {
-    fn list(&self) -> std::sync::MutexGuard<'_, Vec<Happening>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Peers for Recorder {
-    fn send(&self, to: NodeId, message: Message) {
-        self.list().push(Happening::Sent { to, message });
-    }
-
-    fn send_repair(&self, to: NodeId, message: RepairMessage) {
-        self.list().push(Happening::SpokeOfRepair { to, message });
-    }
-
-    fn stream_snapshot(&self, to: NodeId, least: LogIndex) {
-        self.list().push(Happening::StreamWanted { to, least });
-    }
-
-    fn set_members(&self, index: LogIndex, membership: &Membership) {
-        let members = membership.members.clone();
-        self.list().push(Happening::Members { index, members });
-    }
-
-    fn set_committed(&self, index: LogIndex, membership: &Arc<Membership>) {
-        let membership = Arc::clone(membership);
-        let proof = MembershipProof { index, membership };
-        self.list().push(Happening::Committed(proof));
-    }
-
-    fn api_address(&self, _id: NodeId) -> Option<String> {
-        None
-    }
-
-    fn cluster_address(&self, _id: NodeId, _life: Incarnation) -> Option<String> {
-        None
-    }
-
-    fn label(&self, _id: NodeId, _life: Incarnation) -> Option<Label> {
-        None
-    }
-
-    fn has_room(&self, _id: NodeId) -> bool {
-        true
-    }
-}
 
 struct RecordingTap {
     happenings: Recorder,

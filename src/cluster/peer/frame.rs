@@ -264,26 +264,56 @@ pub async fn read<S: AsyncRead + Unpin>(
     stream: &mut S,
     payload_bytes_max: usize,
 ) -> Result<Frame, FrameError> {
-    let mut bytes = [0; HEADER_BYTES];
-    let first = stream.read(&mut bytes).await.map_err(FrameError::Io)?;
-    if first == 0 {
-        return Err(FrameError::Closed);
+    let mut partial = Partial::default();
+    loop {
+        if let Some(frame) = partial.read(stream, payload_bytes_max).await? {
+            return Ok(frame);
+        }
     }
-    stream
-        .read_exact(&mut bytes[first..])
-        .await
-        .map_err(FrameError::Io)?;
-    let header = parse_header(&bytes, payload_bytes_max)?;
-    let mut payload = vec![0; header.payload_bytes];
-    stream
-        .read_exact(&mut payload)
-        .await
-        .map_err(FrameError::Io)?;
-    check_payload(&header, &payload)?;
-    Ok(Frame {
-        kind: header.kind,
-        payload,
-    })
+}
+
+/// A frame that is arriving, for a reader that watches its progress.
+#[derive(Default)]
+pub(super) struct Partial {
+    header_bytes: [u8; HEADER_BYTES],
+    header: Option<Header>,
+    payload: Vec<u8>,
+    /// Of the header, and then of the payload.
+    filled: usize,
+}
+
+impl Partial {
+    /// Reads once. Returns the frame if that completes it, and then begins the next one.
+    pub(super) async fn read<S: AsyncRead + Unpin>(
+        &mut self,
+        stream: &mut S,
+        payload_bytes_max: usize,
+    ) -> Result<Option<Frame>, FrameError> {
+        let rest = match self.header {
+            None => &mut self.header_bytes[self.filled..],
+            Some(_) => &mut self.payload[self.filled..],
+        };
+        match stream.read(rest).await.map_err(FrameError::Io)? {
+            0 if self.header.is_none() && self.filled == 0 => return Err(FrameError::Closed),
+            0 => return Err(FrameError::Io(std::io::ErrorKind::UnexpectedEof.into())),
+            count => self.filled += count,
+        }
+        if self.header.is_none() && self.filled == HEADER_BYTES {
+            let header = parse_header(&self.header_bytes, payload_bytes_max)?;
+            (self.header, self.filled) = (Some(header), 0);
+            self.payload = vec![0; header.payload_bytes];
+        }
+        let Some(header) = self.header.filter(|it| it.payload_bytes == self.filled) else {
+            return Ok(None);
+        };
+        let (kind, payload) = (header.kind, std::mem::take(self).payload);
+        check_payload(&header, &payload).map(|()| Some(Frame { kind, payload }))
+    }
+
+    /// The kind of the frame, once a part of its payload is here.
+    pub(super) fn kind(&self) -> Option<FrameKind> {
+        self.header.filter(|_| 0 < self.filled).map(|it| it.kind)
+    }
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 //! many handshakes and connections there are at once is bounded, and a
 //! handshake that takes too long is cut off.
 
+use std::convert::Infallible;
 use std::error::Error;
 use std::io;
 use std::sync::Arc;
@@ -14,20 +15,24 @@ use std::time::Duration;
 use holdfast_formats::error::chain;
 use tokio::io::BufReader;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::dial::{Caller, PeerStream, Refuser, accept_tls, certificate_of};
-use super::frame::{self, FrameError, FrameKind, PAYLOAD_BYTES_MAX};
+use super::frame::{Frame, FrameError, FrameKind, PAYLOAD_BYTES_MAX, Partial};
 use super::handshakes::Handshake;
 use super::hello::{Goodbye, Hello, Printable, decode_goodbye, send, send_goodbye};
 use super::inquiry;
 use super::lines::Line;
 use super::link::Acceptor;
 use super::pong::Pong;
+use super::queue::STORAGE_TAG;
 use super::shared::Shared;
 use super::snapshot_receive;
 use super::tls::{LoadedKeyring, Service};
 use crate::codec::{self, CodecError};
+use crate::membership::label::{LEVEL_OF_HEALING, Label, level_of};
+use crate::raft::message::Message;
+use crate::types::{LogIndex, Term};
 
 /// How long to wait when the system has no descriptors left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -41,6 +46,9 @@ const SILENT_INTERVALS: u32 = 10;
 const FORWARD_GRACE: Duration = Duration::from_secs(3600);
 
 const TOO_MANY: &str = "too many handshakes in progress; dropped the oldest";
+
+/// More than the default heartbeat interval, and far less than the shortest election timeout.
+const HEARTBEAT_GAP: Duration = Duration::from_millis(150);
 
 const READ_BUFFER_BYTES: usize = 64 << 10;
 
@@ -190,7 +198,7 @@ async fn listen_to(shared: &Shared, stream: PeerStream, hello: &Hello) {
     let end = tokio::select! {
         () = line.cut.cancelled() => None,
         () = outdated(shared, &certificate, Duration::ZERO) => None,
-        end = deliver(shared, &mut stream, hello, &line) => Some(end),
+        Err(end) = deliver(shared, &mut stream, hello, &line) => Some(end),
     };
     line.cut.cancel();
     let Some(end) = end else {
@@ -208,53 +216,120 @@ async fn listen_to(shared: &Shared, stream: PeerStream, hello: &Hello) {
 }
 
 /// Hands every message up, answers pings.
+///
+/// Pings and heartbeats may wait behind data. As long as that arrives, this side therefore answers
+/// as if they did not: it sends pongs unasked, and hands its core heartbeats that carry only a term.
 async fn deliver(
     shared: &Shared,
     stream: &mut BufReader<PeerStream>,
     hello: &Hello,
     line: &Line,
-) -> ListenEnd {
-    let timing = &shared.options.timing;
+) -> Result<Infallible, ListenEnd> {
+    let (timing, handler) = (&shared.options.timing, &shared.handler);
     let patience = (timing.ping_interval * SILENT_INTERVALS).max(timing.liveness);
+    let (mut partial, mut answered) = (Partial::default(), Instant::now());
+    // The term in which the peer leads, and the time of its last heartbeat.
+    let mut leads: Option<(Term, Instant)> = None;
     loop {
-        let frame = match timeout(patience, frame::read(stream, PAYLOAD_BYTES_MAX)).await {
-            Ok(Ok(frame)) => frame,
-            Ok(Err(error)) => return ListenEnd::Read(error),
-            Err(_) => return ListenEnd::Silent(patience),
-        };
+        let read = timeout(patience, partial.read(stream, PAYLOAD_BYTES_MAX)).await;
+        let frame = read.map_err(|_| ListenEnd::Silent(patience))?;
         line.heard();
-        match frame.kind {
-            FrameKind::Message => match codec::decode("raft message", &frame.payload) {
-                Ok(message) => {
-                    shared.options.witness.note(hello, &message);
-                    shared
-                        .handler
-                        .message(hello.node, hello.incarnation, message);
+        let (mut is_pinged, mut is_data) = (false, false);
+        match frame.map_err(ListenEnd::Read)? {
+            None => is_data = partial.kind().is_some(),
+            Some(Frame {
+                kind: FrameKind::Message,
+                payload,
+            }) => {
+                let message: Message =
+                    codec::decode("raft message", &payload).map_err(ListenEnd::Decode)?;
+                leads.take_if(|(term, _)| *term != message.term());
+                match &message {
+                    Message::Heartbeat { term, .. } => leads = Some((*term, Instant::now())),
+                    Message::AppendEntries { term, .. } => {
+                        leads.get_or_insert_with(|| (*term, Instant::now()));
+                        is_data = true;
+                    }
+                    _ => {}
                 }
-                Err(error) => return ListenEnd::Decode(error),
-            },
-            FrameKind::Repair => match codec::decode("repair message", &frame.payload) {
-                Ok(message) => shared.handler.repair(hello.node, message),
-                Err(error) => return ListenEnd::Decode(error),
-            },
-            FrameKind::Ping => {
-                let gossip = shared.handler.gossip();
-                // Whoever leads waits for the keyring, or looks for room.
-                let pong = Pong {
-                    keyring: shared.tls.loaded().map(|loaded| loaded.digest),
-                    has_room: !shared.options.is_full.load(Ordering::Relaxed),
-                    gossip: &gossip,
-                };
-                let answer = pong.encode();
-                let answered = timeout(patience, send(stream, FrameKind::Pong, &answer)).await;
-                match answered {
-                    Ok(Ok(())) => {}
-                    Ok(Err(error)) => return ListenEnd::Write(error),
-                    Err(_) => return ListenEnd::Silent(patience),
-                }
+                shared.options.witness.note(hello, &message);
+                handler.message(hello.node, hello.incarnation, message);
             }
-            FrameKind::Goodbye => return ListenEnd::Goodbye(decode_goodbye(&frame.payload)),
-            other => return ListenEnd::Unexpected(other),
+            Some(Frame {
+                kind: FrameKind::Repair,
+                payload,
+            }) => deliver_repair(shared, hello, &payload).map_err(ListenEnd::Decode)?,
+            Some(Frame {
+                kind: FrameKind::Ping,
+                ..
+            }) => is_pinged = true,
+            Some(Frame {
+                kind: FrameKind::Goodbye,
+                payload,
+            }) => {
+                return Err(ListenEnd::Goodbye(decode_goodbye(&payload)));
+            }
+            Some(Frame { kind, .. }) => return Err(ListenEnd::Unexpected(kind)),
+        }
+        if let Some((term, at)) = &mut leads
+            && is_data
+            && HEARTBEAT_GAP <= at.elapsed()
+        {
+            *at = Instant::now();
+            stand_in_for_heartbeat(shared, hello, *term);
+        }
+        if is_pinged || 2 * timing.ping_interval <= answered.elapsed() {
+            answered = Instant::now();
+            let sent = timeout(patience, send(stream, FrameKind::Pong, &pong(shared))).await;
+            sent.map_err(|_| ListenEnd::Silent(patience))?
+                .map_err(ListenEnd::Write)?;
         }
     }
+}
+
+fn deliver_repair(shared: &Shared, hello: &Hello, payload: &[u8]) -> Result<(), CodecError> {
+    let (handler, from) = (&shared.handler, hello.node);
+    match payload.strip_prefix(STORAGE_TAG) {
+        Some(payload) => handler.storage(from, payload),
+        None => handler.repair(from, codec::decode("repair message", payload)?),
+    }
+    Ok(())
+}
+
+/// The data may be the backlog of a leader that has frozen, which only this node's own connection
+/// shows. An older leader would take the response as proof that its entries were lost.
+fn stand_in_for_heartbeat(shared: &Shared, hello: &Hello, term: Term) {
+    let peers = shared.peers.load();
+    let has_failed = (peers.get(&hello.node)).is_some_and(|it| it.status().failing_since.is_some());
+    if !has_failed && counts_progress(hello) {
+        let beat = bare_heartbeat(term);
+        shared.handler.message(hello.node, hello.incarnation, beat);
+    }
+}
+
+/// A heartbeat that commits nothing and confirms no read.
+#[doc(hidden)]
+#[must_use]
+pub fn bare_heartbeat(term: Term) -> Message {
+    Message::Heartbeat {
+        term,
+        commit_index: LogIndex(0),
+        read_context: 0,
+        agreed: None,
+    }
+}
+
+/// Whether the peer's release sends pongs while it receives, and expects heartbeats to overtake data.
+pub(super) fn counts_progress(hello: &Hello) -> bool {
+    LEVEL_OF_HEALING <= level_of(&Label::of_greeting(&hello.version))
+}
+
+/// Whoever leads waits for the keyring, or looks for room.
+fn pong(shared: &Shared) -> Vec<u8> {
+    let pong = Pong {
+        keyring: shared.tls.loaded().map(|loaded| loaded.digest),
+        has_room: !shared.options.is_full.load(Ordering::Relaxed),
+        gossip: &shared.handler.gossip(),
+    };
+    pong.encode()
 }

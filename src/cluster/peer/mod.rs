@@ -42,6 +42,8 @@ mod witness;
 pub use address::{AddressError, check_advertised, check_beside};
 pub use dial::{DialError, PeerStream, Refuser, vouches_for_words};
 pub use hello::{DurableEnd, Goodbye, GreetingError, Hello, MembershipProof, Run};
+#[doc(hidden)]
+pub use incoming::bare_heartbeat;
 pub(crate) use inquiry::request_notice;
 pub(crate) use names::PeerNames;
 pub(crate) use queue::Rejection;

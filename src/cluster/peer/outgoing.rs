@@ -7,23 +7,25 @@
 //! attempt, so that a peer that comes back is not met with an hour of old
 //! heartbeats.
 
+use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use holdfast_formats::error::chain;
 use tokio::io::{AsyncWrite, AsyncWriteExt, BufWriter, ReadHalf};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::backoff::{Backoff, jitter};
 use super::dial::{DialError, PeerStream, Refuser, certificate_of};
 use super::frame::{self, FrameError, FrameKind, PAYLOAD_BYTES_MAX};
 use super::hello::{Goodbye, Hello, Printable, decode_goodbye};
+use super::incoming::counts_progress;
 use super::inquiry;
 use super::lines::Line;
 use super::names::PeerNames;
 use super::pong::Pong;
-use super::queue::{Letter, Peer, Rejection};
+use super::queue::{Letter, Peer, Rejection, STORAGE_TAG};
 use super::shared::Shared;
 use super::tls::{LoadedKeyring, Service};
 use crate::codec;
@@ -41,8 +43,6 @@ enum CallEnd {
     Write(#[source] std::io::Error),
     #[error("failed to read from the peer")]
     Read(#[source] FrameError),
-    #[error("write to the peer timed out after {0:?}")]
-    Stalled(Duration),
     #[error("the peer was silent for {0:?}")]
     Silent(Duration),
     #[error("the peer closed the connection: {0}")]
@@ -87,15 +87,15 @@ async fn call_forever(shared: &Arc<Shared>, peer: &Peer, queue: &mut mpsc::Recei
                 let line = shared
                     .lines
                     .register(peer.id, hello.run, peer.stop.child_token());
-                let end = match converse_by_newest_key(shared, peer, stream, queue, &line).await {
+                let call = converse_by_newest_key(shared, peer, (stream, &hello), queue, &line);
+                let end = match call.await {
                     CallEnd::Replaced(connected) => {
                         successor = Some(*connected);
                         continue;
                     }
                     end => end,
                 };
-                tracing::debug!(peer = %shared.names.of(peer.id), reason = %chain(&end),
-                    "connection to peer ended");
+                log_end(&shared.names.of(peer.id), &end);
                 note_failure(peer, &end);
                 if let CallEnd::Goodbye(goodbye) = &end {
                     is_lasting = goodbye.is_lasting();
@@ -134,6 +134,14 @@ async fn call_forever(shared: &Arc<Shared>, peer: &Peer, queue: &mut mpsc::Recei
     }
 }
 
+fn log_end(name: &dyn std::fmt::Display, end: &CallEnd) {
+    let reason = chain(end);
+    match end {
+        CallEnd::Silent(_) => tracing::warn!(peer = %name, %reason, "connection to peer timed out"),
+        _ => tracing::debug!(peer = %name, %reason, "connection to peer ended"),
+    }
+}
+
 fn note_success(peer: &Peer) {
     let mut status = peer.status();
     status.connected = true;
@@ -164,7 +172,7 @@ fn note_failure(peer: &Peer, error: &(dyn std::error::Error + 'static)) {
 async fn converse_by_newest_key(
     shared: &Shared,
     peer: &Peer,
-    stream: PeerStream,
+    (stream, hello): (PeerStream, &Hello),
     queue: &mut mpsc::Receiver<Letter>,
     line: &Line,
 ) -> CallEnd {
@@ -174,7 +182,7 @@ async fn converse_by_newest_key(
     tokio::pin!(succession);
     let end = tokio::select! {
         connected = &mut succession => return CallEnd::Replaced(Box::new(connected)),
-        end = converse(shared, peer, stream, queue, line) => end,
+        end = converse(shared, peer, (stream, hello), queue, line) => end,
     };
     // The peer ends this connection as soon as it has accepted the next one.
     let is_cut = matches!(end, CallEnd::Read(_) | CallEnd::Write(_));
@@ -215,7 +223,7 @@ async fn succeed(
 async fn converse(
     shared: &Shared,
     peer: &Peer,
-    stream: PeerStream,
+    (stream, hello): (PeerStream, &Hello),
     queue: &mut mpsc::Receiver<Letter>,
     line: &Line,
 ) -> CallEnd {
@@ -223,29 +231,42 @@ async fn converse(
     let (read_half, write_half) = tokio::io::split(stream);
     let mut writer = BufWriter::with_capacity(WRITE_BUFFER_BYTES, write_half);
     let pulse = Pulse::default();
-    let listening = listen(shared, read_half, peer, &pulse, line);
-    tokio::pin!(listening);
-    let mut ticks = interval(timing.ping_interval);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        let written = tokio::select! {
-            end = &mut listening => return end,
-            () = peer.hang_up.notified() => return CallEnd::HungUp,
-            () = line.cut.cancelled() => return CallEnd::Succeeded,
-            Some(message) = queue.recv() => {
-                send_queued(&mut writer, &shared.names, peer, message, queue, timing.liveness).await
-            }
-            _ = ticks.tick() => {
-                if pulse.silence() > Some(timing.liveness) {
-                    return CallEnd::Silent(timing.liveness);
+    let ping = Notify::new();
+    let writing = async {
+        loop {
+            tokio::select! {
+                biased;
+                () = ping.notified() => {
+                    writer.write_all(&frame::header(FrameKind::Ping, &[])).await?;
+                    writer.flush().await?;
                 }
-                pulse.ping_sent();
-                send_ping(&mut writer, timing.liveness).await
+                Some(message) = queue.recv() => {
+                    send_queued(&mut writer, &shared.names, peer, message, queue).await?;
+                }
             }
-        };
-        if let Err(end) = written {
-            return end;
         }
+    };
+    // A ping may wait behind data, so a peer also sends pongs while it receives. Their absence is
+    // thus the only timeout, and means that the connection makes no progress. An older peer sends
+    // none, so it gets as much time again for the data.
+    let liveness = timing.liveness * if counts_progress(hello) { 1 } else { 2 };
+    let watching = async {
+        let mut ticks = interval(timing.ping_interval);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        ticks.tick().await;
+        while pulse.silence() <= Some(liveness) {
+            pulse.ping_sent();
+            ping.notify_one();
+            ticks.tick().await;
+        }
+    };
+    tokio::select! {
+        biased;
+        end = listen(shared, read_half, peer, &pulse, line) => end,
+        () = peer.hang_up.notified() => CallEnd::HungUp,
+        () = line.cut.cancelled() => CallEnd::Succeeded,
+        () = watching => CallEnd::Silent(liveness),
+        Err::<Infallible, _>(error) = writing => CallEnd::Write(error),
     }
 }
 
@@ -256,8 +277,7 @@ async fn send_queued<W: AsyncWrite + Unpin>(
     peer: &Peer,
     first: Letter,
     queue: &mut mpsc::Receiver<Letter>,
-    patience: Duration,
-) -> Result<(), CallEnd> {
+) -> std::io::Result<()> {
     let mut next = Some(first);
     let mut turn = 0;
     while let Some(message) = next {
@@ -265,12 +285,13 @@ async fn send_queued<W: AsyncWrite + Unpin>(
         let (kind, payload) = match &message {
             Letter::Core(message) => (FrameKind::Message, codec::encode(message)),
             Letter::Repair(message) => (FrameKind::Repair, codec::encode(message)),
+            Letter::Storage(payload) => (FrameKind::Repair, [STORAGE_TAG, payload].concat()),
         };
         drop(message);
         if payload.len() <= PAYLOAD_BYTES_MAX {
             let header = frame::header(kind, &payload);
-            write_patiently(writer, &header, patience).await?;
-            write_patiently(writer, &payload, patience).await?;
+            writer.write_all(&header).await?;
+            writer.write_all(&payload).await?;
             peer.count_sent();
         } else {
             tracing::error!(peer = %names.of(peer.id), bytes = payload.len(),
@@ -284,40 +305,7 @@ async fn send_queued<W: AsyncWrite + Unpin>(
             None
         };
     }
-    flush_patiently(writer, patience).await
-}
-
-async fn send_ping<W: AsyncWrite + Unpin>(
-    writer: &mut BufWriter<W>,
-    patience: Duration,
-) -> Result<(), CallEnd> {
-    write_patiently(writer, &frame::header(FrameKind::Ping, &[]), patience).await?;
-    flush_patiently(writer, patience).await
-}
-
-/// Fails when the peer takes nothing for `patience`; slow is fine.
-async fn write_patiently<W: AsyncWrite + Unpin>(
-    writer: &mut BufWriter<W>,
-    bytes: &[u8],
-    patience: Duration,
-) -> Result<(), CallEnd> {
-    for piece in bytes.chunks(WRITE_BUFFER_BYTES) {
-        timeout(patience, writer.write_all(piece))
-            .await
-            .map_err(|_| CallEnd::Stalled(patience))?
-            .map_err(CallEnd::Write)?;
-    }
-    Ok(())
-}
-
-async fn flush_patiently<W: AsyncWrite + Unpin>(
-    writer: &mut BufWriter<W>,
-    patience: Duration,
-) -> Result<(), CallEnd> {
-    timeout(patience, writer.flush())
-        .await
-        .map_err(|_| CallEnd::Stalled(patience))?
-        .map_err(CallEnd::Write)
+    writer.flush().await
 }
 
 /// Whether the peer answers pings.

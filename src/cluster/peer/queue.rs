@@ -22,7 +22,12 @@ pub(super) enum Letter {
     Core(Message),
     /// About lost entries.
     Repair(RepairMessage),
+    /// About tables, encoded.
+    Storage(Vec<u8>),
 }
+
+/// Begins a `Repair` frame that holds a [`Letter::Storage`]. No `RepairMessage` begins with it.
+pub(super) const STORAGE_TAG: &[u8] = b"HFS1";
 
 /// A peer to be called.
 pub(super) struct Peer {
@@ -172,6 +177,7 @@ fn message_bytes(message: &Letter) -> usize {
             Letter::Core(Message::InstallSnapshot { meta, .. }) => meta.membership.size(),
             Letter::Core(_) => 0,
             Letter::Repair(message) => message.size(),
+            Letter::Storage(payload) => payload.len(),
         }
 }
 

@@ -287,11 +287,13 @@ async fn take_chunks(
     patience: Duration,
 ) -> Result<(), StreamEnd> {
     let mut expected = from;
+    let mut partial = frame::Partial::default();
     loop {
-        let frame = timeout(patience, frame::read(reader, 8 + CHUNK_BYTES))
+        let frame = timeout(patience, partial.read(reader, 8 + CHUNK_BYTES))
             .await
             .map_err(|_| StreamEnd::Lost(FrameError::Closed))?
             .map_err(StreamEnd::Lost)?;
+        let Some(frame) = frame else { continue };
         match frame.kind {
             FrameKind::SnapshotChunk => {
                 let (offset, length) = decode_chunk(&frame.payload)

@@ -246,8 +246,16 @@ struct Outgoing {
 impl Outgoing {
     async fn write(&mut self, kind: FrameKind, payload: &[u8]) -> Result<(), SnapshotSendError> {
         let frame = frame::encode(kind, payload);
+        // The timeout counts the lack of progress, however slow the link is.
+        for piece in frame.chunks(64 << 10) {
+            self.write_piece(piece).await?;
+        }
+        Ok(())
+    }
+
+    async fn write_piece(&mut self, piece: &[u8]) -> Result<(), SnapshotSendError> {
         let writing = async {
-            self.writer.write_all(&frame).await?;
+            self.writer.write_all(piece).await?;
             self.writer.flush().await
         };
         match timeout(self.patience, writing).await {

@@ -36,6 +36,10 @@ pub trait Handler: Send + Sync + 'static {
     /// A peer speaks of lost entries: its own, or this node's.
     fn repair(&self, _from: NodeId, _message: RepairMessage) {}
 
+    /// A peer speaks of its tables, or of this node's.
+    #[doc(hidden)]
+    fn storage(&self, _from: NodeId, _payload: &[u8]) {}
+
     /// A connection to a peer was lost or could not be made; said again after
     /// each attempt.
     fn unreachable(&self, _peer: NodeId) {}
@@ -329,6 +333,11 @@ impl Transport {
     /// As [`Transport::send`], of lost entries.
     pub fn send_repair(&self, to: NodeId, message: RepairMessage) {
         self.post(to, Letter::Repair(message));
+    }
+
+    /// As [`Transport::send`], for [`Handler::storage`]. An older release would disconnect.
+    pub(crate) fn send_storage(&self, to: NodeId, payload: Vec<u8>) {
+        self.post(to, Letter::Storage(payload));
     }
 
     fn post(&self, to: NodeId, letter: Letter) {

@@ -12,6 +12,7 @@ pub mod gossip;
 pub mod in_memory;
 pub mod measure;
 mod problem;
+mod reader;
 #[doc(hidden)]
 pub mod reserve;
 pub mod timeline;
@@ -26,10 +27,13 @@ use tokio::sync::watch;
 use crate::membership::{
     AutopilotConfig, ClusterHealth, Forecast, KeyringDigest, Labels, PeerKeys,
 };
-use crate::types::{Outcome, Pair, StoredValue, Term, Transaction};
+use crate::types::{Outcome, Pair, Term, Transaction};
 use measure::Metric;
 #[doc(hidden)]
 pub use problem::Problem;
+pub use reader::Reader;
+#[doc(hidden)]
+pub use reader::Salvaged;
 
 /// A boxed future, so that the traits stay object safe.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -163,125 +167,6 @@ pub enum MemberWish {
     Promote,
     /// It does not vote, and is not promoted by policy.
     Demote,
-}
-
-/// A consistent picture of all entries at one applied index.
-pub trait Reader: Send + Sync {
-    /// The value at `key`. Equal reads of one `Reader` give equal answers.
-    ///
-    /// # Errors
-    /// Only of a remote store.
-    fn value<'a>(
-        &'a self,
-        key: &'a str,
-    ) -> BoxFuture<'a, Result<Option<StoredValue>, PhysicalError>>;
-
-    /// Names directly below `prefix` (which ends in `/` or is empty), sorted;
-    /// a name with more below it ends in `/`.
-    ///
-    /// # Errors
-    /// Only of a remote store.
-    fn list<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<String>, PhysicalError>>;
-
-    /// The names of [`Self::list`] that do not sort before `from`: the first `limit`,
-    /// or all of them if the store cannot read a range.
-    ///
-    /// # Errors
-    /// Only of a remote store.
-    fn list_from<'a>(
-        &'a self,
-        prefix: &'a str,
-        from: &'a str,
-        _limit: usize,
-    ) -> BoxFuture<'a, Result<Vec<String>, PhysicalError>> {
-        Box::pin(async move {
-            let mut names = self.list(prefix).await?;
-            names.retain(|name| from <= name.as_str());
-            Ok(names)
-        })
-    }
-
-    /// A value that changes with any entry below `prefix`, if one is available in constant time.
-    #[doc(hidden)]
-    fn folder_digest(&self, _prefix: &str) -> Option<u128> {
-        None
-    }
-
-    /// Readers with the same value have the same entries outside `logical/`. `None` unless it is
-    /// available in constant time.
-    #[doc(hidden)]
-    fn control_digest(&self) -> Option<u128> {
-        None
-    }
-
-    /// This view, for a later [`Self::changed_since`]; `None` unless raft holds the entries.
-    #[doc(hidden)]
-    fn change_mark(&self) -> Option<ChangeMark> {
-        None
-    }
-
-    /// The names directly below `prefix` that may have appeared or gone since `mark`, if they are
-    /// known and there are at most `limit`.
-    #[doc(hidden)]
-    fn changed_since(
-        &self,
-        _mark: &ChangeMark,
-        _prefix: &str,
-        _limit: usize,
-    ) -> Option<Vec<String>> {
-        None
-    }
-
-    /// Whether all reads see one state. The local reader of shared storage does not.
-    #[doc(hidden)]
-    fn is_consistent(&self) -> bool {
-        true
-    }
-
-    /// Another value means that the state may have been replaced, by a restore or a database
-    /// rollback: everything cached above must be read anew, keyring included. Raft storage
-    /// counts its restores; the values of shared storage have no order.
-    fn restore_epoch(&self) -> u64;
-
-    /// The applied index of this picture.
-    fn applied_index(&self) -> u64;
-
-    /// The term of the last applied entry; `None` unless raft holds the entries.
-    #[doc(hidden)]
-    fn applied_term(&self) -> Option<Term> {
-        None
-    }
-
-    /// The wrapping sum of every entry's XXH3-128; `None` unless raft holds the entries.
-    #[doc(hidden)]
-    fn digest(&self) -> Option<u128> {
-        None
-    }
-
-    /// The size of all keys and values; `None` unless raft holds the entries.
-    #[doc(hidden)]
-    fn state_bytes(&self) -> Option<u64> {
-        None
-    }
-
-    /// All entries in key order; `None` unless raft holds them. Panics at a corrupt table.
-    #[doc(hidden)]
-    fn entries(&self) -> Option<EntryIterator> {
-        None
-    }
-
-    /// As [`Self::entries`], but ends with an error at a corrupt table.
-    #[doc(hidden)]
-    fn try_entries(&self) -> Option<Scanned<Pair>> {
-        Some(Box::new(self.entries()?.map(Ok)))
-    }
-
-    /// As [`Self::try_entries`], with only the length of each value.
-    #[doc(hidden)]
-    fn sizes(&self) -> Option<Scanned<(String, usize)>> {
-        let size = |pair: Pair| Ok((pair.key().to_owned(), pair.value().len()));
-        Some(Box::new(self.entries()?.map(size)))
-    }
 }
 
 /// Reads and writes.
@@ -539,6 +424,14 @@ pub trait Backend: Physical {
     #[doc(hidden)]
     fn enable_tables(&self) -> BoxFuture<'_, Result<(), PhysicalError>> {
         Box::pin(async { Ok(()) })
+    }
+
+    /// Has every member remove the values that were dead at `index` from its files. Returns the
+    /// members that have not finished. The leader calls it until none is left.
+    #[doc(hidden)]
+    fn purge(&self, _index: u64) -> Result<Vec<String>, PhysicalError> {
+        let reason = "this storage has no raft files to purge".to_owned();
+        Err(PhysicalError::Refused { reason })
     }
 
     /// Reports the term that last wrote to shared storage. Called before `start`: a recovery

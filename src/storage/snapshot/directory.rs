@@ -115,11 +115,11 @@ impl SnapshotDirectory {
     /// read from the disk. Bad ones above it are set aside.
     ///
     /// # Errors
-    /// The disk failed.
+    /// The disk failed, or its tables have lost entries.
     pub fn newest_verified(&self) -> Result<Option<SnapshotInfo>, SnapshotError> {
         while let Some(info) = self.newest() {
-            match self.verify(&info) {
-                Ok(()) => return Ok(Some(info)),
+            match self.verify_listing(&info.path) {
+                Ok(listing) => return check_entries(&listing).map(|()| Some(info)),
                 Err(error) if error.is_about_content() => self.set_aside(&info, &error)?,
                 Err(error) => return Err(error),
             }
@@ -268,7 +268,7 @@ impl SnapshotDirectory {
     /// # Errors
     /// The first flaw, or a failing disk.
     pub fn verify(&self, info: &SnapshotInfo) -> Result<(), SnapshotError> {
-        self.verify_listing(&info.path).map(|_| ())
+        check_entries(&self.verify_listing(&info.path)?)
     }
 
     /// Begins to receive a snapshot of `expected_bytes` from another node.
@@ -386,11 +386,11 @@ impl SnapshotDirectory {
         self.open_uncached(path)?.verify()
     }
 
-    /// As [`Self::verify_file`], for a manifest and its tables too.
-    fn verify_listing(&self, path: &Path) -> Result<Listing, SnapshotError> {
+    /// As [`Self::verify_file`], for a manifest too. Its tables may have lost entries.
+    pub(super) fn verify_listing(&self, path: &Path) -> Result<Listing, SnapshotError> {
         let (info, manifest) = self.read_uncached_listing(path)?;
         match &manifest {
-            Some(manifest) => manifest.verify_tables()?,
+            Some(manifest) => manifest.check_tables()?,
             None => drop(self.verify_file(path)?),
         }
         Ok((info, manifest))
@@ -497,6 +497,15 @@ impl SnapshotDirectory {
 
     pub(super) fn set_may_need_quarantined(&self, may_need: bool) {
         self.contents().may_need_quarantined = may_need;
+    }
+
+    /// Removes the quarantined files.
+    pub(super) fn remove_broken(&self) -> Result<(), SnapshotError> {
+        for broken in self.broken() {
+            self.remove_if_there(&broken.path)?;
+            self.contents().broken.retain(|it| it.path != broken.path);
+        }
+        self.sync()
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -630,7 +639,7 @@ impl SnapshotDirectory {
             .map_err(SnapshotError::Disk)
     }
 
-    fn disk(&self) -> &Arc<dyn Disk> {
+    pub(super) fn disk(&self) -> &Arc<dyn Disk> {
         &self.shared.disk
     }
 
@@ -674,6 +683,10 @@ impl SnapshotBytes {
         }
         Ok(bytes)
     }
+}
+
+fn check_entries((_, manifest): &Listing) -> Result<(), SnapshotError> {
+    manifest.as_ref().map_or(Ok(()), |it| it.check_entries())
 }
 
 /// Padded, so that names sort as positions do.

@@ -17,10 +17,10 @@ use super::export::{self, Plan};
 use super::format::{Header, VERSION_OF_MANIFESTS};
 use super::reader::{flaw, read_at, read_header};
 use super::table::{Stack, Summary, Table, TableFiles};
-use super::{SnapshotError, SnapshotInfo};
+use super::{SnapshotError, SnapshotInfo, Usage};
 use crate::codec;
 use crate::disk::File;
-use crate::store::{ReadError, Tables, Totals};
+use crate::store::{Layered, ReadError, Saved, Tables, Totals};
 
 const SHA256_BYTES: usize = 32;
 
@@ -130,17 +130,9 @@ impl Manifest {
         self.parts.iter().find_map(|part| part.stack.damage())
     }
 
-    /// Reads every page from the device. Passes if parity corrects all flaws.
-    pub fn verify_tables(&self) -> Result<(), SnapshotError> {
+    /// Reads every page from the device, and notes the flaws in their tables.
+    pub fn check_tables(&self) -> Result<(), SnapshotError> {
         for table in self.tables() {
-            // Even if it reads now: the node has given it up, and no merge takes it.
-            if table.damage().is_some() {
-                return Err(SnapshotError::Damaged {
-                    path: table.path().to_owned(),
-                    offset: 0,
-                    reason: "an earlier read found it corrupt beyond local repair",
-                });
-            }
             let mut stripe = 0;
             while 0 < table.check(stripe)? {
                 stripe += 1;
@@ -148,9 +140,27 @@ impl Manifest {
         }
         Ok(())
     }
+
+    /// Fails if a read has found one of its entries lost.
+    pub fn check_entries(&self) -> Result<(), SnapshotError> {
+        let entries = |part: &Part| Layered::from(&Saved::loaded(part.totals, part.stack.clone()));
+        let has_losses = (self.parts.iter()).any(|part| entries(part).losses().next().is_some());
+        match self.tables().find(|it| has_losses && it.damage().is_some()) {
+            None => Ok(()),
+            Some(table) => Err(SnapshotError::Damaged {
+                path: table.path().to_owned(),
+                offset: 0,
+                reason: "it has lost more entries than parity can restore",
+            }),
+        }
+    }
 }
 
 impl Part {
+    pub fn usage(&self) -> Usage {
+        Usage::of(self.stack.tables(), self.totals)
+    }
+
     fn open(
         (count, bytes, digest, policy_digest, tables): StoredPart,
         open: Opener<'_>,

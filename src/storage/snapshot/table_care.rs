@@ -3,8 +3,9 @@
 use std::path::PathBuf;
 
 use super::manifest::Manifest;
-use super::{SnapshotDirectory, SnapshotError, SnapshotInfo};
-use crate::store::{self, ReadError, Saved, Store};
+use super::merge_policy::file_bytes_max;
+use super::{SnapshotDirectory, SnapshotError, SnapshotInfo, Usage};
+use crate::store::{self, ReadError, Saved, Store, Totals};
 
 /// Methods of [`SnapshotDirectory`] that are not part of the public API.
 pub trait TableCare {
@@ -19,6 +20,27 @@ pub trait TableCare {
 
     /// Whether a snapshot needs a table that is corrupt beyond local repair.
     fn needs_damaged_table(&self, info: &SnapshotInfo) -> bool;
+
+    /// As [`SnapshotDirectory::verify`], but a manifest passes although it has lost entries. It
+    /// still has the rest, so it must not be quarantined.
+    fn verify_loadable(&self, info: &SnapshotInfo) -> Result<(), SnapshotError>;
+
+    /// What the newest snapshot's tables hold, if `live` are the totals of the state. `None` unless
+    /// it is a manifest.
+    fn usage(&self, live: Totals) -> Option<Usage>;
+
+    /// The number of open tables, and the length of their files and of those being written.
+    fn table_files(&self) -> (usize, u64);
+
+    /// How many stripes of the open tables have lost a page. It grows as reads find them.
+    fn lost_stripes(&self) -> usize;
+
+    /// Notes a flaw in each table whose file was deleted. Returns whether the newest snapshot's was.
+    fn notice_deleted_files(&self) -> Result<bool, SnapshotError>;
+
+    /// Removes the quarantined files and the one kept for reuse. Returns the other files that no
+    /// snapshot needs, which a view, a merge or a transfer still uses.
+    fn remove_leftovers(&self) -> Result<Vec<PathBuf>, SnapshotError>;
 
     /// The tables in which a page did not verify, with the first flaw of each.
     fn flawed_tables(&self) -> Vec<(PathBuf, ReadError)>;
@@ -61,6 +83,44 @@ impl TableCare for SnapshotDirectory {
         manifest.is_some_and(|manifest| manifest.damage().is_some())
     }
 
+    fn verify_loadable(&self, info: &SnapshotInfo) -> Result<(), SnapshotError> {
+        self.verify_listing(&info.path).map(drop)
+    }
+
+    fn usage(&self, live: Totals) -> Option<Usage> {
+        let manifest = self.manifest(&self.newest()?.path)?;
+        Some(Usage::of(manifest.parts.first()?.stack.tables(), live))
+    }
+
+    fn table_files(&self) -> (usize, u64) {
+        (self.tables().all().len(), self.tables().bytes())
+    }
+
+    fn lost_stripes(&self) -> usize {
+        self.tables().all().iter().map(|it| it.lost_stripes()).sum()
+    }
+
+    fn notice_deleted_files(&self) -> Result<bool, SnapshotError> {
+        self.tables().check_names().map_err(SnapshotError::Disk)?;
+        let exists = self
+            .newest()
+            .map_or(Ok(true), |it| self.disk().exists(&it.path));
+        Ok(!exists.map_err(SnapshotError::Disk)?)
+    }
+
+    fn remove_leftovers(&self) -> Result<Vec<PathBuf>, SnapshotError> {
+        self.remove_broken().and_then(|()| self.give_up_used())?;
+        let names = self.disk().list(self.path()).map_err(SnapshotError::Disk)?;
+        let needed = Vec::from_iter(self.all().iter().flat_map(|info| self.files_of(info)));
+        let is_own = |name: &&String| {
+            [".tmp", ".tbl", ".keys", ".snap"]
+                .iter()
+                .any(|it| name.ends_with(it))
+        };
+        let paths = names.iter().filter(is_own).map(|it| self.path().join(it));
+        Ok(paths.filter(|path| !needed.contains(path)).collect())
+    }
+
     fn flawed_tables(&self) -> Vec<(PathBuf, ReadError)> {
         let tables = self.tables().all().into_iter();
         let flawed = tables.filter_map(|it| Some((it.path().to_owned(), it.flaw()?.clone())));
@@ -70,7 +130,12 @@ impl TableCare for SnapshotDirectory {
     fn files_of(&self, info: &SnapshotInfo) -> Vec<PathBuf> {
         let mut files = vec![info.path.clone()];
         if let Some(manifest) = self.manifest(&info.path) {
-            files.extend(manifest.tables().map(|table| table.path().to_owned()));
+            files.extend(
+                manifest
+                    .tables()
+                    .flat_map(|it| it.paths())
+                    .map(PathBuf::from),
+            );
         }
         files.extend(self.has_enabled_tables().then(|| self.tables().marker()));
         files
@@ -99,7 +164,8 @@ impl TableCare for SnapshotDirectory {
     }
 
     fn has_room_to_import(&self, info: &SnapshotInfo) -> bool {
-        info.bytes.saturating_add(info.bytes / 16) <= self.free_bytes()
+        let count = (info.state.entry_count).saturating_add(info.state.staged_count);
+        file_bytes_max(count, info.bytes) <= self.free_bytes()
     }
 
     fn remnant(&self) -> Option<Store> {

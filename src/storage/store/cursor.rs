@@ -17,7 +17,7 @@ pub struct Head<'a> {
 }
 
 /// A position among sorted records. It starts with a `seek`, only moves forward, and is of no
-/// use after an error.
+/// use after a move has failed.
 pub trait Cursor: Send + Sync {
     /// Moves to the first key that does not sort before `key`.
     fn seek(&mut self, key: &[u8]) -> Result<(), ReadError>;
@@ -88,13 +88,14 @@ impl Cursor for Merged {
 /// Calls `read` for each record that is not a tombstone. Ends after the first error.
 pub fn walk<T>(
     cursor: Merged,
+    from: String,
     read: impl Fn(&mut Merged) -> Result<Option<T>, ReadError>,
 ) -> impl Iterator<Item = Result<T, ReadError>> {
     let (mut cursor, mut has_begun) = (Some(cursor), false);
     let mut next = move |cursor: &mut Merged| loop {
         match std::mem::replace(&mut has_begun, true) {
             true => cursor.advance()?,
-            false => cursor.seek(b"")?,
+            false => cursor.seek(from.as_bytes())?,
         }
         if cursor.head().is_none_or(|head| head.value_bytes.is_some()) {
             return read(cursor);

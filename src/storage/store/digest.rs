@@ -23,7 +23,7 @@ const SECRETS: &str = "logical/";
 
 /// The sum over a set of entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Sum(u128);
+pub struct Sum(pub u128);
 
 impl Sum {
     /// The sum over one entry.
@@ -39,6 +39,24 @@ impl Sum {
     /// They go.
     pub fn subtract(&mut self, entries: Self) {
         self.0 = self.0.wrapping_sub(entries.0);
+    }
+}
+
+/// Identifies an entry without its value. It is all that a write needs of the entry it replaces.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Fingerprint {
+    /// The length of the value.
+    pub value_bytes: usize,
+    /// The hash of the key and the value.
+    pub sum: Sum,
+}
+
+impl From<&Pair> for Fingerprint {
+    fn from(pair: &Pair) -> Self {
+        Self {
+            value_bytes: pair.value().len(),
+            sum: Sum::of(pair),
+        }
     }
 }
 
@@ -61,24 +79,34 @@ impl Totals {
         self.count = self.count.wrapping_add(1);
         self.bytes = self.bytes.wrapping_add(pair.content().len() as u64);
         self.digest = self.digest.wrapping_add(sum.0);
-        self.toggle_policy(pair, sum);
+        self.toggle_policy(pair.key_bytes(), sum);
     }
 
-    pub(super) fn subtract(&mut self, pair: &Pair, sum: Sum) {
+    pub(super) fn subtract(&mut self, key: &[u8], Fingerprint { value_bytes, sum }: Fingerprint) {
         self.count = self.count.saturating_sub(1);
-        self.bytes = self.bytes.saturating_sub(pair.content().len() as u64);
+        self.bytes = self.bytes.saturating_sub((key.len() + value_bytes) as u64);
         self.digest = self.digest.wrapping_sub(sum.0);
-        self.toggle_policy(pair, sum);
+        self.toggle_policy(key, sum);
     }
 
     pub(super) fn sum(&self) -> Sum {
         Sum(self.digest)
     }
 
-    fn toggle_policy(&mut self, pair: &Pair, sum: Sum) {
-        if pair.content().starts_with(POLICIES.as_bytes()) {
+    fn toggle_policy(&mut self, key: &[u8], sum: Sum) {
+        if key.starts_with(POLICIES.as_bytes()) {
             self.policy_digest ^= sum.0;
         }
+    }
+}
+
+impl FromIterator<Pair> for Totals {
+    fn from_iter<I: IntoIterator<Item = Pair>>(pairs: I) -> Self {
+        let mut totals = Self::default();
+        for pair in pairs {
+            totals.add(&pair, Sum::of(&pair));
+        }
+        totals
     }
 }
 
@@ -97,8 +125,8 @@ impl ControlDigest {
         }
     }
 
-    pub(super) fn subtract(&mut self, pair: &Pair, sum: Sum) {
-        if !pair.key_bytes().starts_with(SECRETS.as_bytes()) {
+    pub(super) fn subtract(&mut self, key: &[u8], sum: Sum) {
+        if !key.starts_with(SECRETS.as_bytes()) {
             self.0.subtract(sum);
         }
     }

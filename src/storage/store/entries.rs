@@ -30,14 +30,14 @@ impl<M: StateMap> Entries<M> {
     pub fn put_summed(&mut self, pair: Pair, sum: Sum) {
         self.totals.add(&pair, sum);
         if let Some(former) = self.map.set(pair) {
-            self.totals.subtract(&former, Sum::of(&former));
+            self.totals.subtract(former.key_bytes(), (&former).into());
         }
     }
 
     /// Removes a key; absent is fine.
     pub fn delete(&mut self, key: &str) {
         if let Some(former) = self.map.unset(key) {
-            self.totals.subtract(&former, Sum::of(&former));
+            self.totals.subtract(former.key_bytes(), (&former).into());
         }
     }
 

@@ -4,10 +4,11 @@
 use std::sync::Arc;
 
 use super::cursor::ReadError;
-use super::layered::{Layered, Saved};
+use super::layered::{Layered, Loss, Saved};
+use super::ready::{Demand, Edits};
 use super::restore::Shadow;
 use super::{Applied, Ready, Store, View};
-use crate::types::{Outcome, SnapshotMeta, StateHeader};
+use crate::types::{Entry, Outcome, Pair, SnapshotMeta, StateHeader};
 
 /// A store or a view.
 pub trait Layers {
@@ -43,6 +44,12 @@ pub trait Layers {
     fn damage(&self) -> Option<ReadError> {
         self.parts().find_map(Layered::damage)
     }
+
+    /// As [`Layered::losses`], for all parts.
+    fn losses(&self) -> Box<dyn Iterator<Item = Loss> + Send> {
+        let parts = Vec::from_iter(self.parts().map(Layered::losses));
+        Box::new(parts.into_iter().flatten())
+    }
 }
 
 impl Layers for Store {
@@ -68,6 +75,42 @@ impl Layers for View {
 /// As [`Store::apply_ready`]. After an error the store is unchanged.
 pub fn try_apply(store: &mut Store, ready: Ready<'_>) -> Result<Option<Outcome>, ReadError> {
     store.execute(ready)
+}
+
+/// Puts back those of `pairs` whose values `store` has lost. The state stays the same.
+pub fn heal(store: &mut Store, pairs: &[Pair]) {
+    for part in parts_mut(store) {
+        pairs.iter().for_each(|pair| part.heal(pair));
+    }
+}
+
+/// Applies `entries` although they replace values of which not even the hash is left. That works
+/// if no precondition concerns a lost value, and none remains. After an error the store is unchanged.
+pub fn overwrite_losses(store: &mut Store, entries: &[Entry]) -> Result<(), ReadError> {
+    let mut next = store.clone();
+    for ready in entries.iter().map(Ready::new) {
+        if let Demand::Change(change) = &ready.demand {
+            let mut holds = true;
+            for precondition in &change.preconditions {
+                holds = holds
+                    && next
+                        .entries
+                        .holds(precondition.key, precondition.expected)?;
+            }
+            let edits = match &change.edits {
+                _ if !holds => &[],
+                Edits::One(edit) => std::slice::from_ref(edit),
+                Edits::Any(edits) => edits.as_slice(),
+            };
+            edits
+                .iter()
+                .for_each(|edit| next.entries.forget(edit.key()));
+        }
+        next.execute(ready)?;
+    }
+    next.entries.recount()?;
+    *store = next;
+    Ok(())
 }
 
 /// Prepares `store` for a view that will be saved in tables.

@@ -2,14 +2,17 @@
 //!
 //! Which entries are in which layer differs between replicas. Results never depend on it.
 
+mod damage;
+
 use std::ops::Bound;
 use std::sync::Arc;
 
 use super::cursor::{Cursor, Merged, ReadError, walk};
-use super::digest::{ControlDigest, Sum, Totals};
+use super::digest::{ControlDigest, Fingerprint, Sum, Totals};
 use super::map::ByKey;
 use super::recent::{Change, Changes, Recent};
 use crate::types::Pair;
+pub use damage::Loss;
 
 /// About what a change takes in memory beside its key and value.
 const CHANGE_BYTES: u64 = 64;
@@ -18,8 +21,18 @@ const CHANGE_BYTES: u64 = 64;
 pub trait Tables: Send + Sync {
     /// The entry with this key.
     fn pair(&self, key: &str) -> Result<Option<Pair>, ReadError>;
+    /// Its fingerprint, which may be known although the value is lost.
+    fn fingerprint(&self, key: &str) -> Result<Option<Fingerprint>, ReadError>;
+    /// Whether the files cannot yield that entry, even if the cache can.
+    fn is_lost(&self, key: &str) -> bool;
     /// One cursor for each table, newest first.
     fn cursors(&self) -> Vec<Box<dyn Cursor>>;
+    /// The same, but they pass over lost keys instead of failing.
+    fn lenient_cursors(&self) -> Vec<Box<dyn Cursor>>;
+    /// The records that reads have found lost, overwritten ones included.
+    fn losses(&self) -> Box<dyn Iterator<Item = Loss> + Send>;
+    /// Caches the entry of a key, for readers whose views are older than its repair.
+    fn remember(&self, pair: &Pair);
     /// What a read found corrupt beyond local repair, if anything.
     fn damage(&self) -> Option<ReadError>;
 }
@@ -173,12 +186,12 @@ impl Layered {
 
     /// All entries in key order.
     pub fn scan(&self) -> impl Iterator<Item = Result<Pair, ReadError>> + Send + Sync + use<> {
-        walk(self.cursor(), Merged::pair)
+        walk(self.cursor(), String::new(), Merged::pair)
     }
 
     /// Every key with the length of its value, in key order. Reads no value.
     pub fn sizes(&self) -> impl Iterator<Item = Result<(String, usize), ReadError>> + Send + use<> {
-        walk(self.cursor(), |cursor| {
+        walk(self.cursor(), String::new(), |cursor| {
             let head = cursor.head();
             let key = head.map(|head| String::from_utf8_lossy(head.key).into_owned());
             Ok(key.zip(head.and_then(|head| head.value_bytes)))
@@ -189,12 +202,6 @@ impl Layered {
     #[must_use]
     pub fn totals(&self) -> Totals {
         self.totals
-    }
-
-    /// As [`Tables::damage`].
-    #[must_use]
-    pub fn damage(&self) -> Option<ReadError> {
-        self.tables.as_ref()?.damage()
     }
 
     /// An upper bound on the bytes that changed since the last checkpoint; `None` without tables.
@@ -208,6 +215,12 @@ impl Layered {
     #[must_use]
     pub fn recent_count(&self) -> usize {
         self.recent.len()
+    }
+
+    /// How many of them are deletes. It looks at each.
+    #[must_use]
+    pub fn recent_tombstones(&self) -> usize {
+        self.recent.values().filter(|it| it.pair.is_none()).count()
     }
 
     /// Whether these entries are `saved` plus changes that are still in memory.
@@ -255,46 +268,56 @@ impl Layered {
 
     /// The entry in the tables that a write to `key` would replace. Callers read these before
     /// they change anything, so that a failed read leaves no half of a command behind.
-    pub(super) fn replaced_by(&self, key: &str) -> Result<Option<Pair>, ReadError> {
+    pub(super) fn replaced_by(&self, key: &str) -> Result<Option<Fingerprint>, ReadError> {
         match &self.tables {
-            Some(tables) if !self.recent.contains_key(key.as_bytes()) => tables.pair(key),
+            Some(tables) if !self.recent.contains_key(key.as_bytes()) => tables.fingerprint(key),
             _ => Ok(None),
         }
     }
 
+    /// Whether `key` has the `expected` value. For a lost one, its hash decides.
+    pub(super) fn holds(&self, key: &str, expected: Option<&[u8]>) -> Result<bool, ReadError> {
+        Ok(match self.pair(key) {
+            Ok(pair) => pair.as_ref().map(Pair::value) == expected,
+            Err(_) => self.replaced_by(key)? == expected.map(|it| (&Pair::new(key, it)).into()),
+        })
+    }
+
     /// Sets a key. `replaced` comes from [`Self::replaced_by`].
-    pub(super) fn put(&mut self, pair: Pair, sum: Sum, replaced: Option<Pair>) {
+    pub(super) fn put(&mut self, pair: Pair, sum: Sum, replaced: Option<Fingerprint>) {
         self.totals.add(&pair, sum);
         self.control_digest.add(&pair, sum);
         self.record(ByKey::of(&pair), Some(pair), replaced);
     }
 
     /// Removes a key. `replaced` comes from [`Self::replaced_by`].
-    pub(super) fn delete(&mut self, key: &str, replaced: Option<Pair>) {
+    pub(super) fn delete(&mut self, key: &str, replaced: Option<Fingerprint>) {
         if !self.is_incremental {
             if let Some(former) = self.recent.remove(key.as_bytes()).and_then(|it| it.pair) {
                 self.version += CHANGE_BYTES;
-                self.subtract(&former);
+                self.subtract(key.as_bytes(), (&former).into());
             }
         } else if replaced.is_some() || self.recent.contains_key(key.as_bytes()) {
             self.record(ByKey::of(&Pair::new(key, &[])), None, replaced);
         }
     }
 
-    fn record(&mut self, key: ByKey, pair: Option<Pair>, replaced: Option<Pair>) {
+    fn record(&mut self, key: ByKey, pair: Option<Pair>, replaced: Option<Fingerprint>) {
         let bytes = pair.as_ref().map_or(key.bytes(), Pair::content).len();
         self.version += CHANGE_BYTES + bytes as u64;
         let version = self.version;
+        if let Some(replaced) = replaced.filter(|_| !self.recent.contains_key(key.bytes())) {
+            self.subtract(key.bytes(), replaced);
+        }
         let former = self.recent.insert(key, Change { pair, version });
-        if let Some(former) = former.map_or(replaced, |change| change.pair) {
-            self.subtract(&former);
+        if let Some(former) = former.and_then(|change| change.pair) {
+            self.subtract(former.key_bytes(), (&former).into());
         }
     }
 
-    fn subtract(&mut self, former: &Pair) {
-        let sum = Sum::of(former);
-        self.totals.subtract(former, sum);
-        self.control_digest.subtract(former, sum);
+    fn subtract(&mut self, key: &[u8], former: Fingerprint) {
+        self.totals.subtract(key, former);
+        self.control_digest.subtract(key, former.sum);
     }
 
     fn cursor(&self) -> Merged {

@@ -29,10 +29,12 @@ mod restore;
 mod view;
 
 pub use cursor::{Cursor, Head, Merged, ReadError};
-pub use digest::{Sum, Totals};
+pub use digest::{Fingerprint, Sum, Totals};
 pub use entries::{Entries, Scan};
-pub use incremental::{Layers, from_tables, make_incremental, rebase, try_apply};
-pub use layered::{ChangeMark, Layered, Saved, Tables};
+pub use incremental::{
+    Layers, from_tables, heal, make_incremental, overwrite_losses, rebase, try_apply,
+};
+pub use layered::{ChangeMark, Layered, Loss, Saved, Tables};
 pub use map::{ByKey, PersistentMap, StateMap};
 pub use ready::{Ready, ReadyRecord};
 pub use view::View;
@@ -41,7 +43,7 @@ use std::sync::Arc;
 
 use crate::codec;
 use crate::types::{
-    Checkpoint, Command, Entry, LogIndex, Membership, Outcome, Pair, RestoreStep, SnapshotMeta,
+    Checkpoint, Command, Entry, LogIndex, Membership, Outcome, RestoreStep, SnapshotMeta,
     StateHeader, Term,
 };
 
@@ -275,8 +277,10 @@ impl Store {
 
     fn transact(&mut self, change: Change<'_>) -> Result<Outcome, ReadError> {
         for precondition in &change.preconditions {
-            let pair = self.entries.pair(precondition.key)?;
-            if pair.as_ref().map(Pair::value) != precondition.expected {
+            if !self
+                .entries
+                .holds(precondition.key, precondition.expected)?
+            {
                 let key = precondition.key.to_owned();
                 return Ok(Outcome::PreconditionFailed { key });
             }
@@ -297,7 +301,7 @@ impl Store {
         Ok(Outcome::Applied)
     }
 
-    fn edit(&mut self, edit: Edit<'_>, replaced: Option<Pair>) {
+    fn edit(&mut self, edit: Edit<'_>, replaced: Option<Fingerprint>) {
         match edit {
             Edit::Put(pair, sum) => self.entries.put(pair, sum, replaced),
             Edit::Delete(key) => self.entries.delete(key, replaced),

@@ -7,8 +7,8 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::types::{
-    CommandRef, EntryPayload, Member, NodeId, Operation, Precondition, Record, RestoreProgress,
-    Transaction,
+    CommandRef, EntryPayload, Member, NodeId, Operation, Pair, Precondition, Record,
+    RestoreProgress, Transaction,
 };
 
 /// A store that numbers its own entries.

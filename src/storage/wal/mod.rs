@@ -71,6 +71,8 @@ pub use format::Identity;
 pub use mend::{Mended, mend};
 pub use reader::WalReader;
 pub use recovery::{Reading, Verdict};
+#[doc(hidden)]
+pub use reuse::reusable_bytes;
 pub use salvage::{Position, Rehearsal, Salvage, Unsuitable, Wanted, rehearse, salvage};
 pub use scrub::{Scrubbed, WalScrub};
 pub use survey::{FLAWS_MAX, Outcome, Seen, Survey, owner, survey};
@@ -158,6 +160,8 @@ pub struct Wal {
     writer: Writer,
     tail_last_index: LogIndex,
     spare: Spare,
+    /// The index last given to [`Self::retire`], and the segment that it began.
+    retired: (LogIndex, u64),
     shared: Arc<Shared>,
     poison: Option<Arc<DiskError>>,
 }
@@ -232,6 +236,7 @@ impl Wal {
             tail_last_index: LogIndex(0),
             spare,
             shared: Shared::new(Index::default(), BTreeMap::new()),
+            retired: (LogIndex(0), 0),
             poison: None,
             disk,
         })
@@ -353,6 +358,7 @@ impl Wal {
             tail_last_index,
             spare: Spare::new(Arc::clone(&disk), dir, options.segment_bytes),
             shared: Shared::new(walk.index, segments),
+            retired: (LogIndex(0), 0),
             poison: None,
             disk,
         };
@@ -489,7 +495,7 @@ impl Wal {
             };
             // Storing through a map would read a block before it is overwritten.
             let is_mapped = self.options.append == AppendMode::Mapped;
-            if is_mapped || !self.spare.reuse(segment)? {
+            if is_mapped || sequence < self.retired.1 || !self.spare.reuse(segment)? {
                 self.disk.remove(&path)?;
             }
             // One at a time: the survivors must be consecutive whatever a
@@ -498,6 +504,24 @@ impl Wal {
             self.closed.pop_front();
         }
         Ok(())
+    }
+
+    /// Makes sure that purging deletes every byte written up to `index`: begins a segment in a new
+    /// file, and reuses no earlier one. Returns how far the log must still be purged for that.
+    ///
+    /// # Errors
+    /// As [`Self::purge`].
+    #[doc(hidden)]
+    pub fn retire(&mut self, index: LogIndex) -> Result<Option<LogIndex>, WalError> {
+        self.check_poison()?;
+        if self.retired.0 < index {
+            let result = self.spare.remove_reusable().map_err(Stop::from);
+            let result = result.and_then(|()| self.abandon_tail());
+            self.latch(result)?;
+            self.retired = (index, self.tail.header.sequence);
+        }
+        let earlier = self.closed.iter().filter(|it| it.0 < self.retired.1);
+        Ok(earlier.map(|(_, last_index)| *last_index).max())
     }
 
     /// The segment of the first live entry; the tail if there are none.

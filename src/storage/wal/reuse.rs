@@ -20,6 +20,15 @@ const KEPT_MAX: usize = 3;
 /// A file is kept only if so many more fit on the disk.
 const ROOM: u64 = 4;
 
+/// The size of the files in the log's folder `dir` that later segments will take over.
+#[doc(hidden)]
+pub fn reusable_bytes(disk: &dyn Disk, dir: &Path) -> u64 {
+    let names = disk.list(dir).into_iter().flatten();
+    let length = |name: String| disk.open(&dir.join(name)).ok()?.length().ok();
+    let kept = names.filter(|name| name.starts_with(PREFIX));
+    kept.filter_map(length).sum()
+}
+
 /// The files kept, all of one length.
 pub(super) struct Reusable {
     disk: Arc<dyn Disk>,

@@ -115,6 +115,14 @@ impl Spare {
         self.reusable.find()
     }
 
+    /// Deletes the purged segments that were kept.
+    pub fn remove_reusable(&mut self) -> DiskResult<()> {
+        while let Some((path, _)) = self.reusable.take() {
+            self.disk.remove(&path)?;
+        }
+        Ok(())
+    }
+
     /// Prepares files of `bytes` from now on, if that is longer and the disk has space.
     pub fn grow(&mut self, bytes: u64) -> DiskResult<()> {
         if bytes <= self.bytes || self.disk.free_bytes(&self.dir)? / RESERVE_ROOM < bytes {

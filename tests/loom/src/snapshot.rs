@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::sync::{Mutex, MutexGuard};
 use crate::store::{Saved, Store, View};
-use crate::types::{ClusterId, LogIndex, Record, SnapshotMeta, StateHeader};
+use crate::types::{ClusterId, LogIndex, Pair, Record, SnapshotMeta, StateHeader};
 
 /// See the production type.
 pub type LogWrites = Arc<dyn Fn() -> u64 + Send + Sync>;
@@ -186,6 +186,10 @@ impl SnapshotWriter<'_> {
 pub struct Checkpoints;
 
 /// See the production type.
+#[derive(Clone, Copy, Default)]
+pub struct Conditions;
+
+/// See the production type.
 pub enum Merging {
     Idle,
     Busy,
@@ -218,7 +222,13 @@ impl Checkpoints {
         unreachable!("no model enables tables")
     }
 
-    pub fn purge_dead_records(&mut self) {}
+    pub fn note_healed(&mut self, _found: Vec<Pair>) {}
+
+    pub fn set_conditions(&mut self, _conditions: Conditions) {}
+
+    pub fn purged(&self) -> LogIndex {
+        LogIndex(0)
+    }
 
     pub fn is_behind(&self) -> bool {
         false
@@ -244,6 +254,10 @@ pub trait TableCare {
     }
 
     fn release_quarantined(&self) {}
+
+    fn verify_loadable(&self, _info: &SnapshotInfo) -> Result<(), SnapshotError> {
+        Ok(())
+    }
 
     fn remove_unused_tables(&self) -> Result<(), SnapshotError> {
         Ok(())

@@ -99,7 +99,7 @@ fn check_cas(cx: &Context, config: &Config, secret: &Secret) -> Result<(), Vault
 pub(super) async fn delete(cx: Context) -> Result<(), VaultError> {
     check_limit(&cx)?;
     let store = Store::of(&cx, Mode::Write).await?;
-    let secret = store.secret(cx.param("path")).await?;
+    let secret = store.secret_to_remove(cx.param("path")).await?;
     if secret.exists {
         store.remove(&secret);
     }

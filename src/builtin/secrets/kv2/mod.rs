@@ -23,6 +23,7 @@ pub const BACKEND: Backend = Backend {
     level: 1,
     class: Class::Secrets(SecretsEngine {
         upgrade: Some(upgrade::UPGRADE),
+        lost: Some(|storage| Box::pin(store::lost_entries(storage))),
         ..SecretsEngine::PLAIN
     }),
     routes,

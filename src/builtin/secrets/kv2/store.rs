@@ -27,6 +27,7 @@ const POLICY: &str = "policy/metadata";
 const SALT: &str = "salt";
 const NAMES_VERSION: &str = "names-version";
 const MAX_VERSIONS_DEFAULT: u32 = 10;
+const SEARCHED_VERSIONS: u64 = 4096;
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Mode {
@@ -98,6 +99,35 @@ async fn constant<T: Any + Send + Sync>(
     parsed.ok_or_else(|| malformed(name))
 }
 
+/// The storage key and API path of each lost record. A version is found only through its metadata.
+pub(super) async fn lost_entries(
+    storage: Arc<dyn Storage>,
+) -> Result<Vec<(String, String)>, VaultError> {
+    let store = Store::open(&*storage, Mode::Read).await?;
+    let (mut lost, mut paths) = (Vec::new(), vec![String::new()]);
+    while let Some(path) = paths.pop() {
+        if path.is_empty() || path.ends_with('/') {
+            let names = store.list(path.clone(), Page::ALL).await?;
+            paths.extend(names.iter().map(|name| format!("{path}{name}")));
+            continue;
+        }
+        let key = store.locate(&path)?;
+        if storage.has_lost(&key).await {
+            lost.push((key.to_string(), format!("metadata/{path}")));
+            continue;
+        }
+        let secret = store.secret(&path).await?;
+        for number in secret.metadata.versions.keys() {
+            for key in store.version_keys(&secret, *number) {
+                if storage.has_lost(&key).await {
+                    lost.push((key, format!("data/{path}?version={number}")));
+                }
+            }
+        }
+    }
+    Ok(lost)
+}
+
 impl<'a> Store<'a> {
     /// The store for a request. It is unavailable during an upgrade.
     pub async fn of(cx: &'a Context, mode: Mode) -> Result<Self, VaultError> {
@@ -160,6 +190,30 @@ impl<'a> Store<'a> {
                 key: path.to_owned(),
                 ..Metadata::default()
             }),
+            path: path.to_owned(),
+            storage_key,
+        })
+    }
+
+    /// As [`Self::secret`]. If the metadata is lost, it searches for the secret's first versions.
+    pub async fn secret_to_remove(&self, path: &str) -> Result<Secret, VaultError> {
+        let storage_key = self.locate(path)?;
+        // The read waits for a peer's copy.
+        let secret = self.secret(path).await;
+        if secret.is_ok() || !self.storage.has_lost(&storage_key).await {
+            return secret;
+        }
+        let mut metadata = Metadata::default();
+        path.clone_into(&mut metadata.key);
+        for number in 1..=SEARCHED_VERSIONS {
+            let key = self.version_key(path, number);
+            if self.storage.has_lost(&key).await || self.storage.get(&key).await?.is_some() {
+                metadata.versions.insert(number, VersionMetadata::default());
+            }
+        }
+        Ok(Secret {
+            exists: true,
+            metadata,
             path: path.to_owned(),
             storage_key,
         })

@@ -47,6 +47,7 @@ pub const BACKEND: Backend = Backend {
         report: Some(|storage| Box::pin(report(storage))),
         external: Some(rollback::EXTERNAL),
         gauges: Some(|storage| Box::pin(gauges::gauges(storage))),
+        lost: None,
     }),
     routes: routes::all,
 };

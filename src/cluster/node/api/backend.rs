@@ -19,8 +19,8 @@ use crate::physical::{
     RestoreEntries, ServerInfo,
 };
 use crate::raft::{Role, Status};
-use crate::snapshot::TableCare;
-use crate::store::View;
+use crate::snapshot::{SnapshotDirectory, TableCare};
+use crate::store::{Layers, View};
 use crate::sync::oneshot;
 use crate::types::{Command, LogIndex, Outcome, Term, Transaction};
 
@@ -145,7 +145,22 @@ impl Inner {
         term: Option<Term>,
         transaction: Transaction,
     ) -> Result<Outcome, PhysicalError> {
-        self.await_checkpoint().await;
+        let (space, begun) = (&self.space, Instant::now());
+        let may_overdraw = || {
+            space.allows_overdraft()
+                && OVERDRAFT_WAIT <= begun.elapsed()
+                && self.check_voters_with(Some(true)).is_ok()
+        };
+        let is_short = || space.is_low() || self.check_room_of_voters().is_err();
+        let needs_space = || {
+            (space.is_spent() || space.is_reclaiming() && is_short() && !may_overdraw())
+                && takes_room(&transaction, &self.board.newest())
+        };
+        self.throttle(needs_space).await;
+        if may_overdraw() && takes_room(&transaction, &self.board.newest()) {
+            let _reservation = space.reserve(&transaction, &self.board)?;
+            return self.propose_admitted(term, transaction, false).await;
+        }
         let _reservation = self.space.admit(&transaction, &self.board)?;
         let voters = self.check_room_of_voters();
         let is_short = voters.is_err() || self.space.is_low();
@@ -169,12 +184,20 @@ impl Inner {
     }
 
     pub(crate) fn check_room_of_voters(&self) -> Result<(), PhysicalError> {
+        self.check_voters_with(None)
+    }
+
+    /// `leader_has_room` replaces what the leader has measured.
+    fn check_voters_with(&self, leader_has_room: Option<bool>) -> Result<(), PhysicalError> {
         let running = self.running.load();
         let Some(network) = running.as_ref().and_then(|it| it.network.as_ref()) else {
             return Ok(());
         };
         let (status, _) = self.status.newest();
-        check_voters(&status.membership, |id| network.transport.has_room(id))
+        check_voters(&status.membership, |id| {
+            let assumed = leader_has_room.filter(|_| status.leader == Some(id));
+            assumed.or_else(|| network.transport.has_room(id))
+        })
     }
 
     pub(super) async fn propose(
@@ -238,15 +261,17 @@ impl Inner {
         super::restore::restore(self, events, entries, &check).await
     }
 
-    /// Slows writes to the speed of checkpoints, so that memory stays bounded.
-    pub(super) async fn await_checkpoint(&self) {
-        let mut pauses = 0..BACKLOG_PAUSES_MAX;
-        while self
-            .snapshots
-            .has_backlog(&self.board.newest(), UNSAVED_BYTES_MAX)
-            && pauses.next().is_some()
-        {
+    /// Slows writes to the speed of checkpoints, so that memory stays bounded. They also wait while
+    /// `needs_space` holds.
+    pub(super) async fn throttle(&self, needs_space: impl Fn() -> bool) {
+        let (mut pauses, mut begun) = (0..BACKLOG_PAUSES_MAX, None);
+        let has_backlog = || (self.snapshots).has_backlog(&self.board.newest(), UNSAVED_BYTES_MAX);
+        while (has_backlog() || needs_space()) && pauses.next().is_some() {
+            begun.get_or_insert_with(Instant::now);
             tokio::time::sleep(BACKLOG_PAUSE).await;
+        }
+        if let Some(begun) = begun {
+            self.tally.throttled_writes.note_since(begun.into_std());
         }
     }
 
@@ -295,6 +320,7 @@ impl Inner {
                 self.scrub.newest().findings.len() as f64,
             ),
         ]);
+        metrics.extend(table_metrics(self.snapshots.directory(), &state));
         if let Some(newest) = self.snapshots.newest_first().first() {
             metrics.push(Metric::gauge(
                 "holdfast.snapshot.bytes",
@@ -505,6 +531,10 @@ impl Backend for RaftNode {
         })
     }
 
+    fn purge(&self, index: u64) -> Result<Vec<String>, PhysicalError> {
+        Ok(self.inner().running()?.purges.request_all(LogIndex(index)))
+    }
+
     fn problems(&self) -> Vec<Problem> {
         self.inner().problems()
     }
@@ -622,6 +652,30 @@ impl Backend for RaftNode {
     }
 }
 
+fn table_metrics(files: &SnapshotDirectory, state: &View) -> [Metric; 4] {
+    let (count, bytes) = files.table_files();
+    let usage = files.usage(state.state().totals()).unwrap_or_default();
+    [
+        ("holdfast.tables.count", "Open tables.", count as u64),
+        (
+            "holdfast.tables.bytes",
+            "Size of all table files in bytes.",
+            bytes,
+        ),
+        (
+            "holdfast.tables.dead_bytes",
+            "Bytes of overwritten and deleted records that the tables still hold.",
+            usage.dead_bytes,
+        ),
+        (
+            "holdfast.tables.lost_stripes",
+            "Stripes of 1 MiB in which parity cannot restore a page.",
+            files.lost_stripes() as u64,
+        ),
+    ]
+    .map(|(name, about, value)| Metric::gauge(name, about, value as f64))
+}
+
 /// Runs to its end whatever becomes of the caller.
 fn uninterrupted<'a>(
     work: impl Future<Output = Result<(), PhysicalError>> + Send + 'static,
@@ -643,6 +697,7 @@ const READ_PAUSE: Duration = Duration::from_millis(50);
 const COMMIT_WAIT: Duration = Duration::from_secs(10);
 /// Writes wait for a checkpoint while more than this is only in memory and the log.
 const UNSAVED_BYTES_MAX: u64 = 32 << 20;
-/// A write waits for a checkpoint for two seconds at most.
+/// A write waits for a checkpoint for five seconds at most.
 const BACKLOG_PAUSE: Duration = Duration::from_millis(10);
-const BACKLOG_PAUSES_MAX: usize = 200;
+const BACKLOG_PAUSES_MAX: usize = 500;
+const OVERDRAFT_WAIT: Duration = Duration::from_secs(1);

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::handle::Inner;
 use crate::node::data::space::takes_room;
-use crate::node::runtime::board::value_in;
+use crate::node::runtime::board::{unreadable, value_in};
 use crate::physical::PhysicalError;
 use crate::physical::bounds::check_bounds;
 use crate::store::{Layers, View};
@@ -36,7 +36,7 @@ impl Inner {
         transaction: Transaction,
         is_short: bool,
     ) -> Result<Outcome, PhysicalError> {
-        check_readable(&transaction, &self.board.newest())?;
+        check_writable(&transaction, &self.board.newest())?;
         let is_bulky = BLOCK_BYTES < expected_bytes(&transaction);
         if !is_short || transaction.operations.is_empty() {
             if is_bulky
@@ -110,16 +110,16 @@ impl Inner {
     }
 }
 
-/// An entry that the node cannot apply would stop it, so a corrupt table must fail the write
+/// An entry that the node cannot apply would block it, so such a write must fail
 /// before it is proposed. This also takes the page faults off the apply thread.
-fn check_readable(transaction: &Transaction, state: &View) -> Result<(), PhysicalError> {
+fn check_writable(transaction: &Transaction, state: &View) -> Result<(), PhysicalError> {
     if state.unsaved_bytes().is_none() {
         return Ok(());
     }
     let written = transaction.operations.iter();
     let written = written.map(|(Operation::Put { key, .. } | Operation::Delete { key })| key);
     let mut keys = written.chain(transaction.preconditions.iter().map(|it| &it.key));
-    keys.try_for_each(|key| value_in(state, key).map(drop))
+    keys.try_for_each(|key| state.state().check_writable(key).map_err(unreadable))
 }
 
 fn expected_bytes(transaction: &Transaction) -> usize {

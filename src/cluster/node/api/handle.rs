@@ -31,6 +31,7 @@ use crate::types::{ClusterId, LogIndex, NodeId, Term};
 use super::batching::Batcher;
 use crate::node::data::directory::{LOCK_NAME, SNAPSHOT_FOLDER, WAL_FOLDER, finish_reseed};
 use crate::node::data::identity::DirectoryIdentity;
+use crate::node::data::purge::Purges;
 use crate::node::data::space::Space;
 use crate::node::data::upkeep::{ScrubBoard, ScrubStatus};
 use crate::node::data::witness_file::WitnessFile;
@@ -137,6 +138,7 @@ pub(crate) struct Running {
     pub(crate) reads: Arc<Batcher>,
     pub(crate) writes: Arc<Batcher>,
     pub(crate) network: Option<Network>,
+    pub(crate) purges: Arc<Purges>,
     /// Ends the upkeep when this goes.
     pub(crate) _upkeep: Sender<()>,
 }

@@ -69,7 +69,7 @@ async fn prepare(
         let sizes = entries.iter().map(|(key, value)| key.len() + value.len());
         gathered += sizes.sum::<usize>() as u64;
         check(gathered)?;
-        node.await_checkpoint().await;
+        node.throttle(|| false).await;
         let step = RestoreStep::Chunk {
             id,
             sequence,

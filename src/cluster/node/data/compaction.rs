@@ -70,9 +70,15 @@ impl Compaction {
         self.log.last_beyond(bytes).is_some()
     }
 
-    /// Keeps the trailing entries within their bytes.
-    pub fn bound_log(&self) {
-        if let Some(through) = self.log.last_beyond(self.trailing_bytes) {
+    /// Keeps the trailing entries within their bytes, and within those of the state: beyond that, a
+    /// snapshot is the cheaper way to catch up.
+    pub fn bound_log(&self, state_bytes: u64) {
+        let bytes = match self.trailing_bytes {
+            // The operator has chosen a number of entries.
+            u64::MAX => u64::MAX,
+            bytes => bytes.min(state_bytes.max(TRAILING_BYTES_MIN)),
+        };
+        if let Some(through) = self.log.last_beyond(bytes) {
             let floor = self.snapshots.purge_floor();
             self.events.send(Event::BoundLog(through.min(floor)));
         }
@@ -184,6 +190,7 @@ impl Compaction {
     }
 }
 
+const TRAILING_BYTES_MIN: u64 = 32 << 20;
 /// A state up to this size gets space from the reserve for its merge.
 const SMALL_STATE_BYTES: u64 = 1 << 20;
 /// Between two requests for a snapshot, and at first between two empty entries.

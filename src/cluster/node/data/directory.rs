@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use crate::disk::{Disk, DiskError, RealDisk};
 use crate::peer::Seen;
-use crate::snapshot::{SnapshotDirectory, SnapshotError, TableCare};
-use crate::store::{Store, View};
+use crate::snapshot::{SnapshotDirectory, SnapshotError};
+use crate::store::{Store, View, overwrite_losses};
 use crate::types::{ClusterId, Incarnation, LogIndex, NodeId, SnapshotMeta};
 use crate::wal::WalOptions;
 
@@ -130,18 +130,11 @@ impl DataDirectory {
     /// # Errors
     /// As opening a node; damage is not repaired here.
     pub fn state(&self) -> Result<Option<(ClusterId, View)>, NodeError> {
-        let Some((recovery, mut store, _)) = self.load()? else {
-            return Ok(None);
-        };
-        for entry in &recovery.recovered.entries {
-            if store.applied_index() < entry.index {
-                store.apply(entry);
-            }
-        }
-        Ok(Some((recovery.cluster, store.view())))
+        let loaded = self.load()?;
+        Ok(loaded.map(|(recovery, store, _)| (recovery.cluster, store.view())))
     }
 
-    /// Reads snapshot and log as a starting server does.
+    /// Reads snapshot and log as a starting server does, and applies the rest of the log.
     fn load(&self) -> Result<Option<(Recovery, Store, Snapshots)>, NodeError> {
         let wal = self.wal();
         let owner = self.owner.as_ref().ok_or_else(|| NodeError::ForeignLog {
@@ -158,22 +151,19 @@ impl DataDirectory {
             prepare_in_background: false,
             ..WalOptions::default()
         };
-        // Tables are verified as they are read, but the tools need to know before they begin.
-        let files = snapshots.directory();
-        let verify = |info: Option<_>| match info.filter(|info| files.is_manifest(info)) {
-            Some(info) => files.verify(&info).map_err(NodeError::Snapshots),
-            None => Ok(()),
-        };
-        let newest = files.newest();
-        verify(newest.clone())?;
         let mut store = Store::new();
         let unwatched = OpeningBoard::default();
         let recovered = recover(
             &self.disk, &wal, owner, &options, &snapshots, &mut store, &unwatched,
         )?;
-        // Recovery may have fallen back to the older snapshot.
-        verify(files.newest().filter(|info| Some(info) != newest.as_ref()))?;
-        Ok(recovered.map(|recovery| (recovery, store, snapshots)))
+        let Some(recovery) = recovered else {
+            return Ok(None);
+        };
+        // This also reads all entries: the tools need to know of a lost one before they begin.
+        let entries = &recovery.recovered.entries;
+        let rest = &entries[entries.partition_point(|it| it.index <= store.applied_index())..];
+        overwrite_losses(&mut store, rest).map_err(|error| NodeError::Load(error.to_string()))?;
+        Ok(Some((recovery, store, snapshots)))
     }
 
     /// How many times a server has started on it.

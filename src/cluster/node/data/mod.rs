@@ -4,6 +4,8 @@ pub(super) mod compaction;
 pub(super) mod directory;
 pub(super) mod identity;
 pub(super) mod permit;
+pub(super) mod purge;
+pub(super) mod reclaim;
 pub(super) mod reserve;
 pub(super) mod sizing;
 pub(super) mod space;

@@ -9,6 +9,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::AtomicI64;
 
 use crate::disk::Disk;
 use crate::physical::PhysicalError;
@@ -16,6 +17,9 @@ use crate::store::View;
 use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use crate::types::{Membership, NodeId, Operation, Transaction};
 
+use crate::wal::reusable_bytes;
+
+use super::directory::WAL_FOLDER;
 use crate::node::runtime::board::{Board, value_in};
 
 /// For what the first unseal of a founded cluster writes: its peer keyring and id.
@@ -25,7 +29,18 @@ const FIRST_BYTES: u64 = 64 << 10;
 pub(crate) struct Space {
     is_low: Arc<AtomicBool>,
     free_bytes: AtomicU64,
+    /// How much of it may be used before growth is refused.
+    spare_bytes: AtomicU64,
+    /// The free space at which growth is accepted again, when last measured.
+    needed_bytes: AtomicU64,
+    /// What writes may add until the next measurement, so that a burst cannot use up the margin.
+    /// It is negative by as much as the margin is used.
+    budget: AtomicI64,
     has_refused: AtomicBool,
+    /// A checkpoint or a merge is about to free space.
+    is_reclaiming: AtomicBool,
+    /// Some files will go once no view uses them.
+    has_garbage: AtomicBool,
     /// Of a log segment.
     segment_bytes: u64,
     /// Bytes of keys and values that the state may have.
@@ -57,7 +72,12 @@ impl Space {
         Self {
             is_low: Arc::default(),
             free_bytes: AtomicU64::new(u64::MAX),
+            spare_bytes: AtomicU64::new(u64::MAX),
+            needed_bytes: AtomicU64::new(0),
+            budget: AtomicI64::new(i64::MAX),
             has_refused: AtomicBool::new(false),
+            is_reclaiming: AtomicBool::new(false),
+            has_garbage: AtomicBool::new(false),
             segment_bytes,
             memory_bytes_max,
             reserved_bytes: AtomicU64::new(0),
@@ -102,13 +122,24 @@ impl Space {
     /// unmeasured disk counts as before. Whether there is too little.
     pub fn look(&self, disk: &dyn Disk, directory: &Path, state_bytes: u64) -> bool {
         let Ok(free) = disk.free_bytes(directory) else {
+            self.budget.store(i64::MAX, Ordering::Relaxed);
             return self.is_low.load(Ordering::Relaxed);
         };
         self.free_bytes.store(free, Ordering::Relaxed);
+        // Segments that take over old files need no free space. One is left as a margin.
+        let reusable = reusable_bytes(disk, &directory.join(WAL_FOLDER));
+        let available =
+            |is_low| free.saturating_add(reusable.min(self.needed(0, is_low) - self.segment_bytes));
+        let needed = self.needed(state_bytes, true);
+        self.needed_bytes.store(needed, Ordering::Relaxed);
+        let spare = available(true).saturating_sub(needed);
+        self.spare_bytes.store(spare, Ordering::Relaxed);
+        let budget = i128::from(available(false)) - i128::from(self.needed(state_bytes, false));
+        (self.budget).store(budget.try_into().unwrap_or(i64::MAX), Ordering::Relaxed);
         // Some room more before growth is accepted again than when it is
         // refused, lest the two follow each other with every write.
         let was_low = self.is_low.load(Ordering::Relaxed);
-        let is_low = free < self.needed(state_bytes, was_low);
+        let is_low = available(was_low) < self.needed(state_bytes, was_low);
         self.is_low.store(is_low, Ordering::Relaxed);
         if is_low && !was_low {
             tracing::error!(
@@ -121,6 +152,30 @@ impl Space {
         is_low
     }
 
+    /// Whether a write that does not fit now should wait, instead of being refused.
+    pub fn is_reclaiming(&self) -> bool {
+        self.is_reclaiming.load(Ordering::Relaxed)
+    }
+
+    /// Whether writes have used up the space that the last measurement found.
+    pub fn is_spent(&self) -> bool {
+        self.budget.load(Ordering::Relaxed) < 0 && !self.is_low()
+    }
+
+    /// Whether a write that has waited may take half of the margin. Its caller's view may keep
+    /// replaced tables on the disk, and so hold up the merge that it waits for.
+    pub fn allows_overdraft(&self) -> bool {
+        let overdraft = self.budget.load(Ordering::Relaxed).min(0).unsigned_abs();
+        self.has_garbage.load(Ordering::Relaxed)
+            && self.is_reclaiming()
+            && overdraft < self.segment_bytes
+    }
+
+    pub fn set_reclaiming(&self, is_reclaiming: bool, has_garbage: bool) {
+        self.is_reclaiming.store(is_reclaiming, Ordering::Relaxed);
+        self.has_garbage.store(has_garbage, Ordering::Relaxed);
+    }
+
     /// The length of the longest WAL segment.
     pub fn segment_bytes(&self) -> u64 {
         self.segment_bytes
@@ -129,6 +184,11 @@ impl Space {
     /// Bytes free on the disk, when last measured.
     pub fn free_bytes(&self) -> u64 {
         self.free_bytes.load(Ordering::Relaxed)
+    }
+
+    /// How much more the files may take before the disk counts as short. Merges go by this too.
+    pub fn spare_bytes(&self) -> u64 {
+        self.spare_bytes.load(Ordering::Relaxed)
     }
 
     /// A write was refused for a disk: this node's, or other voters'.
@@ -150,15 +210,29 @@ impl Space {
         transaction: &Transaction,
         board: &Board,
     ) -> Result<Option<Reservation<'_>>, PhysicalError> {
-        let state = board.newest();
-        if self.is_low.load(Ordering::Relaxed) && takes_room(transaction, &state) {
+        if self.is_low() && takes_room(transaction, &board.newest()) {
             self.note_refusal();
-            return Err(self.disk_full(state.bytes()));
+            return Err(self.disk_full(board.newest().bytes()));
         }
+        self.reserve(transaction, board)
+    }
+
+    /// As [`Self::admit`], however short the disk is.
+    pub fn reserve(
+        &self,
+        transaction: &Transaction,
+        board: &Board,
+    ) -> Result<Option<Reservation<'_>>, PhysicalError> {
+        let bytes = transaction.operations.iter().map(|it| match it {
+            Operation::Put { key, value } => key.len() + value.len(),
+            Operation::Delete { key } => key.len(),
+        });
+        // In the log, and in a table.
+        (self.budget).fetch_sub(2 * bytes.sum::<usize>() as i64, Ordering::Relaxed);
         let Some(max) = self.memory_bytes_max else {
             return Ok(None);
         };
-        let (added, removed) = difference(transaction, &state);
+        let (added, removed) = difference(transaction, &board.newest());
         let bytes = added.saturating_sub(removed);
         let others = self.reserved_bytes.fetch_add(bytes, Ordering::AcqRel);
         let reservation = Reservation { space: self, bytes };
@@ -208,7 +282,7 @@ impl Space {
     pub fn disk_full(&self, state_bytes: u64) -> PhysicalError {
         PhysicalError::DiskFull {
             free: self.free_bytes(),
-            needed: self.needed(state_bytes, true),
+            needed: (self.needed(state_bytes, true)).max(self.needed_bytes.load(Ordering::Relaxed)),
         }
     }
 
@@ -256,8 +330,11 @@ fn difference(transaction: &Transaction, state: &View) -> (u64, u64) {
     let (mut added, mut removed) = (0, 0);
     for operation in &transaction.operations {
         let (Operation::Put { key, .. } | Operation::Delete { key }) = operation;
-        if let Ok(Some(former)) = value_in(state, key) {
-            removed += (key.len() + former.len()) as u64;
+        match value_in(state, key) {
+            Ok(Some(former)) => removed += (key.len() + former.len()) as u64,
+            Ok(None) => {}
+            // The value is lost, but it can be deleted.
+            Err(_) => removed += key.len() as u64,
         }
         if let Operation::Put { key, value } = operation {
             added += (key.len() + value.len()) as u64;

@@ -14,13 +14,16 @@ use tokio::sync::mpsc::UnboundedSender;
 
 use super::sizing;
 use crate::disk::Disk;
-use crate::snapshot::{SnapshotInfo, SnapshotScrub, SnapshotScrubbed};
+use crate::snapshot::{SnapshotInfo, SnapshotScrub, SnapshotScrubbed, TableCare};
+use crate::store::Layers;
 use crate::sync::queue::{Nothing, Receiver};
 use crate::sync::{Mutex, MutexGuard};
 use crate::types::{LogIndex, Term};
 use crate::wal::{Damage, Scrubbed, WalScrub};
 
 use super::compaction::Compaction;
+use super::purge::Purger;
+use super::reclaim::Reclaim;
 use super::space::Space;
 use crate::node::options::ScrubOptions;
 use crate::node::runtime::board::Board;
@@ -160,6 +163,8 @@ pub(crate) struct Upkeep {
     pub snapshots: SnapshotScrub,
     pub replacing: Replacing,
     pub compaction: Compaction,
+    pub reclaim: Reclaim,
+    pub purger: Purger,
     /// Told of every flaw in the log, each time it is met.
     pub flaws: UnboundedSender<Damage>,
     /// Whether the log was read to its end in this round.
@@ -174,6 +179,7 @@ impl Upkeep {
             // First, because a slow step below may outlast this run of the node.
             self.replacing.look_after_tables();
             self.measure();
+            self.reclaim();
             self.replacing.look();
             let first = self.compaction.first_index();
             self.replacing.complete(first..=self.board.applied());
@@ -186,6 +192,12 @@ impl Upkeep {
         }
     }
 
+    fn reclaim(&mut self) {
+        let state = self.board.newest();
+        let purge = self.purger.step(&state, &mut self.reclaim);
+        self.reclaim.step(&state, &self.space, purge);
+    }
+
     /// Is there room for the next snapshot, beside what it has already?
     fn measure(&mut self) {
         let snapshots = self.snapshots.directory();
@@ -193,7 +205,18 @@ impl Upkeep {
         if self.space.take_refusal() {
             self.compaction.advance(state.applied_index());
         }
-        let needed = state.bytes().saturating_sub(snapshots.allotted_bytes());
+        let free = self.disk.free_bytes(&self.directory).unwrap_or(0);
+        let allotted = snapshots.allotted_bytes();
+        // Compacting the log usually frees two segments.
+        let room = free.saturating_add(allotted + 2 * self.space.segment_bytes());
+        let usage = snapshots.usage(state.state().totals());
+        let is_reclaiming = usage.is_some_and(|it| {
+            it.fits(room) && (it.live_bytes / 32 < it.dead_bytes || self.compaction.log_exceeds(0))
+        });
+        self.space.set_reclaiming(is_reclaiming, 0 < allotted);
+        // Refuse writes while the next checkpoint, and a merge of all tables after it, still fit.
+        let merge = usage.map(|it| it.merge_bytes() + state.unsaved_bytes().unwrap_or(0));
+        let needed = (merge.unwrap_or(state.bytes())).saturating_sub(allotted);
         let is_low = self.space.look(&*self.disk, &self.directory, needed);
         self.compaction.reserve.keep(self.space.free_bytes());
         let bytes = state.bytes() + state.staged_bytes();
@@ -205,7 +228,7 @@ impl Upkeep {
         let has_shrunk = snapshots.all().iter().any(is_oversized);
         if !is_low && !has_shrunk && !self.compaction.log_exceeds(slack) {
             self.space.set_allowance(u64::MAX);
-            return self.compaction.bound_log();
+            return self.compaction.bound_log(bytes);
         }
         if let Err(error) = snapshots.give_up_used() {
             tracing::warn!(error = chain(&error), "failed to remove an obsolete file");

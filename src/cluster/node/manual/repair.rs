@@ -15,11 +15,10 @@ use crate::node::runtime::failure::Failure;
 use crate::node::snapshotting::snapshots::Snapshots;
 use crate::node::snapshotting::stream::{Incoming, Outgoing};
 use crate::peer::{Goodbye, Handler, Refuser, SnapshotOffer, SnapshotSink, SnapshotSource};
-use crate::snapshot::SnapshotDirectory;
 use crate::store::Store;
 use crate::types::{LogIndex, NodeId, RepairMessage, SnapshotMeta};
 
-use super::{Happening, ManualOptions, Recorder, nobody, own_directory, wal_path};
+use super::{Happening, ManualOptions, Recorder, nobody, open_snapshots, own_directory, wal_path};
 
 /// See the module.
 pub struct ManualRepair {
@@ -44,9 +43,7 @@ impl ManualRepair {
         let disk = &options.disk;
         let directory = &options.directory;
         let identity = DirectoryIdentity::open_or_create(disk.as_ref(), directory, &options.name)?;
-        let snapshots = SnapshotDirectory::open(Arc::clone(disk), &directory.join("snapshots"))
-            .map_err(NodeError::Snapshots)?;
-        let snapshots = Arc::new(Snapshots::new(snapshots).with_tables_above(0));
+        let snapshots = open_snapshots(options)?;
         let path = wal_path(directory);
         let mut store = Store::new();
         let patient = examine(disk, &path, &identity, &options.wal, &snapshots, &mut store)?;
@@ -71,6 +68,7 @@ impl ManualRepair {
             peers: Arc::new(happenings.clone()),
             snapshots: Arc::clone(&snapshots),
             board: Arc::default(),
+            view: store.view(),
             disk: Arc::clone(disk),
             directory: path,
             options: options.wal,

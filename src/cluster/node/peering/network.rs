@@ -7,8 +7,11 @@ use std::time::{Duration, Instant};
 use futures_util::future::BoxFuture;
 use holdfast_formats::error::chain;
 
+use crate::codec;
 use crate::membership::Label;
+use crate::membership::label::{LEVEL_OF_HEALING, level_of};
 use crate::membership::placement::priority_in;
+use crate::node::repairs::message::StorageMessage;
 use crate::peer::link::Acceptor;
 use crate::peer::{
     Goodbye, Handler, Hello, MembershipProof, PeerStream, Refuser, Service, SinkError,
@@ -150,6 +153,7 @@ pub(crate) struct Connected {
     pub greetings: Greetings,
     pub runtime: tokio::runtime::Handle,
     pub departures: Departures,
+    pub incoming: Incoming,
     /// The peers that a snapshot is being prepared for or sent to.
     pub streams: Arc<Mutex<BTreeSet<NodeId>>>,
 }
@@ -236,6 +240,23 @@ impl Peers for Connected {
 
     fn send_repair(&self, to: NodeId, message: RepairMessage) {
         self.transport.send_repair(to, message);
+    }
+
+    fn send_storage(&self, to: NodeId, message: StorageMessage) {
+        let level = self
+            .greetings
+            .known()
+            .get(&to)
+            .map(|it| level_of(&it.label));
+        if Some(LEVEL_OF_HEALING) <= level {
+            self.transport.send_storage(to, codec::encode(&message));
+        } else if let StorageMessage::GetSnapshot(_) = message {
+            self.send_repair(to, RepairMessage::AskSnapshot);
+        }
+    }
+
+    fn discard_partial_snapshot(&self) {
+        self.incoming.discard();
     }
 
     fn stream_snapshot(&self, to: NodeId, least: LogIndex) {
@@ -395,6 +416,13 @@ impl Handler for PeerHandler {
 
     fn repair(&self, from: NodeId, message: RepairMessage) {
         self.events.deliver_repair(from, message);
+    }
+
+    fn storage(&self, from: NodeId, payload: &[u8]) {
+        match codec::decode("storage message", payload) {
+            Ok(message) => self.events.deliver_storage(from, message),
+            Err(error) => tracing::debug!(%error, "ignored a peer's message"),
+        }
     }
 
     fn unreachable(&self, peer: NodeId) {

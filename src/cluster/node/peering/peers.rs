@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::membership::Label;
+use crate::node::repairs::message::StorageMessage;
 use crate::raft::message::Message;
 use crate::types::{Incarnation, LogIndex, Membership, NodeId, RepairMessage};
 
@@ -12,9 +13,13 @@ pub(crate) trait Peers: Send + Sync {
     fn send(&self, to: NodeId, message: Message);
     /// The same, of lost entries.
     fn send_repair(&self, to: NodeId, message: RepairMessage);
+    /// The same, about tables. A member of an older release is not sent any.
+    fn send_storage(&self, _to: NodeId, _message: StorageMessage) {}
     /// Streams the newest snapshot, if it covers at least this; reports the
     /// end as an event.
     fn stream_snapshot(&self, to: NodeId, least: LogIndex);
+    /// Removes what was received of a snapshot whose stream was cut.
+    fn discard_partial_snapshot(&self) {}
     /// Another membership is active.
     fn set_members(&self, index: LogIndex, membership: &Membership);
     /// Another membership is known to be committed.

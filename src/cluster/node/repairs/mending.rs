@@ -8,20 +8,19 @@
 //! are asked only for what the snapshot does not cover, which is nothing, unless
 //! the newest entries decay in the same moment.
 //!
-//! A table that parity cannot restore is repaired by the same restart, but the node first discards
-//! its state. It then recovers from an older snapshot and the log, or from its peers.
+//! The healer asks for the same restart when it has a snapshot to replace the state with.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use holdfast_formats::error::chain;
-use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::sync::mpsc::{Receiver, UnboundedReceiver};
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use crate::node::data::sizing;
 use crate::physical::PhysicalError;
-use crate::store::Layers;
 use crate::types::LogIndex;
 use crate::wal::{Damage, Position, rehearse};
 
@@ -73,53 +72,36 @@ impl Inner {
         let running = self.running().map_err(text)?;
         self.cover_log(&running).await?;
         self.rehearse().await?;
-        self.restart(running, "rewrite the log").await
+        self.restart(running, None).await
     }
 
-    /// Repairs the state whenever one of its tables is damaged, until this run of Raft ends.
-    pub(crate) fn watch_tables(self: &Arc<Self>) {
-        let (node, run) = (
-            Arc::downgrade(self),
-            self.running.load().as_ref().map(Arc::downgrade),
-        );
-        // Boxed: a repair starts the node, which calls this.
-        let watch: BoxFuture<'static, ()> = Box::pin(async move {
-            let (mut pause, mut retry) = (WATCH_INTERVAL, RETRY_PAUSE_MIN);
-            loop {
-                sleep(pause).await;
-                let Some((node, running)) =
-                    node.upgrade().zip(run.as_ref().and_then(Weak::upgrade))
-                else {
+    /// Reloads the state whenever the healer sends the index after which the log begins.
+    pub(crate) fn reload(
+        node: Weak<Self>,
+        mut requests: Receiver<LogIndex>,
+    ) -> BoxFuture<'static, ()> {
+        // Boxed: a reload starts the node, which calls this.
+        Box::pin(async move {
+            while let Some(base) = requests.recv().await
+                && let Some(node) = node.upgrade()
+                && let Ok(running) = node.running()
+            {
+                let Err(reason) = node.restart(running, Some(base)).await else {
                     return;
                 };
-                if node.board.newest().damage().is_some()
-                    && let Err(reason) = node.mend_state(running).await
-                {
-                    tracing::warn!(reason, retry_in = ?retry, "failed to repair a corrupt table; will retry");
-                    (pause, retry) = (retry, (2 * retry).min(RETRY_PAUSE_MAX));
-                }
+                tracing::warn!(reason, "failed to reload the state; will retry");
             }
-        });
-        tokio::spawn(watch);
+        })
     }
 
-    /// Without another copy the node goes on, and only reads of the corrupt pages fail.
-    async fn mend_state(self: &Arc<Self>, running: Arc<Running>) -> Result<(), String> {
-        if !self.snapshots.has_undamaged() {
-            // A leader has the whole state. A joiner, or a peer that repairs itself, may have none.
-            self.hand_over(&running).await?;
-            let leader = self.status.newest().0.leader;
-            if leader.is_none_or(|leader| leader == self.identity.id) {
-                return Err(
-                    "no other voter is the leader, and every snapshot needs that table".into(),
-                );
-            }
-        }
-        self.restart(running, "reload the state").await
-    }
-
-    /// Stops Raft and starts it again, which repairs what recovery finds corrupt.
-    async fn restart(self: &Arc<Self>, running: Arc<Running>, purpose: &str) -> Result<(), String> {
+    /// Stops Raft and starts it again, which repairs what recovery finds corrupt. With the `base` of
+    /// the log, it first replaces the state.
+    async fn restart(
+        self: &Arc<Self>,
+        running: Arc<Running>,
+        base: Option<LogIndex>,
+    ) -> Result<(), String> {
+        let purpose = base.map_or("rewrite the log", |_| "reload the state");
         self.hand_over(&running).await?;
         let mut lifecycle = self.lifecycle.lock().await;
         let Some(network) = &running.network else {
@@ -131,7 +113,7 @@ impl Inner {
         let keys = keys.ok_or("the node is being sealed")?;
         drop(running);
         self.stop_threads(&mut lifecycle).await;
-        let started = match self.discard_if_damaged(&mut lifecycle).await {
+        let started = match self.fall_back(&mut lifecycle, base).await {
             Ok(()) => self
                 .start_network(&mut lifecycle, keys, &[])
                 .await
@@ -148,20 +130,19 @@ impl Inner {
         Ok(())
     }
 
-    async fn discard_if_damaged(&self, lifecycle: &mut Lifecycle) -> Result<(), String> {
-        let Lifecycle::Stopped { store, .. } = lifecycle else {
+    async fn fall_back(
+        &self,
+        lifecycle: &mut Lifecycle,
+        base: Option<LogIndex>,
+    ) -> Result<(), String> {
+        let (Lifecycle::Stopped { store, .. }, Some(base)) = (lifecycle, base) else {
             return Ok(());
         };
-        if store.damage().is_none() {
-            return Ok(());
-        }
-        let (mut damaged, snapshots) = (std::mem::take(store), Arc::clone(&self.snapshots));
+        let (mut next, snapshots) = (std::mem::take(store), Arc::clone(&self.snapshots));
         self.board.feed.clear();
-        let discarded = tokio::task::spawn_blocking(move || snapshots.discard(&mut damaged));
-        discarded
-            .await
-            .map_err(|it| chain(&it))?
-            .map_err(|it| chain(&it))
+        let work = move || snapshots.fall_back(&mut next, base).map(|_| next);
+        *store = spawn_blocking(work).await.map_err(|it| chain(&it))??;
+        Ok(())
     }
 
     /// Whether this is still what runs.
@@ -207,7 +188,7 @@ impl Inner {
     /// It may have decayed, too: a node alone has nobody else to ask.
     async fn newest_sound_snapshot(&self) -> Result<LogIndex, String> {
         let directory = self.snapshots.directory().clone();
-        let verified = tokio::task::spawn_blocking(move || directory.newest_verified());
+        let verified = spawn_blocking(move || directory.newest_verified());
         let verified = verified.await.map_err(|error| chain(&error))?;
         let newest = verified.map_err(|error| chain(&error))?;
         Ok(newest.map_or(LogIndex(0), |info| info.meta.index))
@@ -234,7 +215,7 @@ impl Inner {
         let newest = self.snapshots.directory().newest();
         let snapshot =
             newest.map_or_else(Position::default, |info| (info.meta.index, info.meta.term));
-        let rehearsed = tokio::task::spawn_blocking(move || {
+        let rehearsed = spawn_blocking(move || {
             let rehearsal = rehearse(&*disk, &path, snapshot, &options);
             let rehearsal = rehearsal.map_err(|error| chain(&error))?;
             if let Some(wanted) = rehearsal.missing.first() {
@@ -277,7 +258,6 @@ impl Inner {
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Tries to find the log between two writes.
 const REHEARSALS_MAX: usize = 10;
-const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 const PAUSE: Duration = Duration::from_millis(50);
 /// Each attempt may take a snapshot, and copies the log.
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(10);

@@ -14,7 +14,7 @@ use crate::disk::Disk;
 use crate::physical::timeline::{EventKind, Timeline};
 use crate::raft::Recovered;
 use crate::snapshot::{SnapshotError, SnapshotInfo, TableCare};
-use crate::store::{self, Layers, Ready, Store};
+use crate::store::{self, Ready, Store, View};
 use crate::sync::queue::{Nothing, Receiver};
 use crate::sync::{Mutex, MutexGuard};
 use crate::types::{
@@ -27,7 +27,7 @@ use super::repair::{Nowhere, Repair, RepairProgress};
 use crate::node::data::identity::DirectoryIdentity;
 use crate::node::error::NodeError;
 use crate::node::peering::peers::Peers;
-use crate::node::runtime::event::Event;
+use crate::node::runtime::event::{Event, Inbound};
 use crate::node::snapshotting::snapshots::Snapshots;
 
 /// A directory whose damage can be repaired.
@@ -155,10 +155,6 @@ fn newest_snapshot(
             Err(error) => return Err(NodeError::Snapshots(error)),
         }
     }
-    // Verifying may have found the store's own tables corrupt.
-    if store.damage().is_some() {
-        snapshots.discard(store).map_err(NodeError::Snapshots)?;
-    }
     for info in sound {
         if info.meta.index <= store.applied_index() {
             return Ok(Some(info.meta));
@@ -175,9 +171,9 @@ fn newest_snapshot(
     Ok(None)
 }
 
-/// Whether a snapshot is sound to the last byte; one that is not is set aside.
+/// Whether a snapshot can be loaded; one that cannot is set aside.
 fn keep_if_sound(snapshots: &Snapshots, info: &SnapshotInfo) -> Result<bool, SnapshotError> {
-    match snapshots.directory().verify(info) {
+    match snapshots.directory().verify_loadable(info) {
         Ok(()) => Ok(true),
         Err(error) if error.is_about_content() => {
             snapshots.directory().set_aside(info, &error)?;
@@ -288,6 +284,8 @@ pub(crate) struct RepairThread {
     pub peers: Arc<dyn Peers>,
     pub snapshots: Arc<Snapshots>,
     pub board: Arc<RepairBoard>,
+    /// What is readable of the state. It may have the last copy of a peer's lost value.
+    pub view: View,
     pub disk: Arc<dyn Disk>,
     pub directory: PathBuf,
     pub options: WalOptions,
@@ -377,6 +375,11 @@ impl RepairThread {
                 let words = self.repair.handle(from, message);
                 self.send(words);
                 self.show(self.repair.progress());
+            }
+            Event::Storage(Inbound { from, message, .. }) => {
+                if let Some(answer) = message.answer(&self.view) {
+                    self.peers.send_storage(from, answer);
+                }
             }
             Event::Message { from, .. } => self.repair.hear(from),
             Event::Excluded(proof) if self.repair.is_removed_by(proof.index) => {

@@ -12,7 +12,7 @@ use crate::physical::timeline::{EventKind, Timeline};
 use crate::raft::Recovered;
 use crate::store::{self, Layers, ReadError, Ready, Saved, Store, View};
 use crate::sync::queue::{Receiver, Sender};
-use crate::types::{Entry, EntryPayload, LogIndex, Outcome, SnapshotMeta};
+use crate::types::{Entry, EntryPayload, LogIndex, Outcome, Pair, SnapshotMeta};
 
 use super::board::Board;
 use super::event::{DueWaiters, Event, EventSender, ProposalReply, ReadReply};
@@ -38,6 +38,8 @@ pub(crate) enum ApplyCommand {
     TakeSnapshot,
     /// A checkpoint or a merge has put these entries in tables.
     Rebase(Vec<Saved>),
+    /// Put back these entries, whose values were lost.
+    Heal(Vec<Pair>),
     /// The snapshotter is free again.
     SnapshotEnded,
     /// The raft thread has ended: nothing follows.
@@ -82,6 +84,8 @@ pub(crate) struct ApplyState {
     is_rebased: bool,
     /// Whether the feed is on; `None` until the state has been consulted.
     feeds: Option<bool>,
+    /// Committed entries that wait, because the first depends on a key of which nothing is left.
+    blocked: Vec<Entry>,
     reads: BTreeMap<LogIndex, Vec<ReadReply>>,
     /// Answers due once the picture is published.
     answers: Vec<(ProposalReply, Outcome)>,
@@ -169,7 +173,7 @@ impl ApplyThread {
     /// all, and answers.
     ///
     /// # Errors
-    /// A snapshot that the log begins after cannot be loaded, or a table cannot be read.
+    /// A snapshot that the log begins after cannot be loaded, or the disk failed.
     pub fn turn(&mut self, first: ApplyCommand, commands_max: usize) -> Result<(), String> {
         let mut next = Some(first);
         let mut count = 0;
@@ -188,11 +192,15 @@ impl ApplyThread {
 
     fn handle(&mut self, command: ApplyCommand) -> Result<(), String> {
         match command {
-            ApplyCommand::Apply { entries, waiters } => {
-                let applied = self.apply(&entries, waiters);
-                applied.map_err(|error| self.give_up(&error))?;
+            // The outcome of a blocked entry is unknown to those who wait for it.
+            ApplyCommand::Apply { entries, .. } if !self.state.blocked.is_empty() => {
+                self.state.blocked.extend(entries);
             }
-            ApplyCommand::Restore(meta) => self.restore(&meta)?,
+            ApplyCommand::Apply { entries, waiters } => self.apply_or_block(entries, waiters)?,
+            ApplyCommand::Restore(meta) => {
+                self.restore(&meta)?;
+                self.unblock()?;
+            }
             ApplyCommand::Read { index, replies } => {
                 self.state.reads.entry(index).or_default().extend(replies);
                 self.state.forget_abandoned();
@@ -201,6 +209,12 @@ impl ApplyThread {
             ApplyCommand::Rebase(saved) => {
                 store::rebase(&mut self.store, &saved);
                 self.state.is_rebased = true;
+                self.unblock()?;
+            }
+            ApplyCommand::Heal(pairs) => {
+                store::heal(&mut self.store, &pairs);
+                self.state.is_rebased = true;
+                self.unblock()?;
             }
             ApplyCommand::SnapshotEnded => self.state.snapshotting = false,
             ApplyCommand::Stop => self.state.stopping = true,
@@ -257,15 +271,28 @@ impl ApplyThread {
         Ok(feeds)
     }
 
-    /// Makes sure that the next start repairs the state instead of failing at the same entry.
-    fn give_up(&self, error: &ReadError) -> String {
-        let mut damaged = self.store.clone();
-        if damaged.damage().is_some()
-            && let Err(error) = self.snapshots.discard(&mut damaged)
-        {
-            tracing::warn!(error = chain(&error), "failed to quarantine a snapshot");
+    /// Waits for the healer instead of stopping the node, which may have the last copy of other keys.
+    fn apply_or_block(&mut self, entries: Vec<Entry>, waiters: DueWaiters) -> Result<(), String> {
+        let Err(error) = self.apply(&entries, waiters) else {
+            return Ok(());
+        };
+        if self.store.damage().is_none() {
+            return Err(format!("failed to apply a log entry: {error}"));
         }
-        format!("failed to apply a log entry: {error}")
+        if !self.board.set_blocked(true) {
+            tracing::error!(%error, "cannot apply the log until a corrupt table is repaired");
+        }
+        self.state.blocked = entries;
+        Ok(())
+    }
+
+    fn unblock(&mut self) -> Result<(), String> {
+        let entries = std::mem::take(&mut self.state.blocked);
+        if !entries.is_empty() {
+            self.apply_or_block(entries, Vec::new())?;
+            self.board.set_blocked(!self.state.blocked.is_empty());
+        }
+        Ok(())
     }
 
     fn needs_tables(&self) -> bool {

@@ -2,12 +2,15 @@
 //! any number of readers share.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::physical::feed::Feed;
-use crate::physical::{BoxFuture, ChangeMark, EntryIterator, PhysicalError, Reader, Scanned};
-use crate::store::{Layers, ReadError, View};
+use crate::physical::{
+    BoxFuture, ChangeMark, EntryIterator, PhysicalError, Reader, Salvaged, Scanned,
+};
+use crate::store::{Layers, Loss, ReadError, View};
 use crate::sync::ArcSwap;
-use crate::sync::atomic::{AtomicU64, Ordering};
+use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use crate::types::{LogIndex, Pair, StoredValue, Term};
 
 impl Reader for View {
@@ -15,7 +18,26 @@ impl Reader for View {
         &'a self,
         key: &'a str,
     ) -> BoxFuture<'a, Result<Option<StoredValue>, PhysicalError>> {
-        Box::pin(std::future::ready(value_in(self, key)))
+        match value_in(self, key) {
+            Err(_) if 1 < self.membership().members.len() => Box::pin(healed_value(self, key)),
+            value => Box::pin(std::future::ready(value)),
+        }
+    }
+
+    fn has_lost(&self, key: &str) -> bool {
+        self.state().pair(key).is_err() && self.state().check_writable(key).is_ok()
+    }
+
+    fn salvage(&self) -> Option<Salvaged> {
+        Some(Box::new(self.state().salvage("")))
+    }
+
+    fn lost_ranges(&self) -> Vec<(String, String)> {
+        let ranges = self.state().losses().filter_map(|loss| match loss {
+            Loss::Range(first, last) if first != last => Some((first, last)),
+            _ => None,
+        });
+        ranges.collect()
     }
 
     fn list<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<String>, PhysicalError>> {
@@ -92,10 +114,25 @@ pub(crate) fn value_in(view: &View, key: &str) -> Result<Option<StoredValue>, Ph
     Ok(pair.as_ref().map(Pair::stored))
 }
 
+/// Gives the healer a second to fetch a lost value from a peer.
+async fn healed_value(view: &View, key: &str) -> Result<Option<StoredValue>, PhysicalError> {
+    if tokio::runtime::Handle::try_current().is_ok() {
+        for _ in 0..50 {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            if view.state().pair(key).is_ok() {
+                break;
+            }
+        }
+    }
+    value_in(view, key)
+}
+
 /// The log names the file. A client only needs to know that another node may do better.
-fn unreadable(error: ReadError) -> PhysicalError {
+pub(crate) fn unreadable(error: ReadError) -> PhysicalError {
     tracing::debug!(%error, "failed to read the state");
-    let reason = "this node failed to read stored data: try again or use another node".into();
+    let reason =
+        "this node failed to read stored data: try again, use another node, or see sys/health"
+            .into();
     PhysicalError::Unavailable { reason }
 }
 
@@ -105,6 +142,7 @@ pub(crate) struct Board {
     /// Its applied index; written after the picture, so whoever reads this
     /// finds a picture at least as new.
     applied: AtomicU64,
+    is_blocked: AtomicBool,
     /// Filled before the view that includes its commands is published.
     pub feed: Arc<Feed>,
     /// The core's newest [`leader_position`](crate::raft::Raft::leader_position).
@@ -123,6 +161,7 @@ impl Board {
         Self {
             newest: ArcSwap::from_pointee(view),
             applied,
+            is_blocked: AtomicBool::new(false),
             feed,
             leader_position: ArcSwap::from_pointee(None),
         }
@@ -154,6 +193,16 @@ impl Board {
         let old = self.newest.swap(view);
         self.applied.store(applied, Ordering::Release);
         old
+    }
+
+    /// Whether the next entry cannot be applied until a table is repaired.
+    pub fn is_blocked(&self) -> bool {
+        self.is_blocked.load(Ordering::Relaxed)
+    }
+
+    /// Returns the previous value.
+    pub fn set_blocked(&self, is_blocked: bool) -> bool {
+        self.is_blocked.swap(is_blocked, Ordering::Relaxed)
     }
 
     /// The newest picture is at least this new.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use crate::membership::Labels;
 use crate::membership::autopilot::AutopilotConfig;
+use crate::node::repairs::message::StorageMessage;
 use crate::peer::MembershipProof;
 use crate::physical::{JoinRequest, PhysicalError};
 use crate::raft::message::Message;
@@ -17,7 +18,7 @@ use crate::sync::permits::{Permit, Permits};
 use crate::sync::{oneshot, queue};
 use crate::types::{
     Checkpoint, Command, EntryPayload, Incarnation, LogIndex, Mark, Membership, MembershipChange,
-    NodeId, Outcome, RepairMessage, SnapshotMeta, Term, member_names, with_names,
+    NodeId, Outcome, Pair, RepairMessage, SnapshotMeta, Term, member_names, with_names,
 };
 
 use crate::store::View;
@@ -54,6 +55,12 @@ pub(crate) enum Event {
         /// Counts it while it is queued.
         _permit: Permit,
     },
+    /// From a peer, about its tables or this node's.
+    Storage(Inbound),
+    /// From the healer: entries whose values were lost.
+    Heal(Vec<Pair>),
+    /// From the upkeep, for the WAL thread.
+    RetireLog(LogIndex, RetireReply),
     /// From the WAL thread.
     Durable(Mark),
     /// From the snapshotter.
@@ -125,6 +132,17 @@ impl Event {
         }
     }
 }
+
+/// A peer's message for the healer.
+pub(crate) struct Inbound {
+    pub from: NodeId,
+    pub message: StorageMessage,
+    /// Counts it while it is queued.
+    _permit: Permit,
+}
+
+/// Gets the result of [`Wal::retire`](crate::wal::Wal::retire).
+pub(crate) type RetireReply = oneshot::Sender<Option<LogIndex>>;
 
 /// A membership change that somebody waits for.
 pub(crate) struct Change {
@@ -264,6 +282,17 @@ impl EventSender {
                 message,
                 _permit,
             });
+        }
+    }
+
+    /// As [`Self::deliver`], for the healer.
+    pub fn deliver_storage(&self, from: NodeId, message: StorageMessage) {
+        if let Some(_permit) = self.messages.take() {
+            self.send(Event::Storage(Inbound {
+                from,
+                message,
+                _permit,
+            }));
         }
     }
 

@@ -21,7 +21,7 @@ use crate::wal::{Damage, WalError, WalReader};
 use super::apply_thread::ApplyCommand;
 use super::board::Board;
 use super::commit_notices::CommitNotices;
-use super::event::{DueWaiters, ProposalReply, ReadReply, Waiter, refusal};
+use super::event::{DueWaiters, Inbound, ProposalReply, ReadReply, Waiter, refusal};
 use super::failure::Failure;
 use super::wal_thread::WalCommand;
 use crate::node::driver::{self, Unread};
@@ -34,6 +34,7 @@ pub(crate) struct RuntimePorts {
     pub wal: Sender<WalCommand>,
     pub log: WalReader,
     pub apply: Sender<ApplyCommand>,
+    pub healer: Sender<Inbound>,
     pub peers: Arc<dyn Peers>,
     pub board: Arc<Board>,
     pub snapshots: Arc<Snapshots>,

@@ -23,11 +23,13 @@ use crate::types::{
     RepairMessage, RestoreProgress, RestoreStep, Term,
 };
 
+use super::apply_thread::ApplyCommand;
 use super::changes::{admission, moved_addresses, objection, roomier_voter, told};
 use super::clock::Clock;
 use super::event::{Change, Event, Proposal, ProposalReply, ReadReply, Wish};
 use super::ports::RuntimePorts;
 use super::replacements::Replacements;
+use super::wal_thread::WalCommand;
 use crate::membership::label::{LEVEL_OF_TABLES, level_of};
 use crate::node::data::identity::node_number;
 use crate::node::driver::{Driver, Requests};
@@ -185,10 +187,7 @@ impl RaftThread {
                 let id = self.ports.pending.add_round(vec![reply]);
                 return self.ports.read_ready(id, index);
             }
-            Event::Read(reply) => {
-                self.progress.collecting.push(reply);
-                return;
-            }
+            Event::Read(reply) => return self.progress.collecting.push(reply),
             Event::Change(change) => return self.progress.changes.push(change),
             Event::Transfer { target, reply } => Input::TransferLeadership {
                 id: self.ports.pending.add_transfer(reply),
@@ -200,9 +199,11 @@ impl RaftThread {
                 message,
                 ..
             } => return self.receive(from, incarnation, message),
-            Event::Repair { from, message, .. } => {
-                self.help(from, message);
-                return;
+            Event::Repair { from, message, .. } => return self.help(from, message),
+            Event::Storage(inbound) => return drop(self.ports.healer.send(inbound)),
+            Event::Heal(pairs) => return drop(self.ports.apply.send(ApplyCommand::Heal(pairs))),
+            Event::RetireLog(index, reply) => {
+                return drop(self.ports.wal.send(WalCommand::Retire(index, reply)));
             }
             Event::Durable(mark) => Input::Durable(mark),
             Event::SnapshotTaken(meta) => Input::SnapshotTaken(meta),

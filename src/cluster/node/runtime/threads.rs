@@ -15,7 +15,7 @@ use crate::physical::Leadership;
 use crate::raft::{Config, Raft, ReadMode, RecoverError, Recovered};
 use crate::store::Store;
 use crate::sync::atomic::{AtomicBool, Ordering};
-use crate::sync::queue::{self, Receiver};
+use crate::sync::queue::{self, Receiver, Sender};
 use crate::sync::thread::{Builder, JoinHandle};
 use crate::types::{Incarnation, LogIndex, Millis, NodeId};
 use crate::wal::Damage;
@@ -23,7 +23,7 @@ use crate::wal::Damage;
 use super::apply_thread::{ApplyState, ApplyThread};
 use super::board::Board;
 use super::clock::Clock;
-use super::event::{Event, EventSender};
+use super::event::{Event, EventSender, Inbound};
 use super::failure::Failure;
 use super::ports::{Pending, RuntimePorts};
 use super::raft_thread::{Policy, Progress, RaftThread};
@@ -58,6 +58,7 @@ pub(crate) struct Foundation {
     pub peers: Arc<dyn Peers>,
     pub events: EventSender,
     pub flaws: UnboundedSender<Damage>,
+    pub healer: Sender<Inbound>,
     pub directory: OwnDirectory,
 }
 
@@ -100,12 +101,12 @@ impl Parts {
         belonging.await_forced(forced);
         let (wal_sender, wal_receiver) = queue::channel();
         let (apply_sender, apply_receiver) = queue::channel();
-        let (view_sender, view_receiver) = queue::channel();
-        let stopping = Arc::new(AtomicBool::new(false));
+        let ((view_sender, view_receiver), stopping) = (queue::channel(), Arc::default());
         let ports = RuntimePorts {
             wal: wal_sender,
             log: recovery.wal.reader(),
             apply: apply_sender.clone(),
+            healer: foundation.healer.clone(),
             peers: Arc::clone(&foundation.peers),
             board: Arc::clone(&foundation.board),
             snapshots: Arc::clone(&foundation.snapshots),

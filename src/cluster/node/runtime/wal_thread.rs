@@ -19,7 +19,7 @@ use crate::sync::queue::{Nothing, Receiver};
 use crate::types::{LogIndex, LogWrite, Mark};
 use crate::wal::{BEHIND_BYTES_MIN, Then, Wal, WalError};
 
-use super::event::{Event, EventSender};
+use super::event::{Event, EventSender, RetireReply};
 use super::failure::Failure;
 use crate::node::snapshotting::snapshots::Snapshots;
 use crate::node::status::tally::Tally;
@@ -30,6 +30,8 @@ pub(crate) enum WalCommand {
     Write(Mark, LogWrite),
     /// The log up to here is no longer needed.
     Purge(LogIndex),
+    /// See [`Wal::retire`]. A full disk leaves it unanswered.
+    Retire(LogIndex, RetireReply),
 }
 
 /// Commands carried out together: one durable write for all writes, then one
@@ -41,6 +43,7 @@ pub(crate) struct WalGroup {
     bytes: usize,
     pub last_mark: Option<Mark>,
     purge: Option<LogIndex>,
+    retire: Option<(LogIndex, RetireReply)>,
 }
 
 impl WalGroup {
@@ -55,6 +58,7 @@ impl WalGroup {
         self.bytes += later.bytes;
         self.last_mark = later.last_mark.or(self.last_mark);
         self.purge = later.purge.or(self.purge);
+        self.retire = later.retire.or(self.retire.take());
     }
 }
 
@@ -174,6 +178,7 @@ impl WalThread {
                     group.last_mark = Some(mark);
                 }
                 WalCommand::Purge(through) => group.purge = Some(through),
+                WalCommand::Retire(index, reply) => group.retire = Some((index, reply)),
             }
             if bytes_max <= group.bytes {
                 break;
@@ -226,6 +231,13 @@ impl WalThread {
             }
         }
         self.purge(group.purge)?;
+        if let Some((index, reply)) = group.retire {
+            match self.wal.retire(index) {
+                Ok(left) => drop(reply.send(left)),
+                Err(WalError::NoRoom { .. }) => {}
+                Err(error) => return Err(chain(&error)),
+            }
+        }
         Ok(group.last_mark.is_some())
     }
 

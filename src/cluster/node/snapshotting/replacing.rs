@@ -105,6 +105,14 @@ impl Replacing {
         if let Err(error) = self.files.remove_unused_tables() {
             tracing::warn!(error = chain(&error), "failed to remove an unused table");
         }
+        match self.files.notice_deleted_files() {
+            Ok(false) => {}
+            Ok(true) => {
+                tracing::error!("the newest snapshot file was deleted; writing it again");
+                self.events.send(Event::TakeSnapshot);
+            }
+            Err(error) => tracing::warn!(error = chain(&error), "failed to list the snapshots"),
+        }
         let flawed = self.files.flawed_tables();
         let paths = flawed.iter().map(|(path, _)| path.clone()).collect();
         let known = std::mem::replace(&mut self.flawed, paths);
@@ -129,7 +137,7 @@ impl Replacing {
 
     /// What is wrong with a file that is still there.
     fn flaw(&self, info: &SnapshotInfo) -> Option<SnapshotError> {
-        match self.files.verify(info) {
+        match self.files.verify_loadable(info) {
             Ok(()) => None,
             Err(_) if self.files.all().iter().all(|it| it.path != info.path) => None,
             Err(error) if error.is_about_content() => Some(error),

@@ -7,13 +7,13 @@ use std::sync::PoisonError;
 use holdfast_formats::error::chain;
 
 use crate::snapshot::{
-    Checkpoints, LogWrites, Merging, SnapshotDirectory, SnapshotError, SnapshotInfo,
+    Checkpoints, Conditions, LogWrites, Merging, SnapshotDirectory, SnapshotError, SnapshotInfo,
     StagedSnapshot, TableCare,
 };
 use crate::store::{Layers, RestoreError, STATE_MACHINE_VERSION, Saved, Store, View};
 use crate::sync::atomic::{AtomicBool, Ordering};
 use crate::sync::{Mutex, MutexGuard};
-use crate::types::{ClusterId, LogIndex, SnapshotMeta, Term};
+use crate::types::{ClusterId, LogIndex, Pair, SnapshotMeta, Term};
 
 use crate::node::startup::replaying::restore_all;
 
@@ -45,6 +45,11 @@ struct State {
     is_behind: bool,
     /// The apply thread waits for `checkpoints`, so merges must let go of it.
     is_loading: bool,
+    /// For `checkpoints`, which may be busy: see [`Checkpoints::note_healed`].
+    patch: Option<Vec<Pair>>,
+    conditions: Conditions,
+    /// See [`Checkpoints::purged`].
+    purged: LogIndex,
     /// Received and verified; the next one replaces it.
     staged: Option<StagedSnapshot>,
     /// Handed to the core, which may have decided to begin its log after it:
@@ -152,7 +157,7 @@ impl Snapshots {
         let Some(info) = self.published(meta) else {
             return Ok(false);
         };
-        match self.directory.verify(&info) {
+        match self.directory.verify_loadable(&info) {
             Ok(()) => Ok(false),
             Err(error) if error.is_about_content() => {
                 self.directory.set_aside(&info, &error)?;
@@ -312,19 +317,42 @@ impl Snapshots {
         checkpoints.import(info, count)
     }
 
-    /// Whether a snapshot is left that needs no damaged table.
-    pub fn has_undamaged(&self) -> bool {
-        let all = self.directory.all();
-        all.iter()
-            .any(|info| !self.directory.needs_damaged_table(info))
+    /// The newest snapshot from `least` on that needs no damaged table.
+    pub fn undamaged(&self, least: LogIndex) -> Option<SnapshotInfo> {
+        let mut all = self.newest_first().into_iter();
+        all.find(|it| least <= it.meta.index && !self.directory.needs_damaged_table(it))
     }
 
-    /// Empties a store whose tables are damaged, and quarantines the snapshots that need them.
-    /// Recovery then starts from an older snapshot, or from a peer's.
+    /// Whether a received snapshot beyond `index` waits to be published.
+    pub fn has_staged_after(&self, index: LogIndex) -> bool {
+        let staged = &self.state().staged;
+        staged
+            .as_ref()
+            .is_some_and(|it| index < it.info().meta.index)
+    }
+
+    /// Prepares recovery to replace a store with damaged tables, whose log begins after `base`. It
+    /// changes nothing unless the replacement is verified and durable. Returns whether there is one.
     ///
     /// # Errors
     /// The disk failed.
-    pub fn discard(&self, store: &mut Store) -> Result<(), SnapshotError> {
+    pub fn fall_back(&self, store: &mut Store, base: LogIndex) -> Result<bool, String> {
+        self.publish_staged(store.applied_index())?;
+        while let Some(info) = self.undamaged(base) {
+            let verified = self.directory.verify_loadable(&info);
+            let done = match verified {
+                Ok(()) if self.directory.needs_damaged_table(&info) => Ok(()),
+                Ok(()) => return self.discard(store).map(|()| true).map_err(|it| chain(&it)),
+                Err(error) if error.is_about_content() => self.directory.set_aside(&info, &error),
+                failed => failed,
+            };
+            done.map_err(|error| chain(&error))?;
+        }
+        Ok(false)
+    }
+
+    /// Empties a store whose tables are damaged, and quarantines the snapshots that need them.
+    fn discard(&self, store: &mut Store) -> Result<(), SnapshotError> {
         *store = Store::new();
         self.interrupt_merges().reset(LogIndex(0));
         for info in self.newest_first() {
@@ -369,7 +397,7 @@ impl Snapshots {
             false => self.write_file(view, stopping).map(|()| Vec::new()),
         };
         if written.is_ok()
-            && let Err(error) = self.directory.prune(KEPT_COUNT)
+            && let Err(error) = self.directory.prune(self.kept_count())
         {
             tracing::warn!(error = chain(&error), "failed to remove an old snapshot");
         }
@@ -387,15 +415,28 @@ impl Snapshots {
             return Ok(Merging::Idle);
         }
         let mut checkpoints = self.checkpoints();
+        checkpoints.set_conditions(self.state().conditions);
         let merged = checkpoints.merge(bytes);
         let goes_on = matches!(merged, Ok(Merging::Busy | Merging::Done(_)));
-        self.state().is_behind = goes_on && checkpoints.is_behind();
+        let is_behind = goes_on && checkpoints.is_behind();
+        let mut state = self.state();
+        (state.is_behind, state.purged) = (is_behind, checkpoints.purged());
         merged
     }
 
-    /// See [`Checkpoints::purge_dead_records`].
-    pub fn purge_dead_records(&self) {
-        self.checkpoints().purge_dead_records();
+    /// See [`Checkpoints::set_conditions`].
+    pub fn set_conditions(&self, conditions: Conditions) {
+        self.state().conditions = conditions;
+    }
+
+    /// See [`Checkpoints::note_healed`].
+    pub fn note_healed(&self, found: Vec<Pair>) {
+        self.state().patch = Some(found);
+    }
+
+    /// See [`Checkpoints::purged`].
+    pub fn purged(&self) -> LogIndex {
+        self.state().purged
     }
 
     /// Whether merges must catch up before the next checkpoint.
@@ -415,7 +456,10 @@ impl Snapshots {
 
     fn write_tables(&self, view: &View, stopping: &AtomicBool) -> Result<Vec<Saved>, String> {
         let (cluster, is_stopping) = (self.state().cluster, || stopping.load(Ordering::Relaxed));
-        let written = self.checkpoints().write(cluster, view, is_stopping);
+        let patch = self.state().patch.take();
+        let mut checkpoints = self.checkpoints();
+        patch.into_iter().for_each(|it| checkpoints.note_healed(it));
+        let written = checkpoints.write(cluster, view, is_stopping);
         written.map_err(|error| chain(&error))
     }
 
@@ -441,11 +485,22 @@ impl Snapshots {
     /// The log must be kept after this position: the end of the older of the
     /// snapshots kept.
     pub fn purge_floor(&self) -> LogIndex {
-        let all = self.directory.all();
-        if all.len() < KEPT_COUNT {
-            return LogIndex(0);
-        }
-        all[all.len() - KEPT_COUNT].meta.index
+        let oldest = self.newest_first().into_iter().nth(self.kept_count() - 1);
+        oldest.map_or(LogIndex(0), |it| it.meta.index)
+    }
+
+    /// With the log after it, the last undamaged snapshot has all that the newer ones have lost.
+    fn kept_count(&self) -> usize {
+        let mut all = self.newest_first().into_iter();
+        let undamaged = all.position(|it| !self.directory.needs_damaged_table(&it));
+        undamaged.map_or(KEPT_COUNT, |position| KEPT_COUNT.max(position + 1))
+    }
+
+    /// Removes the received snapshots that will not be installed, because the log is past them.
+    pub fn discard_received(&self, applied: LogIndex) {
+        let mut state = self.state();
+        state.claimed.retain(|(index, _), _| applied < *index);
+        state.staged.take_if(|it| it.info().meta.index <= applied);
     }
 
     fn published(&self, meta: &SnapshotMeta) -> Option<SnapshotInfo> {
@@ -458,7 +513,8 @@ impl Snapshots {
     fn interrupt_merges(&self) -> MutexGuard<'_, Checkpoints> {
         self.state().is_loading = true;
         let checkpoints = self.checkpoints();
-        self.state().is_loading = false;
+        let mut state = self.state();
+        (state.is_loading, state.purged) = (false, LogIndex(0));
         checkpoints
     }
 

@@ -10,7 +10,7 @@ use holdfast_formats::error::chain;
 use crate::snapshot::Merging;
 use crate::store::{Saved, View};
 use crate::sync::atomic::{AtomicBool, Ordering};
-use crate::sync::queue::{Receiver, Sender};
+use crate::sync::queue::{Nothing, Receiver, Sender};
 
 use super::snapshots::Snapshots;
 use crate::node::runtime::apply_thread::ApplyCommand;
@@ -19,8 +19,9 @@ use crate::node::status::tally::Tally;
 
 /// A merge looks for a due snapshot this often.
 const MERGE_STEP_BYTES: u64 = 1 << 20;
-/// Limits how long a replaced key or a destroyed secret stays in the oldest table.
-const PURGE_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+/// The conditions for a merge can change without a write.
+const IDLE_PAUSE: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_secs(30);
 
 /// Everything the thread owns. It ends when the apply thread does.
 pub(crate) struct Snapshotter {
@@ -35,43 +36,36 @@ pub(crate) struct Snapshotter {
 
 impl Snapshotter {
     pub fn run(self) {
-        let mut purged = Instant::now();
-        loop {
-            if PURGE_INTERVAL < purged.elapsed() {
-                self.snapshots.purge_dead_records();
-                purged = Instant::now();
-            }
-            let is_merging = !self.stopping.load(Ordering::Relaxed) && self.merge(MERGE_STEP_BYTES);
-            let view = match is_merging {
-                true if self.snapshots.is_behind() => continue,
-                true => self.views.try_recv().ok(),
-                false => self.views.recv(),
+        while !self.stopping.load(Ordering::Relaxed) {
+            let view = match self.merge(MERGE_STEP_BYTES) {
+                None if self.snapshots.is_behind() => continue,
+                None => self.views.try_recv(),
+                Some(pause) => self.views.recv_timeout(pause),
             };
             match view {
                 _ if self.stopping.load(Ordering::Relaxed) => break,
-                Some(view) => self.write(view),
-                None if is_merging => {}
-                None => break,
+                Ok(view) => self.write(view),
+                Err(Nothing::Yet) => {}
+                Err(Nothing::Ever) => break,
             }
         }
     }
 
-    /// Merges about `bytes` of tables. Returns whether there may be more to do.
-    pub fn merge(&self, bytes: u64) -> bool {
+    /// Merges about `bytes` of tables. Returns a pause, unless there may be more to do.
+    pub fn merge(&self, bytes: u64) -> Option<Duration> {
         match self.snapshots.merge(bytes) {
-            Ok(Merging::Idle) => return false,
+            Ok(Merging::Idle) => return Some(IDLE_PAUSE),
             Ok(Merging::Busy) => {}
-            Ok(Merging::Done(saved)) => self.rebase(saved),
+            Ok(Merging::Done(saved)) => {
+                self.tally.merges.note(1.0);
+                self.rebase(saved);
+            }
             Err(error) => {
-                let error = chain(&error);
-                tracing::warn!(
-                    error,
-                    "failed to merge tables; will retry after the next snapshot"
-                );
-                return false;
+                tracing::warn!(error = chain(&error), "failed to merge tables; will retry");
+                return Some(RETRY_PAUSE);
             }
         }
-        true
+        None
     }
 
     fn rebase(&self, saved: Vec<Saved>) {

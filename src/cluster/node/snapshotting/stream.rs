@@ -103,6 +103,11 @@ impl Incoming {
         }))
     }
 
+    /// Removes the file.
+    pub fn discard(&self) {
+        self.slot().take();
+    }
+
     fn slot(&self) -> MutexGuard<'_, Option<(SnapshotId, SnapshotReceiver)>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -56,7 +56,11 @@ impl RaftNode {
 }
 
 impl Inner {
-    async fn found(&self, cluster: [u8; 16], entries: RestoreEntries) -> Result<(), PhysicalError> {
+    async fn found(
+        self: &Arc<Self>,
+        cluster: [u8; 16],
+        entries: RestoreEntries,
+    ) -> Result<(), PhysicalError> {
         self.bootstrap(cluster).await?;
         self.replace_state(entries).await?;
         // That an entry is committed is written with a later one, and a node that

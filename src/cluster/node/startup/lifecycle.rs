@@ -16,31 +16,29 @@ use crate::node::data::sizing;
 use crate::node::peering::network::{Alone, Connected, Departures, Greetings, PeerHandler};
 use crate::peer::{DurableEnd, Hello, PeerTls, Transport, TransportOptions};
 use crate::physical::{JoinGrant, PhysicalError};
-use crate::snapshot::{SnapshotScrub, TableCare};
 use crate::store::Store;
-use crate::sync::queue::{self, Receiver, Sender};
-use crate::sync::thread::Builder;
+use crate::sync::queue::{self, Receiver};
 use crate::types::{ClusterId, Incarnation, LogIndex, Member, Membership, NodeId};
-use crate::wal::{Damage, Identity, Wal, WalScrub};
+use crate::wal::{Damage, Identity, Wal};
 
+use super::background::start_healer;
 use super::recovery::{Recovery, recover};
 use super::renaming;
 use super::survivors::{self, SurvivorsError};
 use crate::node::api::batching::Batcher;
 use crate::node::api::handle::{Facts, Inner, Network, Running};
-use crate::node::data::compaction::Compaction;
 use crate::node::data::identity::node_number;
-use crate::node::data::reserve::Reserve;
-use crate::node::data::upkeep::Upkeep;
+use crate::node::data::purge::Purges;
 use crate::node::options::Timings;
 use crate::node::peering::belonging::OwnDirectory;
+use crate::node::peering::contacts::Contacts;
 use crate::node::peering::peers::Peers;
 use crate::node::peering::refusals::Refusals;
+use crate::node::repairs::healer::Healer;
 use crate::node::repairs::repair_thread::{Ending, Patient, RepairThread, examine, is_damage};
 use crate::node::runtime::board::Board;
 use crate::node::runtime::event::{Event, EventSender};
 use crate::node::runtime::threads::{Foundation, Threads, config, durable_end};
-use crate::node::snapshotting::replacing::Replacing;
 use crate::node::snapshotting::stream::Incoming;
 use crate::node::status::opening::OpeningBoard;
 
@@ -77,7 +75,10 @@ enum Reading {
 }
 
 impl Inner {
-    pub(crate) async fn bootstrap(&self, cluster: [u8; 16]) -> Result<(), PhysicalError> {
+    pub(crate) async fn bootstrap(
+        self: &Arc<Self>,
+        cluster: [u8; 16],
+    ) -> Result<(), PhysicalError> {
         let mut lifecycle = self.lifecycle.lock().await;
         if self.cluster().is_some() {
             return Err(PhysicalError::Refused {
@@ -232,7 +233,6 @@ impl Inner {
         let foundation = self.foundation(timings, connected, events, flaws);
         self.run(lifecycle, foundation, receiver, recovery, Some(network))?;
         tokio::spawn(Self::mend(Arc::downgrade(self), found));
-        self.watch_tables();
         Ok(())
     }
 
@@ -244,7 +244,7 @@ impl Inner {
         events: &EventSender,
         board: &Arc<Board>,
     ) -> Result<(Network, Connected), PhysicalError> {
-        let greetings = Greetings::new(&own);
+        let (greetings, incoming) = (Greetings::new(&own), Incoming::default());
         let runtime = self
             .peer_runtime
             .handle()
@@ -255,7 +255,7 @@ impl Inner {
             board: Arc::clone(board),
             greetings: greetings.clone(),
             forward: Arc::clone(&self.forward),
-            incoming: Incoming::default(),
+            incoming: incoming.clone(),
             refusals: Refusals::new(
                 self.identity.clone(),
                 Arc::clone(&self.durable),
@@ -280,6 +280,7 @@ impl Inner {
             greetings,
             runtime,
             departures: Departures::default(),
+            incoming,
             streams: Arc::default(),
         };
         let keeper = tokio::spawn(Arc::clone(&self.witness_file).keep());
@@ -327,6 +328,7 @@ impl Inner {
             peers: Arc::new(connected),
             snapshots: Arc::clone(&self.snapshots),
             board: Arc::clone(&self.repair),
+            view: store.view(),
             disk: Arc::clone(&self.disk),
             directory: self.wal_path.clone(),
             options: sizing::initial(self.options.wal),
@@ -504,61 +506,25 @@ impl Inner {
             peers,
             events,
             flaws,
+            healer: queue::channel().0,
             directory: self.own_directory(),
         }
     }
 
-    /// Starts measuring and scrubbing; it ends when what it gives is dropped.
-    fn begin_upkeep(&self, recovery: &Recovery, foundation: &Foundation) -> Sender<()> {
-        self.snapshots.directory().release_quarantined();
-        let (sender, receiver) = queue::channel();
-        let upkeep = Upkeep {
-            disk: Arc::clone(&self.disk),
-            directory: self.directory.clone(),
-            board: Arc::clone(&self.board),
-            space: Arc::clone(&self.space),
-            tally: Arc::clone(&self.tally),
-            scrub: Arc::clone(&self.scrub),
-            options: self.options.scrub,
-            log: WalScrub::new(&recovery.wal.reader()),
-            snapshots: SnapshotScrub::new(self.snapshots.directory().clone()),
-            replacing: Replacing::new(
-                self.snapshots.directory().clone(),
-                Arc::clone(&self.scrub),
-                foundation.events.clone(),
-            ),
-            compaction: Compaction::new(
-                recovery.wal.reader(),
-                Arc::clone(&self.snapshots),
-                foundation.events.clone(),
-                Reserve::new(
-                    Arc::clone(&self.disk),
-                    &self.directory,
-                    self.space.segment_bytes(),
-                ),
-                self.options.trailing_bytes,
-            ),
-            flaws: foundation.flaws.clone(),
-            log_is_done: false,
-            stop: receiver,
-        };
-        let thread = Builder::new().name("upkeep".into());
-        if let Err(error) = thread.spawn(move || upkeep.run()) {
-            tracing::error!(%error, "failed to start the free space monitor thread");
-        }
-        sender
-    }
-
     fn run(
-        &self,
+        self: &Arc<Self>,
         lifecycle: &mut Lifecycle,
-        foundation: Foundation,
+        mut foundation: Foundation,
         queue: Receiver<Event>,
         (store, recovery): (Box<Store>, Box<Recovery>),
         network: Option<Network>,
     ) -> Result<(), PhysicalError> {
         let events = foundation.events.clone();
-        let upkeep = self.begin_upkeep(&recovery, &foundation);
+        let (sender, inbox) = queue::channel();
+        foundation.healer = sender;
+        let purges = Purges::new(Contacts::of(&foundation));
+        let upkeep = self.begin_upkeep(&recovery, &foundation, &purges);
+        let healer = Healer::new(&foundation, recovery.wal.reader(), Arc::clone(&purges));
         match Threads::spawn(&foundation, queue, *store, *recovery, self.clock) {
             Ok(threads) => {
                 *lifecycle = Lifecycle::Running(threads);
@@ -567,8 +533,10 @@ impl Inner {
                     writes: Batcher::for_writes(events.clone()),
                     events,
                     network,
+                    purges,
                     _upkeep: upkeep,
                 })));
+                start_healer(self, healer, inbox);
                 Ok(())
             }
             Err(reason) => {

@@ -1,6 +1,7 @@
 //! Bootstrapping, recovering, starting and stopping a node.
 
 pub(super) mod anew;
+mod background;
 pub(super) mod founding;
 pub(super) mod lifecycle;
 pub(super) mod recovery;

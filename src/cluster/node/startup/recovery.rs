@@ -16,7 +16,7 @@ use holdfast_formats::error::chain;
 use crate::disk::Disk;
 use crate::raft::Recovered;
 use crate::snapshot::SnapshotInfo;
-use crate::store::{Layers, Store, View};
+use crate::store::{Layers, Store, View, overwrite_losses};
 use crate::types::{
     ClusterId, Entry, EntryPayload, HardState, Incarnation, LogIndex, LogWrite, NodeId,
     SnapshotMeta, Term,
@@ -64,8 +64,8 @@ impl Recovery {
         let (log, last) = (&mut self.recovered, served.applied_index());
         let is_last = |entry: &Entry| (entry.index, entry.term) == (last, served.applied_term());
         if store.applied_index() < last && log.entries.iter().any(is_last) {
-            replay(store, &log.entries, last, &OpeningBoard::default())?;
-            (log.hard_state.commit_index, log.applied_index) = (last, last);
+            replay_past_damage(store, &log.entries, last, &OpeningBoard::default())?;
+            (log.hard_state.commit_index, log.applied_index) = (last, store.applied_index());
         }
         Ok(())
     }
@@ -99,26 +99,6 @@ impl Recovery {
 /// # Errors
 /// Damage, another node's log, a gap between snapshot and log, the disk.
 pub(crate) fn recover(
-    disk: &Arc<dyn Disk>,
-    directory: &Path,
-    identity: &DirectoryIdentity,
-    options: &WalOptions,
-    snapshots: &Snapshots,
-    store: &mut Store,
-    board: &OpeningBoard,
-) -> Result<Option<Recovery>, NodeError> {
-    loop {
-        match recover_once(disk, directory, identity, options, snapshots, store, board) {
-            // Replay has met a corrupt table. An older snapshot may do without it.
-            Err(NodeError::Load(_)) if store.damage().is_some() => {
-                snapshots.discard(store).map_err(NodeError::Snapshots)?;
-            }
-            recovered => return recovered,
-        }
-    }
-}
-
-fn recover_once(
     disk: &Arc<dyn Disk>,
     directory: &Path,
     identity: &DirectoryIdentity,
@@ -163,7 +143,14 @@ fn recover_once(
             commit: hard_state.commit_index,
         });
     }
-    replay(store, &entries, hard_state.commit_index, board)?;
+    if !replay_past_damage(store, &entries, hard_state.commit_index, board)?
+        && snapshots
+            .fall_back(store, base.0)
+            .map_err(NodeError::Load)?
+    {
+        drop((wal, entries));
+        return recover(disk, directory, identity, options, snapshots, store, board);
+    }
     // What was applied was committed, whatever was noted of it.
     hard_state.commit_index = hard_state.commit_index.max(store.applied_index());
     Ok(Some(Recovery {
@@ -425,6 +412,24 @@ fn redo_reset(
     }])
     .map_err(NodeError::Log)?;
     Ok(next)
+}
+
+/// As [`replay`], but `false` if a corrupt table stops it early. The apply thread then waits at
+/// that entry for the healer.
+fn replay_past_damage(
+    store: &mut Store,
+    entries: &[Entry],
+    commit: LogIndex,
+    board: &OpeningBoard,
+) -> Result<bool, NodeError> {
+    match replay(store, entries, commit, board) {
+        Err(NodeError::Load(_)) if store.damage().is_some() => {
+            let from = entries.partition_point(|entry| entry.index <= store.applied_index());
+            let to = entries.partition_point(|entry| entry.index <= commit);
+            Ok(overwrite_losses(store, &entries[from..to]).is_ok())
+        }
+        replayed => replayed.map(|()| true),
+    }
 }
 
 fn replay(

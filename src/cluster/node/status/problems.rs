@@ -17,10 +17,12 @@ const ONE_WAY: &str = "this node hears the active node but cannot connect to it:
                        active node's cluster_addr is reachable from here";
 const REPAIRING: &str = "this node is repairing its corrupt log from the other members: make sure \
                          that they are running and unsealed";
-const DAMAGED: &str = "some of this node's stored data is corrupt, and reading it fails. The node \
-                       repairs it from another voter. If it cannot be unsealed, remove it and join \
-                       it again with an empty data directory. If there is no other voter, keep \
-                       the directory and restore a snapshot";
+const DAMAGED: &str = "some of this node's stored data is corrupt, and the node is searching its log \
+                       and any other members for it. If this persists, no member that is running has a copy: \
+                       keep the data directory and run `holdfast operator raft lost-keys`";
+const BLOCKED: &str = "this node cannot apply its log, because a table has lost both copies of \
+                       some keys. It requests a snapshot from the active node. If there is no \
+                       other member, keep the data directory and restore a snapshot";
 const STALE_KEYS: &str = "the other members refuse this node's raft TLS keys. It requests the \
                           current keys from them. If this persists while they serve without it, \
                           remove it and join it again with an empty data directory";
@@ -42,11 +44,10 @@ impl Inner {
         let is_invalid = self.facts_mut().peers_file_error.is_some();
         let peers_file = is_invalid.then(|| Problem::outage(PEERS_FILE));
         let (rejection, link) = (self.rejection(), self.one_way_link());
-        let damage = self
-            .board
-            .newest()
-            .damage()
-            .map(|_| Problem::warning(DAMAGED));
+        let damage = match self.board.is_blocked() {
+            true => Some(Problem::outage(BLOCKED)),
+            false => (self.board.newest().damage()).map(|_| Problem::warning(DAMAGED)),
+        };
         let all = [
             repair,
             rejection,

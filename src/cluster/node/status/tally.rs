@@ -17,6 +17,8 @@ pub(crate) struct Tally {
     refusals: Series,
     pub log_writes: Series,
     pub snapshot_writes: Series,
+    pub merges: Series,
+    pub throttled_writes: Series,
     pub timeline: Arc<Timeline>,
     log_lacks_space: AtomicBool,
 }
@@ -79,6 +81,16 @@ impl Tally {
                 "holdfast.snapshot.write_ms",
                 "Milliseconds to write a snapshot.",
                 summary(&self.snapshot_writes),
+            ),
+            Metric::new(
+                "holdfast.tables.merges",
+                "Merges of tables that this node has completed.",
+                counter(&self.merges),
+            ),
+            Metric::new(
+                "holdfast.writes.throttled_ms",
+                "Milliseconds that a write waited for checkpoints and merges to catch up.",
+                summary(&self.throttled_writes),
             ),
         ]
     }

@@ -24,6 +24,7 @@ use crate::vault::members::lineage::LINEAGE;
 use crate::vault::mounts::Table;
 use crate::vault::storage::outside::CLUSTER_ENTRIES;
 use crate::vault::storage::restore_status::Progress;
+use crate::vault::storage::restore_status::RestoreOptions;
 use crate::vault::storage::seal_config::RECOVERY_CONFIG;
 use crate::vault::storage::{CLUSTER_INFO, PEER_KEYRING, SEAL_CONFIG, SUCCESSION};
 use crate::vault::system::unsupported::is_read_by_report;
@@ -119,6 +120,25 @@ impl Archived {
         let archive = self.archive.clone();
         let open = move |sealed: &[u8]| seal.open(sealed).map(|sums| sums.to_vec());
         blocking(move || archive.check_seal(open).map_err(refused)).await
+    }
+
+    /// Refuses a partial snapshot, unless `options` accept one.
+    pub(super) fn check_whole(&self, options: RestoreOptions) -> Result<()> {
+        let accepted = options.partial && options.force;
+        let Some(ranges) = self.archive.lost_ranges().filter(|_| !accepted) else {
+            return Ok(());
+        };
+        let absent = match ranges.is_empty() {
+            true => String::new(),
+            false => format!(
+                ". The keys in these ranges are absent, even if they held a revocation or a \
+                 denial: {ranges:?}"
+            ),
+        };
+        Err(VaultError::BadRequest(format!(
+            "the snapshot is partial, and has placeholders for lost entries. If no complete one \
+             will do, restore it with both force and partial{absent}"
+        )))
     }
 
     /// The entries as they are stored. Iterating blocks, and only one iterator may be in use.

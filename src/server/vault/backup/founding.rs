@@ -83,6 +83,7 @@ impl Backups {
             );
         }
         let archived = verified_archive(spooled, progress).await?;
+        archived.check_whole(options)?;
         let config = archived.opening.seal_config();
         if !archived.opening.has_emergency_key() || SealConfig::parse(config).is_none() {
             check_seal(config, &self.seal.seals())?;

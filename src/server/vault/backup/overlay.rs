@@ -69,6 +69,7 @@ impl Overlay {
 
     /// The state of `captured` with these changes.
     pub(super) fn over(self, mut captured: Captured) -> Captured {
+        captured.sizes = None;
         let changes = Arc::new((self.file, Vec::from_iter(self.places)));
         let (base, failure) = (captured.source.entries, Arc::clone(&captured.failure));
         captured.source.entries = Arc::new(move || {

@@ -104,7 +104,7 @@ impl Backups {
         if options.drill {
             self.storage.require_level(drill::LEVEL, "drill mode")?;
         }
-        let (archived, mut opened) = self.verified(spooled, options.force, progress).await?;
+        let (archived, mut opened) = self.verified(spooled, options, progress).await?;
         let mut overrides = Vec::new();
         if let Some(opened) = &mut opened {
             overrides = kept_keys(self, &archived.opening, opened, options.force).await?;
@@ -192,17 +192,18 @@ impl Backups {
     async fn verified(
         &self,
         spooled: File,
-        force: bool,
+        options: RestoreOptions,
         progress: &Arc<Progress>,
     ) -> Result<(Archived, Option<Unsealed>)> {
         let session = self.storage.session().await?;
-        let seal = match force {
+        let seal = match options.force {
             true => None,
             false => Some(self.seal.archive_seal(&session).await?),
         };
         let held = Arc::clone(&session.unsealed);
         drop(session);
         let archived = verified_archive(spooled, progress).await?;
+        archived.check_whole(options)?;
         if let Some(seal) = seal
             && let Err(error) = archived.check_seal(seal).await
             && !self.has_former_seal(&held, &archived).await

@@ -6,21 +6,18 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use super::Backups;
-use crate::physical::{ArchiveSource, Backend, EntryIterator};
-use crate::snapshot::archive::try_measure;
+use crate::physical::{ArchiveSource, Backend, EntryIterator, Reader};
 use crate::snapshot::archive::{ArchiveMeta, ArchiveServer, ArchiveWriter};
+use crate::snapshot::archive::{entry_bytes, prepare_measured};
 use crate::types::Pair;
 use crate::vault::Result;
 use crate::vault::auto_seal::ArchiveSeal;
-use crate::vault::storage::Session;
+use crate::vault::storage::{LOST_VALUE, Session};
 
 /// An archive that is not written yet. It holds a read view, which is cheap.
 pub struct SnapshotSource {
-    source: ArchiveSource,
+    captured: Captured,
     seal: ArchiveSeal,
-    /// Why a walk of the entries ended early.
-    failure: Arc<OnceLock<String>>,
-    time: Option<u64>,
 }
 
 /// The state for an archive. A walk of its entries ends early at a corrupt table, and says so.
@@ -29,6 +26,8 @@ pub(crate) struct Captured {
     pub(super) failure: Arc<OnceLock<String>>,
     /// For an earlier state, when the cluster had it, in microseconds since 1970.
     pub(super) time: Option<u64>,
+    /// A view of the same entries, which has their sizes without reading them.
+    pub(super) sizes: Option<Arc<dyn Reader>>,
 }
 
 /// Ends `entries` at the first error, and stores that in `failure`.
@@ -44,9 +43,10 @@ impl Captured {
     pub(crate) async fn from(backend: &dyn Backend) -> Result<Self> {
         // The released `ArchiveSource` cannot report an error, so it supplies only the members.
         let (mut source, reader) = (backend.archive_source().await?, backend.confirmed().await?);
-        let failure = Arc::<OnceLock<_>>::default();
+        let (failure, mut sizes) = (Arc::<OnceLock<_>>::default(), None);
         if let (Some(term), Some(_)) = (reader.applied_term(), reader.try_entries()) {
             (source.index, source.term) = (reader.applied_index(), term.0);
+            sizes = Some(Arc::clone(&reader));
             let failure = Arc::clone(&failure);
             source.entries = Arc::new(move || {
                 until_failure(reader.try_entries().into_iter().flatten(), &failure)
@@ -56,28 +56,50 @@ impl Captured {
             source,
             failure,
             time: None,
+            sizes,
         })
     }
+
+    /// The same with a placeholder for each lost value.
+    pub(crate) async fn partial(backend: &dyn Backend) -> Result<Self> {
+        let mut captured = Self::from(backend).await?;
+        if let Some(reader) = captured.sizes.take() {
+            let filled =
+                |it: Result<Pair, String>| it.unwrap_or_else(|key| Pair::new(&key, LOST_VALUE));
+            captured.source.entries =
+                Arc::new(move || Box::new(reader.salvage().into_iter().flatten().map(filled)));
+        }
+        Ok(captured)
+    }
+
+    /// The length of `state.bin`.
+    fn state_bytes(&self) -> io::Result<u64> {
+        let Some(sizes) = self.sizes.as_ref().and_then(|it| it.sizes()) else {
+            let entries = (self.source.entries)();
+            return Ok(entries
+                .map(|it| entry_bytes(it.key().len(), it.value().len()))
+                .sum());
+        };
+        let lengths = sizes.map(|it| it.map(|(key, bytes)| entry_bytes(key.len(), bytes)));
+        lengths.sum::<Result<u64, _>>().map_err(incomplete)
+    }
+}
+
+fn incomplete(error: impl std::fmt::Display) -> io::Error {
+    io::Error::other(format!(
+        "{error}. If entries are lost, `operator raft lost-keys` lists them, and \
+         `snapshot save -partial` saves the rest"
+    ))
 }
 
 impl SnapshotSource {
     pub(crate) fn new(captured: Captured, seal: ArchiveSeal) -> Self {
-        let Captured {
-            source,
-            failure,
-            time,
-        } = captured;
-        Self {
-            source,
-            seal,
-            failure,
-            time,
-        }
+        Self { captured, seal }
     }
 
     #[cfg(test)]
     pub(crate) fn of_nothing() -> Self {
-        Self {
+        let captured = Captured {
             source: ArchiveSource {
                 index: 1,
                 term: 1,
@@ -85,13 +107,15 @@ impl SnapshotSource {
                 membership_index: 1,
                 entries: std::sync::Arc::new(|| Box::new(std::iter::empty())),
             },
-            seal: ArchiveSeal::Shamir(crate::barrier::UnsealKey::generate()),
             failure: Arc::default(),
             time: None,
-        }
+            sizes: None,
+        };
+        let key = crate::barrier::UnsealKey::generate();
+        Self::new(captured, ArchiveSeal::Shamir(key))
     }
 
-    /// Scans the state twice, so that the length and digest are known before sending. Blocks.
+    /// Scans the state, so that the length and digest are known before sending. Blocks.
     ///
     /// # Errors
     /// Fails if the archive cannot be built.
@@ -101,24 +125,34 @@ impl SnapshotSource {
             address: server.address.clone(),
             voter: server.voter,
         };
+        let (source, time) = (&self.captured.source, self.captured.time);
         let meta = ArchiveMeta {
-            index: self.source.index,
-            term: self.source.term,
-            servers: self.source.servers.iter().map(server).collect(),
-            configuration_index: self.source.membership_index,
+            index: source.index,
+            term: source.term,
+            servers: source.servers.iter().map(server).collect(),
+            configuration_index: source.membership_index,
         };
         let seal = |sums: &[u8]| self.seal.seal(sums);
-        let source = Arc::clone(&self.source.entries);
-        let entries: EntriesOf = Box::new(move || source());
-        let archive = ArchiveWriter::prepare(&meta, entries, seal).map_err(io::Error::other)?;
+        let (entries, failure) = (
+            Arc::clone(&source.entries),
+            Arc::clone(&self.captured.failure),
+        );
+        // The placeholders of a restored partial snapshot must not pass for a complete backup.
+        let is_partial = matches!(self.seal, ArchiveSeal::Partial(_));
+        let check = move |pair: Pair| match is_partial || pair.value() != LOST_VALUE {
+            true => Ok(pair),
+            false => Err("an entry was lost before a partial snapshot was restored"),
+        };
+        let entries: EntriesOf = Box::new(move || until_failure(entries().map(check), &failure));
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-        let time = self.time.map(Duration::from_micros).or(now.ok());
+        let time = time.map(Duration::from_micros).or(now.ok());
         let modified = time.unwrap_or_default().as_secs();
-        let measured = try_measure(&archive, modified);
-        if let Some(error) = self.failure.get() {
-            return Err(io::Error::other(error.clone()));
+        let measured =
+            prepare_measured(&meta, entries, self.captured.state_bytes()?, seal, modified);
+        if let Some(error) = self.captured.failure.get() {
+            return Err(incomplete(error));
         }
-        let (bytes, sha256) = measured?;
+        let (archive, bytes, sha256) = measured.map_err(io::Error::other)?;
         Ok(PreparedSnapshot {
             bytes,
             sha256,

@@ -26,14 +26,25 @@ pub struct SnapshotVariant {
     pub point: Option<Point>,
     /// Store the mount tables as Vault reads them.
     pub is_for_vault: bool,
+    /// Put placeholders for lost entries.
+    pub is_partial: bool,
 }
 
 impl SnapshotVariant {
-    /// Reads `at`, `index` and `format`.
+    /// Reads `at`, `index`, `format` and `partial`.
     pub fn parse(query: &BTreeMap<String, String>) -> Result<Self> {
         let field = |name| query.get(name).map(String::as_str);
         Ok(Self {
             point: Point::parse(field("at"), field("index"))?,
+            is_partial: match field("partial") {
+                None | Some("false") => false,
+                Some("true") if field("at").or(field("index")).or(field("format")).is_none() => {
+                    true
+                }
+                Some(_) => {
+                    return bad("partial must be true or false, and excludes at, index and format");
+                }
+            },
             is_for_vault: match field("format") {
                 None | Some("holdfast" | "openbao") => false,
                 Some("vault") => true,
@@ -54,6 +65,7 @@ impl Backups {
         let current_seal = self.seal.archive_seal(session).await?;
         let mut captured = match variant.point {
             Some(point) => self.state_at(point).await?,
+            None if variant.is_partial => Captured::partial(&*self.backend).await?,
             None => Captured::from(&*self.backend).await?,
         };
         let entries = Arc::clone(&captured.source.entries);
@@ -63,6 +75,7 @@ impl Backups {
         let then = opened.map(|keys| Session::new(Arc::new(core), Arc::new(keys)));
         // Under the current seal, a restore without `force` must not bring back retired key shares.
         let seal = match (variant.point, &then) {
+            _ if variant.is_partial => ArchiveSeal::Partial(self.backend.local()),
             (None, _) => current_seal,
             (_, Some(then)) if keeps_shares(&held, then).await? => current_seal,
             (_, Some(then)) => self.seal.archive_seal(then).await.unwrap_or_default(),

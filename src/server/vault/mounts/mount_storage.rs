@@ -176,6 +176,10 @@ impl logical::Storage for MountStorage {
         self.is_removal.store(true, Ordering::Relaxed);
     }
 
+    async fn has_lost(&self, key: &str) -> bool {
+        self.session.has_lost(&self.path(key)).await
+    }
+
     async fn password_policy(&self, name: &str) -> Result<Option<Zeroizing<Vec<u8>>>> {
         let path = [logical::PASSWORD_POLICIES, name].concat();
         self.session.value(&path).await

@@ -151,7 +151,7 @@ async fn check_entry(
         && let Some((mount, key)) = target.mount.as_ref().zip(target.locate(session).await?)
     {
         let key = storage_prefix(mount, Some(token))? + &key;
-        if session.stored(&key).await?.is_none() {
+        if !session.reader.has_lost(&key) && session.stored(&key).await?.is_none() {
             return Ok((as_creation?, Some(key)));
         }
     }

@@ -285,6 +285,7 @@ const RESTORE_QUERY: &str = "
     dry_run            boolean  Only verify the archive and report what a restore would do.
     drill              boolean  Put the restored cluster in drill mode.
     preserve_external  boolean  Keep transit versions, revocations, and database passwords and leases.
+    partial            boolean  With snapshot-force, accept a snapshot that was saved as partial.
     wait               boolean  If false, respond as soon as the archive is verified.
     upload             string   Restore this upload (32 hexadecimal digits) instead of the body.";
 
@@ -428,7 +429,8 @@ const JOIN_STATUS: Schema = Schema::new(
 const SAVE_QUERY: &str =
     "at      time     Return the state at this time; needs a continuous schedule.
      index   integer  Return the state at this log index.
-     format  string   vault, for a snapshot that Vault can restore.";
+     format  string   vault, for a snapshot that Vault can restore.
+     partial boolean  Put placeholders for lost entries, instead of failing.";
 const LOADED_SNAPSHOT_IDS: Schema = Schema::new("LoadedSnapshotIds", "keys  [string]!");
 const EXAMINED: Schema = Schema::new(
     "Examined",

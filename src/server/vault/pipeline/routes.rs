@@ -27,7 +27,13 @@ macro_rules! lend {
 }
 
 static SYSTEM: LazyLock<Vec<Route>> = LazyLock::new(|| {
-    let schedules = lend!(backups, auto_snapshots::routes(), backup::drill::routes()).into_iter();
+    let schedules = lend!(
+        backups,
+        auto_snapshots::routes(),
+        backup::drill::routes(),
+        backup::damage::routes()
+    )
+    .into_iter();
     let schedules = schedules.map(|route| route.around(with_raft_storage));
     let raft = [
         lend!(members, raft_paths::routes(), member_paths::routes()),

@@ -38,7 +38,7 @@ use key_usage::Reservation;
 use leadership::Observed;
 pub(crate) use leadership::SERVING_WITHIN;
 use restore_status::RestoreTrace;
-pub(crate) use session::{Client, Session, keys_below};
+pub(crate) use session::{Client, LOST_VALUE, Session, keys_below};
 pub(crate) use unsealed::{ClusterInfo, Unsealed, plaintext};
 pub(crate) use validity::{Sources, Validated};
 

@@ -72,6 +72,8 @@ pub struct RestoreOptions {
     pub drill: bool,
     /// Keep what clients and databases depend on.
     pub preserve_external: bool,
+    /// Accept an archive that lacks lost entries.
+    pub partial: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -256,6 +258,7 @@ mod tests {
             force: true,
             drill: false,
             preserve_external: false,
+            partial: false,
         },
         founds: false,
     };

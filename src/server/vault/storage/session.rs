@@ -15,7 +15,10 @@ use super::unsealed::{Caches, Unsealed};
 use super::{Storage, decryption_failed, malformed};
 use crate::physical::Reader;
 use crate::types::StoredValue;
-use crate::vault::Result;
+use crate::vault::{Result, internal};
+
+/// A partial snapshot has this in place of a lost value, so that the entry is never read as absent.
+pub(crate) const LOST_VALUE: &[u8] = b"lost";
 
 /// A read view with the keys that fit it.
 #[derive(Clone)]
@@ -78,6 +81,13 @@ impl Session {
         Ok(self.reader.value(path).await?)
     }
 
+    /// Whether `path` has an entry whose value is gone, from a corrupt table or from the partial
+    /// snapshot that was restored.
+    pub(crate) async fn has_lost(&self, path: &str) -> bool {
+        self.reader.has_lost(path)
+            || (self.stored(path).await).is_ok_and(|it| it.as_deref() == Some(LOST_VALUE))
+    }
+
     pub(crate) async fn value(&self, path: &str) -> Result<Option<Zeroizing<Vec<u8>>>> {
         match self.stored(path).await? {
             Some(stored) => Ok(Some(self.decrypt(path, &stored)?)),
@@ -93,6 +103,9 @@ impl Session {
     }
 
     pub(crate) fn decrypt(&self, path: &str, stored: &[u8]) -> Result<Zeroizing<Vec<u8>>> {
+        if stored == LOST_VALUE {
+            return internal("the entry was lost before a partial snapshot was restored");
+        }
         let plaintext = self.unsealed.barrier.decrypt(path, stored);
         plaintext.map_err(decryption_failed)
     }

@@ -13,13 +13,14 @@
 //! trust a length it reads.
 
 mod entry;
+mod gzip;
 mod member;
 mod reader;
 mod writer;
 
 pub use entry::ENTRY_BYTES_MAX;
 pub use reader::{ArchiveEntries, ArchiveReader};
-pub use writer::{ArchiveWriter, try_measure};
+pub use writer::{ArchiveWriter, entry_bytes, prepare_measured};
 
 use std::io;
 
@@ -183,6 +184,11 @@ impl MetaFile {
         }
     }
 }
+
+/// What a partial archive has in place of its sealed sums, so that no server restores it unforced.
+/// A description of its lost ranges follows.
+#[doc(hidden)]
+pub const PARTIAL_MARK: &[u8] = b"partial\n";
 
 const SUFFRAGE_VOTER: u8 = 0;
 const SUFFRAGE_NONVOTER: u8 = 1;

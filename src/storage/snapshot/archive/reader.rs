@@ -83,6 +83,14 @@ impl ArchiveReader {
         Ok(())
     }
 
+    /// Describes the ranges of keys that a partial archive lacks. `None` for a complete archive.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lost_ranges(&self) -> Option<String> {
+        let ranges = self.sealed_sums.strip_prefix(super::PARTIAL_MARK)?;
+        Some(String::from_utf8_lossy(ranges).into_owned())
+    }
+
     /// What `meta.json` says.
     #[must_use]
     pub fn meta(&self) -> &ArchiveMeta {

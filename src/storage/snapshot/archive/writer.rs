@@ -5,13 +5,12 @@ use std::fmt::Display;
 use std::io::{self, Write};
 
 use aws_lc_rs::digest;
-use flate2::Compression;
-use flate2::write::GzEncoder;
-use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint};
+use prost::length_delimiter_len;
 use tar::{EntryType, Header};
 
 use super::super::writer::sha256_of;
-use super::entry::StorageEntry;
+use super::gzip::StoredGzip;
 use super::member::BLOCK_BYTES;
 use super::{ArchiveError, ArchiveMeta, META, MetaFile, SEALED_SUMS, STATE, SUMS};
 use crate::types::Pair;
@@ -41,32 +40,38 @@ where
         entries: F,
         seal: impl FnOnce(&[u8]) -> Result<Vec<u8>, E>,
     ) -> Result<Self, ArchiveError> {
-        let mut measure = Measure {
-            bytes: 0,
-            sha256: digest::Context::new(&digest::SHA256),
-        };
-        write_entries(&mut measure, entries()).map_err(ArchiveError::Write)?;
-        let state_bytes = measure.bytes;
+        let mut state = Measure::of(io::sink());
+        write_entries(&mut state, entries()).map_err(ArchiveError::Write)?;
+        let mut archive = Self::unsealed(meta, entries, state.bytes);
+        archive.seal(state.sha256, seal)?;
+        Ok(archive)
+    }
+
+    fn unsealed(meta: &ArchiveMeta, entries: F, state_bytes: u64) -> Self {
         let mut meta = serde_json::to_vec(&MetaFile::new(meta, state_bytes))
             .expect("text and numbers have a JSON form");
         meta.push(b'\n');
-        let meta_sha256 = digest::digest(&digest::SHA256, &meta);
-        let sums = format!(
-            "{}  {META}\n{}  {STATE}\n",
-            hex::encode(meta_sha256),
-            hex::encode(sha256_of(measure.sha256)),
-        )
-        .into_bytes();
-        let sealed_sums = seal(&sums).map_err(|error| ArchiveError::Seal {
-            reason: error.to_string(),
-        })?;
-        Ok(Self {
+        Self {
             entries,
             meta,
             state_bytes,
-            sums,
-            sealed_sums,
-        })
+            sums: Vec::new(),
+            sealed_sums: Vec::new(),
+        }
+    }
+
+    fn seal<E: Display>(
+        &mut self,
+        state: digest::Context,
+        seal: impl FnOnce(&[u8]) -> Result<Vec<u8>, E>,
+    ) -> Result<(), ArchiveError> {
+        let meta = hex::encode(digest::digest(&digest::SHA256, &self.meta));
+        let state = hex::encode(sha256_of(state));
+        self.sums = format!("{meta}  {META}\n{state}  {STATE}\n").into_bytes();
+        self.sealed_sums = seal(&self.sums).map_err(|error| ArchiveError::Seal {
+            reason: error.to_string(),
+        })?;
+        Ok(())
     }
 
     /// Length in bytes and SHA-256 of what [`Self::write`] will write with this
@@ -76,7 +81,9 @@ where
     /// When `entries` gave other entries than the first time.
     #[must_use]
     pub fn measure(&self, modified: u64) -> (u64, [u8; 32]) {
-        try_measure(self, modified).expect("the entries are the same")
+        let measure = self.try_write(Measure::of(io::sink()), modified);
+        let measure = measure.expect("the entries are the same");
+        (measure.bytes, sha256_of(measure.sha256))
     }
 
     /// Writes the archive; `modified` is the time of its members in seconds
@@ -91,18 +98,26 @@ where
     }
 
     fn try_write<W: Write>(&self, output: W, modified: u64) -> io::Result<W> {
-        // Ciphertext does not compress: stored blocks, as OpenBao writes them.
-        let mut tar = GzEncoder::new(output, Compression::none());
+        let mut tar = self.begin(output, modified)?;
+        self.write_state(&mut tar)?;
+        self.end(tar, modified)
+    }
+
+    fn begin<W: Write>(&self, output: W, modified: u64) -> io::Result<StoredGzip<W>> {
+        let mut tar = StoredGzip::new(output)?;
         write_member(&mut tar, META, &self.meta, modified)?;
         tar.write_all(header(STATE, self.state_bytes, modified).as_bytes())?;
-        let mut counted = Counted {
-            output: &mut tar,
-            bytes: 0,
-        };
-        write_entries(&mut counted, (self.entries)())?;
-        if counted.bytes != self.state_bytes {
-            return Err(io::Error::other("failed to read the same entries again"));
+        Ok(tar)
+    }
+
+    fn write_state(&self, output: &mut impl Write) -> io::Result<()> {
+        match write_entries(output, (self.entries)())? == self.state_bytes {
+            true => Ok(()),
+            false => Err(io::Error::other("failed to read the same entries again")),
         }
+    }
+
+    fn end<W: Write>(&self, mut tar: StoredGzip<W>, modified: u64) -> io::Result<W> {
         pad(&mut tar, self.state_bytes)?;
         write_member(&mut tar, SUMS, &self.sums, modified)?;
         write_member(&mut tar, SEALED_SUMS, &self.sealed_sums, modified)?;
@@ -113,35 +128,74 @@ where
     }
 }
 
-/// As [`ArchiveWriter::measure`], with an error if the entries differ.
-pub fn try_measure<F, I>(archive: &ArchiveWriter<F>, modified: u64) -> io::Result<(u64, [u8; 32])>
+/// [`ArchiveWriter::prepare`] and [`ArchiveWriter::measure`] in one pass. `state_bytes` is the sum
+/// of [`entry_bytes`] over the entries.
+///
+/// # Errors
+/// Sealing failed, or the entries have another length.
+pub fn prepare_measured<F, I, E: Display>(
+    meta: &ArchiveMeta,
+    entries: F,
+    state_bytes: u64,
+    seal: impl FnOnce(&[u8]) -> Result<Vec<u8>, E>,
+    modified: u64,
+) -> Result<(ArchiveWriter<F>, u64, [u8; 32]), ArchiveError>
 where
     F: Fn() -> I,
     I: Iterator<Item = Pair>,
 {
-    let measure = Measure {
-        bytes: 0,
-        sha256: digest::Context::new(&digest::SHA256),
-    };
-    let measure = archive.try_write(measure, modified)?;
-    Ok((measure.bytes, sha256_of(measure.sha256)))
+    let mut archive = ArchiveWriter::unsealed(meta, entries, state_bytes);
+    let tar = archive.begin(Measure::of(io::sink()), modified);
+    let mut state = Measure::of(tar.map_err(ArchiveError::Write)?);
+    archive
+        .write_state(&mut state)
+        .map_err(ArchiveError::Write)?;
+    archive.seal(state.sha256, seal)?;
+    let whole = archive
+        .end(state.output, modified)
+        .map_err(ArchiveError::Write)?;
+    Ok((archive, whole.bytes, sha256_of(whole.sha256)))
 }
 
-fn write_entries(output: &mut impl Write, entries: impl Iterator<Item = Pair>) -> io::Result<()> {
-    let mut buffer = Vec::new();
-    for pair in entries {
-        let entry = StorageEntry {
-            key: pair.key().to_owned(),
-            value: pair.value().to_vec(),
-            seal_wrap: false,
-        };
-        buffer.clear();
-        entry
-            .encode_length_delimited(&mut buffer)
-            .expect("a vector grows");
-        output.write_all(&buffer)?;
+/// The length of an entry in `state.bin`.
+#[must_use]
+pub fn entry_bytes(key_bytes: usize, value_bytes: usize) -> u64 {
+    let message = field_bytes(key_bytes) + field_bytes(value_bytes);
+    (length_delimiter_len(message) + message) as u64
+}
+
+/// Protobuf omits an empty field.
+fn field_bytes(length: usize) -> usize {
+    match length {
+        0 => 0,
+        _ => 1 + length_delimiter_len(length) + length,
     }
-    Ok(())
+}
+
+/// Writes each as a [`StorageEntry`](super::entry::StorageEntry), without copying it into one.
+/// Returns their length.
+fn write_entries(output: &mut impl Write, entries: impl Iterator<Item = Pair>) -> io::Result<u64> {
+    let (mut buffer, mut bytes) = (Vec::new(), 0);
+    for pair in entries {
+        let (key, value) = (pair.key_bytes(), pair.value());
+        encode_varint(
+            (field_bytes(key.len()) + field_bytes(value.len())) as u64,
+            &mut buffer,
+        );
+        for (tag, field) in [(1, key), (2, value)] {
+            if !field.is_empty() {
+                encode_key(tag, WireType::LengthDelimited, &mut buffer);
+                encode_varint(field.len() as u64, &mut buffer);
+                buffer.extend_from_slice(field);
+            }
+        }
+        bytes += entry_bytes(key.len(), value.len());
+        if 32 << 10 <= buffer.len() {
+            output.write_all(&buffer)?;
+            buffer.clear();
+        }
+    }
+    output.write_all(&buffer).map(|()| bytes)
 }
 
 fn write_member(
@@ -174,35 +228,28 @@ fn pad(output: &mut impl Write, length: u64) -> io::Result<()> {
     output.write_all(&[0; BLOCK_BYTES][..(BLOCK_BYTES - beyond) % BLOCK_BYTES])
 }
 
-/// Takes bytes only to count and hash them.
-struct Measure {
+/// Passes bytes on, and counts and hashes them.
+struct Measure<W> {
+    output: W,
     bytes: u64,
     sha256: digest::Context,
 }
 
-impl Write for Measure {
+impl<W> Measure<W> {
+    fn of(output: W) -> Self {
+        Self {
+            output,
+            bytes: 0,
+            sha256: digest::Context::new(&digest::SHA256),
+        }
+    }
+}
+
+impl<W: Write> Write for Measure<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.bytes += bytes.len() as u64;
         self.sha256.update(bytes);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-/// Passes bytes on and counts them.
-struct Counted<'a, W> {
-    output: &'a mut W,
-    bytes: u64,
-}
-
-impl<W: Write> Write for Counted<'_, W> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let count = self.output.write(bytes)?;
-        self.bytes += count as u64;
-        Ok(count)
+        self.output.write_all(bytes).map(|()| bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -5,10 +5,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use proptest::prelude::*;
 
+mod damage;
+
 use super::*;
 use crate::codec;
 use crate::disk::{BLOCK_BYTES, Disk, Fate, MemoryDisk};
-use crate::snapshot::{SnapshotScrub, SnapshotScrubbed, TableCare};
+use crate::snapshot::{SnapshotScrub, SnapshotScrubbed, TableCare, table};
 use crate::store::{ReadError, Ready};
 use crate::types::{
     Command, Entry, EntryPayload, Operation, Pair, Precondition, RestoreStep, Term, Transaction,
@@ -149,7 +151,7 @@ impl Node {
 
     fn tables(&self) -> Vec<PathBuf> {
         let names = self.disk.list(Path::new(FOLDER)).unwrap().into_iter();
-        let tables = names.filter(|name| name.starts_with("table-"));
+        let tables = names.filter(|name| name.ends_with(".tbl"));
         tables.map(|name| Path::new(FOLDER).join(name)).collect()
     }
 
@@ -350,8 +352,14 @@ fn purge_removes_a_single_overwritten_value() {
     node.merge_all().unwrap();
     let before = node.tables();
     assert_eq!(before.len(), 2);
-    node.checkpoints.purge_dead_records();
+    let purge = node.store.applied_index().previous();
+    node.checkpoints.set_conditions(Conditions {
+        purge,
+        ..Conditions::default()
+    });
+    assert!(node.checkpoints.purged() < purge);
     node.merge_all().unwrap();
+    assert_eq!(node.checkpoints.purged(), purge);
     assert!(matches!(&node.tables()[..], [table] if !before.contains(table)));
     assert_same(&node.store.view(), &node.oracle.view());
 }
@@ -544,7 +552,7 @@ fn page_in_the_wrong_place_is_not_served() {
 }
 
 #[test]
-fn lost_page_is_never_served_applied_merged_or_sent() {
+fn lost_page_is_never_served_merged_or_sent() {
     let mut node = filled(100, 1000);
     let table = node.tables().remove(0);
     node.apply(&fill(50..100, 2000));
@@ -574,15 +582,6 @@ fn lost_page_is_never_served_applied_merged_or_sent() {
             .unwrap_err()
             .is_about_content()
     );
-
-    let command = write([("b".into(), Some(vec![1])), ("a/000000".into(), None)]);
-    let entry = Entry {
-        index: node.store.applied_index().next(),
-        term: Term(1),
-        payload: EntryPayload::Command(codec::encode_command(&command)),
-    };
-    assert!(store::try_apply(&mut node.store, Ready::new(&entry)).is_err());
-    assert_eq!(node.store.checkpoint(), node.oracle.checkpoint());
 }
 
 #[test]
@@ -660,21 +659,13 @@ fn view_that_a_loaded_snapshot_overtook_is_not_saved() {
 }
 
 #[test]
-fn table_that_was_given_up_is_not_reinstated_by_the_same_process() {
-    let node = filled(100, 1000);
-    let (table, newest) = (node.tables().remove(0), node.directory.newest().unwrap());
-    node.disk.fail_reads(&table, 8, 1).unwrap();
-    node.disk.fail_reads(&table, 0, 2).unwrap();
-    assert!(node.store.state().pair("a/000000").is_err());
-    assert!(node.scan().is_ok() && node.directory.verify(&newest).is_err());
-}
-
-#[test]
 fn remnant_has_the_tables_that_are_left() {
     let mut node = filled(3, 10);
     node.apply(&fill(3..4, 10));
     node.checkpoint();
-    node.disk.remove(&node.tables()[0]).unwrap();
+    let table = node.tables().remove(0);
+    node.disk.remove(&table.with_extension("keys")).unwrap();
+    node.disk.remove(&table).unwrap();
     let directory = open(&node.disk);
     assert_eq!(directory.newest(), None);
     assert_eq!(directory.remnant().unwrap().view().list("a/"), ["000003"]);

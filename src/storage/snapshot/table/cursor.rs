@@ -1,4 +1,5 @@
-//! Walks one table. It reads a block's values only when one of them is asked for.
+//! Walks one table. It reads a block's values only when one of them is asked for, and
+//! turns to the mirror for what the table has lost.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -8,7 +9,7 @@ use holdfast_formats::error::chain;
 use super::pages::PAYLOAD_BYTES;
 use super::{Table, take_number};
 use crate::snapshot::SnapshotError;
-use crate::store::{Cursor, Head, ReadError};
+use crate::store::{Cursor, Fingerprint, Head, Loss, ReadError, Sum};
 use crate::types::Pair;
 
 pub(super) struct TableCursor {
@@ -22,8 +23,12 @@ pub(super) struct TableCursor {
     /// Where the head's value is in the content.
     value: Range<u64>,
     is_tombstone: bool,
-    /// All values of the block, once one was read.
+    /// How many of the leaf's decoded records are not tombstones.
+    entries: usize,
+    /// All values of the block, once one was read; empty if some are lost.
     values: Option<Vec<u8>>,
+    /// It passes over a block whose leaf is lost.
+    pub is_lenient: bool,
 }
 
 impl TableCursor {
@@ -36,13 +41,59 @@ impl TableCursor {
             key: Vec::new(),
             value: 0..0,
             is_tombstone: false,
+            entries: 0,
             values: None,
+            is_lenient: false,
         }
     }
 
     /// As [`Cursor::pair`], but reads no other value.
     pub fn single_pair(&self) -> Result<Option<Pair>, ReadError> {
-        self.pair_of(&self.read(self.value.clone())?)
+        let value = self.read(self.value.clone()).or_else(|error| {
+            let copy = self.mirrored().map(|(_, copy)| copy);
+            copy.filter(|it| it.len() == self.value_bytes())
+                .ok_or(error)
+        });
+        self.pair_of(&value?)
+    }
+
+    /// The fingerprint of the entry under the cursor, whose value need not be readable.
+    pub fn fingerprint(&self) -> Option<Fingerprint> {
+        let (value_bytes, (sum, _)) = (self.value_bytes(), self.mirrored()?);
+        Some(Fingerprint { value_bytes, sum })
+    }
+
+    /// What is lost of one block.
+    pub fn losses(mut self, block: usize) -> Vec<Loss> {
+        let text = |key: &[u8]| String::from_utf8_lossy(key).into_owned();
+        let (mut losses, mut is_readable) = (Vec::new(), self.enter(block).is_ok());
+        while is_readable {
+            if self.pair().is_err() {
+                losses.push(match self.fingerprint() {
+                    Some(fingerprint) => Loss::Value(text(&self.key), fingerprint),
+                    None => Loss::Range(text(&self.key), text(&self.key)),
+                });
+            }
+            if self.decoded == self.leaf.len() {
+                return losses;
+            }
+            is_readable = self.advance().is_ok();
+        }
+        let index = &self.table.index;
+        let first = block
+            .checked_sub(1)
+            .map(|it| text(index.last_key(it)) + "\0");
+        let last = text(index.last_key(block));
+        vec![Loss::Range(first.unwrap_or_default(), last)]
+    }
+
+    fn mirrored(&self) -> Option<(Sum, Vec<u8>)> {
+        let (mirror, block) = (self.table.mirror.as_ref()?, self.current()?);
+        mirror.entry(block, self.leaf.len() as u64, self.entries.checked_sub(1)?)
+    }
+
+    fn value_bytes(&self) -> usize {
+        (self.value.end - self.value.start) as usize
     }
 
     fn pair_of(&self, value: &[u8]) -> Result<Option<Pair>, ReadError> {
@@ -55,14 +106,27 @@ impl TableCursor {
         self.block.filter(|it| *it < self.table.index.block_count())
     }
 
-    fn enter(&mut self, block: usize) -> Result<(), ReadError> {
+    fn enter(&mut self, mut block: usize) -> Result<(), ReadError> {
+        loop {
+            match self.load(block) {
+                Err(_) if self.is_lenient => block += 1,
+                loaded => return loaded,
+            }
+        }
+    }
+
+    fn load(&mut self, block: usize) -> Result<(), ReadError> {
         self.block = Some(block);
         if self.current().is_none() {
             return Ok(());
         }
         let index = &self.table.index;
-        self.leaf = self.read(index.leaf(block))?;
-        (self.decoded, self.values) = (0, None);
+        let leaf = index.leaf(block);
+        self.leaf = self.read(leaf.clone()).or_else(|error| {
+            let mirror = self.table.mirror.as_ref();
+            (mirror.and_then(|it| it.leaf(block, leaf.end - leaf.start))).ok_or(error)
+        })?;
+        (self.decoded, self.entries, self.values) = (0, 0, None);
         self.value = 0..index.values(block).start;
         // The first key shares its prefix with the previous block's last.
         self.key.clear();
@@ -85,6 +149,7 @@ impl TableCursor {
         self.key.extend_from_slice(suffix);
         self.decoded = self.leaf.len() - bytes.len();
         self.is_tombstone = value_bytes.is_none();
+        self.entries += usize::from(!self.is_tombstone);
         self.value = self.value.end..self.value.end + value_bytes.unwrap_or(0) as u64;
         let index = &self.table.index;
         let is_in_order = !bytes.is_empty() || self.key == index.last_key(block);
@@ -122,10 +187,9 @@ impl Cursor for TableCursor {
     }
 
     fn head(&self) -> Option<Head<'_>> {
-        let value_bytes = (self.value.end - self.value.start) as usize;
         self.current().map(|_| Head {
             key: &self.key,
-            value_bytes: Some(value_bytes).filter(|_| !self.is_tombstone),
+            value_bytes: Some(self.value_bytes()).filter(|_| !self.is_tombstone),
         })
     }
 
@@ -136,10 +200,13 @@ impl Cursor for TableCursor {
         let all = self.table.index.values(block);
         let values = match self.values.take() {
             Some(values) => values,
-            None => self.read(all.clone())?,
+            None => self.read(all.clone()).unwrap_or_default(),
         };
         let (start, end) = (self.value.start - all.start, self.value.end - all.start);
-        let pair = self.pair_of(&values[start as usize..end as usize]);
+        let pair = match values.get(start as usize..end as usize) {
+            Some(value) => self.pair_of(value),
+            None => self.single_pair(),
+        };
         self.values = Some(values);
         pair
     }

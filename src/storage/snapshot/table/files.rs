@@ -5,13 +5,16 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use super::mirror::{self, Mirror};
+use super::output::PageOutput;
 use super::{Summary, Table};
-use crate::disk::{Disk, DiskResult, File};
+use crate::disk::{Disk, DiskResult};
 use crate::snapshot::SnapshotError;
 use crate::snapshot::temporary::TemporaryFile;
 
 const PREFIX: &str = "table-";
 const SUFFIX: &str = ".tbl";
+const MIRROR_SUFFIX: &str = ".keys";
 /// An empty file. It records that every member supported tables when this node first needed them.
 const MARKER: &str = "tables-enabled";
 
@@ -46,7 +49,7 @@ impl TableFiles {
         state.is_enabled |= name == MARKER;
         let id = name
             .strip_prefix(PREFIX)
-            .and_then(|it| it.strip_suffix(SUFFIX));
+            .and_then(|it| it.strip_suffix(SUFFIX).or(it.strip_suffix(MIRROR_SUFFIX)));
         let Some(id) = id.and_then(|id| id.parse().ok()) else {
             return name == MARKER;
         };
@@ -78,22 +81,27 @@ impl TableFiles {
 
     /// Opens the table that a manifest names, unless it is open already.
     pub fn open(&self, summary: Summary) -> Result<Arc<Table>, SnapshotError> {
-        let path = self.path(summary.id);
+        let [path, mirror_path] = self.paths(summary.id);
         let known = self.state().tables.get(&summary.id).cloned().flatten();
         match known {
             Some(table) if table.summary == summary => return Ok(table),
-            None if self.disk.exists(&path).map_err(SnapshotError::Disk)? => {}
-            _ => {
-                let (offset, reason) = (0, "the table is missing");
+            Some(_) => {
+                let (offset, reason) = (0, "another table has this name");
                 return Err(SnapshotError::Damaged {
                     path,
                     offset,
                     reason,
                 });
             }
+            None => {}
         }
-        let file = self.disk.open_mapped(&path).map_err(SnapshotError::Disk)?;
-        let table = Arc::new(Table::open(file, &path, summary)?);
+        let open = |path| match self.disk.exists(path)? {
+            true => (self.disk.open_mapped(path)).and_then(|it| it.length().map(|n| Some((it, n)))),
+            false => Ok(None),
+        };
+        let [file, copy] = [&path, &mirror_path].map(|it| open(it).map_err(SnapshotError::Disk));
+        let copy = copy?.map_or(Ok(None), |it| Mirror::open(it, &mirror_path, summary))?;
+        let table = Arc::new(Table::open(file?, copy, &path, summary)?);
         let mut state = self.state();
         Ok(Arc::clone(
             state
@@ -107,6 +115,13 @@ impl TableFiles {
     /// All open tables, in the order of their ids.
     pub fn all(&self) -> Vec<Arc<Table>> {
         self.state().tables.values().flatten().cloned().collect()
+    }
+
+    /// Notes a flaw in each open table whose file or mirror is gone.
+    pub fn check_names(&self) -> DiskResult<()> {
+        let (tables, names) = (self.all(), self.disk.list(&self.folder)?);
+        tables.iter().for_each(|table| table.check_names(&names));
+        Ok(())
     }
 
     /// The length of all tables, and of the files that are being written.
@@ -131,9 +146,11 @@ impl TableFiles {
         for (removed, id) in ids.iter().enumerate() {
             // No crash may bring back a manifest that names it.
             let synced = self.disk.sync_dir(&self.folder);
-            if let Err(error) = synced.and_then(|()| self.disk.remove(&self.path(*id)))
-                && error.source.kind() != ErrorKind::NotFound
-            {
+            let remove = |path: &PathBuf| match self.disk.remove(path) {
+                Err(error) if error.source.kind() == ErrorKind::NotFound => Ok(()),
+                removed => removed,
+            };
+            if let Err(error) = synced.and_then(|()| self.paths(*id).iter().try_for_each(remove)) {
                 self.state()
                     .tables
                     .extend(ids[removed..].iter().map(|id| (*id, None)));
@@ -143,36 +160,45 @@ impl TableFiles {
         Ok(())
     }
 
-    /// A new id, its temporary file, and a second handle to read that back.
-    pub(super) fn create(&self) -> Result<(u64, TemporaryFile, Box<dyn File>), SnapshotError> {
+    /// A new id, and the temporary files of its table and its mirror.
+    pub(super) fn create(&self) -> Result<(u64, PageOutput, PageOutput), SnapshotError> {
         let id = {
             let mut state = self.state();
             state.last_id = state.last_id.wrapping_add(1);
             state.last_id
         };
-        let path = self.path(id).with_extension("tmp");
-        let file = TemporaryFile::create(Arc::clone(&self.disk), path)?;
-        let reader = self.disk.open(file.path()).map_err(SnapshotError::Disk)?;
-        Ok((id, file, reader))
+        let create = |mut path: PathBuf, page_id| {
+            path.as_mut_os_string().push(".tmp");
+            let file = TemporaryFile::create(Arc::clone(&self.disk), path)?;
+            let reader = self.disk.open(file.path()).map_err(SnapshotError::Disk)?;
+            Ok(PageOutput::new(file, reader, page_id))
+        };
+        let [table, copy] = self.paths(id);
+        Ok((id, create(table, id)?, create(copy, mirror::page_id(id))?))
     }
 
-    /// Makes the table's name durable, which it must be before a manifest names it.
+    /// Makes the names durable, which they must be before a manifest names the table.
     pub(super) fn publish(
         &self,
-        file: TemporaryFile,
+        table: TemporaryFile,
+        mirror: TemporaryFile,
         summary: Summary,
     ) -> Result<Arc<Table>, SnapshotError> {
-        file.rename(&self.path(summary.id))?;
-        let synced = self.disk.sync_dir(&self.folder);
-        let table = synced
-            .map_err(SnapshotError::Disk)
+        let [path, mirror_path] = self.paths(summary.id);
+        let table = (mirror.rename(&mirror_path))
+            .and_then(|()| table.rename(&path))
+            .and_then(|()| {
+                self.disk
+                    .sync_dir(&self.folder)
+                    .map_err(SnapshotError::Disk)
+            })
             .and_then(|()| self.open(summary));
         self.state().tables.entry(summary.id).or_default();
         table
     }
 
-    fn path(&self, id: u64) -> PathBuf {
-        self.folder.join(format!("{PREFIX}{id:012}{SUFFIX}"))
+    fn paths(&self, id: u64) -> [PathBuf; 2] {
+        [SUFFIX, MIRROR_SUFFIX].map(|suffix| self.folder.join(format!("{PREFIX}{id:012}{suffix}")))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

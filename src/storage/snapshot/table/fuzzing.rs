@@ -6,7 +6,7 @@ use std::sync::Arc;
 use aws_lc_rs::digest::{SHA256, digest};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::output::PageOutput;
+use super::pages::PAYLOAD_BYTES;
 use super::{Stack, Summary, Table, TableWriter};
 use crate::disk::{BLOCK_BYTES, Disk, MemoryDisk};
 use crate::snapshot::format::Header;
@@ -26,9 +26,15 @@ pub fn table(input: &[u8]) {
     };
     let start = usize::from(u16::from_le_bytes(*start)).min(content.len());
     let (disk, directory) = empty();
-    let (id, file, reader) = directory.tables().create().expect("a memory disk creates");
-    let (mut output, pace) = (PageOutput::new(file, reader, id), &mut Pace::unhindered());
+    let (id, mut output, mut mirror) = directory.tables().create().expect("a memory disk creates");
+    let pace = &mut Pace::unhindered();
     output.append(content, pace).expect("a memory disk writes");
+    // The content is also read as a mirror, with a trailer that fits the table.
+    let mut copy = content.to_vec();
+    copy.resize((content.len() + 32).next_multiple_of(PAYLOAD_BYTES) - 32, 0);
+    copy.extend(xxh3_128(&content[start..]).to_le_bytes());
+    copy.extend([start as u64, 0].map(u64::to_le_bytes).as_flattened());
+    mirror.append(&copy, pace).expect("a memory disk writes");
     let summary = Summary {
         id,
         index: (start as u64, content.len() as u64),
@@ -36,8 +42,8 @@ pub fn table(input: &[u8]) {
         count: content.len() as u64,
         bytes: content.len() as u64,
     };
-    let file = output.finish(pace).expect("a memory disk syncs");
-    let tables = Vec::from_iter(directory.tables().publish(file, summary));
+    let [file, mirror] = [output, mirror].map(|it| it.finish(pace).expect("a memory disk syncs"));
+    let tables = Vec::from_iter(directory.tables().publish(file, mirror, summary));
     publish(&directory, tables.clone(), Totals::default());
     let totals = read(&directory);
     // A second table gives the merge something to do.
@@ -82,9 +88,9 @@ fn sample(directory: &SnapshotDirectory, count: usize) -> Arc<Table> {
     let mut writer = TableWriter::begin(files, count as u64).expect("a memory disk creates");
     for number in 0..count {
         let (key, value) = (format!("a/{:02}/{number:03}", number / 7), [7; 9]);
-        let value = (number % 5 != 4).then_some(&value[..number % 9]);
+        let pair = (number % 5 != 4).then(|| Pair::new(&key, &value[..number % 9]));
         writer
-            .add(key.as_bytes(), value, pace)
+            .add(key.as_bytes(), pair.as_ref(), pace)
             .expect("the keys ascend");
     }
     writer
@@ -124,6 +130,8 @@ fn read(directory: &SnapshotDirectory) -> Option<Totals> {
         state.list("", "", 99),
         state.list("a/", "1", 99),
         state.pair("a/00/001"),
+        state.salvage("").count(),
+        state.losses().count(),
     );
     let _ = directory.reader(&info).map(Iterator::count);
     let pairs: Vec<Pair> = state.scan().collect::<Result<_, _>>().ok()?;

@@ -78,6 +78,15 @@ impl Index {
         self.blocks.partition_point(is_before)
     }
 
+    /// The blocks that overlap a range of the content.
+    pub fn blocks_in(&self, content: Range<u64>) -> Range<usize> {
+        let first = self
+            .blocks
+            .partition_point(|it| it.leaf_end <= content.start);
+        let last = self.blocks.partition_point(|it| it.leaf_end < content.end);
+        first..self.blocks.len().min(last + 1)
+    }
+
     pub fn last_key(&self, block: usize) -> &[u8] {
         &self.keys[self.blocks[block].key_start..self.blocks[block].key_end]
     }

@@ -11,12 +11,13 @@
 //!
 //! Lengths and counts are LEB128. A value length of 0 marks a tombstone. `pages` cuts the content
 //! into checksummed pages and adds parity. Only the index is kept on the heap, so a lookup reads
-//! one leaf and one value.
+//! one leaf and one value. A `mirror` has a second copy of all but the values.
 
 mod cursor;
 mod files;
 pub mod fuzzing;
 mod index;
+mod mirror;
 mod output;
 mod pages;
 mod stack;
@@ -27,14 +28,18 @@ pub(super) use pages::STRIPE_BYTES;
 pub(super) use stack::Stack;
 pub(super) use writer::TableWriter;
 
+use std::collections::BTreeSet;
 use std::path::Path;
+use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::SnapshotError;
 use crate::disk::File;
-use crate::store::ReadError;
+use crate::store::{Loss, ReadError};
+use cursor::TableCursor;
 use index::Index;
+use mirror::Mirror;
 use pages::Pages;
 
 /// What a record costs in a table beside its key and value, at most.
@@ -59,28 +64,45 @@ pub(super) struct Table {
     pub summary: Summary,
     pages: Pages,
     index: Index,
+    /// `None` if it is lost, or the table is from 0.2.0.
+    mirror: Option<Mirror>,
 }
 
 impl Table {
-    /// Reads and verifies the index, but no record.
-    fn open(file: Box<dyn File>, path: &Path, summary: Summary) -> Result<Self, SnapshotError> {
+    /// Reads and verifies the index, but no record. One of the two files is enough for that.
+    fn open(
+        file: Option<(Box<dyn File>, u64)>,
+        mirror: Option<Mirror>,
+        path: &Path,
+        summary: Summary,
+    ) -> Result<Self, SnapshotError> {
         let (start, end) = summary.index;
         let damaged = |reason| SnapshotError::Damaged {
             path: path.to_owned(),
             offset: start,
             reason,
         };
-        let length = file.length().map_err(SnapshotError::Disk)?;
-        if end < start || length < end || end < summary.count {
-            return Err(damaged("the table is shorter than its manifest says"));
+        if end < start || end < summary.count {
+            return Err(damaged("the manifest's entry for the table is malformed"));
         }
         let pages = Pages::new(file, path, summary.id, end);
-        let bytes = pages.read(start..end)?;
-        let index = Index::decode(&bytes, start).filter(|_| xxh3_128(&bytes) == summary.digest);
+        let decode = |bytes: Vec<u8>| {
+            Index::decode(&bytes, start).filter(|_| xxh3_128(&bytes) == summary.digest)
+        };
+        let index = match pages.read(start..end) {
+            // It may be another table's file, so none of its pages would count.
+            Ok(bytes) => decode(bytes)
+                .ok_or_else(|| damaged("the table's index does not match its manifest"))?,
+            Err(error) => {
+                let copy = mirror.as_ref().filter(|_| error.is_about_content());
+                copy.and_then(Mirror::index).and_then(decode).ok_or(error)?
+            }
+        };
         Ok(Self {
-            index: index.ok_or_else(|| damaged("the table's index does not match its manifest"))?,
             summary,
             pages,
+            index,
+            mirror,
         })
     }
 
@@ -88,8 +110,19 @@ impl Table {
         self.pages.path()
     }
 
+    /// The table's file, and its mirror's.
+    pub fn paths(&self) -> impl Iterator<Item = &Path> {
+        self.files().map(Pages::path)
+    }
+
     pub fn file_bytes(&self) -> u64 {
-        pages::file_bytes(self.summary.index.1)
+        let mirror = self.mirror.as_ref().map_or(0, |it| it.file_bytes);
+        pages::file_bytes(self.summary.index.1) + mirror
+    }
+
+    /// 0 without a mirror.
+    pub fn tombstones(&self) -> u64 {
+        self.mirror.as_ref().map_or(0, |it| it.tombstones)
     }
 
     /// The size that the merge policy compares with that of the live entries.
@@ -97,20 +130,53 @@ impl Table {
         weight(self.summary.count, self.summary.bytes)
     }
 
-    /// The first page that did not verify. A merge must rewrite this table.
+    /// The first page that did not verify, in the table or its mirror.
     pub fn flaw(&self) -> Option<&ReadError> {
-        self.pages.flaw()
+        self.files().find_map(Pages::flaw)
     }
 
-    /// The first flaw that parity could not correct.
+    /// Whether a merge should write its files again.
+    pub fn needs_rewrite(&self) -> bool {
+        self.mirror.is_none() || self.flaw().is_some()
+    }
+
+    /// The first flaw of the table that parity could not correct.
     pub fn damage(&self) -> Option<&ReadError> {
         self.pages.damage()
     }
 
-    /// Reads one stripe from the device, bypassing the cache, and notes a flaw in it. Returns the
-    /// number of bytes, which is 0 after the last stripe.
+    /// How many stripes a read has found damaged.
+    pub fn lost_stripes(&self) -> usize {
+        self.pages.lost_count()
+    }
+
+    /// The lost records in the stripes that a read has found damaged.
+    pub fn losses(self: Arc<Self>) -> impl Iterator<Item = Loss> {
+        let ranges = self.pages.lost_ranges().into_iter();
+        let blocks = BTreeSet::from_iter(ranges.flat_map(|it| self.index.blocks_in(it)));
+        (blocks.into_iter()).flat_map(move |block| TableCursor::new(&self).losses(block))
+    }
+
+    /// Reads one stripe from the device, bypassing the cache, and notes a flaw in it. The mirror's
+    /// stripes follow the table's. Returns the number of bytes, which is 0 after the last stripe.
     pub fn check(&self, stripe: u64) -> Result<u64, SnapshotError> {
-        self.pages.check(stripe)
+        match (stripe.checked_sub(self.pages.stripe_count()), &self.mirror) {
+            (Some(stripe), Some(mirror)) => mirror.pages.check(stripe),
+            _ => self.pages.check(stripe),
+        }
+    }
+
+    /// Notes a flaw in each file that is not among `names`. It stays readable while it is open.
+    fn check_names(&self, names: &[String]) {
+        let is_listed = |file: &&Pages| names.iter().any(|name| file.path().ends_with(name));
+        for file in self.files().filter(|file| !is_listed(file)) {
+            file.note_flaw(0, "the file was deleted");
+        }
+    }
+
+    fn files(&self) -> impl Iterator<Item = &Pages> {
+        let mirror = self.mirror.as_ref().map(|mirror| &mirror.pages);
+        [&self.pages].into_iter().chain(mirror)
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use super::Table;
 use super::cursor::TableCursor;
 use super::index::hash;
-use crate::store::{Cursor, ReadError, Tables};
+use crate::store::{Cursor, Fingerprint, Loss, ReadError, Tables};
 use crate::types::Pair;
 
 /// The cache starts again at this size.
@@ -65,14 +65,30 @@ impl Stack {
         windows.position(|window| window.iter().zip(run).all(|(a, b)| Arc::ptr_eq(a, b)))
     }
 
-    fn remember(&self, hash: u64, pair: &Pair) {
-        let mut cache = self.cache();
-        let full = (CACHE_BYTES_MAX < cache.bytes).then(|| std::mem::take(&mut *cache));
-        cache.bytes += CACHED_ENTRY_BYTES + pair.content().len();
-        cache.pairs.insert(hash, pair.clone());
-        // Free the old entries without the lock.
-        drop(cache);
-        drop(full);
+    /// A cursor at the newest record of `key`.
+    fn find(&self, key: &[u8], hash: u64) -> Result<Option<TableCursor>, ReadError> {
+        let newest_first = self.tables.iter().rev();
+        for table in newest_first.filter(|table| table.index.may_contain(hash)) {
+            let mut cursor = TableCursor::new(table);
+            cursor.seek(key)?;
+            if cursor.head().is_some_and(|head| head.key == key) {
+                return Ok(Some(cursor));
+            }
+        }
+        Ok(None)
+    }
+
+    fn read(&self, key: &[u8], hash: u64) -> Result<Option<Pair>, ReadError> {
+        (self.find(key, hash)?).map_or(Ok(None), |cursor| cursor.single_pair())
+    }
+
+    fn all_cursors(&self, is_lenient: bool) -> Vec<Box<dyn Cursor>> {
+        let cursor = |table| -> Box<dyn Cursor> {
+            let mut cursor = TableCursor::new(table);
+            cursor.is_lenient = is_lenient;
+            Box::new(cursor)
+        };
+        self.tables.iter().rev().map(cursor).collect()
     }
 
     fn cache(&self) -> MutexGuard<'_, Cache> {
@@ -87,20 +103,41 @@ impl Tables for Stack {
         if let Some(pair) = cached.filter(|pair| pair.key_bytes() == key) {
             return Ok(Some(pair));
         }
-        let newest_first = self.tables.iter().rev();
-        for table in newest_first.filter(|table| table.index.may_contain(hash)) {
-            let mut cursor = TableCursor::new(table);
-            cursor.seek(key)?;
-            if cursor.head().is_some_and(|head| head.key == key) {
-                return Ok(cursor.single_pair()?.inspect(|it| self.remember(hash, it)));
-            }
-        }
-        Ok(None)
+        Ok(self.read(key, hash)?.inspect(|pair| self.remember(pair)))
+    }
+
+    fn fingerprint(&self, key: &str) -> Result<Option<Fingerprint>, ReadError> {
+        let pair = self.pair(key).map(|it| it.as_ref().map(Fingerprint::from));
+        pair.or_else(|error| {
+            let found = self.find(key.as_bytes(), hash(key.as_bytes()))?;
+            found.and_then(|it| it.fingerprint()).map(Some).ok_or(error)
+        })
+    }
+
+    fn is_lost(&self, key: &str) -> bool {
+        self.read(key.as_bytes(), hash(key.as_bytes())).is_err()
     }
 
     fn cursors(&self) -> Vec<Box<dyn Cursor>> {
-        let cursor = |table| -> Box<dyn Cursor> { Box::new(TableCursor::new(table)) };
-        self.tables.iter().rev().map(cursor).collect()
+        self.all_cursors(false)
+    }
+
+    fn lenient_cursors(&self) -> Vec<Box<dyn Cursor>> {
+        self.all_cursors(true)
+    }
+
+    fn losses(&self) -> Box<dyn Iterator<Item = Loss> + Send> {
+        Box::new(self.tables.clone().into_iter().flat_map(Table::losses))
+    }
+
+    fn remember(&self, pair: &Pair) {
+        let mut cache = self.cache();
+        let full = (CACHE_BYTES_MAX < cache.bytes).then(|| std::mem::take(&mut *cache));
+        cache.bytes += CACHED_ENTRY_BYTES + pair.content().len();
+        cache.pairs.insert(hash(pair.key_bytes()), pair.clone());
+        // Free the old entries without the lock.
+        drop(cache);
+        drop(full);
     }
 
     fn damage(&self) -> Option<ReadError> {

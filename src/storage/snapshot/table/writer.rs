@@ -5,10 +5,12 @@ use std::sync::Arc;
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use super::index::{Index, hash};
+use super::mirror::MirrorWriter;
 use super::output::PageOutput;
 use super::{Summary, Table, TableFiles, push_number};
 use crate::snapshot::SnapshotError;
 use crate::snapshot::pace::Pace;
+use crate::types::Pair;
 
 /// A block ends when its leaf has this many bytes and records. The second bound keeps the index
 /// small if keys are long.
@@ -17,10 +19,11 @@ const LEAF_RECORDS_MIN: usize = 16;
 /// It also ends at this many bytes of values, which a scan reads at once.
 const VALUES_BYTES: u64 = 256 << 10;
 
-/// Dropping it before [`Self::finish`] removes the file.
+/// Dropping it before [`Self::finish`] removes its files.
 pub(in crate::snapshot) struct TableWriter {
     id: u64,
     output: PageOutput,
+    mirror: MirrorWriter,
     index: Index,
     /// Of the blocks.
     digest: Box<Xxh3>,
@@ -35,10 +38,11 @@ pub(in crate::snapshot) struct TableWriter {
 impl TableWriter {
     /// `count_max` sizes the Bloom filter.
     pub fn begin(files: &TableFiles, count_max: u64) -> Result<Self, SnapshotError> {
-        let (id, file, reader) = files.create()?;
+        let (id, output, mirror) = files.create()?;
         Ok(Self {
             id,
-            output: PageOutput::new(file, reader, id),
+            output,
+            mirror: MirrorWriter::new(mirror),
             index: Index::new(count_max),
             digest: Box::default(),
             last_key: Vec::new(),
@@ -50,11 +54,11 @@ impl TableWriter {
         })
     }
 
-    /// Adds an entry, or a tombstone if `value` is `None`. Keys must ascend.
+    /// Adds an entry, or a tombstone if `pair` is `None`. Keys must ascend.
     pub fn add(
         &mut self,
         key: &[u8],
-        value: Option<&[u8]>,
+        pair: Option<&Pair>,
         pace: &mut Pace,
     ) -> Result<(), SnapshotError> {
         if 0 < self.count && key <= self.last_key.as_slice() {
@@ -62,6 +66,8 @@ impl TableWriter {
                 .output
                 .failed("the records of a new table are out of order"));
         }
+        self.mirror.add(pair);
+        let value = pair.map(Pair::value);
         let shared = key.iter().zip(&self.last_key).take_while(|(a, b)| a == b);
         let shared = shared.count();
         push_number(&mut self.leaf, shared as u64);
@@ -107,14 +113,17 @@ impl TableWriter {
             count: self.count,
             bytes: self.bytes,
         };
+        let mirror = self.mirror.finish(&index, summary.digest, pace)?;
         drop(index);
-        files.publish(self.output.finish(pace)?, summary).map(Some)
+        let table = self.output.finish(pace)?;
+        files.publish(table, mirror, summary).map(Some)
     }
 
     fn end_block(&mut self, pace: &mut Pace) -> Result<(), SnapshotError> {
         let values_end = self.output.length();
         self.digest.update(&self.leaf);
         self.output.append(&self.leaf, pace)?;
+        self.mirror.end_block(&self.leaf, pace)?;
         self.block_start = self.output.length();
         self.index
             .add_block(&self.last_key, values_end, self.block_start);

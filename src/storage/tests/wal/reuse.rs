@@ -1,7 +1,7 @@
 //! Purged segments are written again, over what they held: nothing of that is
 //! ever taken for the log, and no end of the log for another one.
 
-use holdfast_consensus::types::LogIndex;
+use holdfast_consensus::types::{EntryPayload, LogIndex};
 use holdfast_disk::{Disk, Mapped, MemoryDisk};
 use holdfast_storage::wal::{Scrubbed, Verdict, Wal, WalScrub};
 
@@ -32,6 +32,36 @@ fn reused(disk: &MemoryDisk) -> usize {
     let version = |path| disk.map(path).unwrap().bytes()[8];
     let paths = crate::model::segment_paths(disk);
     paths.iter().filter(|path| version(path) == 3).count()
+}
+
+#[test]
+fn retired_entries_stay_in_no_file() {
+    let mut history = worn();
+    history.append(|m| m.append(20, &[5000]));
+    let secret = history
+        .states
+        .last()
+        .unwrap()
+        .entries
+        .last()
+        .unwrap()
+        .clone();
+    let EntryPayload::Command(bytes) = &secret.payload else {
+        panic!("the model appends commands");
+    };
+    let is_on_disk = |disk: &MemoryDisk| {
+        let holds = |name: &String| {
+            let file = disk.map(&dir().join(name)).unwrap();
+            file.bytes().windows(64).any(|it| *it == bytes[100..164])
+        };
+        disk.list(dir()).unwrap().iter().any(holds)
+    };
+    let needed = history.wal.retire(secret.index).unwrap();
+    assert_eq!(needed, Some(secret.index));
+    assert!(is_on_disk(&history.disk));
+    history.wal.purge(secret.index).unwrap();
+    assert_eq!(history.wal.retire(secret.index).unwrap(), None);
+    assert!(!is_on_disk(&history.disk));
 }
 
 #[test]

@@ -2,3 +2,6 @@
 
 #[path = "../../../../src/cluster/node/repairs/repair.rs"]
 pub mod repair;
+
+#[path = "../../../../src/cluster/node/repairs/message.rs"]
+pub mod message;

@@ -102,6 +102,9 @@ impl Backups {
     /// cluster's, even if it predates a rotation or postdates a restore.
     async fn own_archive(&self, spooled: File) -> Result<OwnArchive> {
         let archived = verified_archive(spooled, &Arc::default()).await?;
+        if archived.archive.lost_ranges().is_some() {
+            return bad("the snapshot is partial, so it can be restored but not loaded");
+        }
         // Take the keys after the verification, so that they do not outlive a seal during it.
         let live = self.storage.session().await?;
         let unsealed = match self.seal.reopen(&live.unsealed, &archived.opening).await {

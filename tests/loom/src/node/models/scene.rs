@@ -153,6 +153,7 @@ fn foundation(events: EventSender) -> Foundation {
         peers: Arc::new(Nobody),
         events,
         flaws: unbounded_channel().0,
+        healer: crate::sync::queue::channel().0,
         checkpoint_interval: u64::MAX,
         directory: OwnDirectory {
             incarnation: Incarnation(1),

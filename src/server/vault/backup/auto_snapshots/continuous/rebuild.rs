@@ -194,6 +194,7 @@ fn captured(file: Arc<File>, archive: ArchiveReader) -> Captured {
         source,
         failure,
         time: None,
+        sizes: None,
     }
 }
 
