@@ -1,6 +1,7 @@
 //! Nemeses inject faults. To add one, implement [`Nemesis`] in a new file and list it in
 //! [`CATALOGUE`].
 
+mod bandwidth;
 mod clock;
 mod corrupt;
 mod database;
@@ -45,11 +46,12 @@ trait Nemesis: Sync {
     async fn inject(&self, turn: &mut Turn<'_>) -> anyhow::Result<()>;
 }
 
-const CATALOGUE: [(&str, &dyn Nemesis); 14] = [
+const CATALOGUE: [(&str, &dyn Nemesis); 15] = [
     ("kill", &kill::Kill),
     ("pause", &pause::Pause),
     ("partition", &partition::Partition),
     ("delay", &delay::Delay),
+    ("bandwidth", &bandwidth::Bandwidth),
     ("member", &member::Member),
     ("seal", &seal::Seal),
     ("rotate", &rotate::Rotate),

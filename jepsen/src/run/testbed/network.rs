@@ -53,6 +53,8 @@ struct Rule {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Effect {
     Delay(Duration),
+    /// The time that each byte takes.
+    Throttle(Duration),
     Trickle(Duration),
     Cut,
 }
@@ -82,6 +84,14 @@ impl Network {
     /// Delays bytes on these links by one to two times `delay`.
     pub fn delay(&self, links: Vec<Link>, delay: Duration) -> Impairment<'_> {
         self.impair(links, Effect::Delay(delay))
+    }
+
+    /// Limits the bandwidth of each connection on these links.
+    pub fn throttle(&self, links: Vec<Link>, bytes_per_second: u32) -> Impairment<'_> {
+        self.impair(
+            links,
+            Effect::Throttle(Duration::from_secs(1) / bytes_per_second),
+        )
     }
 
     /// Lets one TLS record through per `period`, as a congested link would.
@@ -190,6 +200,11 @@ impl Shared {
                     (Some(Effect::Trickle(_)), &[_, _, _, high, low, ..]) => rest
                         .len()
                         .min(5 + usize::from(u16::from_be_bytes([high, low]))),
+                    (Some(Effect::Throttle(each)), _) => {
+                        let length = rest.len().min(4096);
+                        tokio::time::sleep(each * length as u32).await;
+                        length
+                    }
                     _ => rest.len(),
                 };
                 output.write_all(&rest[..length]).await?;

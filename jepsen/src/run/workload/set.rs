@@ -1,6 +1,7 @@
 //! Adds unique secrets to folders and lists the folders.
 //!
-//! Nothing is overwritten, so every lost write and every applied refusal stays visible.
+//! Nothing is overwritten, so every lost write and every applied refusal stays visible. Every
+//! fourth element is a folder whose first key is a deleted one.
 
 use async_trait::async_trait;
 use serde_json::{Value, json};
@@ -27,11 +28,23 @@ impl Workload for Set {
         let element = self.elements.next();
         let key = client.key(element / ELEMENTS_PER_FOLDER);
         let body = json!({"value": "x".repeat(client.bed.options.value_bytes)});
-        let request = Request::put(format!("kv/{key}/{element}"), body);
+        let (path, is_folder) = (format!("kv/{key}/{element}"), element.is_multiple_of(4));
+        let request = Request::put(
+            [path.as_str(), if is_folder { "/b" } else { "" }].concat(),
+            body,
+        );
         let add = client
             .begin(client.home, "add", &key)
             .with(element.to_string());
-        if add.write(request).await.is_some() && client.rng.u8(..4) == 0 {
+        if add.write(request).await.is_some() && is_folder {
+            // Whatever becomes of these requests, the folder must stay listed.
+            let first = format!("{path}/a");
+            for request in [
+                Request::put(&first, json!({"value": ""})),
+                Request::delete(&first),
+            ] {
+                let _ = client.bed.send(client.home, request).await;
+            }
             let node = client.any_node();
             list(client, node, &key).await;
         }
@@ -50,7 +63,10 @@ impl Workload for Set {
 /// Records the names in the folder `key`.
 pub(super) async fn list(client: &Client, node: usize, key: &str) -> Option<()> {
     let request = Request::get(format!("kv/{key}/?list=true"));
-    let names = |data: &Value| data.get("keys").cloned().unwrap_or(json!([]));
+    let names = |data: &Value| {
+        let names = data["keys"].as_array().into_iter().flatten();
+        Value::from_iter(names.map(|it| it.as_str().map(|it| it.trim_end_matches('/'))))
+    };
     client
         .begin(node, "list", key)
         .read(request, names)
