@@ -9,8 +9,8 @@
 #   make release-check   the long campaigns in turn; it can resume
 #
 # Longer runs: jepsen, sim, model, mutants, cargo-mutants, loom, kills, faults, archive, bench,
-# scale, fuzz, openapi, differential, kubernetes, compat, histories, unsafe, dist-test, chart,
-# monitoring, vault. Each is described below.
+# scale, soak, merging, fuzz, openapi, differential, kubernetes, compat, histories, unsafe,
+# dist-test, chart, monitoring, vault. Each is described below.
 
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
@@ -418,6 +418,18 @@ count: server $(VENV)/installed
 .PHONY: scale
 scale: server $(VENV)/installed
 	PYTHONPATH=tests/clients $(VENV)/bin/python tests/bench/scale.py $(SCALE) | tee target/scale.md
+
+## An hour of overwrites and churn on 1 GiB, beside OpenBao, plotted in target/soak.svg. SOAK passes
+## options.
+.PHONY: soak
+soak: server $(VENV)/installed
+	PYTHONPATH=tests/clients $(VENV)/bin/python tests/bench/soak.py $(SOAK) | tee target/soak.md
+
+## Overwrites, deletes and backups of tables, in three minutes. MERGING="--save-mib 100 5120" adds
+## a large backup.
+.PHONY: merging
+merging: server $(VENV)/installed
+	PYTHONPATH=tests/clients $(VENV)/bin/python tests/bench/merging.py $(MERGING)
 
 ## The log beside the device, raft-engine and okaywal, and what a million
 ## entries cost; STORAGE passes options. Its report goes to target/storage.md.
