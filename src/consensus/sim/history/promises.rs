@@ -79,9 +79,11 @@ pub(super) fn refuses_honestly(
     log: &LogImage,
 ) -> Verdict {
     for (to, prev_index) in step.effects.iter().filter_map(refusal) {
-        let denied = held.iter().find(|(asker, index, term)| {
-            (*asker, *index) == (to, prev_index) && log.has(*index, *term)
-        });
+        // A peer that led twice may have asked about this index with two terms.
+        let probes = step.inputs.iter().filter_map(probe);
+        let mut asked = probes.filter(|it| (it.0, it.1) == (to, prev_index));
+        let first = asked.clone().next();
+        let denied = first.filter(|_| asked.all(|it| held.contains(&it) && log.has(it.1, it.2)));
         Violation::unless(denied.is_none(), Property::NackHonesty, step.life, || {
             (
                 format!("it holds {denied:?}"),

@@ -120,7 +120,10 @@ impl<'a> Explanation<'a> {
             What::Install((_, last)) => {
                 let takes = |what: &What| matches!(what, What::Ack(index) if last <= index);
                 if self.says(from, term, takes) {
-                    self.allow(from, term, What::Ack(server.commit.max(*last)));
+                    // The specification may have learned of a commit earlier in the step.
+                    for index in last.0..=server.commit.max(*last).0 {
+                        self.allow(from, term, What::Ack(LogIndex(index)));
+                    }
                     let start = Some(At::default());
                     self.follow(server, heard, term, (*last, 0), start, &heard.snapshot)?;
                 }

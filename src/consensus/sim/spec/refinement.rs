@@ -62,7 +62,7 @@ impl Refinement {
     /// What a repair may make of a disk: in place of its log, what another
     /// server committed (D-030). A snapshot of that server could have brought
     /// it about, for what is committed stays. The term may be a later one, if
-    /// nothing is voted in it: this server never reached it.
+    /// nothing is voted in it: the server has promised nothing in a term that is not durable.
     fn given(&self, server: &Server, recovered: &Recovered) -> Option<Saved> {
         let writes = server.writes.iter().map(|(_, saved)| saved);
         let told: Vec<_> = iter::once(&server.disk)
@@ -74,7 +74,7 @@ impl Refinement {
             let mut committed = giver.memory.log.clone();
             committed.keep(found.log.len());
             let is_committed = found.log.len() <= giver.commit && found.log == committed;
-            let is_new = found.vote.is_none() && told.iter().all(|told| told.0 < found.term);
+            let is_new = found.vote.is_none() && server.disk.term < found.term;
             let is_kept = is_new || told.contains(&(found.term, found.vote));
             (is_committed && is_kept).then_some(found)
         })
