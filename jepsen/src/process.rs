@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use clap::ValueEnum;
@@ -42,6 +43,7 @@ pub struct Process {
     child: Option<Child>,
     /// The length of the log at the last start.
     log_offset: usize,
+    started: Instant,
 }
 
 impl ServerKind {
@@ -101,6 +103,7 @@ impl Process {
             environment: Vec::new(),
             child: None,
             log_offset: 0,
+            started: Instant::now(),
         })
     }
 
@@ -198,8 +201,13 @@ impl Process {
             .stderr(errors)
             .spawn()
             .with_context(|| format!("start {}", self.program.display()))?;
-        self.child = Some(child);
+        (self.child, self.started) = (Some(child), Instant::now());
         Ok(())
+    }
+
+    /// The time since the last start.
+    pub fn age(&self) -> Duration {
+        self.started.elapsed()
     }
 
     /// Ends the process as SIGKILL does: no last word, no flush.

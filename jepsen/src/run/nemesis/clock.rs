@@ -15,6 +15,9 @@ use crate::run::testbed::{Equipment, Testbed};
 /// Well below the minute after which the server accepts a step.
 const BRIEF: Duration = Duration::from_secs(20);
 
+/// Until then a server may take a step back for the correction of the time that it started with.
+const YOUNG: Duration = Duration::from_secs(65);
+
 pub struct Clock;
 
 #[async_trait]
@@ -32,10 +35,14 @@ impl Nemesis for Clock {
         let role = if turn.rng.bool() { "leader" } else { "any" };
         let (bed, node) = (turn.bed, turn.aim(role).await?[0]);
         let clock = bed.nodes[node].clock.as_ref().context("no clock")?;
-        let offset = turn.rng.i64(60..3600) * if turn.rng.bool() { 1 } else { -1 };
+        // Such a step suspends the checks of expiry, so it is rare.
+        let is_young = bed.nodes[node].process().age() < YOUNG;
+        let goes_back = turn.rng.u8(..8) < if is_young { 1 } else { 4 };
+        let offset = turn.rng.i64(60..3600) * if goes_back { -1 } else { 1 };
+        let lowest = if is_young && !goes_back { 0 } else { i64::MIN };
         let strobe = async {
             for step in 0..40 {
-                clock.set_offset(offset * (step % 3 - 1))?;
+                clock.set_offset(lowest.max(offset * (step % 3 - 1)))?;
                 sleep(Duration::from_millis(50)).await;
             }
             Ok(())
@@ -53,7 +60,8 @@ impl Nemesis for Clock {
             _ => turn.hold(&[node]).await,
         };
         clock.set_offset(0)?;
-        if has_read_clock && pid == bed.nodes[node].process().pid() && began.elapsed() < BRIEF {
+        let is_guarded = has_read_clock && !(is_young && goes_back);
+        if is_guarded && pid == bed.nodes[node].process().pid() && began.elapsed() < BRIEF {
             step.succeed("ignored");
         }
         outcome
