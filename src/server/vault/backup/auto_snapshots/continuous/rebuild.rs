@@ -92,14 +92,8 @@ pub(super) async fn replay(
         let writes = writes.map(|write| (write.key, write.value));
         overlay = blocking(move || overlay.write(writes).map(|()| overlay)).await?;
     }
-    if let (false, Some((after, last))) = (is_reached, hole) {
-        return Err(VaultError::Internal(format!(
-            "the changes from index {} to {last} are missing: {}{} has no batch such as {}",
-            after + 1,
-            objects.place(),
-            stream.folder,
-            batch_name(after, last)
-        )));
+    if let (false, Some(hole)) = (is_reached, hole) {
+        return refuse(window, point, hole, &objects.place());
     }
     match point {
         Point::Index(index) => captured.source.index = index,
@@ -110,6 +104,22 @@ pub(super) async fn replay(
         Some(digest) => blocking(move || verified(captured, &digest)).await,
         None => Ok(captured),
     }
+}
+
+/// Says why no batch at `place` has the changes of `hole`.
+fn refuse<T>(window: &Window<'_>, point: Point, (after, last): Range, place: &str) -> Result<T> {
+    if last == window.end.index && window.may_be_ahead_of_batches() {
+        return bad(format!(
+            "{point} is outside the recoverable window: the changes after index {after} are not \
+             archived yet; try again in a few seconds"
+        ));
+    }
+    Err(VaultError::Internal(format!(
+        "the changes from index {} to {last} are missing: {place}{} has no batch such as {}",
+        after + 1,
+        window.stream.folder,
+        batch_name(after, last)
+    )))
 }
 
 /// The batches that lead from index `from` towards `to`, and the first range that none covers.
@@ -211,7 +221,29 @@ impl Read for ReadAt {
 
 #[cfg(test)]
 mod tests {
+    use super::super::stream::Stream;
     use super::*;
+
+    #[test]
+    fn changes_that_await_their_batch_are_not_reported_missing() {
+        let base = |index| Base {
+            index,
+            time: index,
+            ..Base::default()
+        };
+        let stream = Stream {
+            bases: vec![base(10), base(50)],
+            ..Stream::default()
+        };
+        let says = |head, hole| {
+            let window = stream.window(head).unwrap();
+            let refusal = refuse::<()>(&window, Point::Index(45), hole, "");
+            refusal.unwrap_err().to_string()
+        };
+        assert!(says(None, (40, 50)).contains("not archived yet"));
+        assert!(says(None, (20, 30)).contains("missing"));
+        assert!(says(Some(base(60).position()), (40, 60)).contains("missing"));
+    }
 
     #[test]
     fn chain_passes_overlaps_and_stops_at_a_hole() {

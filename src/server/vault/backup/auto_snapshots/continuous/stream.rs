@@ -218,6 +218,11 @@ impl Window<'_> {
         !point.is_before(self.start) && point.is_at_or_before(self.end)
     }
 
+    /// Whether it ends with a base, because a new leader has not looked for the last batch yet.
+    pub(super) fn may_be_ahead_of_batches(&self) -> bool {
+        self.stream.is_open() && self.stream.bases.last().map(Base::position) == Some(self.end)
+    }
+
     /// The bases that are not after `point`, newest first.
     pub(super) fn bases_for(&self, point: Point) -> Vec<Base> {
         let fits = |base: &&Base| base.index <= self.end.index && !point.is_before(base.position());
