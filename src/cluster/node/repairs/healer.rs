@@ -265,15 +265,27 @@ impl Healer {
         if is_stuck && (self.snapshots.has_staged_after(applied) || has_older()) {
             return Need::Reload(base);
         }
-        match self.contacts.leader().filter(|_| is_blocked) {
-            Some(leader) if leader == self.contacts.id => drop(self.contacts.events.transfer(None)),
-            Some(leader) => {
-                let request = StorageMessage::GetSnapshot(applied.next());
-                self.contacts.peers.send_storage(leader, request);
-            }
-            None => {}
+        if is_blocked {
+            self.ask_for_snapshot(applied.next());
         }
         Need::Pause
+    }
+
+    /// A leader hands over first. The only voter cannot, so it asks its most advanced non-voter.
+    fn ask_for_snapshot(&self, least: LogIndex) {
+        let (id, (status, _)) = (self.contacts.id, self.contacts.status.newest());
+        let source = match status.leader {
+            Some(leader) if leader != id => Some(leader),
+            Some(_) if status.membership.voters.len() == 1 => {
+                let peers = status.peers.iter();
+                peers.max_by_key(|it| it.1.match_index).map(|it| *it.0)
+            }
+            Some(_) => return drop(self.contacts.events.transfer(None)),
+            None => None,
+        };
+        if let Some(source) = source {
+            (self.contacts.peers).send_storage(source, StorageMessage::GetSnapshot(least));
+        }
     }
 }
 
