@@ -11,6 +11,8 @@ mod append;
 
 mod blocks;
 
+mod freeing;
+
 mod direct;
 
 mod mapped;

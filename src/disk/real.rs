@@ -13,6 +13,7 @@ use rustix::io::Errno;
 
 use super::append::RealSegment;
 use super::direct::{is_refusal, open_direct, read_direct, write_direct};
+use super::freeing::{GRADUAL_BYTES_MIN, free_gradually};
 use super::lock::DirectoryLock;
 use super::paged::PagedFile;
 use super::{AppendMode, BLOCK_BYTES, Disk, DiskError, DiskResult, File, Mapped, SegmentIo};
@@ -97,7 +98,14 @@ impl Disk for RealDisk {
     }
 
     fn remove(&self, path: &Path) -> DiskResult<()> {
-        fs::remove_file(path).map_err(|error| DiskError::new("remove", path, error))
+        // On a volume that is short of space, the caller counts on having it back at once.
+        let free = path.parent().and_then(|it| self.free_bytes(it).ok());
+        let gradual = GRADUAL_BYTES_MIN..free.unwrap_or(0) / 4;
+        let is_large = fs::symlink_metadata(path).is_ok_and(|it| gradual.contains(&it.len()));
+        let file = is_large.then(|| OpenOptions::new().write(true).open(path));
+        fs::remove_file(path).map_err(|error| DiskError::new("remove", path, error))?;
+        file.into_iter().flatten().for_each(free_gradually);
+        Ok(())
     }
 
     fn sync_dir(&self, path: &Path) -> DiskResult<()> {
