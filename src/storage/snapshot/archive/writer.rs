@@ -2,7 +2,8 @@
 //! one for the bytes.
 
 use std::fmt::Display;
-use std::io::{self, Write};
+use std::io::{self, BufWriter, Write};
+use std::sync::mpsc;
 
 use aws_lc_rs::digest;
 use prost::encoding::{WireType, encode_key, encode_varint};
@@ -145,16 +146,43 @@ where
     I: Iterator<Item = Pair>,
 {
     let mut archive = ArchiveWriter::unsealed(meta, entries, state_bytes);
-    let tar = archive.begin(Measure::of(io::sink()), modified);
+    let (sender, pieces) = mpsc::sync_channel::<Vec<u8>>(4);
+    // The two hashes take most of a backup's time, so each has a thread.
+    let hasher = std::thread::Builder::new().name("hasher".into()).spawn(|| {
+        let mut whole = Measure::of(io::sink());
+        let written = pieces.into_iter().try_for_each(|it| whole.write_all(&it));
+        written.map(|()| whole)
+    });
+    let hasher = hasher.map_err(ArchiveError::Write)?;
+    let tar = archive.begin(
+        BufWriter::with_capacity(256 << 10, Pieces(sender)),
+        modified,
+    );
     let mut state = Measure::of(tar.map_err(ArchiveError::Write)?);
     archive
         .write_state(&mut state)
         .map_err(ArchiveError::Write)?;
     archive.seal(state.sha256, seal)?;
-    let whole = archive
+    let ended = archive
         .end(state.output, modified)
-        .map_err(ArchiveError::Write)?;
+        .and_then(|mut it| it.flush());
+    let whole = ended.and_then(|()| hasher.join().expect("hashing does not panic"));
+    let whole = whole.map_err(ArchiveError::Write)?;
     Ok((archive, whole.bytes, sha256_of(whole.sha256)))
+}
+
+/// Passes bytes to another thread.
+struct Pieces(mpsc::SyncSender<Vec<u8>>);
+
+impl Write for Pieces {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.send(bytes.to_vec()).map_err(io::Error::other)?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// The length of an entry in `state.bin`.
