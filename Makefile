@@ -419,8 +419,8 @@ count: server $(VENV)/installed
 scale: server $(VENV)/installed
 	PYTHONPATH=tests/clients $(VENV)/bin/python tests/bench/scale.py $(SCALE) | tee target/scale.md
 
-## An hour of overwrites and churn on 1 GiB, beside OpenBao, plotted in target/soak.svg. SOAK passes
-## options.
+## An hour of overwrites and churn on 1 GiB, then the same on OpenBao, plotted in target/soak.svg.
+## SOAK passes options.
 .PHONY: soak
 soak: server $(VENV)/installed
 	PYTHONPATH=tests/clients $(VENV)/bin/python tests/bench/soak.py $(SOAK) | tee target/soak.md

@@ -1,14 +1,15 @@
 """Overwrites and churns a large state on Holdfast and on OpenBao, and plots what that costs over
-time. Both run at once, at the same fixed rate. Fails unless Holdfast's curves stay flat."""
+time. They run in turn at the same fixed rate, because each would stall the other on a shared disk.
+Fails unless Holdfast's curves stay flat."""
 
 import argparse
 import contextlib
 import pathlib
 import random
 import statistics
+import sys
 import time
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 
 import state
 from measuring import Call, heading, row, send_all, unstarted
@@ -56,6 +57,7 @@ def soak(cluster: Cluster, options: argparse.Namespace) -> Samples:
             tables = len(list(node.data.glob("snapshots/*.tbl")))
             p99 = latencies[len(latencies) * 99 // 100]
             samples.append([state.disk_mib(node), tables, state.heap_mib(node), p99])
+            print(*(f"{it:.0f}" for it in samples[-1]), sep="\t", file=sys.stderr)
     return samples
 
 
@@ -88,11 +90,14 @@ def main() -> None:
     parser.add_argument("--mib", type=int, default=1024)
     parser.add_argument("--seconds", type=int, default=3600)
     parser.add_argument("--rate", type=int, default=400, help="requests per second")
+    parser.add_argument("--alone", action="store_true", help="leave out OpenBao")
     parser.add_argument("--plot", type=pathlib.Path, default="target/soak.svg")
     options = parser.parse_args()
-    with contextlib.ExitStack() as stack, ThreadPoolExecutor() as pool:
-        clusters = [prepare(stack, kind, options.mib) for kind in COLORS]
-        results = dict(zip(COLORS, pool.map(soak, clusters, [options] * 2), strict=True))
+    results = {}
+    for kind in ["holdfast"] if options.alone else COLORS:
+        print(f"{kind}: {', '.join(MEASURES)}", file=sys.stderr)
+        with contextlib.ExitStack() as stack:
+            results[kind] = soak(prepare(stack, kind, options.mib), options)
     options.plot.write_text(plot(results, options.seconds))
     heading("Mean", *(f"{kind}, third {n}" for kind in results for n in (1, 2, 3)))
     growing = []
