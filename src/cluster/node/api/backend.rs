@@ -656,7 +656,7 @@ fn table_metrics(files: &SnapshotDirectory, state: &View) -> [Metric; 4] {
     let (count, bytes) = files.table_files();
     let usage = files.usage(state.state().totals()).unwrap_or_default();
     [
-        ("holdfast.tables.count", "Open tables.", count as u64),
+        ("holdfast.tables.open", "Open tables.", count as u64),
         (
             "holdfast.tables.bytes",
             "Size of all table files in bytes.",
