@@ -7,6 +7,7 @@ import replicas
 import snapshots
 from released import call
 from table_files import SMALL, await_secrets, filled, push_out, tables
+from test_point_in_time import archive, await_windows, local, value_at, write
 from waiting import await_that
 
 pytestmark = pytest.mark.beyond_openbao("it has other storage")
@@ -43,6 +44,17 @@ def test_purge_leaves_a_deleted_value_on_no_member(fresh_cluster, has_tables):
     for node in cluster.nodes:
         replicas.restart(node, cluster.keys[:3])
     cluster.await_everywhere("kv/pad", {"n": 47})
+
+
+def test_purge_leaves_no_gap_in_the_archive_of_changes(fresh_cluster, tmp_path):
+    cluster = fresh_cluster(1)
+    cluster.mount_kv()
+    archive(cluster, local(tmp_path / "backups"))
+    moment = write(cluster, "before")
+    call(cluster.nodes[0], cluster.root_token, "PUT", "sys/storage/raft/purge")
+    write(cluster, "after")
+    await_windows(cluster)
+    assert value_at(cluster, at=moment) == "before"
 
 
 def test_daily_purge_counts_across_restarts_on_an_idle_node(fresh_cluster):

@@ -454,8 +454,11 @@ fn cut(
         let Ok(Command::Transaction(transaction)) = decode_command(&command) else {
             continue;
         };
-        let Some(time) = timestamp_of(&transaction) else {
-            return (batch, Stop::Broken(NOT_TIMED));
+        let time = match timestamp_of(&transaction) {
+            Some(time) => time,
+            // The node appends such entries itself, so that it can take another snapshot.
+            None if transaction.operations.is_empty() => continue,
+            None => return (batch, Stop::Broken(NOT_TIMED)),
         };
         // From then on another cluster acknowledges the writes, and they arrive here later or never.
         let gives_up_charge = |operation: &Operation| {
