@@ -10,6 +10,7 @@ use holdfast_formats::error::chain;
 
 use super::identity::replace_file;
 use super::reclaim::Reclaim;
+use crate::clock;
 use crate::disk::Disk;
 use crate::node::peering::contacts::Contacts;
 use crate::node::repairs::message::StorageMessage;
@@ -114,7 +115,7 @@ impl Purger {
 
     /// Returns the index of the purge that is running, or 0.
     pub fn step(&mut self, state: &View, reclaim: &mut Reclaim) -> LogIndex {
-        let (now, applied) = (SystemTime::now(), state.applied_index());
+        let (now, applied) = (clock::now(), state.applied_index());
         // In HA-only mode the log holds no values, and must get no commands.
         if state.is_empty() {
             return LogIndex(0);
