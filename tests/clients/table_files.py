@@ -34,8 +34,12 @@ def filled(cluster, count=48):
     cluster.mount_kv()
     for path, secret in SECRETS.items():
         call(cluster.nodes[0], cluster.root_token, "PUT", path, **secret)
-    while len(list((cluster.nodes[0].data / "snapshots").glob("*.snap"))) < 2:
-        push_out(cluster, 4)
+
+    def has_two_snapshots():
+        found = len(list((cluster.nodes[0].data / "snapshots").glob("*.snap")))
+        return found >= 2 or push_out(cluster, 4)
+
+    await_that("two snapshots", has_two_snapshots)
     push_out(cluster, count)
     await_that("tables", lambda: all(tables(node) for node in cluster.living))
     return cluster

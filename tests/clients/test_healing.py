@@ -16,8 +16,8 @@ from table_files import (
     SMALL,
     await_secrets,
     corrupt,
+    filled,
     in_one_table,
-    push_out,
     tables,
     truncate_log,
     verify,
@@ -212,11 +212,7 @@ def deny_munlock():
 
 def test_tables_work_where_munlock_is_denied(fresh_cluster, monkeypatch):
     monkeypatch.setattr(servers, "die_with_parent", deny_munlock)
-    cluster = fresh_cluster(1, **SMALL)
-    cluster.mount_kv()
-    for path, secret in SECRETS.items():
-        call(cluster.nodes[0], cluster.root_token, "PUT", path, **secret)
-    push_out(cluster)
-    await_that("tables", lambda: tables(cluster.nodes[0]))
+    cluster = filled(fresh_cluster(1, **SMALL))
+    assert "Operation not permitted" not in cluster.nodes[0].log.read_text()
     replicas.restart(cluster.nodes[0], cluster.keys[:3])
     await_secrets(cluster, cluster.nodes[0])
