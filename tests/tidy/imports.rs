@@ -34,6 +34,8 @@ const TABLE: &[(&str, &[&str])] = &[
             "snapshot",
             "peer",
             "discovery",
+            // The daily purge must not follow a brief jump of the system clock.
+            "clock",
             // The node implements the trait that the vault calls.
             "physical",
         ],
