@@ -145,7 +145,19 @@ impl World {
             .filter_map(|it| self.servers[*it].node.as_ref());
         nodes.for_each(enable_tables);
         self.write_bulk(leader, 0..BULK_KEYS, dice.roll());
-        // These push the values out of the log, from which each member could heal alone.
+        // Each member could heal alone from its log, so these writes and snapshots remove the
+        // segment that holds the values.
+        let settings = &self.plan.options.node;
+        let small = std::iter::repeat_n(0, settings.trailing_entries as usize);
+        for bytes in [settings.segment_bytes as usize].into_iter().chain(small) {
+            self.run_until(self.now.plus_milliseconds(100))?;
+            let (key, value) = ("padding".to_owned(), vec![0; bytes]);
+            let put = Operation::Put {
+                key: key.clone(),
+                value,
+            };
+            self.write_operations(leader, vec![put, Operation::Delete { key }]);
+        }
         for _ in 0..3 {
             self.await_service("L9: a calm cluster takes no write")?;
             for seat in &seats {
@@ -154,13 +166,22 @@ impl World {
             }
             self.await_convergence()?;
         }
+        // Often only the two members that are asked last keep the values of one parity group each.
+        let count = seats.len() as u64;
+        let are_scarce = 3 < count || dice.percent(50);
         for (number, &seat) in (0..).zip(&seats) {
             let Some(table) = largest_table(&self.servers[seat].disk) else {
                 continue;
             };
-            // Two pages of one parity group. No value has a part in those of all members.
-            let first = 2 * (number % 3);
-            self.overwrite(seat, &table, [first, first + 8].into_iter());
+            // No value has a part in two of these groups.
+            let groups = match count - number {
+                _ if !are_scarce => vec![2 * number],
+                1 => vec![1],
+                2 => vec![4],
+                _ => vec![1, 4],
+            };
+            // Parity restores one page of a group.
+            self.overwrite(seat, &table, groups.into_iter().flat_map(|it| [it, it + 8]));
             if number == 0 && dice.percent(50) {
                 self.overwrite(seat, &table.with_extension("keys"), 0..2);
             }
@@ -184,9 +205,13 @@ impl World {
             key: format!("bulk/{key:02}"),
             value: (salt ^ key).to_le_bytes().repeat(BULK_BYTES as usize / 8),
         };
+        self.write_operations(seat, keys.map(put).collect());
+    }
+
+    fn write_operations(&mut self, seat: usize, operations: Vec<Operation>) {
         let command = Command::Transaction(Transaction {
             preconditions: Vec::new(),
-            operations: keys.map(put).collect(),
+            operations,
         });
         if let Some(node) = &self.servers[seat].node {
             node.propose(&command);
