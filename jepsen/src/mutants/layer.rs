@@ -103,7 +103,9 @@ pub fn runs_for(patch: &Patch, tree: &Tree) -> anyhow::Result<Vec<Run>> {
     for (krate, module) in &modules {
         let package = format!("holdfast-{krate}");
         let properties = tree.properties(&Path::new("src").join(krate).join(module))?;
-        let beside = vec![format!("{}::", module.trim_end_matches(".rs"))];
+        let mut beside = vec![format!("{}::", module.trim_end_matches(".rs"))];
+        // Only tables can lose entries, so the store's healing is tested with them.
+        beside.extend((*module == "store").then(|| "checkpoints::tests::damage::".to_owned()));
         runs.push(Run::of(LayerName::Unit, (&package, None), beside).without(&properties));
         if !properties.is_empty() {
             runs.push(Run::of(LayerName::Proptest, (&package, None), properties));
