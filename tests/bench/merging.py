@@ -73,7 +73,10 @@ def list_after_deletes(cluster: Cluster, count: int) -> None:
 
 def save_seconds(kind: str, mib: int) -> float:
     with contextlib.ExitStack() as stack:
-        cluster = prepare(stack, kind, mib)
+        # Writing gigabytes in 4 KiB secrets would take hours.
+        small_mib = mib if mib <= 1024 else 0
+        cluster = prepare(stack, kind, small_mib)
+        send(cluster, large(iter(range((mib - small_mib) * PER_MIB))))
         node, times = cluster.nodes[0], []
         state.written_bytes(node)
         command = ["curl", "-fso", "/dev/null", "-H", f"X-Vault-Token: {cluster.root_token}"]
