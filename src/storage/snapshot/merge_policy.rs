@@ -97,7 +97,9 @@ impl Usage {
     pub(super) fn headroom(&self, conditions: &Conditions) -> u64 {
         let usual =
             (self.dead_bytes_max().saturating_sub(self.dead_bytes)).max(self.live_bytes / 8);
-        usual.min((conditions.spare_bytes / 2).max(self.live_bytes / 32))
+        // The views that wait for a checkpoint keep the inputs until after that checkpoint.
+        let usual = usual.saturating_sub(CHECKPOINT_BYTES);
+        (usual.min(conditions.spare_bytes / 2)).max(self.live_bytes / 32)
     }
 
     /// Whether a merge of all tables that begins later still keeps them within that size.
@@ -171,6 +173,18 @@ mod tests {
         assert_eq!(grow(Vec::new(), 64, false), (4, 10));
         assert_eq!(grow(Vec::new(), 4096, false), (6, 19));
         assert_eq!(grow(vec![409_600], 20_000, true), (8, 17));
+    }
+
+    /// One checkpoint overshoots the headroom, and another comes before the inputs are removed.
+    #[test]
+    fn headroom_leaves_space_for_the_checkpoints_around_a_merge() {
+        for (live_mib, dead_mib) in [(200, 100), (400, 200), (1024, 520), (10_240, 5200)] {
+            let it = usage(live_mib << 20, dead_mib << 20);
+            let dead = it.dead_bytes + it.headroom(&Conditions::default()) + 2 * CHECKPOINT_BYTES;
+            let peak = 2 * it.live_bytes + dead;
+            // With parity.
+            assert!(peak + peak / 28 <= 3 * it.live_bytes, "{live_mib} MiB");
+        }
     }
 
     #[test]
