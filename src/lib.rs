@@ -5,7 +5,7 @@
 
 /// Re-exports each `Name`, and for each `module { … }` declares a module with only those names.
 macro_rules! export {
-    ($from:ident: $($entries:tt)*) => { export! { [$from] $($entries)* } };
+    ($($from:ident)::+: $($entries:tt)*) => { export! { [$($from)+] $($entries)* } };
     (@ [$($from:ident)*] $(#[$meta:meta])* $name:ident) => {
         $(#[$meta])* pub use $($from::)*$name;
     };
@@ -101,20 +101,6 @@ export! { holdfast_cluster:
         measure { INTERVAL_SECONDS, Measured, Metric, QUANTILES, Reading, Series, Spread },
         #[doc(hidden)] reserve { first_view, is_first_view },
     },
-    peer { AddressError, DialError, DurableEnd, Goodbye, GreetingError, Handler, Hello,
-        MembershipProof, OwnDurableEnd, PeerState, PeerStream, PeerTls, Refuser, Run, Seen, Service,
-        SinkError, SnapshotId, SnapshotOffer, SnapshotProgress, SnapshotSendError, SnapshotSink,
-        SnapshotSource, SourceError, Timing, TlsError, Transport, TransportError, TransportOptions,
-        Witness, check_advertised, check_beside, generate_keyring, vouches_for_words,
-        frame { Frame, FrameError, FrameKind, HEADER_BYTES, Header, PAYLOAD_BYTES_MAX,
-            check_payload, encode, header, parse_header, read },
-        hello { DurableEnd, GREETING_BYTES_MAX, Goodbye, GreetingError, Hello, MembershipProof,
-            Printable, Roll, Run, judge },
-        #[doc(hidden)] link { Acceptor, PeerStream, Trust, check_advertised },
-        snapshot { CHUNK_BYTES, SinkError, SnapshotId, SnapshotOffer, SnapshotSink, SnapshotSource,
-            SourceError },
-        tls { GenerateError, PeerTls, Service, TlsError, generate_key, generate_keyring },
-    },
     node { DataDirectory, DirectoryError, EXIT_IDENTITY_REFUSED, EXIT_STORAGE_FAILED, FINDINGS_MAX,
         FailureHook, Finding, ForwardHandler, IdentityError, NodeError, NodeOptions, OpeningBoard,
         OpeningPhase, OpeningProgress, RaftNode, RepairProgress, ScrubOptions, ScrubStatus,
@@ -131,6 +117,32 @@ export! { holdfast_cluster:
         fence { Claimant, FENCE_KEY, Fence }, journal { Journal }, plan { Change, Plan, keys_read },
         #[cfg(feature = "postgresql")] postgresql { Address, Postgresql, PostgresqlOptions },
     },
+}
+
+mod released;
+
+/// The peer transport: framed messages over mutual TLS on the cluster port.
+pub mod peer {
+    pub use crate::released::peer::{Handler, Transport, TransportOptions};
+    pub use crate::released::peer_errors::{DialError, SnapshotSendError};
+
+    export! { holdfast_node::transport:
+        AddressError, DurableEnd, Goodbye, GreetingError, Hello, MembershipProof, OwnDurableEnd,
+        PeerStream, Refuser, Run, Seen, Service, SinkError, SnapshotId, SnapshotOffer,
+        SnapshotProgress, SnapshotSink, SnapshotSource, SourceError, Timing, TransportError,
+        Witness, check_advertised, check_beside, vouches_for_words,
+        frame { Frame, FrameError, FrameKind, HEADER_BYTES, Header, PAYLOAD_BYTES_MAX,
+            check_payload, encode, header, parse_header, read },
+        hello { DurableEnd, GREETING_BYTES_MAX, Goodbye, GreetingError, Hello, MembershipProof,
+            Printable, Roll, Run, judge },
+        snapshot { CHUNK_BYTES, SinkError, SnapshotId, SnapshotOffer, SnapshotSink, SnapshotSource,
+            SourceError },
+    }
+    export! { holdfast_cluster::peer:
+        PeerState, PeerTls, TlsError, generate_keyring,
+        #[doc(hidden)] link { Acceptor, PeerStream, Trust, check_advertised },
+        tls { GenerateError, PeerTls, Service, TlsError, generate_key, generate_keyring },
+    }
 }
 
 export! { holdfast_cloud:

@@ -21,3 +21,5 @@ mod room;
 mod snapshots;
 
 mod survivors;
+
+mod transport;

@@ -17,7 +17,18 @@ const TABLE: &[(&str, &[&str])] = &[
     ("membership", &["types", "codec", "duration", "timestamp"]),
     ("wal", &["types", "sync", "codec", "disk"]),
     ("snapshot", &["types", "sync", "codec", "disk", "store"]),
-    ("peer", &["types", "codec", "raft::message", "membership"]),
+    (
+        "peer",
+        &[
+            "types",
+            "lock",
+            "transport",
+            "membership",
+            "physical::NoticeSource",
+            "physical::gossip",
+        ],
+    ),
+    ("transport", &["types", "codec", "raft::message", "lock"]),
     ("outbound", &[]),
     ("discovery", &["duration", "timestamp", "outbound"]),
     (
@@ -116,10 +127,11 @@ const TABLE: &[(&str, &[&str])] = &[
 ];
 
 /// Crates whose top-level modules have rows of their own.
-const CRATES: [&str; 6] = [
+const CRATES: [&str; 7] = [
     "formats",
     "consensus",
     "storage",
+    "node",
     "cluster",
     "cloud",
     "server",
@@ -324,7 +336,7 @@ fn planted_imports_are_found() {
     assert_eq!(check("src/server/vault/x.rs", direct).len(), 1);
     for fine in [
         (
-            "src/cluster/peer/x.rs",
+            "src/node/transport/x.rs",
             "use crate::raft::message::Message;",
         ),
         (

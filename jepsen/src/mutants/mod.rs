@@ -101,7 +101,8 @@ fn answer(arguments: &MutantsArguments) -> anyhow::Result<bool> {
     let patience = Mutex::new(BTreeMap::new());
     let record = Record::open(&root, arguments.resume)?;
     let mut queue = mutants.clone();
-    queue.sort_by_key(|mutant| mutant.patch.paths().min());
+    let is_light = |path: &Path| !path.starts_with("src/cluster") && !path.starts_with("src/node");
+    queue.sort_by_key(|mutant| mutant.patch.paths().map(|it| (is_light(it), it)).min());
     let queue = Mutex::new(VecDeque::from(queue));
     let rows = Mutex::new(Vec::new());
     std::thread::scope(|threads| {
@@ -140,7 +141,7 @@ fn answer(arguments: &MutantsArguments) -> anyhow::Result<bool> {
 }
 
 /// The queue is ordered by crate. Only the first worker takes from its front, so
-/// the others do not build the many dependencies of `cluster`.
+/// the others do not build the many dependencies of `cluster` and `node`.
 fn next<'a>(queue: &Mutex<VecDeque<&'a Mutant>>, is_first: bool) -> Option<&'a Mutant> {
     let mut queue = queue.lock().unwrap_or_else(PoisonError::into_inner);
     if is_first {

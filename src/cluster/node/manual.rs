@@ -47,7 +47,7 @@ use crate::node::data::purge::Purges;
 use crate::node::data::witness_file::WitnessFile;
 use crate::node::peering::belonging::OwnDirectory;
 use crate::node::peering::contacts::Contacts;
-use crate::node::peering::network::{ForwardSlot, Greetings, PeerHandler};
+use crate::node::peering::network::{Greetings, PeerHandler};
 use crate::node::peering::refusals::Refusals;
 use crate::node::repairs::healer::Healer;
 use crate::node::runtime::board::Board;
@@ -402,12 +402,12 @@ impl ManualNode {
 
     /// A message arrived.
     pub fn deliver(&self, from: NodeId, incarnation: Incarnation, message: Message) {
-        self.handler.message(from, incarnation, message);
+        self.handler.events.deliver(from, incarnation, message);
     }
 
     /// A peer lost entries.
     pub fn deliver_repair(&self, from: NodeId, message: RepairMessage) {
-        self.handler.repair(from, message);
+        self.handler.events.deliver_repair(from, message);
     }
 
     /// The connection to a peer was lost.
@@ -579,7 +579,6 @@ fn handler(foundation: &Foundation, identity: DirectoryIdentity) -> PeerHandler 
         snapshots: Arc::clone(&foundation.snapshots),
         board: Arc::clone(&foundation.board),
         greetings: Greetings::new(&nobody()),
-        forward: ForwardSlot::default(),
         incoming: Incoming::default(),
         refusals,
     }

@@ -46,13 +46,13 @@ pub mod manual;
 #[doc(hidden)]
 pub mod fuzzing;
 
+pub use crate::peer::ForwardHandler;
 pub use api::handle::{RaftNode, holds_only_elections, set_leader_priority};
 pub use data::directory::{DataDirectory, DirectoryError, former_name, holds_log, log_owner};
 pub use data::identity::{IdentityError, node_number};
 pub use data::upkeep::{FINDINGS_MAX, Finding, ScrubStatus};
 pub use error::NodeError;
 pub use options::{NodeOptions, ScrubOptions, SnapshotThresholds, Timings};
-pub use peering::network::ForwardHandler;
 pub use repairs::repair::RepairProgress;
 pub use runtime::failure::{
     EXIT_IDENTITY_REFUSED, EXIT_STORAGE_FAILED, FailureHook, exit_on_failure, exit_on_refusal,

@@ -28,32 +28,32 @@
 //! answers:  zeros (32 B) | signed notice
 //! ```
 
+use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use holdfast_node::lock::Lock;
+use holdfast_node::transport::{Backoff, ForeignClient, Roster, connect, jitter, tls_failure};
 use holdfast_tls::{AnyCertificate, Verifier};
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
-use rustls::server::{NoServerSessionStorage, ResolvesServerCert};
+use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ConnectionCommon, Error, ServerConfig};
 use rustls_pki_types::ServerName;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
-use tokio_rustls::{TlsConnector, client, server};
+use tokio_rustls::{TlsConnector, client};
 use zeroize::Zeroizing;
 
-use super::backoff::{Backoff, jitter};
-use super::dial::{DialError, connect};
-use super::hello::GreetingError;
-use super::shared::Shared;
-use super::tls::LoadedKeyring;
+use super::tls::{LoadedKeyring, PeerTls};
 use crate::membership::PeerKeys;
 use crate::membership::keyring::KEYRING_BYTES_MAX;
 use crate::membership::member_key::{Channel, PROOF_BYTES};
+use crate::physical::NoticeSource;
 use crate::types::{ClusterId, LogIndex};
 
 /// The service's name in the TLS handshake.
@@ -90,8 +90,7 @@ impl Configs {
         provider: &Arc<CryptoProvider>,
         key: &Arc<CertifiedKey>,
     ) -> Result<Self, Error> {
-        let certificate: Arc<dyn ResolvesServerCert> =
-            Arc::new(SingleCertAndKey::from(CertifiedKey::clone(key)));
+        let certificate = Arc::new(SingleCertAndKey::from(CertifiedKey::clone(key)));
         let mut server = ServerConfig::builder_with_provider(Arc::clone(provider))
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .with_no_client_auth()
@@ -118,70 +117,37 @@ fn client_config(provider: &Arc<CryptoProvider>) -> Result<Arc<ClientConfig>, Er
     Ok(Arc::new(client))
 }
 
-/// Whether a call that failed may have failed because the two sides do not know
-/// each other's keys. Whoever refuses a caller may be gone before it has read
-/// why.
-pub(super) fn is_about_keys(error: &DialError) -> bool {
-    match error {
-        DialError::Tls { source, .. } => names_keys(source),
-        DialError::Greeting { source, .. } => {
-            matches!(source, GreetingError::Frame(_) | GreetingError::Io(_))
-        }
-        _ => false,
-    }
-}
+/// What the peer at each address holds for former members.
+pub(super) type Successions = Mutex<BTreeMap<String, Vec<u8>>>;
 
-/// As [`is_about_keys`], of a handshake.
-pub(super) fn names_keys(error: &io::Error) -> bool {
-    let inner = error.get_ref().and_then(|inner| inner.downcast_ref());
-    let about = |error: &Error| {
-        matches!(
-            error,
-            Error::InvalidCertificate(_) | Error::AlertReceived(_)
-        )
-    };
-    inner.is_some_and(about)
-}
-
-/// Asks everybody whenever there is doubt about the keyring, until the
-/// transport stops.
-pub(super) async fn watch(shared: Arc<Shared>) {
+/// Asks every peer for its keyring after each TLS mismatch.
+pub(super) async fn watch(tls: &PeerTls, roster: &Roster, successions: &Successions) {
     let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
-    let asking = async {
-        loop {
-            shared.keyring_doubt.notified().await;
-            if ask_all(&shared).await {
-                backoff.reset();
-            }
-            sleep(backoff.pause(jitter())).await;
+    loop {
+        roster.tls_mismatch.notified().await;
+        if ask_all(tls, roster, successions).await {
+            backoff.reset();
         }
-    };
-    tokio::select! {
-        () = shared.stop.cancelled() => {}
-        () = asking => {}
+        sleep(backoff.pause(jitter())).await;
     }
 }
 
-/// Whether anybody had a newer keyring.
-async fn ask_all(shared: &Shared) -> bool {
-    let Some(loaded) = shared.tls.loaded() else {
+/// Whether any peer had a newer keyring.
+async fn ask_all(tls: &PeerTls, roster: &Roster, successions: &Successions) -> bool {
+    let Some(loaded) = tls.loaded() else {
         return false;
     };
-    let book = shared.book.load_full();
-    let (own, cluster) = (shared.own_hello().node, shared.own_hello().cluster);
-    let others = book.ids().filter(|id| *id != own);
-    let addresses = others.flat_map(|id| book.candidates(id));
-    let addresses = addresses.chain(super::locate::addresses_to_probe(shared));
+    let (cluster, addresses) = (roster.cluster(), roster.addresses().into_iter());
     let asked = addresses.map(|address| {
         let loaded = Arc::clone(&loaded);
         async move {
             let answer = timeout(ANSWER_TIME_MAX, ask(&loaded, cluster, &address)).await;
             match answer {
                 Ok(Ok(Answer::Keyring(keys))) if loaded.keys.as_of < keys.as_of => {
-                    shared.use_keyring_of(&address, keys)
+                    adopt(tls, roster, &address, keys)
                 }
                 Ok(Ok(Answer::Succession(word))) => {
-                    shared.note_succession(&address, word);
+                    successions.locked().insert(address, word);
                     false
                 }
                 Ok(Ok(_)) => false,
@@ -197,23 +163,19 @@ async fn ask_all(shared: &Shared) -> bool {
     news.contains(&true)
 }
 
-impl Shared {
-    fn use_keyring_of(&self, address: &str, keys: PeerKeys) -> bool {
-        let as_of = keys.as_of;
-        match self.tls.install(keys) {
-            Ok(true) => {
-                tracing::info!(address, %as_of,
-                    "the raft TLS keyring was out of date: adopted a peer's keyring");
-                for peer in self.peers.load().values() {
-                    peer.wake();
-                }
-                true
-            }
-            Ok(false) => false,
-            Err(error) => {
-                tracing::warn!(address, %error, "failed to use a peer's raft TLS keyring");
-                false
-            }
+fn adopt(tls: &PeerTls, roster: &Roster, address: &str, keys: PeerKeys) -> bool {
+    let as_of = keys.as_of;
+    match tls.install(keys) {
+        Ok(true) => {
+            tracing::info!(address, %as_of,
+                "the raft TLS keyring was out of date: adopted a peer's keyring");
+            roster.redial();
+            true
+        }
+        Ok(false) => false,
+        Err(error) => {
+            tracing::warn!(address, %error, "failed to use a peer's raft TLS keyring");
+            false
         }
     }
 }
@@ -290,19 +252,24 @@ pub(crate) async fn request_notice(
 /// Answers a caller that proves itself. Others have a notice or what was left for
 /// former members, or are hung up on.
 pub(super) async fn answer(
-    shared: &Shared,
-    loaded: &LoadedKeyring,
-    mut stream: server::TlsStream<TcpStream>,
-    from: &str,
+    tls: &PeerTls,
+    notices: Option<NoticeSource>,
+    client: ForeignClient,
 ) -> io::Result<()> {
-    let cluster = shared.own_hello().cluster;
+    let sealed = || io::Error::other("no raft TLS keyring is loaded");
+    let loaded = tls.loaded().ok_or_else(sealed)?;
+    let (cluster, from) = (client.cluster, client.address);
+    let accepting = client.tls.into_stream(Arc::clone(&loaded.inquiry.server));
+    let mut stream = accepting.await.map_err(tls_failure)?;
     let channel = channel(stream.get_ref().1)?;
     let mut question = [0; PROOF_BYTES];
     stream.read_exact(&mut question).await?;
     let member_key = loaded.keys.member_key.as_ref();
     let proven = member_key.filter(|key| key.is_question(cluster, &channel, &question));
     let Some(member_key) = proven else {
-        if let Some(notice) = shared.handler.key_notice(question, channel).await {
+        if let Some(notices) = notices
+            && let Some(notice) = notices(question, channel).await
+        {
             stream.write_all(&[&NO_PROOF, &notice[..]].concat()).await?;
             return stream.shutdown().await;
         }

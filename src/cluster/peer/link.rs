@@ -17,8 +17,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::{StartHandshake, TlsConnector};
 use zeroize::Zeroizing;
 
-pub use super::address::check_advertised;
-pub use super::dial::PeerStream;
+pub use holdfast_node::transport::{PeerStream, check_advertised};
 
 pub(super) const ALPN: &[u8] = b"holdfast-dr/1";
 const NAME: &str = "holdfast-dr";

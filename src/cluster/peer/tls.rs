@@ -6,61 +6,24 @@
 //! cluster apart. Sessions are never resumed, for a resumed one would outlive
 //! a key taken out of the keyring.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use aws_lc_rs::signature::{ECDSA_P521_SHA512_ASN1_SIGNING, EcdsaKeyPair};
+use holdfast_node::lock::Lock;
+use holdfast_node::transport::{Certificates, Credentials, SharedKeys, TlsConfigs};
 use holdfast_tls::{Pinned, Verifier};
-use rustls::client::{ResolvesClientCert, Resumption};
+use rustls::Error;
 use rustls::crypto::aws_lc_rs::sign::any_ecdsa_type;
-use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use rustls::{ClientConfig, Error, ServerConfig, SignatureScheme};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName};
-use tokio::sync::watch;
 use zeroize::Zeroizing;
 
 use crate::membership::decimal::SCALAR_BYTES;
-use crate::membership::{Keyring, KeyringDigest, KeyringError, KeyringKey, PeerKeys};
+use crate::membership::{Keyring, KeyringError, KeyringKey, PeerKeys};
 
 pub use super::certificate::{GenerateError, generate_key, generate_keyring};
 use super::inquiry;
-
-/// What a connection is for, agreed on in the TLS handshake.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Service {
-    /// Consensus messages.
-    Raft,
-    /// A snapshot on its way.
-    Snapshot,
-    /// Requests forwarded to the leader.
-    Forward,
-}
-
-impl Service {
-    /// Every service.
-    pub const ALL: [Self; 3] = [Self::Raft, Self::Snapshot, Self::Forward];
-
-    /// Its names in the TLS handshake, the newest version first.
-    #[must_use]
-    pub fn alpn(self) -> &'static [&'static [u8]] {
-        match self {
-            Self::Raft => &[b"holdfast-raft/1"],
-            Self::Snapshot => &[b"holdfast-snapshot/1"],
-            Self::Forward => &[VOUCHING, b"holdfast-forward/1"],
-        }
-    }
-
-    /// The service of a name, if it is one.
-    #[must_use]
-    pub fn of_alpn(name: &[u8]) -> Option<Self> {
-        let mut services = Self::ALL.into_iter();
-        services.find(|service| service.alpn().contains(&name))
-    }
-}
-
-/// Whoever forwards requests by this version passes on no header that is a
-/// node's word between nodes. Before, it could be a client's.
-pub(super) const VOUCHING: &[u8] = b"holdfast-forward/2";
+pub use holdfast_node::transport::Service;
 
 /// A keyring that cannot be used for TLS.
 #[derive(Debug, thiserror::Error)]
@@ -95,7 +58,9 @@ pub enum TlsError {
 /// keyring is loaded: then every handshake is refused.
 #[derive(Debug, Default)]
 pub struct PeerTls {
-    loaded: watch::Sender<Option<Arc<LoadedKeyring>>>,
+    /// Held while `credentials` change, so that both come from one keyring.
+    loaded: Mutex<Option<Arc<LoadedKeyring>>>,
+    credentials: Arc<Credentials>,
 }
 
 /// Configurations made from one keyring.
@@ -103,30 +68,9 @@ pub struct PeerTls {
 pub(super) struct LoadedKeyring {
     /// What they were made from.
     pub(super) keys: PeerKeys,
-    pub(super) digest: KeyringDigest,
-    pub(super) server: Arc<ServerConfig>,
-    clients: [Arc<ClientConfig>; 3],
     pub(super) server_name: ServerName<'static>,
     /// For peers with another keyring.
     pub(super) inquiry: inquiry::Configs,
-    pins: Arc<Verifier<Pinned>>,
-    active: Vec<u8>,
-}
-
-impl LoadedKeyring {
-    pub(super) fn client(&self, service: Service) -> Arc<ClientConfig> {
-        Arc::clone(&self.clients[service as usize])
-    }
-
-    /// Whether whoever shows this certificate belongs to the cluster.
-    pub(super) fn accepts(&self, certificate: &[u8]) -> bool {
-        self.pins.policy.find(certificate).is_ok()
-    }
-
-    /// Whether this is the certificate that peers are called with.
-    pub(super) fn dials_with(&self, certificate: &[u8]) -> bool {
-        self.active == certificate
-    }
 }
 
 impl PeerTls {
@@ -148,20 +92,21 @@ impl PeerTls {
     /// # Errors
     /// As [`PeerTls::new`]; the previous keyring then stays in use.
     pub fn install(&self, keys: PeerKeys) -> Result<bool, TlsError> {
-        let loaded = load(&Keyring::parse(&keys.keyring)?, keys)?;
-        Ok(self.loaded.send_if_modified(|present| {
-            let is_late = |present: &Arc<LoadedKeyring>| loaded.keys.as_of < present.keys.as_of;
-            if present.as_ref().is_some_and(is_late) {
-                return false;
-            }
-            *present = Some(Arc::new(loaded));
-            true
-        }))
+        let (loaded, configs) = load(&Keyring::parse(&keys.keyring)?, keys)?;
+        let mut present = self.loaded.locked();
+        if present.iter().any(|it| loaded.keys.as_of < it.keys.as_of) {
+            return Ok(false);
+        }
+        *present = Some(Arc::new(loaded));
+        TlsConfigs::install(Some(configs), &self.credentials);
+        Ok(true)
     }
 
     /// Refuses every handshake from now on.
     pub fn clear(&self) {
-        self.loaded.send_replace(None);
+        let mut present = self.loaded.locked();
+        *present = None;
+        TlsConfigs::install(None, &self.credentials);
     }
 
     /// What was installed last, if anything is.
@@ -178,19 +123,15 @@ impl PeerTls {
     }
 
     pub(super) fn loaded(&self) -> Option<Arc<LoadedKeyring>> {
-        self.loaded.borrow().clone()
+        self.loaded.locked().clone()
     }
 
-    /// Waits for a keyring of which this is true.
-    pub(super) async fn until(&self, is_so: impl Fn(&LoadedKeyring) -> bool) {
-        let mut loaded = self.loaded.subscribe();
-        let is_so = |loaded: &Option<Arc<LoadedKeyring>>| loaded.as_deref().is_some_and(&is_so);
-        // It cannot end before: the sender is here.
-        let _ = loaded.wait_for(is_so).await;
+    pub(crate) fn credentials(&self) -> Arc<Credentials> {
+        Arc::clone(&self.credentials)
     }
 }
 
-fn load(keyring: &Keyring, keys_of: PeerKeys) -> Result<LoadedKeyring, TlsError> {
+fn load(keyring: &Keyring, keys_of: PeerKeys) -> Result<(LoadedKeyring, TlsConfigs), TlsError> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let keys = keyring
         .keys
@@ -206,49 +147,20 @@ fn load(keyring: &Keyring, keys_of: PeerKeys) -> Result<LoadedKeyring, TlsError>
         ServerName::try_from(keyring.active_key_id.clone()).map_err(|_| TlsError::ServerName)?;
     let certificates = keyring.keys.iter().map(|key| key.certificate.clone());
     let pins = Verifier::for_peers(Pinned(certificates.collect()));
-
-    let client = |service: Service| {
-        let mut config = ClientConfig::builder_with_provider(Arc::clone(&provider))
-            .with_protocol_versions(&[&rustls::version::TLS13])?
-            .dangerous()
-            .with_custom_certificate_verifier(pins.clone())
-            .with_client_cert_resolver(Arc::new(ActiveKey(Arc::clone(&active))));
-        config.alpn_protocols = names(service).collect();
-        config.resumption = Resumption::disabled();
-        Ok(Arc::new(config))
-    };
-    let configure =
-        |result: Result<Arc<ClientConfig>, Error>| result.map_err(TlsError::Configuration);
-    let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
-        .with_protocol_versions(&[&rustls::version::TLS13])
-        .map_err(TlsError::Configuration)?
-        .with_client_cert_verifier(pins.clone())
-        .with_cert_resolver(Arc::new(KeyByName {
-            keys,
-            active: Arc::clone(&active),
-        }));
-    server.alpn_protocols = Service::ALL.into_iter().flat_map(names).collect();
-    server.session_storage = Arc::new(NoServerSessionStorage {});
-    server.send_tls13_tickets = 0;
-    let configs = inquiry::Configs::new(&provider, &active).map_err(TlsError::Configuration)?;
-    Ok(LoadedKeyring {
+    let active_name = server_name.clone();
+    let loaded = LoadedKeyring {
         keys: keys_of,
-        digest: keyring.digest(),
-        inquiry: configs,
-        active: active.cert[0].to_vec(),
-        pins: Arc::clone(&pins),
-        server: Arc::new(server),
-        clients: [
-            configure(client(Service::Raft))?,
-            configure(client(Service::Snapshot))?,
-            configure(client(Service::Forward))?,
-        ],
         server_name,
-    })
-}
-
-fn names(service: Service) -> impl Iterator<Item = Vec<u8>> {
-    service.alpn().iter().map(|name| name.to_vec())
+        inquiry: inquiry::Configs::new(&provider, &active).map_err(TlsError::Configuration)?,
+    };
+    let configs = TlsConfigs::new(Certificates {
+        active,
+        server_verifier: pins.clone(),
+        client_verifier: pins,
+        shared: Some(SharedKeys { active_name, keys }),
+        fingerprint: keyring.digest().0,
+    });
+    Ok((loaded, configs.map_err(TlsError::Configuration)?))
 }
 
 fn certified(key: &KeyringKey) -> Result<CertifiedKey, TlsError> {
@@ -277,44 +189,6 @@ fn certified(key: &KeyringKey) -> Result<CertifiedKey, TlsError> {
     Ok(certified)
 }
 
-/// The server's choice: the key the client named, else the active one (the
-/// client may have a keyring that is newer or older by one rotation).
-#[derive(Debug)]
-struct KeyByName {
-    keys: Vec<(String, Arc<CertifiedKey>)>,
-    active: Arc<CertifiedKey>,
-}
-
-impl ResolvesServerCert for KeyByName {
-    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let named = hello.server_name().and_then(|name| {
-            self.keys
-                .iter()
-                .find(|(id, _)| id == name)
-                .map(|(_, key)| Arc::clone(key))
-        });
-        named.or_else(|| Some(Arc::clone(&self.active)))
-    }
-}
-
-/// The client's only certificate.
-#[derive(Debug)]
-struct ActiveKey(Arc<CertifiedKey>);
-
-impl ResolvesClientCert for ActiveKey {
-    fn resolve(
-        &self,
-        _root_hint_subjects: &[&[u8]],
-        _schemes: &[SignatureScheme],
-    ) -> Option<Arc<CertifiedKey>> {
-        Some(Arc::clone(&self.0))
-    }
-
-    fn has_certs(&self) -> bool {
-        true
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -324,36 +198,6 @@ mod tests {
 
     fn generated() -> Keyring {
         Keyring::parse(&generate_keyring().expect("generates")).expect("parses")
-    }
-
-    #[test]
-    fn services_are_told_apart_by_name() {
-        for service in Service::ALL {
-            for name in service.alpn() {
-                assert_eq!(Service::of_alpn(name), Some(service));
-            }
-        }
-        assert_eq!(Service::of_alpn(b"raft_storage_v1"), None);
-    }
-
-    #[tokio::test]
-    async fn newest_version_that_both_know_is_spoken() {
-        let tls = PeerTls::new(REAL.to_vec().into()).expect("usable");
-        let loaded = tls.loaded().expect("loaded");
-        let old: &[u8] = b"holdfast-forward/1";
-        for (known, spoken) in [(Service::Forward.alpn(), VOUCHING), (&[old], old)] {
-            let mut client = ClientConfig::clone(&loaded.client(Service::Forward));
-            client.alpn_protocols = known.iter().map(|name| name.to_vec()).collect();
-            let (here, there) = tokio::io::duplex(1 << 16);
-            let dialled = tokio_rustls::TlsConnector::from(Arc::new(client))
-                .connect(loaded.server_name.clone(), here);
-            let accepted =
-                tokio_rustls::TlsAcceptor::from(Arc::clone(&loaded.server)).accept(there);
-            let (dialled, accepted) = tokio::join!(dialled, accepted);
-            let (dialled, accepted) = (dialled.expect("dials"), accepted.expect("accepts"));
-            assert_eq!(dialled.get_ref().1.alpn_protocol(), Some(spoken));
-            assert_eq!(accepted.get_ref().1.alpn_protocol(), Some(spoken));
-        }
     }
 
     #[test]

@@ -14,16 +14,18 @@ use tracing::{Level, Metadata};
 use crate::vault::VaultError;
 
 /// Each logger's name and the start of its targets. The first match counts.
-const LOGGERS: [(&str, &str); 11] = [
+const LOGGERS: [(&str, &str); 13] = [
     ("audit", "holdfast_server::vault::controls::audit"),
     ("backup", "holdfast_server::vault::backup"),
     ("expiration", "holdfast_server::vault::tokens"),
     ("replication", "holdfast_server::vault::replication"),
     ("backends", "holdfast_builtin"),
     ("peer", "holdfast_cluster::peer"),
+    ("peer", "holdfast_node::transport"),
     ("storage", "holdfast_cluster::shared"),
     ("storage", "holdfast_storage"),
     ("raft", "holdfast_cluster"),
+    ("raft", "holdfast_node"),
     ("http", "holdfast::http"),
     ("core", "holdfast"),
 ];

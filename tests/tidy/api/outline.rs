@@ -146,10 +146,12 @@ impl Outline {
                     }
                 }
                 ("export", [Sign('!'), Group(_, body), ..]) => {
-                    if let [Word(from), Sign(':'), entries @ ..] = &body[..] {
-                        self.export(module, std::slice::from_ref(from), entries);
+                    if let Some(colon) = body.iter().position(|token| *token == Sign(':')) {
+                        let from = paths_in(&body[..colon]).concat();
+                        self.export(module, &from, &body[colon + 1..]);
                     }
                 }
+                ("delegate", [Sign('!'), Group(_, body), ..]) => self.read(module, folder, body),
                 (name, [Sign('!'), Group(_, arguments), ..]) if self.macros.contains_key(name) => {
                     let mut names = paths_in(arguments).concat();
                     names.retain(|name| name.starts_with(char::is_uppercase));

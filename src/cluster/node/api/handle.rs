@@ -21,8 +21,11 @@ use crate::membership::label::{LEVEL_OF_TABLES, level_of};
 use crate::membership::placement::{PRIORITY_DEFAULT, handshake_text};
 use crate::membership::{KeyringDigest, PeerKeys};
 use crate::node::data::sizing;
-use crate::node::peering::runtime::{PeerRuntime, on_current_runtime};
-use crate::peer::{Hello, OwnDurableEnd, PeerState, PeerStream, PeerTls, Transport};
+use crate::node::peering::runtime::PeerRuntime;
+use crate::peer::{
+    ForwardHandler, ForwardSlot, Hello, OwnDurableEnd, PeerState, PeerStream, PeerTls,
+    PortServices, Transport, on_current_runtime, peer_state,
+};
 use crate::physical::{Leadership, PhysicalError};
 use crate::snapshot::SnapshotDirectory;
 use crate::store::Store;
@@ -37,7 +40,6 @@ use crate::node::data::upkeep::{ScrubBoard, ScrubStatus};
 use crate::node::data::witness_file::WitnessFile;
 use crate::node::error::NodeError;
 use crate::node::options::NodeOptions;
-use crate::node::peering::network::{ForwardHandler, ForwardSlot};
 use crate::node::repairs::repair::RepairProgress;
 use crate::node::repairs::repair_thread::{RepairBoard, examine, is_damage};
 use crate::node::runtime::board::Board;
@@ -147,6 +149,7 @@ pub(crate) struct Running {
 pub(crate) struct Network {
     pub(crate) transport: Arc<Transport>,
     pub(crate) tls: Arc<PeerTls>,
+    pub(crate) services: Arc<PortServices>,
     /// Keeps what is seen of the peers on disk.
     pub(crate) keeper: AbortHandle,
 }
@@ -352,7 +355,8 @@ impl RaftNode {
     pub fn peer_states(&self) -> std::collections::BTreeMap<NodeId, PeerState> {
         let running = self.inner().running.load_full();
         let network = running.as_ref().and_then(|r| r.network.as_ref());
-        network.map_or_else(Default::default, |network| network.transport.peer_states())
+        let states = network.iter().flat_map(|it| it.transport.peer_states());
+        states.map(|(id, state)| (id, peer_state(state))).collect()
     }
 
     /// What reading stored bytes again has come to.
@@ -514,7 +518,7 @@ impl Inner {
         let follows = |id: &NodeId| {
             peers
                 .get(id)
-                .is_some_and(|peer| peer.keyring == Some(keyring))
+                .is_some_and(|peer| peer.fingerprint == Some(keyring.0))
         };
         let (status, _) = self.status.newest();
         let members = status.membership.members.iter();
@@ -527,7 +531,7 @@ impl Inner {
         let network = running
             .as_ref()
             .and_then(|running| running.network.as_ref());
-        network.map_or_else(Vec::new, |network| network.transport.successions())
+        network.map_or_else(Vec::new, |network| network.services.successions())
     }
 
     pub(crate) fn facts_mut(&self) -> std::sync::MutexGuard<'_, Facts> {

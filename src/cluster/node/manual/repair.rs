@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::node::NodeError;
 use crate::node::data::identity::DirectoryIdentity;
-use crate::node::peering::network::{ForwardSlot, Greetings, PeerHandler};
+use crate::node::peering::network::{Greetings, PeerHandler};
 use crate::node::peering::peers::Peers;
 use crate::node::peering::refusals::Refusals;
 use crate::node::repairs::repair::RepairProgress;
@@ -58,7 +58,6 @@ impl ManualRepair {
             snapshots: Arc::clone(&snapshots),
             board: Arc::new(Board::new(store.view())),
             greetings: Greetings::new(&nobody()),
-            forward: ForwardSlot::default(),
             incoming: Incoming::default(),
             refusals: Refusals::new(identity, durable, Arc::clone(&failure), events),
         };
@@ -126,7 +125,7 @@ impl ManualRepair {
 
     /// A peer speaks of lost entries.
     pub fn deliver(&self, from: NodeId, message: RepairMessage) {
-        self.handler.repair(from, message);
+        self.handler.events.deliver_repair(from, message);
     }
 
     /// A peer refuses to speak with this node.

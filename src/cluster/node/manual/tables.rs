@@ -3,7 +3,6 @@
 use super::ManualNode;
 use super::recorder::Letters;
 use crate::node::repairs::healer::Need;
-use crate::peer::Handler;
 use crate::snapshot::TableCare;
 use crate::types::{Millis, NodeId};
 

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use futures_util::future::BoxFuture;
 use holdfast_formats::error::chain;
 
 use crate::codec;
@@ -12,13 +11,10 @@ use crate::membership::Label;
 use crate::membership::label::{LEVEL_OF_HEALING, level_of};
 use crate::membership::placement::priority_in;
 use crate::node::repairs::message::StorageMessage;
-use crate::peer::link::Acceptor;
 use crate::peer::{
-    Goodbye, Handler, Hello, MembershipProof, PeerStream, Refuser, Service, SinkError,
+    Goodbye, Handler, Hello, MembershipProof, PeerMessage, Refuser, Service, SinkError,
     SnapshotOffer, SnapshotSink, Transport,
 };
-use crate::physical::NoticeSource;
-use crate::physical::gossip::Gossip;
 use crate::raft::message::Message;
 use crate::snapshot::SnapshotInfo;
 use crate::types::{Incarnation, LogIndex, Member, Membership, NodeId, RepairMessage};
@@ -29,21 +25,6 @@ use crate::node::runtime::board::Board;
 use crate::node::runtime::event::{Event, EventSender};
 use crate::node::snapshotting::snapshots::Snapshots;
 use crate::node::snapshotting::stream::{Incoming, Outgoing};
-
-/// Called with the stream of a peer that forwards requests.
-pub type ForwardHandler = Arc<dyn Fn(Hello, PeerStream) -> BoxFuture<'static, ()> + Send + Sync>;
-
-/// Where the forward handler is put, before or after the node starts.
-pub(crate) type ForwardSlot = Arc<Mutex<Services>>;
-
-/// What the layers above serve on the cluster port.
-#[derive(Default)]
-pub(crate) struct Services {
-    pub forward: Option<ForwardHandler>,
-    pub link: Option<Arc<dyn Acceptor>>,
-    pub notices: Option<NoticeSource>,
-    pub gossip: Option<Arc<dyn Gossip>>,
-}
 
 /// What nodes said of themselves, this one included.
 #[derive(Clone)]
@@ -235,11 +216,11 @@ impl Connected {
 
 impl Peers for Connected {
     fn send(&self, to: NodeId, message: Message) {
-        self.transport.send(to, message);
+        self.transport.send(to, PeerMessage::Raft(message));
     }
 
     fn send_repair(&self, to: NodeId, message: RepairMessage) {
-        self.transport.send_repair(to, message);
+        self.transport.send(to, PeerMessage::Repair(message));
     }
 
     fn send_storage(&self, to: NodeId, message: StorageMessage) {
@@ -249,7 +230,8 @@ impl Peers for Connected {
             .get(&to)
             .map(|it| level_of(&it.label));
         if Some(LEVEL_OF_HEALING) <= level {
-            self.transport.send_storage(to, codec::encode(&message));
+            let message = PeerMessage::Application(codec::encode(&message));
+            self.transport.send(to, message);
         } else if let StorageMessage::GetSnapshot(_) = message {
             self.send_repair(to, RepairMessage::AskSnapshot);
         }
@@ -404,24 +386,25 @@ pub(crate) struct PeerHandler {
     pub snapshots: Arc<Snapshots>,
     pub board: Arc<Board>,
     pub greetings: Greetings,
-    pub forward: ForwardSlot,
     pub incoming: Incoming,
     pub refusals: Refusals,
 }
 
-impl Handler for PeerHandler {
-    fn message(&self, from: NodeId, incarnation: Incarnation, message: Message) {
-        self.events.deliver(from, incarnation, message);
-    }
-
-    fn repair(&self, from: NodeId, message: RepairMessage) {
-        self.events.deliver_repair(from, message);
-    }
-
-    fn storage(&self, from: NodeId, payload: &[u8]) {
+impl PeerHandler {
+    pub fn storage(&self, from: NodeId, payload: &[u8]) {
         match codec::decode("storage message", payload) {
             Ok(message) => self.events.deliver_storage(from, message),
             Err(error) => tracing::debug!(%error, "ignored a peer's message"),
+        }
+    }
+}
+
+impl Handler for PeerHandler {
+    fn message(&self, from: NodeId, incarnation: Incarnation, message: PeerMessage) {
+        match message {
+            PeerMessage::Raft(message) => self.events.deliver(from, incarnation, message),
+            PeerMessage::Repair(message) => self.events.deliver_repair(from, message),
+            PeerMessage::Application(payload) => self.storage(from, &payload),
         }
     }
 
@@ -452,53 +435,6 @@ impl Handler for PeerHandler {
             return Ok(Box::new(NothingLacks(offer.bytes)));
         }
         self.incoming.begin(&self.snapshots, offer)
-    }
-
-    fn gossip(&self) -> Vec<u8> {
-        let services = self.forward.lock().unwrap_or_else(PoisonError::into_inner);
-        services
-            .gossip
-            .as_ref()
-            .map_or_else(Vec::new, |it| it.own())
-    }
-
-    fn hear_gossip(&self, node_id: &str, gossip: &[u8], round_trip: std::time::Duration) {
-        let services = self.forward.lock().unwrap_or_else(PoisonError::into_inner);
-        let listener = services.gossip.clone();
-        drop(services);
-        if let Some(listener) = listener {
-            listener.hear(node_id, gossip, round_trip);
-        }
-    }
-
-    fn link_acceptor(&self) -> Option<Arc<dyn Acceptor>> {
-        let services = self.forward.lock().unwrap_or_else(PoisonError::into_inner);
-        services.link.clone()
-    }
-
-    fn key_notice(
-        &self,
-        anchor: [u8; 32],
-        channel: [u8; 32],
-    ) -> BoxFuture<'static, Option<Vec<u8>>> {
-        let services = self.forward.lock().unwrap_or_else(PoisonError::into_inner);
-        match &services.notices {
-            Some(source) => source(anchor, channel),
-            None => Box::pin(std::future::ready(None)),
-        }
-    }
-
-    fn forward(&self, hello: Hello, stream: PeerStream) -> BoxFuture<'static, ()> {
-        let handler = self
-            .forward
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .forward
-            .clone();
-        match handler {
-            Some(handler) => handler(hello, stream),
-            None => Box::pin(std::future::ready(())),
-        }
     }
 }
 

@@ -58,8 +58,8 @@ impl Refusals {
             return;
         }
         if self.ends_this_process(goodbye) {
-            let peer = self.names.of(peer);
-            self.failure.refuse(&format!("{peer} reported: {goodbye}"));
+            let (peer, reason) = (self.names.of(peer), explain(goodbye));
+            self.failure.refuse(&format!("{peer} reported: {reason}"));
             self.events.send(Event::Stop);
         } else if let Some(proof) = goodbye.proof() {
             self.events.send(Event::Excluded(proof.clone()));
@@ -85,7 +85,7 @@ impl Refusals {
     }
 
     fn log(&self, peer: NodeId, goodbye: &Goodbye, refuser: Refuser) {
-        let text = goodbye.to_string();
+        let text = explain(goodbye);
         let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
         if logged.get(&peer) == Some(&text) {
             return;
@@ -103,6 +103,17 @@ impl Refusals {
         if logged.len() < LOGGED_MAX || logged.contains_key(&peer) {
             logged.insert(peer, text);
         }
+    }
+}
+
+/// Adds a remedy that needs no quorum, which a restored cluster may not have.
+fn explain(goodbye: &Goodbye) -> String {
+    match goodbye {
+        Goodbye::Copied { .. } | Goodbye::RolledBack { .. } => format!(
+            "{goodbye}. If all nodes were restored from images, stop them all and run \
+             `holdfast operator recover -apply` on their data directories instead"
+        ),
+        _ => goodbye.to_string(),
     }
 }
 

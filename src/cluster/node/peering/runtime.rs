@@ -2,14 +2,10 @@
 //! wait behind their requests, and a busy leader would lose its followers.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError};
 use std::thread::available_parallelism;
 
-use futures_util::FutureExt;
 use tokio::runtime::{Builder, Handle, Runtime};
-use tokio_util::task::AbortOnDropHandle;
-
-use super::network::ForwardHandler;
 
 /// One node's runtime, started on first use.
 #[derive(Default)]
@@ -38,14 +34,4 @@ impl Drop for PeerRuntime {
             runtime.shutdown_background();
         }
     }
-}
-
-/// Makes `handler` run on the caller's runtime, because forwarded requests are client load.
-pub(crate) fn on_current_runtime(handler: ForwardHandler) -> ForwardHandler {
-    let Ok(runtime) = Handle::try_current() else {
-        return handler;
-    };
-    Arc::new(move |hello, stream| {
-        Box::pin(AbortOnDropHandle::new(runtime.spawn(handler(hello, stream))).map(drop))
-    })
 }

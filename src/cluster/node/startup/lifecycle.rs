@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use crate::membership::PeerKeys;
 use crate::node::data::sizing;
 use crate::node::peering::network::{Alone, Connected, Departures, Greetings, PeerHandler};
-use crate::peer::{DurableEnd, Hello, PeerTls, Transport, TransportOptions};
+use crate::peer::{DurableEnd, Hello, PeerTls, PortServices, Transport, TransportSettings};
 use crate::physical::{JoinGrant, PhysicalError};
 use crate::store::Store;
 use crate::sync::queue::{self, Receiver};
@@ -254,7 +254,6 @@ impl Inner {
             snapshots: Arc::clone(&self.snapshots),
             board: Arc::clone(board),
             greetings: greetings.clone(),
-            forward: Arc::clone(&self.forward),
             incoming: incoming.clone(),
             refusals: Refusals::new(
                 self.identity.clone(),
@@ -264,12 +263,14 @@ impl Inner {
             ),
         };
         let names = handler.refusals.names.clone();
-        let transport = Transport::start_with_names(
+        let services = Arc::new(PortServices::new(tls.clone(), self.forward.clone()));
+        let transport = Transport::start(
             &runtime,
             self.transport_options(),
             own,
-            Arc::clone(&tls),
+            tls.credentials(),
             Arc::new(handler),
+            services.clone(),
             names,
         );
         let transport = Arc::new(transport.map_err(|error| refused(&error))?);
@@ -287,6 +288,7 @@ impl Inner {
         let network = Network {
             transport,
             tls,
+            services,
             keeper: keeper.abort_handle(),
         };
         Ok((network, connected))
@@ -451,13 +453,13 @@ impl Inner {
         read.map_err(|reason| PhysicalError::Refused { reason })
     }
 
-    fn transport_options(&self) -> TransportOptions {
-        TransportOptions {
+    fn transport_options(&self) -> TransportSettings {
+        TransportSettings {
             snapshot_bytes_per_second: self.options.snapshot_bytes_per_second,
             witness: Arc::clone(self.witness_file.witness()),
             durable: Arc::clone(&self.durable),
             is_full: self.space.low_mark(),
-            ..TransportOptions::new(self.options.cluster_listen)
+            ..TransportSettings::new(self.options.cluster_listen)
         }
     }
 

@@ -1,0 +1,8 @@
+//! A running Raft node: its threads, transport and data directory.
+
+use holdfast_consensus::{codec, raft, types};
+
+#[doc(hidden)]
+pub mod lock;
+#[doc(hidden)]
+pub mod transport;

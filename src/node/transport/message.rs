@@ -1,0 +1,71 @@
+//! The kinds of message on a Raft connection, and their encoding.
+
+use super::frame::{Frame, FrameKind};
+use crate::codec::{self, CodecError};
+use crate::raft::message::Message;
+use crate::types::RepairMessage;
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum PeerMessage {
+    Raft(Message),
+    Repair(RepairMessage),
+    /// Opaque to the node. A release that does not know this kind disconnects.
+    Application(Vec<u8>),
+}
+
+/// Starts a `Repair` frame that holds an application's message. No `RepairMessage` starts with it.
+const APPLICATION_TAG: &[u8] = b"HFS1";
+
+impl PeerMessage {
+    pub(super) fn encode(self) -> Frame {
+        let (kind, payload) = match &self {
+            Self::Raft(message) => (FrameKind::Message, codec::encode(message)),
+            Self::Repair(message) => (FrameKind::Repair, codec::encode(message)),
+            Self::Application(bytes) => (FrameKind::Repair, [APPLICATION_TAG, bytes].concat()),
+        };
+        Frame { kind, payload }
+    }
+
+    /// `None` if frames of this kind carry no message.
+    pub(super) fn decode(Frame { kind, payload }: &Frame) -> Result<Option<Self>, CodecError> {
+        Ok(Some(match (kind, payload.strip_prefix(APPLICATION_TAG)) {
+            (FrameKind::Message, _) => Self::Raft(codec::decode("raft message", payload)?),
+            (FrameKind::Repair, None) => Self::Repair(codec::decode("repair message", payload)?),
+            (FrameKind::Repair, Some(bytes)) => Self::Application(bytes.to_vec()),
+            _ => return Ok(None),
+        }))
+    }
+
+    /// The approximate size in bytes, for the limit of a queue.
+    pub fn size(&self) -> usize {
+        const OVERHEAD: usize = 64;
+        let body = match self {
+            Self::Raft(Message::AppendEntries { entries, .. }) => {
+                entries.iter().map(|entry| entry.size()).sum()
+            }
+            Self::Raft(Message::InstallSnapshot { meta, .. }) => meta.membership.size(),
+            Self::Raft(_) => 0,
+            Self::Repair(message) => message.size(),
+            Self::Application(bytes) => bytes.len(),
+        };
+        OVERHEAD + body
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tag_separates_application_messages_from_repair_messages() {
+        let (repair, bytes) = (RepairMessage::AskSnapshot, b"abc".to_vec());
+        for (payload, message) in [
+            (codec::encode(&repair), PeerMessage::Repair(repair)),
+            (b"HFS1abc".to_vec(), PeerMessage::Application(bytes)),
+        ] {
+            let frame = message.clone().encode();
+            assert_eq!((frame.kind, &frame.payload), (FrameKind::Repair, &payload));
+            assert_eq!(PeerMessage::decode(&frame).unwrap(), Some(message));
+        }
+    }
+}
