@@ -3,6 +3,8 @@
 use holdfast_consensus::{codec, raft, types};
 
 #[doc(hidden)]
+pub mod driver;
+#[doc(hidden)]
 pub mod lock;
 #[doc(hidden)]
 pub mod transport;

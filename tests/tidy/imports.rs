@@ -44,6 +44,7 @@ const TABLE: &[(&str, &[&str])] = &[
             "wal",
             "snapshot",
             "peer",
+            "driver",
             "discovery",
             // The daily purge must not follow a brief jump of the system clock.
             "clock",

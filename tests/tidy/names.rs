@@ -12,7 +12,7 @@ const PURE: [&str; 6] = [
     "src/formats/",
     "src/storage/store/",
     "src/cluster/membership/",
-    "src/cluster/node/driver",
+    "src/node/driver",
 ];
 
 /// Opens the files that operators supply. Deterministic code does not call it.

@@ -16,7 +16,7 @@
 //! `driver` is pure and shared with the simulator; everything else here is
 //! threads and files.
 
-pub mod driver;
+pub use holdfast_node::driver;
 
 mod options;
 

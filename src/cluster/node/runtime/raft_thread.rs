@@ -32,7 +32,7 @@ use super::replacements::Replacements;
 use super::wal_thread::WalCommand;
 use crate::membership::label::{LEVEL_OF_TABLES, level_of};
 use crate::node::data::identity::node_number;
-use crate::node::driver::{Driver, Requests};
+use crate::node::driver::{Driver, Requests, push_first};
 use crate::node::peering::belonging::Belonging;
 use crate::node::repairs::repair;
 use crate::node::status::standing::{Standing, StatusBoard, leadership_of};
@@ -248,7 +248,7 @@ impl RaftThread {
         }
         let id = self.ports.pending.add_proposal(reply);
         match term {
-            Some(_) => self.driver.push_first(Input::Propose { id, payload }),
+            Some(_) => push_first(&mut self.driver, Input::Propose { id, payload }),
             None => self.driver.push(Input::Propose { id, payload }),
         }
     }

@@ -1,13 +1,9 @@
-//! Pure glue between the core and the world: steps `Raft` in batches and turns
-//! its effects, in order, into calls on traits. The simulator implements the
-//! same traits, so what runs in production is what is simulated.
+//! Steps `Raft` in batches and turns its effects, in order, into calls on traits. The simulator
+//! implements the same traits, so it runs the production code. The driver decides nothing, and uses
+//! no clock, thread, socket or file.
 //!
-//! What it must never do: decide anything, read a clock, name a thread, a
-//! socket or a file.
-//!
-//! Invariants: a message with `after` leaves only once that mark is durable;
-//! held messages leave in the order they were produced; a durability
-//! completion releases messages before the core hears of it.
+//! Invariants: a message with `after` is sent only once that mark is durable; held messages keep
+//! their order; a durability completion releases them before the core receives it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,16 +19,13 @@ pub trait Log {
     /// Begins to make `write` durable; the completion comes back as
     /// [`Input::Durable`] with this mark or a later one.
     fn submit(&mut self, mark: Mark, write: LogWrite);
-    /// The log up to here may go.
+    /// Allows the log to drop the entries up to `through`.
     fn purge(&mut self, through: LogIndex);
 }
 
 /// Where entries too old for the core's memory come from.
 pub trait LogReader {
-    /// `first..=last`, stopping (after at least one entry) at `bytes_max`.
-    ///
-    /// # Errors
-    /// Why there are none.
+    /// Reads `first..=last`, and stops at `bytes_max` after at least one entry.
     fn read(
         &mut self,
         first: LogIndex,
@@ -41,12 +34,12 @@ pub trait LogReader {
     ) -> Result<Vec<Entry>, Unread>;
 }
 
-/// Why the log gave no entries.
+/// Why the log returned no entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unread {
     /// They are purged, or the node is stopping.
     Gone,
-    /// The disk does not give back what was written, up to here.
+    /// The log is corrupt up to this index.
     Damaged(LogIndex),
 }
 
@@ -54,8 +47,8 @@ pub enum Unread {
 pub trait Network {
     /// Sends a message.
     fn send(&mut self, to: NodeId, message: Message);
-    /// Streams the newest durable snapshot, if it covers at least this;
-    /// answered by [`Input::SnapshotStreamed`].
+    /// Streams the newest durable snapshot, if it covers `least`. Completes with
+    /// [`Input::SnapshotStreamed`].
     fn stream_snapshot(&mut self, to: NodeId, least: LogIndex);
     /// Another membership is active.
     fn set_members(&mut self, index: LogIndex, membership: Arc<Membership>);
@@ -63,15 +56,13 @@ pub trait Network {
 
 /// The replicated state machine.
 pub trait Machine {
-    /// Executes consecutive committed entries; answered by
-    /// [`Input::Applied`].
+    /// Applies consecutive committed entries. Completes with [`Input::Applied`].
     fn apply(&mut self, entries: Vec<Entry>);
-    /// Replaces the state by this durable snapshot's; answered by
-    /// [`Input::Applied`].
+    /// Replaces the state with this durable snapshot. Completes with [`Input::Applied`].
     fn restore_snapshot(&mut self, meta: SnapshotMeta);
-    /// A peer's state differs from this leader's: somebody should look.
+    /// A peer's state differs from this leader's, which an operator should investigate.
     fn mismatched(&mut self, mismatch: Mismatch);
-    /// The state is wrong: nothing of it may be served any more.
+    /// This node's state is wrong, and must no longer be served.
     fn diverged(&mut self, divergence: Divergence);
     /// Receives [`Raft::leader_position`] after each step, before any effect of that
     /// step can reveal a new commit index.
@@ -79,13 +70,13 @@ pub trait Machine {
     fn set_leader_position(&mut self, _position: Option<(Term, LogIndex)>) {}
 }
 
-/// Those who asked for something.
+/// The clients that wait for a response.
 pub trait Requests {
-    /// Appended at this position; the outcome follows when it is applied.
+    /// The proposal was appended at this index; its outcome follows when it is applied.
     fn accepted(&mut self, id: RequestId, index: LogIndex, term: Term);
     /// There is nothing to do.
     fn already_done(&mut self, id: RequestId);
-    /// Not begun.
+    /// The request had no effect.
     fn rejected(&mut self, id: RequestId, reason: Rejection);
     /// May be served once `index` is applied.
     fn read_ready(&mut self, id: RequestId, index: LogIndex);
@@ -98,22 +89,20 @@ pub trait Ports: Log + LogReader + Network + Machine + Requests {}
 
 impl<P: Log + LogReader + Network + Machine + Requests> Ports for P {}
 
-/// Watches a driver from within: how the simulator learns what the core was
-/// told and decided, and ends a process between two effects.
+/// Lets the simulator observe the core's inputs and effects, and crash a node between two effects.
 pub trait Tap: Send {
     /// The core handled `inputs`; nothing of `effects` has been carried out.
     fn stepped(&mut self, now: Millis, inputs: &[Input], effects: &[Effect], status: &Status);
-    /// Whether the process lives on to carry out the next effect. Once it does
-    /// not, the driver does nothing any more.
+    /// Whether the node survives until the next effect. After `false`, the driver does nothing.
     fn lives(&mut self) -> bool;
 }
 
-/// The core and what waits for its marks.
+/// The core, and the messages that wait for its writes.
 pub struct Driver {
     raft: Raft,
     /// Absent in production.
     tap: Option<Box<dyn Tap>>,
-    /// The tap ended the process.
+    /// The tap has crashed the node.
     is_dead: bool,
     /// For the next step.
     inputs: Vec<Input>,
@@ -139,13 +128,12 @@ impl Driver {
         }
     }
 
-    /// Has everything watched from now on.
+    /// Reports every later step to `tap`.
     pub fn watch(&mut self, tap: Box<dyn Tap>) {
         self.tap = Some(tap);
     }
 
-    /// Carries out what a core wants before any input: the membership it
-    /// recovered is announced.
+    /// Performs the core's initial effects, which announce the recovered membership.
     pub fn begin<P: Ports>(&mut self, now: Millis, ports: &mut P) {
         self.decide_and_perform(now, Vec::new(), ports);
     }
@@ -153,12 +141,6 @@ impl Driver {
     /// Queues an input for [`Self::step`].
     pub fn push(&mut self, input: Input) {
         self.inputs.push(input);
-    }
-
-    /// Queues a proposal ahead of all other inputs, so that it meets the core in the
-    /// role and term that it has now.
-    pub(crate) fn push_first(&mut self, proposal: Input) {
-        self.first_inputs.push(proposal);
     }
 
     /// Steps the core with everything queued, and carries out what it decides:
@@ -200,13 +182,13 @@ impl Driver {
         }
     }
 
-    /// When the core wants to hear of time next.
+    /// When the core needs its next tick.
     #[must_use]
     pub fn next_deadline(&self) -> Millis {
         self.raft.next_deadline()
     }
 
-    /// What an observer may know.
+    /// The core's status.
     #[must_use]
     pub fn status(&self) -> Status {
         self.raft.status()
@@ -255,7 +237,7 @@ impl Driver {
                     Ok(read) => read,
                     Err(Unread::Gone) => return,
                     Err(Unread::Damaged(through)) => {
-                        // For the next step: a leader has one with every beat.
+                        // The next step comes soon: a leader takes one for every heartbeat.
                         return self.push(Input::Unreadable(through.min(last)));
                     }
                 };
@@ -278,6 +260,13 @@ impl Driver {
             Effect::Diverged(divergence) => ports.diverged(divergence),
         }
     }
+}
+
+/// Queues a proposal ahead of all other inputs, so that the core handles it in its current role
+/// and term. As a method, this would be part of the released API.
+pub fn push_first(driver: &mut Driver, proposal: Input) {
+    assert!(matches!(proposal, Input::Propose { .. }));
+    driver.first_inputs.push(proposal);
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ struct World {
     rejected: Vec<(RequestId, Rejection)>,
     members: Option<Arc<Membership>>,
     /// The log cannot be read up to here.
-    damaged: Option<LogIndex>,
+    corrupt_through: Option<LogIndex>,
 }
 
 impl Log for World {
@@ -37,7 +37,7 @@ impl LogReader for World {
         last: LogIndex,
         _bytes_max: usize,
     ) -> Result<Vec<Entry>, Unread> {
-        if let Some(through) = self.damaged {
+        if let Some(through) = self.corrupt_through {
             return Err(Unread::Damaged(through));
         }
         let wanted = |entry: &&Entry| first <= entry.index && entry.index <= last;
@@ -100,12 +100,12 @@ struct Trio {
 
 impl Trio {
     fn new() -> Self {
-        let founders = Membership {
+        let initial = Membership {
             voters: IDS.into(),
             members: IDS.map(|id| (id, Member::default())).into(),
             ..Membership::default()
         };
-        let first = bootstrap(founders);
+        let first = bootstrap(initial);
         let nodes = IDS.map(|id| {
             let config = Config {
                 id,
@@ -199,7 +199,7 @@ impl Trio {
         }
     }
 
-    /// Runs time until somebody leads.
+    /// Advances time until a leader is elected.
     fn elect(&mut self) -> usize {
         for _ in 0..100 {
             let leading = |(driver, _): &(Driver, World)| {
@@ -217,7 +217,7 @@ impl Trio {
             }
             self.settle();
         }
-        panic!("nobody leads after 5 s");
+        panic!("no leader after 5 s");
     }
 
     fn propose(&mut self, node: usize, id: u64) {
@@ -232,12 +232,12 @@ fn proposal(id: u64) -> Input {
     }
 }
 
-// What was not asked for may not be applied yet: the core would not hear of it.
+// Entries beyond the request may not be applied yet, and the core would ignore such a report.
 #[test]
-fn core_is_told_of_unreadable_entries_as_far_as_it_asked() {
+fn unreadable_range_is_limited_to_the_request() {
     let mut trio = Trio::new();
     let (driver, world) = &mut trio.nodes[0];
-    world.damaged = Some(LogIndex(9));
+    world.corrupt_through = Some(LogIndex(9));
     let message = Message::AppendEntries {
         term: Term(1),
         prev_index: LogIndex(1),
@@ -262,7 +262,7 @@ fn core_is_told_of_unreadable_entries_as_far_as_it_asked() {
 }
 
 #[test]
-fn vote_leaves_only_when_it_is_durable() {
+fn vote_is_sent_only_when_it_is_durable() {
     let mut trio = Trio::new();
     trio.now = Millis(2000);
     trio.step(0, Input::Tick);
