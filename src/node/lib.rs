@@ -1,7 +1,10 @@
 //! A running Raft node: its threads, transport and data directory.
 
 use holdfast_consensus::{codec, raft, types};
+use holdfast_disk as disk;
 
+#[doc(hidden)]
+pub mod directory;
 #[doc(hidden)]
 pub mod driver;
 #[doc(hidden)]

@@ -45,6 +45,7 @@ const TABLE: &[(&str, &[&str])] = &[
             "snapshot",
             "peer",
             "driver",
+            "directory",
             "discovery",
             // The daily purge must not follow a brief jump of the system clock.
             "clock",

@@ -2,7 +2,6 @@
 
 pub(super) mod compaction;
 pub(super) mod directory;
-pub(super) mod identity;
 pub(super) mod permit;
 pub(super) mod purge;
 pub(super) mod reclaim;
@@ -11,3 +10,5 @@ pub(super) mod sizing;
 pub(super) mod space;
 pub(super) mod upkeep;
 pub(super) mod witness_file;
+
+pub(super) use holdfast_node::directory::identity;

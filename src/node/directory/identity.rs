@@ -1,52 +1,43 @@
-//! Who this data directory belongs to: `node.json`.
+//! The identity of a data directory: `node.json`.
 //!
 //! ```text
 //! {"version":2,"node_id":"n1","incarnation":"9f0c…16 hex digits","starts":7}
 //! ```
-//! Name and incarnation are written once. `starts` is counted up, durably,
-//! each time the directory is opened, before the node says a word: peers tell a
-//! process from its copy by it. `member_since` is where a leader let it in.
-//! `removed_at` is added when the node learns
-//! that a committed membership (at that log position) excludes it. `founding` is
-//! there while a cluster is founded from an archive. The cluster's identity is
-//! not repeated here: the log carries it.
 //!
-//! A directory that `raft/peers.json` has renamed has version 3 and `former`.
+//! The name and incarnation are written once. Each open increments `starts` durably before the node
+//! sends anything, so that peers can distinguish a process from its copy. The cluster's identity is
+//! in the log. A directory that `raft/peers.json` has renamed has version 3 and `former`.
 
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
 use crate::disk::{Disk, DiskError};
-use crate::peer::Run;
+use crate::transport::Run;
 use crate::types::{Incarnation, LogIndex, NodeId};
 
-/// Name and life of a data directory, and its present run.
+type Result<T, E = IdentityError> = std::result::Result<T, E>;
+
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct DirectoryIdentity {
+pub struct DirectoryIdentity {
     /// The configured `node_id` it was created for.
     pub name: String,
-    /// That name as a number.
     pub id: NodeId,
-    /// Drawn when it was created.
+    /// Chosen at random when the directory was created.
     pub incarnation: Incarnation,
-    /// Which start this is.
     pub run: Run,
-    /// Position of a committed membership that names it, as the leader said
-    /// that let it in; 0: none did.
+    /// The log index of a committed membership that names it, from the join response; otherwise 0.
     pub member_since: LogIndex,
-    /// Position of the committed membership that excludes it for good.
+    /// The log index of the committed membership that removed it.
     pub removed_at: Option<LogIndex>,
-    /// What is in it was never finished, and counts for nothing.
+    /// A bootstrap from an archive has not finished, so the directory's contents are invalid.
     pub founding: bool,
-    /// Set if the directory was renamed.
     pub former: Option<Former>,
 }
 
 /// What a renamed directory was before.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Former {
-    /// Its previous `node_id`.
+pub struct Former {
     pub node_id: String,
     /// The number and incarnation in the WAL's headers, which a rename does not rewrite.
     log_owner: (u64, u64),
@@ -61,20 +52,10 @@ pub enum IdentityError {
          configure the former name, or use an empty directory. To rename the node, stop the \
          cluster and name the new node_id in raft/peers.json (docs/operating/recovery.md)"
     )]
-    OtherNode {
-        /// Named in `node.json`.
-        found: String,
-        /// Configured.
-        configured: String,
-    },
-    /// `node.json` holds something else.
+    OtherNode { found: String, configured: String },
+    /// `node.json` is malformed.
     #[error("read {path}: {reason}")]
-    Malformed {
-        /// The file.
-        path: String,
-        /// What is wrong with it.
-        reason: String,
-    },
+    Malformed { path: String, reason: String },
     /// No random bytes from the operating system.
     #[error("failed to generate a node identity: no random bytes available")]
     Random,
@@ -94,12 +75,12 @@ pub fn node_number(name: &str) -> NodeId {
 
 /// The incarnation of a directory that is renamed to `name`. It follows from the name, so
 /// that all survivors derive the same membership from their `raft/peers.json`.
-pub(crate) fn renamed_incarnation(name: &str) -> Incarnation {
+pub fn renamed_incarnation(name: &str) -> Incarnation {
     Incarnation(node_number(&format!("renamed to {name}")).0)
 }
 
 #[derive(Serialize, Deserialize)]
-struct Stored {
+struct Contents {
     version: u32,
     node_id: String,
     incarnation: String,
@@ -119,9 +100,22 @@ struct Stored {
 const VERSION: u32 = 2;
 /// Only for renamed directories, which older releases cannot open.
 const RENAMED_VERSION: u32 = 3;
-pub(crate) const FILE_NAME: &str = "node.json";
+pub const FILE_NAME: &str = "node.json";
 
 impl DirectoryIdentity {
+    fn new(name: &str, incarnation: Incarnation) -> Self {
+        Self {
+            name: name.to_owned(),
+            id: node_number(name),
+            incarnation,
+            run: Run::default(),
+            member_since: LogIndex(0),
+            removed_at: None,
+            founding: false,
+            former: None,
+        }
+    }
+
     /// The identity that the directory's WAL must carry.
     pub fn log_owner(&self) -> (NodeId, Incarnation) {
         match &self.former {
@@ -146,18 +140,25 @@ impl DirectoryIdentity {
     }
 
     /// Replaces `node.json` durably.
-    ///
-    /// # Errors
-    /// The disk failed.
-    pub fn store(&self, disk: &dyn Disk, directory: &Path) -> Result<(), IdentityError> {
-        write(disk, directory, self)
+    pub fn store(&self, disk: &dyn Disk, directory: &Path) -> Result<()> {
+        assert_eq!(self.id, node_number(&self.name));
+        let stored = Contents {
+            version: self.former.as_ref().map_or(VERSION, |_| RENAMED_VERSION),
+            node_id: self.name.clone(),
+            incarnation: format!("{:016x}", self.incarnation.0),
+            starts: self.run.number,
+            member_since: self.member_since.0,
+            removed_at: self.removed_at.map(|index| index.0),
+            founding: self.founding,
+            former: self.former.clone(),
+        };
+        let bytes = serde_json::to_vec(&stored).expect("a struct of strings serialises");
+        replace_file(disk, directory, FILE_NAME, &bytes)?;
+        Ok(())
     }
 
-    /// Reads `node.json`; `None`: there is none.
-    ///
-    /// # Errors
-    /// See [`IdentityError`].
-    pub fn read(disk: &dyn Disk, directory: &Path) -> Result<Option<Self>, IdentityError> {
+    /// `None` if the directory has no `node.json`.
+    pub fn read(disk: &dyn Disk, directory: &Path) -> Result<Option<Self>> {
         let path = directory.join(FILE_NAME);
         match disk.exists(&path)? {
             true => read(disk, &path).map(Some),
@@ -165,30 +166,11 @@ impl DirectoryIdentity {
         }
     }
 
-    /// Reads `node.json`, or draws a new incarnation, and counts this start
-    /// durably.
-    ///
-    /// # Errors
-    /// See [`IdentityError`].
-    pub fn open_or_create(
-        disk: &dyn Disk,
-        directory: &Path,
-        configured: &str,
-    ) -> Result<Self, IdentityError> {
-        let path = directory.join(FILE_NAME);
-        let mut identity = if disk.exists(&path)? {
-            read(disk, &path)?
-        } else {
-            Self {
-                name: configured.to_owned(),
-                id: node_number(configured),
-                incarnation: Incarnation(draw()?),
-                run: Run::default(),
-                member_since: LogIndex(0),
-                removed_at: None,
-                founding: false,
-                former: None,
-            }
+    /// Reads `node.json`, or creates a new incarnation, and counts this start durably.
+    pub fn open_or_create(disk: &dyn Disk, directory: &Path, configured: &str) -> Result<Self> {
+        let mut identity = match Self::read(disk, directory)? {
+            Some(identity) => identity,
+            None => Self::new(configured, Incarnation(random_u64()?)),
         };
         if identity.name != configured {
             return Err(IdentityError::OtherNode {
@@ -198,110 +180,57 @@ impl DirectoryIdentity {
         }
         identity.run = Run {
             number: identity.run.number + 1,
-            id: draw()?,
+            id: random_u64()?,
         };
-        write(disk, directory, &identity)?;
+        identity.store(disk, directory)?;
         Ok(identity)
     }
 
-    /// Writes `node.json` for a life that was drawn elsewhere.
-    ///
-    /// # Errors
-    /// The disk failed.
+    /// Writes `node.json` for an incarnation that the simulator has chosen.
     #[cfg(feature = "sim")]
     pub fn create(
         disk: &dyn Disk,
         directory: &Path,
         configured: &str,
         incarnation: Incarnation,
-    ) -> Result<Self, IdentityError> {
-        let identity = Self {
-            name: configured.to_owned(),
-            id: node_number(configured),
-            incarnation,
-            run: Run::default(),
-            member_since: LogIndex(0),
-            removed_at: None,
-            founding: false,
-            former: None,
-        };
-        write(disk, directory, &identity)?;
+    ) -> Result<Self> {
+        let identity = Self::new(configured, incarnation);
+        identity.store(disk, directory)?;
         Ok(identity)
     }
 
-    /// Remembers where a leader let this directory in.
-    ///
-    /// # Errors
-    /// Of the disk.
-    pub fn mark_joined(
-        &self,
-        disk: &dyn Disk,
-        directory: &Path,
-        index: LogIndex,
-    ) -> Result<(), IdentityError> {
-        let joined = Self {
-            member_since: index,
-            ..self.clone()
-        };
-        write(disk, directory, &joined)
+    pub fn mark_joined(&self, disk: &dyn Disk, directory: &Path, index: LogIndex) -> Result<()> {
+        let mut joined = self.clone();
+        joined.member_since = index;
+        joined.store(disk, directory)
     }
 
-    /// Remembers whether a cluster is being founded from an archive here.
-    ///
-    /// # Errors
-    /// Of the disk.
-    pub fn mark_founding(
-        &self,
-        disk: &dyn Disk,
-        directory: &Path,
-        founding: bool,
-    ) -> Result<(), IdentityError> {
-        let marked = Self {
-            founding,
-            ..self.clone()
-        };
-        write(disk, directory, &marked)
+    pub fn mark_founding(&self, disk: &dyn Disk, directory: &Path, founding: bool) -> Result<()> {
+        let mut marked = self.clone();
+        marked.founding = founding;
+        marked.store(disk, directory)
     }
 
-    /// Remembers that a committed membership excludes this directory.
-    ///
-    /// # Errors
-    /// Of the disk.
-    pub fn mark_removed(
-        &self,
-        disk: &dyn Disk,
-        directory: &Path,
-        index: LogIndex,
-    ) -> Result<(), IdentityError> {
-        let removed = Self {
-            removed_at: Some(index),
-            ..self.clone()
-        };
-        write(disk, directory, &removed)
+    pub fn mark_removed(&self, disk: &dyn Disk, directory: &Path, index: LogIndex) -> Result<()> {
+        let mut removed = self.clone();
+        removed.removed_at = Some(index);
+        removed.store(disk, directory)
     }
 }
 
-fn draw() -> Result<u64, IdentityError> {
+fn random_u64() -> Result<u64> {
     let mut random = [0; 8];
     aws_lc_rs::rand::fill(&mut random).map_err(|_| IdentityError::Random)?;
     Ok(u64::from_le_bytes(random))
 }
 
-fn read(disk: &dyn Disk, path: &Path) -> Result<DirectoryIdentity, IdentityError> {
+fn read(disk: &dyn Disk, path: &Path) -> Result<DirectoryIdentity> {
     let malformed = |reason: String| IdentityError::Malformed {
         path: path.display().to_string(),
         reason,
     };
-    let file = disk.open(path)?;
-    let length = file.length()?;
-    if length > FILE_BYTES_MAX {
-        return Err(malformed(format!(
-            "{length} bytes exceeds the limit of {FILE_BYTES_MAX}"
-        )));
-    }
-    let mut bytes = vec![0; usize::try_from(length).unwrap_or(0)];
-    file.read_at(0, &mut bytes)?;
-    let stored: Stored =
+    let bytes = read_file(disk, path, FILE_BYTES_MAX)?.map_err(malformed)?;
+    let stored: Contents =
         serde_json::from_slice(&bytes).map_err(|error| malformed(error.to_string()))?;
     let newest = stored.former.as_ref().map_or(VERSION, |_| RENAMED_VERSION);
     if stored.version == 0 || newest < stored.version {
@@ -333,37 +262,31 @@ fn read(disk: &dyn Disk, path: &Path) -> Result<DirectoryIdentity, IdentityError
     })
 }
 
-fn write(
+/// Reads a small file. The inner error says that it exceeds `bytes_max`.
+pub(super) fn read_file(
     disk: &dyn Disk,
-    directory: &Path,
-    identity: &DirectoryIdentity,
-) -> Result<(), IdentityError> {
-    let stored = Stored {
-        version: identity
-            .former
-            .as_ref()
-            .map_or(VERSION, |_| RENAMED_VERSION),
-        node_id: identity.name.clone(),
-        incarnation: format!("{:016x}", identity.incarnation.0),
-        starts: identity.run.number,
-        member_since: identity.member_since.0,
-        removed_at: identity.removed_at.map(|index| index.0),
-        founding: identity.founding,
-        former: identity.former.clone(),
-    };
-    let bytes = serde_json::to_vec(&stored).expect("a struct of strings serialises");
-    replace_file(disk, directory, FILE_NAME, &bytes)?;
-    Ok(())
+    path: &Path,
+    bytes_max: u64,
+) -> Result<Result<Vec<u8>, String>, DiskError> {
+    let file = disk.open(path)?;
+    let size = file.length()?;
+    if bytes_max < size {
+        let reason = format!("{size} bytes exceeds the limit of {bytes_max}");
+        return Ok(Err(reason));
+    }
+    let mut bytes = vec![0; usize::try_from(size).unwrap_or(0)];
+    file.read_at(0, &mut bytes)?;
+    Ok(Ok(bytes))
 }
 
-/// Replaces a small file of the data directory: temporary file, sync, rename,
-/// folder sync. There is never half a file under the final name.
-pub(crate) fn replace_file(
+/// Replaces a small file atomically and durably.
+pub fn replace_file(
     disk: &dyn Disk,
     directory: &Path,
     name: &str,
     bytes: &[u8],
 ) -> Result<(), DiskError> {
+    assert!(!name.contains('/'), "only `directory` is synced");
     let temporary = directory.join(format!("{name}.tmp"));
     if disk.exists(&temporary)? {
         disk.remove(&temporary)?;
@@ -378,7 +301,6 @@ pub(crate) fn replace_file(
 
 /// No directory is started that often.
 const STARTS_MAX: u64 = 1 << 48;
-/// More than this is no `node.json` of ours.
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
 #[cfg(test)]
@@ -436,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused() {
+    fn malformed_file_is_refused() {
         let (disk, path) = directory();
         for text in [
             r#"{"version":3,"node_id":"n1","incarnation":"ff"}"#,

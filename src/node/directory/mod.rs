@@ -1,0 +1,3 @@
+//! The files of a data directory, other than the WAL and the snapshots.
+
+pub mod identity;
