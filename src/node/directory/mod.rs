@@ -1,3 +1,4 @@
 //! The files of a data directory, other than the WAL and the snapshots.
 
 pub mod identity;
+pub mod witness_file;

@@ -9,6 +9,6 @@ pub(super) mod reserve;
 pub(super) mod sizing;
 pub(super) mod space;
 pub(super) mod upkeep;
-pub(super) mod witness_file;
 
 pub(super) use holdfast_node::directory::identity;
+pub(super) use holdfast_node::directory::witness_file;

@@ -1,17 +1,17 @@
-//! What was seen of the peers, kept across restarts: `peers.json`.
+//! Persists the witness's records of the peers: `peers.json`.
 //!
 //! ```text
 //! {"version":1,"peers":[{"node":"…","incarnation":"…","starts":7,"run":"…",
 //!                        "term":3,"index":1204}]}
 //! ```
-//! Numbers that identify are 16 hex digits. A new run is written at once,
-//! acknowledged positions every few seconds: what they guard against is a
-//! directory restored from a backup, which is older than that. Losing the file
-//! weakens the guard and harms nothing else.
+//!
+//! Identifiers are 16 hex digits. A new run is written at once, and acknowledged ends every few
+//! seconds: they guard against a restore from a backup, which is older than that. Losing the file
+//! only weakens the guard.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use holdfast_formats::error::chain;
@@ -19,13 +19,13 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use crate::disk::{Disk, DiskError};
-use crate::peer::{DurableEnd, Run, Seen, Witness};
+use crate::lock::Lock;
+use crate::transport::{DurableEnd, Run, Seen, Witness};
 use crate::types::{Incarnation, LogIndex, NodeId, Term};
 
-use super::identity::replace_file;
+use super::identity::{read_file, replace_file};
 
-/// The file and what it was read into.
-pub(crate) struct WitnessFile {
+pub struct WitnessFile {
     disk: Arc<dyn Disk>,
     directory: PathBuf,
     witness: Arc<Witness>,
@@ -34,13 +34,13 @@ pub(crate) struct WitnessFile {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Stored {
+struct Contents {
     version: u32,
-    peers: Vec<StoredPeer>,
+    peers: Vec<PeerRecord>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct StoredPeer {
+struct PeerRecord {
     node: String,
     incarnation: String,
     starts: u64,
@@ -50,16 +50,14 @@ struct StoredPeer {
 }
 
 const VERSION: u32 = 1;
-pub(crate) const FILE_NAME: &str = "peers.json";
-/// More than this is no `peers.json` of ours.
+pub const FILE_NAME: &str = "peers.json";
 const FILE_BYTES_MAX: u64 = 1 << 20;
-/// Between two looks at what changed.
-const LOOK: Duration = Duration::from_millis(200);
-/// How old written positions may become.
-const POSITIONS_INTERVAL: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How far the acknowledged ends in the file may lag.
+const WRITE_INTERVAL: Duration = Duration::from_secs(5);
 
 impl WitnessFile {
-    /// Reads what was kept. A file that cannot be read counts as none.
+    /// Treats an unreadable file as empty.
     pub fn open(disk: Arc<dyn Disk>, directory: &Path) -> Self {
         let seen = read(disk.as_ref(), &directory.join(FILE_NAME)).unwrap_or_else(|reason| {
             tracing::warn!(
@@ -77,16 +75,16 @@ impl WitnessFile {
         }
     }
 
-    /// What is remembered of the peers.
     pub fn witness(&self) -> &Arc<Witness> {
         &self.witness
     }
 
     /// Writes what changed, if anything did. Blocks.
     pub fn write(&self) {
-        let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut written = self.written.locked();
         // Counted before the copy: what changes in between is written again.
         let changes = self.witness.changes();
+        assert!(*written <= changes, "the counters never decrease");
         if *written == changes {
             return;
         }
@@ -109,17 +107,15 @@ impl WitnessFile {
         let (mut runs, _) = self.witness.changes();
         let mut last = Instant::now();
         loop {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
             let (now, _) = self.witness.changes();
-            if now == runs && last.elapsed() < POSITIONS_INTERVAL {
+            if now == runs && last.elapsed() < WRITE_INTERVAL {
                 continue;
             }
             (runs, last) = (now, Instant::now());
             let this = Arc::clone(&self);
-            if tokio::task::spawn_blocking(move || this.write())
-                .await
-                .is_err()
-            {
+            let written = tokio::task::spawn_blocking(move || this.write()).await;
+            if written.is_err() {
                 return;
             }
         }
@@ -128,7 +124,7 @@ impl WitnessFile {
 
 fn encode(seen: &BTreeMap<NodeId, Seen>) -> Vec<u8> {
     let hex = |number: u64| format!("{number:016x}");
-    let peers = seen.iter().map(|(id, seen)| StoredPeer {
+    let peers = seen.iter().map(|(id, seen)| PeerRecord {
         node: hex(id.0),
         incarnation: hex(seen.incarnation.0),
         starts: seen.run.number,
@@ -136,7 +132,7 @@ fn encode(seen: &BTreeMap<NodeId, Seen>) -> Vec<u8> {
         term: seen.acknowledged.term.0,
         index: seen.acknowledged.index.0,
     });
-    let stored = Stored {
+    let stored = Contents {
         version: VERSION,
         peers: peers.collect(),
     };
@@ -148,26 +144,18 @@ fn read(disk: &dyn Disk, path: &Path) -> Result<BTreeMap<NodeId, Seen>, String> 
     if !disk.exists(path).map_err(failed)? {
         return Ok(BTreeMap::new());
     }
-    let file = disk.open(path).map_err(failed)?;
-    let length = file.length().map_err(failed)?;
-    if FILE_BYTES_MAX < length {
-        return Err(format!(
-            "{length} bytes exceeds the limit of {FILE_BYTES_MAX}"
-        ));
-    }
-    let mut bytes = vec![0; usize::try_from(length).unwrap_or(0)];
-    file.read_at(0, &mut bytes).map_err(failed)?;
+    let bytes = read_file(disk, path, FILE_BYTES_MAX).map_err(failed)??;
     if bytes.trim_ascii_start().starts_with(b"[") {
         return Err("this file is internal; a recovery file belongs in raft/peers.json".into());
     }
-    let stored: Stored = serde_json::from_slice(&bytes).map_err(|error| error.to_string())?;
+    let stored: Contents = serde_json::from_slice(&bytes).map_err(|error| error.to_string())?;
     if stored.version != VERSION {
         return Err(format!("version {}", stored.version));
     }
     stored.peers.iter().map(decode).collect()
 }
 
-fn decode(stored: &StoredPeer) -> Result<(NodeId, Seen), String> {
+fn decode(stored: &PeerRecord) -> Result<(NodeId, Seen), String> {
     let number = |text: &str| u64::from_str_radix(text, 16).map_err(|error| error.to_string());
     let seen = Seen {
         incarnation: Incarnation(number(&stored.incarnation)?),
@@ -189,7 +177,7 @@ mod tests {
     use crate::disk::MemoryDisk;
 
     #[test]
-    fn what_was_seen_survives_and_damage_counts_as_nothing() {
+    fn records_survive_and_a_corrupt_file_is_ignored() {
         let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
         let directory = Path::new("/data");
         disk.create_dir_all(directory).unwrap();
@@ -206,8 +194,8 @@ mod tests {
         replace_file(disk.as_ref(), directory, FILE_NAME, &bytes).unwrap();
         let file = WitnessFile::open(Arc::clone(&disk), directory);
         assert_eq!(file.witness().seen(), seen);
-        for damage in [&bytes[..bytes.len() / 2], b"{\"version\":9,\"peers\":[]}"] {
-            replace_file(disk.as_ref(), directory, FILE_NAME, damage).unwrap();
+        for corrupt in [&bytes[..bytes.len() / 2], b"{\"version\":9,\"peers\":[]}"] {
+            replace_file(disk.as_ref(), directory, FILE_NAME, corrupt).unwrap();
             let file = WitnessFile::open(Arc::clone(&disk), directory);
             assert!(file.witness().seen().is_empty());
         }
