@@ -2,6 +2,7 @@
 
 use holdfast_consensus::{codec, raft, types};
 use holdfast_disk as disk;
+use holdfast_storage::wal;
 
 #[doc(hidden)]
 pub mod directory;

@@ -1,4 +1,5 @@
 //! The files of a data directory, other than the WAL and the snapshots.
 
 pub mod identity;
+pub mod sizing;
 pub mod witness_file;

@@ -6,9 +6,9 @@ pub(super) mod permit;
 pub(super) mod purge;
 pub(super) mod reclaim;
 pub(super) mod reserve;
-pub(super) mod sizing;
 pub(super) mod space;
 pub(super) mod upkeep;
 
 pub(super) use holdfast_node::directory::identity;
+pub(super) use holdfast_node::directory::sizing;
 pub(super) use holdfast_node::directory::witness_file;

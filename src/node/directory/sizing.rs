@@ -1,12 +1,12 @@
-//! Scales WAL segments with the state and the volume, so that a small vault fits a small disk.
+//! Scales WAL segments with the state and the volume, so that a small state fits a small disk.
 
 use crate::wal::WalOptions;
 
-/// A shorter segment would spend too much of its life on the fsyncs of rotation.
-pub(super) const SEGMENT_BYTES_MIN: u64 = 4 << 20;
+/// A shorter segment would spend too much of its time on the fsyncs of rotation.
+pub const SEGMENT_BYTES_MIN: u64 = 4 << 20;
 
 /// The options that a node opens its WAL with. Segments grow from there.
-pub(crate) fn initial(configured: WalOptions) -> WalOptions {
+pub fn initial(configured: WalOptions) -> WalOptions {
     WalOptions {
         segment_bytes: configured.segment_bytes.min(SEGMENT_BYTES_MIN),
         ..configured
@@ -14,12 +14,12 @@ pub(crate) fn initial(configured: WalOptions) -> WalOptions {
 }
 
 /// The longest segment on a volume of this size.
-pub(crate) fn for_volume(configured: u64, volume_bytes: Option<u64>) -> u64 {
+pub fn for_volume(configured: u64, volume_bytes: Option<u64>) -> u64 {
     volume_bytes.map_or(configured, |bytes| rounded(bytes / 16).min(configured))
 }
 
 /// The segment length for a state of this size.
-pub(crate) fn for_state(longest: u64, state_bytes: u64) -> u64 {
+pub fn for_state(longest: u64, state_bytes: u64) -> u64 {
     rounded(state_bytes / 4).min(longest)
 }
 
