@@ -1,5 +1,6 @@
 //! The files of a data directory, other than the WAL and the snapshots.
 
 pub mod identity;
+pub mod reserve;
 pub mod sizing;
 pub mod witness_file;

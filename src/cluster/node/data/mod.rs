@@ -5,10 +5,10 @@ pub(super) mod directory;
 pub(super) mod permit;
 pub(super) mod purge;
 pub(super) mod reclaim;
-pub(super) mod reserve;
 pub(super) mod space;
 pub(super) mod upkeep;
 
 pub(super) use holdfast_node::directory::identity;
+pub(super) use holdfast_node::directory::reserve;
 pub(super) use holdfast_node::directory::sizing;
 pub(super) use holdfast_node::directory::witness_file;

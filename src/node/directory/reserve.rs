@@ -13,8 +13,8 @@ const FILE_NAME: &str = "compaction.reserve";
 /// Held on top of one log segment: enough for two snapshots of an emptied state.
 const EXTRA_BYTES: u64 = 256 << 10;
 
-/// The reserve of one data directory. Its contents mean nothing, so it is never synced.
-pub(crate) struct Reserve {
+/// The file's contents mean nothing, so it is never synced.
+pub struct Reserve {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     /// The length of the shortest log segment.
