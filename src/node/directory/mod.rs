@@ -3,4 +3,5 @@
 pub mod identity;
 pub mod reserve;
 pub mod sizing;
+pub mod survivors;
 pub mod witness_file;

@@ -3,9 +3,30 @@
 //! As in Go's JSON decoder, keys are case-insensitive, `null` means absent,
 //! unknown keys are ignored, and so is stray text after the list.
 
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::{Listed, Survivor};
+/// A member in `peers.json`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Survivor {
+    /// Its configured `node_id`.
+    pub id: String,
+    /// Its cluster address, `host:port`.
+    pub address: String,
+    /// A permanent non-voter.
+    #[serde(default)]
+    pub non_voter: bool,
+}
+
+/// An entry of the file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Listed {
+    #[serde(flatten)]
+    pub server: Survivor,
+    /// The `node_id` that a renamed directory had.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub previous_id: Option<String>,
+}
 
 const KEYS: [&str; 4] = ["id", "address", "non_voter", "previous_id"];
 const EXAMPLE: &str = r#"[{"id": "node1", "address": "host:8201", "non_voter": false}]"#;
