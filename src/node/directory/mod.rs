@@ -1,6 +1,7 @@
 //! The files of a data directory, other than the WAL and the snapshots.
 
 pub mod identity;
+pub mod renaming;
 pub mod reserve;
 pub mod sizing;
 pub mod survivors;

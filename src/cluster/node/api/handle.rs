@@ -412,9 +412,9 @@ impl Inner {
             &disk, &wal_path, &identity, &options, &snapshots, &mut store, board,
         );
         let (recovery, mut facts) = read?;
-        let log = recovery.as_ref();
+        let log = recovery.as_ref().map(|it| &it.recovered);
         let identity = renaming::resolve(&*disk, &directory, identity, &options.node_id, log)?;
-        facts.peers_file_error = survivors::check(&*disk, &directory, &identity, log);
+        facts.peers_file_error = survivors::check(&*disk, &directory, &identity, recovery.as_ref());
         if let Some(cluster) = facts.cluster {
             snapshots.set_cluster(cluster);
         }

@@ -5,6 +5,7 @@ mod background;
 pub(super) mod founding;
 pub(super) mod lifecycle;
 pub(super) mod recovery;
-pub(super) mod renaming;
 pub(super) mod replaying;
 pub(super) mod survivors;
+
+pub(super) use holdfast_node::directory::renaming;

@@ -1,22 +1,21 @@
 //! Gives a data directory the new `node_id` that its `raft/peers.json` names.
 //!
-//! The directory becomes a new member. It runs under the new name in memory from startup, and
-//! `node.json` records the name at unseal, before the node contacts any peer. Until then the
-//! operator can go back to the old name. See `docs/internals/membership.md` for the safety
-//! argument.
+//! The directory becomes a new member. It has the new name in memory once it is open, and
+//! `node.json` records the name when the node starts, before it contacts any peer. Until then the
+//! operator can go back to the old name. `docs/internals/membership.md` has the safety argument.
 
 use std::path::Path;
 
 use holdfast_formats::error::chain;
 
-use super::recovery::Recovery;
+use super::identity::{DirectoryIdentity, IdentityError};
 use super::survivors::{self, SurvivorsError};
 use crate::disk::Disk;
-use crate::node::data::identity::{DirectoryIdentity, IdentityError};
+use crate::raft::Recovered;
 
 /// Opens the directory's identity under the name that it has now, which differs from
 /// `configured` only if an operator's file may rename it.
-pub(crate) fn open_identity(
+pub fn open_identity(
     disk: &dyn Disk,
     directory: &Path,
     configured: &str,
@@ -29,13 +28,13 @@ pub(crate) fn open_identity(
     DirectoryIdentity::open_or_create(disk, directory, name)
 }
 
-/// The identity to run under. `recovery` is `None` if the log is missing or corrupt.
-pub(crate) fn resolve(
+/// The identity to run under. `recovered` is `None` if the log is missing or corrupt.
+pub fn resolve(
     disk: &dyn Disk,
     directory: &Path,
     stored: DirectoryIdentity,
     configured: &str,
-    recovery: Option<&Recovery>,
+    recovered: Option<&Recovered>,
 ) -> Result<DirectoryIdentity, IdentityError> {
     if stored.name == configured {
         return Ok(stored);
@@ -50,19 +49,20 @@ pub(crate) fn resolve(
     if stored.removed_at.is_some() {
         return Err(refused("it was removed from its cluster"));
     }
-    let Some(recovery) = recovery.filter(|recovery| recovery.has_storage()) else {
+    let has_log = |it: &&Recovered| !it.entries.is_empty() || it.snapshot.is_some();
+    let Some(recovered) = recovered.filter(has_log) else {
         return Err(refused(
             "its log is missing or corrupt. Start it under its former name first",
         ));
     };
     // Incarnations do not show this if that member got its name by a rename too.
-    if survivors::known_members(&recovery.recovered).contains_key(configured) {
+    if survivors::known_members(recovered).contains_key(configured) {
         return Err(refused(
             "that node_id has belonged to another data directory. Choose one that the cluster has never used",
         ));
     }
     let renamed = stored.renamed(configured);
-    match survivors::named(disk, directory, &renamed, &recovery.recovered) {
+    match survivors::named(disk, directory, &renamed, recovered) {
         Ok(Some(_)) => Ok(renamed),
         Ok(None) => Err(refused("the file does not exist")),
         Err(SurvivorsError::Malformed { reason, .. }) => Err(refused(&reason)),
@@ -71,7 +71,7 @@ pub(crate) fn resolve(
 }
 
 /// Makes a rename durable. `is_forced`: the node starts under a forced membership.
-pub(crate) fn commit(
+pub fn commit(
     disk: &dyn Disk,
     directory: &Path,
     identity: &DirectoryIdentity,
