@@ -11,4 +11,6 @@ pub mod driver;
 #[doc(hidden)]
 pub mod lock;
 #[doc(hidden)]
+pub mod monitor;
+#[doc(hidden)]
 pub mod transport;

@@ -75,7 +75,10 @@ const TABLE: &[(&str, &[&str])] = &[
     ("depot", &["discovery", "outbound"]),
     ("kms", &["discovery", "outbound"]),
     // The policy's settings and pictures are part of what storage is asked.
-    ("physical", &["types", "node", "membership", "clock"]),
+    (
+        "physical",
+        &["types", "node", "monitor", "membership", "clock"],
+    ),
     ("shared", &["types", "physical", "membership"]),
     (
         "vault",

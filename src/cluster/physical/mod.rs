@@ -15,7 +15,7 @@ mod problem;
 mod reader;
 #[doc(hidden)]
 pub mod reserve;
-pub mod timeline;
+pub use holdfast_node::monitor::timeline;
 
 use std::collections::BTreeMap;
 use std::future::Future;

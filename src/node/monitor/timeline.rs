@@ -1,12 +1,13 @@
 //! The recent events of a cluster as one node saw them. They are kept in memory only.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::SystemTime;
+
+use crate::lock::Lock;
 
 const EVENTS_MAX: usize = 256;
 
-/// What an event is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum EventKind {
@@ -24,13 +25,11 @@ pub enum EventKind {
     Repair,
 }
 
-/// One event.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Event {
     /// When this node learned of it.
     pub time: SystemTime,
-    /// What it is about.
     pub kind: EventKind,
     /// What happened. It names nodes by `node_id` and holds no secret.
     pub message: String,
@@ -38,11 +37,12 @@ pub struct Event {
 
 /// The newest events, oldest first.
 #[derive(Debug, Default)]
-pub(crate) struct Timeline(Mutex<VecDeque<Event>>);
+pub struct Timeline(Mutex<VecDeque<Event>>);
 
 impl Timeline {
     pub fn record(&self, kind: EventKind, message: String) {
-        let mut events = self.lock();
+        let mut events = self.0.locked();
+        assert!(events.len() <= EVENTS_MAX);
         if events.len() == EVENTS_MAX {
             events.pop_front();
         }
@@ -54,11 +54,7 @@ impl Timeline {
     }
 
     pub fn events(&self) -> Vec<Event> {
-        self.lock().iter().cloned().collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Event>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.locked().iter().cloned().collect()
     }
 }
 
