@@ -1,3 +1,4 @@
 //! What a node reports about itself.
 
+pub mod series;
 pub mod timeline;
