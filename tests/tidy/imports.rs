@@ -46,6 +46,7 @@ const TABLE: &[(&str, &[&str])] = &[
             "peer",
             "driver",
             "directory",
+            "monitor",
             "discovery",
             // The daily purge must not follow a brief jump of the system clock.
             "clock",

@@ -2,3 +2,4 @@
 
 pub mod series;
 pub mod timeline;
+pub mod transitions;

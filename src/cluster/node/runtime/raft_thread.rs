@@ -645,7 +645,7 @@ impl RaftThread {
 
     /// Answers everybody who still waits.
     fn close(mut self) {
-        transitions::log_stop(&self.driver.status());
+        transitions::log_stop(&self.driver.status(), "sealed or stopping");
         let failed = self.ports.failure.error();
         let error = failed.unwrap_or(PhysicalError::NotRunning);
         for reply in std::mem::take(&mut self.progress.collecting) {

@@ -4,4 +4,5 @@ pub(super) mod opening;
 mod problems;
 pub(super) mod standing;
 pub(super) mod tally;
-pub(super) mod transitions;
+
+pub(super) use holdfast_node::monitor::transitions;

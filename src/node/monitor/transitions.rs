@@ -1,19 +1,19 @@
 //! Logs elections, step-downs and membership changes, and adds them to the timeline.
 //!
-//! The core does no I/O, so the raft thread compares its status between turns
+//! The core does no I/O, so the Raft thread compares its status between turns
 //! and takes the reason from the messages of that turn.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::physical::timeline::{EventKind, Timeline};
+use super::timeline::{EventKind, Timeline};
 use crate::raft::message::Message;
 use crate::raft::{Role, Status};
 use crate::types::{Membership, Millis, NodeId, Term};
 
 /// The last status logged, and the messages that may explain the next one.
 #[derive(Default)]
-pub(crate) struct TransitionLog {
+pub struct TransitionLog {
     last: Arc<Status>,
     /// The highest term that a peer is in, and the first peer that reported it.
     highest_term: Option<(Term, NodeId)>,
@@ -71,13 +71,11 @@ impl TransitionLog {
     /// Logs what changed on node `own` since the last call.
     pub fn observe(&mut self, own: NodeId, status: &Arc<Status>) {
         let before = std::mem::replace(&mut self.last, Arc::clone(status));
+        assert!(before.term <= status.term, "the term never decreases");
         let name = |id: NodeId| {
             let known = [&status.membership, &before.committed_membership];
             let member = known.iter().find_map(|known| known.members.get(&id));
-            member.map_or_else(
-                || "an unknown node".to_owned(),
-                |member| member.name.clone(),
-            )
+            member.map_or("an unknown node", |it| &it.name).to_owned()
         };
         let (term, node) = (status.term.0, name(own));
         let record = |message| self.timeline.record(EventKind::Election, message);
@@ -146,16 +144,15 @@ impl TransitionLog {
 }
 
 /// Logs that this node, the leader, stops without a successor.
-pub(crate) fn log_stop(status: &Status) {
+pub fn log_stop(status: &Status, reason: &str) {
     if status.role == Role::Leader {
-        let (term, node, reason) = (status.term.0, leader_name(status), "sealed or stopping");
+        let (term, node) = (status.term.0, leader_name(status));
         tracing::info!(term, node, reason, "stepped down as leader");
     }
 }
 
-/// Logs the membership change, if any, that the leader appended between two
-/// statuses.
-pub(crate) fn log_proposal(before: &Status, after: &Status, reason: &str) {
+/// Logs the membership change, if any, that the leader appended between two statuses.
+pub fn log_proposal(before: &Status, after: &Status, reason: &str) {
     if before.membership_index != after.membership_index {
         let (term, node) = (after.term.0, leader_name(after));
         let change = difference(&before.membership, &after.membership);
@@ -180,10 +177,8 @@ fn member_changes(old: &Membership, new: &Membership) -> Vec<(EventKind, String)
         let (name, address, role) = (&member.name, &member.address, suffrage(new, id));
         let former = old.members.get(id);
         let Some(former) = former.filter(|it| it.incarnation == member.incarnation) else {
-            changes.push((
-                EventKind::Join,
-                format!("{name} added as {role} at {address}"),
-            ));
+            let added = format!("{name} added as {role} at {address}");
+            changes.push((EventKind::Join, added));
             continue;
         };
         if former.address != *address {
@@ -194,13 +189,11 @@ fn member_changes(old: &Membership, new: &Membership) -> Vec<(EventKind, String)
             changes.push((EventKind::Membership, format!("{name} is now a {role}")));
         }
     }
-    let removed = old
-        .members
-        .iter()
-        .filter(|(id, _)| !new.members.contains_key(id));
-    changes.extend(
-        removed.map(|(_, member)| (EventKind::Removal, format!("{} removed", member.name))),
-    );
+    for (id, member) in &old.members {
+        if !new.members.contains_key(id) {
+            changes.push((EventKind::Removal, format!("{} removed", member.name)));
+        }
+    }
     changes
 }
 
