@@ -5,6 +5,8 @@ use holdfast_disk as disk;
 use holdfast_storage::wal;
 
 #[doc(hidden)]
+pub mod clock;
+#[doc(hidden)]
 pub mod directory;
 #[doc(hidden)]
 pub mod driver;

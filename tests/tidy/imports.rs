@@ -9,7 +9,7 @@ use crate::source::{is_test_file, product_code_of};
 const TABLE: &[(&str, &[&str])] = &[
     ("types", &[]),
     ("hcl", &[]),
-    ("clock", &[]),
+    ("clock", &["types"]),
     ("sync", &[]),
     ("codec", &["types"]),
     ("raft", &["types", "codec"]),

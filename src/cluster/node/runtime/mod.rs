@@ -3,7 +3,6 @@
 pub(super) mod apply_thread;
 pub(super) mod board;
 pub(super) mod changes;
-pub(super) mod clock;
 pub(super) mod commit_notices;
 pub(super) mod event;
 pub(super) mod failure;
@@ -12,3 +11,5 @@ pub(super) mod raft_thread;
 mod replacements;
 pub(super) mod threads;
 pub(super) mod wal_thread;
+
+pub(super) use holdfast_node::clock;

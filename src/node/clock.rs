@@ -6,23 +6,18 @@ use rustix::time::{ClockId, clock_gettime};
 
 use crate::types::Millis;
 
-/// Milliseconds since this process began to count. Those count in which the
-/// machine was suspended: a leader that slept must not believe that it leads
-/// still, as it would by the usual monotonic clock.
+/// Milliseconds since the clock started. Unlike the usual monotonic clock, it counts time in
+/// suspend, so that a leader that wakes up does not assume that it still leads.
 #[derive(Clone, Copy)]
-pub(crate) struct Clock {
-    origin: Duration,
-}
+pub struct Clock(Duration);
 
 impl Clock {
     pub fn start() -> Self {
-        Self {
-            origin: since_boot(),
-        }
+        Self(since_boot())
     }
 
     pub fn now(self) -> Millis {
-        let elapsed = since_boot().saturating_sub(self.origin);
+        let elapsed = since_boot().saturating_sub(self.0);
         Millis(u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX))
     }
 }
