@@ -15,4 +15,6 @@ pub mod lock;
 #[doc(hidden)]
 pub mod monitor;
 #[doc(hidden)]
+pub mod threads;
+#[doc(hidden)]
 pub mod transport;

@@ -47,6 +47,7 @@ const TABLE: &[(&str, &[&str])] = &[
             "driver",
             "directory",
             "monitor",
+            "threads",
             "discovery",
             // The daily purge must not follow a brief jump of the system clock.
             "clock",

@@ -3,7 +3,6 @@
 pub(super) mod apply_thread;
 pub(super) mod board;
 pub(super) mod changes;
-pub(super) mod commit_notices;
 pub(super) mod event;
 pub(super) mod failure;
 pub(super) mod ports;
@@ -13,3 +12,4 @@ pub(super) mod threads;
 pub(super) mod wal_thread;
 
 pub(super) use holdfast_node::clock;
+pub(super) use holdfast_node::threads::commit_notices;

@@ -10,13 +10,13 @@ use crate::types::{LogIndex, Millis, NodeId, Term};
 const DELAY: Millis = Millis(3);
 
 #[derive(Default)]
-pub(crate) struct CommitNotices {
-    peers: BTreeMap<NodeId, Told>,
+pub struct CommitNotices {
+    peers: BTreeMap<NodeId, Announced>,
     due: Option<Millis>,
 }
 
-/// What a peer was last told, including by the notice that is held back.
-struct Told {
+/// The latest announcement to a peer, which may still be held back.
+struct Announced {
     round: (Term, u64),
     commit_index: LogIndex,
     held: Option<Message>,
@@ -38,24 +38,24 @@ impl CommitNotices {
             ..
         }) = message
         else {
-            let held = self.peers.get_mut(&to).and_then(|told| told.held.take());
+            let held = self.peers.get_mut(&to).and_then(|last| last.held.take());
             return [held, Some(message)];
         };
         let round = (term, read_context);
         let before = self.peers.remove(&to);
         // A periodic heartbeat repeats the commit index, and a read starts a new round.
         let is_notice = matches!(message, Message::Heartbeat { .. })
-            && before.is_some_and(|told| told.round == round && told.commit_index < commit_index);
+            && before.is_some_and(|last| last.round == round && last.commit_index < commit_index);
         let (held, sent) = match is_notice {
             true => (Some(message), None),
             false => (None, Some(message)),
         };
-        let told = Told {
+        let last = Announced {
             round,
             commit_index,
             held,
         };
-        self.peers.insert(to, told);
+        self.peers.insert(to, last);
         [None, sent]
     }
 
@@ -66,11 +66,11 @@ impl CommitNotices {
 
     /// The notices that no other message has replaced in time. Call it after every turn.
     pub fn take_due(&mut self, now: Millis) -> Vec<(NodeId, Message)> {
-        if self.peers.values().all(|told| told.held.is_none()) {
+        if self.peers.values().all(|last| last.held.is_none()) {
             self.due = None;
         } else if *self.due.get_or_insert(Millis(now.0 + DELAY.0)) <= now {
             self.due = None;
-            let held = |(to, told): (&NodeId, &mut Told)| Some((*to, told.held.take()?));
+            let held = |(to, last): (&NodeId, &mut Announced)| Some((*to, last.held.take()?));
             return self.peers.iter_mut().filter_map(held).collect();
         }
         Vec::new()

@@ -1,0 +1,3 @@
+//! The node's threads, and the queues between them.
+
+pub mod commit_notices;
