@@ -15,6 +15,8 @@ pub mod lock;
 #[doc(hidden)]
 pub mod monitor;
 #[doc(hidden)]
+pub mod repair;
+#[doc(hidden)]
 pub mod threads;
 #[doc(hidden)]
 pub mod transport;

@@ -48,6 +48,7 @@ const TABLE: &[(&str, &[&str])] = &[
             "directory",
             "monitor",
             "threads",
+            "repair",
             "discovery",
             // The daily purge must not follow a brief jump of the system clock.
             "clock",

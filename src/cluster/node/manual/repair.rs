@@ -107,7 +107,7 @@ impl ManualRepair {
 
     /// Whether nothing is missing.
     pub fn is_whole(&self) -> bool {
-        self.thread.repair.is_whole()
+        self.thread.repair.is_complete()
     }
 
     /// How far it has come.

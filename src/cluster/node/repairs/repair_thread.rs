@@ -23,7 +23,7 @@ use crate::types::{
 };
 use crate::wal::{Position, Salvage, WalError, WalOptions, salvage};
 
-use super::repair::{Nowhere, Repair, RepairProgress};
+use super::repair::{Repair, RepairProgress, Unavailable};
 use crate::node::data::identity::DirectoryIdentity;
 use crate::node::error::NodeError;
 use crate::node::peering::peers::Peers;
@@ -307,7 +307,7 @@ impl RepairThread {
     /// The disk failed; the damaged log is as it was.
     pub fn run(mut self) -> Result<Ending, String> {
         let mut next_round = Instant::now();
-        while !self.repair.is_whole() {
+        while !self.repair.is_complete() {
             let now = Instant::now();
             if next_round <= now {
                 next_round = now + ROUND;
@@ -339,11 +339,11 @@ impl RepairThread {
             .map_err(|error| chain(&unrepairable(error)))?;
         match self.repair.settle_lost() {
             None => {}
-            Some(Nowhere::Cut(first)) => tracing::error!(
+            Some(Unavailable::Truncated(first)) => tracing::error!(
                 first = first.0,
                 "no surviving server has this entry; truncating the log before it"
             ),
-            Some(Nowhere::Committed(first)) => {
+            Some(Unavailable::Committed(first)) => {
                 return Err(NodeError::NoSurvivorHas(first).to_string());
             }
         }
@@ -408,7 +408,7 @@ impl RepairThread {
             .map_err(|error| chain(&unrepairable(error)))
     }
 
-    fn send(&self, words: super::repair::Words) {
+    fn send(&self, words: super::repair::Outbox) {
         for (to, message) in words {
             self.peers.send_repair(to, message);
         }

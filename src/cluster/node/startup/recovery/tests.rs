@@ -249,7 +249,7 @@ fn older_snapshot_with_a_bad_sector_does_not_stop_a_repair() {
     let older = directory.snapshots.newest_first().remove(1);
     directory.memory.make_unreadable(&older.path, 1).unwrap();
     let (patient, store) = directory.examine();
-    assert!(patient.repair.is_whole());
+    assert!(patient.repair.is_complete());
     assert_eq!(patient.repair.snapshot().0, LogIndex(11));
     assert_eq!(store.applied_index(), LogIndex(11));
     assert_eq!(directory.snapshots.newest_first().len(), 1);

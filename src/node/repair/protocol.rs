@@ -1,15 +1,11 @@
-//! Repairing a damaged log from the peers (D-030): who is asked for what, and
-//! what is believed of the answers. Pure: threads and the simulator carry the
-//! messages.
+//! Log repair (D-030): what a node requests from its peers, and which responses it trusts. This
+//! module does no I/O; a thread or the simulator carries the messages.
 //!
-//! A node that repairs has no core. It gives no vote, acknowledges nothing and
-//! does not campaign, so it can break no promise; it only asks, answers others
-//! that repair, and waits. Its damaged log is untouched until the new one is
-//! whole, so that what it once acknowledged is never in fewer places than
-//! before.
+//! A repairing node runs no core. It does not vote, acknowledge or campaign, so it cannot break a
+//! promise. It only requests entries and serves other repairing nodes. Its corrupt log stays
+//! untouched until the new one is complete, so that no acknowledged entry loses a copy.
 //!
-//! No leader is needed: an entry of the right position and term is the right
-//! entry, whoever gives it.
+//! Repair needs no leader: index and term identify an entry, whichever peer supplies it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,32 +14,28 @@ use crate::raft::Status;
 use crate::types::{Entry, LogIndex, NodeId, RepairAnswer, RepairAsk, RepairMessage, Term};
 use crate::wal::{Position, Salvage, WalReader};
 
-/// A log that may hold what another lost.
-pub(crate) trait Held {
-    /// Which of these positions hold entries of these terms.
+/// A log that may hold the entries that a peer has lost.
+pub trait Held {
+    /// For each index and term, whether the log holds that entry.
     fn hold(&self, positions: &[Position]) -> Vec<bool>;
-    /// The term at a position, if known.
     fn term_at(&self, index: LogIndex) -> Option<Term>;
-    /// Entries that can be read from `first` to `last`, `bytes_max` of them
-    /// or one.
+    /// The readable entries in `first..=last`. Stops at `bytes_max`, after at least one entry.
     fn entries(&self, first: LogIndex, last: LogIndex, bytes_max: usize) -> Vec<Entry>;
-    /// First position it may hold.
+    /// The lowest index that the log may hold.
     fn first(&self) -> LogIndex;
-    /// Whether the first entry asked for may be in it, readable or not.
+    /// Whether the log may hold the first requested entry, readable or not.
     fn may_have_first(&self, ask: &RepairAsk) -> bool;
 }
 
-/// How far the log on a node's disk is what the cluster committed. Beyond, the
-/// core may have committed entries while the disk still shows others in their
-/// place.
-pub(crate) fn settled(status: &Status) -> LogIndex {
+/// The index up to which the log on disk is committed. Beyond it, the disk may still hold entries
+/// that the core has replaced with committed ones.
+pub fn settled(status: &Status) -> LogIndex {
     status.commit_index.min(status.durable_index)
 }
 
-/// What a node answers. `commit_index`: up to there the entries that `held`
-/// shows are committed; `snapshot_index`: what its newest durable snapshot
-/// covers.
-pub(crate) fn answer(
+/// Responds to a request. The entries of `held` are committed up to `commit_index`, and the newest
+/// durable snapshot ends at `snapshot_index`.
+pub fn answer(
     held: &dyn Held,
     ask: RepairAsk,
     commit_index: LogIndex,
@@ -52,18 +44,19 @@ pub(crate) fn answer(
     let mut entries = Vec::new();
     if ask.first <= ask.last && ask.last <= ask.anchor.0 {
         let first = ask.first.max(held.first());
-        entries = held.entries(first, ask.last, ANSWER_BYTES);
+        entries = held.entries(first, ask.last, RESPONSE_BYTES);
     }
-    // Looked up after reading, at one moment: the log may be changing.
+    // The log may be changing, so check all positions at once, after reading.
     let mut positions = vec![ask.anchor];
     positions.extend(entries.iter().map(|entry| (entry.index, entry.term)));
     let holds = held.hold(&positions);
+    assert_eq!(holds.len(), positions.len());
     let is_anchored = holds[0];
     let mut holds = holds.into_iter().skip(1);
     entries.retain(|entry| {
         let is_held = holds.next() == Some(true);
-        let is_told = entry.term == ask.anchor.1 || entry.index <= commit_index;
-        is_held && (is_anchored || is_told)
+        let is_identified = entry.term == ask.anchor.1 || entry.index <= commit_index;
+        is_held && (is_anchored || is_identified)
     });
     let committed = commit_index.min(ask.anchor.0);
     let term = held.term_at(committed);
@@ -79,18 +72,18 @@ pub(crate) fn answer(
     })
 }
 
-/// What a running node answers. A leader sends entries while it writes them: it
-/// lacks none that its core has and its disk does not show yet.
-pub(crate) fn answer_running(
+/// The response of a running node. A leader sends entries while it writes them, so it must not
+/// report an entry as absent that only its core holds so far.
+pub fn answer_running(
     log: &dyn Held,
     ask: RepairAsk,
     status: &Status,
     snapshot_index: LogIndex,
 ) -> RepairMessage {
     let mut message = answer(log, ask, settled(status), snapshot_index);
-    if let RepairMessage::Answer(told) = &mut message {
+    if let RepairMessage::Answer(response) = &mut message {
         let is_written = ask.first <= status.durable_index || status.last_index < ask.first;
-        told.lacks_first &= is_written;
+        response.lacks_first &= is_written;
     }
     message
 }
@@ -105,7 +98,7 @@ impl Held for WalReader {
     }
 
     fn entries(&self, first: LogIndex, last: LogIndex, bytes_max: usize) -> Vec<Entry> {
-        // What cannot be read here either is not given.
+        // Entries that are unreadable here too are omitted.
         Self::entries(self, first, last, bytes_max).unwrap_or_default()
     }
 
@@ -152,95 +145,85 @@ impl Held for Salvage {
     }
 
     fn may_have_first(&self, _ask: &RepairAsk) -> bool {
-        // It may have been here, and be lost.
+        // This log may have lost the entry too.
         true
     }
 }
 
-/// How far a repair has come.
+/// The progress of a log repair.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RepairProgress {
-    /// Entries that were lost when it began, or that are since.
+    /// Entries found to be lost, at the start or since.
     pub lost: u64,
     /// Entries that are still missing.
     pub missing: u64,
     /// Entries taken from peers.
     pub fetched: u64,
-    /// The first position that is missing.
+    /// The first missing index.
     pub first_missing: Option<LogIndex>,
-    /// Nothing was learnt for so many rounds of asking everybody.
+    /// Consecutive rounds of requests without progress.
     pub idle_rounds: u64,
 }
 
 impl fmt::Display for RepairProgress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            lost,
-            missing,
-            fetched,
-            first_missing,
-            ..
-        } = self;
+        let (missing, lost, fetched) = (self.missing, self.lost, self.fetched);
         write!(
             f,
             "{missing} of {lost} lost entries missing, {fetched} fetched"
         )?;
-        match first_missing {
+        match self.first_missing {
             Some(first) => write!(f, ", the first is {first}"),
             None => Ok(()),
         }
     }
 }
 
-/// A repair under way.
 #[derive(Debug)]
-pub(crate) struct Repair {
+pub struct Repair {
     salvage: Salvage,
-    /// What the newest readable snapshot of this node covers.
+    /// The end of this node's newest readable snapshot.
     snapshot: Position,
-    /// Whom to ask, and what each was asked last.
-    peers: BTreeMap<NodeId, Asked>,
+    peers: BTreeMap<NodeId, Source>,
     progress: RepairProgress,
-    /// Something was learnt since the last round.
-    has_moved: bool,
-    /// The peers are all that is left of the cluster.
+    /// Since the last round.
+    has_progressed: bool,
+    /// An operator has listed `peers` as the only survivors.
     is_forced: bool,
-    /// Position of a committed membership that names this node; 0: none is known.
+    /// The log index of a committed membership that names this node, or 0.
     member_since: LogIndex,
 }
 
-/// An entry that nobody who is left has.
+/// An entry that no survivor has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Nowhere {
-    /// It was not known to be committed: the log ends before it now.
-    Cut(LogIndex),
-    /// It was committed: this node cannot be whole again.
+pub enum Unavailable {
+    /// It was not known to be committed, so the log now ends before it.
+    Truncated(LogIndex),
+    /// It was committed, so the repair cannot complete.
     Committed(LogIndex),
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Asked {
-    /// Counts questions, so that all gaps get their turn.
+struct Source {
+    /// Counts requests, so that every gap gets its turn.
     turn: u64,
-    /// Position that its newest snapshot covers, as it said.
+    /// The index of its newest snapshot, as it reported.
     snapshot_index: LogIndex,
-    /// The first missing position, when it was last asked for it, if it has
-    /// nothing there.
+    /// The first missing index, if the peer has reported that it lacks that entry too.
     lacks: Option<LogIndex>,
 }
 
-/// Words for peers.
-pub(crate) type Words = Vec<(NodeId, RepairMessage)>;
+pub type Outbox = Vec<(NodeId, RepairMessage)>;
 
 impl Repair {
-    /// Begins; `peers` are the other members, as far as they are known.
+    /// `peers` are the other known members.
     pub fn new(salvage: Salvage, snapshot: Position, peers: impl Iterator<Item = NodeId>) -> Self {
         let mut repair = Self {
             salvage,
             snapshot,
-            peers: peers.map(|id| (id, Asked::default())).collect(),
+            peers: peers.map(|id| (id, Source::default())).collect(),
             progress: RepairProgress::default(),
-            has_moved: true,
+            has_progressed: true,
             is_forced: false,
             member_since: LogIndex(0),
         };
@@ -248,70 +231,64 @@ impl Repair {
         repair
     }
 
-    /// A leader let this node in with the membership at that position.
+    /// Sets the log index of the membership with which this node joined.
     #[must_use]
-    pub fn of_member_since(self, member_since: LogIndex) -> Self {
-        Self {
-            member_since,
-            ..self
-        }
+    pub fn of_member_since(mut self, member_since: LogIndex) -> Self {
+        self.member_since = member_since;
+        self
     }
 
-    /// Whether a committed membership at that position, without this node, is the
-    /// last word on it. An older one is that of a peer that lags behind.
+    /// Whether a committed membership at `index` that omits this node proves its removal. An older
+    /// one comes from a lagging peer.
     pub fn is_removed_by(&self, index: LogIndex) -> bool {
         self.salvage.last().0.max(self.member_since) < index
     }
 
-    /// A member speaks. It may have joined after all that is readable here was
-    /// written, and those that are known may have left since.
+    /// Adds a member that has sent a message. It may have joined after the last readable entry, and
+    /// the known members may have left since.
     pub fn hear(&mut self, from: NodeId) {
         if !self.is_forced {
             self.peers.entry(from).or_default();
         }
     }
 
-    /// An operator says that these are all that is left of the cluster: nobody
-    /// else is asked.
+    /// Restricts the repair to the survivors that an operator has listed.
     pub fn only_among(&mut self, survivors: impl Iterator<Item = NodeId>) {
-        self.peers = survivors.map(|id| (id, Asked::default())).collect();
+        self.peers = survivors.map(|id| (id, Source::default())).collect();
         self.is_forced = true;
     }
 
-    /// Looks whether all that are left have said that they have nothing for
-    /// the first position that is missing. Then no copy exists, and no leader
-    /// among them counts on this node's: a leader holds what it was told of.
-    pub fn settle_lost(&mut self) -> Option<Nowhere> {
+    /// Acts once every survivor has reported that it lacks the first missing entry. No copy exists
+    /// then, and no surviving leader relies on this node's, since a leader holds what it
+    /// replicates.
+    pub fn settle_lost(&mut self) -> Option<Unavailable> {
         let first = self.progress.first_missing?;
         let mut peers = self.peers.values();
-        if !self.is_forced || !peers.all(|asked| asked.lacks == Some(first)) {
+        if !self.is_forced || !peers.all(|source| source.lacks == Some(first)) {
             return None;
         }
         if first <= self.salvage.hard_state().commit_index {
-            return Some(Nowhere::Committed(first));
+            return Some(Unavailable::Committed(first));
         }
         self.salvage.end_before(first, self.snapshot);
-        self.has_moved = true;
+        self.has_progressed = true;
         self.count();
-        Some(Nowhere::Cut(first))
+        Some(Unavailable::Truncated(first))
     }
 
-    /// Whether nothing is missing.
-    pub fn is_whole(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         self.salvage.missing(self.snapshot).is_empty()
     }
 
-    /// What is known of the log.
     pub fn salvage(&self) -> &Salvage {
         &self.salvage
     }
 
-    /// What the log will begin after.
+    /// The position after which the repaired log begins.
     pub fn snapshot(&self) -> Position {
         self.snapshot
     }
 
-    /// How far it has come.
     pub fn progress(&self) -> RepairProgress {
         self.progress
     }
@@ -320,49 +297,48 @@ impl Repair {
     pub fn use_snapshot(&mut self, snapshot: Position) {
         if self.snapshot.0 < snapshot.0 {
             self.snapshot = snapshot;
-            self.has_moved = true;
+            self.has_progressed = true;
             self.count();
         }
     }
 
-    /// A moment has passed: everybody is asked again, for another gap each.
-    pub fn round(&mut self) -> Words {
-        match std::mem::take(&mut self.has_moved) {
+    /// Called periodically. Sends each peer a request for its next gap.
+    pub fn round(&mut self) -> Outbox {
+        match std::mem::take(&mut self.has_progressed) {
             true => self.progress.idle_rounds = 0,
             false => self.progress.idle_rounds += 1,
         }
         let ids: Vec<NodeId> = self.peers.keys().copied().collect();
-        let mut words: Words = ids.iter().filter_map(|id| self.ask(*id, None)).collect();
+        let mut outbox: Outbox = ids.iter().filter_map(|id| self.ask(*id, None)).collect();
         if self.progress.idle_rounds % SNAPSHOT_ROUNDS == SNAPSHOT_ROUNDS - 1 {
-            words.extend(self.ask_for_snapshot());
+            outbox.extend(self.ask_for_snapshot());
         }
-        words
+        outbox
     }
 
-    /// A peer says something; the answer, if any. `commit_index` of this node
-    /// is that of its damaged log.
-    pub fn handle(&mut self, from: NodeId, message: RepairMessage) -> Words {
+    /// Handles a peer's message. A response carries the commit index of the corrupt log.
+    pub fn handle(&mut self, from: NodeId, message: RepairMessage) -> Outbox {
         match message {
             RepairMessage::Ask(ask) => {
                 let commit_index = self.salvage.hard_state().commit_index;
-                let told = answer(&self.salvage, ask, commit_index, self.snapshot.0);
-                vec![(from, told)]
+                let response = answer(&self.salvage, ask, commit_index, self.snapshot.0);
+                vec![(from, response)]
             }
             RepairMessage::Answer(answer) => self.learn(from, answer),
-            // The caller streams.
-            RepairMessage::AskSnapshot => Words::new(),
+            // The caller streams the snapshot.
+            RepairMessage::AskSnapshot => Outbox::new(),
         }
     }
 
-    fn learn(&mut self, from: NodeId, answer: RepairAnswer) -> Words {
+    fn learn(&mut self, from: NodeId, answer: RepairAnswer) -> Outbox {
         let first_missing = self.progress.first_missing;
-        let Some(asked) = self.peers.get_mut(&from) else {
-            return Words::new();
+        let Some(source) = self.peers.get_mut(&from) else {
+            return Outbox::new();
         };
-        asked.snapshot_index = answer.snapshot_index;
-        // Other gaps are asked for in turn: they say nothing about this one.
+        source.snapshot_index = answer.snapshot_index;
+        // A response about another gap proves nothing about this one.
         if first_missing == Some(answer.ask.first) {
-            asked.lacks = answer.lacks_first.then_some(answer.ask.first);
+            source.lacks = answer.lacks_first.then_some(answer.ask.first);
         }
         let anchor = answer.is_anchored.then_some(answer.ask.anchor);
         let (before, fetched) = (self.progress, self.progress.fetched);
@@ -386,26 +362,26 @@ impl Repair {
             self.progress.fetched += u64::from(supplied.is_ok());
         }
         self.count();
-        let is_learnt =
+        let has_progressed =
             superseded || fetched < self.progress.fetched || self.progress.missing < before.missing;
-        if !is_learnt {
-            // Its turn comes with the next round.
-            return Words::new();
+        if !has_progressed {
+            // The next round asks this peer again.
+            return Outbox::new();
         }
-        self.has_moved = true;
+        self.has_progressed = true;
         self.ask(from, last).into_iter().collect()
     }
 
-    /// Asks for the next gap after a position, or for another one each time.
+    /// Requests the first gap beyond `after`, or else each gap in turn.
     fn ask(&mut self, of: NodeId, after: Option<LogIndex>) -> Option<(NodeId, RepairMessage)> {
         let missing = self.salvage.missing(self.snapshot);
-        let asked = self.peers.get_mut(&of)?;
+        let source = self.peers.get_mut(&of)?;
         let next = after.and_then(|after| missing.iter().find(|it| after < it.last));
         let wanted = match next {
             Some(next) => next,
             None => {
-                let turn = usize::try_from(asked.turn).unwrap_or(0);
-                asked.turn += 1;
+                let turn = usize::try_from(source.turn).unwrap_or(0);
+                source.turn += 1;
                 missing.get(turn % missing.len().max(1))?
             }
         };
@@ -418,13 +394,13 @@ impl Repair {
         Some((of, RepairMessage::Ask(ask)))
     }
 
-    /// Whoever has the newest snapshot, if it covers something missing. What peers
-    /// said counts once: one that has died since must not be asked for ever.
+    /// Asks the peer with the newest snapshot, if that covers a missing entry. Each report is used
+    /// once, so that a dead peer is not asked forever.
     fn ask_for_snapshot(&mut self) -> Option<(NodeId, RepairMessage)> {
         let first = self.progress.first_missing?;
         let peers = self.peers.iter_mut();
-        let told = peers.map(|(id, asked)| (std::mem::take(&mut asked.snapshot_index), *id));
-        let (index, id) = told.max()?;
+        let offers = peers.map(|(id, source)| (std::mem::take(&mut source.snapshot_index), *id));
+        let (index, id) = offers.max()?;
         (first <= index).then_some((id, RepairMessage::AskSnapshot))
     }
 
@@ -437,9 +413,9 @@ impl Repair {
     }
 }
 
-/// Entry bytes of one answer, about.
-const ANSWER_BYTES: usize = 1 << 20;
-/// After so many rounds without progress a snapshot is asked for.
+/// The approximate limit on the entries in one response.
+const RESPONSE_BYTES: usize = 1 << 20;
+/// Rounds without progress before the node requests a snapshot.
 const SNAPSHOT_ROUNDS: u64 = 5;
 
 #[cfg(test)]

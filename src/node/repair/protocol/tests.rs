@@ -1,13 +1,11 @@
-//! What is asked, what is believed: over real logs on a disk in memory.
+//! The repair protocol, over real logs on an in-memory disk.
 
 use std::path::Path;
 use std::sync::Arc;
 
 use crate::disk::{AppendMode, Disk, MemoryDisk};
-use crate::node::options::Timings;
-use crate::node::runtime::threads;
 use crate::raft::message::Message;
-use crate::raft::{Effect, Input, Raft, ReadMode, Recovered};
+use crate::raft::{Config, Effect, Input, Raft, ReadMode, Recovered};
 use crate::types::{
     ClusterId, EntryPayload, HardState, Incarnation, LogWrite, Millis, SnapshotMeta,
 };
@@ -30,7 +28,7 @@ fn entry(index: u64, term: u64) -> Entry {
     }
 }
 
-/// A log of entries of these terms, a batch each, the last one promised.
+/// A log with one batch per entry, followed by a durable hard state.
 fn log(terms: &[u64], commit: u64) -> (MemoryDisk, Wal) {
     let disk = MemoryDisk::new();
     let identity = Identity {
@@ -69,7 +67,7 @@ fn log(terms: &[u64], commit: u64) -> (MemoryDisk, Wal) {
 }
 
 /// The same log with these entries' batches lost, under repair.
-fn patient(terms: &[u64], commit: u64, lost: &[u64]) -> Repair {
+fn repairing(terms: &[u64], commit: u64, lost: &[u64]) -> Repair {
     let (disk, wal) = log(terms, commit);
     drop(wal);
     let names = disk.list(dir()).unwrap();
@@ -83,20 +81,20 @@ fn patient(terms: &[u64], commit: u64, lost: &[u64]) -> Repair {
     Repair::new(salvage, NO_SNAPSHOT, [NodeId(2), NodeId(3)].into_iter())
 }
 
-/// Peers answer every word until nobody has more to say.
-fn converse(repair: &mut Repair, peers: &[(NodeId, &dyn Held, u64, u64)]) {
-    let mut words = repair.round();
+/// Runs one round, and delivers responses until no request is left.
+fn exchange(repair: &mut Repair, peers: &[(NodeId, &dyn Held, u64, u64)]) {
+    let mut outbox = repair.round();
     let mut count = 0;
-    while let Some((to, message)) = words.pop() {
+    while let Some((to, message)) = outbox.pop() {
         count += 1;
-        assert!(count < 1000, "they talk for ever");
+        assert!(count < 1000, "the exchange does not end");
         let RepairMessage::Ask(ask) = message else {
             continue;
         };
         let peer = peers.iter().find(|(id, ..)| *id == to);
         if let Some((id, held, commit, snapshot)) = peer {
-            let told = answer(*held, ask, LogIndex(*commit), LogIndex(*snapshot));
-            words.extend(repair.handle(*id, told));
+            let response = answer(*held, ask, LogIndex(*commit), LogIndex(*snapshot));
+            outbox.extend(repair.handle(*id, response));
         }
     }
 }
@@ -104,13 +102,13 @@ fn converse(repair: &mut Repair, peers: &[(NodeId, &dyn Held, u64, u64)]) {
 #[test]
 fn exactly_the_lost_entries_are_fetched() {
     let terms = [1, 1, 2, 2, 2, 3];
-    let mut repair = patient(&terms, 4, &[2, 5]);
+    let mut repair = repairing(&terms, 4, &[2, 5]);
     let (_disk, wal) = log(&terms, 6);
-    assert!(!repair.is_whole());
+    assert!(!repair.is_complete());
     for _ in 0..3 {
-        converse(&mut repair, &[(NodeId(2), &wal.reader(), 6, 0)]);
+        exchange(&mut repair, &[(NodeId(2), &wal.reader(), 6, 0)]);
     }
-    assert!(repair.is_whole());
+    assert!(repair.is_complete());
     assert_eq!(repair.progress().missing, 0);
     for index in 1..=6 {
         let term = terms[index as usize - 1];
@@ -120,48 +118,48 @@ fn exactly_the_lost_entries_are_fetched() {
 }
 
 #[test]
-fn two_patients_help_each_other() {
+fn two_corrupt_logs_repair_each_other() {
     let terms = [1, 1, 1, 1, 1, 1];
-    let mut one = patient(&terms, 0, &[2]);
-    let mut other = patient(&terms, 0, &[4]);
+    let mut one = repairing(&terms, 0, &[2]);
+    let mut other = repairing(&terms, 0, &[4]);
     let given = other.salvage().clone();
-    converse(&mut one, &[(NodeId(2), &given, 0, 0)]);
+    exchange(&mut one, &[(NodeId(2), &given, 0, 0)]);
     let given = one.salvage().clone();
-    converse(&mut other, &[(NodeId(2), &given, 0, 0)]);
-    assert!(one.is_whole() && other.is_whole());
+    exchange(&mut other, &[(NodeId(2), &given, 0, 0)]);
+    assert!(one.is_complete() && other.is_complete());
 }
 
 #[test]
-fn entries_of_another_term_are_not_believed() {
-    let mut repair = patient(&[2, 2, 2, 2], 0, &[3]);
+fn entries_of_another_term_are_ignored() {
+    let mut repair = repairing(&[2, 2, 2, 2], 0, &[3]);
     let (_disk, wal) = log(&[2, 2, 3, 3], 1);
     for _ in 0..3 {
-        converse(&mut repair, &[(NodeId(2), &wal.reader(), 1, 0)]);
+        exchange(&mut repair, &[(NodeId(2), &wal.reader(), 1, 0)]);
     }
-    assert!(!repair.is_whole());
+    assert!(!repair.is_complete());
     assert_eq!(repair.progress().fetched, 0);
     assert_eq!(repair.salvage().last(), (LogIndex(4), Term(2)));
 }
 
 #[test]
-fn what_was_committed_instead_ends_the_log() {
-    let mut repair = patient(&[1, 2, 2, 2], 1, &[3]);
+fn conflicting_committed_entry_truncates_the_log() {
+    let mut repair = repairing(&[1, 2, 2, 2], 1, &[3]);
     let (_disk, wal) = log(&[1, 2, 3, 3], 4);
     for _ in 0..3 {
-        converse(&mut repair, &[(NodeId(2), &wal.reader(), 4, 0)]);
+        exchange(&mut repair, &[(NodeId(2), &wal.reader(), 4, 0)]);
     }
-    assert!(repair.is_whole());
+    assert!(repair.is_complete());
     assert_eq!(repair.salvage().last(), (LogIndex(3), Term(3)));
 }
 
 #[test]
-fn snapshot_is_asked_for_when_entries_do_not_come() {
-    let mut repair = patient(&[1, 1, 1, 1, 1], 5, &[2]);
+fn snapshot_is_requested_when_no_entries_arrive() {
+    let mut repair = repairing(&[1, 1, 1, 1, 1], 5, &[2]);
     let asked = |repair: &mut Repair| {
-        let words = repair.round();
-        words.contains(&(NodeId(3), RepairMessage::AskSnapshot))
+        let outbox = repair.round();
+        outbox.contains(&(NodeId(3), RepairMessage::AskSnapshot))
     };
-    // Nobody said yet that there is one.
+    // No peer has reported a snapshot yet.
     assert!((0..20).all(|_| !asked(&mut repair)));
     let ask = RepairAsk {
         first: LogIndex(2),
@@ -169,7 +167,7 @@ fn snapshot_is_asked_for_when_entries_do_not_come() {
         anchor: (LogIndex(2), Term(1)),
         first_term: None,
     };
-    let told = RepairMessage::Answer(RepairAnswer {
+    let response = RepairMessage::Answer(RepairAnswer {
         ask,
         is_anchored: false,
         entries: Vec::new(),
@@ -179,24 +177,24 @@ fn snapshot_is_asked_for_when_entries_do_not_come() {
         snapshot_index: LogIndex(4),
         lacks_first: false,
     });
-    repair.handle(NodeId(3), told);
+    repair.handle(NodeId(3), response);
     assert!((0..20).any(|_| asked(&mut repair)));
     repair.use_snapshot((LogIndex(4), Term(1)));
-    assert!(repair.is_whole());
-    // An older one takes nothing back.
+    assert!(repair.is_complete());
+    // An older snapshot is ignored.
     repair.use_snapshot((LogIndex(1), Term(1)));
     assert_eq!(repair.snapshot().0, LogIndex(4));
 }
 
-/// Two peers had equal snapshots. The one that was asked died, and was asked for ever.
+/// Two peers have equal snapshots, and the preferred one dies.
 #[test]
-fn snapshot_is_asked_of_another_peer_when_the_first_falls_silent() {
-    let mut repair = patient(&[1, 1, 1, 1, 1], 5, &[2]);
+fn snapshot_is_requested_from_another_peer_when_the_first_dies() {
+    let mut repair = repairing(&[1, 1, 1, 1, 1], 5, &[2]);
     let (_disk, lacking) = log(&[1], 1);
     let lacking = lacking.reader();
-    converse(&mut repair, &[(NodeId(3), &lacking, 1, 4)]);
+    exchange(&mut repair, &[(NodeId(3), &lacking, 1, 4)]);
     let is_asked = (0..20).any(|_| {
-        converse(&mut repair, &[(NodeId(2), &lacking, 1, 4)]);
+        exchange(&mut repair, &[(NodeId(2), &lacking, 1, 4)]);
         repair
             .round()
             .contains(&(NodeId(2), RepairMessage::AskSnapshot))
@@ -205,8 +203,8 @@ fn snapshot_is_asked_of_another_peer_when_the_first_falls_silent() {
 }
 
 #[test]
-fn strangers_are_not_listened_to() {
-    let mut repair = patient(&[1, 1, 1], 3, &[2]);
+fn unknown_peers_are_ignored() {
+    let mut repair = repairing(&[1, 1, 1], 3, &[2]);
     let (_disk, wal) = log(&[1, 1, 1], 3);
     let ask = RepairAsk {
         first: LogIndex(2),
@@ -214,33 +212,33 @@ fn strangers_are_not_listened_to() {
         anchor: (LogIndex(2), Term(1)),
         first_term: None,
     };
-    let told = answer(&wal.reader(), ask, LogIndex(3), LogIndex(0));
-    assert!(repair.handle(NodeId(9), told).is_empty());
-    assert!(!repair.is_whole());
+    let response = answer(&wal.reader(), ask, LogIndex(3), LogIndex(0));
+    assert!(repair.handle(NodeId(9), response).is_empty());
+    assert!(!repair.is_complete());
 }
 
-/// All members that the damaged log names have left: those who speak are members.
+/// Every member that the corrupt log names has left.
 #[test]
-fn members_that_joined_since_are_asked_once_they_speak() {
-    let mut repair = patient(&[1, 1, 1], 3, &[2]);
+fn new_members_are_asked_after_their_first_message() {
+    let mut repair = repairing(&[1, 1, 1], 3, &[2]);
     let (_disk, wal) = log(&[1, 1, 1], 3);
     let newcomer: (NodeId, &dyn Held, u64, u64) = (NodeId(9), &wal.reader(), 3, 0);
-    converse(&mut repair, &[newcomer]);
-    assert!(!repair.is_whole());
+    exchange(&mut repair, &[newcomer]);
+    assert!(!repair.is_complete());
     repair.hear(NodeId(9));
-    converse(&mut repair, &[newcomer]);
-    assert!(repair.is_whole());
+    exchange(&mut repair, &[newcomer]);
+    assert!(repair.is_complete());
 
-    let mut repair = patient(&[1, 1, 1], 3, &[2]);
+    let mut repair = repairing(&[1, 1, 1], 3, &[2]);
     repair.only_among([NodeId(2)].into_iter());
     repair.hear(NodeId(9));
-    converse(&mut repair, &[newcomer]);
-    assert!(!repair.is_whole(), "an operator said whom to ask");
+    exchange(&mut repair, &[newcomer]);
+    assert!(!repair.is_complete(), "only survivors are asked");
 }
 
 #[test]
-fn membership_from_before_it_joined_removes_nobody() {
-    let repair = patient(&[1, 1, 1], 3, &[2]);
+fn membership_from_before_the_join_is_no_removal() {
+    let repair = repairing(&[1, 1, 1], 3, &[2]);
     assert!(!repair.is_removed_by(LogIndex(3)));
     assert!(repair.is_removed_by(LogIndex(4)));
     let repair = repair.of_member_since(LogIndex(700));
@@ -249,10 +247,10 @@ fn membership_from_before_it_joined_removes_nobody() {
 }
 
 #[test]
-fn answers_are_bounded_and_within_the_question() {
+fn responses_stay_within_the_request() {
     let (_disk, wal) = log(&[1, 1, 2, 2], 4);
     let reader = wal.reader();
-    let told = |first: u64, last: u64, anchor: (u64, u64)| {
+    let response = |first: u64, last: u64, anchor: (u64, u64)| {
         let ask = RepairAsk {
             first: LogIndex(first),
             last: LogIndex(last),
@@ -267,23 +265,23 @@ fn answers_are_bounded_and_within_the_question() {
             _ => unreachable!(),
         }
     };
-    assert_eq!(told(2, 3, (4, 2)), (true, vec![2, 3]));
+    assert_eq!(response(2, 3, (4, 2)), (true, vec![2, 3]));
     // Without the anchor only entries of its term, and what is committed.
-    assert_eq!(told(1, 4, (9, 2)), (false, vec![1, 3, 4]));
-    assert_eq!(told(1, 4, (9, 7)), (false, vec![1]));
-    assert_eq!(told(2, 4, (9, 7)), (false, vec![]));
-    // Nonsense.
+    assert_eq!(response(1, 4, (9, 2)), (false, vec![1, 3, 4]));
+    assert_eq!(response(1, 4, (9, 7)), (false, vec![1]));
+    assert_eq!(response(2, 4, (9, 7)), (false, vec![]));
+    // Invalid requests.
     for (first, last, anchor) in [
         (3, 2, (4, 2)),
         (2, 9, (4, 2)),
         (0, 0, (0, 0)),
         (7, 8, (8, 2)),
     ] {
-        assert_eq!(told(first, last, anchor).1, Vec::<u64>::new());
+        assert_eq!(response(first, last, anchor).1, Vec::<u64>::new());
     }
 }
 
-/// Two servers are left beside the patient, with these logs.
+/// Repairs from two survivors with these logs.
 fn forced(repair: &mut Repair, logs: [(&[u64], u64, u64); 2]) {
     repair.only_among([NodeId(2), NodeId(3)].into_iter());
     let logs = logs.map(|(terms, commit, snapshot)| (log(terms, commit).1, commit, snapshot));
@@ -296,25 +294,28 @@ fn forced(repair: &mut Repair, logs: [(&[u64], u64, u64); 2]) {
         })
         .collect();
     for _ in 0..5 {
-        converse(repair, &peers);
+        exchange(repair, &peers);
     }
 }
 
 #[test]
-fn entry_that_nobody_left_has_ends_the_log() {
-    let mut repair = patient(&[1, 1, 2, 2, 2], 2, &[4]);
+fn entry_that_no_survivor_has_truncates_the_log() {
+    let mut repair = repairing(&[1, 1, 2, 2, 2], 2, &[4]);
     forced(&mut repair, [(&[1, 1, 2], 1, 0), (&[1, 1], 1, 0)]);
-    assert_eq!(repair.settle_lost(), Some(Nowhere::Cut(LogIndex(4))));
-    assert!(repair.is_whole());
+    assert_eq!(
+        repair.settle_lost(),
+        Some(Unavailable::Truncated(LogIndex(4)))
+    );
+    assert!(repair.is_complete());
     assert_eq!(repair.salvage().last(), (LogIndex(3), Term(2)));
     assert_eq!(repair.settle_lost(), None);
 }
 
-/// Each is asked for one gap after the other, not all for the same at once.
-/// What is known to be committed here and there is the same, whatever its term.
+/// Each peer is asked for the gaps in turn, so their responses concern different gaps. Entries that
+/// both sides know to be committed are equal, whatever their term.
 #[test]
-fn entries_that_nobody_left_has_are_told_apart() {
-    let mut repair = patient(&[1, 1, 2, 2, 2, 2], 2, &[3, 5]);
+fn responses_about_different_gaps_are_kept_apart() {
+    let mut repair = repairing(&[1, 1, 2, 2, 2, 2], 2, &[3, 5]);
     repair.only_among([NodeId(2), NodeId(3)].into_iter());
     let (_disk, short) = log(&[1, 1], 2);
     let short = short.reader();
@@ -322,52 +323,61 @@ fn entries_that_nobody_left_has_are_told_apart() {
         (NodeId(2), &short as &dyn Held, 2, 0),
         (NodeId(3), &short as &dyn Held, 2, 0),
     ];
-    converse(&mut repair, &peers[..1]);
-    converse(&mut repair, &peers);
-    converse(&mut repair, &peers[1..]);
-    assert_eq!(repair.settle_lost(), Some(Nowhere::Cut(LogIndex(3))));
-    assert!(repair.is_whole());
+    exchange(&mut repair, &peers[..1]);
+    exchange(&mut repair, &peers);
+    exchange(&mut repair, &peers[1..]);
+    assert_eq!(
+        repair.settle_lost(),
+        Some(Unavailable::Truncated(LogIndex(3)))
+    );
+    assert!(repair.is_complete());
 }
 
 #[test]
-fn committed_entry_that_nobody_left_has_is_not_given_up() {
-    let mut repair = patient(&[1, 1, 2, 2, 2], 4, &[4]);
+fn committed_entry_that_no_survivor_has_is_not_truncated() {
+    let mut repair = repairing(&[1, 1, 2, 2, 2], 4, &[4]);
     forced(&mut repair, [(&[1, 1, 2], 3, 0), (&[1, 1], 1, 0)]);
-    assert_eq!(repair.settle_lost(), Some(Nowhere::Committed(LogIndex(4))));
+    assert_eq!(
+        repair.settle_lost(),
+        Some(Unavailable::Committed(LogIndex(4)))
+    );
     assert_eq!(repair.salvage().last(), (LogIndex(5), Term(2)));
 }
 
 #[test]
-fn nothing_is_given_up_while_a_copy_may_exist() {
-    // Nobody says that the others are lost for good.
-    let mut repair = patient(&[1, 1, 2, 2, 2], 2, &[4]);
+fn nothing_is_truncated_while_a_copy_may_exist() {
+    // No operator has listed the survivors.
+    let mut repair = repairing(&[1, 1, 2, 2, 2], 2, &[4]);
     let (_disk, short) = log(&[1, 1, 2], 1);
     let short = short.reader();
     let both = [
         (NodeId(2), &short as &dyn Held, 1, 0),
         (NodeId(3), &short as &dyn Held, 1, 0),
     ];
-    converse(&mut repair, &both);
+    exchange(&mut repair, &both);
     assert_eq!(repair.settle_lost(), None);
     // One has not answered.
     repair.only_among([NodeId(2), NodeId(3)].into_iter());
-    converse(&mut repair, &both[..1]);
+    exchange(&mut repair, &both[..1]);
     assert_eq!(repair.settle_lost(), None);
     // One has a snapshot that covers it.
     let covering = [both[0], (NodeId(3), &short as &dyn Held, 1, 4)];
-    converse(&mut repair, &covering);
+    exchange(&mut repair, &covering);
     assert_eq!(repair.settle_lost(), None);
     // One lost something itself.
-    let other = patient(&[1, 1, 2, 2, 2], 2, &[4]);
-    let damaged = [both[0], (NodeId(3), other.salvage() as &dyn Held, 2, 0)];
-    converse(&mut repair, &damaged);
+    let other = repairing(&[1, 1, 2, 2, 2], 2, &[4]);
+    let corrupt = [both[0], (NodeId(3), other.salvage() as &dyn Held, 2, 0)];
+    exchange(&mut repair, &corrupt);
     assert_eq!(repair.settle_lost(), None);
-    converse(&mut repair, &both);
-    assert_eq!(repair.settle_lost(), Some(Nowhere::Cut(LogIndex(4))));
+    exchange(&mut repair, &both);
+    assert_eq!(
+        repair.settle_lost(),
+        Some(Unavailable::Truncated(LogIndex(4)))
+    );
 }
 
-/// What a node says of its core and its log about a lost entry.
-fn told(reader: &WalReader, raft: &Raft, anchor: Position) -> RepairAnswer {
+/// A running node's response about one lost entry.
+fn response(reader: &WalReader, raft: &Raft, anchor: Position) -> RepairAnswer {
     let ask = RepairAsk {
         first: anchor.0,
         last: anchor.0,
@@ -381,9 +391,22 @@ fn told(reader: &WalReader, raft: &Raft, anchor: Position) -> RepairAnswer {
 }
 
 fn core(recovered: Recovered) -> Raft {
-    let timings = Timings::alone();
-    let owner = (NodeId(1), Incarnation(1));
-    let config = threads::config(owner, timings, 0, ReadMode::Quorum);
+    let config = Config {
+        id: NodeId(1),
+        incarnation: Incarnation(1),
+        election_timeout_min: Millis(500),
+        election_timeout_max: Millis(1000),
+        heartbeat_interval: Millis(100),
+        inflight_messages_max: 8,
+        inflight_bytes_max: 1 << 20,
+        message_bytes_max: 1 << 16,
+        uncommitted_bytes_max: 1 << 20,
+        cache_bytes_max: 1 << 20,
+        trailing_entries: 10,
+        read_mode: ReadMode::Quorum,
+        disk_stall_timeout: Millis(2000),
+        seed: 7,
+    };
     Raft::new(config, recovered, Millis(0)).unwrap()
 }
 
@@ -391,7 +414,7 @@ fn core(recovered: Recovered) -> Raft {
 /// new one is committed. Until the write is made, readers of its log see the
 /// former entry, which must not pass for the committed one.
 #[test]
-fn entry_being_replaced_is_not_called_committed() {
+fn entry_being_replaced_is_not_reported_as_committed() {
     let (_disk, mut wal) = log(&[1, 1], 1);
     let mut raft = core(Recovered {
         hard_state: HardState {
@@ -419,7 +442,7 @@ fn entry_being_replaced_is_not_called_committed() {
     let effects = raft.step(Millis(1), input);
     assert_eq!(raft.status().commit_index, LogIndex(2));
     let anchor = (LogIndex(2), Term(2));
-    let before = told(&wal.reader(), &raft, anchor);
+    let before = response(&wal.reader(), &raft, anchor);
     assert_eq!(before.committed, Some((LogIndex(1), Term(1))));
     assert_eq!(before.commit_index, LogIndex(1));
     for effect in effects {
@@ -428,15 +451,15 @@ fn entry_being_replaced_is_not_called_committed() {
             raft.step(Millis(1), Input::Durable(mark));
         }
     }
-    let after = told(&wal.reader(), &raft, anchor);
+    let after = response(&wal.reader(), &raft, anchor);
     assert_eq!(after.committed, Some(anchor));
     assert!(after.is_anchored);
 }
 
-/// A node acknowledged an entry, lost it, and asks for it while the leader's own
-/// write of it is under way: it must not take the entry for one that nobody has.
+/// A node acknowledges an entry, loses it, and requests it while the leader is still writing it.
+/// The leader must not report it as absent.
 #[test]
-fn entry_being_written_is_not_called_lacking() {
+fn entry_being_written_is_not_reported_as_absent() {
     let (_disk, mut wal) = log(&[1, 1], 1);
     let mut raft = core(Recovered {
         hard_state: HardState {
@@ -448,7 +471,7 @@ fn entry_being_written_is_not_called_lacking() {
         ..Recovered::default()
     });
     let anchor = (LogIndex(3), Term(2));
-    assert!(told(&wal.reader(), &raft, anchor).lacks_first);
+    assert!(response(&wal.reader(), &raft, anchor).lacks_first);
     let message = Message::AppendEntries {
         term: Term(2),
         prev_index: LogIndex(2),
@@ -463,23 +486,23 @@ fn entry_being_written_is_not_called_lacking() {
         message,
     };
     let effects = raft.step(Millis(1), input);
-    assert!(!told(&wal.reader(), &raft, anchor).lacks_first);
+    assert!(!response(&wal.reader(), &raft, anchor).lacks_first);
     for effect in effects {
         if let Effect::Persist { mark, write } = effect {
             wal.append(&[write]).unwrap();
             raft.step(Millis(1), Input::Durable(mark));
         }
     }
-    assert!(told(&wal.reader(), &raft, anchor).is_anchored);
+    assert!(response(&wal.reader(), &raft, anchor).is_anchored);
     // One that certainly has another entry there lacks this one.
     let other = (LogIndex(3), Term(1));
-    assert!(told(&wal.reader(), &raft, other).lacks_first);
+    assert!(response(&wal.reader(), &raft, other).lacks_first);
 }
 
-/// The power failed between a snapshot's arrival and the write that begins the
-/// log after it: the store is past what the log on disk tells.
+/// The power failed between a snapshot's arrival and the reset of the log, so the state is ahead of
+/// the log on disk.
 #[test]
-fn log_that_a_snapshot_is_about_to_replace_is_not_called_committed() {
+fn log_behind_a_snapshot_is_not_reported_as_committed() {
     let (_disk, wal) = log(&[1, 1, 1], 1);
     let raft = core(Recovered {
         hard_state: HardState {
@@ -495,7 +518,7 @@ fn log_that_a_snapshot_is_about_to_replace_is_not_called_committed() {
         entries: vec![entry(1, 1), entry(2, 1), entry(3, 1)],
         applied_index: LogIndex(2),
     });
-    let told = told(&wal.reader(), &raft, (LogIndex(2), Term(1)));
-    assert_eq!(told.committed, Some(NO_SNAPSHOT));
-    assert_eq!(told.commit_index, LogIndex(0));
+    let response = response(&wal.reader(), &raft, (LogIndex(2), Term(1)));
+    assert_eq!(response.committed, Some(NO_SNAPSHOT));
+    assert_eq!(response.commit_index, LogIndex(0));
 }

@@ -1,0 +1,3 @@
+//! Repairs a corrupt log from peers.
+
+pub mod protocol;
