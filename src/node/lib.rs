@@ -13,6 +13,8 @@ pub mod driver;
 #[doc(hidden)]
 pub mod lock;
 #[doc(hidden)]
+pub mod membership;
+#[doc(hidden)]
 pub mod monitor;
 #[doc(hidden)]
 pub mod repair;

@@ -163,8 +163,8 @@ const EXCEPTIONS: [(&str, &str, &str); 9] = [
         "the policy judges what the core reports; it never calls the core",
     ),
     (
-        "src/cluster/membership/forecast.rs",
-        "raft::Status",
+        "src/node/membership/forecast.rs",
+        "raft",
         "the policy judges what the core reports; it never calls the core",
     ),
     (

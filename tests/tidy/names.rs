@@ -6,13 +6,14 @@ use crate::source::{code_of, is_test_file, product_code_of, words};
 
 /// Folders and files whose code decides and performs nothing: no clock, no
 /// thread, no randomness, no I/O, no order that differs between runs.
-const PURE: [&str; 6] = [
+const PURE: [&str; 7] = [
     "src/sim/",
     "src/consensus/",
     "src/formats/",
     "src/storage/store/",
     "src/cluster/membership/",
     "src/node/driver",
+    "src/node/membership/forecast",
 ];
 
 /// Opens the files that operators supply. Deterministic code does not call it.

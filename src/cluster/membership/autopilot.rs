@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+pub use super::forecast::{RESPONDING_WITHIN as HERE_WITHIN, is_responding as is_here};
 use crate::raft::{PeerStatus, Role, Status};
 use crate::types::{Incarnation, LogIndex, MembershipChange, Millis, NodeId, RepairAsk, Term};
 
@@ -296,15 +297,6 @@ pub fn admission(now: Millis, status: &Status, memory: &Stability) -> Option<Mem
         .map(|id| MembershipChange::Promote(*id))
 }
 
-/// Whether a peer answered just now: a few heartbeats of the slowest
-/// configuration ago at most.
-#[must_use]
-pub fn is_here(now: Millis, peer: &PeerStatus) -> bool {
-    let silence = |contact: Millis| now.0.saturating_sub(contact.0);
-    peer.last_contact
-        .is_some_and(|contact| silence(contact) < HERE_WITHIN.0)
-}
-
 fn is_healthy(now: Millis, config: &AutopilotConfig, status: &Status, id: NodeId) -> bool {
     let Some(peer) = status.peers.get(&id) else {
         return false;
@@ -319,8 +311,6 @@ fn is_healthy(now: Millis, config: &AutopilotConfig, status: &Status, id: NodeId
         && !peer.snapshot_in_flight
 }
 
-/// Heartbeats leave every 100 ms to 1 s, as configured.
-pub const HERE_WITHIN: Millis = Millis(2500);
 /// A member that has caught up lacks no entry that was committed longer ago than this.
 const LAG_MAX: Millis = Millis(2000);
 /// A node that repairs its log asks five times a second.

@@ -8,7 +8,6 @@
 pub mod autopilot;
 pub mod challenge;
 pub mod decimal;
-pub mod forecast;
 pub mod keyring;
 pub mod label;
 pub mod losses;
@@ -21,6 +20,7 @@ pub mod rotation;
 pub mod settings;
 
 pub use holdfast_formats::{duration, timestamp};
+pub use holdfast_node::membership::forecast;
 
 pub use autopilot::{Health, Stability};
 pub use challenge::ChallengeKey;

@@ -1,33 +1,42 @@
-//! What a change of the membership does to the quorum: told before it is made.
+//! Predicts the effect of a membership change on the quorum.
 
-use crate::raft::Status;
+use crate::raft::{PeerStatus, Status};
 use crate::types::{MembershipChange, Millis, NodeId};
 
-use super::autopilot::is_here;
+/// A few heartbeats at the slowest setting: the interval is between 100 ms and 1 s.
+pub const RESPONDING_WITHIN: Millis = Millis(2500);
+
+/// Whether the peer has responded to the leader recently.
+#[must_use]
+pub fn is_responding(now: Millis, peer: &PeerStatus) -> bool {
+    let silence = |contact: Millis| now.0.saturating_sub(contact.0);
+    peer.last_contact
+        .is_some_and(|contact| silence(contact) < RESPONDING_WITHIN.0)
+}
 
 /// A set of voters, and how far it is from losing its majority.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Quorum {
     /// All voters.
     pub voters: usize,
-    /// Voters that answered the leader just now, the leader included.
+    /// The leader, and the voters that have responded to it recently.
     pub voters_in_contact: usize,
 }
 
 impl Quorum {
-    /// Voters that a decision needs.
+    /// The size of a majority.
     #[must_use]
     pub fn needed(self) -> usize {
         self.voters / 2 + 1
     }
 
-    /// Whether decisions can be taken.
+    /// Whether a majority is in contact.
     #[must_use]
     pub fn holds(self) -> bool {
         self.needed() <= self.voters_in_contact
     }
 
-    /// Voters that may fail before no decision can be taken any more.
+    /// How many more voters may fail without a loss of quorum.
     #[must_use]
     pub fn failure_tolerance(self) -> usize {
         self.voters_in_contact.saturating_sub(self.needed())
@@ -37,9 +46,9 @@ impl Quorum {
 /// The quorum now and after a change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Forecast {
-    /// As it is.
+    /// The current quorum.
     pub before: Quorum,
-    /// As it would be.
+    /// The quorum after the change.
     pub after: Quorum,
 }
 
@@ -50,8 +59,7 @@ impl Forecast {
         self.before.failure_tolerance() < self.after.failure_tolerance()
     }
 
-    /// Why the change is not made unless it is forced; `None`: nothing speaks
-    /// against it.
+    /// The reason, if any, to refuse the change unless it is forced.
     #[must_use]
     pub fn objection(self) -> Option<String> {
         if self.after.holds() || self.before == self.after {
@@ -66,8 +74,8 @@ impl Forecast {
     }
 }
 
-/// What `changes`, made together, do to the quorum, as the leader knows its
-/// peers at `now`. Half-done changes count as done.
+/// The combined effect of `changes`, given the leader's contacts at `now`. A change that is still
+/// in joint consensus counts as complete.
 #[must_use]
 pub fn forecast(
     now: Millis,
@@ -76,15 +84,11 @@ pub fn forecast(
     changes: &[MembershipChange],
 ) -> Forecast {
     let mut voters = status.membership.voters.clone();
+    let responds = |peer| is_responding(now, peer);
+    let in_contact = |id: &&NodeId| **id == leader || status.peers.get(id).is_some_and(responds);
     let count = |voters: &std::collections::BTreeSet<NodeId>| Quorum {
         voters: voters.len(),
-        voters_in_contact: voters
-            .iter()
-            .filter(|id| {
-                let answers = |id| status.peers.get(id).is_some_and(|peer| is_here(now, peer));
-                **id == leader || answers(*id)
-            })
-            .count(),
+        voters_in_contact: voters.iter().filter(in_contact).count(),
     };
     let before = count(&voters);
     for change in changes {
@@ -107,15 +111,14 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::raft::PeerStatus;
     use crate::types::Membership;
 
     const NOW: Millis = Millis(60_000);
 
-    /// Node 1 leads `voters`; of the others these answer.
+    /// Node 1 leads `voters`.
     fn check(
         voters: &[u64],
-        here: &[u64],
+        responding: &[u64],
         change: &MembershipChange,
         before: (usize, usize),
         after: (usize, usize),
@@ -133,7 +136,7 @@ mod tests {
         };
         let status = Status {
             membership: Arc::new(membership),
-            peers: here.iter().map(peer).collect(),
+            peers: responding.iter().map(peer).collect(),
             ..Status::default()
         };
         let found = forecast(NOW, NodeId(1), &status, std::slice::from_ref(change));
@@ -147,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn removal_from_a_whole_cluster_costs_tolerance_only() {
+    fn removal_from_a_healthy_cluster_only_lowers_tolerance() {
         let remove = MembershipChange::Remove(NodeId(3));
         let forecast = check(&[1, 2, 3], &[2, 3], &remove, (3, 3), (2, 2));
         assert_eq!(forecast.before.failure_tolerance(), 1);
@@ -156,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn removal_of_a_living_voter_beside_a_dead_one_is_objected_to() {
+    fn removal_of_a_live_voter_beside_a_dead_one_is_refused() {
         let remove = MembershipChange::Remove(NodeId(2));
         let forecast = check(&[1, 2, 3], &[2], &remove, (3, 2), (2, 1));
         assert_eq!(
@@ -172,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn promotion_of_a_silent_learner_is_objected_to() {
+    fn promotion_of_a_silent_learner_is_refused() {
         let promote = MembershipChange::Promote(NodeId(2));
         assert!(
             check(&[1], &[], &promote, (1, 1), (2, 1))
@@ -187,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn last_voter_is_a_quorum_that_cannot_go() {
+    fn last_voter_cannot_be_demoted() {
         let demote = MembershipChange::Demote(NodeId(1));
         assert!(
             check(&[1], &[], &demote, (1, 1), (0, 0))
@@ -197,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn change_of_nothing_is_never_objected_to() {
+    fn change_without_effect_is_never_refused() {
         let remove = MembershipChange::Remove(NodeId(9));
         assert!(
             check(&[1, 2, 3], &[], &remove, (3, 1), (3, 1))

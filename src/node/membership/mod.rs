@@ -1,0 +1,3 @@
+//! Membership changes.
+
+pub mod forecast;
