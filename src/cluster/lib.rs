@@ -4,7 +4,7 @@ use holdfast_consensus::{codec, raft, types};
 use holdfast_disk as disk;
 use holdfast_storage::{snapshot, store, sync, wal};
 
-pub mod clock;
+pub use holdfast_base::clock;
 
 pub mod membership;
 

@@ -1,6 +1,6 @@
 //! Why a request fails.
 
-use crate::physical::PhysicalError;
+use holdfast_base::PhysicalError;
 
 /// Why a request was not served. `http::errors` maps each to a status and
 /// texts; nothing here ever holds a secret.

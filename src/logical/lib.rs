@@ -50,11 +50,8 @@ pub use schema::{Body, Schema};
 pub use steps::{NextSteps, Periodic, Step};
 pub use upgrade::{Upgrade, UpgradeHook};
 
-pub use holdfast_cluster::clock;
+pub use holdfast_base::clock;
 pub use holdfast_formats::duration::GoDuration;
-
-// `VaultError` carries storage errors.
-use holdfast_cluster::physical;
 
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/internals/backends.md")]

@@ -56,7 +56,7 @@ const TABLE: &[(&str, &[&str])] = &[
             "physical",
         ],
     ),
-    ("logical", &["clock", "duration", "physical"]),
+    ("logical", &["clock", "duration", "PhysicalError"]),
     (
         "builtin",
         &[
@@ -69,7 +69,6 @@ const TABLE: &[(&str, &[&str])] = &[
             "unsupported",
             "outbound",
             "timestamp",
-            "shared::postgresql",
         ],
     ),
     ("seal", &["types", "codec"]),
@@ -80,7 +79,14 @@ const TABLE: &[(&str, &[&str])] = &[
     // The policy's settings and pictures are part of what storage is asked.
     (
         "physical",
-        &["types", "node", "monitor", "membership", "clock"],
+        &[
+            "types",
+            "node",
+            "monitor",
+            "membership",
+            "clock",
+            "PhysicalError",
+        ],
     ),
     ("shared", &["types", "physical", "membership"]),
     (
@@ -135,7 +141,8 @@ const TABLE: &[(&str, &[&str])] = &[
 ];
 
 /// Crates whose top-level modules have rows of their own.
-const CRATES: [&str; 7] = [
+const CRATES: [&str; 8] = [
+    "base",
     "formats",
     "consensus",
     "storage",

@@ -5,6 +5,7 @@
 mod api;
 mod argument;
 mod backends;
+mod crates;
 mod entrance;
 mod files;
 mod guide;

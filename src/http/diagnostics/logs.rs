@@ -14,7 +14,7 @@ use tracing::{Level, Metadata};
 use crate::vault::VaultError;
 
 /// Each logger's name and the start of its targets. The first match counts.
-const LOGGERS: [(&str, &str); 13] = [
+const LOGGERS: [(&str, &str); 14] = [
     ("audit", "holdfast_server::vault::controls::audit"),
     ("backup", "holdfast_server::vault::backup"),
     ("expiration", "holdfast_server::vault::tokens"),
@@ -23,6 +23,7 @@ const LOGGERS: [(&str, &str); 13] = [
     ("peer", "holdfast_cluster::peer"),
     ("peer", "holdfast_node::transport"),
     ("storage", "holdfast_cluster::shared"),
+    ("storage", "holdfast_postgresql"),
     ("storage", "holdfast_storage"),
     ("raft", "holdfast_cluster"),
     ("raft", "holdfast_node"),

@@ -14,7 +14,7 @@ use holdfast_disk as disk;
 
 mod sync;
 
-#[path = "../../../src/cluster/clock.rs"]
+#[path = "../../../src/base/clock.rs"]
 mod clock;
 
 #[path = "../../../src/storage/wal/mod.rs"]

@@ -7,14 +7,9 @@
 //! What it must never do: let the connection string, or a parameter of a
 //! statement, reach an error or a log.
 
-mod address;
-mod dialer;
-mod keywords;
 mod picture;
 mod seen;
-mod settings;
 mod sql;
-mod tls;
 
 use std::future::Future;
 use std::sync::Arc;
@@ -26,18 +21,16 @@ use deadpool_postgres::{
 };
 use futures_util::future::join3;
 use holdfast_formats::error::chain;
+pub use holdfast_postgresql::Address;
+use holdfast_postgresql::{APPLICATION, Dialer, Setting, Settings};
 use tokio::sync::Semaphore;
 use tokio_postgres::types::{ToSql, Type};
-use tokio_postgres::{Row, SimpleQueryMessage};
-use tokio_postgres_rustls::MakeRustlsConnect;
+use tokio_postgres::{Client, Row, SimpleQueryMessage};
 
 use super::{Change, SharedStorage, StepError, Succession};
 use crate::physical::reserve::is_first_view;
 use crate::physical::{BoxFuture, PhysicalError, Reader};
 use crate::types::{Pair, StoredValue};
-pub use address::Address;
-use dialer::Dialer;
-pub use dialer::Unpooled;
 use picture::Picture;
 use seen::Seen;
 use sql::{Place, Statements, storage_path};
@@ -94,8 +87,8 @@ impl Postgresql {
         let refused = |reason: String| PhysicalError::Refused {
             reason: format!("storage \"postgresql\": {reason}"),
         };
-        let tls = MakeRustlsConnect::new(tls::configure(&options.address.tls).map_err(refused)?);
-        let pool = |size| pool(&options.address, &tls, size).map_err(refused);
+        let dialer = Dialer::new(options.address).map_err(refused)?;
+        let pool = |size| pool(dialer.clone(), size).map_err(refused);
         let pictures = options.max_parallel.max(RESERVE + 1);
         let storage = Arc::new(Self {
             pictures: pool(pictures)?,
@@ -104,13 +97,14 @@ impl Postgresql {
             sql: Arc::new(Statements::new(
                 &options.table,
                 &options.ha_table,
-                options.address.settings.sql(),
+                dialer.settings().sql(),
             )),
             seen: Arc::default(),
         });
         let mut pause = Duration::from_millis(50);
         let mut tries = 1;
-        while let Err(error) = storage.prepare(&options).await {
+        let create_table = !options.skip_create_table;
+        while let Err(error) = storage.prepare(dialer.settings(), create_table).await {
             if options.connect_tries <= tries || matches!(error, PhysicalError::Refused { .. }) {
                 return Err(error);
             }
@@ -122,15 +116,15 @@ impl Postgresql {
         Ok(storage)
     }
 
-    async fn prepare(&self, options: &PostgresqlOptions) -> Result<(), PhysicalError> {
+    async fn prepare(&self, settings: &Settings, create_table: bool) -> Result<(), PhysicalError> {
         let session = connection(&self.singles).await?;
         let version = "SELECT current_setting('server_version_num')::int >= 90600";
         let rows = timed(session.query_typed(version, &[])).await?;
         if !rows.first().is_some_and(|row| row.get(0)) {
             return Err(unavailable("PostgreSQL 9.6 or later is needed"));
         }
-        options.address.settings.validate(&session).await?;
-        if options.skip_create_table {
+        validate_settings(settings, &session).await?;
+        if !create_table {
             return Ok(());
         }
         for statement in &self.sql.create {
@@ -407,14 +401,49 @@ impl<'a> Arrays<'a> {
     }
 }
 
-/// By this name the sessions of all nodes know each other.
-const APPLICATION: &str = "holdfast";
-
-fn pool(address: &Address, tls: &MakeRustlsConnect, size: usize) -> Result<Pool, String> {
-    let dialer = Dialer {
-        address: address.clone(),
-        tls: tls.clone(),
+/// Returns `Refused` if the server rejects a parameter, or if the entries would go
+/// to a temporary table.
+async fn validate_settings(settings: &Settings, session: &Client) -> Result<(), PhysicalError> {
+    let refused = |reason: &str| PhysicalError::Refused {
+        reason: format!("storage \"postgresql\": connection_url: {reason}"),
     };
+    for label in &settings.ignored {
+        tracing::warn!("storage \"postgresql\": connection_url: ignoring option {label}");
+    }
+    for Setting { label, sql } in &settings.applied {
+        let result = timed(session.batch_execute(sql)).await;
+        // The server's message quotes the option, which may be part of a password.
+        if let Err(Trouble::Database(error)) = &result {
+            match error.code().map(|code| code.code()) {
+                Some("42704" | "42602") => {
+                    return Err(refused(&format!("unknown option {label}")));
+                }
+                Some("22023") => {
+                    return Err(refused(&format!("invalid value for option {label}")));
+                }
+                Some("42501" | "55P02") => {
+                    return Err(refused(&format!("no permission to set option {label}")));
+                }
+                _ => {}
+            }
+        }
+        result?;
+    }
+    let temporary = format!(
+        "{} SELECT 1 WHERE current_schema() ~ '^pg_temp'",
+        settings.sql()
+    );
+    let messages = timed(session.simple_query(&temporary)).await?;
+    if messages
+        .iter()
+        .any(|message| matches!(message, SimpleQueryMessage::Row(_)))
+    {
+        return Err(refused("search_path selects pg_temp, which is not durable"));
+    }
+    Ok(())
+}
+
+fn pool(dialer: Dialer, size: usize) -> Result<Pool, String> {
     let recycling = ManagerConfig {
         recycling_method: RecyclingMethod::Fast,
     };

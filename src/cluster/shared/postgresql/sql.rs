@@ -1,6 +1,8 @@
 //! The statements, in OpenBao's table layout: an entry's path is taken apart
 //! at its slashes.
 
+use holdfast_postgresql::literal;
+
 use super::super::fence::FENCE_KEY;
 use super::super::{PAGE_BYTES, PAGE_ENTRIES_MAX};
 
@@ -98,11 +100,6 @@ fn index_names(table: &str) -> [String; 2] {
         }
     }
     SUFFIXES.map(|suffix| format!("{}{suffix}", &table[..end]))
-}
-
-/// A string literal, independent of `standard_conforming_strings`.
-pub(super) fn literal(text: &str) -> String {
-    format!("E'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
 }
 
 /// What statements call things themselves. Such a name hides a table of the same

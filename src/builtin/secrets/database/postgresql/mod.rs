@@ -2,8 +2,8 @@
 
 mod revocation;
 
-use holdfast_cluster::shared::postgresql::Unpooled;
 use holdfast_formats::error::chain;
+use holdfast_postgresql::Unpooled;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio_postgres::Client;
 use tokio_postgres::error::{Severity, SqlState};

@@ -1,6 +1,7 @@
 //! Opens connections: tries each host with its own password from the password file.
 
 use deadpool_postgres::{ConfigConnectImpl, Connect};
+use futures_util::future::BoxFuture;
 use tokio::task::JoinHandle;
 use tokio_postgres::config::{Host, LoadBalanceHosts};
 use tokio_postgres::error::SqlState;
@@ -9,7 +10,7 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 use zeroize::Zeroizing;
 
 use super::address::Address;
-use crate::physical::BoxFuture;
+use super::settings::Settings;
 
 /// A connection string whose connections belong to no pool.
 pub struct Unpooled(Address);
@@ -32,19 +33,15 @@ impl Unpooled {
 
     /// The outer error is about the TLS files.
     pub async fn connect(self) -> Result<Result<Client, Error>, String> {
-        let tls = MakeRustlsConnect::new(super::tls::configure(&self.0.tls)?);
-        let dialer = Dialer {
-            address: self.0,
-            tls,
-        };
-        let connected = dialer.connect(&Config::new()).await;
+        let connected = Dialer::new(self.0)?.connect(&Config::new()).await;
         Ok(connected.map(|(client, _)| client))
     }
 }
 
-pub(super) struct Dialer {
-    pub(super) address: Address,
-    pub(super) tls: MakeRustlsConnect,
+#[derive(Clone)]
+pub struct Dialer {
+    address: Address,
+    tls: MakeRustlsConnect,
 }
 
 type Connected = Result<(Client, JoinHandle<()>), Error>;
@@ -74,6 +71,17 @@ impl Connect for Dialer {
 }
 
 impl Dialer {
+    /// Fails if the TLS files that `address` names are unusable.
+    pub fn new(address: Address) -> Result<Self, String> {
+        let tls = MakeRustlsConnect::new(super::tls::configure(&address.tls)?);
+        Ok(Self { address, tls })
+    }
+
+    /// The run-time parameters, which the caller must set in each transaction.
+    pub fn settings(&self) -> &Settings {
+        &self.address.settings
+    }
+
     async fn connect_to(&self, host: &Config) -> Connected {
         let mut config = host.clone();
         // Read for each connection, so that a rotated password needs no restart.

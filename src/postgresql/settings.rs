@@ -2,24 +2,19 @@
 //! the client's own. Each transaction sets them locally, so they also hold behind
 //! a pooler in transaction mode and never leak to its other clients.
 
-use tokio_postgres::{Client, SimpleQueryMessage};
-
 use super::keywords::Keywords;
-use super::sql::literal;
-use super::{Trouble, timed};
-use crate::physical::PhysicalError;
 
 #[derive(Clone)]
-pub(super) struct Settings {
-    applied: Vec<Setting>,
+pub struct Settings {
+    pub applied: Vec<Setting>,
     /// The labels of the options that have no effect, or another than they ask for.
-    pub(super) ignored: Vec<String>,
+    pub ignored: Vec<String>,
 }
 
 #[derive(Clone)]
-struct Setting {
-    label: String,
-    sql: String,
+pub struct Setting {
+    pub label: String,
+    pub sql: String,
 }
 
 impl Settings {
@@ -70,54 +65,17 @@ impl Settings {
     }
 
     /// Statements that apply the parameters to the current transaction and return no row.
-    pub(super) fn sql(&self) -> String {
+    pub fn sql(&self) -> String {
         self.applied
             .iter()
             .map(|setting| setting.sql.as_str())
             .collect()
     }
+}
 
-    /// Returns `Refused` if the server rejects a parameter, or if the entries would go
-    /// to a temporary table.
-    pub(super) async fn validate(&self, session: &Client) -> Result<(), PhysicalError> {
-        let refused = |reason: &str| PhysicalError::Refused {
-            reason: format!("storage \"postgresql\": connection_url: {reason}"),
-        };
-        for label in &self.ignored {
-            tracing::warn!("storage \"postgresql\": connection_url: ignoring option {label}");
-        }
-        for Setting { label, sql } in &self.applied {
-            let result = timed(session.batch_execute(sql)).await;
-            // The server's message quotes the option, which may be part of a password.
-            if let Err(Trouble::Database(error)) = &result {
-                match error.code().map(|code| code.code()) {
-                    Some("42704" | "42602") => {
-                        return Err(refused(&format!("unknown option {label}")));
-                    }
-                    Some("22023") => {
-                        return Err(refused(&format!("invalid value for option {label}")));
-                    }
-                    Some("42501" | "55P02") => {
-                        return Err(refused(&format!("no permission to set option {label}")));
-                    }
-                    _ => {}
-                }
-            }
-            result?;
-        }
-        let temporary = format!(
-            "{} SELECT 1 WHERE current_schema() ~ '^pg_temp'",
-            self.sql()
-        );
-        let messages = timed(session.simple_query(&temporary)).await?;
-        if messages
-            .iter()
-            .any(|message| matches!(message, SimpleQueryMessage::Row(_)))
-        {
-            return Err(refused("search_path selects pg_temp, which is not durable"));
-        }
-        Ok(())
-    }
+/// A string literal, independent of `standard_conforming_strings`.
+pub fn literal(text: &str) -> String {
+    format!("E'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
 }
 
 const COMMIT: &str = "synchronous_commit";
