@@ -105,6 +105,18 @@ fn bincode_outside_codec(file: &TextFile) -> Vec<String> {
         .collect()
 }
 
+/// The cluster and the node take what they need from a caller as arguments.
+fn task_locals(file: &TextFile) -> Vec<String> {
+    const FOLDERS: [&str; 2] = ["src/cluster/", "src/node/"];
+    if !FOLDERS.iter().any(|folder| file.path.starts_with(folder)) {
+        return Vec::new();
+    }
+    words(&code_of(&file.text))
+        .filter(|&(_, word)| word == "task_local")
+        .map(|(line, _)| format!("{}:{line}", file.path))
+        .collect()
+}
+
 fn all(rule: fn(&TextFile) -> Vec<String>) -> Vec<String> {
     files::under("src", ".rs").iter().flat_map(rule).collect()
 }
@@ -178,4 +190,19 @@ fn planted_bincode_is_found() {
         1
     );
     assert!(bincode_outside_codec(&planted("src/consensus/codec/x.rs", call)).is_empty());
+}
+
+#[test]
+fn cluster_and_node_have_no_task_local() {
+    files::assert_matched(&["src/cluster/"]);
+    assert_none("task_local: pass an argument instead", &all(task_locals));
+}
+
+#[test]
+fn planted_task_local_is_found() {
+    let text = "// task_local\ntokio::task_local! { static A: (); }";
+    for path in ["src/cluster/physical/x.rs", "src/node/x.rs"] {
+        assert_eq!(task_locals(&planted(path, text)), [format!("{path}:2")]);
+    }
+    assert!(task_locals(&planted("src/http/x.rs", text)).is_empty());
 }

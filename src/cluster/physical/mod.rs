@@ -77,6 +77,13 @@ pub trait Physical: Send + Sync + 'static {
     /// `Unavailable` without a leader or quorum; `NotRunning` when sealed.
     fn confirmed(&self) -> BoxFuture<'_, Result<Arc<dyn Reader>, PhysicalError>>;
 
+    /// As [`Self::confirmed`], for the view that a request holds until it ends. Storage with a
+    /// limited number of views must reserve some for `confirmed`, so that requests can finish.
+    /// A request must drop any other view before it opens the next or waits for a task that does.
+    fn first_view(&self) -> BoxFuture<'_, Result<Arc<dyn Reader>, PhysicalError>> {
+        self.confirmed()
+    }
+
     /// What this node holds now, sealed or not; perhaps behind.
     fn local(&self) -> Arc<dyn Reader>;
 

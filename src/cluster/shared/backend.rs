@@ -153,6 +153,16 @@ impl Inner {
         }
     }
 
+    async fn view(&self, is_first: bool) -> Result<Arc<dyn Reader>, PhysicalError> {
+        let before = self.remembered.epoch();
+        let view = match is_first {
+            true => self.storage.first_view().await?,
+            false => self.storage.picture().await?,
+        };
+        self.remembered.note_epoch(before, view.restore_epoch());
+        Ok(view)
+    }
+
     async fn present_fence(&self) -> Result<Option<Fence>, PhysicalError> {
         let stored = self.storage.values(&[FENCE_KEY]).await?.pop().flatten();
         stored.map(|bytes| Fence::parse(&bytes)).transpose()
@@ -228,12 +238,11 @@ impl Inner {
 
 impl Physical for SharedBackend {
     fn confirmed(&self) -> BoxFuture<'_, Result<Arc<dyn Reader>, PhysicalError>> {
-        Box::pin(async {
-            let (remembered, before) = (&self.inner.remembered, self.inner.remembered.epoch());
-            let view = self.inner.storage.picture().await?;
-            remembered.note_epoch(before, view.restore_epoch());
-            Ok(view)
-        })
+        Box::pin(self.inner.view(false))
+    }
+
+    fn first_view(&self) -> BoxFuture<'_, Result<Arc<dyn Reader>, PhysicalError>> {
+        Box::pin(self.inner.view(true))
     }
 
     fn local(&self) -> Arc<dyn Reader> {

@@ -64,6 +64,12 @@ pub trait SharedStorage: Send + Sync + 'static {
     /// `Unavailable` when the storage cannot be reached.
     fn picture(&self) -> BoxFuture<'_, Result<Arc<dyn Reader>, PhysicalError>>;
 
+    /// As [`Self::picture`], for [`Physical::first_view`](crate::physical::Physical::first_view).
+    /// A wrapper around other storage should forward it.
+    fn first_view(&self) -> BoxFuture<'_, Result<Arc<dyn Reader>, PhysicalError>> {
+        self.picture()
+    }
+
     /// The present values at `keys`, all of one moment.
     ///
     /// # Errors

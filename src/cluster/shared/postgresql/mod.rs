@@ -23,12 +23,11 @@ use futures_util::future::join3;
 use holdfast_formats::error::chain;
 pub use holdfast_postgresql::Address;
 use holdfast_postgresql::{APPLICATION, Dialer, Setting, Settings};
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit as Permit, Semaphore};
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Row, SimpleQueryMessage};
 
 use super::{Change, SharedStorage, StepError, Succession};
-use crate::physical::reserve::is_first_view;
 use crate::physical::{BoxFuture, PhysicalError, Reader};
 use crate::types::{Pair, StoredValue};
 use picture::Picture;
@@ -138,6 +137,12 @@ impl Postgresql {
             created?;
         }
         Ok(())
+    }
+
+    async fn view(&self, permit: Option<Permit>) -> Result<Arc<dyn Reader>, PhysicalError> {
+        let session = connection(&self.pictures).await?;
+        let (sql, seen) = (Arc::clone(&self.sql), Arc::clone(&self.seen));
+        Ok(Arc::new(Picture::begin(session, permit, sql, seen).await?))
     }
 
     /// One statement; a connection whose answer is outstanding is closed, not kept.
@@ -254,16 +259,14 @@ impl Postgresql {
 
 impl SharedStorage for Postgresql {
     fn picture(&self) -> BoxFuture<'_, Result<Arc<dyn Reader>, PhysicalError>> {
+        Box::pin(self.view(None))
+    }
+
+    fn first_view(&self) -> BoxFuture<'_, Result<Arc<dyn Reader>, PhysicalError>> {
         Box::pin(async {
-            let mut permit = None;
-            if is_first_view() {
-                let free = Arc::clone(&self.first_views).acquire_owned();
-                let free = tokio::time::timeout(CONNECTION_WAIT, free).await;
-                permit = free.map_err(|_| PhysicalError::Busy)?.ok();
-            }
-            let session = connection(&self.pictures).await?;
-            let (sql, seen) = (Arc::clone(&self.sql), Arc::clone(&self.seen));
-            Ok(Arc::new(Picture::begin(session, permit, sql, seen).await?) as Arc<dyn Reader>)
+            let free = Arc::clone(&self.first_views).acquire_owned();
+            let free = tokio::time::timeout(CONNECTION_WAIT, free).await;
+            self.view(free.map_err(|_| PhysicalError::Busy)?.ok()).await
         })
     }
 

@@ -7,7 +7,6 @@ use super::recovery::is_about_snapshot;
 use super::{Call, Pipeline, Route, routes};
 use crate::builtin::REGISTRY;
 use crate::logical::{Access, Backend, Class, Matched, Params, Remarks, Secondary, find_route};
-use crate::physical::reserve::first_view;
 use crate::vault::mounts::{MountEntry, MountStorage, MountTable, StoredMount, unserved};
 use crate::vault::storage::Session;
 use crate::vault::{Method, Request, Result, VaultError, identity};
@@ -177,14 +176,14 @@ impl Pipeline {
             // An unauthenticated handler applies its rate limit before it asks for a quorum.
             let session = match target.access(request.method) {
                 Access::Unauthenticated => self.storage.local_session().await?,
-                _ => first_view(self.storage.session()).await?,
+                _ => self.storage.first_session().await?,
             };
             return Ok((session, target));
         }
         if let Some(resolved) = self.resolve_tentatively(request).await {
             return Ok(resolved);
         }
-        let session = first_view(self.storage.session()).await?;
+        let session = self.storage.first_session().await?;
         let target = Target::find(&session, &request.path).await?;
         check_node(&target)?;
         if let Some(mount) = &target.mount

@@ -187,10 +187,21 @@ impl Storage {
 
     /// A linearizable view.
     pub(crate) async fn session(&self) -> Result<Session> {
-        if self.is_sealed() {
-            return Err(VaultError::Sealed);
-        }
-        match self.backend.confirmed().await {
+        self.open_session(false).await
+    }
+
+    /// As [`Self::session`]. A request's first view may not use the storage's reserved connections.
+    pub(crate) async fn first_session(&self) -> Result<Session> {
+        self.open_session(true).await
+    }
+
+    async fn open_session(&self, is_first: bool) -> Result<Session> {
+        let view = match is_first {
+            _ if self.is_sealed() => return Err(VaultError::Sealed),
+            true => self.backend.first_view(),
+            false => self.backend.confirmed(),
+        };
+        match view.await {
             Err(PhysicalError::NotRunning) => Err(VaultError::Sealed),
             reader => self.session_over(reader?).await,
         }
