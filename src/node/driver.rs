@@ -143,6 +143,13 @@ impl Driver {
         self.inputs.push(input);
     }
 
+    /// Queues a proposal ahead of all other inputs, so that the core handles it in its current role
+    /// and term.
+    pub(crate) fn push_first(&mut self, proposal: Input) {
+        assert!(matches!(proposal, Input::Propose { .. }));
+        self.first_inputs.push(proposal);
+    }
+
     /// Steps the core with everything queued, and carries out what it decides:
     /// one write and one message per peer for all of it.
     pub fn step<P: Ports>(&mut self, now: Millis, ports: &mut P) {
@@ -260,13 +267,6 @@ impl Driver {
             Effect::Diverged(divergence) => ports.diverged(divergence),
         }
     }
-}
-
-/// Queues a proposal ahead of all other inputs, so that the core handles it in its current role
-/// and term. As a method, this would be part of the released API.
-pub fn push_first(driver: &mut Driver, proposal: Input) {
-    assert!(matches!(proposal, Input::Propose { .. }));
-    driver.first_inputs.push(proposal);
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
 //! Archives restored while everything else goes on: proposed step by step, as
-//! `node/api/restore.rs` does it, and to be seen whole or not at all.
+//! `cluster/node/writes/restore.rs` does it, and to be seen whole or not at all.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;

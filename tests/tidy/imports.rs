@@ -44,12 +44,6 @@ const TABLE: &[(&str, &[&str])] = &[
             "wal",
             "snapshot",
             "peer",
-            "driver",
-            "directory",
-            "monitor",
-            "threads",
-            "repair",
-            "discovery",
             // The daily purge must not follow a brief jump of the system clock.
             "clock",
             // The node implements the trait that the vault calls.
@@ -271,7 +265,8 @@ fn forbidden(file: &TextFile) -> Vec<String> {
     let Some((module, allowed)) = TABLE.iter().find(|(name, _)| Some(*name) == module) else {
         return Vec::new();
     };
-    if is_test_file(&file.path) {
+    // The library has its own `membership`, which `node.rs` checks.
+    if is_test_file(&file.path) || file.path.starts_with("src/node/membership/") {
         return Vec::new();
     }
     let is_allowed = |path: &String| {
@@ -285,7 +280,12 @@ fn forbidden(file: &TextFile) -> Vec<String> {
             || allowed.iter().any(inside)
             || EXCEPTIONS.iter().any(|exception| excepted(&exception))
     };
-    let mut violations: Vec<String> = paths_named(&product_code_of(&file.text))
+    let mut code = product_code_of(&file.text);
+    if file.path.starts_with("src/cluster/node/") {
+        // The adapter may use all of the library.
+        code = code.replace("holdfast_node::", "");
+    }
+    let mut violations: Vec<String> = paths_named(&code)
         .into_iter()
         .filter(|path| !is_allowed(path))
         .map(|path| format!("{}: crate::{path}", file.path))

@@ -1,69 +1,49 @@
-//! A node whose threads are given their turns by hand, one at a time: what the
-//! simulator drives. Everything but the queues' waiting is the production code;
-//! disk, peers and time are the caller's.
-//!
-//! What it must never do: decide when something happens, or do what no thread
-//! of a real node does.
+//! The store on a stepped node, under the released names.
 
 mod joining;
-mod recorder;
 mod repair;
 mod tables;
 mod writes;
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::Ordering::Relaxed;
 
-use holdfast_formats::error::chain;
-use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
-use tokio::sync::watch;
-
-use crate::disk::Disk;
-use crate::membership::Labels;
-use crate::membership::autopilot::AutopilotConfig;
-use crate::peer::{
-    DurableEnd, Goodbye, Handler, Hello, MembershipProof, OwnDurableEnd, Refuser, Run,
-    SnapshotOffer, SnapshotSink, SnapshotSource, Witness,
+use holdfast_node::Error;
+use holdfast_node::directory::Directory;
+use holdfast_node::directory::identity::DirectoryIdentity;
+use holdfast_node::events::{Change, Event, Response};
+use holdfast_node::lifecycle::opening::Owners;
+use holdfast_node::lock::Lock;
+use holdfast_node::settings::Settings;
+use holdfast_node::snapshots::Snapshots;
+use holdfast_node::stepped::{Port, SteppedNode, Trace};
+use holdfast_node::transport::{
+    DurableEnd, Goodbye, Handler, MembershipProof, PeerMessage, Refuser, Run, SnapshotOffer,
+    SnapshotSink, SnapshotSource, Witness,
 };
-use crate::physical::{Leadership, PhysicalError};
+
+use super::NodeError;
+use super::autopilot::state::Autopilot;
+use super::extension::StoreExtension;
+use super::options::SnapshotThresholds;
+use super::state::machine::{StoreMachine, payload};
+use super::state::tables::Tables;
+use crate::disk::Disk;
+use crate::membership::autopilot::AutopilotConfig;
 use crate::raft::message::Message;
-use crate::raft::{Config, Effect, Input, Recovered, Rejection, Status};
-use crate::snapshot::SnapshotDirectory;
-use crate::store::{Store, View};
-use crate::sync::{oneshot, queue};
+use crate::raft::{Config, Effect, Input, Recovered, Status};
+use crate::store::View;
+use crate::sync::oneshot::error::TryRecvError;
 use crate::types::{
     ClusterId, Command, Incarnation, LogIndex, Mark, Member, Membership, MembershipChange, Millis,
     NodeId, Outcome, RepairMessage, SnapshotMeta,
 };
-use crate::wal::{Damage, Identity, Wal, WalOptions};
+use crate::wal::WalOptions;
 
-use super::NodeError;
-use super::driver::Tap;
-use super::options::SnapshotThresholds;
-use crate::node::data::identity::DirectoryIdentity;
-use crate::node::data::purge::Purges;
-use crate::node::data::witness_file::WitnessFile;
-use crate::node::peering::belonging::OwnDirectory;
-use crate::node::peering::contacts::Contacts;
-use crate::node::peering::network::{Greetings, PeerHandler};
-use crate::node::peering::refusals::Refusals;
-use crate::node::repairs::healer::Healer;
-use crate::node::runtime::board::Board;
-use crate::node::runtime::event::{Event, EventSender, Inbound};
-use crate::node::runtime::failure::Failure;
-use crate::node::runtime::threads::{Foundation, Parts};
-use crate::node::runtime::wal_thread::WalGroup;
-use crate::node::snapshotting::snapshots::Snapshots;
-use crate::node::snapshotting::stream::{Incoming, Outgoing};
-use crate::node::startup::recovery::recover;
-use crate::node::status::opening::OpeningBoard;
-use crate::node::status::standing::StatusBoard;
-
-pub use crate::node::runtime::event::ConductedRestore;
+pub use super::autopilot::state::ConductedRestore;
 pub use joining::{Admission, Admitted, remember_join};
-use recorder::Recorder;
 pub use repair::ManualRepair;
 pub use tables::{
     deliver_storage, enable_tables, flawed_tables, heal, merge_tables, take_storage_letters,
@@ -116,25 +96,35 @@ pub struct Executed {
     pub is_restored: bool,
 }
 
-/// See the module.
-pub struct ManualNode {
-    parts: Parts,
-    healer: (Healer, queue::Receiver<Inbound>),
-    events: EventSender,
-    handler: PeerHandler,
-    snapshots: Arc<Snapshots>,
-    board: Arc<Board>,
-    failure: Arc<Failure>,
-    is_refused: Arc<AtomicBool>,
-    run: Run,
-    durable: Arc<OwnDurableEnd>,
-    witness: WitnessFile,
-    happenings: Recorder,
-    fuse: Fuse,
-    writing: Option<WalGroup>,
-    picture: Option<View>,
-    is_unmarked: bool,
-    was_torn: bool,
+/// A node whose threads take their turns when the caller says so.
+pub struct ManualNode(SteppedNode<StoreMachine>, Arc<Autopilot>);
+
+impl ManualOptions {
+    fn directory(&self, identity: DirectoryIdentity) -> (Settings, Directory) {
+        let settings = Settings {
+            raft: self.config.clone(),
+            snapshot_entries: self.thresholds.entries,
+            snapshot_bytes: self.thresholds.bytes,
+            digest_interval: self.checkpoint_interval,
+            ..Settings::default()
+        };
+        let mut directory = Directory::new(&self.disk, &self.directory, identity, &settings);
+        directory.wal = self.wal;
+        (settings, directory)
+    }
+
+    fn owners(&self) -> Result<(Owners<StoreMachine>, Arc<Autopilot>), NodeError> {
+        let mut identity =
+            DirectoryIdentity::open_or_create(&*self.disk, &self.directory, &self.name)?;
+        identity.run.id = self.run_id;
+        let (settings, directory) = self.directory(identity);
+        let store = Arc::new(StoreExtension {
+            autopilot: Autopilot::new(&self.autopilot, false),
+            trusts_peer_version: true,
+            ..StoreExtension::new(Tables::new(&Snapshots::open(&directory, None)?, 0))
+        });
+        Ok((store.owners(settings, directory), store.autopilot.clone()))
+    }
 }
 
 /// Makes the data directory of a new member, with the first membership if it
@@ -153,19 +143,8 @@ pub fn create_directory(
     disk.create_dir_all(directory)
         .map_err(NodeError::Directory)?;
     let identity = DirectoryIdentity::create(disk.as_ref(), directory, &options.name, incarnation)?;
-    let owner = Identity {
-        cluster,
-        node: identity.id,
-        incarnation,
-    };
-    let path = wal_path(directory);
-    let mut wal =
-        Wal::create(Arc::clone(disk), &path, owner, options.wal).map_err(NodeError::Log)?;
-    if let Some(membership) = founder {
-        let write = crate::raft::bootstrap(membership);
-        wal.append(&[write]).map_err(NodeError::Log)?;
-    }
-    wal.mark_idle().map_err(NodeError::Log)
+    let created = options.directory(identity).1.create_log(cluster, founder);
+    created.map_err(NodeError::Log)
 }
 
 impl ManualNode {
@@ -176,129 +155,54 @@ impl ManualNode {
     /// # Errors
     /// Damage, or the disk: the node does not start.
     pub fn open(options: &ManualOptions, now: Millis) -> Result<(Self, Recovered), NodeError> {
-        let (disk, directory) = (&options.disk, &options.directory);
-        let mut identity =
-            DirectoryIdentity::open_or_create(disk.as_ref(), directory, &options.name)?;
-        identity.run.id = options.run_id;
-        let run = identity.run;
-        let witness = WitnessFile::open(Arc::clone(disk), directory);
-        let snapshots = open_snapshots(options)?;
-        let mut store = Store::new();
-        let path = wal_path(directory);
-        let (wal, nobody) = (&options.wal, OpeningBoard::default());
-        let recovery = recover(disk, &path, &identity, wal, &snapshots, &mut store, &nobody)?;
-        let recovery = recovery.ok_or(NodeError::Load("the directory holds no log".into()))?;
-        snapshots.set_cluster(recovery.cluster);
-        let (recovered, was_torn) = (recovery.recovered.clone(), recovery.was_torn);
-        let ((events, queue), happenings) = (EventSender::new(), Recorder::default());
-        let board = Arc::new(Board::new(store.view()));
-        let ((failure, is_refused), (to_healer, inbox)) = (latch(), queue::channel());
-        let own = own_directory(options, &identity);
-        let durable = Arc::clone(&own.durable);
-        let foundation = Foundation {
-            config: options.config.clone(),
-            thresholds: options.thresholds,
-            checkpoint_interval: options.checkpoint_interval,
-            directory: own,
-            autopilot: options.autopilot.clone(),
-            autopilot_is_off: false,
-            labels: Labels::default(),
-            board: Arc::clone(&board),
-            snapshots: Arc::clone(&snapshots),
-            failure: Arc::clone(&failure),
-            status: Arc::new(StatusBoard::new()),
-            tally: Arc::default(),
-            leadership: Arc::new(watch::Sender::new(Leadership::default())),
-            peers: Arc::new(happenings.clone()),
-            events: events.clone(),
-            flaws: nobody_mends(),
-            healer: to_healer,
-        };
-        let purges = Purges::new(Contacts::of(&foundation));
-        let healer = Healer::new(&foundation, recovery.wal.reader(), purges);
-        let mut parts =
-            Parts::new(&foundation, queue, store, recovery, now).map_err(NodeError::Load)?;
-        let fuse = Fuse(Arc::new(AtomicU32::new(u32::MAX)));
-        parts.raft.driver.watch(Box::new(RecordingTap {
-            happenings: happenings.clone(),
-            fuse: fuse.clone(),
-        }));
-        let handler = handler(&foundation, identity);
-        let node = Self {
-            parts,
-            healer: (healer, inbox),
-            events,
-            handler,
-            snapshots,
-            board,
-            failure,
-            is_refused,
-            run,
-            durable,
-            witness,
-            happenings,
-            fuse,
-            writing: None,
-            picture: None,
-            is_unmarked: true,
-            was_torn,
-        };
-        Ok((node, recovered))
+        let (owners, autopilot) = options.owners()?;
+        SteppedNode::open(owners, now).map(|(node, log)| (Self(node, autopilot), log))
     }
 
     /// The raft thread's first act.
     pub fn begin(&mut self, now: Millis) {
-        self.parts.raft.begin(now);
+        self.0.parts.raft.begin(now);
     }
 
     /// One turn of the raft thread: everything queued, then the clock.
     pub fn raft_turn(&mut self, now: Millis) {
-        let first = self.parts.raft.events.try_recv().ok();
-        self.parts.raft.turn(first, || now);
-        while let Ok(inbound) = self.healer.1.try_recv() {
-            self.healer.0.handle(inbound);
-        }
+        self.0.raft_turn(now);
     }
 
     /// When a turn is due though nothing happens.
     pub fn deadline(&self) -> Millis {
-        self.parts.raft.deadline()
+        self.0.parts.raft.deadline()
     }
 
     /// What the turns did outside since the last call.
     pub fn take_happenings(&self) -> Vec<Happening> {
-        std::mem::take(&mut *self.happenings.list())
+        happenings(&self.0.port)
     }
 
     /// The process ends within the next step, after that many effects.
     pub fn die_after(&self, effects: u32) {
-        self.fuse.0.store(effects, Ordering::Relaxed);
+        self.0.port.recorder.effects_left.store(effects, Relaxed);
     }
 
     /// It does not end so after all.
     pub fn live_on(&self) {
-        self.fuse.0.store(u32::MAX, Ordering::Relaxed);
+        self.die_after(u32::MAX);
     }
 
     /// Whether it has ended so.
     pub fn is_dead(&self) -> bool {
-        self.fuse.0.load(Ordering::Relaxed) == 0
+        self.0.port.recorder.effects_left.load(Relaxed) == 0
     }
 
     /// The WAL thread takes what is queued; false when there is nothing, or it
     /// is still writing.
     pub fn begin_write(&mut self) -> bool {
-        if self.writing.is_some() {
-            return false;
-        }
-        let wal = &self.parts.wal;
-        self.writing = wal.commands.try_recv().ok().map(|first| wal.gather(first));
-        self.writing.is_some()
+        self.0.begin_write()
     }
 
     /// Whether the WAL thread is writing.
     pub fn is_writing(&self) -> bool {
-        self.writing.is_some()
+        self.0.writing.is_some()
     }
 
     /// The WAL thread finishes what it took; up to which mark all is durable.
@@ -306,34 +210,24 @@ impl ManualNode {
     /// # Errors
     /// The disk failed, or has no room: the node stops.
     pub fn finish_write(&mut self) -> Result<Option<Mark>, String> {
-        let Some(group) = self.writing.take() else {
-            return Ok(None);
-        };
-        let mark = group.last_mark;
-        let written = match self.parts.wal.carry_out(group) {
-            Ok(_) if self.parts.wal.stalled.is_some() => Err("no free space on the disk".into()),
-            written => written,
-        };
-        let written = self.latched(written)?;
-        self.is_unmarked |= written;
-        Ok(mark)
+        self.0.finish_write()
     }
 
     /// Whether a snapshot that did not verify was set aside since the start.
     pub fn set_a_snapshot_aside(&self) -> bool {
-        let broken = self.snapshots.directory().broken();
+        let broken = self.0.session.snapshots.files.broken();
         broken.iter().any(|broken| !broken.reason.is_empty())
     }
 
     /// Whether opening cut an unfinished write.
     pub fn cut_a_torn_tail(&self) -> bool {
-        self.was_torn
+        self.0.was_torn
     }
 
     /// Whether the last batch in the log lacks a later promise: damage to it
     /// could pass for a torn write.
     pub fn is_unmarked(&self) -> bool {
-        self.is_unmarked
+        self.0.parts.wal.is_unmarked
     }
 
     /// The WAL thread found nothing to do for a while.
@@ -341,11 +235,7 @@ impl ManualNode {
     /// # Errors
     /// The disk failed: the node stops.
     pub fn mark_idle(&mut self) -> Result<(), String> {
-        if self.writing.is_some() || !std::mem::take(&mut self.is_unmarked) {
-            return Ok(());
-        }
-        let marked = self.parts.wal.wal.mark_idle();
-        self.latched(marked.map_err(|error| chain(&error)))
+        self.0.mark_idle()
     }
 
     /// The apply thread carries out one command; `None` when there is none.
@@ -353,109 +243,89 @@ impl ManualNode {
     /// # Errors
     /// A snapshot could not be loaded: the node stops.
     pub fn apply_turn(&mut self) -> Result<Option<Executed>, String> {
-        let before = self.board.applied();
-        let Ok(command) = self.parts.apply.commands.try_recv() else {
-            return Ok(None);
-        };
-        let restores = matches!(
-            command,
-            crate::node::runtime::apply_thread::ApplyCommand::Restore(_)
-        );
-        let turned = self.parts.apply.turn(command, 1);
-        self.latched(turned)?;
-        let view = self.board.newest();
-        let last = view.applied_index();
-        let first = if restores && before < last {
-            last.next()
-        } else {
-            before.next()
-        };
-        Ok(Some(Executed {
+        Ok(self.0.apply_turn()?.map(|(first, is_restored)| Executed {
             first,
-            last,
-            view,
-            is_restored: restores && before < last,
+            last: self.0.session.board.applied(),
+            view: self.view(),
+            is_restored,
         }))
     }
 
     /// The snapshotter takes a picture; false when there is none, or it is
     /// still writing one.
     pub fn begin_snapshot(&mut self) -> bool {
-        if self.picture.is_some() {
-            return false;
-        }
-        self.picture = self.parts.snapshotter.views.try_recv().ok();
-        self.picture.is_some()
+        self.0.begin_snapshot()
     }
 
     /// Whether the snapshotter is writing.
     pub fn is_snapshotting(&self) -> bool {
-        self.picture.is_some()
+        self.0.snapshotting.is_some()
     }
 
     /// The snapshotter finishes its picture.
     pub fn finish_snapshot(&mut self) {
-        if let Some(view) = self.picture.take() {
-            self.parts.snapshotter.write(view);
-        }
+        self.0.finish_snapshot()
     }
 
     /// A message arrived.
     pub fn deliver(&self, from: NodeId, incarnation: Incarnation, message: Message) {
-        self.handler.events.deliver(from, incarnation, message);
+        self.0
+            .port
+            .handler
+            .message(from, incarnation, PeerMessage::Raft(message));
     }
 
     /// A peer lost entries.
     pub fn deliver_repair(&self, from: NodeId, message: RepairMessage) {
-        self.handler.events.deliver_repair(from, message);
+        self.0
+            .port
+            .handler
+            .message(from, Incarnation(0), PeerMessage::Repair(message));
     }
 
     /// The connection to a peer was lost.
     pub fn unreachable(&self, peer: NodeId) {
-        self.handler.unreachable(peer);
+        self.0.port.handler.unreachable(peer);
     }
 
     /// A peer refuses to speak with this node.
     pub fn refused(&self, peer: NodeId, goodbye: &Goodbye) {
-        self.handler.refused(peer, goodbye, Refuser::Peer);
+        self.0.port.handler.refused(peer, goodbye, Refuser::Peer);
     }
 
     /// Whether a peer refused this process its identity: it ends, for good.
     pub fn is_refused(&self) -> bool {
-        self.is_refused.load(Ordering::Relaxed)
+        self.0.session.monitor.failure.is_refusal()
     }
 
     /// Which run of its directory this process is.
     pub fn run(&self) -> Run {
-        self.run
+        self.0.session.directory.identity.run
     }
 
     /// How far its durable state reaches.
     pub fn durable_end(&self) -> DurableEnd {
-        self.durable.now()
+        self.0.session.directory.durable.now()
     }
 
     /// What it remembers of its peers.
     pub fn witness(&self) -> &Witness {
-        self.witness.witness()
+        self.0.session.directory.witness_file.witness()
     }
 
     /// Writes down what it remembers of its peers.
     pub fn keep_witness(&self) {
-        self.witness.write();
+        self.0.session.directory.witness_file.write();
     }
 
     /// The newest snapshot, for a peer that needs at least this much.
     pub fn newest_snapshot(&self, least: LogIndex) -> Option<Arc<dyn SnapshotSource>> {
-        let info = self.snapshots.newest_covering(least)?;
-        Some(Arc::new(
-            Outgoing::open(self.snapshots.directory(), info).ok()?,
-        ))
+        self.0.port.newest_snapshot(least)
     }
 
     /// What the files cover, newest first.
     pub fn snapshot_files(&self) -> Vec<(SnapshotMeta, PathBuf)> {
-        let files = self.snapshots.newest_first().into_iter();
+        let files = self.0.session.snapshots.newest_first().into_iter();
         files.map(|info| (info.meta, info.path)).collect()
     }
 
@@ -468,167 +338,122 @@ impl ManualNode {
         from: NodeId,
         offer: &SnapshotOffer,
     ) -> Result<Box<dyn SnapshotSink>, String> {
-        let sink = self.handler.snapshot(from, offer);
+        let sink = self.0.port.handler.snapshot(from, offer);
         sink.map_err(|error| error.0)
     }
 
     /// A peer had all of a snapshot and did not take it; whether the file is
     /// damaged here, and set aside. Not if the disk does not say.
     pub fn doubt_snapshot(&self, meta: &SnapshotMeta) -> bool {
-        self.snapshots.set_aside_if_damaged(meta).unwrap_or(false)
+        let snapshots = &self.0.port.handler.context.snapshots;
+        snapshots.quarantine_if_corrupt(meta).unwrap_or(false)
     }
 
     /// There is no snapshot that a peer could begin with.
     pub fn want_snapshot(&self) {
-        self.events.send(Event::TakeSnapshot);
+        self.0.session.events.send(Event::TakeSnapshot);
     }
 
     /// A stream to a peer ended.
     pub fn streamed(&self, to: NodeId, delivered: Option<SnapshotMeta>) {
-        self.events.send(Event::SnapshotStreamed { to, delivered });
+        self.0
+            .session
+            .events
+            .input(Input::SnapshotStreamed { to, delivered });
     }
 
     /// Proposes a command.
     pub fn propose(&self, command: &Command) -> Ticket<Outcome> {
-        Ticket::from(self.events.propose(command))
+        Ticket::outcome(self.0.session.events.propose(payload(command)))
     }
 
     /// This node conducts a restore until the guard is dropped.
     pub fn conduct_restore(&self, id: u128) -> ConductedRestore {
-        self.events.conduct_restore(id)
+        self.1.conduct_restore(id)
     }
 
     /// Proposes a step that must follow the one before.
     pub fn propose_in_order(&self, command: &Command) -> OrderedTicket {
-        match self.events.propose_in_order(command) {
-            Ok(proposal) => OrderedTicket {
-                place: Ticket(Ok(proposal.accepted)),
-                outcome: Ticket(Ok(proposal.outcome)),
-            },
-            Err(error) => OrderedTicket {
-                place: Ticket(Err(error.clone())),
-                outcome: Ticket(Err(error)),
-            },
+        let (place, outcome) = self.0.session.events.propose_in_order(payload(command));
+        OrderedTicket {
+            place: Ticket::new(Ok(place), drop),
+            outcome: Ticket::outcome(Ok(outcome)),
         }
     }
 
     /// Whether the snapshotter writes what a restore has gathered.
     pub fn pictures_half_a_restore(&self) -> bool {
-        let header = self.picture.as_ref().map(View::header);
-        header.is_some_and(|header| 0 < header.staged_count)
+        self.0
+            .snapshotting
+            .as_ref()
+            .is_some_and(|it| 0 < it.view.header().staged_count)
     }
 
     /// Asks for a confirmed picture.
     pub fn read(&self) -> Ticket<Arc<View>> {
-        Ticket::from(self.events.read())
+        Ticket::new(Ok(self.0.session.events.request(Event::Read)), |it| {
+            it.view.clone()
+        })
     }
 
     /// Asks for a membership change.
     pub fn change(&self, changes: Vec<MembershipChange>) -> Ticket<Outcome> {
-        Ticket::from(self.events.change(changes, true))
+        Ticket::outcome(Ok(self.0.session.events.change(Change::Forced(changes))))
     }
 
     /// Asks to hand leadership over.
     pub fn transfer(&self, target: Option<NodeId>) -> Transfer {
-        Transfer(self.events.transfer(target).ok())
+        Transfer(Ticket::new(
+            Ok(self.0.session.events.transfer(target)),
+            drop,
+        ))
     }
 
     /// The core's status.
     pub fn status(&self) -> Status {
-        self.parts.raft.driver.status()
+        self.0.parts.raft.core.driver.status()
     }
 
     /// What was applied last.
     pub fn view(&self) -> Arc<View> {
-        self.board.newest()
+        self.0.session.board.view()
     }
 
     /// Why the node stopped, if it did.
     pub fn failure(&self) -> Option<String> {
-        match self.failure.error() {
-            Some(PhysicalError::Failed { reason }) => Some(reason),
-            _ => None,
-        }
-    }
-
-    fn latched<T>(&self, result: Result<T, String>) -> Result<T, String> {
-        result.inspect_err(|reason| self.failure.report(reason))
+        self.0.session.monitor.failure.reason()
     }
 }
 
-/// A failure to be looked at, and whether it is that of the identity.
-fn latch() -> (Arc<Failure>, Arc<AtomicBool>) {
-    let is_refused = Arc::new(AtomicBool::new(false));
-    let refused = Arc::clone(&is_refused);
-    let on_refusal = Arc::new(move |_: &str| refused.store(true, Ordering::Relaxed));
-    (
-        Arc::new(Failure::new(Arc::new(|_| {}), on_refusal)),
-        is_refused,
-    )
-}
-
-fn handler(foundation: &Foundation, identity: DirectoryIdentity) -> PeerHandler {
-    let refusals = Refusals::new(
-        identity,
-        Arc::clone(&foundation.directory.durable),
-        Arc::clone(&foundation.failure),
-        foundation.events.clone(),
-    );
-    PeerHandler {
-        events: foundation.events.clone(),
-        snapshots: Arc::clone(&foundation.snapshots),
-        board: Arc::clone(&foundation.board),
-        greetings: Greetings::new(&nobody()),
-        incoming: Incoming::default(),
-        refusals,
-    }
-}
-
-fn own_directory(options: &ManualOptions, identity: &DirectoryIdentity) -> OwnDirectory {
-    let (disk, directory) = (Arc::clone(&options.disk), options.directory.clone());
-    let removed = identity.clone();
-    OwnDirectory {
-        incarnation: identity.incarnation,
-        member_since: identity.member_since,
-        durable: Arc::default(),
-        remember_removal: Arc::new(move |index| {
-            removed
-                .mark_removed(disk.as_ref(), &directory, index)
-                .map_err(|error| chain(&error))
-        }),
-    }
-}
-
-/// A damaged log is repaired at the next start.
-fn nobody_mends() -> UnboundedSender<Damage> {
-    unbounded_channel().0
-}
-
-fn open_snapshots(options: &ManualOptions) -> Result<Arc<Snapshots>, NodeError> {
-    let path = options.directory.join("snapshots");
-    let files = SnapshotDirectory::open(Arc::clone(&options.disk), &path);
-    let snapshots = Snapshots::new(files.map_err(NodeError::Snapshots)?);
-    Ok(Arc::new(snapshots.with_tables_above(0)))
-}
-
-fn wal_path(directory: &Path) -> PathBuf {
-    directory.join("wal")
-}
-
-/// The simulator greets for its nodes.
-fn nobody() -> Hello {
-    Hello {
-        cluster: ClusterId::default(),
-        node: NodeId(0),
-        name: String::new(),
-        incarnation: Incarnation(0),
-        run: Run::default(),
-        durable: DurableEnd::default(),
-        api_address: String::new(),
-        cluster_address: String::new(),
-        version: String::new(),
-        membership_index: LogIndex(0),
-    }
+/// Leaves the application messages, for which [`Happening`] has no variant.
+fn happenings(port: &Port<StoreMachine>) -> Vec<Happening> {
+    let mut traces = port.recorder.traces.locked();
+    let converted = std::mem::take(&mut *traces)
+        .into_iter()
+        .filter_map(|trace| {
+            Some(match trace {
+                Trace::Stepped(now, inputs, effects, status) => Happening::Stepped {
+                    now,
+                    inputs,
+                    effects,
+                    status,
+                },
+                Trace::Sent(to, PeerMessage::Raft(message)) => Happening::Sent { to, message },
+                Trace::Sent(to, PeerMessage::Repair(message)) => {
+                    Happening::SpokeOfRepair { to, message }
+                }
+                Trace::StreamWanted(to, least) => Happening::StreamWanted { to, least },
+                Trace::Members(index, Membership { members, .. }) => {
+                    Happening::Members { index, members }
+                }
+                Trace::Committed(proof) => Happening::Committed(proof),
+                Trace::Sent(..) => {
+                    traces.push(trace);
+                    return None;
+                }
+            })
+        });
+    converted.collect()
 }
 
 /// What became of a request.
@@ -643,32 +468,36 @@ pub enum Answer<T> {
 }
 
 /// Someone waiting for an answer.
-pub struct Ticket<T>(Result<oneshot::Receiver<Result<T, PhysicalError>>, PhysicalError>);
+pub struct Ticket<T>(Box<dyn FnMut() -> Option<Result<T, Error>> + Send + Sync>);
 
 impl<T> Ticket<T> {
-    fn from(asked: Result<oneshot::Receiver<Result<T, PhysicalError>>, PhysicalError>) -> Self {
-        Self(asked)
+    fn new<R: Send + 'static>(
+        mut sent: Result<Response<R>, Error>,
+        convert: impl Fn(R) -> T + Send + Sync + 'static,
+    ) -> Self {
+        Self(Box::new(move || {
+            match sent.as_mut().map(Response::try_recv) {
+                Ok(Ok(result)) => Some(result.map(&convert)),
+                Ok(Err(TryRecvError::Empty)) => None,
+                Ok(Err(TryRecvError::Closed)) => Some(Err(Error::OutcomeUnknown(String::new()))),
+                Err(error) => Some(Err(error.clone())),
+            }
+        }))
     }
 
     /// The answer, once it is there.
     pub fn poll(&mut self) -> Option<Answer<T>> {
-        let result = match &mut self.0 {
-            Ok(receiver) => match receiver.try_recv() {
-                Ok(result) => result,
-                Err(oneshot::error::TryRecvError::Empty) => return None,
-                Err(oneshot::error::TryRecvError::Closed) => {
-                    return Some(Answer::Unknown);
-                }
-            },
-            Err(error) => Err(error.clone()),
-        };
-        Some(match result {
+        Some(match self.0()? {
             Ok(value) => Answer::Done(value),
-            Err(PhysicalError::OutcomeUnknown { .. } | PhysicalError::Failed { .. }) => {
-                Answer::Unknown
-            }
+            Err(Error::OutcomeUnknown(_) | Error::Failed(_)) => Answer::Unknown,
             Err(_) => Answer::Refused,
         })
+    }
+}
+
+impl Ticket<Outcome> {
+    fn outcome(sent: Result<Response<Option<Outcome>>, Error>) -> Self {
+        Self::new(sent, |outcome| outcome.unwrap_or(Outcome::Applied))
     }
 }
 
@@ -681,43 +510,11 @@ pub struct OrderedTicket {
 }
 
 /// Someone waiting for a transfer to begin.
-pub struct Transfer(Option<oneshot::Receiver<Result<NodeId, Rejection>>>);
+pub struct Transfer(Ticket<()>);
 
 impl Transfer {
     /// Whether it began, once that is known.
     pub fn poll(&mut self) -> Option<bool> {
-        match self.0.as_mut()?.try_recv() {
-            Ok(answer) => Some(answer.is_ok()),
-            Err(oneshot::error::TryRecvError::Empty) => None,
-            Err(oneshot::error::TryRecvError::Closed) => Some(false),
-        }
-    }
-}
-
-/// Effects the process lives to carry out; at 0 it is dead.
-#[derive(Clone)]
-struct Fuse(Arc<AtomicU32>);
-
-struct RecordingTap {
-    happenings: Recorder,
-    fuse: Fuse,
-}
-
-impl Tap for RecordingTap {
-    fn stepped(&mut self, now: Millis, inputs: &[Input], effects: &[Effect], status: &Status) {
-        self.happenings.list().push(Happening::Stepped {
-            now,
-            inputs: inputs.to_vec(),
-            effects: effects.to_vec(),
-            status: Box::new(status.clone()),
-        });
-    }
-
-    fn lives(&mut self) -> bool {
-        let left = self.fuse.0.load(Ordering::Relaxed);
-        if left != u32::MAX && left != 0 {
-            self.fuse.0.store(left - 1, Ordering::Relaxed);
-        }
-        left != 0
+        Some(self.0.0()?.is_ok())
     }
 }

@@ -1,5 +1,7 @@
 //! What a node is told when it is opened.
 
+use holdfast_node::monitor::failure::FailureHook;
+use holdfast_node::settings::{Advice, Settings, raft_config};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -8,11 +10,9 @@ use std::time::Duration;
 use crate::disk::Disk;
 use crate::membership::Label;
 use crate::membership::autopilot::AutopilotConfig;
-use crate::raft::ReadMode;
+use crate::raft::{Config, ReadMode};
 use crate::types::Millis;
 use crate::wal::WalOptions;
-
-use crate::node::runtime::failure::{FailureHook, exit_on_failure, exit_on_refusal};
 
 /// Everything a node needs to know from its configuration.
 #[derive(Clone)]
@@ -76,6 +76,7 @@ impl NodeOptions {
         cluster_address: impl Into<String>,
         api_address: impl Into<String>,
     ) -> Self {
+        let defaults = Settings::default();
         Self {
             path: None,
             disk: None,
@@ -85,10 +86,10 @@ impl NodeOptions {
             api_address: api_address.into(),
             timings: Timings::default(),
             snapshot: SnapshotThresholds::default(),
-            trailing_entries: TRAILING_ENTRIES,
-            trailing_bytes: TRAILING_BYTES,
+            trailing_entries: defaults.raft.trailing_entries,
+            trailing_bytes: defaults.trailing_bytes,
             read_mode: ReadMode::default(),
-            checkpoint_interval: CHECKPOINT_INTERVAL,
+            checkpoint_interval: defaults.digest_interval,
             autopilot: AutopilotConfig::default(),
             autopilot_is_off: false,
             label: Label {
@@ -102,6 +103,25 @@ impl NodeOptions {
             on_failure: exit_on_failure(),
             on_refusal: exit_on_refusal(),
             snapshot_bytes_per_second: None,
+        }
+    }
+
+    pub(super) fn settings(&self) -> Settings {
+        let election_timeout = self.timings.election_min..self.timings.election_max;
+        Settings {
+            raft: Config {
+                trailing_entries: self.trailing_entries,
+                read_mode: self.read_mode,
+                ..raft_config(self.timings.heartbeat, election_timeout)
+            },
+            snapshot_entries: self.snapshot.entries,
+            snapshot_bytes: self.snapshot.bytes,
+            digest_interval: self.checkpoint_interval.max(1),
+            trailing_bytes: self.trailing_bytes,
+            wal: self.wal,
+            scrub_bytes_per_second: self.scrub.bytes_per_second,
+            scrub_pause: self.scrub.pause,
+            advice: &ADVICE,
         }
     }
 }
@@ -150,15 +170,6 @@ impl Default for Timings {
 }
 
 impl Timings {
-    /// For a node that is its own quorum: nobody to wait for.
-    pub(super) fn alone() -> Self {
-        Self {
-            heartbeat: Millis(50),
-            election_min: Millis(100),
-            election_max: Millis(200),
-        }
-    }
-
     /// The default times stretched by a configured `performance_multiplier`;
     /// 0 means unset, as OpenBao has it.
     #[must_use]
@@ -201,10 +212,49 @@ impl Default for SnapshotThresholds {
     }
 }
 
-/// As long as what snapshots are taken for.
-const TRAILING_ENTRIES: u64 = 8192;
-/// A start reads all of the log into memory.
-const TRAILING_BYTES: u64 = 256 << 20;
-/// Some hundred comparisons a second under the heaviest load; the digest of a
-/// state costs microseconds.
-const CHECKPOINT_INTERVAL: u64 = 256;
+/// Exit code of a process whose disk failed.
+pub const EXIT_STORAGE_FAILED: i32 = 3;
+
+/// Exit code of a process that peers refuse: it runs on a copy of another's data
+/// directory, or on an older state of its own. Starting it again does not help.
+pub const EXIT_IDENTITY_REFUSED: i32 = 4;
+
+/// The default hook: says so and ends the process. A node whose disk failed
+/// must not go on as if it had written.
+#[must_use]
+pub fn exit_on_failure() -> FailureHook {
+    Arc::new(|reason| {
+        eprintln!("storage failed, stopping: {reason}");
+        std::process::exit(EXIT_STORAGE_FAILED);
+    })
+}
+
+/// The default hook for a refused identity: says so and ends the process.
+#[must_use]
+pub fn exit_on_refusal() -> FailureHook {
+    Arc::new(|reason| {
+        eprintln!("identity refused, stopping: {reason}");
+        std::process::exit(EXIT_IDENTITY_REFUSED);
+    })
+}
+
+const ADVICE: Advice = Advice {
+    unrepairable: "If other members are running: remove this node from the cluster (`operator raft \
+        remove-peer`), empty its data directory, and let it join again. If there are none, keep the \
+        directory, because it may be the only copy of what is left, and restore a backup (`operator \
+        raft snapshot restore`) into a new cluster",
+    repair_stalled: "start the other members. If all other copies are permanently lost and the other \
+        members have a leader, remove this node from the cluster (`operator raft remove-peer`), \
+        empty its data directory, and let it join again. If they cannot elect a leader without this \
+        node (they are lost, or lost the same entries), stop it and recover the cluster from the \
+        members with valid logs: `holdfast operator recover`. If no log is valid, or this node has \
+        entries that the others lack, list it in their raft/peers.json too: it then asks only the \
+        listed servers and discards entries that none of them has",
+    no_survivor: "Stop them, recover the cluster from the others (`holdfast operator recover -apply` \
+        with their data directories), then empty this node's data directory and let it join again. \
+        If there are no others, restore a backup (`operator raft snapshot restore`) into a new cluster",
+    conflict: "stop all nodes and run `holdfast operator recover -apply` on their data directories",
+    removed: "let it join again (`operator raft join`), or shut it down permanently",
+    peers_file: "unseal again. `holdfast operator recover` prints a valid file",
+    stopped: "sealed or stopping",
+};

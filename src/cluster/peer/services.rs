@@ -38,7 +38,7 @@ pub struct PortHandlers {
 
 /// May serve several transports in turn.
 pub struct PortServices {
-    tls: Arc<PeerTls>,
+    pub(crate) tls: Arc<PeerTls>,
     slot: ForwardSlot,
     successions: Successions,
     /// Finds the acceptor for each DR connection; by default, in the slot.

@@ -29,6 +29,7 @@ use crate::membership::{
 };
 use crate::types::{Outcome, Pair, Term, Transaction};
 pub use holdfast_base::PhysicalError;
+pub use holdfast_node::monitor::status::{Leadership, PeerInfo};
 use measure::Metric;
 #[doc(hidden)]
 pub use problem::Problem;
@@ -133,31 +134,6 @@ pub trait Physical: Send + Sync + 'static {
     ) -> BoxFuture<'_, Result<Outcome, PhysicalError>> {
         self.commit_in(term, transaction)
     }
-}
-
-/// A cluster member, as other nodes and operators name it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PeerInfo {
-    /// The configured `node_id`.
-    pub node_id: String,
-    /// Cluster address `host:port`.
-    pub cluster_address: String,
-    /// API address (URL), when the node has told us; else empty.
-    pub api_address: String,
-}
-
-/// Who leads, from this node's point of view.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Leadership {
-    /// This node leads and has committed an entry of its own term: it may
-    /// become active.
-    pub is_leader: bool,
-    /// The raft term.
-    pub term: u64,
-    /// The leader, if known.
-    pub leader: Option<PeerInfo>,
-    /// A committed membership says that this node is no member.
-    pub removed: bool,
 }
 
 /// A row of `sys/storage/raft/configuration`.

@@ -8,8 +8,8 @@
 //! Repair needs no leader: index and term identify an entry, whichever peer supplies it.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
+use crate::monitor::corruption::RepairProgress;
 use crate::raft::Status;
 use crate::types::{Entry, LogIndex, NodeId, RepairAnswer, RepairAsk, RepairMessage, Term};
 use crate::wal::{Position, Salvage, WalReader};
@@ -147,35 +147,6 @@ impl Held for Salvage {
     fn may_have_first(&self, _ask: &RepairAsk) -> bool {
         // This log may have lost the entry too.
         true
-    }
-}
-
-/// The progress of a log repair.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RepairProgress {
-    /// Entries found to be lost, at the start or since.
-    pub lost: u64,
-    /// Entries that are still missing.
-    pub missing: u64,
-    /// Entries taken from peers.
-    pub fetched: u64,
-    /// The first missing index.
-    pub first_missing: Option<LogIndex>,
-    /// Consecutive rounds of requests without progress.
-    pub idle_rounds: u64,
-}
-
-impl fmt::Display for RepairProgress {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (missing, lost, fetched) = (self.missing, self.lost, self.fetched);
-        write!(
-            f,
-            "{missing} of {lost} lost entries missing, {fetched} fetched"
-        )?;
-        match self.first_missing {
-            Some(first) => write!(f, ", the first is {first}"),
-            None => Ok(()),
-        }
     }
 }
 

@@ -58,7 +58,7 @@ pub struct ForeignClient {
 }
 
 /// The application's side of the cluster port.
-pub trait Services: Send + Sync + 'static {
+pub trait Services: std::any::Any + Send + Sync {
     /// Serves an authenticated peer that forwards requests.
     fn forward(&self, _hello: Hello, _stream: PeerStream) -> Session {
         Box::pin(async {})

@@ -1,8 +1,7 @@
 //! The handle through which the layers above use a node.
 
-pub(super) mod backend;
-pub(super) mod batching;
-mod cleanup;
+mod backend;
 pub(super) mod handle;
-pub(super) mod members;
-pub(super) mod restore;
+mod instance;
+mod problems;
+mod reports;

@@ -6,6 +6,17 @@ mod reseed;
 
 pub(in crate::node) use reseed::finish_reseed;
 
+use crate::node::extension::StoreExtension;
+use crate::node::state::tables::Tables;
+use holdfast_node::directory::error::NodeError;
+use holdfast_node::directory::identity::{DirectoryIdentity, IdentityError};
+use holdfast_node::directory::witness_file::WitnessFile;
+use holdfast_node::directory::{Directory, LOCK_NAME, SNAPSHOT_FOLDER, WAL_FOLDER};
+use holdfast_node::extension::State;
+use holdfast_node::monitor::opening::OpeningBoard;
+use holdfast_node::recovery::Recovery;
+use holdfast_node::settings::Settings;
+use holdfast_node::snapshots::Snapshots;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,18 +27,6 @@ use crate::snapshot::{SnapshotDirectory, SnapshotError};
 use crate::store::{Store, View, overwrite_losses};
 use crate::types::{ClusterId, Incarnation, LogIndex, NodeId, SnapshotMeta};
 use crate::wal::WalOptions;
-
-use super::identity::{DirectoryIdentity, IdentityError};
-use super::witness_file::WitnessFile;
-use crate::node::error::NodeError;
-use crate::node::snapshotting::snapshots::Snapshots;
-use crate::node::startup::recovery::{Recovery, recover};
-use crate::node::status::opening::OpeningBoard;
-
-/// Folders and lock of a data directory.
-pub(crate) const LOCK_NAME: &str = "holdfast.lock";
-pub(crate) const WAL_FOLDER: &str = "wal";
-pub(crate) const SNAPSHOT_FOLDER: &str = "snapshots";
 
 /// Whether there is a log in a data directory, which a server may run on.
 #[must_use]
@@ -131,11 +130,11 @@ impl DataDirectory {
     /// As opening a node; damage is not repaired here.
     pub fn state(&self) -> Result<Option<(ClusterId, View)>, NodeError> {
         let loaded = self.load()?;
-        Ok(loaded.map(|(recovery, store, _)| (recovery.cluster, store.view())))
+        Ok(loaded.map(|(recovery, store, _)| (recovery.wal.identity().cluster, store.view())))
     }
 
     /// Reads snapshot and log as a starting server does, and applies the rest of the log.
-    fn load(&self) -> Result<Option<(Recovery, Store, Snapshots)>, NodeError> {
+    fn load(&self) -> Result<Option<(Recovery, Store, Arc<Snapshots>)>, NodeError> {
         let wal = self.wal();
         let owner = self.owner.as_ref().ok_or_else(|| NodeError::ForeignLog {
             directory: wal.display().to_string(),
@@ -144,21 +143,21 @@ impl DataDirectory {
             // Half a state, which the next server that opens it removes.
             return Ok(None);
         }
-        let folder = self.path.join(SNAPSHOT_FOLDER);
-        let snapshots = SnapshotDirectory::open(Arc::clone(&self.disk), &folder);
-        let snapshots = Snapshots::new(snapshots.map_err(NodeError::Snapshots)?);
-        let options = WalOptions {
+        let settings = Settings::default();
+        let mut directory = Directory::new(&self.disk, &self.path, owner.clone(), &settings);
+        directory.wal = WalOptions {
             prepare_in_background: false,
             ..WalOptions::default()
         };
-        let mut store = Store::new();
-        let unwatched = OpeningBoard::default();
-        let recovered = recover(
-            &self.disk, &wal, owner, &options, &snapshots, &mut store, &unwatched,
-        )?;
-        let Some(recovery) = recovered else {
+        let snapshots = Snapshots::open(&directory, None)?;
+        // A tool never converts a full snapshot to tables.
+        let extension = Arc::new(StoreExtension::new(Tables::new(&snapshots, u64::MAX)));
+        let (mut state, progress) = (State::empty(&*extension), OpeningBoard::default());
+        let owners = extension.owners(settings, directory);
+        let Some(recovery) = owners.loader(&progress).recover(&mut state)? else {
             return Ok(None);
         };
+        let mut store = state.machine.store;
         // This also reads all entries: the tools need to know of a lost one before they begin.
         let entries = &recovery.recovered.entries;
         let rest = &entries[entries.partition_point(|it| it.index <= store.applied_index())..];

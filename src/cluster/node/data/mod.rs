@@ -1,14 +1,5 @@
-//! The data directory: its identity, free space, scrubbing and compaction.
+//! Work on a data directory while no node runs on it.
 
-pub(super) mod compaction;
+pub(super) mod anew;
 pub(super) mod directory;
-pub(super) mod permit;
-pub(super) mod purge;
-pub(super) mod reclaim;
-pub(super) mod space;
-pub(super) mod upkeep;
-
-pub(super) use holdfast_node::directory::identity;
-pub(super) use holdfast_node::directory::reserve;
-pub(super) use holdfast_node::directory::sizing;
-pub(super) use holdfast_node::directory::witness_file;
+pub(super) mod founding;

@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use crate::node::NodeError;
-use crate::node::data::identity::DirectoryIdentity;
-use crate::node::runtime::event::{EventSender, ProposalResult};
-use crate::physical::{JoinRequest, PhysicalError};
 use crate::store::View;
-use crate::sync::oneshot;
 use crate::types::{LogIndex, Member, Membership};
+use holdfast_node::Error;
+use holdfast_node::directory::identity::DirectoryIdentity;
+use holdfast_node::events::{Change, Event, Events};
 
-use super::{Answer, ManualNode, ManualOptions, Ticket};
+use super::{Answer, ManualNode, ManualOptions, StoreMachine, Ticket};
 
 /// Notes in a directory where a leader let it in.
 ///
@@ -38,8 +37,8 @@ pub enum Admitted {
 
 /// Someone waiting to be let in, and then for a confirmed membership.
 pub struct Admission {
-    change: Result<oneshot::Receiver<ProposalResult>, PhysicalError>,
-    events: EventSender,
+    change: Ticket<()>,
+    events: Arc<Events<StoreMachine>>,
     view: Option<Ticket<Arc<View>>>,
 }
 
@@ -54,23 +53,15 @@ impl Admission {
                 Answer::Refused | Answer::Unknown => Admitted::Unknown,
             });
         }
-        let result = match &mut self.change {
-            Ok(receiver) => match receiver.try_recv() {
-                Ok(result) => result.map(|_| ()),
-                Err(oneshot::error::TryRecvError::Empty) => return None,
-                Err(oneshot::error::TryRecvError::Closed) => return Some(Admitted::Unknown),
-            },
-            Err(error) => Err(error.clone()),
-        };
-        Some(match result {
+        Some(match self.change.0()? {
             Ok(()) => {
-                self.view = Some(Ticket::from(self.events.read()));
+                self.view = Some(Ticket::new(Ok(self.events.request(Event::Read)), |it| {
+                    it.view.clone()
+                }));
                 return None;
             }
-            Err(PhysicalError::Busy) => Admitted::Busy,
-            Err(PhysicalError::OutcomeUnknown { .. } | PhysicalError::Failed { .. }) => {
-                Admitted::Unknown
-            }
+            Err(Error::Busy) => Admitted::Busy,
+            Err(Error::OutcomeUnknown(_) | Error::Failed(_)) => Admitted::Unknown,
             Err(error) => Admitted::Refused(error.to_string()),
         })
     }
@@ -79,15 +70,10 @@ impl Admission {
 impl ManualNode {
     /// Asks a leader to let a joiner in that has proved itself.
     pub fn admit(&self, joiner: &Member) -> Admission {
-        let request = JoinRequest {
-            node_id: joiner.name.clone(),
-            cluster_address: joiner.address.clone(),
-            incarnation: joiner.incarnation.0,
-            non_voter: joiner.non_voter,
-        };
+        let events = self.0.session.events.clone();
         Admission {
-            change: self.events.admit(request),
-            events: self.events.clone(),
+            change: Ticket::new(Ok(events.change(Change::Admit(joiner.clone()))), drop),
+            events,
             view: None,
         }
     }
@@ -95,6 +81,6 @@ impl ManualNode {
     /// Whether it has learned that it was removed: its directory is of no use
     /// any more.
     pub fn is_removed(&self) -> bool {
-        self.parts.raft.belonging.is_removed()
+        self.0.session.monitor.leadership.borrow().removed
     }
 }

@@ -4,16 +4,16 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use super::{ManualNode, Ticket};
-use crate::node::runtime::event::Event;
+use super::{ManualNode, StoreMachine, Ticket, payload};
 use crate::store::View;
 use crate::sync::oneshot;
 use crate::types::{Command, Outcome, Term};
+use holdfast_node::events::Event;
 
 /// Requests that wait to be queued for the Raft thread together. The caller decides when,
 /// as the server's batcher does. Dropping it leaves their outcome unknown.
 #[derive(Default)]
-pub struct Batch(Vec<Event>);
+pub struct Batch(Vec<Event<StoreMachine>>);
 
 /// Someone waiting for a leader's view at its commit index.
 pub struct TentativeView(Pin<Box<dyn Future<Output = Option<Arc<View>>>>>);
@@ -26,8 +26,9 @@ impl Batch {
         term: Option<Term>,
         command: &Command,
     ) -> Ticket<Outcome> {
-        Ticket::from(node.events.proposal(term, command).map(|(event, outcome)| {
-            self.0.push(event);
+        let proposal = node.0.session.events.proposal(term, payload(command));
+        Ticket::outcome(proposal.map(|(proposal, outcome)| {
+            self.0.push(Event::Propose(proposal));
             outcome
         }))
     }
@@ -36,12 +37,12 @@ impl Batch {
     pub fn read(&mut self) -> Ticket<Arc<View>> {
         let (reply, view) = oneshot::channel();
         self.0.push(Event::Read(reply));
-        Ticket::from(Ok(view))
+        Ticket::new(Ok(view), |it| it.view.clone())
     }
 
     /// Queues the batch for the node's Raft thread.
     pub fn submit(self, node: &ManualNode) {
-        node.events.send_requests(self.0);
+        node.0.session.events.send_all(self.0);
     }
 
     /// How many reads it holds.
@@ -59,13 +60,18 @@ impl Batch {
 impl TentativeView {
     /// Asks the node for a view without ReadIndex, once it is polled.
     pub fn of(node: &ManualNode) -> Self {
-        let (board, events) = (Arc::clone(&node.board), node.events.clone());
+        let (context, events) = (
+            node.0.session.context.clone(),
+            node.0.session.events.clone(),
+        );
         let applied = |index| async move {
             let (reply, applied) = oneshot::channel();
             events.send(Event::AwaitApplied(index, reply));
             applied.await.ok()?.ok()
         };
-        Self(Box::pin(async move { board.tentative(applied).await }))
+        Self(Box::pin(
+            async move { context.board.tentative(applied).await },
+        ))
     }
 
     /// The view, or `None` if the node has none to offer. Do not poll again after that.

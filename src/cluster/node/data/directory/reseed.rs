@@ -62,7 +62,7 @@ impl DataDirectory {
         self.disk.create_dir_all(&folder).map_err(Error::other)?;
         for info in snapshots.newest_first() {
             if Some(&info.meta) == recovery.recovered.snapshot.as_ref() {
-                for file in snapshots.directory().files_of(&info) {
+                for file in snapshots.files.files_of(&info) {
                     let copy = folder.join(file.file_name().unwrap_or_default());
                     fs::copy(&file, &copy)?;
                     fs::File::open(copy)?.sync_all()?;
@@ -71,7 +71,7 @@ impl DataDirectory {
         }
         fs::File::open(folder)?.sync_all()?;
         let identity = Identity {
-            cluster: recovery.cluster,
+            cluster: recovery.wal.identity().cluster,
             node,
             incarnation,
         };

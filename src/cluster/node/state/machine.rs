@@ -1,0 +1,82 @@
+//! [`StateMachine`] for the store.
+
+use std::io;
+use std::sync::Arc;
+
+use holdfast_node::machine::entry_of;
+use holdfast_node::snapshots::content;
+use holdfast_node::{Command, SnapshotReader, SnapshotWriter, StateMachine};
+
+use super::replaying::apply_entry;
+use super::tables::Tables;
+use crate::codec::encode_command;
+use crate::physical::feed::{CONTINUOUS_PATH, DR_STATE_PATH, Feed};
+use crate::store::{Layers, Ready, Store, View};
+use crate::types::{self, Entry, EntryPayload, Outcome, Transaction};
+
+pub type Session = holdfast_node::session::Session<StoreMachine>;
+
+pub struct StoreMachine {
+    pub(crate) store: Store,
+    pub(crate) tables: Arc<Tables>,
+    /// Gets each command before the view that includes it is published.
+    pub(crate) feed: Arc<Feed>,
+    /// Whether the feed is on; `None` until the state has been consulted.
+    pub(crate) feeds: Option<bool>,
+}
+
+impl StoreMachine {
+    /// The store takes every entry, because its digest includes the term and the membership.
+    pub(crate) fn apply_entry(&mut self, entry: &Entry) -> io::Result<Outcome> {
+        let feeds = self.feeds.map_or_else(|| self.configure_feed(), Ok)?;
+        let feed = feeds.then_some(&*self.feed);
+        apply_entry(&mut self.store, entry, Ready::new(entry), feed).map_err(io::Error::other)
+    }
+
+    /// Returns whether the state asks for the feed.
+    pub(crate) fn configure_feed(&mut self) -> io::Result<bool> {
+        let stored = |path| self.store.state().pair(path).map_err(io::Error::other);
+        let is_archived = stored(CONTINUOUS_PATH)?.is_some();
+        let feeds = is_archived || stored(DR_STATE_PATH)?.is_some();
+        self.feed.set_timestamped(is_archived);
+        if !feeds {
+            self.feed.clear();
+        }
+        Ok(*self.feeds.insert(feeds))
+    }
+}
+
+impl StateMachine for StoreMachine {
+    type View = View;
+    type Output = Outcome;
+
+    fn apply(&mut self, command: Command<'_>) -> io::Result<Outcome> {
+        self.apply_entry(entry_of(command))
+    }
+
+    fn view(&self) -> View {
+        self.store.view()
+    }
+
+    fn save(view: &View, to: &mut SnapshotWriter<'_>) -> io::Result<()> {
+        content::write_records(to, view.header(), view.records())
+    }
+
+    fn load(&mut self, from: &mut SnapshotReader<'_>) -> io::Result<()> {
+        let (info, count) = content::source(from);
+        self.store = self.tables.load(info, count)?;
+        Ok(())
+    }
+
+    fn digest(&self) -> Option<u128> {
+        Some(self.store.checkpoint().digest)
+    }
+}
+
+pub(crate) fn payload(command: &types::Command) -> EntryPayload {
+    EntryPayload::Command(encode_command(command))
+}
+
+pub(crate) fn empty_entry() -> EntryPayload {
+    payload(&types::Command::Transaction(Transaction::default()))
+}

@@ -1,0 +1,8 @@
+//! Background work on tables: healing from peers, freeing dead records, and purging.
+
+pub(super) mod contacts;
+pub(super) mod healer;
+pub(super) mod message;
+pub(super) mod purge;
+pub(super) mod reclaim;
+mod search;

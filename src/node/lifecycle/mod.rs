@@ -1,0 +1,573 @@
+//! Starts and stops Raft on a data directory. A node bootstraps or joins once, and may then start
+//! and stop any number of times. Its state stays readable in between.
+//!
+//! The asynchronous methods must run to their end. A cancelled one may leave the node unusable.
+
+pub mod opening;
+mod restart;
+
+use std::collections::BTreeSet;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use holdfast_formats::error::chain;
+use tokio::sync::{mpsc, watch};
+use tokio::task::spawn_blocking;
+
+use crate::context::Context;
+use crate::directory::DirectoryLock;
+use crate::error::Error;
+use crate::events::{Event, Events};
+use crate::extension::{Extension, State};
+use crate::lock::Lock;
+use crate::machine::StateMachine;
+use crate::monitor::corruption::Finding;
+use crate::peers::handler::PeerHandler;
+use crate::peers::network::{Advertised, Endpoint, Network, PeerRuntime};
+use crate::peers::{Handshakes, Peers};
+use crate::raft::Config;
+use crate::recovery::Recovery;
+use crate::repair::diagnosis::Diagnosis;
+use crate::repair::thread::RepairThread;
+use crate::requests::{Client, Running};
+use crate::session::Session;
+use crate::settings::raft_config;
+use crate::snapshot::TableCare;
+use crate::sync::queue::{self, Receiver, Sender};
+use crate::threads::{Parts, Start, Threads, spawn};
+use crate::transport::DurableEnd;
+use crate::types::{ClusterId, LogIndex, Member, Membership, Millis, NodeId};
+use crate::upkeep;
+use crate::wal::Damage;
+use opening::{Log, Opened};
+use restart::Restart;
+
+/// Each attempt to repair the log may take a snapshot and copy the log.
+const RETRY_PAUSE_MIN: Duration = Duration::from_secs(10);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(3600);
+const ALREADY_MEMBER: &str = "this node already belongs to a cluster";
+
+pub struct Lifecycle<M: StateMachine> {
+    pub client: Client<M>,
+    extension: Arc<dyn Extension<M>>,
+    phase: tokio::sync::Mutex<Phase<M>>,
+    runtime: PeerRuntime,
+    /// The corrupt segments for which a repair has begun.
+    repaired: Mutex<BTreeSet<u64>>,
+    /// `None` after [`Self::close`].
+    lock: Mutex<Option<DirectoryLock>>,
+}
+
+/// Who owns the state machine and the log.
+#[derive(Default)]
+enum Phase<M: StateMachine> {
+    /// Without a recovery, the next start reads the log again.
+    Stopped(Box<State<M>>, Option<Box<Recovery>>),
+    /// Dropping the sender ends the upkeep.
+    Running(Threads<M>, Sender<()>),
+    Repairing(Box<Repairing<M>>),
+    /// The node was closed, or has reported a failure.
+    #[default]
+    Ended,
+}
+
+struct Repairing<M: StateMachine> {
+    state: Box<State<M>>,
+    events: Arc<Events<M>>,
+    network: Network,
+    /// Its sender is dropped when the thread no longer touches the directory.
+    thread: watch::Receiver<()>,
+}
+
+/// How a session reaches its peers, and they reach it.
+struct Link<M: StateMachine> {
+    events: (Arc<Events<M>>, Receiver<Event<M>>),
+    peers: Arc<dyn Peers>,
+    network: Option<Network>,
+}
+
+/// What the leader tells a joiner.
+pub struct Grant {
+    pub cluster: ClusterId,
+    /// The index of a committed membership that names the joiner.
+    pub member_since: LogIndex,
+    /// The members and their cluster addresses.
+    pub peers: Vec<(NodeId, String)>,
+}
+
+impl<M: StateMachine> Lifecycle<M> {
+    pub fn new(opened: Opened<M>, lock: DirectoryLock) -> Arc<Self> {
+        Arc::new(Self {
+            client: Client::new(opened.context),
+            extension: opened.extension,
+            phase: Phase::Stopped(Box::new(opened.state), opened.recovery.map(Box::new)).into(),
+            runtime: PeerRuntime::default(),
+            repaired: Mutex::default(),
+            lock: Mutex::new(Some(lock)),
+        })
+    }
+
+    pub fn context(&self) -> &Arc<Context<M>> {
+        &self.client.context
+    }
+
+    /// Whether the node has any entry or snapshot of a cluster.
+    pub fn has_entries(&self) -> bool {
+        let context = self.context();
+        context.directory.contents().has_entries || LogIndex(0) < context.board.applied()
+    }
+
+    /// Creates a cluster whose only member is this node, and runs it without a network until the
+    /// next start or stop. It completes an interrupted call for the same `cluster`.
+    pub async fn bootstrap(
+        self: &Arc<Self>,
+        cluster: ClusterId,
+        own: &Advertised,
+    ) -> Result<(), Error> {
+        let (mut phase, directory) = (self.phase.lock().await, &self.context().directory);
+        let known = directory.contents().cluster;
+        if self.has_entries() || known.is_some_and(|known| known != cluster) {
+            return Err(Error::Refused(ALREADY_MEMBER.into()));
+        }
+        let Phase::Stopped(_, empty) = &mut *phase else {
+            return Err(self.context().monitor.failure.or_stopped());
+        };
+        let (id, empty) = (directory.identity.id, empty.take());
+        let first = Some(Membership {
+            voters: [id].into(),
+            members: [(id, self.member(own, false))].into(),
+            ..Membership::default()
+        });
+        let create = move |context: &Context<M>| match empty {
+            Some(empty) => context.directory.initialize_log(empty.wal, first),
+            None => context.directory.create_log(cluster, first),
+        };
+        self.blocking(create).await?.map_err(Error::failed)?;
+        let (state, Log::Valid(recovery)) = self.take_stopped(&mut phase).await? else {
+            return Err(Error::NotRunning);
+        };
+        let handshakes = Handshakes::default();
+        handshakes.note(&own.hello(directory));
+        let link = Link {
+            events: Events::new(),
+            peers: Arc::new(handshakes),
+            network: None,
+        };
+        *phase = self.run(*state, *recovery, link)?;
+        self.await_leadership().await
+    }
+
+    /// Waits until the only voter has elected itself.
+    pub async fn await_leadership(&self) -> Result<(), Error> {
+        let Context {
+            monitor, settings, ..
+        } = &**self.context();
+        let limit = Duration::from_millis(10_000 + settings.raft.election_timeout_max.0);
+        let mut leadership = monitor.leadership.subscribe();
+        let elected = tokio::time::timeout(limit, leadership.wait_for(|it| it.is_leader));
+        let late = Error::Unavailable("the first leader was not elected in time".into());
+        (elected.await.map(drop)).map_err(|_| monitor.failure.error().unwrap_or(late))
+    }
+
+    /// This node's record for a membership.
+    pub fn member(&self, own: &Advertised, non_voter: bool) -> Member {
+        let identity = &self.context().directory.identity;
+        Member {
+            name: identity.name.clone(),
+            address: own.cluster_address.clone(),
+            incarnation: identity.incarnation,
+            non_voter,
+        }
+    }
+
+    /// Starts a member, or first the repair of its log. Returns `false` if it already runs.
+    pub async fn start(self: &Arc<Self>, endpoint: Endpoint) -> Result<bool, Error> {
+        let (mut phase, directory) = (self.phase.lock().await, &self.context().directory);
+        if self.client.transport().is_some() {
+            return Ok(false);
+        }
+        self.halt(&mut phase).await;
+        directory.contents().cluster.ok_or(Error::NotRunning)?;
+        if let Some(index) = directory.identity.removed_at {
+            return Err(Error::Refused(format!(
+                "this node was removed from its cluster by the membership at log index {index}: {}",
+                directory.advice.removed
+            )));
+        }
+        self.launch(&mut phase, endpoint, &[]).await.map(|()| true)
+    }
+
+    /// Starts a node that a leader has admitted.
+    pub async fn join(self: &Arc<Self>, endpoint: Endpoint, grant: Grant) -> Result<(), Error> {
+        let mut phase = self.phase.lock().await;
+        let (known, cluster) = (self.context().directory.contents().cluster, grant.cluster);
+        match *phase {
+            Phase::Stopped(..) if !self.has_entries() => {}
+            Phase::Ended => return Err(self.context().monitor.failure.or_stopped()),
+            _ => return Err(Error::Refused(ALREADY_MEMBER.into())),
+        }
+        // With the same cluster, an earlier join was interrupted before any entry arrived.
+        if known.is_some_and(|known| known != cluster) {
+            let reason = "the data directory was prepared for another cluster: use an empty one";
+            return Err(Error::Refused(reason.into()));
+        }
+        let prepare = move |context: &Context<M>| {
+            let it = &context.directory;
+            if known.is_none() {
+                it.create_log(cluster, None).map_err(Error::failed)?;
+            }
+            // Before any entry arrives, because the log may remove an earlier incarnation.
+            let marked = (it.identity).mark_joined(&*it.disk, &it.path, grant.member_since);
+            (marked.map(|()| it.contents().member_since = grant.member_since))
+                .map_err(Error::failed)
+        };
+        self.blocking(prepare).await??;
+        self.launch(&mut phase, endpoint, &grant.peers).await
+    }
+
+    pub async fn stop(&self) {
+        self.halt(&mut *self.phase.lock().await).await;
+    }
+
+    /// Stops the node for good. The first call returns the lock of its directory.
+    pub async fn close(&self) -> Option<DirectoryLock> {
+        let mut phase = self.phase.lock().await;
+        self.halt(&mut phase).await;
+        *phase = Phase::Ended;
+        self.lock.locked().take()
+    }
+
+    /// Runs file I/O off the asynchronous threads.
+    pub async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Context<M>) -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        let context = Arc::clone(self.context());
+        (spawn_blocking(move || work(&context)).await).map_err(Error::failed)
+    }
+
+    /// Takes the state of a stopped node, and reads its log if necessary.
+    async fn take_stopped(&self, phase: &mut Phase<M>) -> Result<(Box<State<M>>, Log<M>), Error> {
+        let (failure, extension) = (&self.context().monitor.failure, self.extension.clone());
+        match std::mem::take(phase) {
+            Phase::Stopped(state, Some(recovery)) => Ok((state, Log::Valid(recovery))),
+            Phase::Stopped(mut state, None) => {
+                let read = self.blocking(move |context| {
+                    opening::reread(context, &*extension, &mut state).map(|log| (state, log))
+                });
+                read.await?.map_err(|error| failure.report(&chain(&error)))
+            }
+            Phase::Ended => Err(failure.or_stopped()),
+            Phase::Running(..) | Phase::Repairing(_) => unreachable!("the caller has halted it"),
+        }
+    }
+
+    /// Opens the cluster port, and starts Raft or a repair. If the port or `raft/peers.json` is
+    /// unusable, the node stays stopped.
+    async fn launch(
+        self: &Arc<Self>,
+        phase: &mut Phase<M>,
+        endpoint: Endpoint,
+        peers: &[(NodeId, String)],
+    ) -> Result<(), Error> {
+        let (state, mut log) = self.take_stopped(phase).await?;
+        let events = Events::new();
+        let network = self.open_port(endpoint, &events.0, &state, &mut log);
+        *phase = match (network, log) {
+            (Ok(network), Log::Valid(recovery)) => {
+                (peers.iter()).for_each(|(id, address)| network.transport.learn(*id, address));
+                let (peers, network) = (Arc::clone(&network.peers), Some(network));
+                self.run(
+                    *state,
+                    *recovery,
+                    Link {
+                        events,
+                        peers,
+                        network,
+                    },
+                )?
+            }
+            (Ok(network), Log::Corrupt(it)) => self.repair(state, *it, events, network),
+            (network, log) => {
+                *phase = match log {
+                    Log::Valid(recovery) => Phase::Stopped(state, Some(recovery)),
+                    Log::Corrupt(_) | Log::Missing => Phase::Stopped(state, None),
+                };
+                return network.map(drop);
+            }
+        };
+        Ok(())
+    }
+
+    fn open_port(
+        &self,
+        endpoint: Endpoint,
+        events: &Arc<Events<M>>,
+        state: &State<M>,
+        log: &mut Log<M>,
+    ) -> Result<Network, Error> {
+        let directory = &self.context().directory;
+        let (durable, applied) = match log {
+            Log::Missing => return Err(Error::NotRunning),
+            Log::Valid(recovery) => {
+                opening::force_membership(directory, recovery)?;
+                (recovery.durable_end(), None)
+            }
+            Log::Corrupt(diagnosis) => {
+                opening::restrict_repair(directory, diagnosis)?;
+                // The node still stands by what it has acknowledged.
+                let (salvage, covered) = (diagnosis.repair.salvage(), diagnosis.repair.snapshot());
+                let (term, index) = (salvage.hard_state().term, salvage.last().0.max(covered.0));
+                (DurableEnd { term, index }, Some(state.meta.index))
+            }
+        };
+        // Even the first handshake reports how far the log reaches.
+        directory.durable.set(durable);
+        let handler = PeerHandler::new(self.context(), events, applied);
+        Network::open(&self.runtime, endpoint, handler)
+    }
+
+    /// Starts all threads of a session.
+    fn run(
+        self: &Arc<Self>,
+        state: State<M>,
+        recovery: Recovery,
+        link: Link<M>,
+    ) -> Result<Phase<M>, Error> {
+        let (context, extension) = (self.context(), Arc::clone(&self.extension));
+        let ((events, queue), clock) = (link.events, context.monitor.clock);
+        let (corrupt_log, corruption) = mpsc::unbounded_channel();
+        let session = Arc::new(Session {
+            context: Arc::clone(context),
+            events,
+            peers: link.peers,
+            log: recovery.wal.reader(),
+            corrupt_log,
+        });
+        let fail = |reason: String| {
+            session.fail(&reason);
+            Error::Failed(reason)
+        };
+        context.snapshots.files.release_quarantined();
+        let workers = extension.start(&session);
+        let start = Start {
+            config: self.config(link.network.is_none()),
+            queue,
+            policy: workers.policy,
+            state,
+            recovery,
+            now: clock.now(),
+        };
+        let (parts, inbox) = Parts::new(&session, &extension, start).map_err(fail)?;
+        let threads = Threads::start(&session, parts, move || clock.now()).map_err(fail)?;
+        let ((upkeep, stop), shared) = (queue::channel(), Arc::clone(&session));
+        let keep = move || upkeep::run(&shared, &*extension, workers.upkeep, &stop);
+        spawn(&session, "upkeep", keep).map_err(fail)?;
+        let (reloads, requests) = mpsc::channel(1);
+        if let Some(mut healer) = workers.healer {
+            let reload = move |base| _ = reloads.try_send(base);
+            let heal = move || upkeep::heal(&mut *healer, &inbox, clock, reload);
+            spawn(&session, "healer", heal).map_err(fail)?;
+        }
+        let may_restart = link.network.is_some();
+        let before = (self.client.current).swap(Some(Running::new(session, link.network)));
+        assert!(before.is_none(), "a node has one session at a time");
+        if may_restart {
+            tokio::spawn(Self::watch_log(Arc::downgrade(self), corruption));
+            tokio::spawn(Self::watch_healer(Arc::downgrade(self), requests));
+        }
+        Ok(Phase::Running(threads, upkeep))
+    }
+
+    fn config(&self, is_alone: bool) -> Config {
+        let (own, config) = (
+            &self.context().directory.identity,
+            &self.context().settings.raft,
+        );
+        Config {
+            id: own.id,
+            incarnation: own.incarnation,
+            // Nodes must not draw the same timeouts. `RandomState` has the system's entropy.
+            seed: RandomState::new().hash_one(own.id),
+            trailing_entries: config.trailing_entries,
+            ..match is_alone {
+                // It is its own quorum, and need not wait for a peer.
+                true => raft_config(Millis(50), Millis(100)..Millis(200)),
+                false => config.clone(),
+            }
+        }
+    }
+
+    /// Starts the repair thread. Raft starts when that has finished.
+    fn repair(
+        self: &Arc<Self>,
+        state: Box<State<M>>,
+        diagnosis: Diagnosis<M>,
+        (events, queue): (Arc<Events<M>>, Receiver<Event<M>>),
+        network: Network,
+    ) -> Phase<M> {
+        let (index, members) = &diagnosis.members;
+        network.peers.set_members(*index, members);
+        let repair = RepairThread {
+            repair: diagnosis.repair,
+            events: queue,
+            peers: Arc::clone(&network.peers),
+            context: Arc::clone(self.context()),
+            extension: Arc::clone(&self.extension),
+            view: state.machine.view(),
+        };
+        let (alive, thread) = watch::channel(());
+        let work = spawn_blocking(move || {
+            let _alive = alive;
+            repair.run()
+        });
+        tokio::spawn(Arc::clone(self).end_repair(work, Arc::clone(&events)));
+        Phase::Repairing(Box::new(Repairing {
+            state,
+            events,
+            network,
+            thread,
+        }))
+    }
+
+    /// Starts Raft after the repair that reads `events`, unless the node was stopped meanwhile.
+    /// The future is boxed because it is recursive, as are those of the two watchers.
+    fn end_repair(
+        self: Arc<Self>,
+        work: tokio::task::JoinHandle<Result<bool, String>>,
+        events: Arc<Events<M>>,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let result = (work.await).unwrap_or_else(|_| Err("the repair thread panicked".into()));
+            let (mut phase, failure) = (self.phase.lock().await, &self.context().monitor.failure);
+            let endpoint = match &*phase {
+                Phase::Repairing(it) if Arc::ptr_eq(&it.events, &events) => {
+                    it.network.endpoint.clone()
+                }
+                _ => return,
+            };
+            self.halt(&mut phase).await;
+            if result.map_err(|reason| failure.report(&reason)) == Ok(true) {
+                tracing::info!("log repair completed");
+                if let Err(error) = self.launch(&mut phase, endpoint, &[]).await {
+                    failure.report(&format!("failed to start on the repaired log: {error}"));
+                }
+            }
+        })
+    }
+
+    /// Stops Raft or a repair, and waits until neither writes the log.
+    async fn halt(&self, phase: &mut Phase<M>) {
+        let monitor = &self.context().monitor;
+        match std::mem::take(phase) {
+            Phase::Running(threads, upkeep) => {
+                let running = self.client.current.swap(None).expect("it is running");
+                // The core first, so that it publishes the end of its leadership.
+                running.session.events.send(Event::Stop);
+                if let Some(network) = &running.network {
+                    network.close().await;
+                }
+                drop((running, upkeep));
+                let joined = self.blocking(|context| {
+                    context.directory.witness_file.write();
+                    threads.join()
+                });
+                match joined.await {
+                    Ok(Some(state)) => *phase = Phase::Stopped(Box::new(state), None),
+                    _ => drop(monitor.failure.report("a node thread panicked")),
+                }
+            }
+            Phase::Repairing(mut repair) => {
+                repair.events.send(Event::Stop);
+                let _ = repair.thread.changed().await;
+                repair.network.close().await;
+                monitor.corruption.set_repair(None);
+                *phase = Phase::Stopped(repair.state, None);
+            }
+            idle => *phase = idle,
+        }
+        assert!(self.client.current.load().is_none());
+    }
+
+    /// Repairs each corrupt segment that a session reports. What is impossible now may work later,
+    /// when a follower has caught up or the disk has space. After a stop, the next start does it.
+    fn watch_log(
+        node: Weak<Self>,
+        mut found: mpsc::UnboundedReceiver<Damage>,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            while let Some(damage) = found.recv().await {
+                let (segment, mut pause) = (damage.segment, RETRY_PAUSE_MIN);
+                let is_new = node.upgrade().is_some_and(|node| {
+                    node.context().monitor.corruption.add(Finding::Log(damage));
+                    node.repaired.locked().insert(segment)
+                });
+                while is_new
+                    && !found.is_closed()
+                    && let Some(node) = node.upgrade()
+                    && let Err(reason) = node.restart(None).await
+                {
+                    tracing::warn!(reason, retry_in = ?pause, "failed to repair the corrupt log; will retry");
+                    tokio::time::sleep(pause).await;
+                    pause = (2 * pause).min(RETRY_PAUSE_MAX);
+                }
+            }
+        })
+    }
+
+    /// Reloads the state when a session's healer requests it.
+    fn watch_healer(
+        node: Weak<Self>,
+        mut requests: mpsc::Receiver<LogIndex>,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            while let Some(base) = requests.recv().await
+                && !requests.is_closed()
+                && let Some(node) = node.upgrade()
+                && let Err(reason) = node.restart(Some(base)).await
+            {
+                tracing::warn!(reason, "failed to reload the state; will retry");
+            }
+        })
+    }
+
+    /// Stops Raft and starts it again, which repairs a corrupt log. With the `base` of the log, it
+    /// replaces a damaged state instead.
+    async fn restart(self: Arc<Self>, base: Option<LogIndex>) -> Result<(), String> {
+        let purpose = base.map_or("rewrite the log", |_| "reload the state");
+        let (restart, monitor) = (Restart::of(&self.client)?, &self.context().monitor);
+        if base.is_none() {
+            restart.cover_log().await?;
+            restart.dry_run().await?;
+        }
+        restart.step_down().await?;
+        let mut phase = self.phase.lock().await;
+        restart.check_current()?;
+        let network = restart.running.network.as_ref();
+        let endpoint = (network.ok_or("the node has no cluster transport")?.endpoint).clone();
+        drop(restart);
+        tracing::warn!("pausing raft to {purpose}");
+        self.halt(&mut phase).await;
+        let started = async {
+            if let Some(base) = base
+                && let Phase::Stopped(mut state, _) = std::mem::take(&mut *phase)
+            {
+                let extension = Arc::clone(&self.extension);
+                let state =
+                    self.blocking(move |_| extension.fall_back(&mut state, base).map(|_| state));
+                *phase = Phase::Stopped(state.await?.map_err(Error::Failed)?, None);
+            }
+            self.launch(&mut phase, endpoint, &[]).await
+        };
+        match started.await {
+            Ok(()) => monitor.corruption.add_repaired(),
+            // The node took itself out of service, which must not go unnoticed.
+            Err(it) => {
+                drop((monitor.failure).report(&format!("failed to restart to {purpose}: {it}")))
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,145 @@
+//! [`Peers`] over the transport.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use holdfast_formats::error::chain;
+use tokio::runtime::Handle;
+use tokio::task::spawn_blocking;
+
+use super::contacts::Peers;
+use super::handler::PeerHandler;
+use super::roster::{GRACE, Roster};
+use crate::events::Event;
+use crate::lock::Lock;
+use crate::machine::StateMachine;
+use crate::raft::Input;
+use crate::snapshot::SnapshotInfo;
+use crate::snapshots::Snapshots;
+use crate::snapshots::transfer::Outgoing;
+use crate::transport::{Hello, MembershipProof, PeerMessage, Transport};
+use crate::types::{LogIndex, Membership, NodeId, SnapshotMeta};
+
+/// Delays the report of a failed stream, because the core may retry at once.
+const STREAM_RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+pub(super) struct Connected<M: StateMachine> {
+    pub transport: Arc<Transport>,
+    pub handler: Arc<PeerHandler<M>>,
+    pub runtime: Handle,
+    pub roster: Arc<Mutex<Roster>>,
+    /// The peers that a snapshot is being prepared for or sent to.
+    pub streams: Arc<Mutex<BTreeSet<NodeId>>>,
+}
+
+impl<M: StateMachine> Connected<M> {
+    fn change_roster(&self, change: impl FnOnce(&mut Roster)) {
+        let has_removed = self.roster.locked().change(change);
+        let (roster, transport) = (Arc::clone(&self.roster), Arc::downgrade(&self.transport));
+        let announce = move || {
+            // The lock keeps the announcements in the order of the memberships.
+            if let (mut roster, Some(transport)) = (roster.locked(), transport.upgrade()) {
+                transport.set_members(roster.index, roster.current());
+            }
+        };
+        announce();
+        if has_removed {
+            self.runtime.spawn(async move {
+                tokio::time::sleep(GRACE).await;
+                announce();
+            });
+        }
+    }
+}
+
+impl<M: StateMachine> Peers for Connected<M> {
+    fn send(&self, to: NodeId, message: PeerMessage) {
+        self.transport.send(to, message);
+    }
+
+    fn stream_snapshot(&self, to: NodeId, least: LogIndex) {
+        let events = Arc::clone(&self.handler.events);
+        let snapshots = Arc::clone(&self.handler.context.snapshots);
+        let ended = move |delivered| Input::SnapshotStreamed { to, delivered };
+        let Some(info) = snapshots.newest_covering(least) else {
+            // The one that is being written may suffice.
+            if !snapshots.is_writing() {
+                events.send(Event::TakeSnapshot);
+            }
+            return events.input(ended(None));
+        };
+        // A peer that repairs itself asks every second, and newer snapshots would keep replacing
+        // the one on its way. The end of that stream is reported to the core in any case.
+        if !self.streams.locked().insert(to) {
+            return;
+        }
+        let (transport, streams) = (Arc::clone(&self.transport), Arc::clone(&self.streams));
+        let (names, meta) = (self.handler.names.clone(), info.meta.clone());
+        self.runtime.spawn(async move {
+            let sent = send_snapshot(transport, &snapshots, to, info).await;
+            if let Err((error, is_suspect)) = &sent {
+                let (peer, error) = (names.of(to), names.applied_to(error));
+                tracing::warn!(%peer, %error, "snapshot stream failed");
+                tokio::time::sleep(STREAM_RETRY_PAUSE).await;
+                if *is_suspect && quarantine_if_corrupt(snapshots, meta.clone()).await {
+                    events.send(Event::TakeSnapshot);
+                }
+            }
+            assert!(streams.locked().remove(&to), "a peer has one stream");
+            events.input(ended(sent.is_ok().then_some(meta)));
+        });
+    }
+
+    fn discard_partial_snapshot(&self) {
+        self.handler.incoming.discard();
+    }
+
+    fn set_members(&self, index: LogIndex, membership: &Membership) {
+        self.change_roster(|it| (it.index, it.active) = (index, membership.members.clone()));
+    }
+
+    fn set_committed(&self, index: LogIndex, committed: &Arc<Membership>) {
+        if !committed.members.is_empty() {
+            let membership = Arc::clone(committed);
+            (self.transport).set_committed(MembershipProof { index, membership });
+            self.change_roster(|it| it.committed.clone_from(&committed.members));
+        }
+    }
+
+    fn has_space(&self, id: NodeId) -> bool {
+        self.transport.has_room(id) == Some(true)
+    }
+
+    fn hello(&self, id: NodeId) -> Option<Arc<Hello>> {
+        self.handler.handshakes.hello(id)
+    }
+}
+
+/// An error says whether the file may be the cause.
+async fn send_snapshot(
+    transport: Arc<Transport>,
+    snapshots: &Snapshots,
+    to: NodeId,
+    info: SnapshotInfo,
+) -> Result<(), (String, bool)> {
+    let files = snapshots.files.clone();
+    let opened = spawn_blocking(move || Outgoing::open(&files, info)).await;
+    let source = opened.map_err(|error| (chain(&error), false))?;
+    let source = source.map_err(|error| (chain(&error), false))?;
+    let (done, outcome) = tokio::sync::oneshot::channel();
+    transport.send_snapshot_in_background(to, Arc::new(source), |it| drop(done.send(it)));
+    drop(transport);
+    let outcome = (outcome.await).map_err(|_| ("the node is stopping".to_owned(), false))?;
+    outcome.map_err(|error| (chain(&error), error.casts_doubt_on_the_file()))
+}
+
+/// Verifies a snapshot that a peer has rejected. The peer's own disk may be the faulty one.
+async fn quarantine_if_corrupt(snapshots: Arc<Snapshots>, meta: SnapshotMeta) -> bool {
+    let verified = spawn_blocking(move || snapshots.quarantine_if_corrupt(&meta)).await;
+    if let Ok(Err(error)) = &verified {
+        let error = chain(error);
+        tracing::warn!(error, "failed to read a snapshot that a peer rejected");
+    }
+    matches!(verified, Ok(Ok(true)))
+}

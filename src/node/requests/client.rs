@@ -1,0 +1,159 @@
+//! Reads and proposals.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwapOption;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::batching::Batcher;
+use crate::board::Published;
+use crate::context::Context;
+use crate::error::Error;
+use crate::events::{Event, Events, Output, Response};
+use crate::machine::StateMachine;
+use crate::peers::network::Network;
+use crate::session::Session;
+use crate::sync::oneshot;
+use crate::transport::Transport;
+use crate::types::{EntryPayload, LogIndex, Term};
+
+/// The most reads that may wait at once.
+const READERS_MAX: usize = 16_384;
+/// Long enough for an election.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+const READ_RETRY_PAUSE: Duration = Duration::from_millis(50);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What callers use while Raft runs.
+pub struct Running<M: StateMachine> {
+    pub session: Arc<Session<M>>,
+    pub network: Option<Network>,
+    reads: Arc<Batcher<M>>,
+    writes: Arc<Batcher<M>>,
+}
+
+impl<M: StateMachine> Running<M> {
+    pub fn new(session: Arc<Session<M>>, network: Option<Network>) -> Arc<Self> {
+        Arc::new(Self {
+            reads: Batcher::for_reads(Arc::clone(&session.events)),
+            writes: Batcher::for_writes(Arc::clone(&session.events)),
+            session,
+            network,
+        })
+    }
+}
+
+/// Sends requests to the current session.
+pub struct Client<M: StateMachine> {
+    pub context: Arc<Context<M>>,
+    pub(crate) current: ArcSwapOption<Running<M>>,
+    readers: Semaphore,
+}
+
+impl<M: StateMachine> Client<M> {
+    pub fn new(context: Arc<Context<M>>) -> Self {
+        Self {
+            context,
+            current: ArcSwapOption::empty(),
+            readers: Semaphore::new(READERS_MAX),
+        }
+    }
+
+    pub fn running(&self) -> Result<Arc<Running<M>>, Error> {
+        match self.context.monitor.failure.error() {
+            Some(error) => Err(error),
+            None => self.current.load_full().ok_or(Error::NotRunning),
+        }
+    }
+
+    /// The event queue, if this node leads.
+    pub fn leading(&self) -> Result<Arc<Events<M>>, Error> {
+        let events = Arc::clone(&self.running()?.session.events);
+        let is_leader = self.context.monitor.leadership.borrow().is_leader;
+        is_leader.then_some(events).ok_or(Error::NotLeader)
+    }
+
+    pub fn transport(&self) -> Option<Arc<Transport>> {
+        let running = self.current.load();
+        Some(Arc::clone(&running.as_ref()?.network.as_ref()?.transport))
+    }
+
+    /// A linearizable read (ReadIndex), on any member.
+    pub async fn read(&self) -> Result<Arc<Published<M>>, Error> {
+        let _permit = self.readers.try_acquire().map_err(|_| Error::Busy)?;
+        let deadline = Instant::now() + READ_TIMEOUT;
+        loop {
+            let (reply, response) = oneshot::channel();
+            let outstanding = self.running()?.reads.submit(Event::Read(reply));
+            let Ok(result) = timeout_at(deadline, response).await else {
+                let reason = "timed out waiting for a quorum to confirm the read";
+                return Err(Error::Unavailable(reason.into()));
+            };
+            drop(outstanding);
+            match result.map_err(|_| self.context.monitor.failure.or_stopped())? {
+                // An election may be under way, and a read is safe to retry.
+                Err(Error::Unavailable(_)) if Instant::now() + READ_RETRY_PAUSE <= deadline => {}
+                result => return result,
+            }
+            sleep(READ_RETRY_PAUSE).await;
+        }
+    }
+
+    /// See [`Board::tentative`](crate::board::Board::tentative).
+    pub async fn tentative(&self) -> Option<Arc<M::View>> {
+        let applied = |index| async move {
+            let _permit = self.readers.try_acquire().ok()?;
+            let event = |reply| Event::AwaitApplied(index, reply);
+            let applied = self.running().ok()?.session.events.request(event);
+            timeout(READ_TIMEOUT, applied).await.ok()?.ok()?.ok()
+        };
+        self.context.board.tentative(applied).await
+    }
+
+    /// Commits and applies a command. With a `term`, the leader appends it only in that term.
+    pub async fn propose(
+        &self,
+        term: Option<Term>,
+        command: Arc<[u8]>,
+    ) -> Result<M::Output, Error> {
+        let (running, payload) = (self.running()?, EntryPayload::Command(command));
+        let (proposal, outcome) = running.session.events.proposal(term, payload)?;
+        let _outstanding = running.writes.submit(Event::Propose(proposal));
+        drop(running);
+        self.await_outcome(outcome).await
+    }
+
+    /// As [`Self::propose`], but returns `Busy` unless the entry can directly follow `index`.
+    pub async fn propose_after(
+        &self,
+        index: LogIndex,
+        term: Term,
+        command: Arc<[u8]>,
+    ) -> Result<M::Output, Error> {
+        let events = Arc::clone(&self.running()?.session.events);
+        let (mut proposal, outcome) =
+            events.proposal(Some(term), EntryPayload::Command(command))?;
+        proposal.after = Some(index);
+        events.send(Event::Propose(proposal));
+        self.await_outcome(outcome).await
+    }
+
+    async fn await_outcome(&self, outcome: Response<Output<M>>) -> Result<M::Output, Error> {
+        let monitor = &self.context.monitor;
+        let reason = match timeout(COMMIT_TIMEOUT, outcome).await {
+            Ok(Ok(result)) => return Ok(result?.expect("a command has an output")),
+            // The entry may be in the log, whatever has stopped the node.
+            Ok(Err(_)) => {
+                let error = monitor.failure.or_stopped();
+                format!("the node stopped before the write was applied: {error}")
+            }
+            Err(_) if monitor.log_lacks_space() => {
+                "the write is waiting for disk space: free some or enlarge the disk".into()
+            }
+            Err(_) => format!("not committed within {} s", COMMIT_TIMEOUT.as_secs()),
+        };
+        Err(Error::OutcomeUnknown(reason))
+    }
+}

@@ -1,0 +1,65 @@
+//! Which views reach the snapshotter, one turn at a time.
+
+use std::ops::RangeInclusive;
+
+use super::*;
+use crate::disk::MemoryDisk;
+use crate::raft::Recovered;
+use crate::tests::{Journal, entry, owners, session};
+
+/// A thread that takes a snapshot every 10 entries.
+struct Subject(ApplyThread<Journal>, Receiver<Published<Journal>>);
+
+impl Subject {
+    fn new() -> Self {
+        let mut owners = owners(&MemoryDisk::new());
+        owners.settings.snapshot_entries = 10;
+        let schedule = Schedule::after(&owners.settings, &Recovered::default(), false);
+        let (state, extension) = (State::empty(&*owners.extension), owners.extension.clone());
+        let (thread, _, views) = ApplyThread::new(&session(owners), &extension, state, schedule);
+        Self(thread, views)
+    }
+
+    /// Returns the index of the snapshot that begins.
+    fn turn(&mut self, command: ApplyCommand<Journal>) -> Option<u64> {
+        self.0.turn(command, 1).unwrap();
+        Some(self.1.try_recv().ok()?.meta.index.0)
+    }
+
+    fn apply(&mut self, indexes: RangeInclusive<u64>) -> Option<u64> {
+        self.turn(ApplyCommand::Apply(indexes.map(entry).collect(), vec![]))
+    }
+}
+
+// A burst makes a snapshot due while one is being written, and then no entry follows (S13).
+#[test]
+fn snapshot_due_during_another_follows_it() {
+    let mut it = Subject::new();
+    assert_eq!(it.apply(1..=10), Some(10));
+    assert_eq!(it.apply(11..=25), None, "one at a time");
+    assert_eq!(it.turn(ApplyCommand::SnapshotEnded), Some(20));
+    assert_eq!(it.turn(ApplyCommand::SnapshotEnded), None);
+    assert_eq!(it.apply(26..=29), None);
+    assert_eq!(it.apply(30..=34), Some(30));
+}
+
+#[test]
+fn requested_snapshot_moves_none_that_is_due() {
+    let mut it = Subject::new();
+    assert_eq!(it.apply(1..=7), None);
+    assert_eq!(it.turn(ApplyCommand::TakeSnapshot), Some(7));
+    assert_eq!(it.apply(8..=13), None);
+    assert_eq!(it.turn(ApplyCommand::TakeSnapshot), None);
+    assert_eq!(it.turn(ApplyCommand::SnapshotEnded), Some(13));
+    assert_eq!(it.turn(ApplyCommand::SnapshotEnded), None, "it covers 10");
+    assert_eq!(it.apply(14..=21), Some(20));
+}
+
+// The replacement of a corrupt file must not wait for entries that may never come.
+#[test]
+fn requested_snapshot_is_taken_although_nothing_changed() {
+    let mut it = Subject::new();
+    assert_eq!(it.apply(1..=10), Some(10));
+    assert_eq!(it.turn(ApplyCommand::SnapshotEnded), None);
+    assert_eq!(it.turn(ApplyCommand::TakeSnapshot), Some(10));
+}

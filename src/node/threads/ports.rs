@@ -1,0 +1,275 @@
+//! Executes the core's effects: passes them to the other threads, the transport and the callers.
+//! Nothing here blocks, except reading old entries from the log.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use holdfast_formats::error::chain;
+
+use super::apply::ApplyCommand;
+use super::commit_notices::CommitNotices;
+use super::pending::{Pending, Request};
+use super::wal::WalCommand;
+use crate::driver::{self, Unread};
+use crate::error::Error;
+use crate::events::ReadReply;
+use crate::extension::Extension;
+use crate::machine::StateMachine;
+use crate::raft::message::Message;
+use crate::raft::{Divergence, Mismatch, Rejection, RequestId};
+use crate::session::Session;
+use crate::sync::permits::Permit;
+use crate::sync::queue::Sender;
+use crate::transport::PeerMessage;
+use crate::types::{
+    Entry, LogIndex, LogWrite, Mark, Membership, NodeId, SnapshotMeta, Term, member_names,
+    with_names,
+};
+use crate::wal::WalError;
+
+/// A follower drops new entries while more than this waits for its apply thread.
+const UNAPPLIED_BYTES_MAX: usize = 16 << 20;
+
+/// A peer's application message. The permit counts it while it is queued.
+pub type Inbound = (NodeId, Vec<u8>, Permit);
+
+/// Errors of the queues are ignored: a thread that has ended has reported why.
+pub struct Ports<M: StateMachine> {
+    pub session: Arc<Session<M>>,
+    extension: Arc<dyn Extension<M>>,
+    pub wal: Sender<WalCommand>,
+    pub apply: Sender<ApplyCommand<M>>,
+    pub(super) healer: Sender<Inbound>,
+    pub(super) pending: Pending<M>,
+    pub(super) notices: CommitNotices,
+    /// The last index and the size of each batch that waits for the apply thread.
+    unapplied: VecDeque<(LogIndex, usize)>,
+    unapplied_bytes: usize,
+    /// The active membership, for the names in errors.
+    membership: Arc<Membership>,
+}
+
+impl<M: StateMachine> Ports<M> {
+    pub(super) fn new(
+        session: &Arc<Session<M>>,
+        extension: &Arc<dyn Extension<M>>,
+        wal: Sender<WalCommand>,
+        apply: Sender<ApplyCommand<M>>,
+        healer: Sender<Inbound>,
+    ) -> Self {
+        Self {
+            session: Arc::clone(session),
+            extension: Arc::clone(extension),
+            wal,
+            apply,
+            healer,
+            pending: Pending::default(),
+            notices: CommitNotices::default(),
+            unapplied: VecDeque::new(),
+            unapplied_bytes: 0,
+            membership: Arc::default(),
+        }
+    }
+
+    /// Whether the core may see this message now. It may install a snapshot only once the file is
+    /// here. Entries are dropped while earlier ones pile up in memory, which slows the leader as a
+    /// lossy network would.
+    pub fn is_acceptable(&mut self, message: &Message) -> bool {
+        match message {
+            Message::InstallSnapshot { meta, .. } => {
+                (self.session.snapshots).claim(meta, self.session.board.applied())
+            }
+            Message::AppendEntries { entries, .. } if !entries.is_empty() => {
+                self.forget_applied();
+                self.unapplied_bytes <= UNAPPLIED_BYTES_MAX
+                    && !self.extension.has_backlog(&self.session.board.view())
+            }
+            _ => true,
+        }
+    }
+
+    /// Replies with a view once `index` is applied.
+    pub fn read_at(&self, index: LogIndex, replies: Vec<ReadReply<M>>) {
+        if self.session.board.applied() < index {
+            return drop(self.apply.send(ApplyCommand::Read(index, replies)));
+        }
+        let newest = self.session.board.newest();
+        assert!(index <= newest.meta.index);
+        for reply in replies {
+            let _ = reply.send(Ok(Arc::clone(&newest)));
+        }
+    }
+
+    fn forget_applied(&mut self) {
+        let applied = self.session.board.applied();
+        while let Some(&(last, bytes)) = self.unapplied.front()
+            && last <= applied
+        {
+            self.unapplied.pop_front();
+            self.unapplied_bytes -= bytes;
+        }
+        assert_eq!(self.unapplied.is_empty(), self.unapplied_bytes == 0);
+    }
+}
+
+impl<M: StateMachine> Drop for Ports<M> {
+    /// However the Raft loop ends, the apply thread must not wait for more.
+    fn drop(&mut self) {
+        let _ = self.apply.send(ApplyCommand::Stop);
+    }
+}
+
+impl<M: StateMachine> driver::Log for Ports<M> {
+    fn submit(&mut self, mark: Mark, write: LogWrite) {
+        let _ = self.wal.send(WalCommand::Write(mark, write));
+    }
+
+    fn purge(&mut self, through: LogIndex) {
+        // The log stays from the older snapshot on, which can then replace a corrupt newer one.
+        let floor = self.session.snapshots.purge_floor();
+        let _ = self.wal.send(WalCommand::Purge(through.min(floor)));
+    }
+}
+
+impl<M: StateMachine> driver::LogReader for Ports<M> {
+    /// Corruption causes no outage: followers get a snapshot while the node repairs its log.
+    fn read(
+        &mut self,
+        first: LogIndex,
+        last: LogIndex,
+        bytes: usize,
+    ) -> Result<Vec<Entry>, Unread> {
+        assert!(first <= last);
+        match self.session.log.entries(first, last, bytes) {
+            Ok(entries) => return Ok(entries),
+            Err(WalError::Gone { .. }) => {}
+            Err(WalError::Damaged(damage)) => {
+                let through = damage.lost.map_or(last, |lost| lost.last);
+                let _ = self.session.corrupt_log.send(damage);
+                return Err(Unread::Damaged(through));
+            }
+            // A lack of memory or file descriptors may pass.
+            Err(WalError::Disk(error)) if error.is_passing() => {
+                let error = chain(&error);
+                tracing::warn!(error, "failed to read log entries for a follower");
+            }
+            Err(error) => self.session.fail(&chain(&error)),
+        }
+        Err(Unread::Gone)
+    }
+}
+
+impl<M: StateMachine> driver::Network for Ports<M> {
+    fn send(&mut self, to: NodeId, message: Message) {
+        for message in self.notices.filter(to, message).into_iter().flatten() {
+            self.session.peers.send(to, PeerMessage::Raft(message));
+        }
+    }
+
+    fn stream_snapshot(&mut self, to: NodeId, least: LogIndex) {
+        self.session.peers.stream_snapshot(to, least);
+    }
+
+    fn set_members(&mut self, index: LogIndex, membership: Arc<Membership>) {
+        self.session.peers.set_members(index, &membership);
+        self.membership = membership;
+    }
+}
+
+impl<M: StateMachine> driver::Machine for Ports<M> {
+    fn apply(&mut self, entries: Vec<Entry>) {
+        let last = entries.last().expect("the core applies something").index;
+        assert!(self.unapplied.back().map(|it| it.0) < Some(entries[0].index));
+        self.forget_applied();
+        let bytes = entries.iter().map(Entry::size).sum();
+        self.unapplied.push_back((last, bytes));
+        self.unapplied_bytes += bytes;
+        let waiters = self.pending.committed(&entries);
+        let _ = self.apply.send(ApplyCommand::Apply(entries, waiters));
+    }
+
+    fn restore_snapshot(&mut self, meta: SnapshotMeta) {
+        let reason = "a snapshot replaced the log before the write was applied";
+        self.pending.abandon(meta.index, reason);
+        let _ = self.apply.send(ApplyCommand::Restore(meta));
+    }
+
+    fn set_leader_position(&mut self, position: Option<(Term, LogIndex)>) {
+        let published = &self.session.board.leader_position;
+        if **published.load() != position {
+            published.store(Arc::new(position));
+        }
+    }
+
+    fn mismatched(&mut self, mismatch: Mismatch) {
+        let reason = with_names(&mismatch.to_string(), member_names(&self.membership));
+        tracing::error!(%reason, "replica states have diverged");
+    }
+
+    /// As after a disk failure, this node's responses cannot be trusted.
+    fn diverged(&mut self, divergence: Divergence) {
+        self.session.fail(&divergence.to_string());
+    }
+}
+
+impl<M: StateMachine> driver::Requests for Ports<M> {
+    fn accepted(&mut self, id: RequestId, index: LogIndex, term: Term) {
+        assert!(self.session.board.applied() < index);
+        self.pending.accept(id, index, term);
+    }
+
+    fn already_done(&mut self, id: RequestId) {
+        if let Some(Request::Proposal(reply)) = self.pending.take(id) {
+            reply.finish(Ok(None));
+        }
+    }
+
+    fn rejected(&mut self, id: RequestId, reason: Rejection) {
+        if let Some(request) = self.pending.take(id) {
+            request.fail(Error::rejected(reason, &self.membership));
+        }
+    }
+
+    fn read_ready(&mut self, id: RequestId, index: LogIndex) {
+        if let Some(Request::Reads(replies)) = self.pending.take(id) {
+            self.read_at(index, replies);
+        }
+    }
+
+    fn transfer_started(&mut self, id: RequestId, target: NodeId) {
+        if let Some(Request::Transfer(reply)) = self.pending.take(id) {
+            let _ = reply.send(Ok(target));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::driver::Machine;
+    use crate::extension::State;
+    use crate::sync::queue::channel;
+    use crate::tests::{entry, owners, session};
+
+    #[test]
+    fn entries_count_as_unapplied_until_their_whole_batch_is_applied() {
+        let owners = owners(&crate::disk::MemoryDisk::new());
+        let (mut state, extension) = (State::empty(&*owners.extension), owners.extension.clone());
+        let mut ports = Ports::new(
+            &session(owners),
+            &extension,
+            channel().0,
+            channel().0,
+            channel().0,
+        );
+        ports.apply(vec![entry(1), entry(2)]);
+        ports.apply(vec![entry(3)]);
+        let left = [1, 2, 3].map(|index| {
+            state.apply(&*extension, &entry(index)).unwrap();
+            ports.session.board.publish(state.capture());
+            ports.forget_applied();
+            ports.unapplied_bytes / entry(1).size()
+        });
+        assert_eq!(left, [3, 1, 0]);
+    }
+}

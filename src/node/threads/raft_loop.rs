@@ -1,0 +1,360 @@
+//! Owns the core: takes a batch of events, steps the core, and executes its effects. It never waits
+//! for a write or a peer, so heartbeats keep time whatever those do.
+
+use std::time::Duration;
+
+use super::apply::ApplyCommand;
+use super::pending::Request;
+use super::ports::Ports;
+use super::publisher::Publisher;
+use super::wal::WalCommand;
+use crate::driver::Driver;
+use crate::error::Error;
+use crate::events::{Change, Event, Proposal, ProposalReply, ReadReply};
+use crate::machine::StateMachine;
+use crate::membership::changes::objection;
+use crate::membership::policy::{Control, Policy};
+use crate::monitor::transitions::log_proposal;
+use crate::raft::message::Message;
+use crate::raft::{Input, Raft, Status};
+use crate::repair::protocol::answer_running;
+use crate::sync::queue::{Nothing, Receiver};
+use crate::transport::{MembershipProof, PeerMessage};
+use crate::types::{
+    EntryPayload, Incarnation, LogIndex, MembershipChange, Millis, NodeId, RepairMessage,
+};
+
+/// The most events in a batch.
+const BATCH_EVENTS_MAX: usize = 512;
+/// How often the policy runs.
+const REVIEW_INTERVAL: Millis = Millis(250);
+/// The log's byte limit spares a follower that has responded this recently.
+const RESPONSE_AGE_MAX: Millis = Millis(5000);
+
+pub struct RaftLoop<M: StateMachine> {
+    pub core: Core<M>,
+    pub events: Receiver<Event<M>>,
+    policy: Box<dyn Policy>,
+    publisher: Publisher,
+    /// The reads of this batch, which share one ReadIndex request.
+    reads: Vec<ReadReply<M>>,
+    /// The events of this batch that depend on the core's status after the others.
+    deferred: Vec<Deferred<M>>,
+    /// The applied index that the core knows.
+    applied: LogIndex,
+    next_review: Millis,
+    is_stopping: bool,
+}
+
+/// The core, the receiver of its effects, and the time of this turn.
+pub struct Core<M: StateMachine> {
+    pub driver: Driver,
+    pub ports: Ports<M>,
+    now: Millis,
+}
+
+enum Deferred<M: StateMachine> {
+    /// A message of the batch may end a snapshot's hold on the log.
+    BoundLog(LogIndex),
+    Positioned(Proposal<M>),
+    /// The caller may have seen an older membership.
+    Change(Change, ProposalReply<M>),
+    /// A peer that repairs its log, to be recorded with the time.
+    Repairing(NodeId),
+}
+
+impl<M: StateMachine> RaftLoop<M> {
+    pub(super) fn new(
+        raft: Raft,
+        ports: Ports<M>,
+        events: Receiver<Event<M>>,
+        policy: Box<dyn Policy>,
+        publisher: Publisher,
+    ) -> Self {
+        let (driver, now) = (Driver::new(raft), Millis(0));
+        Self {
+            applied: ports.session.board.applied(),
+            core: Core { driver, ports, now },
+            events,
+            policy,
+            publisher,
+            reads: Vec::new(),
+            deferred: Vec::new(),
+            next_review: Millis(0),
+            is_stopping: false,
+        }
+    }
+
+    pub fn run(mut self, clock: impl Fn() -> Millis) {
+        self.begin(clock());
+        while !self.is_stopping && self.core.ports.session.monitor.failure.reason().is_none() {
+            let wait = self.deadline().0.saturating_sub(clock().0);
+            match self.events.recv_timeout(Duration::from_millis(wait)) {
+                Err(Nothing::Ever) => break,
+                first => self.turn(first.ok(), &clock),
+            }
+        }
+        self.close();
+    }
+
+    /// Must precede the first turn.
+    pub fn begin(&mut self, now: Millis) {
+        self.core.now = now;
+        self.core.driver.begin(now, &mut self.core.ports);
+        self.publish();
+    }
+
+    /// When the next turn is due without an event.
+    pub fn deadline(&self) -> Millis {
+        let own = self.next_review.min(self.core.ports.notices.deadline());
+        self.core.driver.next_deadline().min(own)
+    }
+
+    /// Handles `first`, the events behind it and the timers.
+    pub fn turn(&mut self, mut first: Option<Event<M>>, clock: impl FnOnce() -> Millis) {
+        assert!(self.reads.is_empty());
+        assert!(self.deferred.is_empty());
+        for _ in 0..BATCH_EVENTS_MAX {
+            match first.take().or_else(|| self.events.try_recv().ok()) {
+                Some(event) => self.handle(event),
+                None => break,
+            }
+            if self.is_stopping {
+                break;
+            }
+        }
+        // Only now: the process may have been paused, and a lease must not be checked against the
+        // time before an event arrived.
+        let now = clock();
+        self.core.now = now;
+        self.step_batch();
+        for deferred in std::mem::take(&mut self.deferred) {
+            self.handle_deferred(deferred);
+        }
+        // After the messages, so that a late tick does not depose a leader that has been heard.
+        if self.core.driver.next_deadline() <= now {
+            self.core.step(Input::Tick);
+        }
+        self.publish();
+        if self.next_review <= now {
+            self.next_review = Millis(now.0 + REVIEW_INTERVAL.0);
+            self.policy.review(now, &mut self.core);
+            self.core.ports.pending.prune();
+        }
+        let ports = &mut self.core.ports;
+        for (to, notice) in ports.notices.take_due(now) {
+            ports.session.peers.send(to, PeerMessage::Raft(notice));
+        }
+    }
+
+    fn handle(&mut self, event: Event<M>) {
+        let Core { driver, ports, .. } = &mut self.core;
+        match event {
+            Event::Propose(it) if it.after.is_some() => {
+                self.deferred.push(Deferred::Positioned(it))
+            }
+            Event::Propose(proposal) => self.core.push_proposal(proposal),
+            Event::Read(reply) => self.reads.push(reply),
+            Event::AwaitApplied(index, reply) => ports.read_at(index, vec![reply]),
+            Event::Change(change, reply) => self.deferred.push(Deferred::Change(change, reply)),
+            Event::Transfer(target, reply) => {
+                let id = ports.pending.add(Request::Transfer(reply));
+                driver.push(Input::TransferLeadership { id, target });
+            }
+            Event::Message(_, _, PeerMessage::Raft(it), _) if !ports.is_acceptable(&it) => {}
+            Event::Message(from, incarnation, message, permit) => {
+                self.policy.observe(from, &message);
+                match message {
+                    PeerMessage::Raft(message) => self.receive(from, incarnation, message),
+                    PeerMessage::Repair(message) => self.help_repair(from, message),
+                    PeerMessage::Application(it) => drop(ports.healer.send((from, it, permit))),
+                }
+            }
+            Event::Input(input) => driver.push(input),
+            Event::Update(update) => drop(ports.apply.send(ApplyCommand::Update(update))),
+            Event::RetireLog(index, to) => drop(ports.wal.send(WalCommand::Retire(index, to))),
+            Event::TakeSnapshot => drop(ports.apply.send(ApplyCommand::TakeSnapshot)),
+            Event::BoundLog(through) => self.deferred.push(Deferred::BoundLog(through)),
+            // The policy may be waiting for that peer's version.
+            Event::PeersChanged => (self.next_review, self.publisher.last) = (Millis(0), None),
+            Event::Excluded(proof) => {
+                if let Some(proof) = self.publisher.removal.check(proof) {
+                    let MembershipProof { index, membership } = proof;
+                    // The removal is published even if the core knew this membership.
+                    self.publisher.last = None;
+                    driver.push(Input::CommittedMembership { index, membership });
+                }
+            }
+            Event::Stop => self.is_stopping = true,
+        }
+    }
+
+    fn receive(&mut self, from: NodeId, incarnation: Incarnation, message: Message) {
+        let Core { driver, ports, .. } = &mut self.core;
+        if driver.raft().conflicts_with_commit(&message) {
+            // This node can never catch up, and its state is not the cluster's.
+            self.is_stopping = true;
+            return ports.session.monitor.failure.refuse(&format!(
+                "the log of the leader of term {} conflicts with entries that this node has \
+                 committed (were the nodes restored from images taken at different times?); {}",
+                message.term(),
+                ports.session.settings.advice.conflict
+            ));
+        }
+        self.publisher.transitions.note(from, &message);
+        driver.push(Input::Message {
+            from,
+            incarnation,
+            message,
+        });
+    }
+
+    /// Sends a peer what this node has of the entries that it lost (D-030).
+    fn help_repair(&mut self, peer: NodeId, message: RepairMessage) {
+        let session = &self.core.ports.session;
+        match message {
+            RepairMessage::Ask(ask) => {
+                self.deferred.push(Deferred::Repairing(peer));
+                let (status, covered) = (self.core.status(), session.snapshots.newest_index());
+                let response = answer_running(&session.log, ask, &status, covered);
+                session.peers.send(peer, PeerMessage::Repair(response));
+            }
+            RepairMessage::AskSnapshot => session.peers.stream_snapshot(peer, LogIndex(0)),
+            // This node's own repair has ended.
+            RepairMessage::Answer(_) => {}
+        }
+    }
+
+    fn step_batch(&mut self) {
+        let Core { driver, ports, now } = &mut self.core;
+        // The apply thread sends no event. The core learns of its progress with the next step.
+        let applied = ports.session.board.applied();
+        assert!(self.applied <= applied);
+        if std::mem::replace(&mut self.applied, applied) < applied {
+            driver.push(Input::Applied(applied));
+        }
+        if !self.reads.is_empty() {
+            let id = (ports.pending).add(Request::Reads(std::mem::take(&mut self.reads)));
+            driver.push(Input::ReadIndex { id });
+        }
+        driver.step(*now, ports);
+    }
+
+    /// No proposal is queued in the driver, so the core acts on the status that is checked here.
+    fn handle_deferred(&mut self, deferred: Deferred<M>) {
+        let core = &mut self.core;
+        let (now, status) = (core.now, core.status());
+        match deferred {
+            Deferred::BoundLog(through) => {
+                let first = core.ports.session.log.bounds().0;
+                let needed = needed_after(now, &status, first);
+                core.step(Input::Compact(through.min(needed)));
+            }
+            Deferred::Positioned(proposal) if proposal.after == Some(status.last_index) => {
+                core.push_proposal(proposal);
+                core.driver.step(now, &mut core.ports);
+            }
+            Deferred::Positioned(proposal) => proposal.reply.finish(Err(Error::Busy)),
+            Deferred::Change(change, reply) => match self.check_change(&status, change) {
+                Ok((changes, reason)) => {
+                    let id = self.core.ports.pending.add(Request::Proposal(reply));
+                    self.core.step(Input::ChangeMembership { id, changes });
+                    log_proposal(&status, &self.core.status(), reason);
+                }
+                Err(error) => reply.finish(Err(error)),
+            },
+            Deferred::Repairing(peer) => self.publisher.transitions.note_repair(now, peer),
+        }
+    }
+
+    /// Returns the changes, and their reason for the log.
+    fn check_change(
+        &mut self,
+        status: &Status,
+        change: Change,
+    ) -> Result<(Vec<MembershipChange>, &'static str), Error> {
+        let now = self.core.now;
+        if let Change::Checked(changes) = &change
+            && let Some(reason) = objection(now, status, changes)
+        {
+            return Err(Error::CostsQuorum(reason));
+        }
+        Ok(match change {
+            Change::Checked(changes) | Change::Forced(changes) => (changes, "operator request"),
+            Change::Admit(it) => (vec![self.policy.admit(now, status, &it)?], "join request"),
+        })
+    }
+
+    fn publish(&mut self) {
+        let core = &self.core;
+        (self.publisher).publish(&core.ports.session, core.status(), core.now);
+    }
+
+    /// Replies to every caller that still waits.
+    fn close(mut self) {
+        assert!(self.reads.is_empty());
+        let Core { driver, ports, .. } = &mut self.core;
+        let error = ports.session.monitor.failure.or_stopped();
+        // Closing and draining are one step, so no event is dropped without a reply.
+        for event in self.events.close() {
+            event.refuse(error.clone());
+        }
+        ports.pending.close(&error);
+        let (monitor, advice) = (&ports.session.monitor, ports.session.settings.advice);
+        self.publisher
+            .stop(monitor, &driver.status(), advice.stopped);
+    }
+}
+
+impl<M: StateMachine> Core<M> {
+    fn step(&mut self, input: Input) {
+        self.driver.push(input);
+        self.driver.step(self.now, &mut self.ports);
+    }
+
+    fn push_proposal(&mut self, Proposal { payload, reply, .. }: Proposal<M>) {
+        let term = reply.term;
+        if term.is_some_and(|term| !self.driver.raft().appends_in(term)) {
+            return reply.finish(Err(Error::NotLeader));
+        }
+        let id = self.ports.pending.add(Request::Proposal(reply));
+        match term {
+            Some(_) => self.driver.push_first(Input::Propose { id, payload }),
+            None => self.driver.push(Input::Propose { id, payload }),
+        }
+    }
+}
+
+impl<M: StateMachine> Control for Core<M> {
+    fn status(&self) -> Status {
+        self.driver.status()
+    }
+
+    fn change(&mut self, changes: Vec<MembershipChange>, reason: &str) -> bool {
+        let (id, before) = (self.ports.pending.next_id(), self.status());
+        self.step(Input::ChangeMembership { id, changes });
+        let after = self.status();
+        log_proposal(&before, &after, reason);
+        after.membership_index != before.membership_index
+    }
+
+    fn transfer(&mut self, target: NodeId) {
+        let (id, target) = (self.ports.pending.next_id(), Some(target));
+        self.step(Input::TransferLeadership { id, target });
+    }
+
+    fn propose(&mut self, payload: EntryPayload) {
+        let id = self.ports.pending.next_id();
+        self.step(Input::Propose { id, payload });
+    }
+}
+
+/// The index after which responding followers still need a log that begins at `first`. Purging
+/// those entries would cost a snapshot, and during that the log grows again.
+fn needed_after(now: Millis, status: &Status, first: LogIndex) -> LogIndex {
+    let is_recent = |at: Millis| now.0.saturating_sub(at.0) < RESPONSE_AGE_MAX.0;
+    let responding = (status.peers.values()).filter(|it| it.last_contact.is_some_and(is_recent));
+    let matched = responding.map(|peer| peer.match_index);
+    let served = matched.filter(|index| first <= index.next());
+    served.min().unwrap_or(status.last_index)
+}
