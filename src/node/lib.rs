@@ -5,6 +5,7 @@ use holdfast_disk as disk;
 use holdfast_storage::{snapshot, sync, wal};
 
 // The hidden modules are shared only among Holdfast's crates, and may change in any release.
+mod api;
 #[doc(hidden)]
 pub mod board;
 mod clock;
@@ -56,6 +57,9 @@ pub mod threads;
 pub mod transport;
 mod upkeep;
 
+pub use api::members::{JoinGrant, JoinRequest, Member, Suffrage};
+pub use api::node::{COMMAND_BYTES_MAX, Node};
+pub use api::options::{Options, TlsFiles};
 pub use error::Error;
 pub use machine::{Command, StateMachine};
 pub use snapshots::content::{SnapshotReader, SnapshotWriter};

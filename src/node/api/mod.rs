@@ -1,0 +1,5 @@
+//! The library's public types. They convert to the internal ones here.
+
+pub mod members;
+pub mod node;
+pub mod options;

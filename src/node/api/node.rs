@@ -1,0 +1,283 @@
+//! A node, as an application holds it.
+
+use std::sync::Arc;
+
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+
+use super::members::{JoinGrant, JoinRequest, Member, Suffrage};
+use super::options::{Options, check, check_member};
+use crate::directory::identity::node_number;
+use crate::directory::{self, Directory, renaming};
+use crate::disk::{Disk, RealDisk};
+use crate::error::Error;
+use crate::extension::Extension;
+use crate::lifecycle::opening::Owners;
+use crate::lifecycle::{Grant, Lifecycle};
+use crate::machine::StateMachine;
+use crate::monitor::Monitor;
+use crate::peers::network::Endpoint;
+use crate::plain::Plain;
+use crate::requests::members::Members;
+use crate::snapshots::Snapshots;
+use crate::types::{self, ClusterId, Incarnation, LogIndex};
+
+/// The largest command that [`Node::propose`] accepts.
+pub const COMMAND_BYTES_MAX: usize = 8 << 20;
+const GRANTED_MEMBERS_MAX: usize = 1024;
+
+/// A member of a Raft cluster, with its log, its snapshots and its connections. Share it in an
+/// [`Arc`]. Its methods need a tokio runtime, and a caller may cancel any of them.
+pub struct Node<M: StateMachine> {
+    lifecycle: Arc<Lifecycle<M>>,
+    endpoint: Endpoint,
+    has_failed: watch::Sender<bool>,
+    runtime: Handle,
+}
+
+impl<M: StateMachine> Node<M> {
+    /// Opens the data directory and recovers the state. `new` makes an empty state machine.
+    ///
+    /// A member starts at once, after repairing a corrupt log from its peers if necessary. A new
+    /// node waits for [`Self::bootstrap`] or [`Self::join`].
+    pub async fn open(
+        options: Options,
+        new: impl Fn() -> M + Send + Sync + 'static,
+    ) -> Result<Self, Error> {
+        detached(async move {
+            let node =
+                tokio::task::spawn_blocking(move || Self::load(&options, Arc::new(Plain(new))));
+            let node = node.await.map_err(Error::failed)??;
+            if node.is_member()
+                && let Err(error) = node.lifecycle.start(node.endpoint.clone()).await
+            {
+                node.stop().await;
+                return Err(error);
+            }
+            Ok(node)
+        })
+        .await
+    }
+
+    fn load(options: &Options, extension: Arc<dyn Extension<M>>) -> Result<Self, Error> {
+        let (settings, endpoint) = (options.settings()?, options.endpoint()?);
+        let (disk, path): (Arc<dyn Disk>, _) = (Arc::new(RealDisk::new()), &options.directory);
+        let lock = directory::lock(&*disk, path).map_err(Error::refused)?;
+        let identity = renaming::open_identity(&*disk, path, &options.name);
+        let directory = Directory::new(&disk, path, identity.map_err(Error::refused)?, &settings);
+        let has_failed = watch::Sender::new(false);
+        let signal = has_failed.clone();
+        let hook = Arc::new(move |_: &str| _ = signal.send_replace(true));
+        let monitor = Arc::new(Monitor::new(hook.clone(), hook, None));
+        let owners = Owners {
+            snapshots: Snapshots::open(&directory, Some(&monitor)).map_err(Error::failed)?,
+            settings,
+            directory,
+            monitor,
+            extension,
+        };
+        let opened = owners.open(&options.name, &Default::default());
+        Ok(Self {
+            lifecycle: Lifecycle::new(opened.map_err(Error::failed)?, lock),
+            endpoint,
+            has_failed,
+            runtime: Handle::current(),
+        })
+    }
+
+    /// Whether this data directory has bootstrapped or joined a cluster.
+    pub fn is_member(&self) -> bool {
+        let joined_at = self.lifecycle.context().directory.contents().member_since;
+        LogIndex(0) < joined_at || self.lifecycle.has_entries()
+    }
+
+    /// Creates a cluster with this node as its leader. Call it on one node, once: on a node that
+    /// has lost its directory, it would create a second cluster.
+    pub async fn bootstrap(&self) -> Result<(), Error> {
+        let (node, endpoint) = (Arc::clone(&self.lifecycle), self.endpoint.clone());
+        // The id follows from the random incarnation, so a call after a crash completes the first.
+        let own = &node.context().directory.identity;
+        let cluster = (u128::from(own.id.0) << 64 | u128::from(own.incarnation.0)).to_le_bytes();
+        detached(async move {
+            (node.bootstrap(ClusterId(cluster), &endpoint.advertised)).await?;
+            node.start(endpoint).await?;
+            node.await_leadership().await
+        })
+        .await
+    }
+
+    /// The first step of a join. Pass the result to [`Self::admit`] on the leader.
+    pub fn join_request(&self, suffrage: Suffrage) -> JoinRequest {
+        let own = &self.lifecycle.context().directory.identity;
+        JoinRequest {
+            name: own.name.clone(),
+            address: self.endpoint.advertised.cluster_address.clone(),
+            incarnation: own.incarnation.0.to_le_bytes(),
+            suffrage,
+        }
+    }
+
+    /// Adds a member, on the leader. The application must authenticate the request, and may repeat
+    /// it. A node with an empty directory replaces a member of its name that is silent for 5 s.
+    pub async fn admit(&self, request: JoinRequest) -> Result<JoinGrant, Error> {
+        check_member(&request.name, &request.address)?;
+        let (id, client) = (node_number(&request.name), &self.lifecycle.client);
+        let incarnation = Incarnation(u64::from_le_bytes(request.incarnation));
+        let joiner = types::Member {
+            name: request.name,
+            address: request.address,
+            incarnation,
+            non_voter: request.suffrage == Suffrage::NonVoter,
+        };
+        Members(client).admit(joiner).await?;
+        let (applied, cluster) = (
+            client.context.board.newest(),
+            client.context.directory.contents().cluster,
+        );
+        let members = &applied.meta.membership.members;
+        if members.get(&id).map(|it| it.incarnation) != Some(incarnation) {
+            return Err(Error::OutcomeUnknown(
+                "the membership has changed meanwhile".into(),
+            ));
+        }
+        Ok(JoinGrant {
+            cluster: cluster.expect("a leader has a log").0,
+            incarnation: request.incarnation,
+            member_since: applied.meta.membership_index.0,
+            members: (members
+                .values()
+                .map(|it| (it.name.clone(), it.address.clone())))
+            .collect(),
+        })
+    }
+
+    /// Starts this node with the leader's grant. It catches up in the background, and the leader
+    /// then gives it a vote if it asked for one.
+    pub async fn join(&self, grant: JoinGrant) -> Result<(), Error> {
+        if grant.incarnation != self.join_request(Suffrage::Voter).incarnation {
+            return Err(Error::Refused("the grant is for another node".into()));
+        }
+        check(
+            "count of members",
+            grant.members.len(),
+            2..=GRANTED_MEMBERS_MAX,
+        )?;
+        let peer = |(name, at): (String, String)| {
+            check_member(&name, &at).map(|()| (node_number(&name), at))
+        };
+        let grant = Grant {
+            cluster: ClusterId(grant.cluster),
+            member_since: LogIndex(grant.member_since),
+            peers: Result::from_iter(grant.members.into_iter().map(peer))?,
+        };
+        let (node, endpoint) = (Arc::clone(&self.lifecycle), self.endpoint.clone());
+        detached(async move { node.join(endpoint, grant).await }).await
+    }
+
+    /// Replicates a command, on the leader. Returns once a majority has it on disk and this node
+    /// has applied it, or with [`Error::OutcomeUnknown`] after 10 s.
+    pub async fn propose(&self, command: impl Into<Arc<[u8]>>) -> Result<M::Output, Error> {
+        let (command, client) = (command.into(), &self.lifecycle.client);
+        check("command length", command.len(), 0..=COMMAND_BYTES_MAX)?;
+        let space = &client.context.directory.space;
+        if space.is_low() && client.leading().is_ok() {
+            space.note_refusal();
+            let reason = "the leader's disk is nearly full: free some space or enlarge it";
+            return Err(Error::Unavailable(reason.into()));
+        }
+        client.propose(None, command).await
+    }
+
+    /// A linearizable read, on any member: the view includes every command that any node had
+    /// applied before this call. It needs a quorum, and waits for one for 5 s.
+    pub async fn read(&self) -> Result<Arc<M::View>, Error> {
+        Ok(Arc::clone(&self.lifecycle.client.read().await?.view))
+    }
+
+    /// What this node has applied. It needs no quorum, and may be arbitrarily old.
+    pub fn read_stale(&self) -> Arc<M::View> {
+        self.lifecycle.context().board.view()
+    }
+
+    /// The members by name, according to this node's log.
+    pub fn members(&self) -> Vec<Member> {
+        let (status, _) = self.lifecycle.context().monitor.status.newest();
+        let running = self.lifecycle.client.running().ok();
+        let hello = |id, it| running.as_ref()?.session.peers.hello_of(id, it);
+        let mut members =
+            Vec::from_iter(status.membership.members.iter().map(|(&id, it)| Member {
+                name: it.name.clone(),
+                address: it.address.clone(),
+                api_address: hello(id, it).map(|hello| hello.api_address.clone()),
+                suffrage: match status.membership.is_voter(id) {
+                    true => Suffrage::Voter,
+                    false => Suffrage::NonVoter,
+                },
+                is_leader: status.leader == Some(id),
+            }));
+        members.sort_by(|a, b| a.name.cmp(&b.name));
+        members
+    }
+
+    /// The leader, if this node knows one.
+    pub fn leader(&self) -> Option<Member> {
+        self.members().into_iter().find(|member| member.is_leader)
+    }
+
+    /// Gives a member a vote once it has caught up, or takes it, on the leader. To lose its own
+    /// vote, the leader transfers leadership and returns [`Error::NotLeader`].
+    pub async fn set_suffrage(&self, name: &str, suffrage: Suffrage) -> Result<(), Error> {
+        match suffrage {
+            Suffrage::Voter => Members(&self.lifecycle.client).promote(name, false).await,
+            Suffrage::NonVoter => Members(&self.lifecycle.client).demote(name, false).await,
+        }
+    }
+
+    /// Removes a member if there is one, on the leader. It can return only with an empty directory.
+    /// To remove itself, the leader transfers leadership and returns [`Error::NotLeader`].
+    pub async fn remove(&self, name: &str) -> Result<(), Error> {
+        Members(&self.lifecycle.client).remove(name, false).await
+    }
+
+    /// Hands leadership to a voter, or with `None` to the most advanced one, on the leader.
+    pub async fn transfer_leadership(&self, name: Option<&str>) -> Result<(), Error> {
+        Members(&self.lifecycle.client).transfer(name).await
+    }
+
+    /// Waits until the node can serve no more: its disk or its state machine has failed, its peers
+    /// refuse its directory as a copy, or it was removed. The process should then exit.
+    pub async fn failure(&self) -> Error {
+        let monitor = &self.lifecycle.context().monitor;
+        let (mut failed, mut leadership) =
+            (self.has_failed.subscribe(), monitor.leadership.subscribe());
+        let removed = Error::Refused("this node was removed from its cluster".into());
+        tokio::select! {
+            _ = failed.wait_for(|it| *it) => monitor.failure.or_stopped(),
+            _ = leadership.wait_for(|it| it.removed) => removed,
+        }
+    }
+
+    /// Stops the node for good, and frees its port and its directory. Dropping it does the same in
+    /// the background. Killing the process is safe too.
+    pub async fn stop(&self) {
+        let _ = self.close().await;
+    }
+
+    fn close(&self) -> tokio::task::JoinHandle<()> {
+        let node = Arc::clone(&self.lifecycle);
+        self.runtime.spawn(async move { drop(node.close().await) })
+    }
+}
+
+impl<M: StateMachine> Drop for Node<M> {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+/// Runs `work` to its end even if the caller is cancelled.
+async fn detached<T: Send + 'static>(
+    work: impl Future<Output = Result<T, Error>> + Send + 'static,
+) -> Result<T, Error> {
+    tokio::spawn(work).await.map_err(Error::failed)?
+}
