@@ -13,6 +13,7 @@ mod imports;
 mod lengths;
 mod manual;
 mod names;
+mod node;
 mod owners;
 mod reachable;
 mod source;
