@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use holdfast_consensus::raft::{
-    Config, Effect, Input, Raft, ReadMode, Recovered, RequestId, Role, bootstrap,
+    Config, Effect, Input, Raft, Recovered, RequestId, Role, bootstrap,
 };
 use holdfast_consensus::types::{EntryPayload, Incarnation, Member, Membership, Millis, NodeId};
 
@@ -97,14 +97,10 @@ impl Node {
             election_timeout_max: Millis(300),
             heartbeat_interval: Millis(30),
             inflight_messages_max: 16,
-            inflight_bytes_max: 1 << 20,
-            message_bytes_max: 1 << 16,
-            uncommitted_bytes_max: 1 << 20,
-            cache_bytes_max: 1 << 20,
             trailing_entries: 100,
-            read_mode: ReadMode::Quorum,
             disk_stall_timeout: Millis(1000),
             seed: 7,
+            ..Config::default()
         };
         Self {
             raft: Raft::new(config, recovered, Millis(0)).expect("a consistent state"),

@@ -47,6 +47,29 @@ pub struct Config {
     pub seed: u64,
 }
 
+/// Small limits, for tests and examples. Callers of the released `Config` get these values for
+/// the fields that it lacks, so the default of a new field must keep the released behavior.
+impl Default for Config {
+    fn default() -> Self {
+        Self {
+            id: NodeId(0),
+            incarnation: Incarnation(0),
+            election_timeout_min: Millis(500),
+            election_timeout_max: Millis(1000),
+            heartbeat_interval: Millis(100),
+            inflight_messages_max: 8,
+            inflight_bytes_max: 1 << 20,
+            message_bytes_max: 1 << 16,
+            uncommitted_bytes_max: 1 << 20,
+            cache_bytes_max: 1 << 20,
+            trailing_entries: 10,
+            read_mode: ReadMode::Quorum,
+            disk_stall_timeout: Millis(2000),
+            seed: 0,
+        }
+    }
+}
+
 /// How a leader confirms a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "sim", derive(serde::Serialize))]

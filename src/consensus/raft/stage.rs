@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 use crate::raft::message::{AppendResult, Message};
-use crate::raft::{Config, Effect, Input, Raft, ReadMode, Recovered, RequestId, Role, bootstrap};
+use crate::raft::{Config, Effect, Input, Raft, Recovered, RequestId, Role, bootstrap};
 use crate::types::{EntryPayload, Incarnation, LogIndex, Member, Membership, Millis, NodeId, Term};
 
 /// See the module.
@@ -17,19 +17,13 @@ pub(super) struct Stage {
 pub(super) fn config() -> Config {
     Config {
         id: NodeId(1),
-        incarnation: Incarnation(0),
         election_timeout_min: Millis(100),
         election_timeout_max: Millis(200),
         heartbeat_interval: Millis(20),
-        inflight_messages_max: 8,
-        inflight_bytes_max: 1 << 20,
         message_bytes_max: 1 << 20,
-        uncommitted_bytes_max: 1 << 20,
-        cache_bytes_max: 1 << 20,
-        trailing_entries: 10,
-        read_mode: ReadMode::Quorum,
         disk_stall_timeout: Millis(400),
         seed: 1,
+        ..Config::default()
     }
 }
 

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::raft::message::{AppendResult, Message};
-use crate::raft::{Config, Effect, Input, Raft, ReadMode, RequestId, Role};
+use crate::raft::{Config, Effect, Input, Raft, RequestId, Role};
 use crate::types::{
     Entry, EntryPayload, HardState, LogIndex, LogWrite, Mark, MembershipChange, Millis, NodeId,
     Sequence, SnapshotMeta, Term,
@@ -221,7 +221,6 @@ fn config(id: NodeId, life: u64, bounds: &Bounds) -> Config {
     let seed = (if bounds.reads == 0 { 1 } else { life + 1 }) ^ id.0;
     Config {
         id,
-        incarnation: crate::types::Incarnation(0),
         election_timeout_min: ELECTION_TIMEOUT,
         election_timeout_max: Millis(ELECTION_TIMEOUT.0 + 1),
         heartbeat_interval: HEARTBEAT,
@@ -235,9 +234,9 @@ fn config(id: NodeId, life: u64, bounds: &Bounds) -> Config {
         uncommitted_bytes_max: plenty,
         cache_bytes_max: if bounds.evicts { 0 } else { plenty },
         trailing_entries: 0,
-        read_mode: ReadMode::Quorum,
         disk_stall_timeout: NEVER,
         seed,
+        ..Config::default()
     }
 }
 

@@ -43,22 +43,16 @@ impl Story {
     fn new(seed: u64) -> Self {
         let mut dice = Dice(seed.wrapping_mul(0x9E37_79B9_97F4_A7C1));
         let config = Config {
-            id: NodeId(0),
-            incarnation: holdfast_consensus::types::Incarnation(0),
             election_timeout_min: Millis(100),
             election_timeout_max: Millis(130),
             heartbeat_interval: Millis(10),
-            inflight_messages_max: 8,
-            inflight_bytes_max: 1 << 20,
-            message_bytes_max: 1 << 16,
-            uncommitted_bytes_max: 1 << 20,
-            cache_bytes_max: 1 << 20,
             trailing_entries: 1000,
             read_mode: ReadMode::Lease {
                 drift_permille: DRIFT_PERMILLE,
             },
             disk_stall_timeout: Millis(400),
             seed,
+            ..Config::default()
         };
         let voters = dice.pick(&[&[1, 2, 3][..], &[1, 2, 3], &[1, 2, 3, 4, 5]]);
         let mut cluster = Cluster::new(config, voters, &[], &[]);

@@ -421,13 +421,9 @@ impl Script {
 
 fn new_cluster(words: &Words<'_>) -> Cluster {
     let config = Config {
-        id: NodeId(0),
-        incarnation: holdfast_consensus::types::Incarnation(0),
         election_timeout_min: Millis(1000),
         election_timeout_max: Millis(2000),
-        heartbeat_interval: Millis(100),
         inflight_messages_max: words.number("window").unwrap_or(8) as usize,
-        inflight_bytes_max: 1 << 20,
         message_bytes_max: words.number("message").unwrap_or(1 << 16) as usize,
         uncommitted_bytes_max: words.number("uncommitted").unwrap_or(1 << 20) as usize,
         cache_bytes_max: words.number("cache").unwrap_or(1 << 20) as usize,
@@ -440,6 +436,7 @@ fn new_cluster(words: &Words<'_>) -> Cluster {
         },
         disk_stall_timeout: Millis(words.number("stall").unwrap_or(4000)),
         seed: 1,
+        ..Config::default()
     };
     let lists = ["voters", "learners", "joiners"].map(|name| words.numbers(name));
     Cluster::new(config, &lists[0], &lists[1], &lists[2])

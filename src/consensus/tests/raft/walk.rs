@@ -36,8 +36,6 @@ impl Walk {
     pub fn new(mut dice: Dice, seed: u64) -> Self {
         let has_leases = dice.percent(50);
         let config = Config {
-            id: NodeId(0),
-            incarnation: holdfast_consensus::types::Incarnation(0),
             election_timeout_min: Millis(100),
             election_timeout_max: Millis(200),
             heartbeat_interval: Millis(20),
@@ -56,6 +54,7 @@ impl Walk {
             },
             disk_stall_timeout: Millis(400),
             seed,
+            ..Config::default()
         };
         let voters = dice.pick(&[1, 2, 3, 3, 3, 4, 5]);
         let ids: Vec<u64> = (1..=6).collect();
