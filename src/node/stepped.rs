@@ -1,13 +1,17 @@
 //! A node whose threads take their turns when the caller says so, for the simulator. Everything but
 //! the waiting is the production code. The disk, the peers and the time are the caller's.
 
+use std::path::PathBuf;
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
 use crate::board::Published;
 use crate::context::Context;
+use crate::directory::Directory;
 use crate::directory::error::NodeError;
+use crate::directory::identity::DirectoryIdentity;
+use crate::disk::Disk;
 use crate::driver::Tap;
 use crate::events::Events;
 use crate::extension::{Extension, Healer, Merging, Need, State};
@@ -21,6 +25,7 @@ use crate::raft::{Effect, Input, Recovered, Status};
 use crate::repair::diagnosis::Diagnosis;
 use crate::repair::thread::RepairThread;
 use crate::session::Session;
+use crate::settings::Settings;
 use crate::snapshot::TableCare;
 use crate::snapshots::transfer::Outgoing;
 use crate::sync::queue::Receiver;
@@ -28,8 +33,56 @@ use crate::threads::apply::ApplyCommand;
 use crate::threads::ports::Inbound;
 use crate::threads::wal::WalGroup;
 use crate::threads::{Parts, Start};
-use crate::transport::{MembershipProof, PeerMessage, SnapshotSource};
-use crate::types::{LogIndex, Mark, Membership, Millis, NodeId};
+use crate::transport::{MembershipProof, PeerMessage, SnapshotSource, Witness};
+use crate::types::{
+    ClusterId, Incarnation, LogIndex, Mark, Membership, Millis, NodeId, SnapshotMeta,
+};
+use crate::wal::WalOptions;
+
+/// The data directory and the settings of a stepped node.
+pub struct Setup {
+    pub disk: Arc<dyn Disk>,
+    pub path: PathBuf,
+    pub name: String,
+    pub settings: Settings,
+    pub wal: WalOptions,
+    /// Replaces the random id of the directory's run.
+    pub run_id: u64,
+}
+
+impl Setup {
+    /// Creates the directory of a joiner, or with the `first` membership that of a new cluster.
+    pub fn create(
+        &self,
+        cluster: ClusterId,
+        incarnation: Incarnation,
+        first: Option<Membership>,
+    ) -> Result<(), NodeError> {
+        (self.disk.create_dir_all(&self.path)).map_err(NodeError::Directory)?;
+        let identity = DirectoryIdentity::create(&*self.disk, &self.path, &self.name, incarnation)?;
+        (self.directory(identity).create_log(cluster, first)).map_err(NodeError::Log)
+    }
+
+    /// Records the index of the membership that admitted this node.
+    pub fn mark_joined(&self, index: LogIndex) -> Result<(), NodeError> {
+        if let Some(identity) = DirectoryIdentity::read(&*self.disk, &self.path)? {
+            identity.mark_joined(&*self.disk, &self.path, index)?;
+        }
+        Ok(())
+    }
+
+    pub fn open(&self) -> Result<Directory, NodeError> {
+        let mut identity = DirectoryIdentity::open_or_create(&*self.disk, &self.path, &self.name)?;
+        identity.run.id = self.run_id;
+        Ok(self.directory(identity))
+    }
+
+    fn directory(&self, identity: DirectoryIdentity) -> Directory {
+        let mut directory = Directory::new(&self.disk, &self.path, identity, &self.settings);
+        directory.wal = self.wal;
+        directory
+    }
+}
 
 /// What a turn did outside the node.
 pub enum Trace {
@@ -67,6 +120,15 @@ impl<M: StateMachine> Port<M> {
                 effects_left: AtomicU32::new(u32::MAX),
             }),
         }
+    }
+
+    pub fn take_traces(&self) -> Vec<Trace> {
+        std::mem::take(&mut self.recorder.traces.locked())
+    }
+
+    /// Verifies a snapshot that a peer has rejected. Returns whether it is now quarantined.
+    pub fn doubt_snapshot(&self, meta: &SnapshotMeta) -> bool {
+        (self.handler.context.snapshots.quarantine_if_corrupt(meta)).unwrap_or(false)
     }
 
     /// The newest snapshot, if it covers `least`.
@@ -134,6 +196,32 @@ impl<M: StateMachine> SteppedNode<M> {
             was_torn,
         };
         Ok((node, recovered))
+    }
+
+    pub fn status(&self) -> Status {
+        self.parts.raft.core.driver.status()
+    }
+
+    pub fn view(&self) -> Arc<M::View> {
+        self.session.board.view()
+    }
+
+    pub fn witness(&self) -> &Arc<Witness> {
+        self.session.directory.witness_file.witness()
+    }
+
+    /// Crashes the process after this many effects. `u32::MAX` cancels that.
+    pub fn die_after(&self, effects: u32) {
+        self.port.recorder.effects_left.store(effects, Relaxed);
+    }
+
+    pub fn is_dead(&self) -> bool {
+        self.port.recorder.effects_left.load(Relaxed) == 0
+    }
+
+    /// Whether this process has quarantined a snapshot.
+    pub fn has_quarantined(&self) -> bool {
+        (self.session.snapshots.files.broken().iter()).any(|it| !it.reason.is_empty())
     }
 
     /// The Raft loop handles its queue and its timers, and the healer its messages.

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use crate::raft::{Role, Status};
 use crate::types::{Membership, NodeId};
 
+use super::application::Application;
 use super::coverage::{Mark, PathMark};
 use super::dice::Dice;
 use super::plan::Finale;
@@ -14,7 +15,7 @@ use super::server::{DEAD_SECONDS, ELECTION_MAX, Presence};
 use super::tables::BULK_BYTES;
 use super::world::{Event, Failure, Step, World};
 
-impl World {
+impl<A: Application> World<A> {
     /// Ends the rough part and demands what must hold in calm weather.
     pub fn calm_down(&mut self) -> Step {
         self.is_calm = true;
@@ -31,8 +32,9 @@ impl World {
             Finale::Starving => self.join_starving()?,
         }
         match dice.below(6) {
-            0 => self.damage_every_member(&mut dice)?,
-            1 => self.replicate_slowly(&mut dice)?,
+            // Both need commands of a chosen size.
+            0 if A::IS_STORE => self.damage_every_member(&mut dice)?,
+            1 if A::IS_STORE => self.replicate_slowly(&mut dice)?,
             _ => {}
         }
         self.heal()?;
@@ -52,7 +54,7 @@ impl World {
             server.disk.forgive();
             server.ambush = None;
             if let Some(node) = &server.node {
-                node.live_on();
+                node.die_after(u32::MAX);
             }
             if server.presence == Presence::Held {
                 server.presence = Presence::Down;
@@ -107,7 +109,7 @@ impl World {
             }
             self.run_until(self.now.plus_milliseconds(100))?;
             let node = self.servers[slow].node.as_ref();
-            applied = node.map_or(applied, |it| it.view().applied_index());
+            applied = node.map_or(applied, |it| it.session.board.applied());
         }
         self.coverage.hit_path(PathMark::SlowLinkServed);
         Ok(())
@@ -231,8 +233,8 @@ impl World {
                 continue;
             }
             let present = *came_at.get_or_insert(status.commit_index);
-            let view = self.servers[seat].node.as_ref().map(|node| node.view());
-            let has_all = view.is_some_and(|view| present <= view.applied_index());
+            let node = self.servers[seat].node.as_ref();
+            let has_all = node.is_some_and(|it| present <= it.session.board.applied());
             if has_all && start.plus_milliseconds(patience * 1000) < self.now {
                 self.hit(Mark::StarvingStayed);
                 return Ok(());
@@ -329,10 +331,8 @@ impl World {
     }
 
     fn has_half_a_restore(&self) -> bool {
-        let leader = self
-            .leader()
-            .and_then(|seat| self.servers[seat].node.as_ref());
-        leader.is_some_and(|node| node.view().header().restore.is_some())
+        let view = self.leader().and_then(|seat| self.store_view(seat));
+        view.is_some_and(|it| it.header().restore.is_some())
     }
 
     /// What tells a member from the leader whose `status` this is.
@@ -344,7 +344,7 @@ impl World {
                 "is a member in a former life".to_owned()
             }
             Some(node) => {
-                let (own, applied) = (node.status(), node.view().applied_index());
+                let (own, applied) = (node.status(), node.session.board.applied());
                 let is_leader = own.leader == Some(id);
                 if applied != status.last_index {
                     format!("has executed {applied:?} of {:?}", status.last_index)

@@ -7,6 +7,7 @@ use crate::raft::Role;
 use crate::store::View;
 use crate::types::{Command, Operation, Outcome, Precondition, Transaction};
 
+use super::application::{Application, Node};
 use super::coverage::Mark;
 use super::dice::Dice;
 use super::options::Load;
@@ -71,10 +72,10 @@ struct Session {
 }
 
 /// An operation under way at some server.
-pub(super) struct Ask {
+pub(super) struct Ask<A: Application> {
     session: usize,
     operation: usize,
-    request: Request,
+    request: Request<A>,
 }
 
 /// A client's patience ends.
@@ -212,7 +213,7 @@ impl Clients {
     }
 }
 
-impl World {
+impl<A: Application> World<A> {
     /// A client asks for something, at the leader mostly.
     ///
     /// Sometimes all idle clients ask at once, so that their requests form a batch.
@@ -274,6 +275,12 @@ impl World {
         if !is_reached || server.cluster != CLUSTER {
             return false;
         }
+        // Another state machine has no keys, and makes its command from a random value.
+        let action = if A::IS_STORE || matches!(action, ClientAction::Read(_)) {
+            action
+        } else {
+            ClientAction::Write(Some(self.dice.roll()))
+        };
         let Some(request) = self.begin_request(seat, key, action, pace) else {
             return false;
         };
@@ -313,7 +320,7 @@ impl World {
         Ok(())
     }
 
-    fn answered(&mut self, seat: usize, ask: &Ask, fate: Fate) {
+    fn answered(&mut self, seat: usize, ask: &Ask<A>, fate: Fate) {
         let is_open = self.clients.sessions[ask.session].open == Some(ask.operation);
         if is_open {
             let is_read = matches!(ask.request.action, ClientAction::Read(_));
@@ -402,7 +409,7 @@ impl World {
     ///
     /// # Errors
     /// A read that goes back.
-    pub fn drop_process(&mut self, seat: usize, node: crate::node::manual::ManualNode) -> Step {
+    pub fn drop_process(&mut self, seat: usize, node: Node<A>) -> Step {
         // What was answered before it ended did arrive.
         self.poll(seat)?;
         self.lose_batch(seat);

@@ -4,21 +4,22 @@
 //! Secrets, admission and everything after it are the production code's.
 
 use crate::membership::challenge::Answer;
-use crate::node::manual::{self, Admitted};
 use crate::raft::Role;
 use crate::types::{LogIndex, Membership, NodeId};
 
 use super::agenda::Moment;
+use super::application::Application;
 use super::coverage::Mark;
 use super::history::Life;
 use super::joins::{JoinEvent, Question, Reply};
+use super::tickets::{self, Admitted, admit};
 use super::world::{Event, Step, World};
 
 /// A joiner that a leader is letting in.
 pub(super) struct Admission {
     question: Box<Question>,
     /// Absent while another change is in the way.
-    request: Option<manual::Admission>,
+    request: Option<tickets::Admission>,
     again_at: Moment,
     until: Moment,
     /// The membership named this life when it asked.
@@ -27,7 +28,7 @@ pub(super) struct Admission {
     replaces: bool,
 }
 
-impl World {
+impl<A: Application> World<A> {
     /// Something goes over the network of the clients, unless that is cut: then
     /// nobody learns of it.
     pub fn carry(&mut self, from: usize, to: usize, event: JoinEvent) {
@@ -114,10 +115,10 @@ impl World {
                 return Ok(());
             };
             if admission.request.is_none() && admission.again_at <= self.now {
-                admission.request = Some(node.admit(&admission.question.member));
+                admission.request = Some(admit(&node.session.events, &admission.question.member));
                 self.request_turn(at);
             }
-            let answer = admission.request.as_mut().and_then(manual::Admission::poll);
+            let answer = admission.request.as_mut().and_then(|it| it.poll());
             match answer {
                 Some(Admitted::Member(index, membership)) => {
                     self.let_in(at, admission, index, &membership)?;
@@ -205,7 +206,7 @@ fn id_of(question: &Question) -> NodeId {
     crate::node::node_number(&question.member.name)
 }
 
-fn proves(server: &super::server::Server, name: &str, answer: &Answer) -> bool {
+fn proves(server: &super::server::Server<impl Application>, name: &str, answer: &Answer) -> bool {
     server.challenge_key.accepts(name, answer.as_slice())
 }
 

@@ -10,13 +10,14 @@
 
 use crate::types::NodeId;
 
+use super::application::Application;
 use super::coverage::Mark;
 use super::dice::Dice;
 use super::processes::Ending;
 use super::server::{CLUSTER, ELECTION_MAX, Presence};
 use super::world::{Failure, Step, World};
 
-impl World {
+impl<A: Application> World<A> {
     /// A copy of a member's directory starts on the host of a server that is
     /// no member. Of a cluster's only member: there is nobody to see through it.
     pub fn start_a_copy(&mut self, dice: &mut Dice) -> Step {

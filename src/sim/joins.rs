@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 
 use crate::disk::MemoryDisk;
 use crate::membership::challenge::Answer;
-use crate::node::manual::remember_join;
 use crate::types::{ClusterId, Incarnation, LogIndex, Member, Membership, NodeId};
 
 use super::agenda::Moment;
+use super::application::Application;
 use super::coverage::Mark;
 use super::dice::Dice;
 use super::server::{CLUSTER, Presence};
@@ -73,7 +73,7 @@ pub(super) enum JoinEvent {
     Told(Box<Question>, Reply),
 }
 
-impl World {
+impl<A: Application> World<A> {
     pub fn join_goes_on(&mut self, event: JoinEvent) -> Step {
         match event {
             JoinEvent::Knock { seat, question } => self.knock(seat, question),
@@ -167,7 +167,7 @@ impl World {
 
     /// Names that others may lose to joiners that go by them.
     pub fn claimed(&self) -> impl Iterator<Item = NodeId> + '_ {
-        let claims = |server: &super::server::Server| {
+        let claims = |server: &super::server::Server<A>| {
             let joining = server.joining.as_ref()?;
             (joining.name != server.name).then(|| crate::node::node_number(&joining.name))
         };
@@ -288,8 +288,8 @@ impl World {
         }
         let server = &mut self.servers[seat];
         server.book.learned = members;
-        let options = server.options(&self.plan.options.node, 0);
-        if remember_join(&options, index).is_err() {
+        let setup = server.setup(&self.plan.options.node, 0);
+        if setup.mark_joined(index).is_err() {
             // It has not joined, and will ask again.
             return Ok(());
         }

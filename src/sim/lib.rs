@@ -23,6 +23,10 @@ mod options;
 
 mod plan;
 
+mod application;
+#[doc(hidden)]
+pub mod tickets;
+
 mod world;
 
 mod server;

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::node::manual::deliver_storage;
-use crate::peer::{Goodbye, Hello, bare_heartbeat};
+use crate::peer::{Goodbye, Handler, Hello, PeerMessage, bare_heartbeat};
 use crate::raft::message::Message;
-use crate::types::{Entry, NodeId, RepairMessage, Term};
+use crate::types::{Entry, NodeId, Term};
 
 use super::agenda::Moment;
+use super::application::Application;
 use super::coverage::Mark;
 use super::dice::Dice;
 use super::options::LinkWeather;
@@ -16,30 +16,17 @@ use super::server::Server;
 use super::tale;
 use super::world::{Event, Failure, Step, World};
 
-/// What nodes send each other.
-#[derive(Clone)]
-pub(super) enum Letter {
-    /// Of the consensus core.
-    Core(Message),
-    /// Of lost entries.
-    Repair(RepairMessage),
-    /// About tables, encoded.
-    Storage(Vec<u8>),
-}
-
-impl Letter {
-    /// About its length on the wire.
-    fn bytes(&self) -> u64 {
-        let payload = match self {
-            Self::Core(Message::AppendEntries { entries, .. }) => {
-                entries.iter().map(Entry::size).sum()
-            }
-            Self::Core(_) => 0,
-            Self::Repair(message) => message.size(),
-            Self::Storage(payload) => payload.len(),
-        };
-        payload as u64 + 20
-    }
+/// The approximate length of a message on the wire.
+fn wire_bytes(message: &PeerMessage) -> u64 {
+    let payload = match message {
+        PeerMessage::Raft(Message::AppendEntries { entries, .. }) => {
+            entries.iter().map(Entry::size).sum()
+        }
+        PeerMessage::Raft(_) => 0,
+        PeerMessage::Repair(message) => message.size(),
+        PeerMessage::Application(payload) => payload.len(),
+    };
+    payload as u64 + 20
 }
 
 /// A message on its way.
@@ -51,7 +38,7 @@ pub(super) struct Packet {
     /// The life it was meant for: a connection does not outlive it.
     to_life: crate::history::Life,
     hello: Arc<Hello>,
-    message: Letter,
+    message: PeerMessage,
 }
 
 /// One process does not believe that another is what it says.
@@ -155,11 +142,11 @@ impl Network {
         now: Moment,
         from: usize,
         to: usize,
-        letter: &Letter,
+        letter: &PeerMessage,
     ) -> (Moment, Vec<(Moment, Message)>) {
         let link = self.link(from, to);
         let mut leads = link.leads;
-        if let Letter::Core(message) = letter {
+        if let PeerMessage::Raft(message) = letter {
             leads = leads.filter(|term| *term == message.term());
             link.leads = match message {
                 Message::Heartbeat { term, .. } | Message::AppendEntries { term, .. } => {
@@ -172,7 +159,7 @@ impl Network {
             return (now, Vec::new());
         };
         let start = link.busy_until.max(now);
-        link.busy_until = start.plus(letter.bytes() * 1_000_000 / rate);
+        link.busy_until = start.plus(wire_bytes(letter) * 1_000_000 / rate);
         let times = (start.0..link.busy_until.0).step_by(HEARTBEAT_GAP).skip(1);
         let beats = times.filter_map(|at| Some((Moment(at), bare_heartbeat(leads?))));
         (link.busy_until, beats.collect())
@@ -231,9 +218,9 @@ impl Network {
     }
 }
 
-impl World {
+impl<A: Application> World<A> {
     /// A node sends a message.
-    pub fn post(&mut self, from: usize, to: NodeId, message: Letter) {
+    pub fn post(&mut self, from: usize, to: NodeId, message: PeerMessage) {
         let Some(&seat) = self.seats.get(&to) else {
             return;
         };
@@ -267,7 +254,7 @@ impl World {
             }))
         };
         for (at, beat) in beats {
-            self.agenda.add(at, packet(Letter::Core(beat)));
+            self.agenda.add(at, packet(PeerMessage::Raft(beat)));
         }
         if let Some(again) = travel.again {
             self.agenda.add(again, packet(message.clone()));
@@ -299,8 +286,8 @@ impl World {
             return Ok(());
         }
         let hears = match &packet.message {
-            Letter::Core(_) | Letter::Storage(_) => receiver.node.is_some(),
-            Letter::Repair(_) => receiver.is_running(),
+            PeerMessage::Raft(_) | PeerMessage::Application(_) => receiver.node.is_some(),
+            PeerMessage::Repair(_) => receiver.is_running(),
         };
         if self.network.is_cut(from, to) || !hears {
             self.lose(from, to);
@@ -334,18 +321,13 @@ impl World {
             format!("  {from} → {to}: {}", tale::letter(&packet.message))
         });
         let receiver = &self.servers[to];
-        match (packet.message, &receiver.node, &receiver.repair) {
-            (Letter::Core(message), Some(node), _) => {
-                node.witness().note(&packet.hello, &message);
-                node.deliver(sender, packet.hello.incarnation, message);
-            }
-            (Letter::Repair(message), Some(node), _) => node.deliver_repair(sender, message),
-            (Letter::Storage(payload), Some(node), _) => deliver_storage(node, sender, &payload),
-            (Letter::Repair(message), None, Some(repair)) => {
-                repair.deliver(sender, message);
-                return self.repair_turn(to);
-            }
-            (_, None, _) => {}
+        if let (PeerMessage::Raft(message), Some(node)) = (&packet.message, &receiver.node) {
+            node.witness().note(&packet.hello, message);
+        }
+        let port = receiver.port().expect("the receiver is running");
+        (port.handler).message(sender, packet.hello.incarnation, packet.message);
+        if receiver.repair.is_some() {
+            return self.repair_turn(to);
         }
         self.request_turn(to);
         Ok(())
@@ -369,8 +351,8 @@ impl World {
     /// To whom a connection stands.
     pub fn spoken_with(&self, seat: usize) -> BTreeSet<NodeId> {
         let own = &self.servers[seat];
-        let speaks = |(other, server): &(usize, &Server)| {
-            let met = |one: &Server, seat, run| one.met.contains(&(seat, run));
+        let speaks = |(other, server): &(usize, &Server<A>)| {
+            let met = |one: &Server<A>, seat, run| one.met.contains(&(seat, run));
             server.node.is_some() && (met(own, *other, server.run) || met(server, seat, own.run))
         };
         let others = self.servers.iter().enumerate().filter(speaks);
@@ -404,10 +386,10 @@ impl World {
             return Ok(());
         }
         let answers = |asker: usize, node: NodeId, run| {
-            let is_it = |(seat, server): &(usize, &Server)| {
+            let is_it = |(seat, server): &(usize, &Server<A>)| {
                 let process = server.node.as_ref().filter(|_| server.is_awake(self.now));
                 server.id == node
-                    && process.is_some_and(|process| process.run() == run)
+                    && process.is_some_and(|it| it.session.directory.identity.run == run)
                     && !self.network.is_cut(*seat, asker)
                     && !self.network.is_cut(asker, *seat)
             };

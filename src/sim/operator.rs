@@ -4,21 +4,23 @@
 
 use std::collections::BTreeSet;
 
-use crate::node::manual::{Answer, Ticket, Transfer};
-use crate::types::{Membership, MembershipChange, NodeId, Outcome};
+use crate::types::{Membership, MembershipChange, NodeId};
+use holdfast_node::events::Change;
 
 use super::agenda::Moment;
+use super::application::Application;
 use super::coverage::Mark;
 use super::dice::Dice;
 use super::processes::{Ending, Watched};
 use super::server::{CLUSTER, Presence};
+use super::tickets::{Answer, Ticket, ticket};
 use super::world::{Event, Step, World};
 
 /// Requests of operators under way.
 #[derive(Default)]
 pub(super) struct Wishes {
-    changes: Vec<(Vec<MembershipChange>, Ticket<Outcome>)>,
-    transfers: Vec<Transfer>,
+    changes: Vec<(Vec<MembershipChange>, Ticket<()>)>,
+    transfers: Vec<Ticket<()>>,
     /// When leadership was last asked to move, and from whom.
     transfer_at: Option<(Moment, usize)>,
 }
@@ -43,7 +45,7 @@ impl Watched {
     }
 }
 
-impl World {
+impl<A: Application> World<A> {
     /// Whether this server's data may be lost for good: in the membership as
     /// any server knows it, a majority of each half stays without it.
     pub fn may_lose(&self, seat: usize) -> bool {
@@ -75,8 +77,9 @@ impl World {
     }
 
     pub fn lost(&self) -> BTreeSet<NodeId> {
-        let gone =
-            |server: &&super::server::Server| server.presence == Presence::Lost || server.is_rotten;
+        let gone = |server: &&super::server::Server<A>| {
+            server.presence == Presence::Lost || server.is_rotten
+        };
         let lost = self.servers.iter().filter(gone).map(|server| server.id);
         let mut lost: BTreeSet<NodeId> = lost.collect();
         lost.extend(self.claimed());
@@ -144,7 +147,8 @@ impl World {
         let Some(node) = &self.servers[seat].node else {
             return;
         };
-        let ticket = node.change(changes.clone());
+        let response = node.session.events.change(Change::Forced(changes.clone()));
+        let ticket = ticket(Ok(response), drop);
         if self.story.is_told() {
             let wishes = changes.iter().map(|change| self.describe(change));
             let wishes = wishes.collect::<Vec<_>>().join(", ");
@@ -179,7 +183,7 @@ impl World {
         let Some(node) = &self.servers[seat].node else {
             return;
         };
-        let transfer = node.transfer(target);
+        let transfer = ticket(Ok(node.session.events.transfer(target)), drop);
         let heir = target.map_or_else(|| "anybody".into(), |id| self.name(id));
         let name = &self.servers[seat].name;
         self.story.tell(self.now, || {
@@ -267,7 +271,7 @@ impl World {
             return Ok(());
         }
         if let Some(node) = &server.node {
-            node.keep_witness();
+            node.session.directory.witness_file.write();
         }
         self.settle(seat)
     }
@@ -292,8 +296,8 @@ impl World {
             .transfers
             .retain_mut(|transfer| match transfer.poll() {
                 None => true,
-                Some(began) => {
-                    if began {
+                Some(answer) => {
+                    if matches!(answer, Answer::Done(())) {
                         marks.push(Mark::TransferStarted);
                     }
                     false

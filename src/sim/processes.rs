@@ -1,18 +1,17 @@
 //! The life of processes: starting, the turns of their threads, ending.
 
 use crate::membership::challenge::ChallengeKey;
-use crate::node::manual::{
-    Happening, ManualNode, create_directory, merge_tables, take_storage_letters,
-};
 use crate::node::{IdentityError, NodeError};
+use crate::peer::PeerMessage;
 use crate::raft::{Effect, Input, Recovered, Role, Status};
 use crate::types::{Membership, MembershipChange, Millis, NodeId, Term};
 use crate::wal::WalError;
+use holdfast_node::stepped::{SteppedNode, Trace};
 
+use super::application::Application;
 use super::coverage::{Mark, PathMark};
 use super::dice::Dice;
 use super::history::Step as CoreStep;
-use super::network::Letter;
 use super::operator::Wishes;
 use super::server::{Ambush, DEAD_SECONDS, Presence, Server};
 use super::tale;
@@ -34,14 +33,14 @@ pub(super) struct Watched {
 }
 
 impl Watched {
-    pub fn leader(&self, servers: &[Server]) -> Option<usize> {
+    pub fn leader(&self, servers: &[Server<impl Application>]) -> Option<usize> {
         let (term, seat) = self.newest?;
         let status = servers[seat].node.as_ref()?.status();
         (status.role == Role::Leader && status.term == term).then_some(seat)
     }
 }
 
-impl World {
+impl<A: Application> World<A> {
     /// Makes the directories of the founders and starts them.
     pub fn found(&mut self) -> Step {
         let voters = self.plan.options.voters;
@@ -70,11 +69,11 @@ impl World {
     pub fn create(&mut self, seat: usize, founder: Option<Membership>) -> Step {
         let salt = self.dice.roll();
         let server = &mut self.servers[seat];
-        let options = server.options(&self.plan.options.node, salt);
+        let setup = server.setup(&self.plan.options.node, salt);
         let (name, id, life) = (&server.name, server.id, server.incarnation);
         server.book = super::server::Book::new(name, id, life, server.cluster);
         server.is_prepared = true;
-        create_directory(&options, server.cluster, life, founder).map_err(|error| Failure {
+        (setup.create(server.cluster, life, founder)).map_err(|error| Failure {
             kind: "Create".into(),
             details: format!("{}: {error:?}", server.name),
         })
@@ -89,22 +88,23 @@ impl World {
             return Ok(());
         }
         server.run += 1;
-        let options = server.options(&self.plan.options.node, salt);
+        let setup = server.setup(&self.plan.options.node, salt);
         let now = server.clock.read(self.now);
-        match ManualNode::open(&options, now) {
-            Ok((_, recovered)) if !server.is_granted && is_empty(&recovered) => {
+        let owners = self.application.owners(&setup, &self.plan.options.node);
+        match owners.and_then(|(it, conductor)| Ok((SteppedNode::open(it, now)?, conductor))) {
+            Ok(((_, recovered), _)) if !server.is_granted && is_empty(&recovered) => {
                 // It is no member before something has arrived.
                 server.presence = Presence::Out;
                 self.hit(Mark::JoinInterrupted);
                 Ok(())
             }
-            Ok((mut node, recovered)) => {
+            Ok(((mut node, recovered), conductor)) => {
                 let life = server.life();
                 let status = node.status();
-                let torn = node.cut_a_torn_tail();
-                let sets_aside = node.set_a_snapshot_aside();
-                node.begin(now);
-                server.node = Some(node);
+                let torn = node.was_torn;
+                let sets_aside = node.has_quarantined();
+                node.parts.raft.begin(now);
+                (server.node, server.conductor) = (Some(node), conductor);
                 server.presence = Presence::Up;
                 server.apply_is_due = false;
                 (server.wants_snapshot, server.is_healing) = (false, false);
@@ -214,12 +214,11 @@ impl World {
         let Some(node) = &self.servers[seat].node else {
             return Ok(());
         };
-        let letters = take_storage_letters(node);
-        for happening in node.take_happenings() {
-            self.note(seat, happening)?;
-        }
-        for (to, payload) in letters {
-            self.post(seat, to, Letter::Storage(payload));
+        let mut traces = node.port.take_traces();
+        // The healer's messages leave last.
+        traces.sort_by_key(|it| matches!(it, Trace::Sent(_, PeerMessage::Application(_))));
+        for trace in traces {
+            self.note(seat, trace)?;
         }
         let Some(node) = &self.servers[seat].node else {
             return Ok(());
@@ -234,8 +233,8 @@ impl World {
             self.restart_later(seat);
             return self.crash(seat, Ending::AnyDisk);
         }
-        if let Some(reason) = node.failure() {
-            return if node.is_refused() {
+        if let Some(reason) = node.session.monitor.failure.reason() {
+            return if node.session.monitor.failure.is_refusal() {
                 self.identity_refused(seat, &reason)
             } else {
                 self.storage_failed(seat, &reason)
@@ -252,7 +251,8 @@ impl World {
     /// A process says that it was removed: is it true?
     fn note_removal(&mut self, seat: usize) -> Step {
         let server = &mut self.servers[seat];
-        let says_so = server.node.as_ref().is_some_and(ManualNode::is_removed);
+        let node = server.node.as_ref();
+        let says_so = node.is_some_and(|it| it.session.monitor.leadership.borrow().removed);
         if !says_so || server.is_removed {
             return Ok(());
         }
@@ -289,7 +289,7 @@ impl World {
         let Some(node) = &mut server.node else {
             return;
         };
-        let deadline = server.clock.when(self.now, node.deadline());
+        let deadline = server.clock.when(self.now, node.parts.raft.deadline());
         let writes = node.begin_write();
         if writes {
             let ends = self.write_time(seat);
@@ -367,7 +367,7 @@ impl World {
         let Some(node) = &mut server.node else {
             return Ok(());
         };
-        if server.writes != writes || node.is_writing() || self.now < server.stalled_until {
+        if server.writes != writes || node.writing.is_some() || self.now < server.stalled_until {
             return Ok(());
         }
         // A failure latches, and is found when things settle.
@@ -386,19 +386,21 @@ impl World {
         let executed = node.apply_turn();
         let snapshots = node.begin_snapshot();
         let run = server.run;
-        if let Ok(Some(executed)) = executed {
-            self.servers[seat].apply_is_due = true;
-            let (first, last) = (executed.first, executed.last);
-            if first <= last {
-                let digest = tale::digest(&executed.view);
-                self.check(seat, |history| history.executed(life, first, last, digest))?;
-            } else if executed.is_restored {
-                let digest = tale::digest(&executed.view);
-                self.hit(Mark::SnapshotRestored);
-                self.hit_if_incremental(seat, PathMark::TablesImported);
+        if let Ok(Some((first, is_restored))) = executed {
+            server.apply_is_due = true;
+            let last = node.session.board.applied();
+            if first <= last || is_restored {
+                let digest = self.application.inspect(node).map_err(|reason| Failure {
+                    kind: "Invariant".into(),
+                    details: format!("{} at index {}: {reason}", server.name, last.0),
+                })?;
                 self.check(seat, |history| history.executed(life, first, last, digest))?;
             }
-            self.look_for_archives(seat, &executed)?;
+            if is_restored {
+                self.hit(Mark::SnapshotRestored);
+                self.hit_if_incremental(seat, PathMark::TablesImported);
+            }
+            self.look_for_archives(seat, is_restored)?;
         }
         if snapshots {
             let time = self.disk_dice.below(self.plan.options.disk.snapshot_max);
@@ -418,22 +420,24 @@ impl World {
         let Some(node) = &server.node else {
             return;
         };
-        if node.is_writing() {
+        if node.writing.is_some() {
             self.agenda.add(at, Event::WriteEnds { seat, run });
         }
-        if node.is_snapshotting() {
+        if node.snapshotting.is_some() {
             self.agenda.add(at, Event::SnapshotEnds { seat, run });
         }
     }
 
     pub fn snapshot_ends(&mut self, seat: usize) -> Step {
         if let Some(node) = &mut self.servers[seat].node
-            && node.is_snapshotting()
+            && let Some(state) = &node.snapshotting
         {
-            let is_half_a_restore = node.pictures_half_a_restore();
-            let before = node.snapshot_files().first().map(|file| file.0.index);
+            let store = A::as_store(&state.view);
+            let is_half_a_restore = store.is_some_and(|it| 0 < it.header().staged_count);
+            let snapshots = node.session.snapshots.clone();
+            let before = snapshots.newest_first().first().map(|it| it.meta.index);
             node.finish_snapshot();
-            let after = node.snapshot_files().first().map(|file| file.0.index);
+            let after = snapshots.newest_first().first().map(|it| it.meta.index);
             let written = before != after;
             self.hit(if written {
                 Mark::SnapshotTaken
@@ -453,15 +457,10 @@ impl World {
         self.settle(seat)
     }
 
-    pub fn note(&mut self, seat: usize, happening: Happening) -> Step {
+    pub fn note(&mut self, seat: usize, trace: Trace) -> Step {
         let life = self.servers[seat].life();
-        match happening {
-            Happening::Stepped {
-                now,
-                inputs,
-                effects,
-                status,
-            } => {
+        match trace {
+            Trace::Stepped(now, inputs, effects, status) => {
                 let step = CoreStep {
                     life,
                     now,
@@ -478,20 +477,18 @@ impl World {
                 }
                 self.check(seat, |history| history.stepped(&step))
             }
-            Happening::Sent { to, message } => {
-                self.check(seat, |history| history.sent(life, to, &message))?;
-                self.post(seat, to, Letter::Core(message));
+            Trace::Sent(to, message) => {
+                if let PeerMessage::Raft(message) = &message {
+                    self.check(seat, |history| history.sent(life, to, message))?;
+                }
+                self.post(seat, to, message);
                 Ok(())
             }
-            Happening::SpokeOfRepair { to, message } => {
-                self.post(seat, to, Letter::Repair(message));
-                Ok(())
-            }
-            Happening::StreamWanted { to, least } => {
+            Trace::StreamWanted(to, least) => {
                 self.begin_stream(seat, to, least);
                 Ok(())
             }
-            Happening::Committed(proof) => {
+            Trace::Committed(proof) => {
                 let spoken_with = self.spoken_with(seat);
                 let server = &mut self.servers[seat];
                 if let Some(node) = &server.node {
@@ -504,7 +501,7 @@ impl World {
                 }
                 Ok(())
             }
-            Happening::Members { index, members } => {
+            Trace::Members(index, Membership { members, .. }) => {
                 let server = &mut self.servers[seat];
                 if server.book.change(index, members) {
                     self.part_later(seat);
@@ -633,7 +630,7 @@ impl World {
         let mut dice = Dice::new(self.disk_dice.roll(), 0);
         let server = &mut self.servers[seat];
         let disk = server.disk.clone();
-        if node.is_writing() && !disk.is_off() {
+        if node.writing.is_some() && !disk.is_off() {
             // The write is somewhere between its first call and its last.
             disk.power_off_at(disk.calls() + dice.below(3));
             let _ = node.finish_write();
@@ -642,14 +639,14 @@ impl World {
                 self.coverage.hit(Mark::LeaderCrashedBeforeAck);
             }
         }
-        if node.is_snapshotting() && !disk.is_off() {
+        if node.snapshotting.is_some() && !disk.is_off() {
             disk.power_off_at(disk.calls() + dice.below(CHECKPOINT_CALLS));
             node.finish_snapshot();
             self.coverage.hit(Mark::PowerCutInSnapshot);
         }
         if std::mem::take(&mut server.is_merging) && !disk.is_off() {
             disk.power_off_at(disk.calls() + dice.below(2 * CHECKPOINT_CALLS));
-            merge_tables(&node, u64::MAX);
+            node.merge(u64::MAX);
             if disk.is_off() {
                 self.coverage.hit_path(PathMark::PowerCutInMerge);
             }
@@ -658,7 +655,7 @@ impl World {
             Ending::AnyDisk => disk.crash_seeded(dice.roll()),
             Ending::KeptDisk => disk.duplicate(),
         };
-        server.is_marked &= !node.is_unmarked();
+        server.is_marked &= !node.parts.wal.is_unmarked;
         server.disk = survivor;
         server.presence = Presence::Down;
         server.wake_at = None;

@@ -3,26 +3,29 @@
 use std::path::{Path, PathBuf};
 
 use crate::disk::{BLOCK_BYTES, Disk, MemoryDisk};
-use crate::node::NodeError;
-use crate::node::manual::{Happening, ManualRepair};
+use crate::peer::PeerMessage;
 use crate::types::RepairMessage;
 use crate::wal::format::{BLOCK, BatchHeader, SegmentHeader};
+use holdfast_node::directory::error::{NodeError, is_corruption};
+use holdfast_node::stepped::{SteppedRepair, Trace};
 
+use super::application::Application;
 use super::coverage::Mark;
 use super::dice::Dice;
 use super::processes::Ending;
 use super::server::Presence;
 use super::world::{Event, Failure, Step, World};
 
-impl World {
+impl<A: Application> World<A> {
     /// A process found its directory damaged, and stays to repair it if that
     /// can be done.
     pub fn begin_repair(&mut self, seat: usize, error: &NodeError) -> Step {
         let salt = self.dice.roll();
         let server = &mut self.servers[seat];
-        let options = server.options(&self.plan.options.node, salt);
-        let opened = match ManualRepair::is_for(error) {
-            true => ManualRepair::open(&options),
+        let setup = server.setup(&self.plan.options.node, salt);
+        let opened = match is_corruption(error) {
+            true => (self.application.owners(&setup, &self.plan.options.node))
+                .and_then(|(owners, _)| SteppedRepair::open(owners)),
             false => Err(NodeError::Unrepairable(format!("{error:?}"))),
         };
         match opened {
@@ -130,9 +133,9 @@ impl World {
         let Some(repair) = &mut server.repair else {
             return Ok(());
         };
-        let (run, before) = (server.run, repair.progress());
-        let result = repair.round();
-        let missing = repair.progress().missing;
+        let (run, before) = (server.run, repair.thread.repair.progress());
+        let result = repair.thread.round();
+        let missing = repair.thread.repair.progress().missing;
         let next = self.now.plus_milliseconds(ROUND_MILLISECONDS);
         self.agenda.add(next, Event::RepairRound { seat, run });
         if missing < before.missing {
@@ -150,17 +153,17 @@ impl World {
         let Some(repair) = &mut self.servers[seat].repair else {
             return Ok(());
         };
-        let before = repair.progress().fetched;
+        let before = repair.thread.repair.progress().fetched;
         let turned = repair.turn();
-        let fetched = before < repair.progress().fetched;
-        let happenings = repair.take_happenings();
-        let failure = repair.failure();
-        let is_whole = repair.is_whole();
-        for happening in happenings {
-            if gives_entries(&happening) {
+        let fetched = before < repair.thread.repair.progress().fetched;
+        let traces = repair.port.take_traces();
+        let failure = repair.thread.context.monitor.failure.error();
+        let is_whole = repair.thread.repair.is_complete();
+        for trace in traces {
+            if gives_entries(&trace) {
                 self.hit(Mark::RepairFromPatient);
             }
-            self.note(seat, happening)?;
+            self.note(seat, trace)?;
         }
         if fetched {
             self.hit(Mark::RepairFetched);
@@ -176,8 +179,8 @@ impl World {
             self.servers[seat].presence = Presence::Lost;
             return Ok(());
         }
-        if let Some(reason) = failure {
-            return self.repair_failed(seat, &reason);
+        if let Some(error) = failure {
+            return self.repair_failed(seat, &error.to_string());
         }
         if is_whole {
             return self.finish_repair(seat);
@@ -197,7 +200,10 @@ impl World {
         if cuts {
             server.disk.power_off_at(server.disk.calls() + calls);
         }
-        let (finished, fetched) = (repair.finish(), repair.progress().fetched);
+        let (finished, fetched) = (
+            repair.thread.finish(),
+            repair.thread.repair.progress().fetched,
+        );
         match finished {
             Err(reason) => self.repair_failed(seat, &reason),
             Ok(()) => {
@@ -254,12 +260,9 @@ impl World {
     }
 }
 
-fn gives_entries(happening: &Happening) -> bool {
-    match happening {
-        Happening::SpokeOfRepair {
-            message: RepairMessage::Answer(answer),
-            ..
-        } => !answer.entries.is_empty(),
+fn gives_entries(trace: &Trace) -> bool {
+    match trace {
+        Trace::Sent(_, PeerMessage::Repair(RepairMessage::Answer(it))) => !it.entries.is_empty(),
         _ => false,
     }
 }

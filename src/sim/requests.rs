@@ -7,30 +7,33 @@
 //! A view that was confirmed either way must hold all that any node knew to be committed
 //! when the request began.
 
+use std::pin::Pin;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Context, Poll, Waker};
 
-use crate::node::manual::{Answer, Batch, ManualNode, TentativeView, Ticket};
-use crate::store::View;
-use crate::types::{Command, LogIndex, Outcome, Term};
+use crate::types::{EntryPayload, LogIndex, Outcome, Term};
+use holdfast_node::events::Event as NodeEvent;
+use holdfast_storage::sync::oneshot;
 
 use super::agenda::Moment;
-use super::clients::{ClientAction, Fate, command, value_of, write_fate};
+use super::application::{Application, Node, State};
+use super::clients::{ClientAction, Fate, value_of, write_fate};
 use super::coverage::PathMark;
 use super::dice::Dice;
+use super::tickets::{Answer, Ticket, ticket};
 use super::world::{Event, Failure, World};
 
 /// The server's limit on how long its batcher holds a request.
 const HOLD_MAX_MICROSECONDS: u64 = 4000;
 
 /// One request at one server.
-pub(super) struct Request {
+pub(super) struct Request<A: Application> {
     pub action: ClientAction,
     key: u64,
     pace: Pace,
     /// The index that its view must have reached.
     floor: LogIndex,
-    stage: Stage,
+    stage: Stage<A>,
 }
 
 /// The route and the delays of one request.
@@ -41,25 +44,36 @@ pub(super) struct Pace {
     hold_microseconds: u64,
 }
 
-enum Stage {
-    Reading(Ticket<Arc<View>>),
+enum Stage<A: Application> {
+    Reading(Ticket<State<A>>),
     /// With whether it has had to wait.
-    Viewing(TentativeView, bool),
+    Viewing(TentativeView<A>, bool),
     /// The handler runs until that moment.
-    Handling(Arc<View>, Moment),
+    Handling(State<A>, Moment),
     /// With the tentative view, if there was one, and whether its term had already ended.
-    Committing(Ticket<Outcome>, Option<(Arc<View>, bool)>),
+    Committing(Ticket<Outcome>, Option<(State<A>, bool)>),
     /// With the result that stands if the tentative view was current.
-    Confirming(Ticket<Arc<View>>, Arc<View>, ClientAction),
+    Confirming(Ticket<State<A>>, State<A>, ClientAction),
 }
 
 /// A server's batch, and the tentative view that it gave out last.
-#[derive(Default)]
-pub(super) struct Held {
-    batch: Batch,
+pub(super) struct Held<A: Application> {
+    batch: Vec<NodeEvent<A::Machine>>,
     due: Option<Moment>,
-    last_view: Option<Arc<View>>,
+    last_view: Option<State<A>>,
 }
+
+impl<A: Application> Held<A> {
+    pub fn new() -> Self {
+        Self {
+            batch: Vec::new(),
+            due: None,
+            last_view: None,
+        }
+    }
+}
+
+type TentativeView<A> = Pin<Box<dyn Future<Output = Option<State<A>>>>>;
 
 impl Pace {
     /// For a request that must succeed.
@@ -80,7 +94,7 @@ impl Pace {
     }
 }
 
-impl World {
+impl<A: Application> World<A> {
     /// `None` if the server has no node.
     pub fn begin_request(
         &mut self,
@@ -88,16 +102,19 @@ impl World {
         key: u64,
         action: ClientAction,
         pace: Pace,
-    ) -> Option<Request> {
-        let tentative = TentativeView::of(self.servers[seat].node.as_ref()?);
+    ) -> Option<Request<A>> {
+        let tentative = Self::tentative_view(self.servers[seat].node.as_ref()?);
         let mut floor = self.history.highest_commit();
-        let stage = match write_of(key, action) {
+        let stage = match self.write_of(key, action) {
             None => {
-                floor = self.history.shown();
-                Stage::Reading(self.hold(seat, pace, |_, batch| batch.read())?)
+                // The linearizability checker holds the store's reads to the writes before them.
+                if A::IS_STORE {
+                    floor = self.history.shown();
+                }
+                Stage::Reading(self.read(seat, pace))
             }
             Some(_) if pace.is_tentative => Stage::Viewing(tentative, false),
-            Some(write) => Stage::Committing(self.propose(seat, pace, None, &write)?, None),
+            Some(write) => Stage::Committing(self.propose(seat, pace, None, write)?, None),
         };
         let mut request = Request {
             action,
@@ -120,12 +137,14 @@ impl World {
     pub fn continue_request(
         &mut self,
         seat: usize,
-        request: &mut Request,
+        request: &mut Request<A>,
     ) -> Result<Option<Fate>, Failure> {
         let (view, fate) = match &mut request.stage {
             Stage::Reading(ticket) => match ticket.poll() {
                 Some(Answer::Done(view)) => {
-                    let Some(value) = value_of(&view, request.key) else {
+                    let store = A::as_store(&view.view);
+                    let Some(value) = store.map_or(Some(None), |it| value_of(it, request.key))
+                    else {
                         return Ok(Some(Fate::Refused));
                     };
                     (view, Fate::Done(ClientAction::Read(Some(value))))
@@ -142,14 +161,14 @@ impl World {
                 (Some(Answer::Done(outcome)), None) => {
                     return Ok(Some(write_fate(request.action, &outcome)));
                 }
-                (Some(Answer::Done(_)), Some((view, true))) => return Err(wrong_term(&view)),
+                (Some(Answer::Done(_)), Some((it, true))) => return Err(wrong_term(it.meta.term)),
                 (Some(Answer::Done(outcome)), Some((view, false))) => {
                     self.coverage.hit_path(PathMark::TentativeCommitted);
                     (view, write_fate(request.action, &outcome))
                 }
             },
             Stage::Confirming(ticket, view, result) => match ticket.poll() {
-                Some(Answer::Done(current)) if current.applied_term() == view.applied_term() => {
+                Some(Answer::Done(current)) if current.meta.term == view.meta.term => {
                     self.coverage.hit_path(PathMark::TentativeConfirmed);
                     (Arc::clone(view), Fate::Done(*result))
                 }
@@ -164,18 +183,19 @@ impl World {
                 return Ok((!is_alive).then_some(Fate::Refused));
             }
         };
-        let (life, seen) = (self.servers[seat].life(), view.applied_index());
+        let (life, seen) = (self.servers[seat].life(), view.meta.index);
         self.check(seat, |history| history.shows(life, request.floor, seen))?;
         Ok(Some(fate))
     }
 
     /// Continues a tentative write up to its proposal. `None` if it ends before that.
-    fn run_handler(&mut self, seat: usize, request: &mut Request) -> Option<()> {
-        let (write, pace) = (write_of(request.key, request.action)?, request.pace);
+    fn run_handler(&mut self, seat: usize, request: &mut Request<A>) -> Option<()> {
+        let (write, pace) = (self.write_of(request.key, request.action)?, request.pace);
         // A slow handler must not disturb the checks of an idle cluster.
         let node = self.servers[seat].node.as_ref().filter(|_| !self.is_calm)?;
+        let context = &mut Context::from_waker(Waker::noop());
         request.stage = match &mut request.stage {
-            Stage::Viewing(pending, has_waited) => match pending.poll() {
+            Stage::Viewing(pending, has_waited) => match pending.as_mut().poll(context) {
                 Poll::Pending => {
                     if !std::mem::replace(has_waited, true) {
                         self.coverage.hit_path(PathMark::TentativeWaited);
@@ -185,14 +205,14 @@ impl World {
                 }
                 Poll::Ready(None) => {
                     self.hit_if(self.leader() == Some(seat), PathMark::NoTentativeView);
-                    Stage::Committing(self.propose(seat, pace, None, &write)?, None)
+                    Stage::Committing(self.propose(seat, pace, None, write)?, None)
                 }
                 Poll::Ready(Some(view)) => {
-                    let is_stale = view.applied_index() < request.floor;
+                    let is_stale = view.meta.index < request.floor;
                     self.hit_if(is_stale, PathMark::TentativeStale);
                     // A re-elected leader's first handler has been stalled since its last term.
                     let last = self.servers[seat].held.last_view.replace(Arc::clone(&view));
-                    let stalled = last.filter(|it| it.applied_term() < view.applied_term());
+                    let stalled = last.filter(|it| it.meta.term < view.meta.term);
                     let until = self.now.plus(pace.handler_microseconds);
                     self.serve_at(seat, until);
                     Stage::Handling(stalled.unwrap_or(view), until)
@@ -201,17 +221,13 @@ impl World {
             Stage::Handling(view, until) if *until <= self.now => {
                 let (view, status) = (Arc::clone(view), node.status());
                 if let Some(result) = result_without_commit(request, &view) {
-                    Stage::Confirming(
-                        self.hold(seat, pace, |_, batch| batch.read())?,
-                        view,
-                        result,
-                    )
+                    Stage::Confirming(self.read(seat, pace), view, result)
                 } else {
-                    let term = view.applied_term();
+                    let term = view.meta.term;
                     let has_ended = term < status.term;
                     let leads_again = has_ended && self.leader() == Some(seat);
                     self.hit_if(leads_again, PathMark::TentativeOutlived);
-                    let ticket = self.propose(seat, pace, Some(term), &write)?;
+                    let ticket = self.propose(seat, pace, Some(term), write)?;
                     Stage::Committing(ticket, Some((view, has_ended)))
                 }
             }
@@ -225,26 +241,57 @@ impl World {
         seat: usize,
         pace: Pace,
         term: Option<Term>,
-        write: &Command,
+        write: EntryPayload,
     ) -> Option<Ticket<Outcome>> {
-        self.hold(seat, pace, |node, batch| batch.propose(node, term, write))
+        let server = &mut self.servers[seat];
+        let proposal = server.node.as_ref()?.session.events.proposal(term, write);
+        let response = proposal.map(|(proposal, response)| {
+            server.held.batch.push(NodeEvent::Propose(proposal));
+            response
+        });
+        self.hold(seat, pace);
+        Some(ticket(response, A::outcome))
     }
 
-    /// Adds to the server's batch. The first request decides when the batch is sent.
-    fn hold<T>(
-        &mut self,
-        seat: usize,
-        pace: Pace,
-        add: impl FnOnce(&ManualNode, &mut Batch) -> T,
-    ) -> Option<T> {
+    fn read(&mut self, seat: usize, pace: Pace) -> Ticket<State<A>> {
+        let (reply, response) = oneshot::channel();
+        self.servers[seat].held.batch.push(NodeEvent::Read(reply));
+        self.hold(seat, pace);
+        ticket(Ok(response), |it| it)
+    }
+
+    /// Asks a leader for its view at the commit index, without ReadIndex, when it is first polled.
+    fn tentative_view(node: &Node<A>) -> TentativeView<A> {
+        let (context, events) = (node.session.context.clone(), node.session.events.clone());
+        Box::pin(async move {
+            let mut state = context.board.newest();
+            let applied = async |index| {
+                let response = events.request(|reply| NodeEvent::AwaitApplied(index, reply));
+                state = response.await.ok()?.ok()?;
+                Some(Arc::clone(&state))
+            };
+            let view = context.board.tentative(applied).await?;
+            assert!(Arc::ptr_eq(&view, &state.view));
+            Some(state)
+        })
+    }
+
+    fn write_of(&self, key: u64, action: ClientAction) -> Option<EntryPayload> {
+        Some(match action {
+            ClientAction::Read(_) => return None,
+            ClientAction::Write(value) => self.application.command(key, None, value),
+            ClientAction::Cas { from, to, .. } => self.application.command(key, Some(from), to),
+        })
+    }
+
+    /// The first request of a batch decides when the batch is sent.
+    fn hold(&mut self, seat: usize, pace: Pace) {
         let server = &mut self.servers[seat];
-        let ticket = add(server.node.as_ref()?, &mut server.held.batch);
         if server.held.due.is_none() {
             let due = self.now.plus(pace.hold_microseconds);
             server.held.due = Some(due);
             self.serve_at(seat, due);
         }
-        Some(ticket)
     }
 
     fn serve_at(&mut self, seat: usize, at: Moment) {
@@ -260,8 +307,10 @@ impl World {
         };
         let batch = std::mem::take(&mut server.held.batch);
         server.held.due = None;
-        let (reads, writes) = (batch.reads(), batch.writes());
-        batch.submit(node);
+        let is_read = |it: &&NodeEvent<_>| matches!(it, NodeEvent::Read(_));
+        let reads = batch.iter().filter(is_read).count();
+        let writes = batch.len() - reads;
+        node.session.events.send_all(batch);
         self.hit_if(1 < reads, PathMark::BatchOfReads);
         self.hit_if(1 < writes, PathMark::BatchOfWrites);
         self.request_turn(seat);
@@ -269,7 +318,7 @@ impl World {
 
     /// The server's process has ended.
     pub fn lose_batch(&mut self, seat: usize) {
-        let held = std::mem::take(&mut self.servers[seat].held);
+        let held = std::mem::replace(&mut self.servers[seat].held, Held::new());
         self.hit_if(held.due.is_some(), PathMark::BatchLost);
     }
 
@@ -280,17 +329,12 @@ impl World {
     }
 }
 
-fn write_of(key: u64, action: ClientAction) -> Option<Command> {
-    match action {
-        ClientAction::Read(_) => None,
-        ClientAction::Write(value) => Some(command(key, None, value)),
-        ClientAction::Cas { from, to, .. } => Some(command(key, Some(from), to)),
-    }
-}
-
 /// A check-and-set that fails on the view, or a delete of what the view does not hold.
-fn result_without_commit(request: &Request, view: &View) -> Option<ClientAction> {
-    let (value, succeeded) = (value_of(view, request.key)?, false);
+fn result_without_commit<A: Application>(
+    request: &Request<A>,
+    state: &State<A>,
+) -> Option<ClientAction> {
+    let (value, succeeded) = (value_of(A::as_store(&state.view)?, request.key)?, false);
     match request.action {
         ClientAction::Cas { from, to, .. } if from != value => Some(ClientAction::Cas {
             from,
@@ -302,8 +346,7 @@ fn result_without_commit(request: &Request, view: &View) -> Option<ClientAction>
     }
 }
 
-fn wrong_term(view: &View) -> Failure {
-    let term = view.applied_term();
+fn wrong_term(term: Term) -> Failure {
     Failure {
         kind: "TentativeTerm".to_owned(),
         details: format!("a write on a view of {term:?} was committed in a later term"),

@@ -4,15 +4,17 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
-use crate::node::manual::{Answer, ConductedRestore, Executed, ManualNode, OrderedTicket, Ticket};
+use crate::node::stepped::{ConductedRestore, payload};
 use crate::store::{Layers, View};
 use crate::types::{Command, LogIndex, Outcome, RestoreStep};
 
 use super::agenda::Moment;
+use super::application::{Application, Node};
 use super::clients::{ClientValue, Clients, key_name, number_at, value_bytes};
 use super::coverage::Mark;
 use super::dice::Dice;
 use super::server::CLUSTER;
+use super::tickets::{Answer, OrderedTicket, Ticket, ticket};
 use super::world::{Event, Failure, Step, World};
 
 /// All restores.
@@ -70,7 +72,7 @@ enum Progress {
     Ended(Option<bool>),
 }
 
-impl World {
+impl<A: Application> World<A> {
     /// Somebody sends an archive to who takes itself for the leader.
     pub fn begin_restore(&mut self, dice: &mut Dice) {
         let Some(seat) = self.leader() else {
@@ -78,7 +80,7 @@ impl World {
         };
         let server = &self.servers[seat];
         let is_free = server.is_awake(self.now) && server.cluster == CLUSTER;
-        let Some(node) = server.node.as_ref().filter(|_| is_free) else {
+        let Some(conduct) = server.conductor.as_ref().filter(|_| is_free) else {
             return;
         };
         if self.restores.under_way.contains_key(&seat) {
@@ -92,7 +94,7 @@ impl World {
         });
         let restore = Restore {
             number,
-            _conducted: node.conduct_restore(number as u128),
+            _conducted: conduct(number as u128),
             pace: dice.pick(&[0, 20_000, 300_000]),
             steps,
             placing: None,
@@ -115,7 +117,7 @@ impl World {
         else {
             return Ok(());
         };
-        let pause = match restore.advance(node, self.now, &mut self.clients) {
+        let pause = match restore.advance::<A>(node, self.now, &mut self.clients) {
             Progress::Waits => POLL,
             Progress::Proposed => POLL.max(restore.pace),
             Progress::Ended(is_done) => {
@@ -160,7 +162,7 @@ impl World {
         {
             // Best effort, as with a real node.
             let id = number as u128;
-            let _ = node.propose_in_order(&Command::Restore(RestoreStep::Abort { id }));
+            propose::<A>(node, RestoreStep::Abort { id });
             self.restores.archives[number].is_aborted = true;
             self.request_turn(seat);
         }
@@ -171,11 +173,11 @@ impl World {
     ///
     /// # Errors
     /// It shows something else.
-    pub fn look_for_archives(&mut self, seat: usize, executed: &Executed) -> Step {
+    pub fn look_for_archives(&mut self, seat: usize, is_restored: bool) -> Step {
         if self.restores.archives.is_empty() || !self.servers[seat].is_judged() {
             return Ok(());
         }
-        let view = &executed.view;
+        let view = &self.store_view(seat).expect("only the store has archives");
         if let Err(details) = self.restores.judge(view) {
             let name = &self.servers[seat].name;
             return Err(Failure {
@@ -183,7 +185,7 @@ impl World {
                 details: format!("{name} at {:?}: {details}", view.applied_index()),
             });
         }
-        if executed.is_restored && 0 < view.header().staged_count {
+        if is_restored && 0 < view.header().staged_count {
             self.hit(Mark::RestoreInstalled);
         }
         if let Some(mark) = self.restores.follow(view) {
@@ -259,7 +261,12 @@ impl Restores {
 }
 
 impl Restore {
-    fn advance(&mut self, node: &ManualNode, now: Moment, clients: &mut Clients) -> Progress {
+    fn advance<A: Application>(
+        &mut self,
+        node: &Node<A>,
+        now: Moment,
+        clients: &mut Clients,
+    ) -> Progress {
         if self.last_news.plus_milliseconds(OUTCOME_MILLISECONDS) < now {
             return Progress::Ended(None);
         }
@@ -296,12 +303,18 @@ impl Restore {
                 if matches!(step, RestoreStep::Commit { .. }) && self.writes.is_none() {
                     self.writes = Some(clients.replace_all(&self.values));
                 }
-                let ticket = node.propose_in_order(&Command::Restore(step.clone()));
+                let ticket = propose::<A>(node, step.clone());
                 self.placing = self.steps.pop_front().map(|step| (step, ticket));
                 Progress::Proposed
             }
         }
     }
+}
+
+fn propose<A: Application>(node: &Node<A>, step: RestoreStep) -> OrderedTicket {
+    let (place, outcome) = (node.session.events).propose_in_order(payload(&Command::Restore(step)));
+    let (place, outcome) = (ticket(Ok(place), drop), ticket(Ok(outcome), A::outcome));
+    OrderedTicket { place, outcome }
 }
 
 /// An archive, what each key will be, and the steps that restore it.

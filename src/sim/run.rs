@@ -3,6 +3,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::agenda::Moment;
+use super::application::{Application, Store};
 use super::clients::ClientOperation;
 use super::coverage::Coverage;
 use super::plan::Plan;
@@ -32,7 +33,11 @@ pub struct Outcome {
 /// its message goes to standard error as well, unless a hook keeps it.
 #[must_use]
 pub fn run(plan: &Plan, is_told: bool) -> Outcome {
-    let mut world = World::new(plan.clone(), Story::new(is_told));
+    run_with(Store, plan, is_told)
+}
+
+pub(super) fn run_with(application: impl Application, plan: &Plan, is_told: bool) -> Outcome {
+    let mut world = World::new(application, plan.clone(), Story::new(is_told));
     let ended = catch_unwind(AssertUnwindSafe(|| live(&mut world)));
     let failure = match ended {
         Ok(step) => step.err(),
@@ -53,7 +58,7 @@ pub fn run(plan: &Plan, is_told: bool) -> Outcome {
     }
 }
 
-fn live(world: &mut World) -> Step {
+fn live(world: &mut World<impl Application>) -> Step {
     let acts = world.plan.acts.iter().map(|planned| planned.at);
     for (number, at) in acts.enumerate().collect::<Vec<_>>() {
         world.agenda.add(at, Event::Act(number));

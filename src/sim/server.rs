@@ -4,24 +4,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use crate::disk::AppendMode;
-use crate::disk::{Disk, MemoryDisk};
-use crate::membership::GoDuration;
-use crate::membership::autopilot::AutopilotConfig;
+use crate::disk::{AppendMode, MemoryDisk};
 use crate::membership::challenge::ChallengeKey;
-use crate::node::manual::{ManualNode, ManualOptions, ManualRepair};
-use crate::node::{SnapshotThresholds, node_number};
+use crate::node::node_number;
+use crate::node::stepped::Conductor;
 use crate::peer::hello::{Roll, judge};
-use crate::peer::{
-    DurableEnd, Goodbye, Hello, MembershipProof, Run, SnapshotOffer, SnapshotSink, SnapshotSource,
-};
-use crate::raft::{Config, ReadMode};
+use crate::peer::{DurableEnd, Goodbye, Hello, MembershipProof, Run};
+use crate::raft::{Config, Input, ReadMode};
 use crate::types::{
     ClusterId, Incarnation, LogIndex, Member, Membership, Millis, NodeId, SnapshotMeta,
 };
 use crate::wal::WalOptions;
+use holdfast_node::settings::Settings;
+use holdfast_node::stepped::{Port, Setup, SteppedRepair};
 
 use super::agenda::Moment;
+use super::application::{Application, Node};
 use super::clients::Ask;
 use super::clock::Clock;
 use super::history::Life;
@@ -60,7 +58,7 @@ pub(super) enum Ambush {
 }
 
 /// One server.
-pub(super) struct Server {
+pub(super) struct Server<A: Application> {
     /// Where it is reached; its name may be given to another.
     host: String,
     pub name: String,
@@ -71,9 +69,11 @@ pub(super) struct Server {
     pub disk: MemoryDisk,
     pub clock: Clock,
     pub presence: Presence,
-    pub node: Option<ManualNode>,
+    pub node: Option<Node<A>>,
+    /// Only the store has one.
+    pub conductor: Option<Conductor>,
     /// Instead of a node.
-    pub repair: Option<ManualRepair>,
+    pub repair: Option<SteppedRepair<A::Machine>>,
     /// Counts processes, so that events meant for a former one are known.
     pub run: u64,
     /// When the raft thread gets its next turn.
@@ -112,9 +112,9 @@ pub(super) struct Server {
     pub book: Book,
     /// As its process last knew it.
     pub membership: Arc<Membership>,
-    pub asks: Vec<Ask>,
+    pub asks: Vec<Ask<A>>,
     /// The requests of `asks` that have not reached the Raft thread yet.
-    pub held: Held,
+    pub held: Held<A>,
     /// It asks to be let in.
     pub joining: Option<Joining>,
     /// Its directory has a log, though perhaps nothing in it.
@@ -149,7 +149,7 @@ pub(super) struct Book {
     pub learned: BTreeSet<NodeId>,
 }
 
-impl Server {
+impl<A: Application> Server<A> {
     pub fn new(seat: usize, incarnation: Incarnation, clock: Clock) -> Self {
         let name = format!("n{}", seat + 1);
         let id = node_number(&name);
@@ -164,6 +164,7 @@ impl Server {
             clock,
             presence: Presence::Down,
             node: None,
+            conductor: None,
             repair: None,
             run: 0,
             wake_at: None,
@@ -185,7 +186,7 @@ impl Server {
             shunned: BTreeSet::new(),
             membership: Arc::default(),
             asks: Vec::new(),
-            held: Held::default(),
+            held: Held::new(),
             joining: None,
             is_prepared: false,
             is_granted: false,
@@ -217,28 +218,17 @@ impl Server {
     }
 
     /// What it is opened with; `salt` differs from start to start.
-    pub fn options(&self, settings: &NodeSettings, salt: u64) -> ManualOptions {
-        let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
-        ManualOptions {
-            disk,
-            directory: PathBuf::from("/data"),
+    pub fn setup(&self, settings: &NodeSettings, salt: u64) -> Setup {
+        Setup {
+            disk: Arc::new(self.disk.clone()),
+            path: PathBuf::from("/data"),
             name: self.name.clone(),
-            config: config(self.life(), settings, salt),
-            thresholds: SnapshotThresholds {
-                entries: settings.snapshot_entries,
-                bytes: 1 << 20,
-            },
-            checkpoint_interval: settings.checkpoint_interval,
-            autopilot: AutopilotConfig {
-                server_stabilization_time: GoDuration::from_milliseconds(
-                    settings.stabilization_milliseconds,
-                ),
-                last_contact_threshold: GoDuration::from_seconds(2),
-                max_trailing_logs: 20,
-                cleanup_dead_servers: settings.cleans_up,
-                dead_server_last_contact_threshold: GoDuration::from_seconds(DEAD_SECONDS),
-                min_quorum: 3,
-                disable_upgrade_migration: false,
+            settings: Settings {
+                raft: config(self.life(), settings, salt),
+                snapshot_entries: settings.snapshot_entries,
+                snapshot_bytes: 1 << 20,
+                digest_interval: settings.checkpoint_interval,
+                ..Settings::default()
             },
             wal: WalOptions {
                 segment_bytes: settings.segment_bytes,
@@ -257,10 +247,10 @@ impl Server {
 
     /// What its process says of itself now.
     pub fn hello(&self) -> Hello {
-        let node = self.node.as_ref();
+        let directory = self.node.as_ref().map(|it| &it.session.directory);
         Hello {
-            run: node.map(ManualNode::run).unwrap_or_default(),
-            durable: node.map(ManualNode::durable_end).unwrap_or_default(),
+            run: directory.map(|it| it.identity.run).unwrap_or_default(),
+            durable: directory.map(|it| it.durable.now()).unwrap_or_default(),
             ..Hello::clone(&self.book.hello)
         }
     }
@@ -275,46 +265,24 @@ impl Server {
         self.node.is_some() || self.repair.is_some()
     }
 
-    /// The newest snapshot of its process, for a peer that needs at least this
-    /// much.
-    pub fn newest_snapshot(&self, least: LogIndex) -> Option<Arc<dyn SnapshotSource>> {
-        match (&self.node, &self.repair) {
-            (Some(node), _) => node.newest_snapshot(least),
-            (None, repair) => repair.as_ref()?.newest_snapshot(least),
-        }
+    /// The cluster port of its node or its repair.
+    pub fn port(&self) -> Option<&Port<A::Machine>> {
+        let node = self.node.as_ref().map(|it| &it.port);
+        node.or(self.repair.as_ref().map(|it| &it.port))
     }
 
     /// There is no snapshot that a peer could begin with.
     pub fn want_snapshot(&mut self) {
         if let Some(node) = &self.node {
-            node.want_snapshot();
+            (node.session.events).send(holdfast_node::events::Event::TakeSnapshot);
             self.wants_snapshot = true;
         }
     }
 
-    /// A peer had all of a snapshot and did not take it; whether its process
-    /// finds the file damaged and sets it aside.
-    pub fn doubts_snapshot(&self, meta: &SnapshotMeta) -> bool {
-        match (&self.node, &self.repair) {
-            (Some(node), _) => node.doubt_snapshot(meta),
-            (None, Some(repair)) => repair.doubt_snapshot(meta),
-            (None, None) => false,
-        }
-    }
-
-    /// A peer offers its process a snapshot.
-    ///
-    /// # Errors
-    /// It is of no use here, or there is no process.
-    pub fn accept_snapshot(
-        &self,
-        from: NodeId,
-        offer: &SnapshotOffer,
-    ) -> Result<Box<dyn SnapshotSink>, String> {
-        match (&self.node, &self.repair) {
-            (Some(node), _) => node.accept_snapshot(from, offer),
-            (None, Some(repair)) => repair.accept_snapshot(from, offer),
-            (None, None) => Err("the receiver is gone".to_owned()),
+    /// Reports the end of a snapshot stream to its node.
+    pub fn streamed(&self, to: NodeId, delivered: Option<SnapshotMeta>) {
+        if let Some(node) = &self.node {
+            (node.session.events).input(Input::SnapshotStreamed { to, delivered });
         }
     }
 
@@ -411,9 +379,7 @@ fn config(life: Life, settings: &NodeSettings, seed: u64) -> Config {
     Config {
         id: life.node,
         incarnation: life.incarnation,
-        election_timeout_min: ELECTION_MIN,
         election_timeout_max: ELECTION_MAX,
-        heartbeat_interval: HEARTBEAT,
         inflight_messages_max: settings.inflight_messages_max,
         inflight_bytes_max: settings.inflight_bytes_max,
         message_bytes_max: settings.message_bytes_max,
@@ -426,13 +392,11 @@ fn config(life: Life, settings: &NodeSettings, seed: u64) -> Config {
         },
         disk_stall_timeout: Millis(settings.stall_milliseconds),
         seed,
+        ..Settings::default().raft
     }
 }
 
 /// Seconds of silence after which policy removes a server.
 pub(super) const DEAD_SECONDS: i64 = 8;
-// As in production.
-const HEARTBEAT: Millis = Millis(100);
-const ELECTION_MIN: Millis = Millis(500);
 /// The longest election timeout.
 pub(super) const ELECTION_MAX: Millis = Millis(1000);

@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::peer::{SnapshotOffer, SnapshotSink, SnapshotSource};
+use crate::peer::{Handler, SnapshotOffer, SnapshotSink, SnapshotSource};
 use crate::types::{LogIndex, NodeId};
 
+use super::application::Application;
 use super::coverage::Mark;
 use super::world::{Event, Step, World};
 
@@ -66,7 +67,7 @@ impl Streams {
     }
 }
 
-impl World {
+impl<A: Application> World<A> {
     /// A core wants its newest snapshot streamed.
     pub fn begin_stream(&mut self, from: usize, to_id: NodeId, least: LogIndex) {
         let server = &mut self.servers[from];
@@ -76,7 +77,7 @@ impl World {
             run,
             to: to_id,
         };
-        let source = server.newest_snapshot(least);
+        let source = server.port().and_then(|it| it.newest_snapshot(least));
         let seat = self.seats.get(&to_id).copied();
         if source.is_none() {
             server.want_snapshot();
@@ -142,10 +143,8 @@ impl World {
     fn stream_succeeded(&mut self, stream: &Stream) {
         self.hit(Mark::SnapshotStreamed);
         let sender = &self.servers[stream.from];
-        if sender.run == stream.from_run
-            && let Some(node) = &sender.node
-        {
-            node.streamed(stream.to_id, Some(stream.offer.meta.clone()));
+        if sender.run == stream.from_run && sender.node.is_some() {
+            sender.streamed(stream.to_id, Some(stream.offer.meta.clone()));
             self.request_turn(stream.from);
         }
     }
@@ -153,7 +152,8 @@ impl World {
     /// The sender looks whether it is its own file that is damaged.
     fn doubt_file(&mut self, stream: &Stream) {
         let sender = &self.servers[stream.from];
-        if sender.run != stream.from_run || !sender.doubts_snapshot(&stream.offer.meta) {
+        let port = sender.port().filter(|_| sender.run == stream.from_run);
+        if !port.is_some_and(|it| it.doubt_snapshot(&stream.offer.meta)) {
             return;
         }
         let name = sender.name.clone();
@@ -205,8 +205,8 @@ impl World {
         }
         let (sender, receiver) = (&self.servers[from], &self.servers[to]);
         let Some(sink) = &mut stream.sink else {
-            let accepted = receiver.accept_snapshot(sender.id, &stream.offer);
-            return match accepted {
+            let port = receiver.port().expect("the receiver is running");
+            return match port.handler.snapshot(sender.id, &stream.offer) {
                 Ok(sink) => {
                     if sink.held() > 0 {
                         self.hit(Mark::SnapshotResumed);
@@ -215,7 +215,7 @@ impl World {
                     self.supersede(to);
                     Progress::Going
                 }
-                Err(reason) => Progress::Failed(reason),
+                Err(error) => Progress::Failed(error.0),
             };
         };
         if self.streams.is_cut_now() {

@@ -2,40 +2,52 @@
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use crate::disk::{BLOCK_BYTES, Disk, MemoryDisk};
-use crate::node::manual::{ManualNode, enable_tables, flawed_tables, heal, merge_tables};
-use crate::store::{Layered, Layers};
+use crate::node::stepped::payload;
+use crate::snapshot::TableCare;
+use crate::store::{Layered, Layers, View};
 use crate::types::{Command, Operation, Transaction};
 
+use super::application::Application;
 use super::coverage::PathMark;
 use super::dice::Dice;
 use super::processes::Ending;
 use super::world::{Event, Step, World};
 
-impl World {
+impl<A: Application> World<A> {
     /// Servers switch to tables at different starts, so that most clusters are mixed for a while.
     pub fn begin_tables(&mut self, seat: usize, salt: u64) {
         self.hit_if_incremental(seat, PathMark::TablesLoaded);
-        if let Some(node) = &self.servers[seat].node
-            && !self.plan.seed.is_multiple_of(4)
-            && salt.is_multiple_of(2)
-        {
-            enable_tables(node);
+        if A::IS_STORE && !self.plan.seed.is_multiple_of(4) && salt.is_multiple_of(2) {
+            self.enable_tables(seat);
         }
         self.plan_merge(seat);
     }
 
+    /// Switches a node to tables, as a completed upgrade would.
+    fn enable_tables(&self, seat: usize) {
+        if let Some(node) = &self.servers[seat].node {
+            // After a failure the node keeps writing full snapshots.
+            let _ = node.session.snapshots.files.enable_tables();
+        }
+    }
+
+    /// `None` if the server has no node, or runs another state machine.
+    pub fn store_view(&self, seat: usize) -> Option<Arc<View>> {
+        A::as_store(&self.servers[seat].node.as_ref()?.view()).cloned()
+    }
+
     pub fn hit_if_incremental(&mut self, seat: usize, mark: PathMark) {
-        let node = self.servers[seat].node.as_ref();
-        if node.is_some_and(|node| node.view().is_incremental()) {
+        if self.store_view(seat).is_some_and(|it| it.is_incremental()) {
             self.coverage.hit_path(mark);
         }
     }
 
     pub fn plan_merge(&mut self, seat: usize) {
         let server = &mut self.servers[seat];
-        if !std::mem::replace(&mut server.is_merging, true) {
+        if A::IS_STORE && !std::mem::replace(&mut server.is_merging, true) {
             let time = self.disk_dice.below(self.plan.options.disk.snapshot_max);
             let (at, run) = (self.now.max(server.stalled_until).plus(time), server.run);
             self.agenda.add(at, Event::Merge { seat, run });
@@ -50,9 +62,9 @@ impl World {
         let Some(node) = &server.node else {
             return Ok(());
         };
-        let flawed = flawed_tables(node);
-        let goes_on = merge_tables(node, bytes);
-        if flawed_tables(node) < flawed {
+        let flawed = node.session.snapshots.files.flawed_tables().len();
+        let goes_on = node.merge(bytes);
+        if node.session.snapshots.files.flawed_tables().len() < flawed {
             self.coverage.hit_path(PathMark::TableRewritten);
         }
         if goes_on {
@@ -97,9 +109,9 @@ impl World {
 
     /// Whether a server's state needs a damaged table. It reads all entries, as clients would.
     pub fn has_damage(&self, seat: usize) -> bool {
-        let server = &self.servers[seat];
-        let node = (server.node.as_ref()).filter(|_| !server.rotten_tables.is_empty());
-        node.map(ManualNode::view).is_some_and(|view| {
+        let is_suspect = !self.servers[seat].rotten_tables.is_empty();
+        let view = is_suspect.then(|| self.store_view(seat));
+        view.flatten().is_some_and(|view| {
             view.damage().is_some() || view.parts().flat_map(Layered::scan).any(|it| it.is_err())
         })
     }
@@ -119,7 +131,7 @@ impl World {
             return Ok(());
         };
         (server.is_healing, server.wants_snapshot) = (false, true);
-        if heal(node, server.clock.read(self.now)) {
+        if node.heal(server.clock.read(self.now)) {
             self.story
                 .tell(self.now, || format!("{} reloads its state", server.name));
             self.coverage.hit_path(PathMark::TableLost);
@@ -140,10 +152,7 @@ impl World {
         if seats.len() < 2 || seats.iter().any(|seat| self.servers[*seat].is_rotten) {
             return Ok(());
         }
-        let nodes = seats
-            .iter()
-            .filter_map(|it| self.servers[*it].node.as_ref());
-        nodes.for_each(enable_tables);
+        seats.iter().for_each(|seat| self.enable_tables(*seat));
         self.write_bulk(leader, 0..BULK_KEYS, dice.roll());
         // Each member could heal alone from its log, so these writes and snapshots remove the
         // segment that holds the values.
@@ -214,7 +223,7 @@ impl World {
             operations,
         });
         if let Some(node) = &self.servers[seat].node {
-            node.propose(&command);
+            let _ = node.session.events.propose(payload(&command));
         }
         self.request_turn(seat);
     }

@@ -3,12 +3,13 @@
 use std::fmt::Write;
 
 use crate::codec::crc32;
+use crate::peer::PeerMessage;
 use crate::raft::message::{AppendResult, Message};
 use crate::raft::{Effect, Input, Role, Status};
 use crate::store::{Layers, Totals, View};
 use crate::types::{LogWrite, RepairMessage};
 
-use super::network::Letter;
+use super::application::Application;
 use super::world::World;
 
 /// A digest of everything a store holds.
@@ -42,14 +43,18 @@ pub(super) fn status(status: &Status) -> String {
 }
 
 /// What a step came to.
-pub(super) fn step(world: &World, inputs: &[Input], effects: &[Effect]) -> String {
+pub(super) fn step(
+    world: &World<impl Application>,
+    inputs: &[Input],
+    effects: &[Effect],
+) -> String {
     let mut parts: Vec<String> = inputs.iter().filter_map(input).collect();
     parts.extend(effects.iter().filter_map(|item| effect(world, item)));
     parts.join("; ")
 }
 
 /// Members by their names, which history does not know.
-pub(super) fn named(world: &World, text: &str) -> String {
+pub(super) fn named(world: &World<impl Application>, text: &str) -> String {
     let servers = world.servers.iter();
     servers.fold(text.to_owned(), |text, server| {
         text.replace(&format!("{:?}", server.id), &server.name)
@@ -69,7 +74,7 @@ fn input(input: &Input) -> Option<String> {
     })
 }
 
-fn effect(world: &World, effect: &Effect) -> Option<String> {
+fn effect(world: &World<impl Application>, effect: &Effect) -> Option<String> {
     Some(match effect {
         Effect::Persist { mark, write } => {
             format!("write {:?}:{}", mark.sequence, self::write(world, write))
@@ -100,7 +105,7 @@ fn effect(world: &World, effect: &Effect) -> Option<String> {
 }
 
 /// What a write carries, each part with a blank before it.
-fn write(world: &World, write: &LogWrite) -> String {
+fn write(world: &World<impl Application>, write: &LogWrite) -> String {
     let mut text = String::new();
     if let Some(state) = write.hard_state {
         let vote = state.vote.map_or("nobody".into(), |id| world.name(id));
@@ -119,14 +124,14 @@ fn write(world: &World, write: &LogWrite) -> String {
     text
 }
 
-pub(super) fn letter(letter: &Letter) -> String {
+pub(super) fn letter(letter: &PeerMessage) -> String {
     match letter {
-        Letter::Core(core) => message(core),
-        Letter::Repair(RepairMessage::Ask(ask)) => {
+        PeerMessage::Raft(core) => message(core),
+        PeerMessage::Repair(RepairMessage::Ask(ask)) => {
             let (first, last, anchor) = (ask.first, ask.last, ask.anchor);
             format!("lost {first:?} to {last:?}, anchored at {anchor:?}: who has them?")
         }
-        Letter::Repair(RepairMessage::Answer(answer)) => {
+        PeerMessage::Repair(RepairMessage::Answer(answer)) => {
             let entries = answer.entries.iter().map(|entry| (entry.index, entry.term));
             format!(
                 "of {:?} to {:?}, anchor held {}: {:?}; committed {:?}, log from {:?}, snapshot {:?}",
@@ -139,8 +144,8 @@ pub(super) fn letter(letter: &Letter) -> String {
                 answer.snapshot_index
             )
         }
-        Letter::Repair(RepairMessage::AskSnapshot) => "a snapshot, please".to_owned(),
-        Letter::Storage(payload) => format!("{} bytes about tables", payload.len()),
+        PeerMessage::Repair(RepairMessage::AskSnapshot) => "a snapshot, please".to_owned(),
+        PeerMessage::Application(payload) => format!("{} bytes about tables", payload.len()),
     }
 }
 

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use crate::disk::{BLOCK_BYTES, Disk};
 
+use super::application::Application;
 use super::coverage::Mark;
 use super::dice::Dice;
 use super::plan::Act;
@@ -25,7 +26,7 @@ pub(super) enum Trouble {
     Share(usize),
 }
 
-impl World {
+impl<A: Application> World<A> {
     /// Does what was planned as number `number`.
     pub fn act(&mut self, number: usize) -> Step {
         if self.is_calm {

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::peer::Goodbye;
+use crate::peer::{Goodbye, Handler, Refuser};
 use crate::types::NodeId;
 
 use super::agenda::{Agenda, Moment};
+use super::application::Application;
 use super::clients::{Clients, GaveUp};
 use super::clock::Clock;
 use super::coverage::{Coverage, Mark};
@@ -89,11 +90,12 @@ pub struct Failure {
 pub(super) type Step = Result<(), Failure>;
 
 /// See the module.
-pub(super) struct World {
+pub(super) struct World<A: Application> {
+    pub application: A,
     pub plan: Plan,
     pub now: Moment,
     pub agenda: Agenda<Event>,
-    pub servers: Vec<Server>,
+    pub servers: Vec<Server<A>>,
     pub seats: BTreeMap<NodeId, usize>,
     pub network: Network,
     pub streams: Streams,
@@ -112,8 +114,8 @@ pub(super) struct World {
     pub is_calm: bool,
 }
 
-impl World {
-    pub fn new(plan: Plan, story: Story) -> Self {
+impl<A: Application> World<A> {
+    pub fn new(application: A, plan: Plan, story: Story) -> Self {
         let mut dice = Dice::new(plan.seed, 3);
         let weather = &plan.options.clock;
         let count = plan.options.servers();
@@ -140,6 +142,7 @@ impl World {
             agenda: Agenda::new(),
             steps: 0,
             is_calm: false,
+            application,
             plan,
             servers,
             seats,
@@ -161,12 +164,11 @@ impl World {
 
     fn hear_refusal(&mut self, seat: usize, peer: NodeId, goodbye: &Goodbye) -> Step {
         let server = &self.servers[seat];
-        if let Some(repair) = &server.repair {
-            repair.refused(peer, goodbye);
-            return self.repair_turn(seat);
+        if let Some(port) = server.port() {
+            port.handler.refused(peer, goodbye, Refuser::Peer);
         }
-        if let Some(node) = &server.node {
-            node.refused(peer, goodbye);
+        if server.repair.is_some() {
+            return self.repair_turn(seat);
         }
         self.request_turn(seat);
         Ok(())
@@ -210,9 +212,7 @@ impl World {
             } => self.hear_refusal(seat, peer, &goodbye),
             Event::Stream(number) => self.stream_goes_on(number),
             Event::StreamFailed { seat, to, .. } => {
-                if let Some(node) = &self.servers[seat].node {
-                    node.streamed(to, None);
-                }
+                self.servers[seat].streamed(to, None);
                 self.request_turn(seat);
                 Ok(())
             }
@@ -237,7 +237,7 @@ impl World {
     /// A node learns that a peer cannot be reached.
     fn notice(&mut self, seat: usize, peer: NodeId) {
         if let Some(node) = &self.servers[seat].node {
-            node.unreachable(peer);
+            node.port.handler.unreachable(peer);
         }
         self.request_turn(seat);
     }

@@ -118,6 +118,7 @@ const TABLE: &[(&str, &[&str])] = &[
             "history",
             "notation",
             "spec",
+            "sync::oneshot",
             "types",
             "codec",
             "raft",
@@ -281,8 +282,8 @@ fn forbidden(file: &TextFile) -> Vec<String> {
             || EXCEPTIONS.iter().any(|exception| excepted(&exception))
     };
     let mut code = product_code_of(&file.text);
-    if file.path.starts_with("src/cluster/node/") {
-        // The adapter may use all of the library.
+    if file.path.starts_with("src/cluster/node/") || file.path.starts_with("src/sim/") {
+        // The adapter and the simulator may use all of the library.
         code = code.replace("holdfast_node::", "");
     }
     let mut violations: Vec<String> = paths_named(&code)

@@ -27,6 +27,9 @@ mod api;
 pub mod manual;
 
 #[cfg(feature = "sim")]
+pub mod stepped;
+
+#[cfg(feature = "sim")]
 #[doc(hidden)]
 pub mod fuzzing;
 

@@ -73,7 +73,7 @@ impl StateMachine for StoreMachine {
     }
 }
 
-pub(crate) fn payload(command: &types::Command) -> EntryPayload {
+pub fn payload(command: &types::Command) -> EntryPayload {
     EntryPayload::Command(encode_command(command))
 }
 
