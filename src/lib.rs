@@ -181,7 +181,7 @@ pub mod sim {
     export! { holdfast_sim:
         Act, ClientAction, ClientOperation, ClientValue, ClockWeather, Coverage, Dice, DiskWeather,
         Failure, FaultRates, Finale, LinkWeather, Load, Mark, Moment, NodeSettings, Options,
-        Outcome, Plan, Planned, Story, run,
+        Outcome, Plan, Planned, Simulation, SimulationError, Story, run,
         history { History, Life, Observer, Property, Step, Verdict, Violation },
         model { Bounds, Elections, Ending, Finding, Limits, Prepared, PreparedEntry, Preset,
             Progress, Report, Violation, Wish, Witness, Witnesses, explore, presets },

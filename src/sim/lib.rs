@@ -61,6 +61,7 @@ mod story;
 mod tale;
 
 mod run;
+mod simulation;
 
 pub use agenda::Moment;
 pub use clients::{ClientAction, ClientOperation, ClientValue};
@@ -71,5 +72,6 @@ pub use options::{
 };
 pub use plan::{Act, Finale, Plan, Planned};
 pub use run::{Outcome, run};
+pub use simulation::{Simulation, SimulationError};
 pub use story::Story;
 pub use world::Failure;

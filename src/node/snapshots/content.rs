@@ -28,6 +28,7 @@ pub struct SnapshotWriter<'a> {
     /// `None` while the stream is measured.
     file: Option<snapshot::SnapshotWriter>,
     chunk: Vec<u8>,
+    chunk_bytes: usize,
     chunk_count: u64,
     /// The state machine has written its own records.
     is_finished: bool,
@@ -40,18 +41,7 @@ pub fn write(
     target: &Target,
     save: impl Fn(&mut SnapshotWriter) -> io::Result<()>,
 ) -> io::Result<()> {
-    let pass = |file| {
-        let mut to = SnapshotWriter {
-            target,
-            file,
-            chunk: Vec::new(),
-            chunk_count: 0,
-            is_finished: false,
-            has_failed: false,
-        };
-        save(&mut to)?;
-        io::Result::Ok(to)
-    };
+    let pass = |file| target.pass(file, CHUNK_BYTES, &save);
     let measured = pass(None)?;
     if measured.is_finished {
         return Ok(());
@@ -68,6 +58,21 @@ pub fn write(
     written.end_chunk()?;
     let file = written.file.expect("the second pass has a file");
     file.finish().map(drop).map_err(io::Error::other)
+}
+
+/// Returns the stream that `save` writes, without creating a file.
+#[cfg(feature = "sim")]
+pub fn to_vec(
+    snapshots: &Snapshots,
+    save: impl Fn(&mut SnapshotWriter) -> io::Result<()>,
+) -> io::Result<Vec<u8>> {
+    let target = Target {
+        snapshots,
+        cluster: ClusterId([0; 16]),
+        meta: &SnapshotMeta::default(),
+        is_stopping: &|| false,
+    };
+    Ok(target.pass(None, usize::MAX, save)?.chunk)
 }
 
 /// Writes the whole file from `records`, in place of a stream.
@@ -88,6 +93,24 @@ pub fn write_records(
 }
 
 impl Target<'_> {
+    fn pass(
+        &self,
+        file: Option<snapshot::SnapshotWriter>,
+        chunk_bytes: usize,
+        save: impl Fn(&mut SnapshotWriter) -> io::Result<()>,
+    ) -> io::Result<SnapshotWriter<'_>> {
+        let mut to = SnapshotWriter {
+            target: self,
+            file,
+            chunk: Vec::new(),
+            chunk_bytes,
+            chunk_count: 0,
+            is_finished: false,
+            has_failed: false,
+        };
+        save(&mut to).map(|()| to)
+    }
+
     fn create(&self, header: StateHeader) -> io::Result<snapshot::SnapshotWriter> {
         let file = (self.snapshots).writer(self.cluster, self.meta.clone(), header);
         file.map_err(io::Error::other)
@@ -120,10 +143,10 @@ impl SnapshotWriter<'_> {
 
 impl Write for SnapshotWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.chunk.len() == CHUNK_BYTES {
+        if self.chunk.len() == self.chunk_bytes {
             self.end_chunk()?;
         }
-        let count = bytes.len().min(CHUNK_BYTES - self.chunk.len());
+        let count = bytes.len().min(self.chunk_bytes - self.chunk.len());
         self.chunk.write(&bytes[..count])
     }
 
