@@ -4,8 +4,12 @@
 //! items are shared only among Holdfast's crates, and may change in any release.
 
 /// Re-exports each `Name`, and for each `module { … }` declares a module with only those names.
+/// An entry `released::…` comes from that module of this crate instead.
 macro_rules! export {
     ($($from:ident)::+: $($entries:tt)*) => { export! { [$($from)+] $($entries)* } };
+    (@ $from:tt $(#[$meta:meta])* released $(:: $rest:ident)+) => {
+        $(#[$meta])* pub use crate::released $(:: $rest)+;
+    };
     (@ [$($from:ident)*] $(#[$meta:meta])* $name:ident) => {
         $(#[$meta])* pub use $($from::)*$name;
     };
@@ -13,8 +17,8 @@ macro_rules! export {
         #[doc = concat!("The public part of [`mod@", $(stringify!($from), "::",)* stringify!($name), "`].")]
         $(#[$meta])* pub mod $name { export! { [$($from)* $name] $($entries)* } }
     };
-    ($from:tt $($(#[$meta:meta])* $name:ident $({ $($entries:tt)* })?),* $(,)?) => {
-        $(export! { @ $from $(#[$meta])* $name $({ $($entries)* })? })*
+    ($from:tt $($(#[$meta:meta])* $($name:ident)::+ $({ $($entries:tt)* })?),* $(,)?) => {
+        $(export! { @ $from $(#[$meta])* $($name)::+ $({ $($entries)* })? })*
     };
 }
 
@@ -26,13 +30,14 @@ export! { holdfast_consensus:
     types { ByteCount, Checkpoint, ClusterId, Command, CommandRef, Entry, EntryPayload, HardState,
         Incarnation, LogIndex, LogWrite, Mark, Member, Membership, MembershipChange, Millis, NodeId,
         Operation, OperationRef, Outcome, Pair, Precondition, PreconditionRef, Record, RepairAnswer,
-        RepairAsk, RepairMessage, RestoreProgress, RestoreStep, Sequence, SnapshotMeta, StateHeader,
-        StoredValue, Term, Transaction, TransactionRef },
+        RepairAsk, RestoreProgress, RestoreStep, Sequence, SnapshotMeta, StateHeader,
+        StoredValue, Term, Transaction, TransactionRef, released::message::RepairMessage },
     codec { CodecError, DECODE_BYTES_MAX, borrow_command, crc32, crc32_joined, decode,
         decode_command, decode_payload, encode, encode_command, encode_payload },
-    raft { ChangeError, Config, Divergence, Effect, Input, Mismatch, PeerStatus, Raft, ReadMode,
+    raft { ChangeError, Divergence, Mismatch, PeerStatus, ReadMode,
         RecoverError, Recovered, Rejection, RequestId, Role, Status, TargetError, bootstrap,
-        message { AppendResult, CHECKPOINTS_MAX, Message },
+        released::raft::Config, released::raft::Effect, released::raft::Input, released::raft::Raft,
+        message { CHECKPOINTS_MAX, released::message::AppendResult, released::message::Message },
     },
 }
 
@@ -105,12 +110,9 @@ export! { holdfast_cluster:
         FailureHook, Finding, ForwardHandler, IdentityError, NodeError, NodeOptions, OpeningBoard,
         OpeningPhase, OpeningProgress, RaftNode, RepairProgress, ScrubOptions, ScrubStatus,
         SnapshotThresholds, Survivor, SurvivorsError, Timings, apply_all, exit_on_failure,
-        exit_on_refusal, holds_log, node_number, restore_all,
-        driver { Driver, Log, LogReader, Machine, Network, Ports, Requests, Tap, Unread },
+        exit_on_refusal, holds_log, node_number, restore_all, released::driver,
         #[cfg(feature = "sim")] #[doc(hidden)] fuzzing { forced_membership },
-        #[cfg(feature = "sim")] #[doc(hidden)] manual { Admission, Admitted, Answer, Executed,
-            Happening, ManualNode, ManualOptions, ManualRepair, OrderedTicket, Ticket, Transfer,
-            create_directory, remember_join, ConductedRestore },
+        #[cfg(feature = "sim")] #[doc(hidden)] released::manual,
     },
     shared { Change, PAGE_BYTES, PAGE_ENTRIES_MAX, SharedBackend, SharedStorage, StepError,
         Succession, stamp,
@@ -130,7 +132,7 @@ pub mod peer {
         AddressError, DurableEnd, Goodbye, GreetingError, Hello, MembershipProof, OwnDurableEnd,
         PeerStream, Refuser, Run, Seen, Service, SinkError, SnapshotId, SnapshotOffer,
         SnapshotProgress, SnapshotSink, SnapshotSource, SourceError, Timing, TransportError,
-        Witness, check_advertised, check_beside, vouches_for_words,
+        released::witness::Witness, check_advertised, check_beside, vouches_for_words,
         frame { Frame, FrameError, FrameKind, HEADER_BYTES, Header, PAYLOAD_BYTES_MAX,
             check_payload, encode, header, parse_header, read },
         hello { DurableEnd, GREETING_BYTES_MAX, Goodbye, GreetingError, Hello, MembershipProof,
@@ -182,10 +184,13 @@ pub mod sim {
         Act, ClientAction, ClientOperation, ClientValue, ClockWeather, Coverage, Dice, DiskWeather,
         Failure, FaultRates, Finale, LinkWeather, Load, Mark, Moment, NodeSettings, Options,
         Outcome, Plan, Planned, Simulation, SimulationError, Story, run,
-        history { History, Life, Observer, Property, Step, Verdict, Violation },
+        history { Life, Property, Verdict, Violation, released::checkers::History,
+            released::checkers::Observer, released::checkers::Step },
         model { Bounds, Elections, Ending, Finding, Limits, Prepared, PreparedEntry, Preset,
             Progress, Report, Violation, Wish, Witness, Witnesses, explore, presets },
-        notation { effect, entries, entry, mark, message, status, write }, spec { Refinement },
+        notation { entries, entry, mark, status, write, released::checkers::effect,
+            released::checkers::message },
+        spec { released::checkers::Refinement },
     }
 }
 

@@ -13,7 +13,6 @@ use std::sync::{Arc, Once};
 use holdfast::codec;
 use holdfast::disk::{Disk, MemoryDisk};
 use holdfast::peer::{frame, generate_keyring};
-use holdfast::raft::message::{AppendResult, Message};
 use holdfast::snapshot::SnapshotDirectory;
 use holdfast::snapshot::archive::{ArchiveMeta, ArchiveWriter};
 use holdfast::snapshot::format::RecordHead;
@@ -22,6 +21,7 @@ use holdfast::types::{
     Pair, Precondition, Record, SnapshotMeta, StateHeader, Term, Transaction,
 };
 use holdfast::wal::{Identity, Wal, WalOptions};
+use holdfast_consensus::raft::message::{AppendResult, Message};
 
 type Target = (&'static str, fn(&[u8]));
 

@@ -24,12 +24,12 @@ use holdfast::codec;
 use holdfast::disk::{AppendMode, BLOCK_BYTES, Disk, MemoryDisk};
 use holdfast::membership::keyring::Keyring;
 use holdfast::peer::frame;
-use holdfast::raft::message::Message;
 use holdfast::snapshot::archive::ArchiveReader;
 use holdfast::types::{
     ClusterId, Entry, EntryPayload, HardState, Incarnation, LogIndex, LogWrite, NodeId, Term,
 };
 use holdfast::wal::{Identity, Wal, WalOptions};
+use holdfast_consensus::raft::message::Message;
 
 pub use address::address;
 pub use form::form;

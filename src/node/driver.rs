@@ -97,9 +97,20 @@ pub trait Tap: Send {
     fn lives(&mut self) -> bool;
 }
 
+/// The core, or a released type that wraps it.
+pub trait HoldsRaft {
+    fn raft_mut(&mut self) -> &mut Raft;
+}
+
+impl HoldsRaft for Raft {
+    fn raft_mut(&mut self) -> &mut Raft {
+        self
+    }
+}
+
 /// The core, and the messages that wait for its writes.
-pub struct Driver {
-    raft: Raft,
+pub struct Driver<R = Raft> {
+    raft: R,
     /// Absent in production.
     tap: Option<Box<dyn Tap>>,
     /// The tap has crashed the node.
@@ -114,9 +125,23 @@ pub struct Driver {
 }
 
 impl Driver {
+    /// When the core needs its next tick.
+    #[must_use]
+    pub fn next_deadline(&self) -> Millis {
+        self.raft.next_deadline()
+    }
+
+    /// The core's status.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        self.raft.status()
+    }
+}
+
+impl<R: HoldsRaft> Driver<R> {
     /// Takes over a core.
     #[must_use]
-    pub fn new(raft: Raft) -> Self {
+    pub fn new(raft: R) -> Self {
         Self {
             raft,
             tap: None,
@@ -171,15 +196,16 @@ impl Driver {
         if self.is_dead {
             return;
         }
+        let raft = self.raft.raft_mut();
         let effects = match &mut self.tap {
-            None => self.raft.step_all(now, inputs),
+            None => raft.step_all(now, inputs),
             Some(tap) => {
-                let effects = self.raft.step_all(now, inputs.clone());
-                tap.stepped(now, &inputs, &effects, &self.raft.status());
+                let effects = raft.step_all(now, inputs.clone());
+                tap.stepped(now, &inputs, &effects, &raft.status());
                 effects
             }
         };
-        ports.set_leader_position(self.raft.leader_position());
+        ports.set_leader_position(raft.leader_position());
         for effect in effects {
             if self.tap.as_mut().is_some_and(|tap| !tap.lives()) {
                 self.is_dead = true;
@@ -189,21 +215,9 @@ impl Driver {
         }
     }
 
-    /// When the core needs its next tick.
-    #[must_use]
-    pub fn next_deadline(&self) -> Millis {
-        self.raft.next_deadline()
-    }
-
-    /// The core's status.
-    #[must_use]
-    pub fn status(&self) -> Status {
-        self.raft.status()
-    }
-
     /// The core, for invariant checks.
     #[must_use]
-    pub fn raft(&self) -> &Raft {
+    pub fn raft(&self) -> &R {
         &self.raft
     }
 

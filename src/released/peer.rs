@@ -13,11 +13,12 @@ use holdfast_cluster::peer::{
 use holdfast_node::transport::{
     self, Goodbye, Hello, MembershipProof, OwnDurableEnd, PeerMessage, PeerNames, PeerStream,
     Refuser, Service, SinkError, SnapshotOffer, SnapshotProgress, SnapshotSink, SnapshotSource,
-    Timing, TransportError, TransportSettings, Witness,
+    Timing, TransportError, TransportSettings,
 };
 use tokio::runtime::Handle;
 
 use super::peer_errors::{DialError, SnapshotSendError};
+use super::witness::Witness;
 use crate::membership::PeerKeys;
 use crate::raft::message::Message;
 use crate::types::{Incarnation, LogIndex, Member, NodeId, RepairMessage};
@@ -79,12 +80,14 @@ struct Adapter(Arc<dyn Handler>);
 
 impl transport::Handler for Adapter {
     fn message(&self, from: NodeId, incarnation: Incarnation, message: PeerMessage) {
-        match message {
-            PeerMessage::Raft(message) => self.0.message(from, incarnation, message),
-            PeerMessage::Repair(message) => self.0.repair(from, message),
-            // No release has a callback for the other kinds.
-            _ => {}
-        }
+        // A message without a released form is dropped.
+        let _ = match message {
+            PeerMessage::Raft(it) => {
+                (it.try_into()).map(|it| self.0.message(from, incarnation, it))
+            }
+            PeerMessage::Repair(it) => it.try_into().map(|it| self.0.repair(from, it)),
+            _ => Err(()),
+        };
     }
 
     fn unreachable(&self, peer: NodeId) {
@@ -136,7 +139,7 @@ pub struct TransportOptions {
 mirror! {
     struct TransportOptions <=> TransportSettings {
         listen, queue_messages_max, queue_bytes_max, handshakes_max, connections_max,
-        snapshot_bytes_per_second, timing, witness, durable, is_full,
+        snapshot_bytes_per_second, timing, witness(Witness::wrap, Witness::share), durable, is_full,
         ..TransportSettings::new(listen)
     }
 }
@@ -196,12 +199,12 @@ impl Transport {
     /// Queues a message from any thread, without blocking. If the peer is unknown or its queue is
     /// full, the message is dropped and counted.
     pub fn send(&self, to: NodeId, message: Message) {
-        self.inner.send(to, PeerMessage::Raft(message));
+        self.inner.send(to, PeerMessage::Raft(message.into()));
     }
 
     /// As [`Transport::send`], for log repair.
     pub fn send_repair(&self, to: NodeId, message: RepairMessage) {
-        self.inner.send(to, PeerMessage::Repair(message));
+        self.inner.send(to, PeerMessage::Repair(message.into()));
     }
 
     /// Replaces the keyring; see [`PeerTls::install`].

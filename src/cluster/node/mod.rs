@@ -23,10 +23,6 @@ mod writes;
 mod api;
 
 #[cfg(feature = "sim")]
-#[doc(hidden)]
-pub mod manual;
-
-#[cfg(feature = "sim")]
 pub mod stepped;
 
 #[cfg(feature = "sim")]
@@ -36,7 +32,6 @@ pub mod fuzzing;
 pub use holdfast_node::directory::error::NodeError;
 pub use holdfast_node::directory::identity::{IdentityError, node_number};
 pub use holdfast_node::directory::survivors::{Survivor, SurvivorsError};
-pub use holdfast_node::driver;
 pub use holdfast_node::monitor::corruption::{FINDINGS_MAX, Finding, RepairProgress, ScrubStatus};
 pub use holdfast_node::monitor::failure::FailureHook;
 pub use holdfast_node::monitor::opening::{OpeningBoard, OpeningPhase, OpeningProgress};

@@ -17,12 +17,31 @@ const ADVICE: &str = "the public API differs from its record. Keep an addition o
     unless users need it, and never remove what a release has. If the change is intended, run \
     `UPDATE=1 cargo test --test tidy api` and commit tests/tidy/api/public.txt";
 
+/// The types that must stay free to gain a variant or a field.
+const INTERNAL: [&str; 11] = [
+    "holdfast_consensus::raft::Config",
+    "holdfast_consensus::raft::Effect",
+    "holdfast_consensus::raft::Input",
+    "holdfast_consensus::raft::message::AppendResult",
+    "holdfast_consensus::raft::message::Message",
+    "holdfast_consensus::types::RepairMessage",
+    "holdfast_node::events::Event",
+    "holdfast_node::settings::Settings",
+    "holdfast_node::stepped::Trace",
+    "holdfast_node::transport::PeerMessage",
+    "holdfast_node::transport::TransportSettings",
+];
+
 /// One line per public path and per member. A type with several paths lists its members
 /// under the shortest. A type that only a signature exposes is listed under `_`.
 fn api_of(sources: Vec<TextFile>) -> BTreeSet<String> {
-    let outline = Outline::of(sources);
+    reach(&Outline::of(sources)).0
+}
+
+/// The lines of the record, and the declarations that a path or a signature exposes.
+fn reach(outline: &Outline) -> (BTreeSet<String>, BTreeSet<Id>) {
     let mut paths = Vec::new();
-    walk(&outline, outline.crates["holdfast"], "", false, &mut paths);
+    walk(outline, outline.crates["holdfast"], "", false, &mut paths);
     paths.sort_by_key(|(path, ..)| (path.matches("::").count(), path.clone()));
     paths.reverse();
 
@@ -50,7 +69,21 @@ fn api_of(sources: Vec<TextFile>) -> BTreeSet<String> {
             }
         }
     }
-    lines
+    (lines, seen)
+}
+
+/// Those of `types` that the public API reaches.
+fn exposed(sources: Vec<TextFile>, types: &[&str]) -> Vec<String> {
+    let outline = Outline::of(sources);
+    let (_, reached) = reach(&outline);
+    let is_reached = |name: &String| {
+        let path = Vec::from_iter(name.split("::").map(str::to_owned));
+        let found = outline.resolve(outline.crates["holdfast"], &path);
+        assert!(!found.is_empty(), "{name} has moved");
+        found.iter().any(|id| reached.contains(id))
+    };
+    let names = types.iter().map(|name| name.to_string());
+    names.filter(is_reached).collect()
 }
 
 /// Appends the path, the declaration and `#[doc(hidden)]` of everything below `module`.
@@ -132,6 +165,20 @@ fn public_api_is_recorded() {
     let pins = files::under("tests/compat/testdata", "api.rs.in");
     let exhaustive = new_exhaustive_types(&found, &pins);
     assert_none("new public types need #[non_exhaustive]", &exhaustive);
+}
+
+#[test]
+fn public_api_reaches_no_internal_message_or_setting() {
+    let found = exposed(files::under("src", ".rs"), &INTERNAL);
+    assert_none("internal types are public; convert in src/released", &found);
+}
+
+#[test]
+fn planted_export_that_reaches_internal_messages_is_found() {
+    let mut sources = files::under("src", ".rs");
+    let root = sources.iter_mut().find(|file| file.path == "src/lib.rs");
+    root.unwrap().text += "pub use holdfast_node::transport::Witness;";
+    assert_eq!(exposed(sources, &INTERNAL), INTERNAL[3..5]);
 }
 
 const PLANTED: [(&str, &str); 3] = [

@@ -151,7 +151,9 @@ impl Outline {
                         self.export(module, &from, &body[colon + 1..]);
                     }
                 }
-                ("delegate", [Sign('!'), Group(_, body), ..]) => self.read(module, folder, body),
+                ("delegate" | "frozen", [Sign('!'), Group(_, body), ..]) => {
+                    self.read(module, folder, body)
+                }
                 (name, [Sign('!'), Group(_, arguments), ..]) if self.macros.contains_key(name) => {
                     let mut names = paths_in(arguments).concat();
                     names.retain(|name| name.starts_with(char::is_uppercase));
@@ -206,6 +208,8 @@ impl Outline {
             if let [Word(name), Group(_, inner)] = entry {
                 let id = self.add(module, name, "mod", marks, &[]);
                 self.export(id, &[from, std::slice::from_ref(name)].concat(), inner);
+            } else if entry[0].word() == Some("released") {
+                self.import(module, marks, &["crate".into()], entry);
             } else {
                 self.import(module, marks, from, entry);
             }
@@ -280,6 +284,9 @@ const PUBLIC: Marks = Marks {
 
 /// The part of an item after its name that its users depend on, without the members.
 fn signature<'a>(kind: &str, tokens: &'a [Token]) -> &'a [Token] {
+    // In `delegate!`, a body follows `=>`.
+    let body = (tokens.windows(2)).position(|it| it == [Sign('='), Sign('>')]);
+    let tokens = &tokens[..body.unwrap_or(tokens.len())];
     let end = tokens.iter().position(|token| match token {
         Group('{', _) => true,
         Group('(', _) => kind == "struct",
