@@ -104,7 +104,7 @@ export! { holdfast_cluster:
         #[doc(hidden)] feed { AppliedCommand, DR_STATE_PATH, FEED_BYTES_MAX },
         in_memory { InMemory },
         measure { INTERVAL_SECONDS, Measured, Metric, QUANTILES, Reading, Series, Spread },
-        #[doc(hidden)] #[allow(deprecated)] reserve { first_view, is_first_view },
+        #[doc(hidden)] released::reserve,
     },
     node { DataDirectory, DirectoryError, EXIT_IDENTITY_REFUSED, EXIT_STORAGE_FAILED, FINDINGS_MAX,
         FailureHook, Finding, ForwardHandler, IdentityError, NodeError, NodeOptions, OpeningBoard,

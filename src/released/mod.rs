@@ -122,6 +122,7 @@ pub(crate) mod message;
 pub(crate) mod peer;
 pub(crate) mod peer_errors;
 pub(crate) mod raft;
+pub mod reserve;
 #[cfg(test)]
 mod tests;
 pub(crate) mod witness;

@@ -13,8 +13,6 @@ pub mod in_memory;
 pub mod measure;
 mod problem;
 mod reader;
-#[doc(hidden)]
-pub mod reserve;
 pub use holdfast_node::monitor::timeline;
 
 use std::collections::BTreeMap;
