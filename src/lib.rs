@@ -121,6 +121,14 @@ export! { holdfast_cluster:
     },
 }
 
+/// A Raft node for your own state machine: the public part of [`holdfast_node`].
+pub mod replica {
+    export! { holdfast_node:
+        COMMAND_BYTES_MAX, Command, Error, JoinGrant, JoinRequest, Member, Node, Options,
+        SnapshotReader, SnapshotWriter, StateMachine, Suffrage, TlsFiles,
+    }
+}
+
 mod released;
 
 /// The peer transport: framed messages over mutual TLS on the cluster port.
