@@ -5,7 +5,8 @@ use holdfast_formats::error::chain;
 use crate::raft::{ChangeError, Rejection};
 use crate::types::{Membership, member_names, with_names};
 
-/// Why a request failed. Only after [`Error::OutcomeUnknown`] may it have taken effect.
+/// Why a request failed. A proposal or a membership change may have taken effect only after
+/// [`Error::OutcomeUnknown`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -21,7 +22,7 @@ pub enum Error {
     /// The entry may have been committed, or may still be.
     #[error("outcome unknown: {0}")]
     OutcomeUnknown(String),
-    /// The request is invalid, and retrying does not help.
+    /// The request is invalid, or something is in its way, such as a name or a port that is in use.
     #[error("{0}")]
     Refused(String),
     /// After the membership change, too few voters would respond.
@@ -30,7 +31,7 @@ pub enum Error {
     /// No member has this name.
     #[error("{0:?} is not a member")]
     UnknownMember(String),
-    /// The node belongs to no cluster yet, or was stopped.
+    /// The node belongs to no cluster yet, is repairing its log, or was stopped.
     #[error("raft is not running")]
     NotRunning,
     /// The node has stopped for good, for example after a disk error.

@@ -27,10 +27,11 @@ pub trait StateMachine: Send + Sized + 'static {
     fn view(&self) -> Self::View;
 
     /// Writes a snapshot, on a background thread. The node calls this twice for a view, first to
-    /// measure it, and both calls must write the same number of bytes.
+    /// measure it, and both calls must write the same number of bytes. An error of the state
+    /// machine itself stops the node.
     fn save(view: &Self::View, to: &mut SnapshotWriter<'_>) -> io::Result<()>;
 
-    /// Fills a new state machine with what `save` wrote on this node or another.
+    /// Fills a new state machine with all that `save` wrote on this node or another.
     fn load(&mut self, from: &mut SnapshotReader<'_>) -> io::Result<()>;
 
     /// A hash of the state. Replicas compare theirs every 256 entries, and one that differs from

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::error::Error;
 use crate::extension::{Extension, Workers};
 use crate::machine::StateMachine;
-use crate::membership::changes::{LIVE_WITHIN, admission, is_caught_up, moved_addresses};
+use crate::membership::changes::{FullDisk, LIVE_WITHIN, admission, is_caught_up, moved_addresses};
 use crate::membership::policy::{Control, Policy};
 use crate::peers::Peers;
 use crate::raft::{Role, Status};
@@ -29,6 +29,7 @@ impl<M: StateMachine, F: Fn() -> M + Send + Sync> Extension<M> for Plain<F> {
         Workers {
             policy: Box::new(Promoter {
                 peers: Arc::clone(&session.peers),
+                full_disk: FullDisk::default(),
                 watched: BTreeMap::new(),
                 target: (LogIndex(0), Millis(0)),
             }),
@@ -38,9 +39,10 @@ impl<M: StateMachine, F: Fn() -> M + Send + Sync> Extension<M> for Plain<F> {
     }
 }
 
-/// Promotes joiners and records new addresses. It removes no member.
+/// Promotes joiners, records new addresses and moves leadership off a full disk. It removes no member.
 struct Promoter {
     peers: Arc<dyn Peers>,
+    full_disk: FullDisk,
     /// Since when this node has been the leader of each member.
     watched: BTreeMap<(Term, NodeId, Incarnation), Millis>,
     /// The index that a joiner must have, and until when.
@@ -83,6 +85,12 @@ impl Policy for Promoter {
         }
         if let Some(id) = membership.learners.iter().find(may_vote) {
             raft.change(vec![MembershipChange::Promote(*id)], "a joiner caught up");
+        }
+        let may_lead = |id| status.leader == Some(id) || is_caught_up(now, &status, id);
+        let has_space = |id| self.peers.has_space(id) && may_lead(id);
+        if let Some(to) = self.full_disk.successor(now, &status, has_space) {
+            self.full_disk = FullDisk::default();
+            raft.transfer(to);
         }
     }
 

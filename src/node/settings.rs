@@ -73,6 +73,8 @@ pub struct Advice {
     pub no_survivor: &'static str,
     /// The leader's log contradicts entries that this node has committed.
     pub conflict: &'static str,
+    /// Peers refuse this node's directory as a copy, or as rolled back.
+    pub restored: &'static str,
     pub removed: &'static str,
     /// What follows the correction of an invalid `raft/peers.json`.
     pub peers_file: &'static str,
@@ -87,6 +89,7 @@ const ADVICE: Advice = Advice {
                      node and let it join with an empty directory",
     no_survivor: "Leave it out of the file, then let it join with an empty directory",
     conflict: "keep this node's directory, and let the node join with an empty one",
+    restored: "Never start a member from a copy of its directory",
     removed: "let it join with an empty directory, or shut it down permanently",
     peers_file: "start the node again",
     stopped: "the node is stopping",

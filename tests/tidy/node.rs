@@ -13,7 +13,7 @@ const ADAPTER: &str = "src/cluster/node";
 const FIELDS_MAX: usize = 12;
 const METHODS_MAX: usize = 40;
 /// Releases have fixed their members. Each converts to internal types.
-const RELEASED: [&str; 1] = ["NodeOptions"];
+const RELEASED: [&str; 2] = ["NodeOptions", "ManualNode"];
 
 /// What the library must not mention, not even in a comment.
 const FOREIGN: [&str; 12] = [

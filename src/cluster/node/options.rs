@@ -254,6 +254,8 @@ const ADVICE: Advice = Advice {
         with their data directories), then empty this node's data directory and let it join again. \
         If there are no others, restore a backup (`operator raft snapshot restore`) into a new cluster",
     conflict: "stop all nodes and run `holdfast operator recover -apply` on their data directories",
+    restored: "If all nodes were restored from images, stop them all and run `holdfast operator \
+        recover -apply` on their data directories instead",
     removed: "let it join again (`operator raft join`), or shut it down permanently",
     peers_file: "unseal again. `holdfast operator recover` prints a valid file",
     stopped: "sealed or stopping",

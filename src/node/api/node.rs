@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 use super::members::{JoinGrant, JoinRequest, Member, Suffrage};
 use super::options::{Options, check, check_member};
@@ -32,13 +31,12 @@ pub struct Node<M: StateMachine> {
     lifecycle: Arc<Lifecycle<M>>,
     endpoint: Endpoint,
     has_failed: watch::Sender<bool>,
-    runtime: Handle,
 }
 
 impl<M: StateMachine> Node<M> {
     /// Opens the data directory and recovers the state. `new` makes an empty state machine.
     ///
-    /// A member starts at once, after repairing a corrupt log from its peers if necessary. A new
+    /// A member starts at once, or in the background once peers have repaired its corrupt log. A new
     /// node waits for [`Self::bootstrap`] or [`Self::join`].
     pub async fn open(
         options: Options,
@@ -49,7 +47,7 @@ impl<M: StateMachine> Node<M> {
                 tokio::task::spawn_blocking(move || Self::load(&options, Arc::new(Plain(new))));
             let node = node.await.map_err(Error::failed)??;
             if node.is_member()
-                && let Err(error) = node.lifecycle.start(node.endpoint.clone()).await
+                && let Err(error) = start(&node.lifecycle, node.endpoint.clone()).await
             {
                 node.stop().await;
                 return Err(error);
@@ -76,12 +74,16 @@ impl<M: StateMachine> Node<M> {
             monitor,
             extension,
         };
-        let opened = owners.open(&options.name, &Default::default());
+        let opened = (owners.open(&options.name, &Default::default())).map_err(Error::failed)?;
+        let it = &opened.context.directory;
+        // It has lost its vote and its acknowledgements, so it must not act as the same member.
+        if it.contents().cluster.is_none() && LogIndex(0) < it.identity.member_since {
+            return Err(Error::failed(it.unrepairable("its log is missing")));
+        }
         Ok(Self {
-            lifecycle: Lifecycle::new(opened.map_err(Error::failed)?, lock),
+            lifecycle: Lifecycle::new(opened, lock),
             endpoint,
             has_failed,
-            runtime: Handle::current(),
         })
     }
 
@@ -91,16 +93,20 @@ impl<M: StateMachine> Node<M> {
         LogIndex(0) < joined_at || self.lifecycle.has_entries()
     }
 
-    /// Creates a cluster with this node as its leader. Call it on one node, once: on a node that
-    /// has lost its directory, it would create a second cluster.
+    /// Creates a cluster with this node as its leader. Repeating that is harmless, unless the node
+    /// has lost its directory: it would then create a second cluster.
     pub async fn bootstrap(&self) -> Result<(), Error> {
         let (node, endpoint) = (Arc::clone(&self.lifecycle), self.endpoint.clone());
         // The id follows from the random incarnation, so a call after a crash completes the first.
         let own = &node.context().directory.identity;
         let cluster = (u128::from(own.id.0) << 64 | u128::from(own.incarnation.0)).to_le_bytes();
+        let is_repeated = self.belongs_to(cluster);
         detached(async move {
+            if is_repeated {
+                return start(&node, endpoint).await;
+            }
             (node.bootstrap(ClusterId(cluster), &endpoint.advertised)).await?;
-            node.start(endpoint).await?;
+            start(&node, endpoint).await?;
             node.await_leadership().await
         })
         .await
@@ -140,6 +146,11 @@ impl<M: StateMachine> Node<M> {
                 "the membership has changed meanwhile".into(),
             ));
         }
+        if members[&id].non_voter != (request.suffrage == Suffrage::NonVoter) {
+            return Err(Error::Refused(
+                "the node is already a member with the other suffrage".into(),
+            ));
+        }
         Ok(JoinGrant {
             cluster: cluster.expect("a leader has a log").0,
             incarnation: request.incarnation,
@@ -171,11 +182,20 @@ impl<M: StateMachine> Node<M> {
             peers: Result::from_iter(grant.members.into_iter().map(peer))?,
         };
         let (node, endpoint) = (Arc::clone(&self.lifecycle), self.endpoint.clone());
-        detached(async move { node.join(endpoint, grant).await }).await
+        match self.belongs_to(grant.cluster.0) {
+            true => detached(async move { start(&node, endpoint).await }).await,
+            false => detached(async move { node.join(endpoint, grant).await }).await,
+        }
+    }
+
+    fn belongs_to(&self, cluster: [u8; 16]) -> bool {
+        let known = self.lifecycle.context().directory.contents().cluster;
+        known == Some(ClusterId(cluster)) && self.is_member()
     }
 
     /// Replicates a command, on the leader. Returns once a majority has it on disk and this node
-    /// has applied it, or with [`Error::OutcomeUnknown`] after 10 s.
+    /// has applied it, or with [`Error::OutcomeUnknown`] after 10 s. A leader whose disk is nearly
+    /// full refuses all commands, and hands over to a voter that has space.
     pub async fn propose(&self, command: impl Into<Arc<[u8]>>) -> Result<M::Output, Error> {
         let (command, client) = (command.into(), &self.lifecycle.client);
         check("command length", command.len(), 0..=COMMAND_BYTES_MAX)?;
@@ -263,9 +283,19 @@ impl<M: StateMachine> Node<M> {
         let _ = self.close().await;
     }
 
-    fn close(&self) -> tokio::task::JoinHandle<()> {
-        let node = Arc::clone(&self.lifecycle);
-        self.runtime.spawn(async move { drop(node.close().await) })
+    /// Uses a thread of its own, because the caller's runtime may be shutting down.
+    fn close(&self) -> oneshot::Receiver<()> {
+        let (node, (closed, receiver)) = (Arc::clone(&self.lifecycle), oneshot::channel());
+        std::thread::spawn(move || {
+            let runtime = tokio::runtime::Builder::new_current_thread().build();
+            drop(
+                runtime
+                    .expect("it needs no resource")
+                    .block_on(node.close()),
+            );
+            closed.send(())
+        });
+        receiver
     }
 }
 
@@ -273,6 +303,14 @@ impl<M: StateMachine> Drop for Node<M> {
     fn drop(&mut self) {
         self.close();
     }
+}
+
+/// Starts a member. `node.json` first records that it is one, so that a lost log is noticed.
+async fn start<M: StateMachine>(node: &Arc<Lifecycle<M>>, endpoint: Endpoint) -> Result<(), Error> {
+    if node.context().directory.contents().member_since == LogIndex(0) {
+        (node.blocking(|it| it.directory.mark_joined(LogIndex(1)))).await??;
+    }
+    node.start(endpoint).await.map(drop)
 }
 
 /// Runs `work` to its end even if the caller is cancelled.

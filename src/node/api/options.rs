@@ -49,8 +49,8 @@ pub struct Options {
     /// A follower campaigns after one to two times this silence, and a leader sends five heartbeats
     /// in it. From 50 ms to 5 s; the default is 500 ms.
     pub election_timeout: Duration,
-    /// The node takes a snapshot after this many entries, 8,192 by default. It keeps as many before
-    /// the snapshot for slow followers.
+    /// The node takes a snapshot after this many entries, 8,192 by default. It keeps up to as many
+    /// before the snapshot for slow followers.
     pub snapshot_entries: u64,
     /// It also takes one after this many bytes of entries, 64 MiB by default.
     pub snapshot_bytes: u64,
@@ -99,7 +99,13 @@ impl Options {
         let listen = (self.listen).or_else(|| self.address.to_socket_addrs().ok()?.next());
         let unresolved = format!("failed to resolve {}: set `listen`", self.address);
         let [ca, certificate, key] = &self.tls.0;
-        let credentials = Credentials::from_pem_files(ca, certificate, key);
+        let tls = Credentials::from_pem_files(ca, certificate, key).map_err(Error::refused)?;
+        (tls.verify_own(&self.address)).map_err(|error| {
+            Error::Refused(format!(
+                "peers would refuse {}: {error}",
+                certificate.display()
+            ))
+        })?;
         Ok(Endpoint {
             listen: listen.ok_or(Error::Refused(unresolved))?,
             advertised: Advertised {
@@ -107,7 +113,7 @@ impl Options {
                 api_address: self.api_address.clone(),
                 version: env!("CARGO_PKG_VERSION").to_owned(),
             },
-            credentials: Arc::new(credentials.map_err(Error::refused)?),
+            credentials: Arc::new(tls),
             services: Arc::new(()),
             snapshot_bytes_per_second: None,
         })

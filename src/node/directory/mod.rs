@@ -143,6 +143,13 @@ impl Directory {
         Ok(())
     }
 
+    /// Durably sets [`Contents::member_since`].
+    pub fn mark_joined(&self, index: LogIndex) -> Result<(), Error> {
+        (self.identity.mark_joined(&*self.disk, &self.path, index)).map_err(Error::failed)?;
+        self.contents().member_since = index;
+        Ok(())
+    }
+
     /// Refuses another node's log.
     pub fn check_owner(&self, owner: Identity) -> Result<(), NodeError> {
         if (owner.node, owner.incarnation) == self.identity.log_owner() {

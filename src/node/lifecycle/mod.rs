@@ -56,6 +56,8 @@ pub struct Lifecycle<M: StateMachine> {
     runtime: PeerRuntime,
     /// The corrupt segments for which a repair has begun.
     repaired: Mutex<BTreeSet<u64>>,
+    /// Each closes when its thread ends. A stop does not wait, as a step may read a whole snapshot.
+    upkeep: Mutex<Vec<Receiver<()>>>,
     /// `None` after [`Self::close`].
     lock: Mutex<Option<DirectoryLock>>,
 }
@@ -105,6 +107,7 @@ impl<M: StateMachine> Lifecycle<M> {
             phase: Phase::Stopped(Box::new(opened.state), opened.recovery.map(Box::new)).into(),
             runtime: PeerRuntime::default(),
             repaired: Mutex::default(),
+            upkeep: Mutex::default(),
             lock: Mutex::new(Some(lock)),
         })
     }
@@ -219,9 +222,7 @@ impl<M: StateMachine> Lifecycle<M> {
                 it.create_log(cluster, None).map_err(Error::failed)?;
             }
             // Before any entry arrives, because the log may remove an earlier incarnation.
-            let marked = (it.identity).mark_joined(&*it.disk, &it.path, grant.member_since);
-            (marked.map(|()| it.contents().member_since = grant.member_since))
-                .map_err(Error::failed)
+            it.mark_joined(grant.member_since)
         };
         self.blocking(prepare).await??;
         self.launch(&mut phase, endpoint, &grant.peers).await
@@ -231,11 +232,17 @@ impl<M: StateMachine> Lifecycle<M> {
         self.halt(&mut *self.phase.lock().await).await;
     }
 
-    /// Stops the node for good. The first call returns the lock of its directory.
+    /// Stops the node for good. Once no thread writes to its directory, the first call returns the lock.
     pub async fn close(&self) -> Option<DirectoryLock> {
         let mut phase = self.phase.lock().await;
         self.halt(&mut phase).await;
         *phase = Phase::Ended;
+        let upkeep = std::mem::take(&mut *self.upkeep.locked());
+        let ended = self.blocking(move |context| {
+            upkeep.iter().for_each(|thread| _ = thread.recv());
+            context.snapshots.discard_received(LogIndex(u64::MAX));
+        });
+        ended.await.ok()?;
         self.lock.locked().take()
     }
 
@@ -363,7 +370,13 @@ impl<M: StateMachine> Lifecycle<M> {
         let (parts, inbox) = Parts::new(&session, &extension, start).map_err(fail)?;
         let threads = Threads::start(&session, parts, move || clock.now()).map_err(fail)?;
         let ((upkeep, stop), shared) = (queue::channel(), Arc::clone(&session));
-        let keep = move || upkeep::run(&shared, &*extension, workers.upkeep, &stop);
+        let ((alive, thread), mut all) = (queue::channel(), self.upkeep.locked());
+        all.retain(|it| it.try_recv() == Err(queue::Nothing::Yet));
+        all.push(thread);
+        let keep = move || {
+            upkeep::run(&shared, &*extension, workers.upkeep, &stop);
+            drop((shared, alive));
+        };
         spawn(&session, "upkeep", keep).map_err(fail)?;
         let (reloads, requests) = mpsc::channel(1);
         if let Some(mut healer) = workers.healer {

@@ -119,13 +119,44 @@ pub fn moved_addresses(
     (!moves.is_empty()).then(|| moves.into_iter().map(change).collect())
 }
 
+/// Moves leadership away from a node whose disk is nearly full. Holds since when it could.
+#[derive(Default)]
+pub struct FullDisk(Option<Millis>);
+
+impl FullDisk {
+    /// The leader first waits for two pings, which show whether the others are full too.
+    pub fn successor(
+        &mut self,
+        now: Millis,
+        status: &Status,
+        has_space: impl Fn(NodeId) -> bool,
+    ) -> Option<NodeId> {
+        let voter = voter_with_space(now, status, has_space);
+        self.0 = voter.and(self.0.or(Some(now)));
+        voter.filter(|_| self.0.is_some_and(|since| since.0 + 2500 <= now.0))
+    }
+}
+
+/// For a leader without disk space: the most advanced voter that responds and has space.
+fn voter_with_space(
+    now: Millis,
+    status: &Status,
+    has_space: impl Fn(NodeId) -> bool,
+) -> Option<NodeId> {
+    let leads = status.role == Role::Leader && status.ready;
+    status.leader.filter(|own| leads && !has_space(*own))?;
+    let voters = (status.peers.iter()).filter(|(id, _)| status.membership.voters.contains(id));
+    let fit = voters.filter(|(id, peer)| is_responding(now, peer) && has_space(**id));
+    Some(*fit.max_by_key(|(_, peer)| peer.match_index)?.0)
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
     use super::*;
     use crate::raft::PeerStatus;
-    use crate::types::{Incarnation, Membership};
+    use crate::types::{Incarnation, LogIndex, Membership};
 
     /// A leader of four voters, the fourth of which is dead.
     fn four() -> Status {
@@ -152,6 +183,22 @@ mod tests {
             .into(),
             ..Status::default()
         }
+    }
+
+    #[test]
+    fn full_leader_yields_to_a_live_voter_with_space() {
+        let mut status = four();
+        let successor = |status: &Status, full: &[u64]| {
+            voter_with_space(Millis(60_000), status, |id| !full.contains(&id.0))
+        };
+        assert_eq!(successor(&status, &[]), None, "it has space itself");
+        assert_eq!(successor(&status, &[1, 2]), Some(NodeId(3)));
+        assert_eq!(successor(&status, &[1, 2, 3]), None, "the fourth is dead");
+        let further = status.peers.get_mut(&NodeId(2)).expect("a peer");
+        further.match_index = LogIndex(9);
+        assert_eq!(successor(&status, &[1]), Some(NodeId(2)));
+        status.role = Role::Follower;
+        assert_eq!(successor(&status, &[1]), None);
     }
 
     #[test]

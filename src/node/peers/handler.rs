@@ -71,8 +71,17 @@ impl<M: StateMachine> PeerHandler<M> {
         }
     }
 
+    fn explain(&self, goodbye: &Goodbye) -> String {
+        match goodbye {
+            Goodbye::Copied { .. } | Goodbye::RolledBack { .. } => {
+                format!("{goodbye}. {}", self.context.directory.advice.restored)
+            }
+            _ => goodbye.to_string(),
+        }
+    }
+
     fn log_refusal(&self, id: NodeId, goodbye: &Goodbye, refuser: Refuser) {
-        let (text, mut logged) = (goodbye.to_string(), self.logged.locked());
+        let (text, mut logged) = (self.explain(goodbye), self.logged.locked());
         if logged.get(&id) == Some(&text) {
             return;
         }
@@ -103,7 +112,11 @@ impl<M: StateMachine> Handler for PeerHandler<M> {
             return;
         }
         if self.is_fatal(goodbye) {
-            let reason = format!("{} reported: {goodbye}", self.names.of(peer));
+            let reason = format!(
+                "{} reported: {}",
+                self.names.of(peer),
+                self.explain(goodbye)
+            );
             self.context.monitor.failure.refuse(&reason);
             self.events.send(Event::Stop);
         } else if let Some(proof) = goodbye.proof() {

@@ -36,6 +36,11 @@ pub struct SnapshotWriter<'a> {
     has_failed: bool,
 }
 
+/// A fault of the state machine. Unlike a full disk, it would recur, and the log would grow for ever.
+#[derive(Debug, thiserror::Error)]
+#[error("the state machine failed to save a snapshot: {0}")]
+pub struct SaveError(io::Error);
+
 /// Writes a snapshot file with the output of `save`.
 pub fn write(
     target: &Target,
@@ -51,9 +56,13 @@ pub fn write(
         entry_count: measured.chunk_count + 1,
         ..StateHeader::default()
     })?))?;
-    if (written.chunk_count, written.chunk.len()) != (measured.chunk_count, measured.chunk.len()) {
-        let reason = "the state machine saved the same view with two different lengths";
-        return Err(io::Error::other(reason));
+    if !written.has_failed
+        && !measured.has_failed
+        && (written.chunk_count, written.chunk.len())
+            != (measured.chunk_count, measured.chunk.len())
+    {
+        let error = io::Error::other("it wrote one view with two different lengths");
+        return Err(io::Error::other(SaveError(error)));
     }
     written.end_chunk()?;
     let file = written.file.expect("the second pass has a file");
@@ -108,7 +117,12 @@ impl Target<'_> {
             is_finished: false,
             has_failed: false,
         };
-        save(&mut to).map(|()| to)
+        match save(&mut to) {
+            Err(error) if !to.has_failed && !to.is_finished => {
+                Err(io::Error::other(SaveError(error)))
+            }
+            result => result.map(|()| to),
+        }
     }
 
     fn create(&self, header: StateHeader) -> io::Result<snapshot::SnapshotWriter> {
@@ -183,7 +197,11 @@ pub fn read(
         chunk: io::Cursor::default(),
         error: None,
     };
-    let loaded = load(&mut from);
+    let mut loaded = load(&mut from);
+    let is_stream = info.state.state_machine_version == STREAM_VERSION;
+    if loaded.is_ok() && is_stream && matches!(from.read(&mut [0]), Ok(1)) {
+        loaded = Err(io::Error::other("the state machine left bytes unread"));
+    }
     // The checksum of the whole file is at its end.
     let rest = || from.records?.find_map(Result::err);
     (from.error.or_else(rest)).map_or(loaded, |error| Err(io::Error::other(error)))

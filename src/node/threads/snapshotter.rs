@@ -1,5 +1,5 @@
-//! The thread that writes snapshots, one at a time, and merges files between them. After a failure
-//! the node keeps its log and tries again when the next snapshot is due.
+//! The thread that writes snapshots, one at a time, and merges files between them. After a disk
+//! error, the node keeps its log and tries again when the next snapshot is due.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -12,7 +12,7 @@ use crate::extension::{Extension, Merging};
 use crate::machine::StateMachine;
 use crate::raft::Input;
 use crate::session::Session;
-use crate::snapshots::content::Target;
+use crate::snapshots::content::{SaveError, Target};
 use crate::sync::atomic::{AtomicBool, Ordering};
 use crate::sync::queue::{Nothing, Receiver, Sender};
 
@@ -70,6 +70,9 @@ impl<M: StateMachine> Snapshotter<M> {
                 session.monitor.snapshot_writes.note_since(begun);
                 tracing::info!(index, term = meta.term.0, "snapshot written");
                 session.events.input(Input::SnapshotTaken(meta));
+            }
+            Err(error) if error.get_ref().is_some_and(|it| it.is::<SaveError>()) => {
+                session.fail(&chain(&error))
             }
             Err(error) => tracing::warn!(index, reason = chain(&error), "snapshot aborted"),
         }

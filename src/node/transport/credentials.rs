@@ -88,6 +88,17 @@ impl Credentials {
         Ok(credentials)
     }
 
+    /// Verifies this node's certificate as a peer would, when it dials `address` and is dialed.
+    pub fn verify_own(&self, address: &str) -> io::Result<()> {
+        let configs = self.current().ok_or(io::ErrorKind::NotFound)?;
+        let (own, name) = (&configs.certificates, configs.server_name(address)?);
+        let (leaf, chain) = own.active.cert.split_first().expect("the key matched one");
+        let now = rustls_pki_types::UnixTime::now();
+        let as_server = (own.server_verifier).verify_server_cert(leaf, chain, &name, &[], now);
+        let as_client = own.client_verifier.verify_client_cert(leaf, chain, now);
+        as_server.and(as_client).map(drop).map_err(io::Error::other)
+    }
+
     pub(super) fn current(&self) -> Option<Arc<TlsConfigs>> {
         self.0.borrow().clone()
     }

@@ -42,6 +42,8 @@ pub struct RaftNode {
     /// What the layers above serve on the cluster port.
     pub(super) services: ForwardSlot,
     leader_priority: AtomicU32,
+    /// Keeps the directory locked between two incarnations.
+    _lock: holdfast_node::directory::DirectoryLock,
 }
 
 impl RaftNode {
@@ -67,12 +69,13 @@ impl RaftNode {
         let path = options.path.as_deref().unwrap_or(Path::new("/memory"));
         let lock = holdfast_node::directory::lock(&*disk, path)?;
         finish_reseed(&*disk, path).map_err(NodeError::Directory)?;
-        let instance = Instance::open(&options, (&disk, path, lock), None, board)?;
+        let instance = Instance::open(&options, (&disk, path, lock.clone()), None, board)?;
         Ok(Arc::new(Self {
             options,
             instance: ArcSwap::from_pointee(instance),
             services: ForwardSlot::default(),
             leader_priority: PRIORITY_DEFAULT.into(),
+            _lock: lock,
         }))
     }
 

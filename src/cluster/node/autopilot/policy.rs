@@ -6,13 +6,13 @@ use std::sync::Arc;
 use holdfast_node::Error;
 use holdfast_node::directory::identity::node_number;
 use holdfast_node::lock::Lock;
-use holdfast_node::membership::changes::{admission, moved_addresses};
+use holdfast_node::membership::changes::{FullDisk, admission, moved_addresses};
 use holdfast_node::membership::policy::{Control, Policy};
 use holdfast_node::transport::PeerMessage;
 
 use super::replacements::Replacements;
 use super::state::Autopilot;
-use crate::membership::autopilot::{self, is_here};
+use crate::membership::autopilot;
 use crate::membership::label::{LEVEL_OF_TABLES, level_of};
 use crate::membership::placement::{Placement, priority_in};
 use crate::membership::policy::{self, Step};
@@ -28,8 +28,6 @@ use crate::types::{
 
 /// A transfer holds up writes, so the leader does not retry one at once.
 const TRANSFER_INTERVAL: Millis = Millis(10_000);
-/// A leader with a full disk waits for two pings, which show whether the others have space.
-const FULL_DISK_DELAY: Millis = Millis(2500);
 
 pub(crate) struct AutopilotPolicy {
     shared: Arc<Autopilot>,
@@ -40,8 +38,7 @@ pub(crate) struct AutopilotPolicy {
     replacements: Replacements,
     placement: Placement,
     next_transfer: Millis,
-    /// Since when another voter has disk space, and this leader has none.
-    full_since: Option<Millis>,
+    full_disk: FullDisk,
     /// The requests for lost entries since the last review.
     repairs: Vec<(NodeId, RepairAsk)>,
     /// The last restore that this node discarded, and the term.
@@ -97,7 +94,7 @@ impl AutopilotPolicy {
             replacements: Replacements::default(),
             placement: Placement::default(),
             next_transfer: Millis(0),
-            full_since: None,
+            full_disk: FullDisk::default(),
             repairs: Vec::new(),
             discarded: None,
         }
@@ -188,10 +185,7 @@ impl AutopilotPolicy {
         // A voter that lags would hold up writes, deletes among them, for nothing.
         let may_lead = |id| status.leader == Some(id) || self.memory.has_caught_up(now, status, id);
         let has_space = |id| self.session.peers.has_space(id) && may_lead(id);
-        let Some(to) = voter_with_space(now, status, has_space) else {
-            return self.full_since = None;
-        };
-        if FULL_DISK_DELAY.0 <= now.0.saturating_sub(self.full_since.get_or_insert(now).0) {
+        if let Some(to) = self.full_disk.successor(now, status, has_space) {
             self.transfer(now, raft, to, "this node's disk is nearly full");
         }
     }
@@ -282,19 +276,6 @@ fn name<'a>(status: &'a Status, id: &NodeId) -> &'a str {
     (status.membership.members.get(id)).map_or("a former member", |it| &it.name)
 }
 
-/// For a leader without disk space: the most advanced voter that responds and has space.
-fn voter_with_space(
-    now: Millis,
-    status: &Status,
-    has_space: impl Fn(NodeId) -> bool,
-) -> Option<NodeId> {
-    let leads = status.role == Role::Leader && status.ready;
-    status.leader.filter(|own| leads && !has_space(*own))?;
-    let voters = (status.peers.iter()).filter(|(id, _)| status.membership.voters.contains(id));
-    let fit = voters.filter(|(id, peer)| is_here(now, peer) && has_space(**id));
-    Some(*fit.max_by_key(|(_, peer)| peer.match_index)?.0)
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
@@ -302,7 +283,6 @@ mod tests {
     use super::*;
     use crate::membership::picture::picture;
     use crate::raft::PeerStatus;
-    use crate::types::LogIndex;
 
     /// A leader of four voters, the fourth of which is dead.
     fn four() -> Status {
@@ -329,22 +309,6 @@ mod tests {
             .into(),
             ..Status::default()
         }
-    }
-
-    #[test]
-    fn full_leader_makes_way_for_a_living_voter_with_room() {
-        let mut status = four();
-        let heir = |status: &Status, full: &[u64]| {
-            voter_with_space(Millis(60_000), status, |id| !full.contains(&id.0))
-        };
-        assert_eq!(heir(&status, &[]), None, "it has room itself");
-        assert_eq!(heir(&status, &[1, 2]), Some(NodeId(3)));
-        assert_eq!(heir(&status, &[1, 2, 3]), None, "the fourth is dead");
-        let further = status.peers.get_mut(&NodeId(2)).expect("a peer");
-        further.match_index = LogIndex(9);
-        assert_eq!(heir(&status, &[1]), Some(NodeId(2)));
-        status.role = Role::Follower;
-        assert_eq!(heir(&status, &[1]), None);
     }
 
     /// Member `n` is recorded at `host:n`; `ports` are what members advertise.

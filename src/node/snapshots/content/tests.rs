@@ -51,6 +51,14 @@ fn corruption_is_found_whatever_the_state_machine_does() {
 }
 
 #[test]
+fn load_must_read_everything() {
+    let snapshots = owners(&MemoryDisk::new()).snapshots;
+    let info = write_snapshot(&snapshots, 1, |to| to.write_all(b"ab")).unwrap();
+    let error = read(&snapshots, &info, &|| {}, |from| from.read_exact(&mut [0])).unwrap_err();
+    assert!(error.to_string().contains("unread"), "{error}");
+}
+
+#[test]
 fn records_of_another_application_are_refused_but_not_corrupt() {
     let snapshots = owners(&MemoryDisk::new()).snapshots;
     let records =
