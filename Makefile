@@ -409,6 +409,13 @@ $(TOOLS)/etcd/bin/etcd:
 bench-engines bench-archiving: bench-%: server $(VENV)/installed
 	PYTHONPATH=tests/clients $(VENV)/bin/python tests/bench/$*.py | tee target/$*.md
 
+## Thread wake-ups, system calls and peer messages per request. HANDOFFS names more builds to
+## compare. Needs wrk, perf and root.
+.PHONY: handoffs
+handoffs: server $(VENV)/installed
+	PYTHONPATH=tests/clients $(VENV)/bin/python tests/bench/handoffs.py $(HOLDFAST) $(HANDOFFS) \
+	    | tee target/handoffs.md
+
 ## Instructions, allocations and copied bytes per request. COUNT passes options. Needs valgrind.
 .PHONY: count
 count: server $(VENV)/installed
