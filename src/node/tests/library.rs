@@ -1,0 +1,230 @@
+//! The public API, with real files, sockets and TLS.
+
+use std::io::{self, Read, Write};
+use std::net::TcpListener;
+use std::time::Duration;
+
+use holdfast_node::*;
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use tokio::time::{sleep, timeout};
+
+/// The concatenation of its commands.
+#[derive(Default)]
+struct Journal(Vec<u8>);
+
+impl StateMachine for Journal {
+    type View = Vec<u8>;
+    type Output = usize;
+
+    fn apply(&mut self, command: Command<'_>) -> io::Result<usize> {
+        match command.bytes() {
+            b"error" => return Err(io::Error::other("planted")),
+            b"panic" => panic!("planted"),
+            bytes => self.0.extend(bytes),
+        }
+        Ok(self.0.len())
+    }
+
+    fn view(&self) -> Vec<u8> {
+        self.0.clone()
+    }
+
+    fn save(view: &Vec<u8>, to: &mut SnapshotWriter<'_>) -> io::Result<()> {
+        match view.starts_with(b"unsavable") {
+            true => Err(io::Error::other("planted")),
+            false => to.write_all(view),
+        }
+    }
+
+    fn load(&mut self, from: &mut SnapshotReader<'_>) -> io::Result<()> {
+        from.read_to_end(&mut self.0).map(drop)
+    }
+}
+
+/// A folder with TLS files, and a loopback address that no other test uses.
+struct Site(tempfile::TempDir, String);
+
+impl Site {
+    fn new(number: u8) -> Self {
+        let site = Self(tempfile::tempdir().unwrap(), format!("127.56.0.{number}"));
+        let mut params = CertificateParams::default();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.distinguished_name.push(DnType::CommonName, "CA");
+        let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+        let (key, params) = (
+            KeyPair::generate().unwrap(),
+            CertificateParams::new([site.1.clone()]),
+        );
+        let certificate = params.unwrap().signed_by(&key, &ca).unwrap();
+        for (name, pem) in [
+            ("ca", ca.pem()),
+            ("cert", certificate.pem()),
+            ("key", key.serialize_pem()),
+        ] {
+            std::fs::write(site.0.path().join(name), pem).unwrap();
+        }
+        site
+    }
+
+    /// Each call chooses another port.
+    fn options(&self, name: &str) -> Options {
+        let path = |name| self.0.path().join(name);
+        let address = TcpListener::bind((&*self.1, 0))
+            .unwrap()
+            .local_addr()
+            .unwrap();
+        let tls = TlsFiles::new(path("ca"), path("cert"), path("key"));
+        let mut options = Options::new(name, path(name), &address.to_string(), tls);
+        options.snapshot_entries = 4;
+        options
+    }
+
+    async fn open(&self, name: &str) -> Node<Journal> {
+        open(&self.options(name)).await.unwrap()
+    }
+}
+
+async fn open(options: &Options) -> Result<Node<Journal>, Error> {
+    Node::open(options.clone(), Journal::default).await
+}
+
+async fn eventually<T>(attempt: impl AsyncFn() -> Option<T>) -> T {
+    for _ in 0..1200 {
+        match attempt().await {
+            Some(result) => return result,
+            None => sleep(Duration::from_millis(50)).await,
+        }
+    }
+    panic!("it did not happen within a minute");
+}
+
+#[track_caller]
+fn assert_error<T>(result: Result<T, Error>, text: &str) {
+    let error = result.err().expect(text).to_string();
+    assert!(error.contains(text), "{error}");
+}
+
+#[tokio::test]
+async fn members_join_move_change_suffrage_and_leave() {
+    let site = Site::new(1);
+    let (a, b) = (site.open("a").await, site.open("b").await);
+    a.bootstrap().await.unwrap();
+    assert_eq!(a.propose(*b"xy").await, Ok(2));
+    assert_eq!(b.read().await, Err(Error::NotRunning));
+    for _repeated in 0..2 {
+        let grant = a.admit(b.join_request(Suffrage::NonVoter)).await.unwrap();
+        assert_error(a.join(grant.clone()).await, "for another node");
+        b.join(grant).await.unwrap();
+    }
+    assert_error(a.admit(b.join_request(Suffrage::Voter)).await, "suffrage");
+    assert_error(b.bootstrap().await, "already belongs");
+    assert_eq!(*eventually(async || b.read().await.ok()).await, b"xy");
+    assert_eq!(b.propose(*b"z").await, Err(Error::NotLeader));
+
+    b.stop().await;
+    let moved = site.options("b");
+    let b = open(&moved).await.unwrap();
+    eventually(async || (a.members()[1].address == moved.address).then_some(())).await;
+    assert_eq!(a.members()[1].suffrage, Suffrage::NonVoter);
+    a.set_suffrage("b", Suffrage::Voter).await.unwrap();
+    assert_error(a.transfer_leadership(Some("c")).await, "not a member");
+    eventually(async || {
+        let _ = a.transfer_leadership(Some("b")).await;
+        b.remove("a").await.ok()
+    })
+    .await;
+    let failure = timeout(Duration::from_secs(60), a.failure()).await;
+    assert_error::<()>(Err(failure.unwrap()), "removed");
+    assert_eq!(eventually(async || b.propose(*b"z").await.ok()).await, 3);
+    a.stop().await;
+    assert_error(open(&site.options("a")).await, "removed");
+}
+
+#[tokio::test]
+async fn invalid_options_create_no_directory() {
+    type Mistake = fn(&mut Options);
+    let site = Site::new(2);
+    let cases: [(Mistake, &str); 6] = [
+        (|it| it.name.clear(), "length of the name"),
+        (|it| it.address = "0.0.0.0:1".into(), "0.0.0.0"),
+        (|it| it.address = "127.0.0.1:1".into(), "peers would refuse"),
+        (
+            |it| it.tls = TlsFiles::new("absent.pem", "", ""),
+            "absent.pem",
+        ),
+        (|it| it.election_timeout = Duration::MAX, "election_timeout"),
+        (|it| it.snapshot_entries = 0, "snapshot_entries"),
+    ];
+    for (mistake, text) in cases {
+        let mut options = site.options("a");
+        mistake(&mut options);
+        assert_error(open(&options).await, text);
+        assert!(!options.directory.exists());
+    }
+}
+
+#[tokio::test]
+async fn bootstrap_can_be_repeated_but_not_after_the_log_is_lost() {
+    let site = Site::new(3);
+    let options = site.options("a");
+    let (node, busy) = (
+        open(&options).await.unwrap(),
+        TcpListener::bind(&options.address),
+    );
+    assert_error(node.bootstrap().await, "failed to listen");
+    drop(busy);
+    node.bootstrap().await.unwrap();
+    eventually(async || node.read().await.ok()).await;
+    assert_eq!(
+        node.propose(vec![0; COMMAND_BYTES_MAX]).await,
+        Ok(COMMAND_BYTES_MAX)
+    );
+    assert_error(node.propose(vec![0; COMMAND_BYTES_MAX + 1]).await, "length");
+    assert_error(open(&options).await, "failed to lock");
+    node.stop().await;
+    std::fs::remove_dir_all(options.directory.join("wal")).unwrap();
+    assert_error(open(&options).await, "its log is missing");
+}
+
+#[tokio::test]
+async fn fault_of_the_state_machine_stops_the_node() {
+    let site = Site::new(4);
+    for (command, text) in [
+        ("error", "planted"),
+        ("panic", "panicked"),
+        ("unsavable", "failed to save"),
+    ] {
+        let node = site.open(command).await;
+        node.bootstrap().await.unwrap();
+        for _ in 0..4 {
+            let _ = node.propose(command.as_bytes()).await;
+        }
+        timeout(Duration::from_secs(60), node.failure())
+            .await
+            .unwrap();
+        assert_error(node.read().await, text);
+        node.stop().await;
+    }
+}
+
+#[test]
+fn node_that_outlives_its_runtime_frees_its_directory_last() {
+    let (site, runtime) = (Site::new(5), || tokio::runtime::Runtime::new().unwrap());
+    let (options, alive) = (site.options("a"), std::sync::Arc::new(()));
+    let held = alive.clone();
+    let new = move || Journal(Vec::with_capacity(std::sync::Arc::strong_count(&held)));
+    let node = runtime().block_on(async {
+        let node = Node::open(options.clone(), new).await.unwrap();
+        node.bootstrap().await.unwrap();
+        node.propose(*b"kept").await.unwrap();
+        node
+    });
+    drop(node);
+    runtime().block_on(async {
+        let node = eventually(async || open(&options).await.ok()).await;
+        assert_eq!(*eventually(async || node.read().await.ok()).await, b"kept");
+        // Every thread of the first node held its constructor.
+        eventually(async || (std::sync::Arc::strong_count(&alive) == 1).then_some(())).await;
+        node.stop().await;
+    });
+}
