@@ -129,6 +129,10 @@ pub mod replica {
     }
 }
 
+#[cfg(doctest)]
+#[doc = include_str!("node/README.md")]
+mod replica_guide {}
+
 mod released;
 
 /// The peer transport: framed messages over mutual TLS on the cluster port.

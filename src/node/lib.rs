@@ -1,4 +1,6 @@
 //! A Raft node for any state machine: its threads, transport, snapshots and repair.
+//!
+//! Implement [`StateMachine`], and open a [`Node`]. This crate's `README.md` is the guide.
 
 use holdfast_consensus::{codec, raft, types};
 use holdfast_disk as disk;
