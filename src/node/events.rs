@@ -11,7 +11,7 @@ use crate::error::Error;
 use crate::machine::StateMachine;
 use crate::raft::Input;
 use crate::sync::permits::{Permit, Permits};
-use crate::sync::{oneshot, queue};
+use crate::sync::{OnceLock, oneshot, queue};
 use crate::transport::{MembershipProof, PeerMessage};
 use crate::types::{EntryPayload, Incarnation, LogIndex, Member, MembershipChange, NodeId, Term};
 
@@ -153,11 +153,21 @@ impl<M: StateMachine> ProposalReply<M> {
     }
 }
 
+/// Runs the Raft loop. Neither method waits for it.
+pub trait Runner: Send + Sync {
+    /// Has the Raft thread take a turn.
+    fn wake(&self);
+    /// Takes turns on this thread, unless another one does.
+    fn help(&self);
+}
+
 /// The sending side of the queue. Once Raft has stopped, requests get `NotRunning`.
 pub struct Events<M: StateMachine> {
     queue: queue::Sender<Event<M>>,
     proposals: Permits,
     messages: Permits,
+    /// Unset where the receiver reads the queue by itself: in a repair, and in the simulator.
+    runner: OnceLock<Arc<dyn Runner>>,
 }
 
 impl<M: StateMachine> Events<M> {
@@ -171,31 +181,49 @@ impl<M: StateMachine> Events<M> {
             queue,
             proposals: Permits::new(proposals),
             messages: Permits::new(messages),
+            runner: OnceLock::new(),
         };
         (Arc::new(events), receiver)
     }
 
+    /// Events that were queued before stay there for the runner's first turn.
+    pub fn attach(&self, runner: Arc<dyn Runner>) {
+        assert!(self.runner.set(runner).is_ok(), "a queue has one loop");
+    }
+
+    /// Queues an event for the Raft thread.
     pub fn send(&self, event: Event<M>) {
+        self.push(event);
+        self.runner.get().inspect(|it| it.wake());
+    }
+
+    /// Queues an event. [`Self::flush`] must follow.
+    pub fn push(&self, event: Event<M>) {
         if let Err(queue::Closed(event)) = self.queue.send(event) {
             event.refuse(Error::NotRunning);
         }
     }
 
-    /// Queues all events in one step.
-    pub fn send_all(&self, events: Vec<Event<M>>) {
+    /// As [`Self::push`] for all events, in one step.
+    pub fn push_all(&self, events: Vec<Event<M>>) {
         if let Err(queue::Closed(events)) = self.queue.send_all(events) {
             (events.into_iter()).for_each(|it| it.refuse(Error::NotRunning));
         }
+    }
+
+    /// Has the queued events handled, usually on this thread. The caller must hold no lock.
+    pub fn flush(&self) {
+        self.runner.get().inspect(|it| it.help());
     }
 
     pub fn input(&self, input: Input) {
         self.send(Event::Input(input));
     }
 
-    /// Drops a peer's message if too many are queued, as a network would.
+    /// Pushes a peer's message, or drops it if too many are queued, as a network would.
     pub fn deliver(&self, from: NodeId, incarnation: Incarnation, message: PeerMessage) {
         if let Some(permit) = self.messages.take() {
-            self.send(Event::Message(from, incarnation, message, permit));
+            self.push(Event::Message(from, incarnation, message, permit));
         }
     }
 

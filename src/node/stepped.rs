@@ -226,7 +226,7 @@ impl<M: StateMachine> SteppedNode<M> {
 
     /// The Raft loop handles its queue and its timers, and the healer its messages.
     pub fn raft_turn(&mut self, now: Millis) {
-        self.parts.raft.turn(None, || now);
+        self.parts.raft.turn(|| now);
         while let Ok((from, message, _)) = self.inbox.try_recv() {
             (self.healer.iter_mut()).for_each(|it| it.receive(from, &message));
         }

@@ -310,7 +310,7 @@ impl<A: Application> World<A> {
         let is_read = |it: &&NodeEvent<_>| matches!(it, NodeEvent::Read(_));
         let reads = batch.iter().filter(is_read).count();
         let writes = batch.len() - reads;
-        node.session.events.send_all(batch);
+        node.session.events.push_all(batch);
         self.hit_if(1 < reads, PathMark::BatchOfReads);
         self.hit_if(1 < writes, PathMark::BatchOfWrites);
         self.request_turn(seat);

@@ -102,6 +102,10 @@ impl<M: StateMachine> Handler for PeerHandler<M> {
         self.events.deliver(from, incarnation, message);
     }
 
+    fn flush(&self) {
+        self.events.flush();
+    }
+
     fn unreachable(&self, peer: NodeId) {
         self.events.input(Input::Unreachable(peer));
     }

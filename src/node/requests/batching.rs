@@ -5,7 +5,7 @@
 //! previous batch is answered, or for [`HOLD_MAX`]. The order of requests is preserved,
 //! and the delay is indistinguishable from a slow client, so it cannot affect safety.
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -77,7 +77,7 @@ impl<M: StateMachine> Batcher<M> {
         state.callers += 1;
         state.held.push(request);
         match state.flushed_at {
-            None if state.callers <= self.unbatched_max => self.flush(&mut state),
+            None if state.callers <= self.unbatched_max => self.flush(state),
             None => {
                 state.flushed_at = Some(Instant::now());
                 // A runtime that is shutting down drops the flusher at once, which locks.
@@ -85,15 +85,17 @@ impl<M: StateMachine> Batcher<M> {
                 tokio::spawn(Flusher(Arc::clone(self)).run());
             }
             // The flusher's thread is busy with a long task.
-            Some(at) if 2 * self.hold_max < at.elapsed() => self.flush(&mut state),
+            Some(at) if 2 * self.hold_max < at.elapsed() => self.flush(state),
             Some(_) => {}
         }
         Outstanding(Arc::clone(self))
     }
 
-    fn flush(&self, state: &mut State<M>) {
-        self.events.send_all(std::mem::take(&mut state.held));
+    fn flush(&self, mut state: MutexGuard<'_, State<M>>) {
+        self.events.push_all(std::mem::take(&mut state.held));
         state.flushed_at = state.flushed_at.map(|_| Instant::now());
+        drop(state);
+        self.events.flush();
     }
 }
 
@@ -115,13 +117,13 @@ impl<M: StateMachine> Flusher<M> {
             let _ = timeout(batcher.hold_max, answered).await;
             // Lets the requests that are ready to run join the batch.
             tokio::task::yield_now().await;
-            let mut state = batcher.state.locked();
+            let state = batcher.state.locked();
             // Otherwise two steady clients could hold each other back indefinitely.
             let is_calm = state.callers <= batcher.unbatched_max / 2;
             if is_calm || state.held.is_empty() {
                 return;
             }
-            batcher.flush(&mut state);
+            batcher.flush(state);
         }
     }
 }
@@ -130,7 +132,7 @@ impl<M: StateMachine> Drop for Flusher<M> {
     fn drop(&mut self) {
         let mut state = self.0.state.locked();
         state.flushed_at = None;
-        self.0.flush(&mut state);
+        self.0.flush(state);
     }
 }
 

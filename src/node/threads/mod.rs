@@ -1,6 +1,7 @@
 //! Starts the threads of a running node, and stops them in order.
 
 pub mod apply;
+pub mod combiner;
 mod commit_notices;
 mod pending;
 pub mod ports;
@@ -27,6 +28,7 @@ use crate::sync::queue::{self, Receiver};
 use crate::sync::thread::{Builder, JoinHandle};
 use crate::types::Millis;
 use apply::ApplyThread;
+use combiner::Combiner;
 use ports::{Inbound, Ports};
 use publisher::Publisher;
 use raft_loop::RaftLoop;
@@ -115,7 +117,7 @@ impl<M: StateMachine> Threads<M> {
             wal: spawn(session, "wal", || parts.wal.run())?,
             apply: spawn(session, "apply", || parts.apply.run())?,
             snapshotter: spawn(session, "snapshotter", || parts.snapshotter.run())?,
-            raft: spawn(session, "raft", || parts.raft.run(clock))?,
+            raft: spawn(session, "raft", || Combiner::run(parts.raft, clock))?,
         })
     }
 

@@ -1,7 +1,7 @@
 //! Owns the core: takes a batch of events, steps the core, and executes its effects. It never waits
 //! for a write or a peer, so heartbeats keep time whatever those do.
 
-use std::time::Duration;
+use std::sync::Arc;
 
 use super::apply::ApplyCommand;
 use super::pending::Request;
@@ -18,7 +18,8 @@ use crate::monitor::transitions::log_proposal;
 use crate::raft::message::Message;
 use crate::raft::{Input, Raft, Status};
 use crate::repair::protocol::answer_running;
-use crate::sync::queue::{Nothing, Receiver};
+use crate::session::Session;
+use crate::sync::queue::Receiver;
 use crate::transport::{MembershipProof, PeerMessage};
 use crate::types::{
     EntryPayload, Incarnation, LogIndex, MembershipChange, Millis, NodeId, RepairMessage,
@@ -33,7 +34,7 @@ const RESPONSE_AGE_MAX: Millis = Millis(5000);
 
 pub struct RaftLoop<M: StateMachine> {
     pub core: Core<M>,
-    pub events: Receiver<Event<M>>,
+    pub events: Arc<Receiver<Event<M>>>,
     policy: Box<dyn Policy>,
     publisher: Publisher,
     /// The reads of this batch, which share one ReadIndex request.
@@ -75,7 +76,7 @@ impl<M: StateMachine> RaftLoop<M> {
         Self {
             applied: ports.session.board.applied(),
             core: Core { driver, ports, now },
-            events,
+            events: Arc::new(events),
             policy,
             publisher,
             reads: Vec::new(),
@@ -85,16 +86,20 @@ impl<M: StateMachine> RaftLoop<M> {
         }
     }
 
-    pub fn run(mut self, clock: impl Fn() -> Millis) {
-        self.begin(clock());
-        while !self.is_stopping && self.core.ports.session.monitor.failure.reason().is_none() {
-            let wait = self.deadline().0.saturating_sub(clock().0);
-            match self.events.recv_timeout(Duration::from_millis(wait)) {
-                Err(Nothing::Ever) => break,
-                first => self.turn(first.ok(), &clock),
-            }
-        }
-        self.close();
+    pub fn session(&self) -> &Session<M> {
+        &self.core.ports.session
+    }
+
+    pub fn is_running(&self) -> bool {
+        !self.is_stopping && self.session().monitor.failure.reason().is_none()
+    }
+
+    /// Stops the node after a panic in a turn. The core may have appended any pending proposal, so
+    /// their callers get no definite result.
+    pub fn abort(&mut self) {
+        self.session().fail("thread raft panicked");
+        self.reads.clear();
+        self.core.ports.pending = Default::default();
     }
 
     /// Must precede the first turn.
@@ -110,14 +115,14 @@ impl<M: StateMachine> RaftLoop<M> {
         self.core.driver.next_deadline().min(own)
     }
 
-    /// Handles `first`, the events behind it and the timers.
-    pub fn turn(&mut self, mut first: Option<Event<M>>, clock: impl FnOnce() -> Millis) {
+    /// Handles the queued events and the timers.
+    pub fn turn(&mut self, clock: impl FnOnce() -> Millis) {
         assert!(self.reads.is_empty());
         assert!(self.deferred.is_empty());
         for _ in 0..BATCH_EVENTS_MAX {
-            match first.take().or_else(|| self.events.try_recv().ok()) {
-                Some(event) => self.handle(event),
-                None => break,
+            match self.events.try_recv() {
+                Ok(event) => self.handle(event),
+                Err(_) => break,
             }
             if self.is_stopping {
                 break;
@@ -291,7 +296,7 @@ impl<M: StateMachine> RaftLoop<M> {
     }
 
     /// Replies to every caller that still waits.
-    fn close(mut self) {
+    pub fn close(mut self) {
         assert!(self.reads.is_empty());
         let Core { driver, ports, .. } = &mut self.core;
         let error = ports.session.monitor.failure.or_stopped();

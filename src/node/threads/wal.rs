@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use holdfast_formats::error::chain;
 
-use crate::events::RetireReply;
+use crate::events::{Event, RetireReply};
 use crate::extension::Extension;
 use crate::machine::StateMachine;
 use crate::raft::Input;
@@ -220,6 +220,7 @@ impl<M: StateMachine> WalThread<M> {
         };
         let end = group.writes.iter().fold(self.submitted, end_after);
         let (session, begun) = (Arc::clone(&self.session), Instant::now());
+        let is_background = group.is_large() && self.wal.has_background();
         let then = move |written: Result<(), WalError>| {
             if let Err(error) = written {
                 // The WAL thread may be waiting for a command, and would not notice.
@@ -228,11 +229,17 @@ impl<M: StateMachine> WalThread<M> {
             let took = begun.elapsed();
             // First, so that no handshake reports less than a message has acknowledged.
             session.directory.durable.set(end);
-            session.events.input(Input::Durable(mark));
+            if is_background {
+                // That thread must keep the device busy.
+                session.events.input(Input::Durable(mark));
+            } else {
+                session.events.push(Event::Input(Input::Durable(mark)));
+                session.events.flush();
+            }
             // Last, because a reader of the metrics may hold their lock.
             session.monitor.log_writes.note(took.as_secs_f64() * 1000.0);
         };
-        let written = match group.is_large() && self.wal.has_background() {
+        let written = match is_background {
             true => self.wal.append_behind(&group.writes, Box::new(then)),
             false => self.wal.append(&group.writes).map(|()| then(Ok(()))),
         };

@@ -19,6 +19,9 @@ pub trait Handler: Send + Sync + 'static {
     /// Two connections of one peer may briefly overlap, so messages can arrive out of order.
     fn message(&self, from: NodeId, incarnation: Incarnation, message: PeerMessage);
 
+    /// Called before a connection waits for more input. Until then, messages may stay queued.
+    fn flush(&self) {}
+
     /// Called when a connection is lost, and after each failed attempt to connect.
     fn unreachable(&self, peer: NodeId);
 

@@ -61,6 +61,7 @@ pub(super) async fn receive(
         Err(end) = deliver(shared, &mut stream, hello, &connection) => Some(end),
     };
     connection.stop.cancel();
+    shared.handler.flush();
     let Some(end) = end else {
         return;
     };
@@ -91,6 +92,9 @@ async fn deliver(
     // The term in which the peer leads, and the time of its last heartbeat.
     let mut leads: Option<(Term, Instant)> = None;
     loop {
+        if stream.buffer().is_empty() {
+            handler.flush();
+        }
         let read = timeout(limit, partial.read(stream, PAYLOAD_BYTES_MAX)).await;
         let frame = read.map_err(|_| Disconnect::Silent(limit))?;
         connection.count_read();
@@ -128,6 +132,7 @@ async fn deliver(
         }
         if is_pinged || 2 * timing.ping_interval <= last_pong.elapsed() {
             last_pong = Instant::now();
+            handler.flush();
             let sent = timeout(limit, send(stream, FrameKind::Pong, &pong(shared))).await;
             sent.map_err(|_| Disconnect::Silent(limit))?
                 .map_err(Disconnect::Write)?;

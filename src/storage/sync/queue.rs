@@ -178,6 +178,12 @@ impl<T> Receiver<T> {
     }
 }
 
+/// Whether nothing waits to be received.
+#[must_use]
+pub fn is_empty<T>(receiver: &Receiver<T>) -> bool {
+    receiver.shared.state().items.is_empty()
+}
+
 impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
         // Freed after the lock: an item may own a sender of this queue.
