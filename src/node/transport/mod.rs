@@ -15,6 +15,7 @@ mod backoff;
 mod connections;
 mod credentials;
 mod dial;
+mod direct;
 mod endpoint;
 pub mod frame;
 mod handler;

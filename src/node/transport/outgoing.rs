@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use holdfast_formats::error::chain;
-use tokio::io::{AsyncWrite, AsyncWriteExt, BufWriter, ReadHalf};
+use tokio::io::{AsyncWrite, AsyncWriteExt, BufWriter, ReadHalf, WriteHalf};
 use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
@@ -234,24 +234,11 @@ async fn send(
     assert_eq!(hello.node, peer.id, "the handshake accepted another node");
     let timing = &shared.settings.timing;
     let (read_half, write_half) = tokio::io::split(stream);
-    let mut writer = BufWriter::with_capacity(WRITE_BUFFER_BYTES, write_half);
+    let writer = BufWriter::with_capacity(WRITE_BUFFER_BYTES, write_half);
     // When the oldest unanswered ping was sent.
     let pinged_at = Mutex::new(None::<Instant>);
     let ping = Notify::new();
-    let writing = async {
-        loop {
-            tokio::select! {
-                biased;
-                () = ping.notified() => {
-                    writer.write_all(&frame::header(FrameKind::Ping, &[])).await?;
-                    writer.flush().await?;
-                }
-                Some(message) = queue.recv() => {
-                    send_queued(&mut writer, &shared.names, peer, message, queue).await?;
-                }
-            }
-        }
-    };
+    let writing = write(&shared.names, peer, writer, queue, &ping);
     // A ping may wait behind data, so a peer also sends pongs while it receives. Their absence is
     // thus the only timeout, and means that the connection makes no progress. An older peer sends
     // none, so it gets as much time again for the data.
@@ -273,22 +260,54 @@ async fn send(
         () = peer.disconnect.notified() => Disconnect::Requested,
         () = connection.stop.cancelled() => Disconnect::PeerRestarted,
         () = watching => Disconnect::Silent(liveness),
-        Err::<Infallible, _>(error) = writing => Disconnect::Write(error),
+        Err(error) = writing => Disconnect::Write(error),
     }
 }
 
-/// Writes `first` and what is queued behind it, then flushes once.
+async fn write(
+    names: &PeerNames,
+    peer: &Peer,
+    mut writer: BufWriter<WriteHalf<PeerStream>>,
+    queue: &mut Queue,
+    ping: &Notify,
+) -> std::io::Result<Infallible> {
+    loop {
+        let work = async {
+            tokio::select! {
+                biased;
+                () = ping.notified() => None,
+                Some(message) = queue.recv() => Some(message),
+            }
+        };
+        let (returned, rest, message) = peer.direct.lend(writer, work).await;
+        writer = returned;
+        if let Some(Some(message)) = message {
+            send_queued(&mut writer, names, peer, (rest, message), queue).await?;
+            continue;
+        }
+        writer.write_all(&rest).await?;
+        if message.is_some() {
+            writer
+                .write_all(&frame::header(FrameKind::Ping, &[]))
+                .await?;
+        }
+        writer.flush().await?;
+    }
+}
+
+/// Writes the `rest` of a direct write, `first` and what is queued behind it, then flushes once.
 async fn send_queued<W: AsyncWrite + Unpin>(
     writer: &mut BufWriter<W>,
     names: &PeerNames,
     peer: &Peer,
-    first: PeerMessage,
+    (mut rest, first): (Vec<u8>, PeerMessage),
     queue: &mut Queue,
 ) -> std::io::Result<()> {
     let mut next = Some(first);
     let mut turn = 0;
     while let Some(message) = next {
         peer.release(message.size());
+        writer.write_all(&std::mem::take(&mut rest)).await?;
         let Frame { kind, payload } = message.encode();
         if payload.len() <= PAYLOAD_BYTES_MAX {
             let header = frame::header(kind, &payload);

@@ -4,14 +4,22 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use tokio::io::{BufWriter, WriteHalf};
+use tokio::net::TcpStream;
 use tokio::sync::{Notify, mpsc};
+use tokio_rustls::TlsStream;
 use tokio_util::sync::CancellationToken;
 
+use super::direct::Direct;
+use super::frame;
 use super::message::PeerMessage;
 use super::settings::TransportSettings;
 use super::snapshot::SnapshotProgress;
 use crate::lock::Lock;
 use crate::types::NodeId;
+
+/// The Raft loop must not spend long on encrypting, so the task writes larger messages.
+const DIRECT_BYTES_MAX: usize = 48 << 10;
 
 pub(super) type Queue = mpsc::Receiver<PeerMessage>;
 
@@ -22,6 +30,7 @@ pub(super) struct Peer {
     pub(super) wake: Notify,
     /// Closes the current connection, after which the node dials again.
     pub(super) disconnect: Notify,
+    pub(super) direct: Direct<BufWriter<WriteHalf<TlsStream<TcpStream>>>>,
     sender: mpsc::Sender<PeerMessage>,
     queued_bytes: AtomicUsize,
     queue_bytes_max: usize,
@@ -73,6 +82,7 @@ impl Peer {
             stop,
             wake: Notify::new(),
             disconnect: Notify::new(),
+            direct: Direct::new(),
             sender,
             queued_bytes: AtomicUsize::new(0),
             queue_bytes_max: settings.queue_bytes_max,
@@ -83,9 +93,20 @@ impl Peer {
         (Arc::new(peer), queue)
     }
 
-    /// The Raft thread must not wait, so a full queue drops the message, as the network might.
-    pub(super) fn push(&self, message: PeerMessage) {
+    /// The Raft loop must not wait, so a full queue drops the message, as the network might.
+    pub(super) fn push(&self, mut message: PeerMessage) {
         let bytes = message.size();
+        // A message must not overtake those in the queue.
+        if bytes <= DIRECT_BYTES_MAX && self.queued_bytes.load(Ordering::Acquire) == 0 {
+            let encode = |message: PeerMessage| {
+                let encoded = message.encode();
+                frame::encode(encoded.kind, &encoded.payload)
+            };
+            match self.direct.write(message, encode) {
+                Ok(()) => return self.count_sent(),
+                Err(unsent) => message = unsent,
+            }
+        }
         let before = self.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
         let fits = before == 0 || before + bytes <= self.queue_bytes_max;
         if !fits || self.sender.try_send(message).is_err() {
@@ -120,7 +141,7 @@ impl Peer {
 
     /// Accounts for a message of this size that has left the queue.
     pub(super) fn release(&self, bytes: usize) {
-        let before = self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        let before = self.queued_bytes.fetch_sub(bytes, Ordering::Release);
         assert!(bytes <= before, "released more bytes than were queued");
     }
 
