@@ -2,9 +2,10 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, PoisonError};
 
 use crate::disk::{BlockBuffer, Disk, File};
+use crate::sync::{Mutex, MutexGuard};
 use crate::types::{ClusterId, LogIndex, SnapshotMeta, StateHeader, Term};
 
 use super::export::Export;

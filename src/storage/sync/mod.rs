@@ -11,12 +11,7 @@ pub mod permits;
 
 pub mod queue;
 
-pub use std::sync::{Condvar, Mutex, MutexGuard, OnceLock, atomic};
+#[cfg_attr(feature = "loom", path = "../../../tests/loom/sync/mod.rs")]
+mod primitives;
 
-pub use arc_swap::ArcSwap;
-pub use tokio::sync::oneshot;
-
-/// Threads.
-pub mod thread {
-    pub use std::thread::{Builder, JoinHandle};
-}
+pub use primitives::{ArcSwap, Condvar, Mutex, MutexGuard, OnceLock, atomic, oneshot, thread};

@@ -1,47 +1,84 @@
-//! Loom models of the node's threads: the production sources of everything
-//! between the consensus core and those who wait for it, compiled with loom's
-//! primitives (`sync`) and run through every interleaving within the stated
-//! number of preemptions.
-//!
-//! The tree below mirrors `src`, so that the sources find what they name. What
-//! the models do not run (network, snapshot files, HTTP) is absent or a double.
+//! The models. Each is a small scene with two to four threads, all of them
+//! production code but the callers; loom runs it through every interleaving
+//! with at most `preemptions` switches that a thread did not ask for.
 
-// Each model uses a part of a tree that is whole elsewhere.
-#![allow(dead_code, unused_imports)]
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Instant;
 
-use holdfast_consensus::{codec, raft, types};
-use holdfast_disk as disk;
+use holdfast_consensus::{raft, types};
+use holdfast_storage::{sync, wal};
+use sync::thread::spawn;
 
-mod sync;
+mod scene;
 
-#[path = "../../../src/base/clock.rs"]
-mod clock;
+mod applying;
+mod combining;
+mod failing;
+mod logging;
+mod queueing;
+mod receiving;
+mod showing;
+mod stopping;
 
-#[path = "../../../src/storage/wal/mod.rs"]
-mod wal;
-
-mod snapshot;
-
-mod peer;
-
-#[path = "../../../src/storage/store/mod.rs"]
-mod store;
-
-#[path = "../../../src/cluster/physical/mod.rs"]
-mod physical;
-
-mod membership;
-
-mod node;
-
-/// Whether this plant is awake: asked only in the copy of the sources that
-/// `plants` makes.
-fn planted(number: usize) -> bool {
-    static AWAKE: std::sync::OnceLock<Option<usize>> = std::sync::OnceLock::new();
-    let awake = AWAKE.get_or_init(|| std::env::var("PLANT").ok()?.parse().ok());
-    *awake == Some(number)
+/// A scene and its bound.
+pub struct Model {
+    name: &'static str,
+    preemptions: usize,
+    scene: fn(),
 }
 
+/// All of them.
+fn all() -> impl Iterator<Item = &'static Model> {
+    let subjects: [&[Model]; 8] = [
+        queueing::MODELS,
+        showing::MODELS,
+        failing::MODELS,
+        receiving::MODELS,
+        logging::MODELS,
+        applying::MODELS,
+        combining::MODELS,
+        stopping::MODELS,
+    ];
+    subjects.into_iter().flatten()
+}
+
+/// Runs those whose name contains the argument; the process fails with the first
+/// that does.
 fn main() {
-    node::models::run(std::env::args().nth(1).as_deref());
+    let only = std::env::args().nth(1).unwrap_or_default();
+    let mut count = 0;
+    for model in all().filter(|model| model.name.contains(&only)) {
+        count += 1;
+        let interleavings = Arc::new(AtomicUsize::new(0));
+        let mut builder = loom::model::Builder::new();
+        let bound = builder.preemption_bound.unwrap_or(model.preemptions);
+        builder.preemption_bound = Some(bound);
+        builder.max_branches = BRANCHES_MAX;
+        let (scene, counter) = (model.scene, Arc::clone(&interleavings));
+        let begun = Instant::now();
+        let result = catch_unwind(AssertUnwindSafe(|| {
+            builder.check(move || {
+                counter.fetch_add(1, Ordering::Relaxed);
+                // On a thread of its own: loom's first has a stack of 32 KiB.
+                spawn(scene).join().expect("a panic ends the model");
+            });
+        }));
+        let verdict = if result.is_ok() { "ok" } else { "FAILED" };
+        println!(
+            "{:52} {verdict:6} preemptions {bound} · {:7} interleavings · {:6.2} s",
+            model.name,
+            interleavings.load(Ordering::Relaxed),
+            begun.elapsed().as_secs_f64()
+        );
+        if result.is_err() {
+            std::process::exit(1);
+        }
+    }
+    // A name that fits nothing must not pass for a success.
+    assert!(count > 0, "no model is called {only}");
 }
+
+/// Switches of one run, at most: none of the scenes comes near.
+const BRANCHES_MAX: usize = 20_000;

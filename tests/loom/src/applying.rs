@@ -2,12 +2,12 @@
 
 use super::Model;
 use super::scene::{BEGUN, Node, entry};
-use crate::node::driver::{Machine, Requests};
-use crate::node::runtime::event::Event;
-use crate::physical::PhysicalError;
 use crate::sync::oneshot;
 use crate::sync::thread::spawn;
 use crate::types::{LogIndex, SnapshotMeta, Term};
+use holdfast_node::Error;
+use holdfast_node::driver::Machine;
+use holdfast_node::events::Event;
 
 pub const MODELS: &[Model] = &[
     Model {
@@ -36,38 +36,36 @@ pub const MODELS: &[Model] = &[
 /// apply thread is anywhere: before, between, after.
 fn read_waits() {
     let node = Node::leading();
-    let board = node.foundation.board;
+    let board = &node.session.board;
     let parts = node.parts;
     let apply = spawn(move || parts.apply.run());
-    let mut ports = parts.raft.ports;
+    let mut ports = parts.raft.core.ports;
     let answers = [1, 2].map(|offset| {
         let index = LogIndex(BEGUN.0 + offset);
         ports.apply(vec![entry(index.0)]);
         let (reply, answer) = oneshot::channel();
-        let round = ports.pending.add_round(vec![reply]);
-        ports.read_ready(round, index);
+        ports.read_at(index, vec![reply]);
         (index, answer)
     });
     for (index, answer) in answers {
         let view = answer.blocking_recv().expect("answered").expect("a view");
-        assert!(index <= view.applied_index());
-        assert!(view.applied_index() <= board.newest().applied_index());
+        assert!(index <= view.meta.index);
+        assert!(view.meta.index <= board.newest().meta.index);
     }
     // However the raft thread ends: the apply thread follows.
     drop(ports);
-    let store = apply.join().expect("ended");
-    assert_eq!(store.applied_index(), board.applied());
+    let state = apply.join().expect("ended");
+    assert_eq!(state.meta.index, board.applied());
 }
 
 fn read_let_go() {
     let node = Node::leading();
     let parts = node.parts;
     let apply = spawn(move || parts.apply.run());
-    let mut ports = parts.raft.ports;
+    let ports = parts.raft.core.ports;
     let (reply, answer) = oneshot::channel();
-    let round = ports.pending.add_round(vec![reply]);
     let reader = spawn(move || answer.blocking_recv());
-    ports.read_ready(round, LogIndex(BEGUN.0 + 1));
+    ports.read_at(LogIndex(BEGUN.0 + 1), vec![reply]);
     drop(ports);
     assert!(reader.join().expect("let go").is_err());
     apply.join().expect("ended");
@@ -77,40 +75,38 @@ fn read_let_go() {
 /// stopped and knows why, readers are let go.
 fn failed_restore() {
     let node = Node::leading();
-    let failure = node.foundation.failure;
+    let failure = &node.session.monitor.failure;
     let parts = node.parts;
     let apply = spawn(move || parts.apply.run());
-    let mut ports = parts.raft.ports;
+    let mut ports = parts.raft.core.ports;
     ports.restore_snapshot(SnapshotMeta {
         index: LogIndex(9),
         term: Term(2),
         ..SnapshotMeta::default()
     });
     let (reply, answer) = oneshot::channel();
-    let round = ports.pending.add_round(vec![reply]);
-    ports.read_ready(round, LogIndex(9));
+    ports.read_at(LogIndex(9), vec![reply]);
     assert!(answer.blocking_recv().is_err());
     assert!(matches!(parts.raft.events.recv(), Some(Event::Stop)));
     let error = failure.error();
-    assert!(matches!(error, Some(PhysicalError::Failed { .. })));
+    assert!(matches!(error, Some(Error::Failed { .. })));
     apply.join().expect("ended");
 }
 
 /// A snapshot is due while the core ends: the apply thread, which hands out the
 /// view, and the snapshotter, which answers it, both end.
 fn snapshotter_ends() {
-    let node = Node::leading();
-    let snapshots = node.foundation.snapshots;
-    let mut parts = node.parts;
-    parts.apply.thresholds.entries = 1;
+    let node = Node::with(|it| it.snapshot_entries = BEGUN.0 + 1);
+    let snapshots = &node.session.snapshots;
+    let parts = node.parts;
     let apply = spawn(move || parts.apply.run());
     let snapshotter = spawn(move || parts.snapshotter.run());
-    let mut ports = parts.raft.ports;
+    let mut ports = parts.raft.core.ports;
     ports.apply(vec![entry(BEGUN.0 + 1)]);
     drop(ports);
-    let store = apply.join().expect("ended");
+    let state = apply.join().expect("ended");
     snapshotter.join().expect("ended");
     for info in snapshots.newest_first() {
-        assert!(info.meta.index <= store.applied_index());
+        assert!(info.meta.index <= state.meta.index);
     }
 }

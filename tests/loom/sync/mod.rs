@@ -1,12 +1,5 @@
-//! What `src/storage/sync` names, as loom sees it. The queue and the permits are the
-//! production files; tokio's `oneshot`, `ArcSwap` and `OnceLock` are replaced
-//! by what their documentation promises, no more.
-
-#[path = "../../../../src/storage/sync/permits.rs"]
-pub mod permits;
-
-#[path = "../../../../src/storage/sync/queue.rs"]
-pub mod queue;
+//! `src/storage/sync/primitives.rs` under loom. The doubles of tokio's `oneshot`, `ArcSwap` and
+//! `OnceLock` guarantee only what the originals document.
 
 pub mod oneshot;
 

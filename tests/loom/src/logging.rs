@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use super::Model;
 use super::scene::{BEGUN, Node, SEGMENT_BYTES_MIN, entry};
-use crate::node::driver::Log;
-use crate::node::runtime::event::Event;
+use crate::raft::Input;
 use crate::sync::atomic::{AtomicU64, Ordering};
 use crate::sync::thread::spawn;
 use crate::types::{LogIndex, LogWrite, Mark, Sequence, Term};
 use crate::wal::{WalError, WalReader};
+use holdfast_node::driver::Log;
+use holdfast_node::events::Event;
 
 pub const MODELS: &[Model] = &[
     Model {
@@ -73,23 +74,23 @@ fn durable_is_readable() {
     let node = Node::leading();
     let mut parts = node.parts;
     let first = BEGUN.0 + 1;
-    let reader = parts.raft.ports.log.clone();
+    let reader = parts.raft.core.ports.session.log.clone();
     let other = spawn(move || {
         let before = check_read(&reader, 1);
         let after = check_read(&reader, 1);
         assert!(before <= after, "{before:?}, then {after:?}");
     });
     let wal = spawn(move || parts.wal.run());
-    parts.raft.ports.submit(mark(100), write(first));
-    parts.raft.ports.submit(mark(101), write(first + 1));
+    parts.raft.core.ports.submit(mark(100), write(first));
+    parts.raft.core.ports.submit(mark(101), write(first + 1));
     let mut durable = 0;
     while durable < 101 {
-        let Some(Event::Durable(mark)) = parts.raft.events.recv() else {
+        let Some(Event::Input(Input::Durable(mark))) = parts.raft.events.recv() else {
             panic!("nothing else happens");
         };
         assert!(durable < mark.sequence.0);
         durable = mark.sequence.0;
-        let last = check_read(&parts.raft.ports.log, 1);
+        let last = check_read(&parts.raft.core.ports.session.log, 1);
         assert!(first + (durable - 100) <= last.0);
     }
     drop(parts.raft);
@@ -150,22 +151,22 @@ fn failed_write() {
     let node = Node::leading();
     node.break_disk();
     let mut parts = node.parts;
-    let failure = node.foundation.failure;
+    let failure = &node.session.monitor.failure;
     let wal = spawn(move || parts.wal.run());
-    parts.raft.ports.submit(mark(100), write(BEGUN.0 + 1));
-    parts.raft.ports.submit(mark(101), write(BEGUN.0 + 2));
+    parts.raft.core.ports.submit(mark(100), write(BEGUN.0 + 1));
+    parts.raft.core.ports.submit(mark(101), write(BEGUN.0 + 2));
     assert!(matches!(parts.raft.events.recv(), Some(Event::Stop)));
     assert!(failure.error().is_some());
-    parts.raft.ports.submit(mark(102), write(BEGUN.0 + 3));
+    parts.raft.core.ports.submit(mark(102), write(BEGUN.0 + 3));
     wal.join().expect("ended");
     assert!(parts.raft.events.try_recv().is_err());
 }
 
 /// The log moves to a second segment and drops the first, under a reader.
 fn read_while_purged() {
-    let node = Node::with_segments(SEGMENT_BYTES_MIN);
+    let node = Node::with(|it| it.wal.segment_bytes = SEGMENT_BYTES_MIN);
     let parts = node.parts;
-    let reader = parts.raft.ports.log.clone();
+    let reader = parts.raft.core.ports.session.log.clone();
     let other = spawn(move || {
         check_read(&reader, 1);
         check_read(&reader, BEGUN.0 + 1);
@@ -175,8 +176,11 @@ fn read_while_purged() {
         wal.append(&[write(index)]).expect("the disk is well");
     }
     wal.purge(LogIndex(BEGUN.0 + 2)).expect("the disk is well");
-    assert_eq!(check_read(&parts.raft.ports.log, 1), LogIndex(0));
-    let last = check_read(&parts.raft.ports.log, BEGUN.0 + 3);
+    assert_eq!(
+        check_read(&parts.raft.core.ports.session.log, 1),
+        LogIndex(0)
+    );
+    let last = check_read(&parts.raft.core.ports.session.log, BEGUN.0 + 3);
     assert_eq!(last, LogIndex(BEGUN.0 + 3));
     other.join().expect("read");
 }

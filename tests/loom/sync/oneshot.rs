@@ -1,6 +1,8 @@
 //! One message, or the news that none will come.
 
+use std::pin::Pin;
 use std::sync::{Arc, PoisonError};
+use std::task::{Context, Poll};
 
 use super::{Condvar, Mutex, MutexGuard};
 
@@ -64,13 +66,22 @@ impl<T> Drop for Sender<T> {
 
 impl<T> Receiver<T> {
     /// Waits.
-    pub fn blocking_recv(self) -> Result<T, RecvError> {
+    pub fn blocking_recv(&self) -> Result<T, RecvError> {
         let mut state = self.0.state();
         while state.message.is_none() && !state.sender_is_gone {
             let waited = self.0.changed.wait(state);
             state = waited.unwrap_or_else(PoisonError::into_inner);
         }
         state.message.take().ok_or(RecvError)
+    }
+}
+
+/// Lets the node's asynchronous callers compile. A model has a thread for each caller.
+impl<T> Future for Receiver<T> {
+    type Output = Result<T, RecvError>;
+
+    fn poll(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Self::Output> {
+        Poll::Ready(self.blocking_recv())
     }
 }
 

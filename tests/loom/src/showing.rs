@@ -1,14 +1,14 @@
-//! What readers are shown: views of the store, the core's status.
+//! What readers are shown: views of the state, the core's status.
 
 use std::sync::Arc;
 
 use super::Model;
-use super::scene::view;
-use crate::node::runtime::board::Board;
-use crate::node::status::standing::StatusBoard;
+use super::scene::{Counter, meta};
 use crate::raft::Status;
 use crate::sync::thread::spawn;
 use crate::types::{LogIndex, Millis};
+use holdfast_node::board::{Board, Published};
+use holdfast_node::monitor::status::StatusBoard;
 
 pub const MODELS: &[Model] = &[
     Model {
@@ -26,20 +26,24 @@ pub const MODELS: &[Model] = &[
 /// A reader beside the apply thread: told an index, it finds a view at least as
 /// new, and never an older one after it.
 fn board() {
+    let view = |index: u8| Published::<Counter> {
+        meta: meta(index.into()),
+        view: Arc::new(index),
+    };
     let board = Arc::new(Board::new(view(0)));
     let publisher = {
         let board = Arc::clone(&board);
         spawn(move || {
             for index in 1..=3 {
-                let old = board.publish(Arc::new(view(index)));
-                assert_eq!(old.applied_index(), LogIndex(index - 1));
+                let old = board.publish(view(index));
+                assert_eq!(*old, index - 1);
             }
         })
     };
     let mut seen = LogIndex(0);
     for _ in 0..3 {
         let told = board.applied();
-        let view = board.newest().applied_index();
+        let view = board.newest().meta.index;
         assert!(told <= view, "told {told:?}, shown {view:?}");
         assert!(seen <= view, "shown {view:?} after {seen:?}");
         seen = view;
@@ -48,7 +52,7 @@ fn board() {
 }
 
 fn status() {
-    let board = Arc::new(StatusBoard::new());
+    let board = Arc::new(StatusBoard::default());
     let publisher = {
         let board = Arc::clone(&board);
         spawn(move || {

@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::Model;
-use crate::node::runtime::event::{Event, EventSender};
-use crate::node::runtime::failure::Failure;
+use super::scene::Node;
 use crate::sync::thread::spawn;
+use holdfast_node::events::Event;
+use holdfast_node::monitor::failure::Failure;
 
 pub const MODELS: &[Model] = &[
     Model {
@@ -46,16 +47,10 @@ fn latched_once() {
 /// The order that the WAL and apply threads keep: first the latch, then the
 /// word to the core.
 fn known_when_stopped() {
-    let (events, queue) = EventSender::new();
-    let failure = Arc::new(Failure::new(Arc::new(|_| {}), Arc::new(|_| {})));
-    let reporter = {
-        let failure = Arc::clone(&failure);
-        spawn(move || {
-            failure.report("bad sector");
-            events.send(Event::Stop)
-        })
-    };
-    assert!(matches!(queue.recv(), Some(Event::Stop)));
-    assert!(failure.error().is_some());
+    let node = Node::leading();
+    let session = Arc::clone(&node.session);
+    let reporter = spawn(move || session.fail("bad sector"));
+    assert!(matches!(node.parts.raft.events.recv(), Some(Event::Stop)));
+    assert!(node.session.monitor.failure.error().is_some());
     reporter.join().expect("reported");
 }

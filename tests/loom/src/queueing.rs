@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::Model;
-use crate::node::runtime::event::{Event, EventSender};
-use crate::physical::PhysicalError;
 use crate::sync::permits::Permits;
 use crate::sync::queue::{self, Closed};
 use crate::sync::thread::spawn;
+use holdfast_node::Error;
+use holdfast_node::events::{Event, Events};
 
-use super::scene::put;
+use super::scene::{Counter, command};
 
 pub const MODELS: &[Model] = &[
     Model {
@@ -112,14 +112,14 @@ fn permits() {
 /// With room for one caller, a second is told at once that the node is busy;
 /// nobody is refused once the first has its answer.
 fn proposals_hold_permits() {
-    let (events, queue) = EventSender::bounded(1, 1);
+    let (events, queue) = Events::<Counter>::bounded(1, 1);
     let other = events.clone();
-    let caller = spawn(move || match other.propose(&put("a")) {
+    let caller = spawn(move || match other.propose(command()) {
         Ok(answer) => answer.blocking_recv().expect("answered").map(drop),
         Err(error) => Err(error),
     });
-    let own = events.propose(&put("b"));
-    let queued: Vec<Event> = std::iter::from_fn(|| queue.try_recv().ok()).collect();
+    let own = events.propose(command());
+    let queued: Vec<Event<Counter>> = std::iter::from_fn(|| queue.try_recv().ok()).collect();
     assert!(queued.len() <= 1, "two in flight");
     let answered = queued
         .into_iter()
@@ -127,35 +127,32 @@ fn proposals_hold_permits() {
             Event::Propose(proposal) => Some(proposal.reply),
             _ => None,
         })
-        .map(|reply| reply.finish(Err(PhysicalError::NotLeader)))
+        .map(|reply| reply.finish(Err(Error::NotLeader)))
         .count();
     let own_was_taken = own.is_ok();
     if let Ok(answer) = own {
-        assert!(matches!(
-            answer.blocking_recv(),
-            Ok(Err(PhysicalError::NotLeader))
-        ));
+        assert!(matches!(answer.blocking_recv(), Ok(Err(Error::NotLeader))));
         assert!(answered >= 1);
     } else {
-        assert!(matches!(own, Err(PhysicalError::Busy)));
+        assert!(matches!(own, Err(Error::Busy)));
     }
     // The caller may come only now.
     for event in queue_until_closed(events, &queue) {
         if let Event::Propose(proposal) = event {
-            proposal.reply.finish(Err(PhysicalError::NotLeader));
+            proposal.reply.finish(Err(Error::NotLeader));
         }
     }
     match caller.join().expect("told") {
-        Err(PhysicalError::NotLeader) => {}
-        Err(PhysicalError::Busy) => assert!(own_was_taken),
+        Err(Error::NotLeader) => {}
+        Err(Error::Busy) => assert!(own_was_taken),
         other => panic!("{other:?}"),
     }
 }
 
 fn queue_until_closed(
-    events: EventSender,
-    queue: &queue::Receiver<Event>,
-) -> impl Iterator<Item = Event> {
+    events: Arc<Events<Counter>>,
+    queue: &queue::Receiver<Event<Counter>>,
+) -> impl Iterator<Item = Event<Counter>> {
     drop(events);
     std::iter::from_fn(|| queue.recv())
 }
