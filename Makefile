@@ -112,7 +112,7 @@ lint-ui: | system-tools
 ## need not wait for the other lints.
 lint-packages:
 	cargo clippy --locked --manifest-path tests/loom/Cargo.toml --target-dir target/loom -- -D warnings
-	cargo clippy --locked --manifest-path jepsen/peers/Cargo.toml --target-dir target/peers -- -D warnings
+	cargo clippy $(ALL) --manifest-path jepsen/peers/Cargo.toml --target-dir target/peers -- -D warnings
 
 ## The server without `sim`, and the fuzz targets. They reuse its dependencies and are not
 ## linked, so libFuzzer need not be compiled.
@@ -415,6 +415,13 @@ bench-engines bench-archiving: bench-%: server $(VENV)/installed
 handoffs: server $(VENV)/installed
 	PYTHONPATH=tests/clients $(VENV)/bin/python tests/bench/handoffs.py $(HOLDFAST) $(HANDOFFS) \
 	    | tee target/handoffs.md
+
+## The Raft library beside openraft and raft-rs; LIBRARY passes options.
+.PHONY: bench-library
+bench-library:
+	cargo build --profile library --locked --manifest-path jepsen/peers/library/Cargo.toml \
+	    --target-dir target/peers
+	target/peers/library/library-peers $(LIBRARY) | tee target/library.md
 
 ## Instructions, allocations and copied bytes per request. COUNT passes options. Needs valgrind.
 .PHONY: count
