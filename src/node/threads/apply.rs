@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use holdfast_formats::error::chain;
 
@@ -19,6 +20,8 @@ use crate::types::{Checkpoint, Entry, LogIndex, SnapshotMeta};
 
 /// The most commands between two published views.
 const BATCH_COMMANDS_MAX: usize = 256;
+/// A follower gathers entries for this long, unless a reader waits. That saves wake-ups and views.
+const FOLLOWER_PAUSE: Duration = Duration::from_millis(10);
 /// With this many awaited indexes, the thread drops the readers that have given up.
 const AWAITED_MAX: usize = 256;
 
@@ -99,6 +102,10 @@ impl<M: StateMachine> ApplyThread<M> {
             if let Err(reason) = self.turn(first, BATCH_COMMANDS_MAX) {
                 self.session.fail(&reason);
                 break;
+            }
+            let is_leader = self.session.board.leader_position.load().is_some();
+            if !is_leader && self.reads.is_empty() && !self.is_stopping {
+                queue::pause(&self.commands, FOLLOWER_PAUSE);
             }
         }
         self.state

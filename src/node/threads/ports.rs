@@ -19,7 +19,7 @@ use crate::raft::message::Message;
 use crate::raft::{Divergence, Mismatch, Rejection, RequestId};
 use crate::session::Session;
 use crate::sync::permits::Permit;
-use crate::sync::queue::Sender;
+use crate::sync::queue::{self, Sender};
 use crate::transport::PeerMessage;
 use crate::types::{
     Entry, LogIndex, LogWrite, Mark, Membership, NodeId, SnapshotMeta, Term, member_names,
@@ -29,6 +29,8 @@ use crate::wal::WalError;
 
 /// A follower drops new entries while more than this waits for its apply thread.
 const UNAPPLIED_BYTES_MAX: usize = 16 << 20;
+/// Entries without a caller may gather up to this size while the apply thread pauses.
+const LAZY_BYTES_MAX: usize = 64 << 10;
 
 /// A peer's application message. The permit counts it while it is queued.
 pub type Inbound = (NodeId, Vec<u8>, Permit);
@@ -185,7 +187,12 @@ impl<M: StateMachine> driver::Machine for Ports<M> {
         self.unapplied.push_back((last, bytes));
         self.unapplied_bytes += bytes;
         let waiters = self.pending.committed(&entries);
-        let _ = self.apply.send(ApplyCommand::Apply(entries, waiters));
+        let is_leader = self.session.board.leader_position.load().is_some();
+        let is_urgent = is_leader || !waiters.is_empty() || LAZY_BYTES_MAX < self.unapplied_bytes;
+        match ApplyCommand::Apply(entries, waiters) {
+            command if is_urgent => drop(self.apply.send(command)),
+            command => queue::send_lazily(&self.apply, command),
+        }
     }
 
     fn restore_snapshot(&mut self, meta: SnapshotMeta) {

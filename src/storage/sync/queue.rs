@@ -47,6 +47,8 @@ struct State<T> {
     closed: bool,
     /// Whether a receiver waits and has not been notified. Notifying is a system call.
     is_awaited: bool,
+    /// Whether the receiver is in [`pause`].
+    is_paused: bool,
 }
 
 /// A new queue.
@@ -58,6 +60,7 @@ pub fn channel<T>() -> (Sender<T>, Receiver<T>) {
             senders: 1,
             closed: false,
             is_awaited: false,
+            is_paused: false,
         }),
         changed: Condvar::new(),
     });
@@ -178,6 +181,27 @@ impl<T> Receiver<T> {
     }
 }
 
+/// If the queue is empty, waits for `duration` or for an item that is not sent lazily.
+pub fn pause<T>(receiver: &Receiver<T>, duration: Duration) {
+    let mut state = receiver.shared.state();
+    if state.next_is_there() == Err(Nothing::Yet) {
+        (state.is_awaited, state.is_paused) = (true, true);
+        let waited = receiver.shared.changed.wait_timeout(state, duration);
+        state = waited.unwrap_or_else(PoisonError::into_inner).0;
+        (state.is_awaited, state.is_paused) = (false, false);
+    }
+}
+
+/// Sends an item that does not end a [`pause`]. A closed queue drops it.
+pub fn send_lazily<T>(sender: &Sender<T>, item: T) {
+    let mut state = sender.shared.state();
+    if state.is_paused && !state.closed {
+        return state.items.push_back(item);
+    }
+    drop(state);
+    let _ = sender.send(item);
+}
+
 /// Whether nothing waits to be received.
 #[must_use]
 pub fn is_empty<T>(receiver: &Receiver<T>) -> bool {
@@ -255,5 +279,21 @@ mod tests {
         let (sender, receiver) = channel();
         drop(receiver);
         assert_eq!(sender.send(1), Err(Closed(1)));
+    }
+
+    #[test]
+    fn only_an_ordinary_item_ends_a_pause() {
+        let (sender, receiver) = channel();
+        let paused = std::thread::spawn(move || {
+            pause(&receiver, Duration::from_secs(600));
+            receiver.close()
+        });
+        while !sender.shared.state().is_paused {
+            std::thread::yield_now();
+        }
+        send_lazily(&sender, 1);
+        assert!(sender.shared.state().is_awaited);
+        sender.send(2).unwrap();
+        assert_eq!(paused.join().unwrap(), [1, 2]);
     }
 }

@@ -69,7 +69,7 @@ const PLANTS: &[Plant] = &[
         name: "queue checked, then filled under another lock",
         model: "queue_closed_while_sent_to",
         file: "src/storage/sync/queue.rs",
-        right: "state.items.push_back(item);",
+        right: "  state.items.push_back(item);",
         wrong: "if PLANTED {\n            drop(state);\n            state = self.shared.state();\n        }\n        state.items.push_back(item);",
     },
     Plant {
