@@ -17,6 +17,10 @@ use crate::machine::StateMachine;
 
 /// The most latency that batching adds when rounds are slow, as between regions.
 const HOLD_MAX: Duration = Duration::from_millis(4);
+/// A batch of this size outweighs the cost of its round, so rounds may overlap.
+const HELD_MAX: usize = 512;
+/// How often the flusher yields to other tasks while its batch grows.
+const YIELDS_MAX: usize = 8;
 /// Raft runs one ReadIndex round at a time, so holding a read costs it little.
 const UNBATCHED_READS: usize = 4;
 /// Up to here, overlapping rounds give a lower latency than batches.
@@ -84,6 +88,7 @@ impl<M: StateMachine> Batcher<M> {
                 drop(state);
                 tokio::spawn(Flusher(Arc::clone(self)).run());
             }
+            Some(_) if HELD_MAX <= state.held.len() => self.flush(state),
             // The flusher's thread is busy with a long task.
             Some(at) if 2 * self.hold_max < at.elapsed() => self.flush(state),
             Some(_) => {}
@@ -116,7 +121,14 @@ impl<M: StateMachine> Flusher<M> {
             };
             let _ = timeout(batcher.hold_max, answered).await;
             // Lets the requests that are ready to run join the batch.
-            tokio::task::yield_now().await;
+            let (begun, mut count) = (Instant::now(), None);
+            for _ in 0..YIELDS_MAX {
+                tokio::task::yield_now().await;
+                let held = batcher.state.locked().held.len();
+                if count.replace(held) == Some(held) || batcher.hold_max / 2 < begun.elapsed() {
+                    break;
+                }
+            }
             let state = batcher.state.locked();
             // Otherwise two steady clients could hold each other back indefinitely.
             let is_calm = state.callers <= batcher.unbatched_max / 2;
@@ -209,6 +221,13 @@ mod tests {
         settle().await;
         let _next = batcher.submit(numbered(6));
         assert_eq!(sent(&queue), [1, 2, 3, 4, 5, 6]);
+    }
+
+    #[tokio::test]
+    async fn full_batch_does_not_wait() {
+        let (batcher, queue) = batcher(Duration::from_secs(600));
+        let _callers = Vec::from_iter((0..600).map(|number| batcher.submit(numbered(number))));
+        assert_eq!(sent(&queue).len(), 1 + HELD_MAX);
     }
 
     #[tokio::test]
