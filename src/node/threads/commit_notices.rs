@@ -1,6 +1,9 @@
-//! Delays heartbeats that only announce a new commit index. The next append carries that
-//! index too, so a steady stream of writes needs half the messages. Raft tolerates any
-//! delay or loss of a message; this changes only when a follower applies an entry.
+//! Delays heartbeats that a later message will probably replace. Raft tolerates any delay or loss
+//! of a message.
+//!
+//! The next append replaces one that only announces a commit index. The next ReadIndex round
+//! replaces one for a voter that the last round did not need. A stream of either kind of request
+//! thus takes half the messages.
 
 use std::collections::BTreeMap;
 
@@ -16,10 +19,15 @@ pub struct CommitNotices {
 }
 
 /// The latest announcement to a peer, which may still be held back.
+#[derive(Default)]
 struct Announced {
     round: (Term, u64),
     commit_index: LogIndex,
     held: Option<Message>,
+    /// The round of its latest response.
+    answered: (Term, u64),
+    /// The last read was confirmed without it.
+    is_spare: bool,
 }
 
 impl CommitNotices {
@@ -42,21 +50,35 @@ impl CommitNotices {
             return [held, Some(message)];
         };
         let round = (term, read_context);
-        let before = self.peers.remove(&to);
+        let last = self.peers.entry(to).or_default();
         // A periodic heartbeat repeats the commit index, and a read starts a new round.
-        let is_notice = matches!(message, Message::Heartbeat { .. })
-            && before.is_some_and(|last| last.round == round && last.commit_index < commit_index);
-        let (held, sent) = match is_notice {
-            true => (Some(message), None),
-            false => (None, Some(message)),
+        let may_wait = match last.round == round {
+            true => last.commit_index < commit_index,
+            false => last.is_spare && last.round.0 == term,
         };
-        let last = Announced {
-            round,
-            commit_index,
-            held,
-        };
-        self.peers.insert(to, last);
-        [None, sent]
+        let is_held = may_wait && matches!(message, Message::Heartbeat { .. });
+        (last.round, last.commit_index, last.held) = (round, commit_index, Some(message));
+        [None, last.held.take_if(|_| !is_held)]
+    }
+
+    pub fn observe(&mut self, from: NodeId, message: &Message) {
+        if let Message::HeartbeatResponse { read_context, .. }
+        | Message::AppendResponse { read_context, .. } = message
+            && let Some(peer) = self.peers.get_mut(&from)
+        {
+            peer.answered = peer.answered.max((message.term(), *read_context));
+        }
+    }
+
+    /// A quorum has confirmed a read, so the peers with the newest responses will do for the next.
+    pub fn choose_quorum(&mut self) {
+        let newest = self.peers.values().map(|it| it.answered).max();
+        (self.peers.values_mut()).for_each(|it| it.is_spare = Some(it.answered) < newest);
+    }
+
+    /// Sends the next round to all voters, since a spare one may be faster by now.
+    pub fn forget_quorum(&mut self) {
+        self.peers.values_mut().for_each(|it| it.is_spare = false);
     }
 
     /// When [`Self::take_due`] must be called next.
@@ -123,6 +145,30 @@ mod tests {
             assert_eq!(notices.filter(PEER, message.clone()), [None, Some(message)]);
             assert_eq!(notices.take_due(Millis(99)), []);
         }
+    }
+
+    #[test]
+    fn read_round_reaches_a_spare_voter_late_and_makes_it_the_choice_if_it_answers_first() {
+        let (mut notices, peers) = (CommitNotices::default(), [PEER, NodeId(3)]);
+        let round = |notices: &mut CommitNotices, read_context, first| {
+            let sent = peers.map(|to| notices.filter(to, heartbeat(1, read_context))[1].is_some());
+            notices.take_due(Millis(0));
+            let late = notices.take_due(DELAY).len();
+            let response = Message::HeartbeatResponse {
+                term: Term(1),
+                read_context,
+                patience: Millis(0),
+                checkpoints: Vec::new(),
+            };
+            notices.observe(first, &response);
+            notices.choose_quorum();
+            (sent, late)
+        };
+        assert_eq!(round(&mut notices, 1, peers[0]), ([true, true], 0));
+        assert_eq!(round(&mut notices, 2, peers[1]), ([true, false], 1));
+        assert_eq!(round(&mut notices, 3, peers[1]), ([false, true], 1));
+        notices.forget_quorum();
+        assert_eq!(round(&mut notices, 4, peers[0]), ([true, true], 0));
     }
 
     #[test]

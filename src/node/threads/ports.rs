@@ -16,7 +16,7 @@ use crate::events::ReadReply;
 use crate::extension::Extension;
 use crate::machine::StateMachine;
 use crate::raft::message::Message;
-use crate::raft::{Divergence, Mismatch, Rejection, RequestId};
+use crate::raft::{Divergence, Mismatch, ReadMode, Rejection, RequestId};
 use crate::session::Session;
 use crate::sync::permits::Permit;
 use crate::sync::queue::{self, Sender};
@@ -238,6 +238,10 @@ impl<M: StateMachine> driver::Requests for Ports<M> {
     }
 
     fn read_ready(&mut self, id: RequestId, index: LogIndex) {
+        // A read under a lease has had no round.
+        if self.session.settings.raft.read_mode == ReadMode::Quorum {
+            self.notices.choose_quorum();
+        }
         if let Some(Request::Reads(replies)) = self.pending.take(id) {
             self.read_at(index, replies);
         }

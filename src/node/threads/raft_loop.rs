@@ -145,6 +145,7 @@ impl<M: StateMachine> RaftLoop<M> {
             self.next_review = Millis(now.0 + REVIEW_INTERVAL.0);
             self.policy.review(now, &mut self.core);
             self.core.ports.pending.prune();
+            self.core.ports.notices.forget_quorum();
         }
         let ports = &mut self.core.ports;
         for (to, notice) in ports.notices.take_due(now) {
@@ -206,6 +207,7 @@ impl<M: StateMachine> RaftLoop<M> {
                 ports.session.settings.advice.conflict
             ));
         }
+        ports.notices.observe(from, &message);
         self.publisher.transitions.note(from, &message);
         driver.push(Input::Message {
             from,
