@@ -87,7 +87,8 @@ impl<M: StateMachine, C: Fn() -> Millis + Send + Sync + 'static> Runner for Comb
             let Ok(Some((raft, wakes_at))) = state.as_deref_mut() else {
                 return;
             };
-            let deadline = self.turn(raft);
+            let may_block = raft.core.now < raft.blocks_until;
+            let deadline = if may_block { None } else { self.turn(raft) };
             if deadline < Some(*wakes_at) {
                 *wakes_at = Millis(0);
                 drop(state);

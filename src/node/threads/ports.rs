@@ -44,6 +44,8 @@ pub struct Ports<M: StateMachine> {
     pub(super) healer: Sender<Inbound>,
     pub(super) pending: Pending<M>,
     pub(super) notices: CommitNotices,
+    /// This turn has read the log from the disk.
+    pub(super) has_read_log: bool,
     /// The last index and the size of each batch that waits for the apply thread.
     unapplied: VecDeque<(LogIndex, usize)>,
     unapplied_bytes: usize,
@@ -67,6 +69,7 @@ impl<M: StateMachine> Ports<M> {
             healer,
             pending: Pending::default(),
             notices: CommitNotices::default(),
+            has_read_log: false,
             unapplied: VecDeque::new(),
             unapplied_bytes: 0,
             membership: Arc::default(),
@@ -142,6 +145,7 @@ impl<M: StateMachine> driver::LogReader for Ports<M> {
         bytes: usize,
     ) -> Result<Vec<Entry>, Unread> {
         assert!(first <= last);
+        self.has_read_log = true;
         match self.session.log.entries(first, last, bytes) {
             Ok(entries) => return Ok(entries),
             Err(WalError::Gone { .. }) => {}

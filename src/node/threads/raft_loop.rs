@@ -45,13 +45,15 @@ pub struct RaftLoop<M: StateMachine> {
     applied: LogIndex,
     next_review: Millis,
     is_stopping: bool,
+    /// Until then only the Raft thread may take turns, because they read the disk.
+    pub(super) blocks_until: Millis,
 }
 
 /// The core, the receiver of its effects, and the time of this turn.
 pub struct Core<M: StateMachine> {
     pub driver: Driver,
     pub ports: Ports<M>,
-    now: Millis,
+    pub(super) now: Millis,
 }
 
 enum Deferred<M: StateMachine> {
@@ -83,6 +85,7 @@ impl<M: StateMachine> RaftLoop<M> {
             deferred: Vec::new(),
             next_review: Millis(0),
             is_stopping: false,
+            blocks_until: Millis(0),
         }
     }
 
@@ -148,6 +151,9 @@ impl<M: StateMachine> RaftLoop<M> {
             self.core.ports.notices.forget_quorum();
         }
         let ports = &mut self.core.ports;
+        if std::mem::take(&mut ports.has_read_log) {
+            self.blocks_until = Millis(now.0 + RESPONSE_AGE_MAX.0);
+        }
         for (to, notice) in ports.notices.take_due(now) {
             ports.session.peers.send(to, PeerMessage::Raft(notice));
         }
@@ -222,6 +228,7 @@ impl<M: StateMachine> RaftLoop<M> {
         match message {
             RepairMessage::Ask(ask) => {
                 self.deferred.push(Deferred::Repairing(peer));
+                self.core.ports.has_read_log = true;
                 let (status, covered) = (self.core.status(), session.snapshots.newest_index());
                 let response = answer_running(&session.log, ask, &status, covered);
                 session.peers.send(peer, PeerMessage::Repair(response));
