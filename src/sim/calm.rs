@@ -3,9 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use crate::raft::{Role, Status};
-use crate::types::{Membership, NodeId};
-
 use super::application::Application;
 use super::coverage::{Mark, PathMark};
 use super::dice::Dice;
@@ -14,6 +11,8 @@ use super::processes::Ending;
 use super::server::{DEAD_SECONDS, ELECTION_MAX, Presence};
 use super::tables::BULK_BYTES;
 use super::world::{Event, Failure, Step, World};
+use crate::raft::{Role, Status};
+use crate::types::{Membership, NodeId};
 
 impl<A: Application> World<A> {
     /// Ends the rough part and demands what must hold in calm weather.

@@ -3,10 +3,6 @@
 
 use std::ops::Range;
 
-use crate::raft::Role;
-use crate::store::View;
-use crate::types::{Command, Operation, Outcome, Precondition, Transaction};
-
 use super::application::{Application, Node};
 use super::coverage::Mark;
 use super::dice::Dice;
@@ -14,6 +10,9 @@ use super::options::Load;
 use super::requests::{Pace, Request};
 use super::server::CLUSTER;
 use super::world::{Event, Step, World};
+use crate::raft::Role;
+use crate::store::View;
+use crate::types::{Command, Operation, Outcome, Precondition, Transaction};
 
 /// A value of a key; absent is `None`.
 pub type ClientValue = Option<u64>;

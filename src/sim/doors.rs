@@ -3,10 +3,6 @@
 //!
 //! Secrets, admission and everything after it are the production code's.
 
-use crate::membership::challenge::Answer;
-use crate::raft::Role;
-use crate::types::{LogIndex, Membership, NodeId};
-
 use super::agenda::Moment;
 use super::application::Application;
 use super::coverage::Mark;
@@ -14,6 +10,9 @@ use super::history::Life;
 use super::joins::{JoinEvent, Question, Reply};
 use super::tickets::{self, Admitted, admit};
 use super::world::{Event, Step, World};
+use crate::membership::challenge::Answer;
+use crate::raft::Role;
+use crate::types::{LogIndex, Membership, NodeId};
 
 /// A joiner that a leader is letting in.
 pub(super) struct Admission {

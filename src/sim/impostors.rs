@@ -8,14 +8,13 @@
 //! memory outside of the directory can prevent. For the same reason the leader
 //! is not rolled back: it acknowledges its own writes to nobody.
 
-use crate::types::NodeId;
-
 use super::application::Application;
 use super::coverage::Mark;
 use super::dice::Dice;
 use super::processes::Ending;
 use super::server::{CLUSTER, ELECTION_MAX, Presence};
 use super::world::{Failure, Step, World};
+use crate::types::NodeId;
 
 impl<A: Application> World<A> {
     /// A copy of a member's directory starts on the host of a server that is

@@ -5,18 +5,16 @@
 
 use std::collections::BTreeSet;
 
-use crate::disk::MemoryDisk;
-use crate::membership::challenge::Answer;
-use crate::types::{ClusterId, Incarnation, LogIndex, Member, Membership, NodeId};
-
 use super::agenda::Moment;
 use super::application::Application;
 use super::coverage::Mark;
 use super::dice::Dice;
+pub(super) use super::doors::Admission;
 use super::server::{CLUSTER, Presence};
 use super::world::{Event, Step, World};
-
-pub(super) use super::doors::Admission;
+use crate::disk::MemoryDisk;
+use crate::membership::challenge::Answer;
+use crate::types::{ClusterId, Incarnation, LogIndex, Member, Membership, NodeId};
 
 /// A server that asks to be let in.
 pub(super) struct Joining {

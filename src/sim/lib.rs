@@ -7,11 +7,10 @@
 //! Compiled only with the feature `sim`; the binary carries nothing of it.
 
 use holdfast_cluster::{membership, node, peer};
+pub use holdfast_consensus::sim::{history, model, notation, spec};
 use holdfast_consensus::{codec, raft, types};
 use holdfast_disk as disk;
 use holdfast_storage::{snapshot, store, wal};
-
-pub use holdfast_consensus::sim::{history, model, notation, spec};
 
 mod agenda;
 

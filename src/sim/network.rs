@@ -3,10 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::peer::{Goodbye, Handler, Hello, PeerMessage, bare_heartbeat};
-use crate::raft::message::Message;
-use crate::types::{Entry, NodeId, Term};
-
 use super::agenda::Moment;
 use super::application::Application;
 use super::coverage::Mark;
@@ -15,6 +11,9 @@ use super::options::LinkWeather;
 use super::server::Server;
 use super::tale;
 use super::world::{Event, Failure, Step, World};
+use crate::peer::{Goodbye, Handler, Hello, PeerMessage, bare_heartbeat};
+use crate::raft::message::Message;
+use crate::types::{Entry, NodeId, Term};
 
 /// The approximate length of a message on the wire.
 fn wire_bytes(message: &PeerMessage) -> u64 {

@@ -4,7 +4,6 @@
 
 use std::collections::BTreeSet;
 
-use crate::types::{Membership, MembershipChange, NodeId};
 use holdfast_node::events::Change;
 
 use super::agenda::Moment;
@@ -15,6 +14,7 @@ use super::processes::{Ending, Watched};
 use super::server::{CLUSTER, Presence};
 use super::tickets::{Answer, Ticket, ticket};
 use super::world::{Event, Step, World};
+use crate::types::{Membership, MembershipChange, NodeId};
 
 /// Requests of operators under way.
 #[derive(Default)]

@@ -1,11 +1,5 @@
 //! The life of processes: starting, the turns of their threads, ending.
 
-use crate::membership::challenge::ChallengeKey;
-use crate::node::{IdentityError, NodeError};
-use crate::peer::PeerMessage;
-use crate::raft::{Effect, Input, Recovered, Role, Status};
-use crate::types::{Membership, MembershipChange, Millis, NodeId, Term};
-use crate::wal::WalError;
 use holdfast_node::stepped::{SteppedNode, Trace};
 
 use super::application::Application;
@@ -16,6 +10,12 @@ use super::operator::Wishes;
 use super::server::{Ambush, DEAD_SECONDS, Presence, Server};
 use super::tale;
 use super::world::{Event, Failure, Step, World};
+use crate::membership::challenge::ChallengeKey;
+use crate::node::{IdentityError, NodeError};
+use crate::peer::PeerMessage;
+use crate::raft::{Effect, Input, Recovered, Role, Status};
+use crate::types::{Membership, MembershipChange, Millis, NodeId, Term};
+use crate::wal::WalError;
 
 /// About as many disk calls as a checkpoint makes.
 const CHECKPOINT_CALLS: u64 = 18;

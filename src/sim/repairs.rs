@@ -2,10 +2,6 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::disk::{BLOCK_BYTES, Disk, MemoryDisk};
-use crate::peer::PeerMessage;
-use crate::types::RepairMessage;
-use crate::wal::format::{BLOCK, BatchHeader, SegmentHeader};
 use holdfast_node::directory::error::{NodeError, is_corruption};
 use holdfast_node::stepped::{SteppedRepair, Trace};
 
@@ -15,6 +11,10 @@ use super::dice::Dice;
 use super::processes::Ending;
 use super::server::Presence;
 use super::world::{Event, Failure, Step, World};
+use crate::disk::{BLOCK_BYTES, Disk, MemoryDisk};
+use crate::peer::PeerMessage;
+use crate::types::RepairMessage;
+use crate::wal::format::{BLOCK, BatchHeader, SegmentHeader};
 
 impl<A: Application> World<A> {
     /// A process found its directory damaged, and stays to repair it if that

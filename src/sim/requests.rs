@@ -11,7 +11,6 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use crate::types::{EntryPayload, LogIndex, Outcome, Term};
 use holdfast_node::events::Event as NodeEvent;
 use holdfast_storage::sync::oneshot;
 
@@ -22,6 +21,7 @@ use super::coverage::PathMark;
 use super::dice::Dice;
 use super::tickets::{Answer, Ticket, ticket};
 use super::world::{Event, Failure, World};
+use crate::types::{EntryPayload, LogIndex, Outcome, Term};
 
 /// The server's limit on how long its batcher holds a request.
 const HOLD_MAX_MICROSECONDS: u64 = 4000;

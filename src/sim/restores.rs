@@ -4,10 +4,6 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
-use crate::node::stepped::{ConductedRestore, payload};
-use crate::store::{Layers, View};
-use crate::types::{Command, LogIndex, Outcome, RestoreStep};
-
 use super::agenda::Moment;
 use super::application::{Application, Node};
 use super::clients::{ClientValue, Clients, key_name, number_at, value_bytes};
@@ -16,6 +12,9 @@ use super::dice::Dice;
 use super::server::CLUSTER;
 use super::tickets::{Answer, OrderedTicket, Ticket, ticket};
 use super::world::{Event, Failure, Step, World};
+use crate::node::stepped::{ConductedRestore, payload};
+use crate::store::{Layers, View};
+use crate::types::{Command, LogIndex, Outcome, RestoreStep};
 
 /// All restores.
 #[derive(Default)]

@@ -4,17 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use crate::disk::{AppendMode, MemoryDisk};
-use crate::membership::challenge::ChallengeKey;
-use crate::node::node_number;
-use crate::node::stepped::Conductor;
-use crate::peer::hello::{Roll, judge};
-use crate::peer::{DurableEnd, Goodbye, Hello, MembershipProof, Run};
-use crate::raft::{Config, Input, ReadMode};
-use crate::types::{
-    ClusterId, Incarnation, LogIndex, Member, Membership, Millis, NodeId, SnapshotMeta,
-};
-use crate::wal::WalOptions;
 use holdfast_node::settings::Settings;
 use holdfast_node::stepped::{Port, Setup, SteppedRepair};
 
@@ -27,6 +16,17 @@ use super::joins::{Admission, Joining};
 use super::options::NodeSettings;
 use super::requests::Held;
 use super::world::Event;
+use crate::disk::{AppendMode, MemoryDisk};
+use crate::membership::challenge::ChallengeKey;
+use crate::node::node_number;
+use crate::node::stepped::Conductor;
+use crate::peer::hello::{Roll, judge};
+use crate::peer::{DurableEnd, Goodbye, Hello, MembershipProof, Run};
+use crate::raft::{Config, Input, ReadMode};
+use crate::types::{
+    ClusterId, Incarnation, LogIndex, Member, Membership, Millis, NodeId, SnapshotMeta,
+};
+use crate::wal::WalOptions;
 
 /// The cluster that all is about.
 pub(super) const CLUSTER: ClusterId = ClusterId([0x5C; 16]);

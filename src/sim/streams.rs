@@ -4,12 +4,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::peer::{Handler, SnapshotOffer, SnapshotSink, SnapshotSource};
-use crate::types::{LogIndex, NodeId};
-
 use super::application::Application;
 use super::coverage::Mark;
 use super::world::{Event, Step, World};
+use crate::peer::{Handler, SnapshotOffer, SnapshotSink, SnapshotSource};
+use crate::types::{LogIndex, NodeId};
 
 /// All streams under way.
 #[derive(Default)]

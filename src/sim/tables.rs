@@ -4,17 +4,16 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::disk::{BLOCK_BYTES, Disk, MemoryDisk};
-use crate::node::stepped::payload;
-use crate::snapshot::TableCare;
-use crate::store::{Layered, Layers, View};
-use crate::types::{Command, Operation, Transaction};
-
 use super::application::Application;
 use super::coverage::PathMark;
 use super::dice::Dice;
 use super::processes::Ending;
 use super::world::{Event, Step, World};
+use crate::disk::{BLOCK_BYTES, Disk, MemoryDisk};
+use crate::node::stepped::payload;
+use crate::snapshot::TableCare;
+use crate::store::{Layered, Layers, View};
+use crate::types::{Command, Operation, Transaction};
 
 impl<A: Application> World<A> {
     /// Servers switch to tables at different starts, so that most clusters are mixed for a while.

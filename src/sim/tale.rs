@@ -2,15 +2,14 @@
 
 use std::fmt::Write;
 
+use super::application::Application;
+use super::world::World;
 use crate::codec::crc32;
 use crate::peer::PeerMessage;
 use crate::raft::message::{AppendResult, Message};
 use crate::raft::{Effect, Input, Role, Status};
 use crate::store::{Layers, Totals, View};
 use crate::types::{LogWrite, RepairMessage};
-
-use super::application::Application;
-use super::world::World;
 
 /// A digest of everything a store holds.
 pub(super) fn digest(view: &View) -> u64 {

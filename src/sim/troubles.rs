@@ -2,8 +2,6 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::disk::{BLOCK_BYTES, Disk};
-
 use super::application::Application;
 use super::coverage::Mark;
 use super::dice::Dice;
@@ -11,6 +9,7 @@ use super::plan::Act;
 use super::processes::Ending;
 use super::server::{Ambush, Presence};
 use super::world::{Event, Step, World};
+use crate::disk::{BLOCK_BYTES, Disk};
 
 /// A fault that lasts; ending it undoes exactly what it did.
 pub(super) enum Trouble {

@@ -2,9 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::peer::{Goodbye, Handler, Refuser};
-use crate::types::NodeId;
-
 use super::agenda::{Agenda, Moment};
 use super::application::Application;
 use super::clients::{Clients, GaveUp};
@@ -21,6 +18,8 @@ use super::spec::Refinement;
 use super::story::Story;
 use super::streams::Streams;
 use super::troubles::Trouble;
+use crate::peer::{Goodbye, Handler, Refuser};
+use crate::types::NodeId;
 
 /// Something that will happen.
 pub(super) enum Event {

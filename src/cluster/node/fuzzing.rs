@@ -3,12 +3,13 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use holdfast_node::directory::identity::{DirectoryIdentity, node_number};
+use holdfast_node::directory::survivors::{SurvivorsError, forced};
+
 use crate::disk::Disk;
 use crate::peer::Run;
 use crate::raft::Recovered;
 use crate::types::{LogIndex, Member, Membership};
-use holdfast_node::directory::identity::{DirectoryIdentity, node_number};
-use holdfast_node::directory::survivors::{SurvivorsError, forced};
 
 /// The membership that `/raft/peers.json` forces on `member` when it starts with `log`.
 ///

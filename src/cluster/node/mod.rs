@@ -29,18 +29,18 @@ pub mod stepped;
 #[doc(hidden)]
 pub mod fuzzing;
 
+pub use api::handle::{RaftNode, holds_only_elections, set_leader_priority};
+pub use data::directory::{DataDirectory, DirectoryError, former_name, holds_log, log_owner};
 pub use holdfast_node::directory::error::NodeError;
 pub use holdfast_node::directory::identity::{IdentityError, node_number};
 pub use holdfast_node::directory::survivors::{Survivor, SurvivorsError};
 pub use holdfast_node::monitor::corruption::{FINDINGS_MAX, Finding, RepairProgress, ScrubStatus};
 pub use holdfast_node::monitor::failure::FailureHook;
 pub use holdfast_node::monitor::opening::{OpeningBoard, OpeningPhase, OpeningProgress};
-
-pub use crate::peer::ForwardHandler;
-pub use api::handle::{RaftNode, holds_only_elections, set_leader_priority};
-pub use data::directory::{DataDirectory, DirectoryError, former_name, holds_log, log_owner};
 pub use options::{
     EXIT_IDENTITY_REFUSED, EXIT_STORAGE_FAILED, NodeOptions, ScrubOptions, SnapshotThresholds,
     Timings, exit_on_failure, exit_on_refusal,
 };
 pub use state::replaying::{apply_all, restore_all};
+
+pub use crate::peer::ForwardHandler;

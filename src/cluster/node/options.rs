@@ -1,11 +1,12 @@
 //! What a node is told when it is opened.
 
-use holdfast_node::monitor::failure::FailureHook;
-use holdfast_node::settings::{Advice, Settings, raft_config};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+
+use holdfast_node::monitor::failure::FailureHook;
+use holdfast_node::settings::{Advice, Settings, raft_config};
 
 use crate::disk::Disk;
 use crate::membership::Label;

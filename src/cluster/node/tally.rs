@@ -2,10 +2,11 @@
 
 use std::time::Instant;
 
+use holdfast_node::monitor::Monitor;
+
 use crate::physical::PhysicalError;
 use crate::physical::measure::{Measured, Metric, Series};
 use crate::types::Outcome;
-use holdfast_node::monitor::Monitor;
 
 /// Shared by the node's threads. Times are in milliseconds.
 #[derive(Default)]

@@ -7,6 +7,7 @@ use std::io;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+pub use holdfast_node::transport::{PeerStream, check_advertised};
 use holdfast_tls::{Pinned, Verifier};
 use rustls::client::Resumption;
 use rustls::crypto::aws_lc_rs::default_provider;
@@ -16,8 +17,6 @@ use rustls_pki_types::{PrivateKeyDer, ServerName};
 use tokio::net::TcpStream;
 use tokio_rustls::{StartHandshake, TlsConnector};
 use zeroize::Zeroizing;
-
-pub use holdfast_node::transport::{PeerStream, check_advertised};
 
 pub(super) const ALPN: &[u8] = b"holdfast-dr/1";
 const NAME: &str = "holdfast-dr";

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex};
 
 use aws_lc_rs::signature::{ECDSA_P521_SHA512_ASN1_SIGNING, EcdsaKeyPair};
 use holdfast_node::lock::Lock;
+pub use holdfast_node::transport::Service;
 use holdfast_node::transport::{Certificates, Credentials, SharedKeys, TlsConfigs};
 use holdfast_tls::{Pinned, Verifier};
 use rustls::Error;
@@ -18,12 +19,10 @@ use rustls::sign::CertifiedKey;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName};
 use zeroize::Zeroizing;
 
-use crate::membership::decimal::SCALAR_BYTES;
-use crate::membership::{Keyring, KeyringError, KeyringKey, PeerKeys};
-
 pub use super::certificate::{GenerateError, generate_key, generate_keyring};
 use super::inquiry;
-pub use holdfast_node::transport::Service;
+use crate::membership::decimal::SCALAR_BYTES;
+use crate::membership::{Keyring, KeyringError, KeyringKey, PeerKeys};
 
 /// A keyring that cannot be used for TLS.
 #[derive(Debug, thiserror::Error)]

@@ -12,7 +12,12 @@ pub mod witness_file;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use error::NodeError;
 use holdfast_formats::error::chain;
+use identity::DirectoryIdentity;
+use space::Space;
+use survivors::SurvivorsError;
+use witness_file::WitnessFile;
 
 use crate::disk::Disk;
 use crate::error::Error;
@@ -21,11 +26,6 @@ use crate::settings::{Advice, Settings};
 use crate::transport::OwnDurableEnd;
 use crate::types::{ClusterId, LogIndex, Membership, Term};
 use crate::wal::{Identity, Wal, WalError, WalOptions, reusable_bytes};
-use error::NodeError;
-use identity::DirectoryIdentity;
-use space::Space;
-use survivors::SurvivorsError;
-use witness_file::WitnessFile;
 
 pub const LOCK_NAME: &str = "holdfast.lock";
 pub const WAL_FOLDER: &str = "wal";

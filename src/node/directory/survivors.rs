@@ -17,6 +17,8 @@ use std::sync::Arc;
 
 use holdfast_formats::error::chain;
 use serde::{Deserialize, Serialize};
+use syntax::Listed;
+pub use syntax::Survivor;
 
 use super::identity::{DirectoryIdentity, node_number, renamed_incarnation, replace_file};
 use crate::disk::{Disk, DiskError};
@@ -25,8 +27,6 @@ use crate::transport::{AddressError, check_advertised};
 use crate::types::{
     EntryPayload, Incarnation, LogIndex, Member, Membership, Term, names_by_suffrage,
 };
-use syntax::Listed;
-pub use syntax::Survivor;
 
 /// Relative to the data directory.
 pub const FOLDER: &str = "raft";

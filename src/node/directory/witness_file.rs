@@ -18,12 +18,11 @@ use holdfast_formats::error::chain;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
+use super::identity::{read_file, replace_file};
 use crate::disk::{Disk, DiskError};
 use crate::lock::Lock;
 use crate::transport::{DurableEnd, Run, Seen, Witness};
 use crate::types::{Incarnation, LogIndex, NodeId, Term};
-
-use super::identity::{read_file, replace_file};
 
 pub struct WitnessFile {
     disk: Arc<dyn Disk>,

@@ -13,6 +13,8 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use holdfast_formats::error::chain;
+use opening::{Log, Opened};
+use restart::Restart;
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
 
@@ -41,8 +43,6 @@ use crate::transport::DurableEnd;
 use crate::types::{ClusterId, LogIndex, Member, Membership, Millis, NodeId};
 use crate::upkeep;
 use crate::wal::Damage;
-use opening::{Log, Opened};
-use restart::Restart;
 
 /// Each attempt to repair the log may take a snapshot and copy the log.
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(10);

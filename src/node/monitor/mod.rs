@@ -11,14 +11,14 @@ pub mod transitions;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use tokio::sync::watch;
-
-use crate::clock::Clock;
 use corruption::Corruption;
 use failure::{Failure, FailureHook};
 use series::Series;
 use status::{Leadership, StatusBoard};
 use timeline::Timeline;
+use tokio::sync::watch;
+
+use crate::clock::Clock;
 
 pub struct Monitor {
     pub clock: Clock,

@@ -14,7 +14,16 @@ pub mod wal;
 
 use std::sync::Arc;
 
+use apply::ApplyThread;
+use combiner::Combiner;
 use holdfast_formats::error::chain;
+use ports::{Inbound, Ports};
+use publisher::Publisher;
+use raft_loop::RaftLoop;
+use removal::Removal;
+use schedule::Schedule;
+use snapshotter::Snapshotter;
+use wal::WalThread;
 
 use crate::events::Event;
 use crate::extension::{Extension, State};
@@ -27,15 +36,6 @@ use crate::sync::atomic::{AtomicBool, Ordering};
 use crate::sync::queue::{self, Receiver};
 use crate::sync::thread::{Builder, JoinHandle};
 use crate::types::Millis;
-use apply::ApplyThread;
-use combiner::Combiner;
-use ports::{Inbound, Ports};
-use publisher::Publisher;
-use raft_loop::RaftLoop;
-use removal::Removal;
-use schedule::Schedule;
-use snapshotter::Snapshotter;
-use wal::WalThread;
 
 /// What the core starts with.
 pub struct Start<M: StateMachine> {

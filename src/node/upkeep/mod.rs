@@ -7,6 +7,10 @@ mod scrub;
 
 use std::time::Duration;
 
+use compaction::Compaction;
+use replacement::Replacement;
+use scrub::Scrub;
+
 use crate::clock::Clock;
 use crate::extension::{Extension, Healer, Need};
 use crate::machine::StateMachine;
@@ -14,9 +18,6 @@ use crate::session::Session;
 use crate::sync::queue::{Nothing, Receiver};
 use crate::threads::ports::Inbound;
 use crate::types::LogIndex;
-use compaction::Compaction;
-use replacement::Replacement;
-use scrub::Scrub;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 const HEALER_PAUSE: Duration = Duration::from_millis(50);

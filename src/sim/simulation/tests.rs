@@ -1,7 +1,8 @@
 //! A state machine with and without bugs.
 
 use std::io::{self, Read, Write};
-use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
+use std::sync::atomic::AtomicU8;
+use std::sync::atomic::Ordering::Relaxed;
 
 use holdfast_node::{Command, SnapshotReader, SnapshotWriter};
 

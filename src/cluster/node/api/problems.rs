@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use holdfast_node::transport::Rejection;
+
 use super::instance::Instance;
 use crate::physical::Problem;
 use crate::raft::Role;
 use crate::store::Layers;
-use holdfast_node::transport::Rejection;
 
 /// Reconnecting to a leader that has restarted takes less.
 const UNREACHABLE_MAX: Duration = Duration::from_secs(10);

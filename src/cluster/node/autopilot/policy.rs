@@ -12,11 +12,10 @@ use holdfast_node::transport::PeerMessage;
 
 use super::replacements::Replacements;
 use super::state::Autopilot;
-use crate::membership::autopilot;
 use crate::membership::label::{LEVEL_OF_TABLES, level_of};
 use crate::membership::placement::{Placement, priority_in};
 use crate::membership::policy::{self, Step};
-use crate::membership::{AutopilotConfig, Label, Losses, Notice, Stability};
+use crate::membership::{AutopilotConfig, Label, Losses, Notice, Stability, autopilot};
 use crate::node::state::machine::{Session, payload};
 use crate::node::state::tables::Tables;
 use crate::raft::message::Message;

@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use holdfast_node::membership::changes::objection;
+
 use crate::membership::autopilot::is_here;
 use crate::raft::{Role, Status};
 use crate::types::{Member, MembershipChange, Millis, NodeId};
-use holdfast_node::membership::changes::objection;
 
 /// The members whose addresses joiners have claimed.
 #[derive(Default)]

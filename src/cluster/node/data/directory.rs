@@ -4,10 +4,10 @@
 
 mod reseed;
 
-pub(in crate::node) use reseed::finish_reseed;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use crate::node::extension::StoreExtension;
-use crate::node::state::tables::Tables;
 use holdfast_node::directory::error::NodeError;
 use holdfast_node::directory::identity::{DirectoryIdentity, IdentityError};
 use holdfast_node::directory::witness_file::WitnessFile;
@@ -17,11 +17,11 @@ use holdfast_node::monitor::opening::OpeningBoard;
 use holdfast_node::recovery::Recovery;
 use holdfast_node::settings::Settings;
 use holdfast_node::snapshots::Snapshots;
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+pub(in crate::node) use reseed::finish_reseed;
 
 use crate::disk::{Disk, DiskError, RealDisk};
+use crate::node::extension::StoreExtension;
+use crate::node::state::tables::Tables;
 use crate::peer::Seen;
 use crate::snapshot::{SnapshotDirectory, SnapshotError};
 use crate::store::{Store, View, overwrite_losses};

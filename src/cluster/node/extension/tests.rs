@@ -2,6 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
+use holdfast_node::directory::error::{NodeError, is_corruption};
+use holdfast_node::directory::identity::DirectoryIdentity;
+use holdfast_node::monitor::opening::{OpeningBoard, OpeningPhase};
+use holdfast_node::recovery::Recovery;
+use holdfast_node::repair::diagnosis::Diagnosis;
+use holdfast_node::snapshots::Snapshots;
+
 use super::*;
 use crate::codec::encode_command;
 use crate::disk::{Disk, MemoryDisk};
@@ -10,12 +17,6 @@ use crate::types::{
     Term, Transaction,
 };
 use crate::wal::{Identity, Wal, WalOptions};
-use holdfast_node::directory::error::{NodeError, is_corruption};
-use holdfast_node::directory::identity::DirectoryIdentity;
-use holdfast_node::monitor::opening::{OpeningBoard, OpeningPhase};
-use holdfast_node::recovery::Recovery;
-use holdfast_node::repair::diagnosis::Diagnosis;
-use holdfast_node::snapshots::Snapshots;
 
 struct Directory {
     memory: MemoryDisk,

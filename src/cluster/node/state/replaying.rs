@@ -1,13 +1,13 @@
 //! Building a large state at once, as after a start: from a snapshot, or from many
 //! entries of the log. One thread makes ready what another one takes in.
 
+use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 use std::thread;
 
 use crate::physical::feed::{Applied, Feed};
 use crate::store::{self, Layers, ReadError, Ready, ReadyRecord, RestoreError, Store};
 use crate::types::{Entry, EntryPayload, Outcome, Record, SnapshotMeta, StateHeader};
-use std::sync::Arc;
 
 /// Applies consecutive committed entries; `each` is called after each of them.
 /// Where they are many, one thread makes them ready and this one applies them.

@@ -4,14 +4,15 @@
 //! It discards nothing. A value counts only if its hash is that of the lost one, and a range only
 //! if the state then has the right digest. A merge replaces the table once nothing is missing.
 
+use std::sync::Arc;
+
+use holdfast_node::events::Event;
+use holdfast_node::extension::{Healer, Need};
+
 use super::contacts::Contacts;
 use super::message::StorageMessage;
 use super::purge::Purges;
 use super::search::Search;
-use holdfast_node::events::Event;
-use holdfast_node::extension::{Healer, Need};
-use std::sync::Arc;
-
 use crate::codec;
 use crate::node::state::machine::StoreMachine;
 use crate::snapshot::{SnapshotScrub, SnapshotScrubbed, TableCare};

@@ -1,22 +1,23 @@
 //! Removes deleted and overwritten values from the tables, the snapshots and the log: once a day,
 //! and when the leader asks.
 
-use super::contacts::Contacts;
-use super::message::StorageMessage;
-use super::reclaim::Reclaim;
-use holdfast_node::directory::identity::replace_file;
-use holdfast_node::events::Event;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use holdfast_formats::error::chain;
+use holdfast_node::directory::identity::replace_file;
+use holdfast_node::events::Event;
 
+use super::contacts::Contacts;
+use super::message::StorageMessage;
+use super::reclaim::Reclaim;
 use crate::clock;
 use crate::snapshot::TableCare;
 use crate::store::{Layers, View};
-use crate::sync::oneshot::{self, error::TryRecvError};
+use crate::sync::oneshot::error::TryRecvError;
+use crate::sync::oneshot::{self};
 use crate::types::{LogIndex, NodeId};
 
 /// Holds the time at which the last complete purge began, in seconds since 1970.

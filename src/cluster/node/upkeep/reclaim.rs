@@ -3,11 +3,12 @@
 //! A merge takes only tables that both snapshots name, and the log is kept from the older one. On
 //! a quiet node, two new snapshots must therefore come first.
 
-use super::contacts::Contacts;
-use holdfast_node::directory::space::Space;
-use holdfast_node::events::Event;
 use std::time::{Duration, Instant};
 
+use holdfast_node::directory::space::Space;
+use holdfast_node::events::Event;
+
+use super::contacts::Contacts;
 use crate::snapshot::{Conditions, TableCare};
 use crate::store::{Layers, View};
 use crate::types::LogIndex;

@@ -2,17 +2,17 @@
 //! a window of chunks whose outcome is still awaited. Anything going wrong
 //! ends in `Abort`; only a lost `Commit` leaves doubt.
 
-use super::error::physical;
-use super::writer::Writer;
-use crate::node::state::machine::{StoreMachine, payload};
-use holdfast_node::Error;
-use holdfast_node::events::{Events, Response};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_node::Error;
+use holdfast_node::events::{Events, Response};
 use tokio::sync::mpsc;
 
+use super::error::physical;
+use super::writer::Writer;
+use crate::node::state::machine::{StoreMachine, payload};
 use crate::physical::bounds::VALUE_BYTES_CEILING;
 use crate::physical::{KEY_BYTES_MAX, PhysicalError, RestoreEntries};
 use crate::types::{Command, Outcome, RestoreStep};

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use super::*;
 use crate::disk::{AppendMode, Disk, MemoryDisk};
 use crate::raft::message::Message;
 use crate::raft::{Config, Effect, Input, Raft, ReadMode, Recovered};
@@ -10,8 +11,6 @@ use crate::types::{
     ClusterId, EntryPayload, HardState, Incarnation, LogWrite, Millis, SnapshotMeta,
 };
 use crate::wal::{Identity, Wal, WalOptions, salvage};
-
-use super::*;
 
 const BLOCK: u64 = 4096;
 const NO_SNAPSHOT: Position = (LogIndex(0), Term(0));
