@@ -66,7 +66,6 @@ pub trait Machine {
     fn diverged(&mut self, divergence: Divergence);
     /// Receives [`Raft::leader_position`] after each step, before any effect of that
     /// step can reveal a new commit index.
-    #[doc(hidden)]
     fn set_leader_position(&mut self, _position: Option<(Term, LogIndex)>) {}
 }
 
@@ -126,13 +125,11 @@ pub struct Driver<R = Raft> {
 
 impl Driver {
     /// When the core needs its next tick.
-    #[must_use]
     pub fn next_deadline(&self) -> Millis {
         self.raft.next_deadline()
     }
 
     /// The core's status.
-    #[must_use]
     pub fn status(&self) -> Status {
         self.raft.status()
     }
@@ -140,7 +137,6 @@ impl Driver {
 
 impl<R: HoldsRaft> Driver<R> {
     /// Takes over a core.
-    #[must_use]
     pub fn new(raft: R) -> Self {
         Self {
             raft,
@@ -216,7 +212,6 @@ impl<R: HoldsRaft> Driver<R> {
     }
 
     /// The core, for invariant checks.
-    #[must_use]
     pub fn raft(&self) -> &R {
         &self.raft
     }
@@ -240,10 +235,8 @@ impl<R: HoldsRaft> Driver<R> {
             Effect::Persist { mark, write } => ports.submit(mark, write),
             Effect::Send { to, message, after } => match after {
                 Some(mark) if mark.sequence > self.durable => {
-                    self.held
-                        .entry(mark.sequence)
-                        .or_default()
-                        .push((to, message));
+                    let held = self.held.entry(mark.sequence).or_default();
+                    held.push((to, message));
                 }
                 _ => ports.send(to, message),
             },

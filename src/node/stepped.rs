@@ -59,7 +59,8 @@ impl Setup {
         first: Option<Membership>,
     ) -> Result<(), NodeError> {
         (self.disk.create_dir_all(&self.path)).map_err(NodeError::Directory)?;
-        let identity = DirectoryIdentity::create(&*self.disk, &self.path, &self.name, incarnation)?;
+        let identity = DirectoryIdentity::new(&self.name, incarnation);
+        identity.store(&*self.disk, &self.path)?;
         (self.directory(identity).create_log(cluster, first)).map_err(NodeError::Log)
     }
 

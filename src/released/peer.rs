@@ -196,39 +196,10 @@ impl Transport {
         })
     }
 
-    /// Queues a message from any thread, without blocking. If the peer is unknown or its queue is
-    /// full, the message is dropped and counted.
-    pub fn send(&self, to: NodeId, message: Message) {
-        self.inner.send(to, PeerMessage::Raft(message.into()));
-    }
-
-    /// As [`Transport::send`], for log repair.
-    pub fn send_repair(&self, to: NodeId, message: RepairMessage) {
-        self.inner.send(to, PeerMessage::Repair(message.into()));
-    }
-
-    /// Replaces the keyring; see [`PeerTls::install`].
-    pub fn install_keyring(&self, keys: PeerKeys) -> Result<bool, TlsError> {
-        self.tls.install(keys)
-    }
-
     /// Forgets the keyring and closes every Raft connection, as sealing requires.
     pub fn clear_keyring(&self) {
         self.tls.clear();
         self.inner.disconnect();
-    }
-
-    /// What peers hold for a node with a former unseal key. None of it is authenticated.
-    #[must_use]
-    pub fn successions(&self) -> Vec<Vec<u8>> {
-        self.services.successions()
-    }
-
-    /// The state of the connection to each peer.
-    #[must_use]
-    pub fn peer_states(&self) -> BTreeMap<NodeId, PeerState> {
-        let states = self.inner.peer_states().into_iter();
-        states.map(|(id, state)| (id, peer_state(state))).collect()
     }
 
     /// Opens an authenticated connection for forwarding requests.
@@ -265,6 +236,21 @@ impl Transport {
 
 delegate! {
     impl Transport {
+        /// Queues a message from any thread, without blocking. If the peer is unknown or its queue
+        /// is full, the message is dropped and counted.
+        pub fn send(&self, to: NodeId, message: Message) =>
+            self.inner.send(to, PeerMessage::Raft(message.into()));
+        /// As [`Transport::send`], for log repair.
+        pub fn send_repair(&self, to: NodeId, message: RepairMessage) =>
+            self.inner.send(to, PeerMessage::Repair(message.into()));
+        /// Replaces the keyring; see [`PeerTls::install`].
+        pub fn install_keyring(&self, keys: PeerKeys) -> Result<bool, TlsError> =>
+            self.tls.install(keys);
+        /// What peers hold for a node with a former unseal key. None of it is authenticated.
+        #[must_use] pub fn successions(&self) -> Vec<Vec<u8>> => self.services.successions();
+        /// The state of the connection to each peer.
+        #[must_use] pub fn peer_states(&self) -> BTreeMap<NodeId, PeerState> =>
+            self.inner.peer_states().into_iter().map(|(id, it)| (id, peer_state(it))).collect();
         /// The listener's address.
         #[must_use] pub fn local_address(&self) -> SocketAddr;
         /// Sets the peers to dial and accept, and the log index of the active membership. Closes

@@ -10,10 +10,8 @@ mod state;
 pub mod tls;
 
 pub use holdfast_node::transport::{
-    AddressError, DurableEnd, Goodbye, Handler, Hello, MembershipProof, OwnDurableEnd, PeerMessage,
-    PeerNames, PeerStream, Refuser, Rejection, Run, Seen, Service, SinkError, SnapshotId,
-    SnapshotOffer, SnapshotSink, SnapshotSource, SourceError, Transport, TransportSettings,
-    Witness, bare_heartbeat, check_advertised, check_beside, hello,
+    DurableEnd, Goodbye, Handler, Hello, MembershipProof, PeerMessage, PeerStream, Refuser, Run,
+    Seen, SnapshotOffer, SnapshotSink, SnapshotSource, bare_heartbeat, hello,
 };
 pub(crate) use inquiry::request_notice;
 pub(crate) use services::on_current_runtime;

@@ -136,10 +136,8 @@ impl<M: StateMachine> Node<M> {
             non_voter: request.suffrage == Suffrage::NonVoter,
         };
         Members(client).admit(joiner).await?;
-        let (applied, cluster) = (
-            client.context.board.newest(),
-            client.context.directory.contents().cluster,
-        );
+        let applied = client.context.board.newest();
+        let cluster = client.context.directory.contents().cluster;
         let members = &applied.meta.membership.members;
         if members.get(&id).map(|it| it.incarnation) != Some(incarnation) {
             return Err(Error::OutcomeUnknown(

@@ -68,9 +68,8 @@ pub enum IdentityError {
 #[must_use]
 pub fn node_number(name: &str) -> NodeId {
     let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, name.as_bytes());
-    let mut first = [0; 8];
-    first.copy_from_slice(&digest.as_ref()[..8]);
-    NodeId(u64::from_le_bytes(first))
+    let first = digest.as_ref().first_chunk().expect("it has 32 bytes");
+    NodeId(u64::from_le_bytes(*first))
 }
 
 /// The incarnation of a directory that is renamed to `name`. It follows from the name, so
@@ -103,7 +102,7 @@ const RENAMED_VERSION: u32 = 3;
 pub const FILE_NAME: &str = "node.json";
 
 impl DirectoryIdentity {
-    fn new(name: &str, incarnation: Incarnation) -> Self {
+    pub fn new(name: &str, incarnation: Incarnation) -> Self {
         Self {
             name: name.to_owned(),
             id: node_number(name),
@@ -186,19 +185,6 @@ impl DirectoryIdentity {
         Ok(identity)
     }
 
-    /// Writes `node.json` for an incarnation that the simulator has chosen.
-    #[cfg(feature = "sim")]
-    pub fn create(
-        disk: &dyn Disk,
-        directory: &Path,
-        configured: &str,
-        incarnation: Incarnation,
-    ) -> Result<Self> {
-        let identity = Self::new(configured, incarnation);
-        identity.store(disk, directory)?;
-        Ok(identity)
-    }
-
     pub fn mark_joined(&self, disk: &dyn Disk, directory: &Path, index: LogIndex) -> Result<()> {
         let mut joined = self.clone();
         joined.member_since = index;
@@ -248,9 +234,6 @@ fn read(disk: &dyn Disk, path: &Path) -> Result<DirectoryIdentity> {
     let incarnation = u64::from_str_radix(&stored.incarnation, 16)
         .map_err(|error| malformed(format!("incarnation: {error}")))?;
     Ok(DirectoryIdentity {
-        id: node_number(&stored.node_id),
-        name: stored.node_id,
-        incarnation: Incarnation(incarnation),
         run: Run {
             number: stored.starts,
             id: 0,
@@ -259,11 +242,12 @@ fn read(disk: &dyn Disk, path: &Path) -> Result<DirectoryIdentity> {
         removed_at: stored.removed_at.map(LogIndex),
         founding: stored.founding,
         former: stored.former,
+        ..DirectoryIdentity::new(&stored.node_id, Incarnation(incarnation))
     })
 }
 
 /// Reads a small file. The inner error says that it exceeds `bytes_max`.
-pub(super) fn read_file(
+pub fn read_file(
     disk: &dyn Disk,
     path: &Path,
     bytes_max: u64,

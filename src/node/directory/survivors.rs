@@ -317,19 +317,13 @@ fn contradiction(reason: String) -> SurvivorsError {
 /// The latest record of every member that the log names.
 pub fn known_members(recovered: &Recovered) -> BTreeMap<&str, &Member> {
     let snapshot = recovered.snapshot.as_ref().map(|meta| &meta.membership);
-    let entries = recovered
-        .entries
-        .iter()
-        .filter_map(|entry| match &entry.payload {
-            EntryPayload::Membership(membership) => Some(membership),
-            _ => None,
-        });
+    let logged = recovered.entries.iter().filter_map(|it| match &it.payload {
+        EntryPayload::Membership(membership) => Some(membership),
+        _ => None,
+    });
+    let members = (snapshot.into_iter().chain(logged)).flat_map(|it| it.members.values());
     let mut known = BTreeMap::new();
-    for membership in snapshot.into_iter().chain(entries) {
-        for member in membership.members.values() {
-            known.insert(member.name.as_str(), member);
-        }
-    }
+    known.extend(members.map(|member| (member.name.as_str(), member)));
     known
 }
 

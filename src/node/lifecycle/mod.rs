@@ -164,9 +164,7 @@ impl<M: StateMachine> Lifecycle<M> {
 
     /// Waits until the only voter has elected itself.
     pub async fn await_leadership(&self) -> Result<(), Error> {
-        let Context {
-            monitor, settings, ..
-        } = &**self.context();
+        let (monitor, settings) = (&self.context().monitor, &self.context().settings);
         let limit = Duration::from_millis(10_000 + settings.raft.election_timeout_max.0);
         let mut leadership = monitor.leadership.subscribe();
         let elected = tokio::time::timeout(limit, leadership.wait_for(|it| it.is_leader));
@@ -286,15 +284,12 @@ impl<M: StateMachine> Lifecycle<M> {
             (Ok(network), Log::Valid(recovery)) => {
                 (peers.iter()).for_each(|(id, address)| network.transport.learn(*id, address));
                 let (peers, network) = (Arc::clone(&network.peers), Some(network));
-                self.run(
-                    *state,
-                    *recovery,
-                    Link {
-                        events,
-                        peers,
-                        network,
-                    },
-                )?
+                let link = Link {
+                    events,
+                    peers,
+                    network,
+                };
+                self.run(*state, *recovery, link)?
             }
             (Ok(network), Log::Corrupt(it)) => self.repair(state, *it, events, network),
             (network, log) => {
@@ -395,10 +390,8 @@ impl<M: StateMachine> Lifecycle<M> {
     }
 
     fn config(&self, is_alone: bool) -> Config {
-        let (own, config) = (
-            &self.context().directory.identity,
-            &self.context().settings.raft,
-        );
+        let own = &self.context().directory.identity;
+        let config = &self.context().settings.raft;
         Config {
             id: own.id,
             incarnation: own.incarnation,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::error::Error;
 use crate::sync::OnceLock;
 
-/// Called once with the reason, on the thread that met the failure.
+/// Called once with the reason, on any thread, even that of a request. It must not block.
 pub type FailureHook = Arc<dyn Fn(&str) + Send + Sync>;
 
 /// Keeps the first failure.

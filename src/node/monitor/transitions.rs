@@ -1,6 +1,6 @@
 //! Logs elections, step-downs and membership changes, and adds them to the timeline.
 //!
-//! The core does no I/O, so the Raft thread compares its status between turns
+//! The core does no I/O, so the Raft loop compares its status between turns
 //! and takes the reason from the messages of that turn.
 
 use std::collections::BTreeMap;

@@ -42,10 +42,8 @@ impl Removal {
 
     /// Follows the core. Returns the index of the removal when it first detects one.
     pub fn observe(&mut self, status: &Status) -> Option<LogIndex> {
-        let (index, committed) = (
-            status.committed_membership_index,
-            &status.committed_membership,
-        );
+        let index = status.committed_membership_index;
+        let committed = &status.committed_membership;
         self.note(index, committed);
         let in_log = (status.removed && !self.is_in(committed)).then_some(index);
         let index = in_log.max(self.excluded_at)?;

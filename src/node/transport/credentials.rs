@@ -65,10 +65,8 @@ impl Credentials {
         for root in read_certificates(ca)? {
             roots.add(root).map_err(|error| invalid(ca, error))?;
         }
-        let (chain, secret) = (
-            read_certificates(certificate)?,
-            read(key, pem::private_key)?,
-        );
+        let chain = read_certificates(certificate)?;
+        let secret = read(key, pem::private_key)?;
         let active = CertifiedKey::from_der(chain, secret, &provider).map_err(|error| {
             let certificate = certificate.display();
             invalid(key, format!("not usable with {certificate}: {error}"))

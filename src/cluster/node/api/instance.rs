@@ -164,10 +164,8 @@ impl Instance {
 /// Whether this member has taken part in a cluster that stores nothing in Raft. An interrupted init
 /// stays in term 2, and a joiner gets the data before its own membership.
 fn holds_only_elections(opened: &Opened<StoreMachine>) -> bool {
-    let (state, own) = (
-        opened.state.machine.store.view(),
-        opened.context.directory.identity.id,
-    );
+    let state = opened.state.machine.store.view();
+    let own = opened.context.directory.identity.id;
     let (mut term, mut membership) = (state.applied_term(), state.membership());
     let entries = opened.recovery.iter().flat_map(|it| &it.recovered.entries);
     for entry in entries.skip_while(|entry| entry.index <= state.applied_index()) {

@@ -234,10 +234,8 @@ impl AutopilotPolicy {
             return;
         };
         let status = raft.status();
-        let (leads, staged) = (
-            status.role == Role::Leader && status.ready,
-            (status.term, id),
-        );
+        let leads = status.role == Role::Leader && status.ready;
+        let staged = (status.term, id);
         if !leads || *self.shared.restoring.locked() == Some(id) || self.discarded == Some(staged) {
             return;
         }

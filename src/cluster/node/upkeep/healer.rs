@@ -104,11 +104,8 @@ impl Healer for TableHealer {
             log_next: Some(LogIndex(0)),
             patch: None,
         });
-        let need = match self
-            .contacts
-            .tables
-            .has_backlog(&view, 4 * CHECKPOINT_BYTES as u64)
-        {
+        let tables = &self.contacts.tables;
+        let need = match tables.has_backlog(&view, 4 * CHECKPOINT_BYTES as u64) {
             true => Need::Pause,
             false => self.work(now, &view, &mut episode),
         };
@@ -212,17 +209,14 @@ impl TableHealer {
         episode: &mut Episode,
         search: Search,
     ) -> Need {
-        let (applied, base) = (
-            view.applied_index(),
-            self.contacts.log.bounds().0.previous(),
-        );
+        let applied = view.applied_index();
+        let base = self.contacts.log.bounds().0.previous();
         let found = Vec::from_iter(search.found.into_values());
         let totals = Totals::from_iter(found.iter().cloned());
         let is_repeated = episode.patch.is_some_and(|it| it.0 == totals && now < it.1);
         if !(search.had_values || search.had_ranges && is_repeated) {
-            episode.patch = search
-                .had_ranges
-                .then_some((totals, Millis(now.0 + PATCH_PAUSE)));
+            let retry_at = Millis(now.0 + PATCH_PAUSE);
+            episode.patch = search.had_ranges.then_some((totals, retry_at));
             self.contacts.tables.note_healed(found);
             self.checkpoint();
         } else if 0 < self.unsaved {

@@ -3,12 +3,13 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use holdfast_formats::error::chain;
-use holdfast_node::directory::identity::replace_file;
+use holdfast_node::directory::identity::{read_file, replace_file};
 use holdfast_node::events::Event;
+use holdfast_node::lock::Lock;
 
 use super::contacts::Contacts;
 use super::message::StorageMessage;
@@ -16,8 +17,7 @@ use super::reclaim::Reclaim;
 use crate::clock;
 use crate::snapshot::TableCare;
 use crate::store::{Layers, View};
-use crate::sync::oneshot::error::TryRecvError;
-use crate::sync::oneshot::{self};
+use crate::sync::oneshot::{self, error::TryRecvError};
 use crate::types::{LogIndex, NodeId};
 
 /// Holds the time at which the last complete purge began, in seconds since 1970.
@@ -45,22 +45,20 @@ impl Purges {
 
     /// Has this node purge up to `index`, and returns how far it has.
     pub fn request(&self, index: LogIndex) -> LogIndex {
-        let mut state = self.state();
+        let mut state = self.state.locked();
         state.wanted = state.wanted.max(index);
         *state.done.entry(self.contacts.id()).or_default()
     }
 
     pub fn note(&self, member: NodeId, index: LogIndex) {
-        self.state().done.insert(member, index);
+        self.state.locked().done.insert(member, index);
     }
 
     /// Asks the members that have not purged up to `index`, and returns their names.
     pub fn request_all(&self, index: LogIndex) -> Vec<String> {
         self.request(index);
-        let (status, done) = (
-            self.contacts.monitor.status.newest().0,
-            self.state().done.clone(),
-        );
+        let status = self.contacts.monitor.status.newest().0;
+        let done = self.state.locked().done.clone();
         let mut names = Vec::new();
         for (id, member) in &status.membership.members {
             if done.get(id) < Some(&index) {
@@ -69,10 +67,6 @@ impl Purges {
             }
         }
         names
-    }
-
-    fn state(&self) -> MutexGuard<'_, Progress> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -119,7 +113,8 @@ impl Purger {
             true => applied,
             false => LogIndex(0),
         };
-        let (done, wanted) = (self.purges.request(daily), self.purges.state().wanted);
+        let done = self.purges.request(daily);
+        let wanted = self.purges.state.locked().wanted;
         let begun = self.running.as_ref().map_or(done, |it| it.index);
         if (begun < wanted || daily == wanted && is_due) && wanted <= applied {
             self.running = Some(Purge {
@@ -197,9 +192,8 @@ impl Purger {
     fn last(&mut self, now: SystemTime) -> SystemTime {
         let read = || {
             let it = &self.contacts.directory;
-            let file = it.disk.open(&it.path.join(FILE_NAME)).ok()?;
-            let mut bytes = vec![0; file.length().ok()?.min(32) as usize];
-            file.read_at(0, &mut bytes).ok()?;
+            let bytes = read_file(&*it.disk, &it.path.join(FILE_NAME), 32);
+            let bytes = bytes.ok()?.ok()?;
             let seconds = str::from_utf8(&bytes).ok()?.trim().parse().ok()?;
             SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(seconds))
         };
@@ -216,10 +210,8 @@ impl Purger {
         let text = format!("{}\n", since.unwrap_or_default().as_secs());
         let it = &self.contacts.directory;
         if let Err(error) = replace_file(&*it.disk, &it.path, FILE_NAME, text.as_bytes()) {
-            tracing::warn!(
-                error = chain(&error),
-                "failed to record the time of the last purge"
-            );
+            let error = chain(&error);
+            tracing::warn!(error, "failed to record the time of the last purge");
         }
     }
 }

@@ -41,9 +41,8 @@ pub(crate) async fn restore(writer: &Writer, entries: RestoreEntries) -> Result<
             return Err(error);
         }
     };
-    pipeline
-        .push(RestoreStep::Commit { id, chunk_count })
-        .await?;
+    let commit = RestoreStep::Commit { id, chunk_count };
+    pipeline.push(commit).await?;
     pipeline.settle(0).await
 }
 
@@ -59,8 +58,7 @@ async fn prepare(
     let (sender, mut chunks) = mpsc::channel(1);
     let producer = tokio::task::spawn_blocking(move || produce(entries, &sender));
     let (mut sequence, mut gathered) = (0, 0);
-    while let Some(chunk) = chunks.recv().await {
-        let entries = chunk?;
+    while let Some(entries) = chunks.recv().await {
         let sizes = entries.iter().map(|(key, value)| key.len() + value.len());
         gathered += sizes.sum::<usize>() as u64;
         writer.check_restore(gathered)?;
@@ -76,7 +74,7 @@ async fn prepare(
     }
     producer.await.map_err(|_| PhysicalError::Refused {
         reason: "reading the archive failed".into(),
-    })?;
+    })??;
     // The commit must not be in doubt because of a chunk.
     pipeline.settle(0).await.map_err(undone)?;
     Ok(sequence)
@@ -92,51 +90,33 @@ fn undone(error: PhysicalError) -> PhysicalError {
 
 type Chunk = Vec<(String, Vec<u8>)>;
 
-/// Cuts the entries into chunks of bounded size.
-fn produce(entries: RestoreEntries, sender: &mpsc::Sender<Result<Chunk, PhysicalError>>) {
-    let mut chunk = Vec::new();
-    let mut bytes = 0;
+/// Sends the entries in chunks of bounded size, until one is invalid or the receiver has gone.
+fn produce(entries: RestoreEntries, sender: &mpsc::Sender<Chunk>) -> Result<(), PhysicalError> {
+    let send = |chunk| (sender.blocking_send(chunk)).map_err(|_| PhysicalError::NotRunning);
+    let (mut chunk, mut bytes) = (Vec::new(), 0);
     for entry in entries {
-        let (key, value) = match entry.and_then(checked) {
-            Ok(entry) => entry,
-            Err(error) => {
-                // The receiver may have given up already.
-                let _ = sender.blocking_send(Err(error));
-                return;
-            }
-        };
+        let (key, value) = checked(entry?)?;
         let size = ENTRY_OVERHEAD + key.len() + value.len();
         if bytes + size > CHUNK_BYTES_MAX && !chunk.is_empty() {
-            if sender
-                .blocking_send(Ok(std::mem::take(&mut chunk)))
-                .is_err()
-            {
-                return;
-            }
+            send(std::mem::take(&mut chunk))?;
             bytes = 0;
         }
         bytes += size;
         chunk.push((key, value));
     }
-    if !chunk.is_empty() {
-        let _ = sender.blocking_send(Ok(chunk));
-    }
+    if bytes == 0 { Ok(()) } else { send(chunk) }
 }
 
 fn checked(entry: (String, Vec<u8>)) -> Result<(String, Vec<u8>), PhysicalError> {
     let (key, value) = &entry;
     if key.len() > KEY_BYTES_MAX {
-        return Err(PhysicalError::KeyTooLarge {
-            bytes: key.len(),
-            max: KEY_BYTES_MAX,
-        });
+        let (bytes, max) = (key.len(), KEY_BYTES_MAX);
+        return Err(PhysicalError::KeyTooLarge { bytes, max });
     }
     // Not max_entry_size: a backup stays restorable after that limit is lowered.
     if value.len() > VALUE_BYTES_CEILING {
-        return Err(PhysicalError::ValueTooLarge {
-            bytes: value.len(),
-            max: VALUE_BYTES_CEILING,
-        });
+        let (bytes, max) = (value.len(), VALUE_BYTES_CEILING);
+        return Err(PhysicalError::ValueTooLarge { bytes, max });
     }
     Ok(entry)
 }
@@ -170,30 +150,19 @@ impl Pipeline {
     /// Waits until at most `left` outcomes are outstanding.
     async fn settle(&mut self, left: usize) -> Result<(), PhysicalError> {
         while self.outstanding.len() > left {
-            let Some(outcome) = self.outstanding.pop_front() else {
-                return Ok(());
-            };
-            let outcome = tokio::time::timeout(OUTCOME_WAIT, outcome)
-                .await
-                .map_err(|_| PhysicalError::OutcomeUnknown {
-                    reason: "a restore step was not committed in time".into(),
-                })?
-                .map_err(|_| PhysicalError::OutcomeUnknown {
-                    reason: "the node stopped during a restore".into(),
-                })?;
-            match outcome.map_err(physical)?.expect("a step is a command") {
-                Outcome::Applied => {}
-                Outcome::RestoreRefused { reason } => {
-                    return Err(PhysicalError::Refused {
-                        reason: reason.into(),
-                    });
-                }
+            let outcome = self.outstanding.pop_front().expect("more than `left`");
+            let unknown = |reason: &str| physical(Error::OutcomeUnknown(reason.into()));
+            let outcome = (tokio::time::timeout(OUTCOME_WAIT, outcome).await)
+                .map_err(|_| unknown("a restore step was not committed in time"))?
+                .map_err(|_| unknown("the node stopped during a restore"))?;
+            let reason = match outcome.map_err(physical)?.expect("a step is a command") {
+                Outcome::Applied => continue,
+                Outcome::RestoreRefused { reason } => reason.into(),
                 Outcome::PreconditionFailed { key } => {
-                    return Err(PhysicalError::Refused {
-                        reason: format!("a restore step failed its precondition on {key}"),
-                    });
+                    format!("a restore step failed its precondition on {key}")
                 }
-            }
+            };
+            return Err(PhysicalError::Refused { reason });
         }
         Ok(())
     }
