@@ -22,7 +22,7 @@ const SHAPE: Shape = Shape {
 const VALUES: usize = 75;
 const BLOCK: usize = 4096;
 /// Newest entries that a node keeps in memory.
-const CACHE_MEGABYTES: usize = 64;
+const CACHE_MEGABYTES: usize = 16;
 
 fn value(number: usize) -> String {
     format!("{number}-{}", "x".repeat(2000))
@@ -218,7 +218,7 @@ async fn leader_whose_log_is_damaged_serves_a_follower_that_lags() {
     cluster.down(lagging).await;
     let before = files(&cluster, leader, "wal", ".wal").len();
     let large = "x".repeat(1 << 20);
-    for number in 0..CACHE_MEGABYTES + 20 {
+    for number in 0..CACHE_MEGABYTES + 12 {
         cluster.write(&format!("k/{number}"), &large).await;
     }
     let segment = &files(&cluster, leader, "wal", ".wal")[before];
