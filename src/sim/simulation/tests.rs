@@ -47,8 +47,11 @@ impl StateMachine for Counters {
     }
 
     fn load(&mut self, from: &mut SnapshotReader<'_>) -> io::Result<()> {
-        let length = if self.bug == Bug::LossyLoad { 15 } else { 16 };
-        from.read_exact(&mut self.values[..length])
+        from.read_exact(&mut self.values)?;
+        if self.bug == Bug::LossyLoad {
+            self.values[15] = 0;
+        }
+        Ok(())
     }
 
     fn digest(&self) -> Option<u128> {
