@@ -62,8 +62,9 @@ fn imports(file: &TextFile, root: &str, all: &[TextFile]) -> BTreeSet<String> {
         let found = modules
             .filter(|it| path.starts_with(&format!("{it}::")))
             .max();
-        // An item of the crate root stands for all of the crate.
-        found.or(root.is_empty().then(|| "lib".to_owned()))
+        // A type at the crate root stands for all of the crate. Other names are other crates' modules.
+        let is_of_root = root.is_empty() && path.starts_with(char::is_uppercase);
+        found.or(is_of_root.then(|| "lib".to_owned()))
     };
     let others = code.replace("holdfast_", "other_");
     paths_named(&others).iter().filter_map(module).collect()
@@ -101,11 +102,11 @@ fn cycles(all: &[TextFile], root: &str) -> Vec<String> {
 fn large_structs(all: &[TextFile]) -> Vec<String> {
     let (mut methods, mut found) = (BTreeMap::<String, usize>::new(), Vec::new());
     for code in all.iter().map(|file| product_code_of(&file.text)) {
-        for (at, word) in words(&code) {
-            let is_impl = word == "impl" && (at == 0 || code[..at].ends_with('\n'));
-            if !is_impl && word != "struct" {
-                continue;
-            }
+        for (at, word) in code
+            .match_indices("\nimpl")
+            .chain(code.match_indices("struct "))
+        {
+            let is_impl = word != "struct ";
             let item = &code[at + word.len()..end_of_item(&code, at)];
             let (head, body) = item.split_once('{').unwrap_or((item, ""));
             let named = head.split_once("> ").filter(|_| head.starts_with('<'));

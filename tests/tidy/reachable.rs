@@ -115,6 +115,8 @@ fn every_test_file_is_reachable() {
             parts[..],
             [_, _]
                 | [_, _, "main.rs"]
+                // The storage crate includes it under its feature `loom`.
+                | [_, "loom", "sync", "mod.rs"]
                 | [_, _, "src", "main.rs" | "lib.rs"]
                 | [_, _, "src", "bin", _]
                 | [_, _, "src", "bin", _, "main.rs"]
