@@ -12,7 +12,10 @@ use rustix::mm::{MlockAllFlags, mlockall};
 use rustix::process::{
     DumpableBehavior, Resource, Rlimit, getrlimit, set_dumpable_behavior, setrlimit,
 };
-use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
+use rustix::thread::{
+    CapabilitySet, capabilities, disable_transparent_huge_pages,
+    transparent_huge_pages_are_disabled,
+};
 
 /// Keeps the process's memory out of core dumps.
 pub fn disable_core_dumps() -> std::io::Result<()> {
@@ -27,17 +30,26 @@ pub fn disable_core_dumps() -> std::io::Result<()> {
     Ok(set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
 }
 
+/// The bytes that this process may lock, unless it may lock any amount.
+pub(super) fn lock_limit() -> Option<u64> {
+    // The capability has no effect within a user namespace. The first one has this inode.
+    let namespace = fs::read_link("/proc/self/ns/user");
+    let is_exempt = namespace.is_ok_and(|it| it.as_os_str() == "user:[4026531837]")
+        && capabilities(None).is_ok_and(|it| it.effective.contains(CapabilitySet::IPC_LOCK));
+    getrlimit(Resource::Memlock).current.filter(|_| !is_exempt)
+}
+
 /// Locks all memory, now and later. When that is not possible the log says
 /// what to do, and the server runs all the same.
 pub fn lock() {
     // With a limit, memory asked for later would be refused and the process
     // with it: worse than a page in the swap.
-    if let Some(bytes) = getrlimit(Resource::Memlock).current {
+    if let Some(bytes) = lock_limit() {
         tracing::warn!(
             limit_bytes = bytes,
-            "memory is not locked and may be swapped to disk: RLIMIT_MEMLOCK is limited; run \
-             with `ulimit -l unlimited` (systemd: LimitMEMLOCK=infinity), or set disable_mlock = \
-             true if the host has no swap"
+            "memory is not locked and may be swapped to disk: RLIMIT_MEMLOCK is limited; grant \
+             CAP_IPC_LOCK, run with `ulimit -l unlimited` (systemd: LimitMEMLOCK=infinity), or set \
+             disable_mlock = true if the host has no swap"
         );
         return;
     }
