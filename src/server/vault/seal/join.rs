@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use futures_util::FutureExt as _;
+
 use super::{Seal, wait_briefly};
 use crate::barrier::{KEYRING_PATH, STORED_ROOT_KEY_PATH, UnsealKey};
 use crate::logical::bad;
@@ -54,7 +56,10 @@ impl Seal {
         let retrying = async move {
             let mut backoff = Backoff::default();
             while let Some(seal) = this.upgrade() {
-                if seal.storage.has_joined() || (seal.storage.is_removed() && !requested) {
+                let resumes = !requested && seal.is_join_interrupted();
+                if (seal.storage.has_joined() && !resumes)
+                    || (seal.storage.is_removed() && !requested)
+                {
                     return seal.joiner.end_retrying();
                 }
                 if seal.try_to_join(&targets, non_voter).await {
@@ -66,6 +71,16 @@ impl Seal {
         };
         let spawn = || tokio::spawn(retrying).abort_handle();
         self.joiner.begin_retrying(non_voter, requested, spawn);
+    }
+
+    /// Whether the node has the beginning of a log, but not yet its keys, so that only another grant
+    /// can start it. In a cluster that began with a large state, the keys come after all of that.
+    pub(super) fn is_join_interrupted(&self) -> bool {
+        let (own, local) = (self.backend.node_id(), self.backend.local());
+        self.backend.raft_role() == RaftRole::Storage
+            && self.storage.has_joined()
+            && matches!(local.value(KEYRING_PATH).now_or_never(), Some(Ok(None)))
+            && !self.backend.servers().1.iter().any(|it| it.node_id == own)
     }
 
     /// One round of a retried join. Returns whether the backoff starts over.
@@ -111,7 +126,7 @@ impl Seal {
             .first_challenge(&attempt.0, &self.seals())
             .await?;
         let guard = self.transition.lock().await;
-        if self.storage.has_joined() {
+        if self.storage.has_joined() && !self.is_join_interrupted() {
             return Ok(());
         }
         self.storage.refuse_during_restore()?;
@@ -160,7 +175,11 @@ impl Seal {
             if !self.joiner.is_answering(&held) {
                 return given_up();
             }
-            self.backend.start_joined(grant).await?;
+            match self.is_join_interrupted() && self.backend.cluster_id() == Some(grant.cluster_id)
+            {
+                true => self.backend.start(grant.tls_keyring).await?,
+                false => self.backend.start_joined(grant).await?,
+            }
         }
         if !self.joiner.storage_arrives(&held, unseal_key).await {
             return Ok(());

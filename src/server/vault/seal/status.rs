@@ -12,6 +12,8 @@ use crate::vault::{SealStatus, lock};
 const EMERGENCY: &str = "this node was opened by emergency unseal, and needs recovery keys after \
                          every restart: restore the key service, or configure a new seal and run \
                          `operator unseal -emergency -migrate`";
+const INTERRUPTED: &str = "this node has a log but no keys, as after an interrupted join: a \
+                           retry_join stanza that leads to its cluster resumes the join";
 
 impl Seal {
     /// The stored seal configuration, or else the one from a join challenge. It is not cached, so
@@ -73,6 +75,7 @@ impl Seal {
     /// Why the node is sealed or cannot maintain its seal, with the remedy.
     pub(crate) fn problems(&self) -> impl Iterator<Item = Problem> + use<> {
         let (is_sealed, is_awaiting) = (self.storage.is_sealed(), self.is_awaiting_storage());
+        let is_stranded = is_sealed && !self.joiner.has_challenge() && self.is_join_interrupted();
         let failure = lock(&self.auto_seal).warning.clone();
         let is_emergency = lock(&self.auto_seal).is_emergency && !is_sealed;
         let state = lock(&self.state);
@@ -81,6 +84,7 @@ impl Seal {
             cause.map(str::to_owned),
             absence::warning(&state, is_sealed),
             is_emergency.then(|| EMERGENCY.to_owned()),
+            is_stranded.then(|| INTERRUPTED.to_owned()),
             failure,
         ];
         texts.into_iter().flatten().map(Problem::warning)
