@@ -101,11 +101,17 @@ impl LeaderApi for DiscoveredLeader {
 
     fn newcomer<'a>(&'a self, target: &'a JoinTarget) -> BoxFuture<'a, Option<String>> {
         Box::pin(async move {
+            let status = self.join_status(target).await?;
+            status["node_id"].as_str().map(str::to_owned)
+        })
+    }
+
+    fn join_status<'a>(&'a self, target: &'a JoinTarget) -> BoxFuture<'a, Option<Value>> {
+        Box::pin(async move {
             let client = client_of(target).await.ok()?;
             let path = "/v1/sys/storage/raft/join/status";
             let asked = client.exchange(hyper::Method::GET, path, &Value::Null);
-            let (_, status) = asked.await.ok()?;
-            status["node_id"].as_str().map(str::to_owned)
+            Some(asked.await.ok()?.1)
         })
     }
 

@@ -4,6 +4,7 @@
 mod host;
 mod registration;
 mod sanitized;
+pub(super) mod self_init;
 mod summary;
 mod systemd;
 
@@ -14,14 +15,16 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use self::registration::Registration;
+use self::self_init::SelfInit;
 use super::connect::{DiscoveredLeader, NodeDial};
 use super::descriptors::connection_slots;
 use super::signals::{Signals, Wish};
 use super::storage::Opened;
 use super::{ServerFlags, foreign, logging, memory, node_headers, storage, version};
-use crate::config::{self, Config, Extras, FullListener, LogFormat, RetryJoin};
+use crate::config::{self, Config, Extras, FullListener, LogFormat, RetryJoin, StorageConfig};
 use crate::discovery::AskedBy;
 use crate::http::diagnostics::{Logs, Process};
 use crate::http::forward;
@@ -124,6 +127,8 @@ fn load(flags: &ServerFlags) -> Result<(Config, Extras), config::ConfigError> {
 pub(super) struct Server {
     /// Its vault.
     pub vault: Arc<Vault>,
+    pub router: Arc<Router>,
+    entrance: Arc<Entrance>,
     config: Config,
     /// The settings that hold no secret.
     sanitized: serde_json::Value,
@@ -132,6 +137,7 @@ pub(super) struct Server {
     stop: CancellationToken,
     listeners: JoinSet<()>,
     registration: Option<Registration>,
+    self_init: Option<AbortOnDropHandle<()>>,
 }
 
 impl Server {
@@ -139,9 +145,26 @@ impl Server {
     ///
     /// # Errors
     /// See [`run`].
-    pub async fn start(
+    pub async fn start(config: Config, extras: Extras, logs: Arc<Logs>) -> anyhow::Result<Self> {
+        let server = Self::prepare(config, extras, logs).await?;
+        server.open();
+        Ok(server)
+    }
+
+    /// Lets clients in.
+    pub fn open(&self) {
+        self.entrance.open(Arc::clone(&self.router));
+        self.registration
+            .iter()
+            .for_each(|it| it.follow(&self.vault));
+        tracing::info!("storage is open");
+        systemd::ready();
+    }
+
+    /// As [`Self::start`], but the listeners report a starting node until [`Self::open`].
+    pub async fn prepare(
         mut config: Config,
-        extras: Extras,
+        mut extras: Extras,
         logs: Arc<Logs>,
     ) -> anyhow::Result<Self> {
         foreign::check_server(&config)?;
@@ -150,6 +173,7 @@ impl Server {
             choose_cluster_listener(&mut config);
         }
         let mut sanitized = sanitized::of(&config, &extras);
+        let self_init = SelfInit::of(&config, &mut extras);
         let (bound, tls) = bind_all(extras.listeners).await?;
         let board = Arc::default();
         let node_id = config.storage.node_id.as_deref().unwrap_or_default();
@@ -178,11 +202,9 @@ impl Server {
         host::describe(&vault, &config, extras.is_drill);
         vault.start_auto_unseal(extras.seals);
         holdfast_server::vault::diagnostics::record_version(&vault);
-        // Before anybody can ask for a new cluster.
-        let targets: anyhow::Result<Vec<_>> =
-            config.storage.retry_join.iter().map(join_target).collect();
-        let non_voter = config.storage.retry_join_as_non_voter;
-        vault.start_retry_join(targets?, non_voter).await;
+        // Before any client can ask for a new cluster.
+        start_retry_join(&vault, &config.storage).await?;
+        let self_init = self_init.map(|it| it.start(&vault, opened.backend.node_id()));
         let router = open_router(&config, &opened, &vault, Spool::over(scratch));
         router.limit_unauthenticated_memory(extras.unauthenticated_bytes_max);
         sanitized["node_id"] = opened.backend.node_id().into();
@@ -192,14 +214,10 @@ impl Server {
             data_directory: config.storage.path.clone(),
         });
         config.pid_file.as_deref().map_or(Ok(()), write_pid_file)?;
-        entrance.open(router);
-        if let Some(registration) = &registration {
-            registration.follow(&vault);
-        }
-        tracing::info!("storage is open");
-        systemd::ready();
         Ok(Self {
             vault,
+            router,
+            entrance,
             config,
             sanitized,
             logs,
@@ -207,6 +225,7 @@ impl Server {
             stop,
             listeners,
             registration,
+            self_init,
         })
     }
 
@@ -241,6 +260,7 @@ impl Server {
     pub async fn stop(mut self) {
         tracing::info!("stopping");
         systemd::stopping();
+        drop(self.self_init);
         let deregistration = self.registration.map(|it| tokio::spawn(it.stop()));
         self.logs.close();
         self.stop.cancel();
@@ -262,6 +282,13 @@ impl Server {
         }
         tracing::info!("stopped");
     }
+}
+
+async fn start_retry_join(vault: &Arc<Vault>, storage: &StorageConfig) -> anyhow::Result<()> {
+    let targets: anyhow::Result<Vec<_>> = storage.retry_join.iter().map(join_target).collect();
+    let non_voter = storage.retry_join_as_non_voter;
+    vault.start_retry_join(targets?, non_voter).await;
+    Ok(())
 }
 
 /// Binds every listener, and returns their TLS settings for reloads.

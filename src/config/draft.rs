@@ -197,7 +197,7 @@ impl Draft {
             None => environment.parsed("LOG_LEVEL", LOG_LEVEL_EXPECTED, log_level)?,
         };
         let format = environment.parsed("LOG_FORMAT", LOG_FORMAT_EXPECTED, log_format)?;
-        let config = Config {
+        let mut config = Config {
             storage: kept.raft,
             shared: kept.shared,
             has_raft: kept.has_raft,
@@ -214,6 +214,7 @@ impl Draft {
             listeners: self.listeners,
             warnings: [self.notes, self.warnings, environment.warnings()].concat(),
         };
+        super::initialize::check(&mut config, &self.extras)?;
         Ok((config, self.extras))
     }
 }
@@ -453,11 +454,10 @@ impl Environment<'_> {
 const AUTOPILOT_DISABLE: &str = "RAFT_AUTOPILOT_DISABLE";
 
 /// Starting without these would leave the server less protected than configured.
-const REFUSED: [(&str, &str); 4] = [
+const REFUSED: [(&str, &str); 3] = [
     ("hsm", "use a seal stanza"),
     ("kms", "use a seal stanza"),
     ("entropy", "entropy augmentation is not supported"),
-    ("initialize", "self-initialization is not supported"),
 ];
 
 /// These configure features that Holdfast lacks, or ask for what it always does.

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::draft::{Environment, replace};
+use super::initialize::Initialize;
 use super::seal::{self, SealStanza};
 use super::section::Section;
 use super::{ConfigError, ListenerConfig, duration};
@@ -30,6 +31,7 @@ pub(crate) struct Extras {
     pub(crate) disable_core_dumps: bool,
     pub(crate) unauthenticated_bytes_max: Option<usize>,
     pub(crate) seals: Seals,
+    pub(crate) initialize: Initialize,
     /// The pod to label, with `service_registration "kubernetes"`.
     pub(crate) pod: Option<Pod>,
     pub(super) warnings: Vec<String>,
@@ -122,6 +124,7 @@ impl Extras {
             log.archives_max = (count != 0).then(|| usize::try_from(count).unwrap_or(0));
         }
         audit::add(&mut self.settings.audit, top)?;
+        self.initialize.add(top)?;
         self.add_lockouts(top)
     }
 

@@ -9,6 +9,7 @@ mod draft;
 mod duration;
 mod extras;
 mod files;
+pub(crate) mod initialize;
 mod listener;
 mod listener_options;
 mod migration;

@@ -320,6 +320,43 @@ impl<'a> Section<'a> {
         Ok(blocks)
     }
 
+    /// The entries of this name, as they are.
+    pub(super) fn all(&mut self, key: &'static str) -> Vec<&'a Entry> {
+        self.known.insert(key);
+        self.named(key).collect()
+    }
+
+    /// As [`Self::labelled_blocks`], where a label is an identifier that keeps its case.
+    pub(super) fn named_blocks(
+        &mut self,
+        key: &'static str,
+    ) -> Result<Vec<Block<'a>>, ConfigError> {
+        const EXPECTED: &str = "a block with one name of letters, digits, _ and -";
+        let (mut named, mut blocks) = (Vec::new(), Vec::new());
+        for entry in self.all(key) {
+            if let [label, more @ ..] = &entry.labels[..] {
+                named.push((label, more, entry));
+            } else {
+                let inner = self.bodies(key, &entry.node)?.into_iter().flatten();
+                named.extend(inner.map(|it| (&it.key, &it.labels[..], it)));
+            }
+        }
+        for (label, more, &Entry { line, ref node, .. }) in named {
+            let is_valid = |it: char| it.is_ascii_alphanumeric() || "_-".contains(it);
+            let is_name = !label.is_empty() && more.is_empty() && label.chars().all(is_valid);
+            let bodies = self.bodies(key, node).ok().filter(|_| is_name);
+            for entries in bodies.ok_or_else(|| self.error(line, key, EXPECTED))? {
+                let label = label.clone();
+                blocks.push(Block {
+                    label,
+                    line,
+                    entries,
+                });
+            }
+        }
+        Ok(blocks)
+    }
+
     /// The entries of this name, with each string replaced by the JSON that it holds.
     pub(super) fn json_decoded(&mut self, key: &'static str) -> Result<Vec<Entry>, ConfigError> {
         self.known.insert(key);

@@ -66,6 +66,10 @@ pub trait Storage: Send + Sync {
     /// Fails, with the reason, on a cluster that must change nothing in other systems: a copy in
     /// drill mode, or a DR primary that another has superseded.
     async fn permit(&self) -> Result<Permit, VaultError>;
+    /// As [`Self::permit`], to test a configuration. Self-initialization allows only this.
+    async fn permit_to_configure(&self) -> Result<Permit, VaultError> {
+        self.permit().await
+    }
 }
 
 /// The storage folder of [`Storage::password_policy`].

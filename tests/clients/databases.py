@@ -248,6 +248,7 @@ class Relay(socketserver.ThreadingTCPServer):
         self.behind = ("127.0.0.1", port)
         self.is_cut = False
         self.bytes_passed = 0
+        self.bytes_max = float("inf")
         # Loses the reply to the next request that has these bytes.
         self.deaf_after = None
         self.passes = threading.Event()
@@ -261,7 +262,7 @@ class Relay(socketserver.ThreadingTCPServer):
                 self.passes.wait()
                 for ready in select.select([near, far], [], [], 0.1)[0]:
                     data = ready.recv(65536)
-                    if not data:
+                    if not data or self.bytes_max < self.bytes_passed:
                         return
                     self.bytes_passed += len(data)
                     other[ready].sendall(data)

@@ -13,12 +13,12 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
-use rustix::process::{Resource, getrlimit};
 use serde::Serialize;
 use serde_json::json;
 
 use super::client::{one_line, variable};
 use super::output::{Format, Output};
+use super::server::self_init;
 use crate::config::{self, Config, Extras, HostPort};
 
 pub(super) const HELP: &str = "\
@@ -29,11 +29,12 @@ Exit codes:
   1  a check failed
   2  there are warnings, or the arguments are invalid";
 
-const CHECKS: [&str; 7] = [
+const CHECKS: [&str; 8] = [
     "configuration",
     "certificates",
     "ports",
     "seal",
+    "initialize",
     "permissions",
     "memory",
     "disk",
@@ -96,6 +97,7 @@ impl Diagnose {
                         "certificates" => certificates::check(&mut report, &config, &extras),
                         "ports" => ports(&mut report, &config, &extras),
                         "seal" => seal(&mut report, &extras).await,
+                        "initialize" => initialize(&mut report, &config, &extras),
                         "permissions" => permissions(&mut report, &config, &paths),
                         "memory" => memory(&mut report, &config),
                         _ => storage::check_disk(&mut report, &config),
@@ -248,6 +250,27 @@ async fn seal(report: &mut Report, extras: &Extras) {
     }
 }
 
+fn initialize(report: &mut Report, config: &Config, extras: &Extras) {
+    if extras.initialize.is_empty() {
+        return;
+    }
+    if config.shared.is_none() && super::storage::seems_initialized(config) {
+        return report.pass("the data directory has a cluster, so the requests will not run");
+    }
+    let (requests, warnings) = match self_init::preview(&extras.initialize.steps) {
+        Ok(found) => found,
+        Err(reason) => return report.fail(reason, "provide the value, or correct the stanza"),
+    };
+    let count = requests.len();
+    report.pass(format!("{count} requests have their values; none was sent"));
+    for warning in warnings {
+        report.warn(warning, "set it, and add require_present = true");
+    }
+    if !self_init::allow_login(&requests) {
+        report.warn(self_init::NO_LOGIN, "add requests for one");
+    }
+}
+
 fn permissions(report: &mut Report, config: &Config, paths: &[PathBuf]) {
     for path in paths {
         forbid_mode(report, path, 0o002, "writable by every user", "o-w");
@@ -279,11 +302,11 @@ fn forbid_mode(report: &mut Report, path: &Path, bits: u32, problem: &str, chang
 fn memory(report: &mut Report, config: &Config) {
     let has_swap =
         std::fs::read_to_string("/proc/swaps").is_ok_and(|list| 1 < list.lines().count());
-    match (config.disable_mlock, getrlimit(Resource::Memlock).current) {
+    match (config.disable_mlock, super::memory::lock_limit()) {
         (false, None) => report.pass("the memory lock limit is unlimited"),
         (false, Some(bytes)) => report.warn(
             format!("memory cannot be locked: the limit is {bytes} bytes"),
-            "set LimitMEMLOCK=infinity or `ulimit -l unlimited`; without swap, set disable_mlock = true",
+            "grant CAP_IPC_LOCK, or set LimitMEMLOCK=infinity or `ulimit -l unlimited`; without swap, set disable_mlock = true",
         ),
         (true, _) if has_swap => report.warn(
             "disable_mlock is set and the host has swap, so secrets may reach the disk",

@@ -62,6 +62,8 @@ async fn next_step(server: &Server) -> &'static str {
     let storage = &server.config.storage;
     if status.removed_from_cluster {
         "this node was removed from its cluster; to add it again, run `holdfast operator raft join`"
+    } else if !status.initialized && server.self_init.is_some() {
+        "none; this node creates or joins its cluster, and `holdfast status` shows the result"
     } else if !status.initialized && !storage.retry_join.is_empty() {
         "this node is looking for its cluster; if there is none yet, run `holdfast operator init` \
          on one node"

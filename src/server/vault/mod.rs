@@ -78,7 +78,7 @@ pub use service::ambient::{client_address, client_chain, with_client, with_clien
 pub use service::{
     bootstrap_with_share, note_refusal, problems::problems, reload_seal_credentials, serve,
 };
-pub use service::{diagnostics, emergency_unseal, host, snapshots};
+pub use service::{diagnostics, emergency_unseal, host, self_init, snapshots};
 #[doc(hidden)]
 pub use settings::{AuditDevice, AuditSettings, Settings, UserLockout};
 pub use storage::{gossip::Host, outside::DRILL, restore_status::RestoreOptions};

@@ -340,7 +340,7 @@ pub(super) async fn write(cx: Context) -> Result<Reply, VaultError> {
         cx.fields().boolean("verify_connection")? != Some(false),
     );
     let permit = match verifies {
-        true => Some(cx.storage().permit().await?),
+        true => Some(cx.storage().permit_to_configure().await?),
         false => None,
     };
     let verifying = async move {

@@ -16,6 +16,7 @@
 
 mod advertised;
 mod answer;
+mod founder;
 mod neighbours;
 mod rediscovery;
 mod request;
@@ -56,6 +57,7 @@ pub(super) struct Joiner {
     /// The configuration's `retry_join` stanzas.
     stanzas: Mutex<Vec<JoinTarget>>,
     searches: Semaphore,
+    self_init: Mutex<Option<founder::SelfInit>>,
 }
 
 #[derive(Default)]
@@ -103,6 +105,7 @@ impl Joiner {
             trace: Mutex::default(),
             stanzas: Mutex::default(),
             searches: Semaphore::new(JOINS_MAX),
+            self_init: Mutex::default(),
         })
     }
 

@@ -17,10 +17,10 @@ use crate::vault::{JoinTarget, LeaderApi, MemberSeal, Result, lock};
 
 /// A server that takes longer to respond counts as absent, because `sys/init` must work before the
 /// others have started.
-const LOOK_MAX: Duration = Duration::from_millis(2500);
+pub(super) const LOOK_MAX: Duration = Duration::from_millis(2500);
 
 /// Exceeds discovery's own timeout, which gives a reason. A slow lookup must not count as absence.
-const FIND_MAX: Duration = Duration::from_secs(25);
+pub(super) const FIND_MAX: Duration = Duration::from_secs(25);
 
 impl Joiner {
     /// Queries all `retry_join` targets concurrently, and fails if one is an unsealed member. With

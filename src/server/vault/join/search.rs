@@ -41,6 +41,12 @@ pub trait LeaderApi: Send + Sync {
     /// The `node_id` of a server that is in no cluster; `None` for any other, or on failure.
     fn newcomer<'a>(&'a self, target: &'a JoinTarget) -> BoxFuture<'a, Option<String>>;
 
+    /// The response to `sys/storage/raft/join/status`; `None` if the request fails.
+    #[doc(hidden)]
+    fn join_status<'a>(&'a self, _target: &'a JoinTarget) -> BoxFuture<'a, Option<Value>> {
+        Box::pin(std::future::ready(None))
+    }
+
     /// The cluster addresses (`host:port`) of an unsealed member and of its leader,
     /// if it has one; empty for any other server, or if the request fails.
     fn cluster_addresses<'a>(&'a self, _target: &'a JoinTarget) -> BoxFuture<'a, Vec<String>> {

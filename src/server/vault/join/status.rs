@@ -223,6 +223,9 @@ impl Joiner {
             // Servers with the same configuration use the name to choose which of them bootstraps.
             // A node whose join was interrupted is not a candidate.
             shown.insert("node_id".to_owned(), self.backend.node_id().into());
+            if let Some(state) = &*lock(&self.self_init) {
+                shown.insert("self_init".to_owned(), json!(state));
+            }
         }
         if matches!(phase, JoinPhase::Receiving | JoinPhase::Joined) {
             shown.insert("progress".to_owned(), progress_json(&status));

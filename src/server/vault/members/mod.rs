@@ -4,6 +4,7 @@ pub(super) mod admission;
 pub(super) mod advertisement;
 pub(super) mod autopilot_paths;
 mod autopilot_state;
+pub(super) mod forming;
 pub(super) mod key_notice;
 pub(super) mod labels;
 pub(super) mod lineage;
@@ -11,6 +12,7 @@ pub(super) mod member_paths;
 mod peer_keyring;
 pub(super) mod raft_paths;
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use zeroize::Zeroizing;
@@ -48,6 +50,8 @@ pub(super) struct Members {
     advertised: Mutex<Option<u64>>,
     /// The leader's samples of the time since it last heard from a member.
     silence: Series,
+    /// Spares each request a lookup of [`forming::FORMING`].
+    has_formed: AtomicBool,
 }
 
 impl Members {
@@ -65,6 +69,7 @@ impl Members {
             labels: Mutex::default(),
             advertised: Mutex::default(),
             silence: Series::default(),
+            has_formed: AtomicBool::default(),
         })
     }
 
@@ -77,6 +82,8 @@ impl Members {
         });
         let task = ("peer keyring", When::Unsealed, Wake::Every(TICK));
         tasks.spawn(task, self, |members, ()| Box::pin(members.maintain_keys()));
+        let task = ("cluster formation", When::Active, Wake::OnLeadership);
+        tasks.spawn(task, self, |members, ()| Box::pin(members.finish_forming()));
     }
 
     async fn follow_settings(&self) -> Result<()> {
@@ -105,7 +112,10 @@ impl Members {
 impl Subscriber for Members {
     fn on_event(&self, event: Event) {
         match event {
-            Event::Sealed => lock(&self.peer_keyring).forget_live(),
+            Event::Sealed => {
+                lock(&self.peer_keyring).forget_live();
+                self.has_formed.store(false, Ordering::Relaxed);
+            }
             // The peer keyring in use survives, so that a rollback cannot bring back a retired key.
             Event::StateReplaced => *lock(&self.advertised) = None,
             _ => {}

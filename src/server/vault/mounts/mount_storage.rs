@@ -185,6 +185,13 @@ impl logical::Storage for MountStorage {
         self.session.value(&path).await
     }
 
+    async fn permit_to_configure(&self) -> Result<Permit> {
+        match &self.server {
+            Some(server) => server.permit_to_configure(&self.session).await,
+            None => self.permit().await,
+        }
+    }
+
     async fn permit(&self) -> Result<Permit> {
         match &self.server {
             Some(server) => server.permit(&self.session).await,

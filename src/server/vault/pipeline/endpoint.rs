@@ -103,6 +103,9 @@ impl Pipeline {
             "" => paths[0],
             path => path,
         };
+        if self.owners.members.is_forming() && Endpoint::is_at(sent, Endpoint::is_streamed) {
+            self.owners.members.refuse_while_forming(sent).await?;
+        }
         let paths = match paths.contains(&exchange.path.as_str()) {
             true => std::slice::from_ref(&sent),
             false => paths,

@@ -419,6 +419,7 @@ const JOIN_STATUS: Schema = Schema::new(
      retry         boolean!
      non_voter     boolean!
      node_id       string         Present before the node has joined.
+     self_init     object         Before self-initialization: a process id, non_voter, and the view of the servers.
      cluster_addr  string         Cluster address (host:port) of an unsealed member.
      targets       [JoinTarget]!
      progress      JoinProgress

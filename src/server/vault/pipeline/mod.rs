@@ -138,6 +138,17 @@ impl Pipeline {
                 .await
                 .map(Output::Decoded);
         }
+        if let Some(exchange) = context
+            .exchange
+            .as_ref()
+            .filter(|_| self.storage.is_staging())
+        {
+            // A rate limit that self-initialization sets must not stop its own requests.
+            exchange.quota_headers.get_or_init(Vec::new);
+        }
+        if self.owners.members.is_forming() {
+            Box::pin(self.owners.members.refuse_while_forming(&request.path)).await?;
+        }
         let is_read = matches!(request.method, Method::Read | Method::List | Method::Help);
         let is_special = request.wrap_ttl.is_some() || is_about_snapshot(&request);
         if (!is_read || is_special)

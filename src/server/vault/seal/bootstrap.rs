@@ -98,6 +98,7 @@ impl Seal {
         if self.initialized().await {
             return Err(VaultError::Sealed);
         }
+        self.joiner.refuse_with_self_init()?;
         self.storage.needs_raft_storage()?;
         if self.backend.cluster_id().is_some() {
             return bad(

@@ -37,6 +37,7 @@ impl Seal {
 
     async fn create_cluster(&self, config: SealConfig) -> Result<InitResponse> {
         self.may_init().await?;
+        self.joiner.refuse_with_self_init()?;
         let _turn = self.init_turn.try_lock().map_err(|_| {
             VaultError::TooMany("another request to initialize this node is in progress")
         })?;
@@ -64,7 +65,12 @@ impl Seal {
         let salt = uuid();
         batch.put(TOKEN_SALT, salt.as_bytes());
         let root_token = tokens::put_root_token(&mut batch, &salt);
+        self.commit_first(batch).await?;
+        Ok(InitResponse { shares, root_token })
+    }
 
+    /// Bootstraps a cluster with the entries of `batch`. The caller holds the transition lock.
+    pub(super) async fn commit_first(&self, batch: Batch<'_>) -> Result<()> {
         self.backend.bootstrap(*barrier::random_bytes()).await?;
         let written = self.storage.commit(batch).await;
         if written.is_ok() {
@@ -73,7 +79,7 @@ impl Seal {
         // The node stays sealed until it is given shares, so it stops Raft.
         self.backend.stop().await;
         match written? {
-            Committed::Applied => Ok(InitResponse { shares, root_token }),
+            Committed::Applied => Ok(()),
             Committed::Conflict => Err(VaultError::Physical(PhysicalError::Refused {
                 reason: "cluster already has state".to_owned(),
             })),
@@ -81,7 +87,7 @@ impl Seal {
     }
 
     /// Checks only this node's state.
-    async fn may_init(&self) -> Result<()> {
+    pub(super) async fn may_init(&self) -> Result<()> {
         if self.initialized().await {
             return Err(VaultError::AlreadyInitialized);
         }

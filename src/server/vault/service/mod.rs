@@ -6,6 +6,7 @@ pub mod diagnostics;
 pub mod host;
 mod metrics;
 pub(super) mod problems;
+pub mod self_init;
 pub mod snapshots;
 mod status;
 

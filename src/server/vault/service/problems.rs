@@ -32,6 +32,8 @@ const LAGGING: &str = "this node is far behind the active node, so its reads fai
 pub fn problems(vault: &Vault) -> Vec<Problem> {
     let mut problems = vault.storage.backend().problems();
     problems.extend(membership(&vault.storage, &problems));
+    problems.extend(vault.members.forming_problem());
+    problems.extend(vault.joiner.self_init_problem());
     problems.extend(vault.storage.drill_problem());
     problems.extend(vault.storage.clock_problem());
     problems.extend(vault.seal.problems());

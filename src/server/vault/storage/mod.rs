@@ -18,7 +18,7 @@ mod tentative;
 mod unsealed;
 mod validity;
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -71,6 +71,8 @@ pub(crate) struct Storage {
     dr_turn: tokio::sync::Mutex<()>,
     write_queues: WriteQueues,
     hosts: Arc<gossip::Hosts>,
+    /// Self-initialization may discard this storage.
+    is_staging: AtomicBool,
     hooks: OnceLock<Hooks>,
 }
 
@@ -114,6 +116,7 @@ impl Storage {
             dr_turn: tokio::sync::Mutex::default(),
             write_queues: WriteQueues::default(),
             hosts: Arc::default(),
+            is_staging: AtomicBool::default(),
             hooks: OnceLock::new(),
         })
     }

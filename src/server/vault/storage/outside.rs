@@ -1,6 +1,8 @@
 //! Whether this cluster may change anything outside its log: databases, backup destinations and,
 //! in drill mode, other clusters. `docs/internals/outside.md` has the reasons.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use futures_util::FutureExt as _;
 
 use super::dr::{self, Role};
@@ -32,8 +34,18 @@ const IN_DRILL: &str = "this cluster is in drill mode, so it runs no database st
 const SUPERSEDED: &str = "a DR secondary has taken over from this cluster, so it runs no database \
      statement or snapshot schedule: use the new primary, or revoke that secondary if you have \
      discarded it";
+const STAGING: &str = "self-initialization changes nothing in a database or another cluster, because \
+     a later failure would lose the result: send this request once the cluster serves";
 
 impl Storage {
+    pub(crate) fn is_staging(&self) -> bool {
+        self.is_staging.load(Relaxed)
+    }
+
+    pub(crate) fn mark_staging(&self) {
+        self.is_staging.store(true, Relaxed);
+    }
+
     /// Whether this node's Raft storage has the entry, sealed or not. It does not wait.
     pub(crate) fn has_mark(&self, path: &str) -> bool {
         let read = || self.backend.local().value(path).now_or_never();
@@ -66,12 +78,23 @@ impl Storage {
     }
 
     pub(crate) async fn refuse_in_drill(&self, session: &Session) -> Result<()> {
+        if self.is_staging() {
+            return bad(STAGING);
+        }
         let is_raft = self.backend.raft_role() == RaftRole::Storage;
         let is_stored = is_raft && session.stored(DRILL).await?.is_some();
         self.drill(is_stored).map_or(Ok(()), bad)
     }
 
-    /// Fails in drill mode, and on a DR primary that knows its successor.
+    /// As [`Self::permit`], for a request that only stores or tests a configuration.
+    pub(crate) async fn permit_to_configure(&self, session: &Session) -> Result<Permit> {
+        match self.is_staging() {
+            true => self.drill(self.has_mark(DRILL)).map_or(Ok(Permit), bad),
+            false => self.permit(session).await,
+        }
+    }
+
+    /// Fails in drill mode, during self-initialization, and on a DR primary that knows its successor.
     pub(crate) async fn permit(&self, session: &Session) -> Result<Permit> {
         self.refuse_in_drill(session).await?;
         if session.unsealed.dr_role != Role::Disabled

@@ -162,7 +162,7 @@ impl Backups {
 
     async fn configure_schedule(&self, call: &Call) -> Result<Option<Response>> {
         let (session, request, name) = (&call.session, &call.request, call.param("name"));
-        self.storage.permit(session).await?;
+        self.storage.permit_to_configure(session).await?;
         let present = read_config(session, name).await?;
         let fields = Fields::of(request.body.as_ref());
         let config = Config::of(fields, present.as_ref().map(|(config, _)| config))?;
