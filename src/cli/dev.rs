@@ -1,29 +1,31 @@
 //! `holdfast server -dev`: one server in memory, initialised and unsealed.
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::json;
+use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
-use super::client::{Client, variable};
+use super::client::{one_line, variable};
 use super::server::Server;
+use super::server::self_init::send;
 use super::signals::{Signals, Wish};
 use super::{ServerFlags, logging};
 use crate::config::{
     Config, Extras, HostPort, ListenerConfig, LogFormat, StorageConfig, log_level,
 };
+use crate::http::boolean_word;
 use crate::vault::{InitRequest, UnsealRequest};
 
 pub(super) async fn run(flags: &ServerFlags) -> anyhow::Result<()> {
-    if !flags.config.is_empty() {
-        bail!("-dev and -config are mutually exclusive");
-    }
     let mut signals = Signals::listen(false)?;
     let level = flags.log_level.as_deref().unwrap_or("info");
     let level =
         log_level(level).context("-log-level: expected trace, debug, info, warn or error")?;
     let logs = logging::start(level, LogFormat::Standard)?;
+    if !flags.config.is_empty() {
+        tracing::warn!("a development server does not apply the files of -config");
+    }
     let listen = flags
         .dev_listen_address
         .clone()
@@ -37,35 +39,58 @@ pub(super) async fn run(flags: &ServerFlags) -> anyhow::Result<()> {
     for listener in &mut extras.listeners {
         listener.options.serves_ui = true;
     }
-    let server = Server::start(config, extras, logs).await?;
+    let server = Server::prepare(config, extras, logs).await?;
     let (unseal_key, mut root_token) = initialise(&server).await?;
     // Command lines that worked before version 2 existed keep version 1.
-    let is_versioned = flags.dev_kv_v2 || flags.dev_root_token_id.is_some() && !flags.dev_kv_v1;
-    let api = Client::new(&address)?;
+    let variable_v2 = variable("DEV_KV_V2").filter(|it| !it.is_empty());
+    let variable_v2 = variable_v2.map_or(Some(false), |it| boolean_word(&it));
+    let prefers_v2 = variable_v2.context("HOLDFAST_DEV_KV_V2: expected true or false")?
+        || flags.dev_root_token_id.is_some();
+    let is_versioned = flags.dev_kv_v2 || prefers_v2 && !flags.dev_kv_v1;
     let kind = if is_versioned { "kv-v2" } else { "kv" };
-    api.mount("secret", kind, &root_token).await?;
+    write(
+        &server,
+        "sys/mounts/secret",
+        &root_token,
+        json!({"type": kind}),
+    )
+    .await?;
     let chosen = flags
         .dev_root_token_id
         .clone()
         .or_else(|| variable("DEV_ROOT_TOKEN_ID"));
     if let Some(id) = chosen.filter(|id| !id.is_empty()) {
         let body = json!({"id": id, "policies": ["root"], "no_parent": true});
-        let created = api.put("auth/token/create", &root_token, &body).await;
+        let created = write(&server, "auth/token/create", &root_token, body).await;
         created.context("-dev-root-token-id")?;
-        api.put("auth/token/revoke-self", &root_token, &json!({}))
-            .await?;
+        write(&server, "auth/token/revoke-self", &root_token, json!({})).await?;
         root_token = Zeroizing::new(id);
     }
+    // Test frameworks use the token as soon as sys/health succeeds.
+    server.open();
     print_welcome(&address, &unseal_key, &root_token, is_versioned);
     while signals.next().await == Wish::Reload {}
     server.stop().await;
     Ok(())
 }
 
+async fn write(server: &Server, path: &str, token: &str, data: Value) -> anyhow::Result<()> {
+    let request = json!({"operation": "update", "path": path, "data": data});
+    let (status, response) = send(&server.router, &request, token).await?;
+    let reason = response["errors"][0].as_str().unwrap_or_default();
+    anyhow::ensure!(status.is_success(), "{path}: {}", one_line(reason));
+    Ok(())
+}
+
 pub(super) fn config(listen: &str, log_level: &'static str) -> anyhow::Result<Config> {
     let address = HostPort::parse(listen);
     let address = address.with_context(|| format!("-dev-listen-address: {listen:?}"))?;
-    let cluster = address.next_port();
+    // Clients cannot dial an unspecified address, and the server has no peers to listen for.
+    let mut local = address.clone();
+    if local.is_unspecified() {
+        "127.0.0.1".clone_into(&mut local.host);
+    }
+    let cluster = local.next_port();
     let cluster = cluster.context(
         "-dev-listen-address: the port must be below 65535 because the cluster uses the next port",
     )?;
@@ -76,7 +101,7 @@ pub(super) fn config(listen: &str, log_level: &'static str) -> anyhow::Result<Co
         },
         shared: None,
         has_raft: true,
-        api_addr: format!("http://{address}"),
+        api_addr: format!("http://{local}"),
         cluster_addr: cluster.clone(),
         cluster_listen: cluster,
         cluster_name: None,
