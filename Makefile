@@ -304,6 +304,11 @@ dr-bench: server harness
 operator: server harness
 	$(JEPSEN) run --workload operator --seed $(SEED) --time-limit $(or $(OPERATOR_SECONDS),3600) $(OPERATOR)
 
+## 500 start-ups of self-initializing nodes under kills, partitions and lost volumes.
+.PHONY: self-init
+self-init: server harness
+	$(JEPSEN) run --workload self-init --seed $(SEED) --rounds 500 --jobs 12
+
 ## Kubernetes and JWT logins against a real kube-apiserver. Needs micromamba.
 .PHONY: kubernetes
 kubernetes: server $(VENV)/installed $(TOOLS)/kubernetes/bin/kube-apiserver
@@ -354,6 +359,8 @@ jepsen: server harness
 jepsen-short: unit-build
 	$(CHECKED_JEPSEN) run --server $(CHECKED_HOLDFAST) --seed $(SEED) --nemesis rootless,kill:all \
 	    --time-limit 60 --rounds 1 --rate 300 --snapshot-threshold 200
+	$(CHECKED_JEPSEN) run --server $(CHECKED_HOLDFAST) --seed $(SEED) --workload self-init \
+	    --time-limit 0 --rounds 3
 
 kills-short: jepsen-short
 

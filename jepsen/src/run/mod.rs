@@ -19,6 +19,7 @@ mod options;
 mod preset;
 pub mod recorder;
 pub mod request;
+mod self_init;
 pub mod testbed;
 mod workload;
 
@@ -48,6 +49,9 @@ type Tasks = JoinSet<anyhow::Result<()>>;
 pub async fn run(options: Options) -> anyhow::Result<Verdict> {
     if options.workload.iter().any(|name| name == "operator") {
         return operator::run(options).await;
+    }
+    if options.workload.iter().any(|name| name == "self-init") {
+        return self_init::run(options).await;
     }
     Ok(execute(options).await?.0)
 }

@@ -12,6 +12,7 @@ pub struct Options {
     /// Workloads: register, set, cas, cas-kv2, kv2, tokens, token-trees, limited-writes,
     /// secret-ids, identity, snapshot, membership, removals.
     /// Default: all of them. Or `dr` alone, which runs two clusters under kills and partitions.
+    /// Or `self-init` alone, where --rounds counts start-ups.
     /// `snapshot` restores only alone or with `membership`.
     #[arg(long, value_delimiter = ',')]
     pub workload: Vec<String>,

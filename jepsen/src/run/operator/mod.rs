@@ -45,9 +45,9 @@ use walk::Walk;
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Options of --workload operator, which runs alone")]
 pub struct Arguments {
-    /// Walks that run at once.
+    /// Walks that run at once, or start-ups of --workload self-init.
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u8).range(1..))]
-    jobs: u8,
+    pub(super) jobs: u8,
     /// Steps in each walk, before it heals the clusters.
     #[arg(long, default_value_t = 40)]
     steps: usize,
