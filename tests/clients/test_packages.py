@@ -27,6 +27,8 @@ def test_deb_and_tarball_hold_a_stripped_binary_and_its_files(tmp_path):
         "share/fish/vendor_completions.d/holdfast.fish",
         "share/holdfast/alerts.yml",
         "share/holdfast/dashboard.json",
+        "share/holdfast/cluster/compose.yaml",
+        "share/holdfast/cluster/make-secrets.sh",
     ):
         assert "holdfast" in (root / "usr" / name).read_text()
     assert "Apache License" in (root / "usr/share/doc/holdfast/copyright").read_text()
