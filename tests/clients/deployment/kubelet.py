@@ -12,6 +12,7 @@ import re
 import shutil
 import subprocess
 
+import requests
 from packages import PACKAGING
 from servers import program_of, start_process
 from waiting import await_that
@@ -20,8 +21,8 @@ NAMESPACE = "api/v1/namespaces/prod"
 ACCOUNT = "/var/run/secrets/kubernetes.io/serviceaccount"
 
 
-def pods_of(api, manifests, directory, tls):
-    """Creates the pods in the API server."""
+def pods_of(api, manifests, directory, secrets):
+    """Creates the pods in the API server. `secrets` has the files of each secret, by its name."""
     named = {(each["kind"], each["metadata"]["name"]): each for each in manifests}
     (workload,) = [each for each in manifests if each["kind"] == "StatefulSet"]
     name, spec = workload["metadata"]["name"], workload["spec"]
@@ -30,9 +31,12 @@ def pods_of(api, manifests, directory, tls):
     hosts = "".join(f"{ip} {pod}.{spec['serviceName']}\n" for pod, ip in ips.items())
     pods = [Pod(api, pod, ip, spec["template"], directory / pod) for pod, ip in ips.items()]
     for pod in pods:
-        config = named["ConfigMap", f"{name}-config"]["data"]
-        pod.write("config", {k: v.replace("[::]", pod.ip) for k, v in config.items()})
-        pod.write("tls", tls)
+        for volume in pod.spec["volumes"]:
+            if "configMap" in volume:
+                files = named["ConfigMap", volume["configMap"]["name"]]["data"]
+                pod.write(volume["name"], {k: v.replace("[::]", pod.ip) for k, v in files.items()})
+            elif "secret" in volume:
+                pod.write(volume["name"], secrets[volume["secret"]["secretName"]])
         pod.write("etc", {"hosts": hosts})
         (pod.directory / "data" / "lost+found").mkdir(parents=True)
     return pods
@@ -62,10 +66,12 @@ class Pod:
         fields |= {"metadata.name": self.name, "metadata.namespace": "prod"}
         host, port = self.api.url.removeprefix("https://").split(":")
         variables = {"KUBERNETES_SERVICE_HOST": host, "KUBERNETES_SERVICE_PORT": port}
+        image = (PACKAGING / "kubernetes/Containerfile").read_text()
+        variables.update(pair.split("=") for pair in re.search(r"\nENV (.*)", image)[1].split())
         for entry in self.container["env"]:
             value = entry.get("value") or fields[entry["valueFrom"]["fieldRef"]["fieldPath"]]
             value = re.sub(r"\$\((\w+)\)", lambda name: variables[name[1]], value)
-            variables[entry["name"]] = value.replace("127.0.0.1", self.ip)
+            variables[entry["name"]] = value.replace("127.0.0.1", self.ip).replace("[::]", self.ip)
         return variables | {"PATH": "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"}
 
     def start(self):
@@ -114,7 +120,13 @@ class Pod:
 
     def probe(self):
         """Runs the readiness probe, reports it to the API server and returns its exit code."""
-        code = self.exec(*self.container["readinessProbe"]["exec"]["command"]).returncode
+        probe = self.container["readinessProbe"]
+        if "exec" in probe:
+            code = self.exec(*probe["exec"]["command"]).returncode
+        else:
+            url = "{scheme}://{ip}:{port}{path}".format(ip=self.ip, **probe["httpGet"])
+            # A kubelet does not verify the certificate either.
+            code = int(not requests.get(url, verify=False, timeout=30).ok)
         ready = {"type": "Ready", "status": str(code == 0)}
         status = {"phase": "Running", "podIP": self.ip, "conditions": [ready]}
         path = f"{NAMESPACE}/pods/{self.name}"

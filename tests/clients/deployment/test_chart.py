@@ -1,6 +1,7 @@
 """The rendered OpenBao chart against a real kube-apiserver. `make chart` runs this file."""
 
 import os
+import shutil
 
 import pytest
 import test_real_kubernetes
@@ -13,21 +14,17 @@ api = test_real_kubernetes.api
 
 
 @pytest.fixture(scope="module")
-def certificate(tmp_path_factory):
-    """The files of the secret `holdfast-tls`."""
-    directory = tmp_path_factory.mktemp("secret")
-    request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
-    issued = "-CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE"
-    for options in (
-        "-subj /CN=ca -keyout ca.key -out ca.crt",
-        f"-subj /CN=tls -keyout tls.key -out tls.crt -addext subjectAltName=DNS:holdfast {issued}",
-    ):
-        run(*f"{request} {options}".split(), cwd=directory)
-    return {name: (directory / name).read_text() for name in ("ca.crt", "tls.crt", "tls.key")}
+def secrets(tmp_path_factory):
+    """The files of each secret that the values mount."""
+    directory = tmp_path_factory.mktemp("chart") / "secrets"
+    run(PACKAGING / "cluster/make-secrets.sh", directory)
+    files = {path.name: path.read_text() for path in directory.iterdir()}
+    tls = {name: files.pop(name) for name in ("ca.crt", "tls.crt", "tls.key")}
+    return {"holdfast-tls": tls, "holdfast-secrets": files}
 
 
 @pytest.fixture
-def install(api, tmp_path, certificate):
+def install(api, tmp_path, secrets):
     """A function that renders the chart, creates its objects and starts its pods."""
     pods = []
 
@@ -39,7 +36,7 @@ def install(api, tmp_path, certificate):
             group = f"apis/{version}" if "/" in version else f"api/{version}"
             scope = "" if manifest["kind"].startswith("Cluster") else "/namespaces/prod"
             api.send("POST", f"{group}{scope}/{manifest['kind'].lower()}s", **manifest)
-        pods.extend(pods_of(api, manifests, tmp_path, certificate))
+        pods.extend(pods_of(api, manifests, tmp_path, secrets))
         for pod in pods:
             pod.start()
         return pods
@@ -105,6 +102,36 @@ def test_cluster_bootstraps_fails_over_and_restarts(api, install):
     assert first.name in selected(api, "holdfast-standby")
 
 
+@pytest.mark.filterwarnings("ignore:Unverified HTTPS request")
+def test_empty_volumes_become_a_cluster_that_serves_an_approle(api, install, secrets):
+    pods = install(
+        "unattended",
+        f"--values={PACKAGING}/kubernetes/values.yaml",
+        f"--values={PACKAGING}/cluster/values.yaml",
+        f"--set-file=initialize={PACKAGING}/cluster/initialize.hcl",
+        "--set=fullnameOverride=unattended",
+    )
+    first, given = pods[0], secrets["holdfast-secrets"]
+
+    def read_as_app(pod):
+        await_that(f"{pod.name} to be ready", lambda: pod.probe() == 0)
+        ids = f"role_id={given['role-id']}", f"secret_id={given['secret-id']}"
+        pod.cli("login", pod.cli("write", "-field=token", "auth/approle/login", *ids).strip())
+        return pod.cli("kv", "get", "-field=message", "secret/app/hello").strip()
+
+    assert [read_as_app(pod) for pod in pods] == ["hello"] * 3
+    assert selected(api, "unattended") == {pod.name for pod in pods}
+    await_that("one active pod", lambda: len(selected(api, "unattended-active")) == 1)
+    first.cli("login", "-method=userpass", "username=admin", f"password={given['admin-password']}")
+    first.cli("kv", "put", "secret/app/hello", "message=changed")
+
+    # The pod that bootstrapped the cluster loses its data.
+    first.stop()
+    shutil.rmtree(first.directory / "data")
+    first.start()
+    assert [read_as_app(pod) for pod in pods] == ["changed"] * 3
+
+
 @pytest.mark.parametrize("raft", ["false", "true"])
 def test_default_configurations_of_the_chart_run(api, install, raft):
     values = f"server.ha.enabled={raft},server.ha.raft.enabled={raft},server.ha.replicas=1"
@@ -113,4 +140,11 @@ def test_default_configurations_of_the_chart_run(api, install, raft):
     unseal(pod, initialize(pod))
     if raft == "true":
         await_that("the label", lambda: selected(api, "raft-true-openbao-active") == {pod.name})
+    pod.stop()
+
+
+def test_development_mode_of_the_chart_has_kv_version_2(install):
+    (pod,) = install("dev", "--set=server.dev.enabled=true,injector.enabled=false")
+    await_that("the root token", lambda: pod.cli("login", "root"))
+    assert pod.cli("secrets", "list", "-format=json")["secret/"]["options"] == {"version": "2"}
     pod.stop()
