@@ -10,7 +10,7 @@
 #
 # Longer runs: jepsen, sim, model, mutants, cargo-mutants, loom, kills, faults, archive, bench,
 # scale, soak, merging, fuzz, openapi, differential, kubernetes, compat, histories, unsafe,
-# dist-test, chart, monitoring, vault. Each is described below.
+# dist-test, container-test, chart, monitoring, vault. Each is described below.
 
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
@@ -88,8 +88,8 @@ test test-rest:
 
 ## Every long campaign at its default size, which takes hours and needs root. A second run
 ## skips those that have passed on the same code. CAMPAIGNS selects some.
-CAMPAIGNS ?= operator jepsen faults dr differential compat dist-test sim model mutants \
-    server-mutants floods fuzz
+CAMPAIGNS ?= operator jepsen faults dr differential compat dist-test container-test sim model \
+    mutants server-mutants floods fuzz
 .PHONY: release-check
 release-check:
 	@tests/release-check.sh $(CAMPAIGNS)
@@ -527,8 +527,8 @@ clean:
 	cargo clean
 	rm -rf $(VENV)
 
-.PHONY: dist dist-test chart monitoring
-# The binary that the next four targets use, and what builds it unless BINARY is set.
+.PHONY: dist dist-test container-test container-tools chart monitoring
+# The binary that the next five targets use, and what builds it unless BINARY is set.
 PROGRAM := $(abspath $(or $(BINARY),$(HOLDFAST)))
 PROGRAM_BUILD := $(if $(BINARY),,server)
 PACKAGING_TEST := HOLDFAST_PROGRAM=$(PROGRAM) $(PYTEST)
@@ -542,6 +542,34 @@ dist: $(PROGRAM_BUILD)
 dist-test: $(PROGRAM_BUILD) $(VENV)/installed
 	command -v strace && command -v systemd-analyze || apt-get install -y --no-install-recommends strace systemd
 	$(PACKAGING_TEST) tests/clients/deployment/test_installation.py
+
+## The image and the Compose file under Podman with runc, and the .deb under systemd in
+## systemd-nspawn. Both are upgraded from the last release, or from OLD_SERVER=BINARY in that
+## release's packaging. TESTS selects tests by name. Needs root on Debian, and micromamba.
+LAST_RELEASE = $(shell sed -En 's/^ +(\w+):\w{40}$$/\1/p' tests/compat/run.sh | tail -n 1)
+container-test: export PATH := $(CURDIR)/$(TOOLS)/compose/bin:$(PATH)
+container-test: $(TOOLS)/debian/base.tar $(TOOLS)/debian/systemd.tar $(TOOLS)/compose/bin/docker-compose
+container-test: $(PROGRAM_BUILD) $(VENV)/installed
+	$(if $(OLD_SERVER),,COMPAT_DIR=target/compat HOLDFAST_RELEASED_$(LAST_RELEASE)= tests/compat/run.sh build)
+	DEBIAN_ROOTS=$(CURDIR)/$(TOOLS)/debian LAST_RELEASE=$(LAST_RELEASE) \
+	HOLDFAST_RELEASED=$(abspath $(or $(OLD_SERVER),target/compat/$(LAST_RELEASE)/holdfast)) \
+	    $(PACKAGING_TEST) $(if $(TESTS),-k '$(TESTS)') tests/clients/deployment/containers
+
+CONTAINER_PACKAGES := aardvark-dns iproute2 iptables mmdebstrap netavark podman runc systemd-container
+container-tools:
+	@dpkg --status $(CONTAINER_PACKAGES) > /dev/null || \
+	    apt-get install -y --no-install-recommends $(CONTAINER_PACKAGES)
+
+# Debian's packages replace the base image, so the tests need no image registry.
+$(TOOLS)/debian/base.tar $(TOOLS)/debian/systemd.tar: $(TOOLS)/debian/%.tar: | container-tools
+	mkdir -p $(@D)
+	mmdebstrap --variant=minbase --format=tar $(if $(filter systemd,$*),--include='systemd dbus') \
+	    bookworm $@.partial
+	mv $@.partial $@
+
+$(TOOLS)/compose/bin/docker-compose:
+	micromamba create --quiet --yes --prefix $(CURDIR)/$(TOOLS)/compose --override-channels \
+	    --channel conda-forge docker-compose=5.5
 
 ## Runs the pods of the rendered OpenBao chart against a real kube-apiserver. CHART is a
 ## chart directory or a reference that helm can pull. Needs micromamba, apt and user namespaces.
