@@ -88,8 +88,8 @@ test test-rest:
 
 ## Every long campaign at its default size, which takes hours and needs root. A second run
 ## skips those that have passed on the same code. CAMPAIGNS selects some.
-CAMPAIGNS ?= operator jepsen faults dr differential compat dist-test container-test sim model \
-    mutants server-mutants floods fuzz
+CAMPAIGNS ?= operator jepsen self-init faults dr differential compat dist-test container-test \
+    sim model mutants server-mutants floods fuzz
 .PHONY: release-check
 release-check:
 	@tests/release-check.sh $(CAMPAIGNS)
