@@ -1,7 +1,7 @@
 //! A state machine's access to the content of a snapshot file.
 //!
 //! The file holds sorted records, and its header counts them. A state machine writes either its own
-//! records or a byte stream. A stream becomes numbered records of [`CHUNK_BYTES`], so the writer
+//! records or a byte stream. A stream becomes numbered records of `CHUNK_BYTES`, so the writer
 //! measures it in a first pass instead of holding it in memory.
 
 use std::io::{self, Read, Write};

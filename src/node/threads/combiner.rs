@@ -3,7 +3,7 @@
 //!
 //! No such thread waits for the loop. If the loop is busy, its holder finds the event, because it
 //! checks the queue after unlocking. The Raft thread handles the timers, the events of background
-//! threads, and whatever a holder leaves after [`TURNS_MAX`] turns.
+//! threads, and whatever a holder leaves after `TURNS_MAX` turns.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
