@@ -445,6 +445,11 @@ def test_crash_at_any_step_of_a_migration_loses_nothing(source, target, single, 
 def test_save_fails_if_the_key_version_of_the_root_key_is_gone(single, openbao):
     cluster, node = single(transit(openbao, "trimmed"))
     save(cluster)
-    write(openbao, "transit/keys/trimmed/rotate")
-    write(openbao, "transit/keys/trimmed/config", min_decryption_version=2)
-    assert node.request("GET", SNAPSHOT, cluster.root_token).status_code == 500
+    # The check that follows the unseal may rewrap the root key between these two writes.
+    for version in range(2, 5):
+        write(openbao, "transit/keys/trimmed/rotate")
+        write(openbao, "transit/keys/trimmed/config", min_decryption_version=version)
+        status = node.request("GET", SNAPSHOT, cluster.root_token).status_code
+        if status != 200:
+            break
+    assert status == 500
