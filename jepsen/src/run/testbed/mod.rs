@@ -11,6 +11,7 @@ mod namespaces;
 mod network;
 mod node;
 mod operator;
+mod socket_owner;
 
 use std::fs;
 use std::net::SocketAddr;

@@ -1,14 +1,13 @@
 //! A TCP proxy between the nodes that cuts, delays and resets links without root.
 //!
 //! Each node advertises a proxy port as its cluster address. All peers dial that one port
-//! from loopback and speak TLS, so the proxy asks `/proc` which process owns a connection.
+//! from loopback and speak TLS, so the proxy asks the kernel which process owns a connection.
 //!
 //! A cut link holds its bytes and delivers them when it heals, as TCP retransmission does.
 //! Stale messages therefore arrive late, even after their sender has died.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader};
+use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -19,6 +18,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{broadcast, watch};
 use tokio::task::JoinSet;
 
+use super::socket_owner::owner;
 use crate::run::recorder::lock;
 
 /// A direction between two endpoints: `(from, to)`.
@@ -230,26 +230,6 @@ async fn passage(rules: &mut watch::Receiver<Vec<Arc<Rule>>>, link: Link) -> Opt
             .await
             .ok()?,
     )
-}
-
-/// The endpoint whose process holds the loopback socket with these local and remote ports.
-fn owner((local, remote): (u16, u16), pids: &BTreeMap<usize, u32>) -> Option<usize> {
-    const INODE_COLUMN: usize = 9;
-    let loopback = u32::from_ne_bytes(Ipv4Addr::LOCALHOST.octets());
-    let established = format!(":{local:04X} {loopback:08X}:{remote:04X} 01");
-    let table = BufReader::new(File::open("/proc/net/tcp").ok()?);
-    let row = table
-        .lines()
-        .map_while(Result::ok)
-        .find(|row| row.contains(&established))?;
-    let socket = format!("socket:[{}]", row.split_whitespace().nth(INODE_COLUMN)?);
-    pids.iter().find_map(|(&endpoint, pid)| {
-        let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).ok()?.flatten();
-        let mut targets = descriptors.filter_map(|entry| fs::read_link(entry.path()).ok());
-        targets
-            .any(|target| target.as_os_str() == &*socket)
-            .then_some(endpoint)
-    })
 }
 
 #[cfg(test)]
