@@ -266,35 +266,35 @@ fn peer_json(server: &ServerInfo) -> Value {
 
 const CHALLENGE_REQUEST: Schema = Schema::new(
     "ChallengeRequest",
-    "server_id  string!  Name of the server that wants to join.",
+    "server_id  string!  The joiner's node id.",
 );
 const ANSWER_REQUEST: Schema = Schema::new(
     "AnswerRequest",
-    "server_id     string!   Name of the server that wants to join.
+    "server_id     string!   The joiner's node id.
      answer        string    The decrypted challenge, in base64.
-     proof         string    Alternatively, an HMAC of these fields keyed by it, in base64.
-     cluster_addr  string!   host:port of its cluster port.
-     incarnation   integer!  Identifies its data directory.
+     proof         string    Replaces answer: an HMAC of these fields keyed by it, in base64.
+     cluster_addr  string!   The joiner's cluster address, as host:port.
+     incarnation   integer!  Identifies the joiner's data directory.
      non_voter     boolean   Join as a permanent non-voter.",
 );
 const CHALLENGE: Schema = Schema::new(
     "Challenge",
     "challenge    string!  A secret encrypted with the unseal key, in base64.
-     seal_config  object!
-     wrapped_key  string   With an auto seal: that key, encrypted by the seal, in base64.",
+     seal_config  object!  The seal's type, shares and threshold.
+     wrapped_key  string   With an auto seal: the unseal key, encrypted by the seal, in base64.",
 );
 const ADMISSION: Schema = Schema::new(
     "Admission",
-    "cluster_id          string!
-     peers               [Peer]!
+    "cluster_id          string!  The Raft cluster's id.
+     peers               [Peer]!  The members.
      tables              boolean  Whether the cluster keeps a large state in tables.
-     tls_keyring_sealed  string!  Encrypted with the unseal key, in base64.",
+     tls_keyring_sealed  string!  The cluster port's keys, encrypted with the unseal key, in base64.",
 )
 .with(&[PEER]);
 const PEER: Schema = Schema::new(
     "Peer",
-    "id        string!
-     address   string!
+    "id        string!   Its node id.
+     address   string!   Its cluster address.
      suffrage  integer!  0 for a voter, 1 for a non-voter.",
 );
 

@@ -159,73 +159,73 @@ const AUTOPILOT_UPDATE: Schema = Schema::new(
     "cleanup_dead_servers                boolean   Remove dead servers.
      dr_operation_token                  string    Authorizes the request on a DR secondary.
      dead_server_last_contact_threshold  duration  The silence after which a server is dead.
-     last_contact_threshold              duration  The silence after which it is unhealthy.
+     last_contact_threshold              duration  The silence after which a server is unhealthy.
      max_trailing_logs                   integer   How many entries a healthy server may lack.
      min_quorum                          integer   The fewest voters that a removal leaves.
-     server_stabilization_time           duration  How long a new server must be healthy to get a vote.
+     server_stabilization_time           duration  How long a joiner must be healthy to vote.
      disable_upgrade_migration           boolean   Do not move votes to newer servers.",
 );
 const AUTOPILOT_CONFIGURATION: Schema = Schema::new(
     "AutopilotConfiguration",
-    "cleanup_dead_servers                boolean!
-     dead_server_last_contact_threshold  string!
-     last_contact_threshold              string!
-     max_trailing_logs                   integer!
-     min_quorum                          integer!
-     server_stabilization_time           string!
-     disable_upgrade_migration           boolean   Omitted if false.",
+    "cleanup_dead_servers                boolean!  Remove dead servers.
+     dead_server_last_contact_threshold  string!   The silence after which a server is dead.
+     last_contact_threshold              string!   The silence after which a server is unhealthy.
+     max_trailing_logs                   integer!  How many entries a healthy server may lack.
+     min_quorum                          integer!  The fewest voters that a removal leaves.
+     server_stabilization_time           string!   How long a joiner must be healthy to vote.
+     disable_upgrade_migration           boolean   Do not move votes to newer servers. Omitted if false.",
 );
 const AUTOPILOT_STATE: Schema = Schema::new(
     "AutopilotState",
-    "healthy                       boolean!
-     failure_tolerance             integer!
-     leader                        string!
-     voters                        [string]!
-     non_voters                    [string]
-     servers                       {AutopilotServer}!
-     optimistic_failure_tolerance  integer             Counts zone standbys too.
-     redundancy_zones              {AutopilotZone}
+    "healthy                       boolean!            Every member is healthy.
+     failure_tolerance             integer!            How many more voters may fail.
+     leader                        string!             The leader's node id.
+     voters                        [string]!           Members with a vote.
+     non_voters                    [string]            Members without a vote.
+     servers                       {AutopilotServer}!  The members, by node id.
+     optimistic_failure_tolerance  integer             How many members may fail in turn, counting zone standbys.
+     redundancy_zones              {AutopilotZone}     The zones, by name.
      upgrade_info                  AutopilotUpgrade",
 )
 .with(&[AUTOPILOT_SERVER, AUTOPILOT_ZONE, AUTOPILOT_UPGRADE]);
 const AUTOPILOT_SERVER: Schema = Schema::new(
     "AutopilotServer",
-    "id                 string!
-     name               string!
-     address            string!
+    "id                 string!   Its node id.
+     name               string!   The same as id.
+     address            string!   Its cluster address.
      node_status        string!   alive or left.
-     last_contact       string!
-     last_term          integer!
-     last_index         integer!
-     healthy            boolean!
-     stable_since       time!
+     last_contact       string!   Time since it last responded.
+     last_term          integer!  Its last known term.
+     last_index         integer!  Its last log index.
+     healthy            boolean!  It responds and keeps up.
+     stable_since       time!     When its health last changed.
      status             string!   leader, voter or non-voter.
      version            string!   The OpenBao version whose API is served.
      holdfast_version   string    The version that the member runs, once it has connected.
-     feature_level      integer   Which features that version supports.
+     feature_level      integer   Which features it supports.
      node_type          string!   voter, non-voter, zone-voter, zone-extra-voter or zone-standby.
-     redundancy_zone    string
+     redundancy_zone    string    Its configured zone.
      upgrade_version    string    The version that autopilot compares.
-     receives_snapshot  boolean
+     receives_snapshot  boolean   It is receiving a snapshot.
      repair             object    Log entries that it is repairing.",
 );
 const AUTOPILOT_ZONE: Schema = Schema::new(
     "AutopilotZone",
-    "servers            [string]
-     voters             [string]
-     failure_tolerance  integer",
+    "servers            [string]  Its members.
+     voters             [string]  Its voting members.
+     failure_tolerance  integer   How many of its members may fail.",
 );
 const AUTOPILOT_UPGRADE: Schema = Schema::new(
     "AutopilotUpgrade",
-    "status                        string!
-     target_version                string    The newest.
-     target_version_voters         [string]
-     target_version_non_voters     [string]
-     target_version_read_replicas  [string]  They never vote.
-     other_version_voters          [string]
-     other_version_non_voters      [string]
-     other_version_read_replicas   [string]
-     redundancy_zones              object    The same fields per zone.",
+    "status                        string!   idle, disabled, await-new-voters, promoting, demoting, leader-transfer, await-new-servers or await-server-removal.
+     target_version                string    The newest version among the members.
+     target_version_voters         [string]  Upgraded voters.
+     target_version_non_voters     [string]  Upgraded members that could vote.
+     target_version_read_replicas  [string]  Upgraded permanent non-voters.
+     other_version_voters          [string]  Older voters.
+     other_version_non_voters      [string]  Older members that could vote.
+     other_version_read_replicas   [string]  Older permanent non-voters.
+     redundancy_zones              object    These lists for each zone.",
 );
 
 #[cfg(test)]

@@ -261,8 +261,8 @@ const TRANSFER_REQUEST: Schema = Schema::new(
 );
 const FORECAST: Schema = Schema::new(
     "Forecast",
-    "dry_run    boolean!
-     allowed    boolean!
+    "dry_run    boolean!  Always true.
+     allowed    boolean!  The change would be accepted.
      objection  string?   Why the change is not allowed.
      changes    boolean!  False if the cluster is in that state already.
      before     Quorum
@@ -271,10 +271,10 @@ const FORECAST: Schema = Schema::new(
 .with(&[QUORUM]);
 const QUORUM: Schema = Schema::new(
     "Quorum",
-    "voters             integer!
-     voters_in_contact  integer!
-     quorum             integer!
-     failure_tolerance  integer!",
+    "voters             integer!  How many members vote.
+     voters_in_contact  integer!  How many voters respond.
+     quorum             integer!  How many voters make a majority.
+     failure_tolerance  integer!  How many more voters may fail.",
 );
 
 #[cfg(test)]

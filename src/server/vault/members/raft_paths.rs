@@ -63,23 +63,23 @@ const RAFT_CONFIGURATION: Schema =
     Schema::new("RaftConfiguration", "config  RaftServers!").with(&[RAFT_SERVERS]);
 const PEER_KEYRING: Schema = Schema::new(
     "PeerKeyring",
-    "phase            string!
-     active_key_id    string!
-     keys             [object]!  id and created_time.
-     rotation_period  integer!   Seconds.
+    "phase            string!    settled, or during a rotation offered and then taken_over.
+     active_key_id    string!    The key that members present.
+     keys             [object]!  Each key's id and created_time.
+     rotation_period  integer!   Seconds between rotations.
      waiting_for      [string]!  Members that do not have the keys yet.",
 );
 const RAFT_SERVERS: Schema = Schema::new(
     "RaftServers",
-    "index    integer!  The log index of this membership.
-     servers  [RaftServer]!",
+    "index    integer!       The log index of this membership.
+     servers  [RaftServer]!  The members.",
 )
 .with(&[RAFT_SERVER]);
 const RAFT_SERVER: Schema = Schema::new(
     "RaftServer",
-    "node_id           string!
-     address           string!
-     leader            boolean!
-     protocol_version  string!
-     voter             boolean!",
+    "node_id           string!   Its name.
+     address           string!   Its cluster address.
+     leader            boolean!  Whether it leads.
+     protocol_version  string!   Always 3, for Vault's clients.
+     voter             boolean!  Whether it votes.",
 );

@@ -109,5 +109,5 @@ const EVENTS: Schema = Schema::new(
     "RaftEvent",
     "time     time!    When this node learned of it.
      kind     string!  election, join, removal, membership, restore or repair.
-     message  string!",
+     message  string!  What happened.",
 )]);

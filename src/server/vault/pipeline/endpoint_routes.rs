@@ -408,7 +408,10 @@ const METRICS: Schema = Schema::new(
      Samples    [Spread]!",
 )
 .with(&[GAUGE, SPREAD]);
-const UPLOAD: Schema = Schema::new("Upload", "bytes_received  integer!");
+const UPLOAD: Schema = Schema::new(
+    "Upload",
+    "bytes_received  integer!  The offset at which to continue.",
+);
 const JOINED: Schema = Schema::new(
     "Joined",
     "joined  boolean!  false if the join continues in the background.",
@@ -416,12 +419,12 @@ const JOINED: Schema = Schema::new(
 const JOIN_STATUS: Schema = Schema::new(
     "JoinStatus",
     "phase         string!        not_joining, searching, waiting_for_shares, answering, receiving, joined or removed.
-     retry         boolean!
-     non_voter     boolean!
-     node_id       string         Present before the node has joined.
+     retry         boolean!       It retries in the background.
+     non_voter     boolean!       It asked to be a permanent non-voter.
+     node_id       string         This node's id, until it has joined.
      self_init     object         Before self-initialization: a process id, non_voter, and the view of the servers.
      cluster_addr  string         Cluster address (host:port) of an unsealed member.
-     targets       [JoinTarget]!
+     targets       [JoinTarget]!  The members that it has tried.
      progress      JoinProgress
      repair        object         Entries lost, missing and fetched.
      opening       Opening",
@@ -432,23 +435,26 @@ const SAVE_QUERY: &str =
      index   integer  Return the state at this log index.
      format  string   vault, for a snapshot that Vault can restore.
      partial boolean  Put placeholders for lost entries, instead of failing.";
-const LOADED_SNAPSHOT_IDS: Schema = Schema::new("LoadedSnapshotIds", "keys  [string]!");
+const LOADED_SNAPSHOT_IDS: Schema = Schema::new(
+    "LoadedSnapshotIds",
+    "keys  [string]!  The loaded snapshot's id.",
+);
 const EXAMINED: Schema = Schema::new(
     "Examined",
-    "dry_run           boolean!
-     drill             boolean!  The cluster would be in drill mode.
-     external          [object]! What it would undo or act on outside the cluster: kind, name and effect.
-     preserved         [object]! What preserve_external would keep instead: kind and name.
-     index             integer!
-     term              integer!
+    "dry_run           boolean!    Always true.
+     drill             boolean!    The cluster would be in drill mode.
+     external          [object]!   What it would undo or act on outside the cluster: kind, name and effect.
+     preserved         [object]!   What preserve_external would keep instead: kind and name.
+     index             integer!    Its last log index.
+     term              integer!    The term of its last entry.
      servers           [string]!   The members when it was saved.
-     entries           integer!
-     bytes             integer!
-     seal_type         string?!
-     secret_shares     integer?!
-     secret_threshold  integer?!
-     cluster_name      string?!    Null if it is another cluster's.
-     cluster_id        string?!
+     entries           integer!    How many entries it holds.
+     bytes             integer!    The size of its state.
+     seal_type         string?!    The seal that opens it.
+     secret_shares     integer?!   That seal's number of key shares.
+     secret_threshold  integer?!   How many shares are needed.
+     cluster_name      string?!    Its cluster's name; null for another cluster.
+     cluster_id        string?!    Its cluster's id; null for another cluster.
      unsupported       [object]?!  Features that would not be served; null if unknown.
      seals             boolean!    Whether the nodes would be sealed afterwards.",
 );
@@ -456,8 +462,8 @@ const OPENING: Schema = Schema::new(
     "Opening",
     "phase          string!   starting, reading_log, loading_snapshot or replaying_log.
      entries_done   integer!  Entries processed in this phase.
-     entries_total  integer!  0 if unknown.
-     seconds        integer!  Since the server was started.",
+     entries_total  integer!  Entries in this phase; 0 if unknown.
+     seconds        integer!  Time since the server started.",
 );
 const GAUGE: Schema = Schema::new(
     "Gauge",
@@ -479,16 +485,16 @@ const SPREAD: Schema = Schema::new(
 );
 const JOIN_TARGET: Schema = Schema::new(
     "JoinTarget",
-    "leader_api_addr  string!
-     attempts         integer!
-     last_attempt     time!
-     last_error_kind  string?!
-     last_error       string?!",
+    "leader_api_addr  string!   Its API address.
+     attempts         integer!  How often it was tried.
+     last_attempt     time!     When it was last tried.
+     last_error_kind  string?!  dns, tcp, tls, tls_name, timed_out, protocol, sealed, uninitialized, wrong_seal, refused or target.
+     last_error       string?!  Why that attempt failed, or null.",
 );
 const JOIN_PROGRESS: Schema = Schema::new(
     "JoinProgress",
-    "applied_index            integer!
-     commit_index             integer!  As far as this node knows: 0 until its first snapshot is applied.
-     snapshot_bytes_received  integer   While a snapshot arrives or is still to be applied.
-     snapshot_bytes_offered   integer   Its length.",
+    "applied_index            integer!  The last log index applied here.
+     commit_index             integer!  The last known commit; 0 until the first snapshot is applied.
+     snapshot_bytes_received  integer   How much of it has arrived.
+     snapshot_bytes_offered   integer   The size of an incoming or unapplied snapshot.",
 );

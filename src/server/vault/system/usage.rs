@@ -286,14 +286,14 @@ const USAGE: Schema = Schema::new(
 const MOUNT_USAGE: Schema = Schema::new(
     "MountUsage",
     "mount    string!   A mount's path, core/ or other.
-     entries  integer!
-     bytes    integer!  Of keys and encrypted values.",
+     entries  integer!  How many entries it holds.
+     bytes    integer!  The size of its keys and encrypted values.",
 );
 const TOKEN_USAGE: Schema = Schema::new(
     "TokenUsage",
     "mount  string!   An auth mount's path, or sys/wrapping/.
-     role   string!
-     count  integer!",
+     role   string!   The role that issued them, if any.
+     count  integer!  How many tokens exist.",
 );
 
 #[cfg(test)]
