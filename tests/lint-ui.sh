@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Lints and type-checks the cluster page. The first run installs the tools into target/tools.
+# Lints and type-checks the web UI. The first run installs the tools into target/tools.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

@@ -1,4 +1,4 @@
-// Requests to the node that served the page. The token exists only in this module's memory.
+// Requests to the node that served the web UI. The token exists only in this module's memory.
 
 /** @import { Capabilities } from "./types.js" */
 
@@ -116,7 +116,7 @@ export function allows(capabilities, capability, path) {
 export function encodePath(/** @type {string} */ path) {
   // A browser resolves dot segments even if they are encoded, and would request another path.
   if (/(^|\/)\.\.?(\/|$)|^\/|\/\//.test(path)) {
-    throw new Error(`this page cannot use "${path}": it has an empty, "." or ".." segment`);
+    throw new Error(`the web UI cannot use "${path}": it has an empty, "." or ".." segment`);
   }
   return path.split("/").map(encodeURIComponent).join("/");
 }

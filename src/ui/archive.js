@@ -1,4 +1,4 @@
-// What the page reads from a snapshot file itself.
+// What the web UI reads from a snapshot file itself.
 
 /** Where a tar header has its modification time, in octal seconds. */
 const [MTIME_START, MTIME_END] = [136, 147];

@@ -96,7 +96,7 @@ function explain(kind, member, { allowed, objection, before, after }) {
   const sentences = [CHANGES[kind].effect];
   if (member.status === "leader") sentences.push("It transfers leadership first.");
   if (kind === "remove-peer" && isThisNode(member)) {
-    sentences.push("It serves this page, so continue on another node afterwards.");
+    sentences.push("It serves this web UI, so continue on another node afterwards.");
   }
   /** @type {HTMLElement[]} */
   const body = [create("p", "", sentences.join(" ")), forecastTable(before, after)];

@@ -1,4 +1,4 @@
-// Graphs of this node's metrics. The server keeps no history, so the page collects its own.
+// Graphs of this node's metrics. The server keeps no history, so the web UI collects its own.
 
 /** @import { Point } from "./chart.js" */
 import { readText } from "./api.js";
@@ -21,7 +21,7 @@ const history = new Poll(load, () => (isInView("activity") ? 2000 : 10_000));
 
 export function render() {
   show("graphs", may("read", "sys/metrics") && isInView("activity") && !history.isDenied);
-  const note = history.note("the metrics") || "Measured on this node, including this page's requests.";
+  const note = history.note("the metrics") || "Measured on this node, including the web UI's requests.";
   setText(byId("graphs-note"), note);
   const rates = (/** @type {number} */ value) => `${rounded(value)}/s`;
   draw("graph-requests", [["requests", rate("requests")], ["Raft writes", rate("writes")]], rates);

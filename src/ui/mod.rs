@@ -1,14 +1,14 @@
-//! The cluster page's files, embedded in the binary.
+//! The web UI's files, embedded in the binary.
 //!
-//! They are the same for every client and hold no state: the page gets all of its
+//! They are the same for every client and hold no state: the web UI gets all of its
 //! data from the public API.
 
 use hyper::header::{self, HeaderMap, HeaderValue};
 
-/// The URL path of the page. Its other files are below it.
+/// The URL path of the web UI. Its other files are below it.
 pub(crate) const ROOT: &str = "/ui/";
 
-/// One file of the page.
+/// One file of the web UI.
 pub(crate) struct Asset {
     name: &'static str,
     pub(crate) text: &'static str,

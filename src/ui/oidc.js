@@ -25,7 +25,7 @@ export async function logIn(mount, role, resume) {
   cancel();
   if (finishing) return finishing();
   const source = (popup = open("", "_blank", "popup,width=520,height=680"));
-  if (!source) throw new Error("the browser blocked the sign-in window; allow popups for this page");
+  if (!source) throw new Error("the browser blocked the sign-in window; allow popups for this site");
   const { signal } = waiting;
   try {
     const nonce = crypto.getRandomValues(new Uint32Array(4)).join("-");
@@ -67,7 +67,7 @@ async function authorizationUrl(mount, role, nonce) {
   if (!/^https?:/.test(text)) throw new Error(`add ${redirect} to the role's allowed_redirect_uris`);
   const url = new URL(text);
   if (url.searchParams.get("response_mode") === "form_post") {
-    throw new Error("this page needs oidc_response_mode=query, but the mount uses form_post");
+    throw new Error("the web UI needs oidc_response_mode=query, but the mount uses form_post");
   }
   return url;
 }

@@ -9,7 +9,7 @@ import { isRejected, isSecondary, isUnsealed, reset } from "./state.js";
 
 const method = input("method");
 
-/** Whether the page's own login created the token. A pasted token may be in use elsewhere. */
+/** Whether the web UI's own login created the token. A pasted token may be in use elsewhere. */
 let ownsToken = false;
 
 export function render() {
@@ -34,7 +34,7 @@ onSubmit("sign-in-form", async () => {
 });
 
 byId("sign-out").addEventListener("click", signOut);
-// The page is about to lose the token, and nothing else could revoke it.
+// The web UI is about to lose the token, and nothing else could revoke it.
 addEventListener("pagehide", signOut);
 
 function pastedToken() {

@@ -1,4 +1,4 @@
-// What the page knows about the cluster, and the polling that keeps it current.
+// What the web UI knows about the cluster, and the polling that keeps it current.
 
 /** @import * as T from "./types.js" */
 import { allows, except, hasToken, read, readCapabilities, readConfiguration, statusOf } from "./api.js";
@@ -11,7 +11,7 @@ import { Poll, polls, updates } from "./poll.js";
  * @typedef {{members: T.Member[], failureTolerance?: number}} Cluster
  */
 
-/** The paths whose capabilities decide which panels the page shows. */
+/** The paths whose capabilities decide which panels the web UI shows. */
 const PATHS = /** @type {const} */ ([
   "sys/metrics",
   "sys/storage/raft/autopilot/state",
@@ -125,7 +125,7 @@ export function isRestoring() {
   return !error && (value?.phase === "verifying" || value?.phase === "restoring");
 }
 
-/** Whether `member` is the node that served the page. */
+/** Whether `member` is the node that served the web UI. */
 export function isThisNode(/** @type {T.Member} */ member) {
   return withoutScheme(node.reading.value?.join.cluster_addr ?? "") === member.address;
 }

@@ -1,4 +1,4 @@
-// The parts of the API's responses that the page reads. Only the type checker loads this file.
+// The parts of the API's responses that the web UI reads. Only the type checker loads this file.
 
 /**
  * @typedef {object} SealStatus `sys/seal-status`

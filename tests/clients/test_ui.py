@@ -1,4 +1,4 @@
-"""The cluster page in Chromium, against real servers.
+"""The web UI in Chromium, against real servers.
 
 Set UI_SCREENSHOTS to a directory to keep a screenshot of each state."""
 
@@ -276,7 +276,7 @@ def test_init_unseal_and_join(page, browser, fresh_cluster, downloads):
 
     page.click(button("Remove", MARKUP))
     page.shows("dialog", f"Remove {MARKUP}?")
-    page.shows("dialog", "It serves this page")
+    page.shows("dialog", "It serves this web UI")
     page.click("#dialog-confirm")
     page.shows("#tile-node", "Removed")
     page.await_usable("#join-address")
@@ -329,7 +329,7 @@ def test_denied_token_is_reported(page, cluster):
     assert page.text("nav") == "Cluster"
     page.click("#sign-out")
 
-    # This token cannot ask for its capabilities, so the page offers everything.
+    # This token cannot ask for its capabilities, so the web UI offers everything.
     page.submit("#token", token_with(cluster, policy, no_default_policy=True))
     page.click(button("Remove", "node3"))
     page.shows("#notice", "permission denied. Nothing was changed.")

@@ -1,4 +1,4 @@
-"""The page's secrets view."""
+"""The web UI's secrets view."""
 
 import json
 from urllib.parse import quote
@@ -125,7 +125,7 @@ def test_conflict_keeps_the_text(page, browser, cluster, path):
     browser.press(ESCAPE)
     assert (draft(page), stored(cluster, path)) == ('{"mine": 1}', {"theirs": 1})
 
-    # The confirmation covers only the change that the page has shown.
+    # The confirmation covers only the change that the web UI has shown.
     page.click("#editor .primary")
     page.shows("dialog", f"Replace {path}?")
     put(cluster, path, '{"later":1}')
@@ -243,7 +243,7 @@ def test_token_sees_only_what_it_may(page, cluster):
     page.click("#dialog-confirm")
     page.shows("#editor .error", "the secret exists")
 
-    # Without delete/, the page can delete only the current version, and checks which that is.
+    # Without delete/, the web UI can delete only the current version, and checks which that is.
     open_secret(page, cluster, path, token(data=["read", "delete"]))
     press(page, "#secret", "Delete")
     put(cluster, path)

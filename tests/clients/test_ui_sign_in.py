@@ -1,4 +1,4 @@
-"""Signing in to the page with a password or through an OIDC provider."""
+"""Signing in to the web UI with a password or through an OIDC provider."""
 
 import pytest
 import test_ui
