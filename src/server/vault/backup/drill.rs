@@ -61,6 +61,6 @@ const STATUS: Schema = Schema::new(
 );
 const REQUEST: Schema = Schema::new(
     "DrillRequest",
-    "enabled             boolean!  Set it to false only if the original cluster is gone.
+    "enabled             boolean!  Begin drill mode. End it only if the original cluster is gone.
      dr_operation_token  string    Authorizes the request on a DR secondary.",
 );

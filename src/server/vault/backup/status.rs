@@ -34,17 +34,17 @@ async fn restore_status(call: Call) -> Result<Response> {
 
 const RESTORE_STATUS: Schema = Schema::new(
     "RestoreStatus",
-    "node_id      string!   The active node.
-     phase        string!   none, verifying, restoring, done or failed.
-     bytes_done   integer!  Bytes of the archive read in this phase.
-     bytes_total  integer!  Bytes to read in this phase.
-     force        boolean!
-     drill        boolean!  It put the cluster in drill mode.
-     external     [object]! What it undid or acts on outside the cluster: kind, name and effect.
-     preserved    [object]! What preserve_external kept instead: kind and name.
-     founds       boolean!  The archive bootstrapped a new cluster.
-     unsupported  [object]  Stored features that are not served: kind, name and effect.
-     begun        time?!
-     ended        time?!
-     error        string?!",
+    "node_id      string!    The active node.
+     phase        string!    none, verifying, restoring, done or failed.
+     bytes_done   integer!   Bytes of the archive read in this phase.
+     bytes_total  integer!   Bytes to read in this phase.
+     force        boolean!   It used snapshot-force.
+     drill        boolean!   It put the cluster in drill mode.
+     external     [object]!  What it undid or acts on outside the cluster: kind, name and effect.
+     preserved    [object]!  What preserve_external kept instead: kind and name.
+     founds       boolean!   The archive bootstrapped a new cluster.
+     unsupported  [object]   Stored features that are not served: kind, name and effect.
+     begun        time?!     When it began.
+     ended        time?!     When it ended.
+     error        string?!   Why it failed.",
 );

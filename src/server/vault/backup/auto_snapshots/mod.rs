@@ -302,58 +302,61 @@ const AUTO_SNAPSHOT_REQUEST: Schema = Schema::new(
     "interval                       duration!  Time between snapshots.
      storage_type                   string!    local, aws-s3, google-gcs or azure-blob.
      path_prefix                    string!    A prefix in the bucket, or a local directory.
-     file_prefix                    string     Prefix of each file name.
-     retain                         integer    How many are kept.
+     file_prefix                    string     Begins each file name. Default: vault-snapshot.
+     retain                         integer    How many snapshots are kept. Default: 1.
      continuous                     boolean    Also archive every change, for point-in-time recovery.
      autoload_enabled               boolean    Keep the newest snapshot loaded.
      local_max_space                integer    A limit in bytes, required for local.
      aws_s3_bucket                  string     The bucket.
-     aws_s3_region                  string     Its region.
+     aws_s3_region                  string     The bucket's region.
      aws_s3_endpoint                string     Another server than Amazon's.
      aws_s3_disable_tls             boolean    Use plain HTTP.
      aws_s3_force_path_style        boolean    Put the bucket into the path, not the host name.
      aws_s3_enable_kms              boolean    Encrypt with KMS on the server.
-     aws_s3_kms_key                 string     The key for that.
+     aws_s3_kms_key                 string     The KMS key's id.
      aws_s3_server_side_encryption  boolean    Encrypt with the server's own keys.
-     aws_access_key_id              string     Default: the node's credentials.
-     aws_secret_access_key          string     Its secret.
-     aws_session_token              string     Its session token.
+     aws_access_key_id              string     The access key. Default: the node's credentials.
+     aws_secret_access_key          string     The access key's secret.
+     aws_session_token              string     The token of temporary credentials.
      google_gcs_bucket              string     The bucket.
      google_endpoint                string     Another server than Google's.
      google_disable_tls             boolean    Use plain HTTP.
-     google_service_account_key     string     In JSON. Default: the node's credentials.
+     google_service_account_key     string     The key, in JSON. Default: the node's credentials.
      azure_container_name           string     The container.
-     azure_account_name             string     Its storage account.
+     azure_account_name             string     The storage account.
      azure_account_key              string     The account's shared key.
      azure_auth_mode                string     How Holdfast authenticates, such as shared or managed.
      azure_client_id                string     The managed identity.
      azure_blob_environment         string     The Azure cloud. Default: the public one.
-     azure_endpoint                 string     Another server than that cloud's.",
+     azure_endpoint                 string     Another server than Azure's.",
 );
 const AUTO_SNAPSHOT_LOAD: Schema = Schema::new(
     "AutoSnapshotLoad",
     "url  string!  The snapshot's URL, from the schedule's status.",
 );
-const AUTO_SNAPSHOT_NAMES: Schema = Schema::new("AutoSnapshotNames", "keys  [string]!");
+const AUTO_SNAPSHOT_NAMES: Schema = Schema::new(
+    "AutoSnapshotNames",
+    "keys  [string]!  The schedules' names.",
+);
 const AUTO_SNAPSHOT_STATUS: Schema = Schema::new(
     "AutoSnapshotStatus",
-    "consecutive_errors          integer!
-     last_snapshot_start         string!    Of the last attempt; a time, or empty.
-     last_snapshot_end           string!
-     last_snapshot_error         string!
-     last_snapshot_url           string!
-     next_snapshot_start         string!
-     snapshot_start              string!    Of the last one that was stored and verified.
-     snapshot_url                string!
-     in_progress                 boolean!
+    "consecutive_errors          integer!   Failed attempts since the last success.
+     last_snapshot_start         string!    When the last attempt began, or empty.
+     last_snapshot_end           string!    When the last attempt ended.
+     last_snapshot_error         string!    Why the last attempt failed.
+     last_snapshot_url           string!    Where the last attempt wrote.
+     next_snapshot_start         string!    When the next attempt is due.
+     snapshot_start              string!    When the last stored and verified snapshot began.
+     snapshot_url                string!    Where that snapshot is.
+     in_progress                 boolean!   A snapshot is being taken.
      retention_error             string!    Why old snapshots were not removed.
-     snapshots                   [object]!  Those that are kept, oldest first.
-     missing_snapshots           [object]!  Those that the destination has lost.
+     snapshots                   [object]!  The retained snapshots, oldest first.
+     missing_snapshots           [object]!  Snapshots that the destination has lost.
      destination_error           string!    Why the destination could not be checked.
      branch                      string!    The branch of backups that this cluster writes.
      continuous                  object     windows, gaps, lag_seconds, error and stream of the archived changes.
-     loaded_snapshot_id          string     While one of them is loaded.
-     loaded_snapshot_status      string
-     loaded_snapshot_expires_at  time
+     loaded_snapshot_id          string     Identifies this schedule's loaded snapshot, if any.
+     loaded_snapshot_status      string     loading, ready or error.
+     loaded_snapshot_expires_at  time       When the loaded snapshot is dropped.
      loading_error               string     Why loading failed.",
 );

@@ -323,10 +323,10 @@ async fn unload(call: Call) -> Result<()> {
 
 pub(crate) const LOADED_SNAPSHOT: Schema = Schema::new(
     "LoadedSnapshot",
-    "snapshot_id       string!
+    "snapshot_id       string!  Identifies it in reads and recoveries.
      status            string!  loading, ready or error.
      error             string   Why it could not be loaded.
-     cluster_id        string!
+     cluster_id        string!  This cluster's id.
      created_at        time!    When it was loaded.
      expires_at        time!    When it will be dropped.
      auto_config_name  string   The schedule that stored it.
