@@ -27,19 +27,33 @@ export function duration(/** @type {string} */ text) {
   return /^0s$|[mµn]s$/.test(text) ? "< 1s" : text.replace(/\.\d+/, "");
 }
 
-/** Local time as `2026-03-01 12:00:00`. */
-export function dateTime(/** @type {string | number | Date} */ time) {
+/** Local time as `2026-03-01 12:00:00`, which a `datetime-local` field accepts. */
+export function wallClock(/** @type {string | number | Date} */ time) {
   return new Date(time).toLocaleString("sv-SE");
 }
 
-/** Local time with its zone and its distance from now. */
-export function moment(/** @type {string | Date} */ time) {
+/** Local time as `2026-03-01 12:00:00 GMT+1`. */
+export function dateTime(/** @type {string | number | Date} */ time) {
+  const zone = new Date(time).toLocaleTimeString("en", { timeZoneName: "shortOffset" }).split(" ").at(-1);
+  return `${wallClock(time)} ${zone?.replace(/^GMT(\+0)?$/, "UTC")}`;
+}
+
+/** The browser's time zone, such as `Europe/Paris`. */
+export function timeZone() {
+  return new Intl.DateTimeFormat().resolvedOptions().timeZone;
+}
+
+/** The distance from now, such as `in 5 minutes`. */
+export function distance(/** @type {string | number | Date} */ time) {
   const seconds = (new Date(time).getTime() - Date.now()) / 1000;
   const units = /** @type {const} */ ([["day", 86_400], ["hour", 3600], ["minute", 60]]);
   const [unit, length] = units.find(([, length]) => Math.abs(seconds) >= 2 * length) ?? ["second", 1];
-  const distance = new Intl.RelativeTimeFormat("en").format(Math.trunc(seconds / length), unit);
-  const parts = new Intl.DateTimeFormat("en", { timeZoneName: "short" }).formatToParts(new Date(time));
-  return `${dateTime(time)} ${parts.at(-1)?.value} (${distance.replaceAll(" ", "\u00a0")})`;
+  return new Intl.RelativeTimeFormat("en").format(Math.trunc(seconds / length), unit);
+}
+
+/** Local time with its distance from now. */
+export function moment(/** @type {string | Date} */ time) {
+  return `${dateTime(time)} (${distance(time).replaceAll(" ", "\u00a0")})`;
 }
 
 /** @param {string} url */

@@ -4,7 +4,7 @@
 /** @import { Tone } from "./dom.js" */
 import { change, CHANGES } from "./change.js";
 import { byId, create, setText, show } from "./dom.js";
-import { duration, entries, number, reason } from "./format.js";
+import { dateTime, duration, entries, number, reason } from "./format.js";
 import { cluster, isLive, isSecondary, isThisNode, node, offersMembers } from "./state.js";
 import { isInView } from "./views.js";
 
@@ -40,7 +40,7 @@ function note() {
   const { value, error, time } = cluster.reading;
   const cause = error && !node.reading.error ? `Cannot read the members: ${reason(error)}. ` : "";
   if (!value) return cause || "Loading…";
-  if (!isLive()) return `${cause}This is the last known state, from ${time?.toLocaleTimeString()}.`;
+  if (!isLive()) return `${cause}This is the last known state, from ${time && dateTime(time)}.`;
   const versions = new Set(value.members.flatMap((member) => member.holdfast_version ?? []));
   return [
     value.failureTolerance === undefined ? "Autopilot is disabled, so health is unknown." : "",

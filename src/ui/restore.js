@@ -7,7 +7,7 @@ import { confirm } from "./dialog.js";
 import { byId, create, guardUnload, input, notify, onSubmit } from "./dom.js";
 import { setFacts, setProgress, setText, show, showFields } from "./dom.js";
 import { fetchSnapshot } from "./download.js";
-import { bytes, dateTime, moment, number, reason } from "./format.js";
+import { bytes, dateTime, moment, number, reason, timeZone, wallClock } from "./format.js";
 import { windows } from "./schedules.js";
 import { isEmpty, isRestoring, node, offersDownload, offersRestore, refresh, restore } from "./state.js";
 import { isInView } from "./views.js";
@@ -42,7 +42,8 @@ export function render() {
 
 byId("restore-source").addEventListener("change", () => {
   const end = windows().at(-1)?.end;
-  if (end) input("restore-time").value = dateTime(end);
+  if (end) input("restore-time").value = wallClock(end);
+  setText(byId("restore-zone"), `Time (${timeZone()})`);
   render();
 });
 

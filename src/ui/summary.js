@@ -3,7 +3,7 @@
 /** @import { Tone } from "./dom.js" */
 /** @import { Node } from "./state.js" */
 import { byId, setProgress, setText, show } from "./dom.js";
-import { count, entries, number, reason, withoutScheme } from "./format.js";
+import { count, dateTime, entries, number, reason, withoutScheme } from "./format.js";
 import { cluster, hasLeader, isClustered, isLive, isSecondary, node } from "./state.js";
 
 /** @typedef {[value: string, detail: string, tone: Tone]} Tile */
@@ -44,7 +44,7 @@ function renderProblem() {
   let text = "";
   if (error) {
     text = `Cannot reach ${location.host}: ${reason(error)}. Retrying.`;
-    if (time) text += ` The data below is from ${time.toLocaleTimeString()}.`;
+    if (time) text += ` The data below is from ${dateTime(time)}.`;
   } else if (isClustered() && !hasLeader()) {
     text =
       "This node has no contact with a leader. An election takes a few seconds. If this lasts, " +

@@ -514,7 +514,7 @@ def test_restore_to_a_time(page, browser, fresh_cluster, tmp_path):
         there = time.astimezone(timezone(timedelta(hours=5, minutes=30)))
         browser.each("#restore-time", f"e.value = '{there:%Y-%m-%dT%H:%M:%S}'")
         page.click("#restore button")
-        return f"{there:%Y-%m-%d %H:%M:%S}"
+        return f"{there:%Y-%m-%d %H:%M:%S} GMT+5:30"
 
     cluster = with_ui(fresh_cluster(1, formed=False)).form(1, 1)
     cluster.mount_kv()
@@ -537,11 +537,13 @@ def test_restore_to_a_time(page, browser, fresh_cluster, tmp_path):
     page.shows("#schedules .bad", "local_max_space")
 
     page.select("#restore-source", "time")
+    page.shows("#restore", "Time (Asia/")
+    page.shows("#schedules .good", "GMT+5:30 to")
     choose(time - timedelta(days=1))
     page.shows("#restore .error", "outside the recoverable window")
     shown = choose(time)
     page.shows("dialog", f"Restore the state of {shown}? The dry run passed.")
-    page.shows("dialog", f"Taken {shown} GMT+5:30")
+    page.shows("dialog", f"Taken {shown}")
     page.screenshot("restore-time")
     assert call(cluster, "GET", "kv/a").json()["data"] == {"value": "after"}
     page.click("#dialog-confirm")
