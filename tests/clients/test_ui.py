@@ -246,6 +246,7 @@ def test_init_unseal_and_join(page, browser, fresh_cluster, downloads):
     browser.press(TAB + ENTER)
     page.tab_to("#unseal-key")
     assert token not in browser.texts("html")[0]
+    assert "Emergency" not in page.text("#unseal")
     for key, selector, text in [
         ("?", "#unseal .error", "valid hex or base64"),
         (keys[0], "#unseal", "1 of 2 keys entered"),
@@ -301,6 +302,30 @@ def test_auto_seal_without_autopilot_on_a_strict_listener(page, fresh_cluster):
     page.shows("#members", "Autopilot is disabled")
     page.shows(row("node1"), "Leader Voter Unknown")
     page.shows(row("node1"), f"{node.seal_status()['holdfast_version']} feature level")
+
+
+def test_emergency_unseal_and_migration_to_shamir(page, fresh_cluster):
+    (node,) = with_ui(fresh_cluster(1, formed=False)).nodes
+    shamir = node.config.read_text()
+    seal = 'seal "static" {{\ncurrent_key_id = "a"\ncurrent_key = "{}"\n}}\n'
+    node.config.write_text(shamir + seal.format("ab" * 32))
+    page.open(node.start().address)
+    *keys, token = page.initialize()
+    path, enabled = "sys/config/emergency-unseal", {"enabled": True}
+    await_that("the setting", lambda: node.request("PUT", path, token, json=enabled).ok)
+
+    wrong = seal.format("cd" * 32)
+    for stanza, options in [(wrong, ["emergency"]), ("", ["emergency", "migrate"])]:
+        node.stop()
+        node.config.write_text(shamir + stanza)
+        page.open(node.start().address)
+        for option in options:
+            page.click(f"#unseal-{option}")
+        page.shows("#unseal", "with recovery keys alone")
+        page.screenshot("emergency")
+        page.unseal(keys[:3])
+        page.shows("#tile-node", "Active")
+    await_that("the migration", lambda: not node.seal_status()["recovery_seal"])
 
 
 def test_single_server_without_raft_offers_no_cluster_panels(page, fresh_cluster):
