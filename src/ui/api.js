@@ -1,4 +1,4 @@
-// Requests to the node that served the web UI. The token exists only in this module's memory.
+// Requests to the node that served the web UI. The token exists only in memory.
 
 /** @import { Capabilities } from "./types.js" */
 
@@ -27,6 +27,10 @@ export function setToken(value) {
 export function watchSession() {
   const begun = session;
   return () => session !== begun;
+}
+
+export function currentToken() {
+  return token;
 }
 
 export function hasToken() {

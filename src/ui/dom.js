@@ -31,9 +31,15 @@ export function create(tag, className, ...children) {
   return element;
 }
 
-/** A button that shows the error of its action in the notice. */
 export function createButton(/** @type {string} */ text, /** @type {() => unknown} */ act, className = "") {
   const button = create("button", className, text);
+  button.type = "button";
+  onClick(button, act);
+  return button;
+}
+
+/** Runs `act` on a click, and shows its error in the notice. */
+export function onClick(/** @type {HTMLElement} */ button, /** @type {() => unknown} */ act) {
   button.addEventListener("click", async () => {
     try {
       await act();
@@ -41,7 +47,6 @@ export function createButton(/** @type {string} */ text, /** @type {() => unknow
       notify(describe(error), "bad");
     }
   });
-  return button;
 }
 
 /** @param {Element} element @param {string} text */
@@ -129,6 +134,23 @@ export function notify(/** @type {string} */ text, /** @type {Tone} */ tone) {
   byId("notice").className = `alert ${tone}`;
   show("notice", true);
   setText(byId("notice-text"), text);
+}
+
+/** Copies text without showing it. Call it during a click. */
+export async function copyText(/** @type {string} */ text, /** @type {string} */ subject) {
+  if (navigator.clipboard) {
+    await navigator.clipboard.writeText(text);
+  } else {
+    // Browsers offer the clipboard API only over TLS and on loopback.
+    document.oncopy = (event) => {
+      event.clipboardData?.setData("text/plain", text);
+      event.preventDefault();
+    };
+    const isCopied = document.execCommand("copy");
+    document.oncopy = null;
+    if (!isCopied) throw new Error(`the browser refused to copy ${subject}`);
+  }
+  notify(`Copied ${subject}.`, "good");
 }
 
 /** Passes a file to the browser's download manager. */

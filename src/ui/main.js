@@ -1,5 +1,6 @@
 // Starts polling and redraws the panels after each response.
 
+import * as account from "./account.js";
 import { byId } from "./dom.js";
 import * as download from "./download.js";
 import * as folders from "./folders.js";
@@ -21,7 +22,7 @@ import * as views from "./views.js";
 
 const PANELS = [
   summary, init, unseal, join, session, members, download, restore, replication, views, timeline, graphs,
-  usage, schedules, folders,
+  usage, schedules, folders, account,
 ];
 
 updates.addEventListener("change", () => {

@@ -65,6 +65,7 @@ const ASSETS: &[Asset] = embed![
     "callback.html",
     "icon.svg",
     "style.css",
+    "account.js",
     "api.js",
     "archive.js",
     "callback.js",

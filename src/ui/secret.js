@@ -4,7 +4,7 @@
 /** @import { Version } from "./types.js" */
 import { isUncertain } from "./api.js";
 import { confirm } from "./dialog.js";
-import { byId, create, createButton, createRow, notify, setText, show } from "./dom.js";
+import { byId, copyText, create, createButton, createRow, notify, setText, show } from "./dom.js";
 import * as editor from "./editor.js";
 import { dateTime, reason } from "./format.js";
 import * as kv from "./kv.js";
@@ -108,13 +108,8 @@ function valueRow(key, value) {
     setText(toggle, isVisible ? "Hide" : "Show");
     toggle.ariaLabel = `${toggle.textContent}: ${key}`;
   });
-  const copy = createButton("Copy", async () => {
-    await navigator.clipboard.writeText(text);
-    notify(`Copied the value of ${key}.`, "good");
-  });
+  const copy = createButton("Copy", () => copyText(text, `the value of ${key}`));
   [toggle.ariaLabel, copy.ariaLabel] = [`Show: ${key}`, `Copy: ${key}`];
-  // Browsers offer the clipboard only over TLS and on loopback.
-  copy.hidden = !isSecureContext;
   return createRow(key, cell, create("div", "buttons", toggle, copy));
 }
 

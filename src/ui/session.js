@@ -12,6 +12,10 @@ const method = input("method");
 /** Whether the web UI's own login created the token. A pasted token may be in use elsewhere. */
 let ownsToken = false;
 
+export function isTokenOwned() {
+  return ownsToken;
+}
+
 export function render() {
   show("sign-in", isUnsealed() && (!hasToken() || isRejected()) && !hasUnsavedKeys());
   setText(byId("denied"), isRejected() ? "Permission denied. The token is invalid or has expired." : "");

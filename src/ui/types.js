@@ -40,6 +40,19 @@
  *   snapshot_bytes_received?: number, snapshot_bytes_offered?: number}} [progress]
  */
 
+/**
+ * @typedef {object} Token `auth/token/lookup-self`
+ * @property {string} display_name
+ * @property {string} path
+ * @property {string[] | null} policies
+ * @property {string[]} [identity_policies]
+ * @property {string | null} expire_time
+ * @property {number} ttl Seconds left.
+ * @property {number} creation_ttl
+ * @property {number} num_uses 0 is unlimited.
+ * @property {boolean} [renewable]
+ */
+
 /** @typedef {Record<string, string[]>} Capabilities `sys/capabilities-self`, by path */
 
 /** @typedef {{type: string, options: {version?: string} | null}} Mount `sys/internal/ui/mounts` */

@@ -2,7 +2,7 @@
 
 import { byId, show } from "./dom.js";
 import { mounts } from "./kv.js";
-import { isSignedIn, may, offersMembers, refresh } from "./state.js";
+import { access, isSecondary, isSignedIn, may, offersMembers, refresh } from "./state.js";
 import { offersDownload, offersRestore, offersSchedules, offersUsage } from "./state.js";
 
 /** @typedef {keyof typeof OFFERED} View */
@@ -29,9 +29,27 @@ export function render() {
   }
 }
 
+/** Says what a valid token cannot do, if that is everything or the view that the URL names. */
+export function obstacle() {
+  if (!isSignedIn() || isSecondary() || !access.reading.value) return "";
+  // With unknown capabilities, these views are offered to any token.
+  const hasPanels = OFFERED.activity() || OFFERED.backups() || may("read", "sys/storage/raft/events");
+  if (!OFFERED.secrets() && !offersMembers() && !(hasPanels && access.reading.value.capabilities)) {
+    return "This token has no access to KV secrets or cluster members";
+  }
+  const view = named();
+  if (!view || OFFERED[view]()) return "";
+  return `This token has no access to ${view === "secrets" ? "any KV mount" : `the ${view} view`}`;
+}
+
+function named() {
+  const name = location.hash.split("/")[1];
+  return Object.hasOwn(OFFERED, name) ? /** @type {View} */ (name) : undefined;
+}
+
 function current() {
-  const named = Object.entries(OFFERED).find(([view]) => location.hash === `#/${view}`);
-  if (named?.[1]()) return named[0];
+  const view = named();
+  if (view && OFFERED[view]()) return view;
   return OFFERED.secrets() && !offersMembers() ? "secrets" : "cluster";
 }
 

@@ -98,6 +98,11 @@ class Browser:
     def devtools(self, method: str, **parameters: Any) -> Any:
         return command(f"{self.session}/goog/cdp/execute", cmd=method, params=parameters)
 
+    def clipboard(self) -> str:
+        permissions = ["clipboardReadWrite", "clipboardSanitizedWrite"]
+        self.devtools("Browser.grantPermissions", permissions=permissions)
+        return self.evaluate("navigator.clipboard.readText()")
+
     def errors(self) -> list[str]:
         """Console errors since the last call, including blocked and failed requests."""
         entries = command(f"{self.session}/se/log", type="browser")

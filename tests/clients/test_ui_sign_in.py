@@ -12,6 +12,8 @@ from waiting import await_that
 pytestmark = test_ui.pytestmark
 page = test_ui.page
 
+NOTHING = 'path "none" { capabilities = ["read"] }'
+
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
@@ -60,6 +62,7 @@ def test_password_login_is_revoked_at_sign_out_and_reload(page, browser, cluster
         page.submit("#password", " pass word ")
         page.view("cluster")
         assert browser.each("#password", "e.value") == [""]
+        page.shows("#account-open", "userpass-ada")
         assert tokens(cluster, "userpass") == 1
         leave()
         await_that("the token to be revoked", lambda: tokens(cluster, "userpass") == 0)
@@ -74,12 +77,51 @@ def test_unused_password_is_not_kept(page, browser, cluster):
 
 
 def test_pasted_token_is_not_revoked(page, cluster):
-    token = token_with(cluster, 'path "none" { capabilities = ["read"] }')
+    token = token_with(cluster, NOTHING)
     page.open(cluster.nodes[0].address, token, "cluster")
     page.click("#sign-out")
     page.submit("#token", token)
     page.view("cluster")
     assert cluster.nodes[0].request("GET", "auth/token/lookup-self", token).ok
+
+
+def test_token_is_described_renewed_and_copied(page, browser, cluster):
+    token = token_with(cluster, NOTHING, display_name="ada", ttl="1h")
+    call(cluster, "PUT", "auth/token/renew", token=token, increment="4m")
+    page.open(cluster.nodes[0].address, token)
+    page.shows("#account-open", "token-ada expires in")
+    page.shows("#account-open .warn", "minutes")
+    page.click("#account-open")
+    page.click("#account-renew")
+    page.shows("#account-expiry:not(.warn)", "expires in 59 minutes")
+    page.screenshot("account")
+    page.click("#account-copy")
+    page.shows("#notice.good", "Copied the token")
+    assert browser.clipboard() == token
+    assert token not in browser.evaluate("document.documentElement.outerHTML")
+
+    page.click("#sign-out")
+    assert "token-ada" not in browser.texts("html")[0]
+    page.submit("#token", cluster.root_token)
+    page.shows("#account-open", "root never expires")
+    page.click("#account-open")
+    assert page.text("#account button, #no-access") == "Copy token"
+    # Plain HTTP to another host has no clipboard API.
+    browser.evaluate("!Object.defineProperty(navigator, 'clipboard', {configurable: true})")
+    page.click("#account-copy")
+    browser.evaluate("delete navigator.clipboard")
+    assert browser.clipboard() == cluster.root_token
+
+
+def test_token_without_capabilities_is_explained(page, cluster):
+    page.open(cluster.nodes[0].address, token_with(cluster, NOTHING))
+    page.shows("#no-access", "no access to KV secrets or cluster members")
+    page.shows("#no-access-policies", "default")
+    page.screenshot("no-access")
+    page.open(cluster.nodes[0].address, token_with(cluster, NOTHING, no_default_policy=True))
+    page.shows("#no-access", "no access to KV secrets or cluster members")
+    page.click("#account-open")
+    page.shows("#account", "Cannot read auth/token/lookup-self: permission denied")
 
 
 def test_oidc_login_takes_only_its_own_popups_message(page, browser, cluster, callback):
