@@ -1,10 +1,11 @@
 // The secrets view's list of mounts, folders and secrets.
 
+import * as address from "./address.js";
 import { hasToken, statusOf } from "./api.js";
 import { dismiss } from "./dialog.js";
 import { byId, create, createButton, input, onSubmit, setText, show } from "./dom.js";
 import * as editor from "./editor.js";
-import { describe } from "./format.js";
+import { describe, reason } from "./format.js";
 import { list, locate, mounts, PAGE_SIZE } from "./kv.js";
 import * as secret from "./secret.js";
 import { isRejected, isSignedIn } from "./state.js";
@@ -25,13 +26,14 @@ export function render() {
   if (isUsed && (!hasToken() || isRejected())) {
     isUsed = false;
     dismiss();
-    byId("path-form").querySelector(".error")?.replaceChildren();
+    setText(byId("path-error"), "");
     editor.close();
     secret.close();
     enter("");
   } else if (isShown && !wasShown) {
     isUsed = true;
     browse(folder);
+    follow();
   } else if (!isShown && wasShown) {
     secret.hideValues();
   }
@@ -45,20 +47,45 @@ byId("folder-more").addEventListener("click", async () => {
   byId("folder-list").children[next]?.querySelector("button")?.focus();
 });
 secret.changes.addEventListener("change", () => browse(folder));
+secret.changes.addEventListener("open", () => wasShown && address.set(fragment()));
+addEventListener("hashchange", () => (wasShown && isInView("secrets") ? follow() : render()));
 
-/** Opens a folder, or a secret and its folder. */
-async function go(/** @type {string} */ path) {
+/** The URL fragment of what the view shows. */
+function fragment() {
+  return secret.fragment() ?? address.of(folder);
+}
+
+/** Opens what the URL names. The navigation bar's link names nothing, and keeps what is open. */
+async function follow() {
+  try {
+    const target = address.parse();
+    if (!target) address.set(fragment());
+    else if (location.hash !== fragment()) await go(target.path, target.version, false);
+  } catch (error) {
+    setText(byId("path-error"), `Cannot open this URL: ${reason(error)}.`);
+  }
+}
+
+/**
+ * Opens a folder, or a secret and its folder.
+ * @param {string} path
+ * @param {number} [version]
+ */
+async function go(path, version, isNewEntry = true) {
   const place = path === "" ? undefined : locate(path);
-  if (!(await editor.leave())) return;
-  byId("path-form").querySelector(".error")?.replaceChildren();
+  if (version && !place?.isVersioned) throw new Error("only KV version 2 keeps versions");
+  if (!(await editor.leave())) return address.set(fragment(), true);
+  setText(byId("path-error"), "");
   secret.close();
+  path = place ? place.mount + place.name : "";
+  address.set(address.of(path, version), isNewEntry);
   if (!place || /(^|\/)$/.test(place.name)) {
     byId("folder-path").focus();
-    await browse(place ? place.mount + place.name : "");
+    await browse(path);
     return;
   }
   const parent = path.slice(0, path.lastIndexOf("/") + 1);
-  await Promise.all([parent === folder || browse(parent), secret.open(place)]);
+  await Promise.all([parent === folder || browse(parent), secret.open(place, version)]);
   markOpen();
 }
 

@@ -66,6 +66,7 @@ const ASSETS: &[Asset] = embed![
     "icon.svg",
     "style.css",
     "account.js",
+    "address.js",
     "api.js",
     "archive.js",
     "callback.js",

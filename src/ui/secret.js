@@ -2,6 +2,7 @@
 
 /** @import { Place, Secret } from "./kv.js" */
 /** @import { Version } from "./types.js" */
+import * as address from "./address.js";
 import { isUncertain } from "./api.js";
 import { confirm } from "./dialog.js";
 import { byId, copyText, create, createButton, createRow, notify, setText, show } from "./dom.js";
@@ -11,11 +12,13 @@ import * as kv from "./kv.js";
 
 const MASK = "••••••••";
 
-/** Fires `change` after a write that may have added or removed a name. */
+/** Fires `change` after a write that may have added or removed a name, and `open` on showing a secret. */
 export const changes = new EventTarget();
 
 /** @type {Secret | undefined} */
 let shown;
+/** @type {number | undefined} The version that the user chose. Otherwise the view shows the current one. */
+let pinned;
 /** Counts requests, so that a late response cannot replace a newer secret or outlive the token. */
 let round = 0;
 
@@ -24,7 +27,9 @@ export async function open(place, version) {
   const started = ++round;
   const secret = await kv.load(place, version);
   if (started === round) {
+    pinned = version;
     fill(secret);
+    changes.dispatchEvent(new Event("open"));
     if (!editor.isOpen()) byId("secret-title").focus();
   }
   return secret;
@@ -41,6 +46,10 @@ export function hideValues() {
 
 export function path() {
   return shown ? shown.place.mount + shown.place.name : "";
+}
+
+export function fragment() {
+  return shown && address.of(path(), pinned);
 }
 
 /** @param {Secret | undefined} secret */
@@ -64,7 +73,8 @@ function note(secret) {
   if (isDenied) return "The token may not read this secret's values.";
   if (!data) return version ? `Version ${version} is ${stateOf(secret)}.` : "There is no secret here.";
   if (!version) return "KV version 1 keeps no history.";
-  return `Version ${version}${version === revision ? "" : `. The current version is ${revision}`}.`;
+  const isOld = revision !== undefined && version !== revision;
+  return `Version ${version}${isOld ? `. The current version is ${revision}` : ""}.`;
 }
 
 /** The state of the version that was read. The server's clock decides it, where that is known. */
@@ -94,6 +104,7 @@ function actions(secret) {
     may.write && createButton(verb, edit, "primary"),
     exists && (may.deleteOld || (may.delete && isCurrent)) && createButton("Delete", () => remove(secret)),
     state === "deleted" && may.undelete && createButton("Undelete", () => undelete(secret)),
+    createButton("Copy link", () => copyText(new URL(fragment() ?? "", location.href).href, "the link")),
   ].filter((button) => button !== false);
 }
 

@@ -37,7 +37,11 @@ onSubmit("sign-in-form", async () => {
   await useToken(isLogin ? await logIn() : pastedToken(), isLogin);
 });
 
-byId("sign-out").addEventListener("click", signOut);
+byId("sign-out").addEventListener("click", () => {
+  // The next user should not see the secret's path. After a reload or an expiry, the URL stays.
+  history.replaceState(null, "", location.pathname);
+  signOut();
+});
 // The web UI is about to lose the token, and nothing else could revoke it.
 addEventListener("pagehide", signOut);
 

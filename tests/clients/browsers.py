@@ -44,6 +44,9 @@ class Browser:
     def open(self, url: str) -> None:
         command(f"{self.session}/url", url=url)
 
+    def reload(self) -> None:
+        command(f"{self.session}/refresh")
+
     def evaluate(self, expression: str, *arguments: Any) -> Any:
         script = f"return ({expression})"
         return command(f"{self.session}/execute/sync", script=script, args=arguments)

@@ -177,6 +177,34 @@ def test_versions_delete_and_undelete(page, cluster):
     assert stored(cluster, path) == {"key2": 1}
 
 
+def test_url_names_a_secret_and_survives_sign_in(page, browser, cluster):
+    path, fragment = "team/v2/linked/a b?", "#/secrets/team/v2/linked/a%20b%3F"
+    for key in ("old", "new"):
+        put(cluster, path, f'{{"{key}":1}}')
+    page.open(f"{cluster.nodes[0].address}/ui/{fragment}", cluster.root_token)
+    page.shows("#secret-rows", "new")
+    press(page, "#versions", "Version 1")
+    page.shows("#secret-rows", "old")
+    page.click("#secret-actions :last-child")
+    page.shows("#notice.good", "Copied the link")
+    assert browser.clipboard().endswith(f"/ui/{fragment}?version=1")
+    browser.reload()
+    page.submit("#token", cluster.root_token)
+    page.shows("#secret-rows", "old")
+
+    press(page, "#secret", "Edit")
+    save(page, "unsaved")
+    browser.evaluate("location.hash = '#/secrets/v1/'")
+    page.click("#dialog-cancel")
+    await_that("the URL to return", lambda: fragment in browser.evaluate("location.hash"))
+    for rest, error in [("none/a", "no access"), ("v1/%", "malformed"), ("v1/a?b", "takes only")]:
+        browser.evaluate(f"location.hash = '#/secrets/{rest}'")
+        page.shows("#path-error", error)
+    assert draft(page) == "unsaved"
+    page.click("#sign-out")
+    assert browser.evaluate("location.hash") == ""
+
+
 def test_odd_names_work_or_are_refused(page, cluster):
     mount = "v1/"
     names = ["a#b", "a?list=true", "100%", "%2e%2e", "a b+c", "é\\…", MARKUP.replace("/", " ")]
@@ -188,6 +216,10 @@ def test_odd_names_work_or_are_refused(page, cluster):
     for number, name in enumerate(names):
         press(page, "#folder-list", name)
         page.shows("#secret-rows", f"{MARKUP}{number}")
+    for step, numbers in [(-1, range(len(names) - 2, -1, -1)), (1, range(1, len(names)))]:
+        for number in numbers:
+            page.browser.evaluate(f"history.go({step})")
+            page.shows("#secret-rows", f"{MARKUP}{number}")
     press(page, "#secret-rows", "Show")
     page.shows("#secret code", MARKUP)
     assert page.browser.texts("b, [src=x]") == []
@@ -230,7 +262,7 @@ def test_token_sees_only_what_it_may(page, cluster):
     page.submit("#path", path)
     page.shows("#folder", "may not list this folder")
     page.shows("#secret-rows", "password")
-    assert page.text("#secret-actions") == ""
+    assert page.text("#secret-actions") == "Copy link"
 
     open_secret(page, cluster, path, token(metadata=["list", "read"]))
     page.shows("#folder-list", "shared")
@@ -253,7 +285,7 @@ def test_token_sees_only_what_it_may(page, cluster):
     press(page, "#secret", "Delete")
     page.click("#dialog-confirm")
     page.shows("#secret", "Version 2 is deleted")
-    assert page.text("#secret-actions") == ""
+    assert page.text("#secret-actions") == "Copy link"
 
 
 @pytest.mark.parametrize("ending", ["sign-out", "revocation"])
