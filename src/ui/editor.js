@@ -1,9 +1,10 @@
-// Editing a secret as JSON. The text goes to the server as typed, and survives every failed save.
+// Editing a secret. The draft survives every failed save and every change by another client.
 
 /** @import { Secret } from "./kv.js" */
 import { isUncertain } from "./api.js";
 import { confirm } from "./dialog.js";
-import { byId, create, guardUnload, input, notify, onSubmit, show } from "./dom.js";
+import { byId, create, guardUnload, input, notify, onSubmit, setText, show } from "./dom.js";
+import * as fields from "./fields.js";
 import { reason } from "./format.js";
 import { save } from "./kv.js";
 
@@ -16,30 +17,34 @@ import { save } from "./kv.js";
  * @property {() => void} allowUnload
  */
 
-const field = input("editor-text");
-
 /** @type {Draft | undefined} */
 let draft;
 
 /** @param {Secret} base @param {Draft["reload"]} reload */
 export async function edit(base, reload) {
   if (!(await leave())) return;
-  const original = JSON.stringify(base.data ?? { key: "value" }, null, 2);
+  fields.fill(base.data ?? {});
+  const original = fields.text();
   const warning = base.isDenied ? "The token may not read this secret. Saving replaces all its keys." : "";
   draft = { base, original, warning, reload, allowUnload: guardUnload() };
-  field.value = original;
   show("editor", true);
-  field.focus();
+  fields.focus();
 }
 
 export function isOpen() {
   return draft !== undefined;
 }
 
+/** Says so if the view shows something other than what the draft started from. */
+export function compare(/** @type {Secret} */ shown) {
+  if (!draft || JSON.stringify(shown.data ?? {}, null, 2) === draft.original) return;
+  setText(byId("editor-note"), "The secret above is not the one that you began to edit. Your edit is kept.");
+}
+
 /** Closes the editor, unless it has changes that the user chooses to keep. */
 export async function leave() {
-  if (draft && field.value !== draft.original) {
-    const body = [create("p", "", "The text in the editor has not been saved.")];
+  if (isChanged()) {
+    const body = [create("p", "", "Your edit has not been saved.")];
     const question = { title: "Discard your changes?", body, verb: "Discard", isDestructive: true };
     if (!(await confirm(question))) return false;
   }
@@ -50,24 +55,24 @@ export async function leave() {
 export function close() {
   draft?.allowUnload();
   draft = undefined;
-  field.value = "";
-  byId("editor").querySelector(".error")?.replaceChildren();
+  fields.fill({});
+  setText(byId("editor-note"), "");
   show("editor", false);
 }
 
 byId("editor-cancel").addEventListener("click", async () => (await leave()) && byId("secret-title").focus());
 
 onSubmit("editor-form", async () => {
-  const [saving, text] = [draft, field.value];
+  const [saving, text] = [draft, fields.text()];
   if (!saving) return;
-  check(text);
+  if (text === "{}" && !saving.base.data) throw new Error("enter a key and its value");
   const { place } = saving.base;
   const path = place.mount + place.name;
   const question = { title: `Replace ${path}?`, body: [create("p", "", saving.warning)] };
   if (saving.warning && !(await confirm({ ...question, verb: "Replace", isDestructive: true }))) return;
 
-  field.readOnly = true;
-  const isSaved = await save(saving.base, text).finally(() => (field.readOnly = false)).catch((error) => {
+  lock(true);
+  const isSaved = await save(saving.base, text).finally(() => lock(false)).catch((error) => {
     throw new Error(`${isUncertain(error) ? "the outcome is unknown" : "not saved"}: ${reason(error)}`);
   });
   if (isSaved) notify(`Saved ${path}.`, "good");
@@ -78,23 +83,18 @@ onSubmit("editor-form", async () => {
   await saving.reload().catch((error) => notify(`Cannot read ${path}: ${reason(error)}.`, "warn"));
 });
 
-/** @param {string} text */
-function check(text) {
-  let value;
-  try {
-    value = JSON.parse(text);
-  } catch (error) {
-    throw new Error(`invalid JSON: ${reason(error)}`, { cause: error });
-  }
-  if (typeof value !== "object" || value === null || Array.isArray(value)) {
-    throw new Error('a secret is a JSON object, such as {"key": "value"}');
-  }
-  if (countKeys(text) !== countKeys(JSON.stringify(value))) throw new Error("a key appears twice");
+/** Keeps the user from typing what a save in flight would not include. */
+function lock(/** @type {boolean} */ isLocked) {
+  input("editor-inputs").disabled = isLocked;
 }
 
-/** @param {string} json */
-function countKeys(json) {
-  return (json.match(/"(?:[^"\\]|\\.)*"\s*:?/g) ?? []).filter((it) => it.endsWith(":")).length;
+function isChanged() {
+  try {
+    return !!draft && fields.text() !== draft.original;
+  } catch {
+    // The original was valid.
+    return true;
+  }
 }
 
 /** Shows the secret that caused a conflict, lets the next save replace it, and explains that. */
@@ -102,6 +102,6 @@ async function rebase(/** @type {Draft} */ conflicted) {
   const { place, revision } = (conflicted.base = await conflicted.reload());
   if (revision === undefined) return "the secret exists, and the token may not read its version";
   const change = place.isVersioned ? `wrote version ${revision}` : "changed the secret";
-  conflicted.warning = `Another client ${change}. Your text replaces it; the two are not merged.`;
-  return `another client ${change}, shown above. Your text is kept; save again to replace that change`;
+  conflicted.warning = `Another client ${change}. Your edit replaces it; the two are not merged.`;
+  return `another client ${change}, shown above. Save again to replace that change`;
 }

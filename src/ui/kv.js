@@ -3,6 +3,7 @@
 /** @import { Version } from "./types.js" */
 import { allows, ApiError, encodePath, except, read, readCapabilities } from "./api.js";
 import { readText, send, write } from "./api.js";
+import { parseExactly } from "./json.js";
 import { access } from "./state.js";
 
 /** @typedef {{mount: string, isVersioned: boolean, name: string}} Place A folder or a secret. */
@@ -119,15 +120,6 @@ async function readData(/** @type {string} */ path) {
     return error instanceof ApiError && error.status === 404 ? error.body : except(403)(error);
   });
   return text === undefined ? undefined : (parseExactly(text).data ?? null);
-}
-
-/** Keeps each number as its digits, which `JSON.stringify` reproduces. A double would round it. */
-function parseExactly(/** @type {string} */ text) {
-  const { parse, rawJSON } = /** @type {any} */ (JSON);
-  if (!rawJSON) throw new Error("this browser would round large numbers in secrets; use a newer one");
-  /** @type {(key: string, value: unknown, context: {source: string}) => unknown} */
-  const keep = (_, value, { source }) => (typeof value === "number" ? rawJSON(source) : value);
-  return parse(text, keep);
 }
 
 /** @param {Place} place */

@@ -7,6 +7,7 @@ import { isUncertain } from "./api.js";
 import { confirm } from "./dialog.js";
 import { byId, copyText, create, createButton, createRow, notify, setText, show } from "./dom.js";
 import * as editor from "./editor.js";
+import { mask } from "./fields.js";
 import { dateTime, reason } from "./format.js";
 import * as kv from "./kv.js";
 
@@ -42,6 +43,7 @@ export function close() {
 
 export function hideValues() {
   fill(shown);
+  mask();
 }
 
 export function path() {
@@ -55,6 +57,7 @@ export function fragment() {
 /** @param {Secret | undefined} secret */
 function fill(secret) {
   shown = secret;
+  if (secret) editor.compare(secret);
   show("secret-none", !show("secret", !!secret));
   setText(byId("secret-title"), path());
   setText(byId("secret-note"), secret ? note(secret) : "");

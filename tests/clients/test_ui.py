@@ -451,6 +451,10 @@ def test_narrow_dark_screen_needs_no_sideways_scrolling(page, browser, cluster):
                 browser.each("[aria-label^='Show:']", "e.click()")
                 page.screenshot(f"dark-{width}-{view}")
                 assert browser.evaluate("document.documentElement.scrollWidth") <= width, view
+        page.click("#secret-actions .primary")
+        page.click("#editor-rows button")
+        page.screenshot("dark-editor")
+        assert browser.evaluate("document.documentElement.scrollWidth") <= width
     finally:
         browser.devtools("Emulation.clearDeviceMetricsOverride")
         browser.devtools("Emulation.setEmulatedMedia", features=[])

@@ -16,7 +16,8 @@ page = test_ui.page
 
 EXACT = (
     '{"__proto__":{"deep":[1.10,{"x":null},[]]},"big":12345678901234567890123,'
-    '"lines":"a\\r\\nb ","password":"hunter2","text":"007"}'
+    '"lines":"a\\r\\nb ","password":"hunter2","text":"007",'
+    '"":"","none":null,"on":true,"pem":"\\na\\n\\tb\\n","two\\nlines":"\\u0000"}'
 )
 TWICE = ('{"a": [{"b\\":": ":", "k": 1, "k": 2}]}', "appears twice")
 
@@ -64,6 +65,8 @@ def press(page, scope, text):
 
 def save(page, text):
     page.await_usable("#editor .primary")
+    if page.text("#editor-add"):
+        page.click("#editor-mode")
     page.browser.fill("#editor-text", text)
     page.click("#editor .primary")
 
@@ -73,7 +76,16 @@ def draft(page):
 
 
 def holds(page, text):
-    return text in page.browser.evaluate("document.documentElement.outerHTML") + draft(page)
+    return any(text in it for it in page.browser.each("html, textarea", "e.value ?? e.outerHTML"))
+
+
+def field(key, part="textarea"):
+    return f"#editor-rows [aria-label='{key}'] {part}"
+
+
+def unmasked(page):
+    clear = "getComputedStyle(e).webkitTextSecurity == 'none' && e.value"
+    return list(filter(None, page.browser.each("#editor textarea", clear)))
 
 
 @pytest.mark.parametrize("mount", ["v1/", "team/v2/"])
@@ -99,12 +111,53 @@ def test_browse_reveal_and_edit_by_keyboard(page, browser, cluster, mount):
     page.view("secrets")
     page.tab_to("#secret-actions .primary")
     browser.press(ENTER)
-    page.await_usable("#editor-text")
-    browser.fill("#editor-text", draft(page).replace("hunter2", "hunter3"))
-    browser.press(TAB + ENTER)
+    page.tab_to(field("password"))
+    browser.fill(field("password"), "hunter3")
+    assert unmasked(page) == []
+    page.tab_to("#editor .primary")
+    browser.press(ENTER)
     page.shows("#notice.good", f"Saved {path}")
     assert stored(cluster, path) == json.loads(EXACT.replace("hunter2", "hunter3"), parse_float=str)
     assert not holds(page, "hunter3")
+
+
+def test_fields_add_rename_remove_and_check_keys(page, browser, cluster):
+    def refused(error):
+        page.click("#editor .primary")
+        page.shows("#editor .error", error)
+
+    path = "team/v2/fields"
+    put(cluster, path, EXACT)
+    open_secret(page, cluster, path)
+    press(page, "#secret", "Edit")
+    page.click("#editor-add")
+    browser.press(f"{TAB}first{ENTER}second")
+    refused("A value has no key")
+    browser.fill(field("New key", "input"), "text")
+    refused('The key "text" appears twice')
+    browser.fill(field("text", "input"), "renamed")
+    page.select(field("password", "select"), "json")
+    refused('Invalid JSON in "password"')
+    assert "hunter2" not in page.text("body")
+    press(page, field("password", ""), "Remove")
+    browser.fill(field("big"), "98765432109876543210987")
+    press(page, field("New key", ""), "Show")
+    assert unmasked(page) == ["first\nsecond"]
+    page.screenshot("fields")
+    page.view("cluster")
+    page.view("secrets")
+    assert unmasked(page) == []
+
+    page.click("#editor-mode")
+    assert '"renamed": "007"' in draft(page)
+    page.click("#editor-mode")
+    assert unmasked(page) == []
+    page.click("#editor .primary")
+    page.shows("#notice.good", "Saved")
+    expected = json.loads(EXACT, parse_float=str)
+    expected.update(big=98765432109876543210987, renamed="007", text="first\nsecond")
+    del expected["password"]
+    assert stored(cluster, path) == expected
 
 
 @pytest.mark.parametrize("path", ["v1/contested", "team/v2/contested"])
@@ -272,6 +325,8 @@ def test_token_sees_only_what_it_may(page, cluster):
     open_secret(page, cluster, path, token(data=["create", "update"]))
     press(page, "#secret", "Write new data")
     page.click("#editor .primary")
+    page.shows("#editor .error", "Enter a key")
+    save(page, '{"mine": 1}')
     page.click("#dialog-confirm")
     page.shows("#editor .error", "the secret exists")
 
@@ -295,7 +350,7 @@ def test_nothing_outlives_the_token(page, cluster, ending):
     open_secret(page, cluster, "v1/private/name", token)
     press(page, "#secret", "Show")
     press(page, "#secret", "Edit")
-    page.await_usable("#editor-text")
+    page.await_usable(field("password"))
     if ending == "sign-out":
         page.click("#sign-out")
     else:
