@@ -3,10 +3,11 @@
 import * as address from "./address.js";
 import { hasToken, statusOf } from "./api.js";
 import { dismiss } from "./dialog.js";
-import { byId, create, createButton, input, onSubmit, setText, show } from "./dom.js";
+import { byId, create, createButton, input, onClick, onSubmit, setText, show } from "./dom.js";
 import * as editor from "./editor.js";
 import { describe, reason } from "./format.js";
-import { list, locate, mounts, PAGE_SIZE } from "./kv.js";
+import { isFolder, list, locate, mounts, PAGE_SIZE } from "./kv.js";
+import * as recover from "./recover.js";
 import * as secret from "./secret.js";
 import { isRejected, isSignedIn } from "./state.js";
 import { isInView } from "./views.js";
@@ -26,6 +27,7 @@ export function render() {
   if (isUsed && (!hasToken() || isRejected())) {
     isUsed = false;
     dismiss();
+    recover.close();
     setText(byId("path-error"), "");
     editor.close();
     secret.close();
@@ -46,6 +48,7 @@ byId("folder-more").addEventListener("click", async () => {
   await extend();
   byId("folder-list").children[next]?.querySelector("button")?.focus();
 });
+onClick(byId("folder-recover"), () => recover.open(locate(folder), secret.showRecovered));
 secret.changes.addEventListener("change", () => browse(folder));
 secret.changes.addEventListener("open", () => wasShown && address.set(fragment()));
 addEventListener("hashchange", () => (wasShown && isInView("secrets") ? follow() : render()));
@@ -79,7 +82,7 @@ async function go(path, version, isNewEntry = true) {
   secret.close();
   path = place ? place.mount + place.name : "";
   address.set(address.of(path, version), isNewEntry);
-  if (!place || /(^|\/)$/.test(place.name)) {
+  if (!place || isFolder(place)) {
     byId("folder-path").focus();
     await browse(path);
     return;
@@ -109,6 +112,7 @@ function enter(/** @type {string} */ path) {
   byId("folder-list").replaceChildren();
   setText(byId("folder-note"), "");
   show("folder-more", false);
+  show("folder-recover", path !== "" && recover.isOffered());
 }
 
 /** Appends the next page of names. */

@@ -23,6 +23,15 @@ export function parseTyped(/** @type {string} */ text, /** @type {string} */ sub
   return value;
 }
 
+/** JSON with sorted keys, so that equal data gives equal text. */
+export function canonical(/** @type {unknown} */ data) {
+  return JSON.stringify(data, (_, value) => {
+    // A raw number has no prototype.
+    if (!(value instanceof Object) || Array.isArray(value)) return value;
+    return Object.fromEntries(Object.keys(value).sort().map((key) => [key, value[key]]));
+  });
+}
+
 /** @param {string} json */
 function countKeys(json) {
   return (json.match(/"(?:[^"\\]|\\.)*"\s*:?/g) ?? []).filter((it) => it.endsWith(":")).length;

@@ -37,10 +37,35 @@ export function locate(path) {
   return { ...root, name: path.slice(root.mount.length) };
 }
 
+export function isFolder(/** @type {Place} */ { name }) {
+  return name === "" || name.endsWith("/");
+}
+
 /** @param {Place} folder @param {string} after @returns {Promise<string[]>} */
-export async function list(folder, after) {
-  const query = `list=true&limit=${PAGE_SIZE}&after=${encodeURIComponent(after)}`;
+export async function list(folder, after, snapshotId = "") {
+  let query = `list=true&limit=${PAGE_SIZE}&after=${encodeURIComponent(after)}`;
+  if (snapshotId) query += `&read_snapshot_id=${snapshotId}`;
   return (await read(`${url(folder, "metadata")}?${query}`).catch(except(404)))?.keys ?? [];
+}
+
+/** Lists whole pages until it has `count` names, or all of them. */
+export async function listUpTo(/** @type {Place} */ folder, /** @type {number} */ count, snapshotId = "") {
+  /** @type {string[]} */
+  const names = [];
+  for (;;) {
+    const page = await list(folder, names.at(-1) ?? "", snapshotId);
+    names.push(...page);
+    if (page.length < PAGE_SIZE || names.length >= count) return names;
+  }
+}
+
+/**
+ * A secret's data in a loaded snapshot: null if there is none, and undefined if it is denied.
+ * @returns {Promise<Secret["data"] | null>}
+ */
+export async function readEarlier(/** @type {Place} */ place, /** @type {string} */ snapshotId) {
+  const body = await readData(`${url(place, "data")}?read_snapshot_id=${snapshotId}`);
+  return body && place.isVersioned ? body.data : body;
 }
 
 /**

@@ -10,6 +10,7 @@ import * as editor from "./editor.js";
 import { mask } from "./fields.js";
 import { dateTime, reason } from "./format.js";
 import * as kv from "./kv.js";
+import * as recover from "./recover.js";
 
 const MASK = "••••••••";
 
@@ -39,6 +40,12 @@ export async function open(place, version) {
 export function close() {
   round++;
   fill(undefined);
+}
+
+/** Shows the folder, and the secret's current version, after a recovery. */
+export function showRecovered() {
+  changes.dispatchEvent(new Event("change"));
+  if (shown) open(shown.place).catch((error) => notify(`Cannot read ${path()}: ${reason(error)}.`, "warn"));
 }
 
 export function hideValues() {
@@ -107,6 +114,7 @@ function actions(secret) {
     may.write && createButton(verb, edit, "primary"),
     exists && (may.deleteOld || (may.delete && isCurrent)) && createButton("Delete", () => remove(secret)),
     state === "deleted" && may.undelete && createButton("Undelete", () => undelete(secret)),
+    recover.isOffered() && createButton("Recover…", () => recover.open(place, showRecovered)),
     createButton("Copy link", () => copyText(new URL(fragment() ?? "", location.href).href, "the link")),
   ].filter((button) => button !== false);
 }

@@ -18,8 +18,10 @@ const PATHS = /** @type {const} */ ([
   "sys/storage/raft/events",
   "sys/storage/raft/restore/status",
   "sys/storage/raft/snapshot",
+  "sys/storage/raft/snapshot-at",
   "sys/storage/raft/snapshot-auto/config/",
   "sys/storage/raft/snapshot-force",
+  "sys/storage/raft/snapshot-load",
   "sys/storage/raft/usage",
 ]);
 
@@ -118,6 +120,12 @@ export function offersSchedules() {
 export function offersRestore() {
   const mayRestore = may("update", "sys/storage/raft/snapshot");
   return offersSnapshots() && (mayRestore || may("update", "sys/storage/raft/snapshot-force"));
+}
+
+/** @param {string} source "time" or "file". */
+export function offersRecovery(source) {
+  const path = source === "time" ? "sys/storage/raft/snapshot-at" : "sys/storage/raft/snapshot-load";
+  return offersSnapshots() && may("update", path) && (source !== "time" || may("sudo", path));
 }
 
 export function isRestoring() {
