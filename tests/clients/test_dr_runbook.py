@@ -1,48 +1,48 @@
 """Runs the DR runbook's commands as they are printed. `make dr-runbook` installs Vault's CLI."""
 
-import os
 import re
-import subprocess
 
 import pytest
 from replicas import await_sync, post, read, restart, status
-from servers import REPOSITORY, program_of
+from runbooks import Runbook
+from servers import program_of
 
-RUNBOOK = REPOSITORY / "docs" / "operating" / "disaster-recovery.md"
+
+def row(name, table):
+    return re.search(rf"^{name}  +(\S+)", table, re.MULTILINE)[1]
+
+
+def generate_token(runbook, keys):
+    block = ("Create an operation token", 1)
+    attempt = runbook.run(*block, line=0)
+    last = runbook.enter_keys(keys, *block, line=1, NONCE=row("Nonce", attempt))
+    encoded, otp = row("Encoded Token", last), row("OTP", attempt)
+    return runbook.run(*block, line=2, ENCODED=encoded, OTP=otp).strip()
 
 
 @pytest.mark.parametrize("client", [program_of("holdfast"), "vault"], ids=["holdfast", "vault"])
 def test_failover_and_failback(fresh_cluster, tmp_path, client):
     east, west = fresh_cluster(1), fresh_cluster(3)
     east.mount_kv()
-    sections = {
-        section.split("\n")[0]: "".join(re.findall(r"```sh\n(.*?)```", section, re.DOTALL))
-        for section in RUNBOOK.read_text().split("\n## ")
-    }
-    environment = {
-        "PATH": os.environ["PATH"],
-        "HOME": str(tmp_path),
-        "EAST": east.nodes[0].address,
-        "WEST": west.nodes[1].address,
-        "VAULT_ADDR": east.nodes[0].address,
-        "VAULT_TOKEN": east.root_token,
-        "WEST_ROOT_TOKEN": west.root_token,
-        "KEY_SHARES": " ".join(east.keys[:3]),
-        "OLD_NODE": "node3",
-    }
-    (tmp_path / "shell").write_text(f'holdfast() {{ command "{client}" "$@"; }}')
+    runbook = Runbook(
+        "disaster-recovery.md",
+        tmp_path,
+        program=client,
+        EAST=east.nodes[0].address,
+        WEST=west.nodes[1].address,
+        VAULT_ADDR=east.nodes[0].address,
+        VAULT_TOKEN=east.root_token,
+    )
+    run = runbook.run
 
-    def run(title):
-        """Variables and functions carry over, as in one shell."""
-        save = "(export -p | grep '^declare -x'; declare -f) > shell"
-        script = f". ./shell\n{sections.pop(title)}\n{save}"
-        command = ["bash", "-aeu", "-o", "pipefail", "-c", script]
-        subprocess.run(command, env=environment, cwd=tmp_path, check=True, timeout=120)
-
-    run("Set up")
+    run("Set up", WEST_ROOT_TOKEN=west.root_token)
+    await_sync(east, west)
     west.root_token = east.root_token
-    run("Create an operation token")
-    run("Manage the secondary's members")
+    runbook.variables["DR_TOKEN"] = run("Create an operation token").split()[-1]
+    generated = generate_token(runbook, east.keys[:3])
+    await_sync(east, west)
+    run("Manage the secondary's members", line=1)
+    run("Manage the secondary's members", DR_TOKEN=generated, NODE_ID="node3")
     west.nodes[2].kill()
     post(east, "kv/before", v=1)
     await_sync(east, west)
@@ -53,7 +53,8 @@ def test_failover_and_failback(fresh_cluster, tmp_path, client):
     restart(east.nodes[0], east.keys[:3])
     post(east, "kv/diverged", v=1)
     run("Rejoin the old primary")
+    await_sync(west, east)
     run("Fail back")
     assert read(east, "kv?list=true")["keys"] == ["before", "during"]
     assert (status(east)["mode"], await_sync(east, west)["mode"]) == ("primary", "secondary")
-    assert not any(sections.values()), "the runbook has commands that were not run"
+    assert not runbook.unrun

@@ -58,16 +58,18 @@ def test_runbook_serves_under_a_new_seal_after_the_key_is_destroyed(
         configure(node, transit(openbao, "doomed")).start()
     initialize(cluster).await_voters(3)
     runbook = Runbook(
-        "seal.md",
+        "emergency-unseal.md",
         tmp_path,
         BAO_ADDR=cluster.nodes[1].address,
         BAO_TOKEN=cluster.root_token,
-        KEYS=" ".join(cluster.keys[:2]),
     )
 
     def on_every_node(title):
+        def enter_keys(node):
+            runbook.enter_keys(cluster.keys[:2], title, BAO_ADDR=node.address)
+
         with ThreadPoolExecutor() as pool:
-            list(pool.map(lambda node: runbook.run(title, BAO_ADDR=node.address), cluster.nodes))
+            list(pool.map(enter_keys, cluster.nodes))
 
     assert "true" in runbook.run("Enable it")
     write(cluster, "kv/later", a=1)
@@ -100,6 +102,7 @@ def test_runbook_serves_under_a_new_seal_after_the_key_is_destroyed(
     await_secret(cluster)
 
     assert "batch tokens" in runbook.run("Disable it")
+    assert not runbook.unrun
     write(cluster, "kv/after", a=1)
     cluster.await_everywhere("kv/after", {"a": 1})
     assert not opens(fresh_cluster, replicas.save(cluster), cluster.keys[:2])

@@ -130,14 +130,20 @@ def test_runbook_moves_three_nodes_under_load_and_back(fresh_cluster, tmp_path):
     clients.release(target.nodes[2])
     clients.hold()
 
-    runbook.run("Going back", 0, FORMAT=SOURCE, BAO_TOKEN=source.root_token)
+    runbook.substitute("-format=vault", f"-format={SOURCE}")
+    runbook.substitute("vault operator", f'"{program_of(SOURCE)}" operator')
+    runbook.run("Going back", 0, BAO_TOKEN=source.root_token)
     target.stop_all()
     for node in source.nodes:
         node.unseal(source.keys[:3])
     tokens = {"VAULT_TOKEN": source.root_token, "BAO_TOKEN": source.root_token}
-    runbook.run(
-        "Going back", 1, CLI=program_of(SOURCE), SOURCE=source.await_active().address, **tokens
-    )
+
+    def is_restoring():
+        runbook.run("Going back", 1, SOURCE=source.await_active().address, **tokens)
+        return True
+
+    # A Vault node that was just unsealed may report itself active and step down at once.
+    await_that("the source to accept the snapshot", is_restoring)
     await_that(
         "the restore", lambda: source.await_active().read("new/data/a", source.root_token)["data"]
     )
@@ -149,7 +155,7 @@ def test_runbook_moves_three_nodes_under_load_and_back(fresh_cluster, tmp_path):
     assert login(source, credentials)
     assert source.await_active().read("auth/token/lookup-self", token)["policies"] == ["default"]
     assert "another -work-dir" in runbook.run("Cut over", stdin=keys, code=1)
-    assert sum(map(len, runbook.blocks.values())) == 4, "the runbook has other commands"
+    assert not runbook.unrun
 
 
 def test_refusals_change_neither_side(source, fresh_cluster, tmp_path):

@@ -104,8 +104,9 @@ def test_runbook_recovers_a_deleted_mount_across_a_leader_kill(fresh_cluster, pl
         tmp_path,
         BAO_ADDR=standby.address,
         BAO_TOKEN=cluster.root_token,
-        DESTINATION=" ".join(fields(place)),
     )
+    runbook.substitute(" local_max_space=50000000000", "")
+    runbook.substitute("storage_type=local path_prefix=/mnt/backups", " ".join(fields(place)))
     assert "lag_seconds" in runbook.run("Turn it on")
     await_windows(cluster)
     # The leader dies before it archives these.
@@ -116,7 +117,9 @@ def test_runbook_recovers_a_deleted_mount_across_a_leader_kill(fresh_cluster, pl
     moment = write(cluster, "last")
     time.sleep(1)
     standby.request("DELETE", "sys/mounts/kv", cluster.root_token).raise_for_status()
-    runbook.run("Recover an earlier state", TIME=moment)
+    runbook.substitute("-at=10m", f"-at={moment}")
+    runbook.run("Recover an earlier state", code=4)  # `diff` finds a difference.
+    runbook.run("Recover an earlier state", 1)
     cluster.await_everywhere("kv/a", {"value": "last"})
     assert len(read(cluster, "kv?list=true")["keys"]) == 21
 
@@ -128,7 +131,7 @@ def test_runbook_recovers_a_deleted_mount_across_a_leader_kill(fresh_cluster, pl
     runbook.run("Recover after losing every node", BAO_ADDR=rebuilt.address)
     rebuilt.unseal(cluster.keys[:3])
     assert rebuilt.read("kv/a", cluster.root_token) == {"value": "newest"}
-    assert sum(map(len, runbook.blocks.values())) == 3, "the runbook has other commands"
+    assert not runbook.unrun
 
 
 @pytest.mark.parametrize("place", ["local", S3, Google, Azure], indirect=True)
