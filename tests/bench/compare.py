@@ -1,4 +1,7 @@
-"""Measures Holdfast beside OpenBao, Vault, etcd and bare hyper, in alternating slices."""
+"""Measures Holdfast beside OpenBao, Vault, etcd and bare hyper, in alternating slices.
+
+OpenBao and Vault run with `performance_multiplier = 1`; the other settings are the defaults.
+"""
 
 import argparse
 import contextlib

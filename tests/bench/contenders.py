@@ -33,6 +33,10 @@ class Contender:
 
 def vault(stack: contextlib.ExitStack, kind: str, audited: bool = False) -> Contender:
     cluster = stack.enter_context(unstarted(3, kind))
+    # Holdfast's default, and OpenBao's advice for production. The peers default to 5.
+    tuned = 'storage "raft" {\n  performance_multiplier = 1'
+    for node in cluster.nodes:
+        node.config.write_text(node.config.read_text().replace('storage "raft" {', tuned))
     first, tls_port = cluster.nodes[0], free_port()
     tls = Tls(first.directory)
     extra = f"""listener "tcp" {{
