@@ -123,7 +123,7 @@ impl Pipeline {
             && !token.entry.is_limited()
             && let Ok(acl) = token.entry.acl(session).await
         {
-            is_valid = check_request(&acl, target, request, false).is_ok();
+            is_valid = check_request(&acl, target, request, Operation::Update).is_ok();
         }
         if visitor.needs_token && !is_valid {
             return Err(VaultError::Forbidden(NEEDS_TOKEN));
@@ -143,23 +143,25 @@ async fn check_entry(
     request: &Request,
     token: &Token,
 ) -> Result<(u64, Option<String>)> {
-    let verdict = check_request(acl, target, request, false);
-    // A client that may both create and update needs no lookup.
-    if matches!(request.method, Method::Update | Method::Recover)
-        && let as_creation = check_request(acl, target, request, true)
-        && (verdict.is_err() || as_creation.is_err())
-        && let Some((mount, key)) = target.mount.as_ref().zip(target.locate(session).await?)
-    {
-        let key = storage_prefix(mount, Some(token))? + &key;
-        if !session.reader.has_lost(&key) && session.stored(&key).await?.is_none() {
-            return Ok((as_creation?, Some(key)));
+    let check = |write| check_request(acl, target, request, write);
+    if matches!(request.method, Method::Update | Method::Recover) {
+        // A client that may both create and update needs no lookup.
+        if let Ok(page_max) = check(Operation::Upsert) {
+            return Ok((page_max, None));
+        }
+        if let Some((mount, key)) = target.mount.as_ref().zip(target.locate(session).await?) {
+            let key = storage_prefix(mount, Some(token))? + &key;
+            if !session.reader.has_lost(&key) && session.stored(&key).await?.is_none() {
+                return Ok((check(Operation::Create)?, Some(key)));
+            }
         }
     }
-    Ok((verdict?, None))
+    Ok((check(Operation::Update)?, None))
 }
 
-/// Checks both spellings of the path. Returns the page size for a list; 0 is unlimited.
-fn check_request(acl: &Acl, target: &Target, request: &Request, creates: bool) -> Result<u64> {
+/// Checks both spellings of the path. Returns the page size for a list; 0 is unlimited. A write
+/// counts as the operation `write`.
+fn check_request(acl: &Acl, target: &Target, request: &Request, write: Operation) -> Result<u64> {
     let path = request.path.as_str();
     if matches!(request.method, Method::Update | Method::Patch) && path.ends_with('/') {
         return bad("cannot write to a path ending in '/'");
@@ -171,12 +173,12 @@ fn check_request(acl: &Acl, target: &Target, request: &Request, creates: bool) -
         check(acl, &Ask::new(Operation::Read, source), Access::Token)?;
     }
     let parameters = parameters(request);
-    let check_in = |acl: &Acl, mut path: Cow<'_, str>, creates: bool| {
+    let check_in = |acl: &Acl, mut path: Cow<'_, str>, write: Operation| {
         if request.method == Method::List && !path.ends_with('/') {
             path.to_mut().push('/');
         }
         let ask = Ask {
-            operation: operation_of(request, creates),
+            operation: operation_of(request, write),
             path: &path,
             parameters: Cow::Borrowed(&parameters),
             wrap_ttl: request.wrap_ttl,
@@ -192,9 +194,9 @@ fn check_request(acl: &Acl, target: &Target, request: &Request, creates: bool) -
         true => Cow::Borrowed(path),
         false => Cow::Owned(format!("{}{rest}", target.prefix)),
     };
-    let check_as = |rest: &str, creates: bool| check_in(acl, whole(rest), creates);
+    let check_as = |rest: &str, write: Operation| check_in(acl, whole(rest), write);
     let Some(matched) = &target.matched else {
-        return check_as(sent, false);
+        return check_as(sent, Operation::Update);
     };
     let is_list = request.method == Method::List;
     // A list has the same rules with and without its final slash.
@@ -213,15 +215,15 @@ fn check_request(acl: &Acl, target: &Target, request: &Request, creates: bool) -
             let caseless = acl.caseless(name, fold);
             let path = fold.apply(&whole(&matched.canonical), name);
             if is_due || caseless.has_denial(&path, is_list) {
-                own_max = check_in(&caseless.rules, path.into(), creates)?;
+                own_max = check_in(&caseless.rules, path.into(), write)?;
             }
         }
     } else if !is_canonical {
-        own_max = check_as(&matched.canonical, creates)?;
+        own_max = check_as(&matched.canonical, write)?;
     }
     // Without a route, OpenBao checks the path as it was sent, and every write as an update.
-    let reference = matched.reference.as_deref();
-    let reference_max = check_as(reference.unwrap_or(sent), creates && reference.is_some())?;
+    let reference = matched.reference.as_deref().map(|it| check_as(it, write));
+    let reference_max = reference.unwrap_or_else(|| check_as(sent, Operation::Update))?;
     let limits = [own_max, reference_max].into_iter().filter(|max| 0 < *max);
     let page_max = limits.min().unwrap_or(0);
     match matched.has_extra_slash {
@@ -230,15 +232,14 @@ fn check_request(acl: &Acl, target: &Target, request: &Request, creates: bool) -
     }
 }
 
-fn operation_of(request: &Request, creates: bool) -> Operation {
+fn operation_of(request: &Request, write: Operation) -> Operation {
     match request.method {
         Method::Read | Method::Help => Operation::Read,
         Method::List if is_scan(request) => Operation::Scan,
         Method::List => Operation::List,
         Method::Delete => Operation::Delete,
         Method::Patch => Operation::Patch,
-        Method::Update | Method::Recover if creates => Operation::Create,
-        Method::Update | Method::Recover => Operation::Update,
+        Method::Update | Method::Recover => write,
     }
 }
 

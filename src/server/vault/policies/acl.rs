@@ -19,6 +19,7 @@ use super::capabilities::Capabilities;
 use super::permissions::Permissions;
 use super::rules::{Pattern, Rule};
 use crate::logical::glob::matches as matches_glob;
+use crate::membership::timestamp::Timestamp;
 use crate::vault::object;
 
 const UNRESOLVED: &str = "permission denied: a templated policy rule may deny this path, and \
@@ -32,6 +33,8 @@ pub(crate) enum Operation {
     Read,
     /// Any other write.
     Update,
+    /// Allowed only if both `Create` and `Update` are.
+    Upsert,
     Delete,
     List,
     Scan,
@@ -77,6 +80,8 @@ pub(crate) struct Verdict {
 /// The rights of a token.
 #[derive(Debug, Default)]
 pub(crate) struct Acl {
+    /// When the first of its rules or policies expires.
+    pub(crate) until: Option<Timestamp>,
     is_root: bool,
     exact: BTreeMap<String, Permissions>,
     /// By what comes before the `*`.
@@ -185,6 +190,7 @@ impl Acl {
             folded
         };
         Self {
+            until: self.until,
             is_root: self.is_root,
             exact: fold(&self.exact, name),
             prefixes: fold(&self.prefixes, name),
@@ -202,6 +208,21 @@ impl Acl {
                 .deciding(path, false)
                 .is_some_and(Permissions::allow_recovery)
                 && self.limits(path).all(Permissions::allow_recovery)
+    }
+
+    /// Whether a subscriber may receive an event of this type about `path`.
+    pub(crate) fn allows_event(&self, path: &str, event_type: &str) -> bool {
+        let allows = |rule: &Permissions| rule.allow_event(event_type);
+        self.is_root
+            || self.deciding(path, false).is_some_and(allows) && self.limits(path).all(allows)
+    }
+
+    /// Every path for which [`Self::allows_event`] holds starts with one of these.
+    pub(crate) fn event_prefixes(&self) -> impl Iterator<Item = &str> {
+        let rules = (self.exact.iter().chain(&self.prefixes)).chain(&self.segments);
+        let granting = rules.filter(|(_, rule)| !rule.event_types.is_empty());
+        let prefixes = granting.filter_map(|(path, _)| path.split('+').next());
+        prefixes.chain(self.is_root.then_some(""))
     }
 
     /// What may be done with a path, in order: `["deny"]` where nothing may.
@@ -384,10 +405,10 @@ fn add(table: &mut BTreeMap<String, Permissions>, path: String, permissions: &Pe
 }
 
 /// A prefix of `path` sorts before it, and is also a prefix of every key in between.
-fn longest_prefix<'t>(
-    table: &'t BTreeMap<String, Permissions>,
+pub(crate) fn longest_prefix<'t, T>(
+    table: &'t BTreeMap<String, T>,
     mut path: &str,
-) -> Option<(&'t str, &'t Permissions)> {
+) -> Option<(&'t str, &'t T)> {
     loop {
         let before = (Bound::Unbounded, Bound::Included(path));
         let (key, permissions) = table.range::<str, _>(before).next_back()?;

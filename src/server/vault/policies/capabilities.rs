@@ -31,6 +31,7 @@ impl Capabilities {
     pub(super) const READ: Self = Self(1 << 5);
     pub(super) const RECOVER: Self = Self(1 << 6);
     pub(super) const SCAN: Self = Self(1 << 7);
+    pub(super) const SUBSCRIBE: Self = Self(1 << 8);
     pub(super) const SUDO: Self = Self(1 << 9);
     pub(super) const UPDATE: Self = Self(1 << 10);
 

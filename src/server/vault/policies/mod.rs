@@ -13,12 +13,14 @@ mod rules;
 pub(super) mod store;
 pub(crate) mod template;
 
-pub(super) use acl::{Acl, Ask, Fold, Operation};
+pub(super) use acl::{Acl, Ask, Fold, Operation, longest_prefix};
 
 pub(super) use requests::routes;
 pub(super) use store::{policy_exists, put_built_in, unenforceable_policies};
 
 pub(super) use memo::AclMemo;
+#[cfg(test)]
+pub(super) use rules::Policy;
 
 type Call = crate::vault::call::Call<()>;
 type Route = crate::logical::Route<Call>;

@@ -7,6 +7,7 @@ use serde_json::{Map, Value, json};
 
 use super::acl::{Ask, Operation};
 use super::capabilities::Capabilities;
+use crate::logical::glob;
 use crate::vault::object;
 
 /// Parameter (in lower case) → the values meant; none: all of them.
@@ -27,6 +28,8 @@ pub(super) struct Permissions {
     /// Names that a list may have.
     pub(super) page_max: u64,
     pub(super) guards: Vec<Guard>,
+    /// The globs of `subscribe_event_types`.
+    pub(super) event_types: Vec<String>,
 }
 
 /// A condition that Holdfast cannot check. It withholds the capabilities that it
@@ -61,6 +64,7 @@ impl Permissions {
         lower(&mut self.wrap_ttl_max, other.wrap_ttl_max);
         lower(&mut self.page_max, other.page_max);
         self.guards.extend(&other.guards);
+        self.event_types.extend_from_slice(&other.event_types);
         merge_parameters(&mut self.allowed, &other.allowed);
         merge_parameters(&mut self.denied, &other.denied);
         for name in &other.required {
@@ -102,6 +106,11 @@ impl Permissions {
     pub(super) fn allow_recovery(&self) -> bool {
         self.allowed.is_empty() && self.denied.is_empty()
             || self.effective().has(Capabilities::RECOVER)
+    }
+
+    pub(super) fn allow_event(&self, event_type: &str) -> bool {
+        (self.effective()).has(Capabilities::LIST.and(Capabilities::SUBSCRIBE))
+            && (self.event_types.iter()).any(|it| glob::matches(it, event_type))
     }
 
     fn allow_wrapping(&self, ttl: Option<Duration>) -> bool {
@@ -191,6 +200,7 @@ fn needed_for(operation: Operation) -> Capabilities {
         Operation::Create => Capabilities::CREATE,
         Operation::Read => Capabilities::READ,
         Operation::Update => Capabilities::UPDATE,
+        Operation::Upsert => Capabilities::CREATE.and(Capabilities::UPDATE),
         Operation::Delete => Capabilities::DELETE,
         Operation::List => Capabilities::LIST,
         Operation::Scan => Capabilities::SCAN,

@@ -219,8 +219,10 @@ impl Draft {
         let of_key = |text: String| Refusal::OfKey(format!("{}: {text}", entry.key));
         let permissions = &mut self.permissions;
         match entry.key.as_str() {
-            // Holdfast serves no events, so `subscribe` grants nothing that needs narrowing.
-            "comment" | "subscribe_event_types" => {}
+            "comment" => {}
+            "subscribe_event_types" if texts(&entry.node).is_ok() => {
+                (permissions.event_types).extend(texts(&entry.node).map_err(of_key)?);
+            }
             "policy" => {
                 let granted = older_policy(&text(&entry.node).map_err(of_key)?)?;
                 if self.shorthand != Capabilities::DENY {
@@ -307,6 +309,11 @@ fn guard(entry: &Entry) -> Result<Option<Guard>, Refusal> {
             Capabilities::LIST.and(Capabilities::SCAN),
             "permission denied: Holdfast cannot enforce the policy's \
              list_scan_response_keys_filter_path",
+        ),
+        // Releases before 0.3.0 have stored any value.
+        "subscribe_event_types" => (
+            Capabilities::SUBSCRIBE,
+            "permission denied: subscribe_event_types is not a list of strings",
         ),
         "control_group" => (
             controlled(&entry.node).map_err(of_key)?,

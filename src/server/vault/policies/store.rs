@@ -216,8 +216,6 @@ pub(crate) struct CachedAcl {
     entries: Arc<[Option<StoredValue>]>,
     /// The digest of all policies in the last view that had these entries.
     digest: Option<u128>,
-    /// When the first of its rules is over.
-    pub(crate) until: Option<Timestamp>,
     pub(crate) acl: Arc<Acl>,
     pub(crate) needs_identity: bool,
     substitutions: Arc<[Substitution]>,
@@ -271,7 +269,7 @@ pub(crate) async fn cached_acl(
     let cache = &session.cache::<AclCache>().acls;
     let cached = lock(cache).get(&key).cloned();
     let mut cached = cached
-        .filter(|cached| cached.until.is_none_or(|until| now < until) && cached.fits(identity));
+        .filter(|cached| cached.acl.until.is_none_or(|until| now < until) && cached.fits(identity));
     if let Some(cached) = cached.take_if(|cached| digest.is_some() && cached.digest == digest) {
         return Ok(cached);
     }
@@ -314,11 +312,12 @@ async fn merge(
             }
         }
     }
+    let mut acl = Acl::of(&rules);
+    acl.until = expirations.into_iter().min();
     Ok(CachedAcl {
         entries: entries.into(),
         digest: session.reader.folder_digest(POLICIES),
-        until: expirations.into_iter().min(),
-        acl: Arc::new(Acl::of(&rules)),
+        acl: Arc::new(acl),
         needs_identity,
         substitutions: substitutions.into(),
     })

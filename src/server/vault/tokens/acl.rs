@@ -49,7 +49,7 @@ impl TokenEntry {
         }
         let (merged, is_reusable) = Box::pin(self.merge(session, &identities, is_shared)).await?;
         if is_reusable {
-            memo.set(inputs, merged.until, &merged.acl);
+            memo.set(inputs, merged.acl.until, &merged.acl);
         }
         Ok(merged.acl)
     }
