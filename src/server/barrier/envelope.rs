@@ -17,13 +17,33 @@ use std::fmt;
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use zeroize::Zeroizing;
 
-use super::{BarrierError, random_bytes};
+use super::BarrierError;
 
 const TERM_BYTES: usize = 4;
 const HEADER_BYTES: usize = TERM_BYTES + 1;
 const TAG_BYTES: usize = 16;
 const VERSION_1: u8 = 1;
 const VERSION_2: u8 = 2;
+
+/// Random nonces for one transaction. Drawing three costs little more than drawing one. They must not
+/// be kept longer, because a clone of the virtual machine would use them again.
+#[derive(Default)]
+pub(crate) struct Nonces {
+    drawn: [[u8; NONCE_LEN]; 3],
+    unused: usize,
+}
+
+impl Nonces {
+    pub(super) fn take(&mut self) -> Nonce {
+        if self.unused == 0 {
+            aws_lc_rs::rand::fill(self.drawn.as_flattened_mut())
+                .expect("the system's random generator works");
+            self.unused = self.drawn.len();
+        }
+        self.unused -= 1;
+        Nonce::assume_unique_for_key(self.drawn[self.unused])
+    }
+}
 
 /// A key for entries of one term.
 pub struct EntryKey(LessSafeKey);
@@ -42,11 +62,21 @@ impl EntryKey {
     /// Encrypts an entry (version 2) with a fresh random nonce.
     #[must_use]
     pub fn seal(&self, term: u32, path: &str, plaintext: &[u8]) -> Vec<u8> {
+        self.seal_with(Nonces::default().take(), term, path, plaintext)
+    }
+
+    pub(super) fn seal_with(
+        &self,
+        nonce: Nonce,
+        term: u32,
+        path: &str,
+        plaintext: &[u8],
+    ) -> Vec<u8> {
         let size = HEADER_BYTES + NONCE_LEN + plaintext.len() + TAG_BYTES;
         let mut stored = Vec::with_capacity(size);
         stored.extend_from_slice(&term.to_be_bytes());
         stored.push(VERSION_2);
-        self.seal_into(&mut stored, path.as_bytes(), plaintext);
+        self.append_sealed(nonce, &mut stored, path.as_bytes(), plaintext);
         assert!(stored.len() == size);
         stored
     }
@@ -74,17 +104,16 @@ impl EntryKey {
 
     /// Appends `nonce ‖ ciphertext ‖ tag`.
     pub(crate) fn seal_into(&self, target: &mut Vec<u8>, aad: &[u8], plaintext: &[u8]) {
-        let nonce = *random_bytes::<NONCE_LEN>();
-        target.extend_from_slice(&nonce);
+        self.append_sealed(Nonces::default().take(), target, aad, plaintext);
+    }
+
+    fn append_sealed(&self, nonce: Nonce, target: &mut Vec<u8>, aad: &[u8], plaintext: &[u8]) {
+        target.extend_from_slice(nonce.as_ref());
         let start = target.len();
         target.extend_from_slice(plaintext);
         let tag = self
             .0
-            .seal_in_place_separate_tag(
-                Nonce::assume_unique_for_key(nonce),
-                Aad::from(aad),
-                &mut target[start..],
-            )
+            .seal_in_place_separate_tag(nonce, Aad::from(aad), &mut target[start..])
             .expect("an entry is far below the cipher's limit");
         target.extend_from_slice(tag.as_ref());
     }

@@ -24,7 +24,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use zeroize::Zeroizing;
 
-use envelope::EntryKey;
+use envelope::{EntryKey, Nonces};
 pub use keyring::{Keyring, RootKey};
 pub use unseal_key::UnsealKey;
 
@@ -122,10 +122,20 @@ impl Barrier {
     /// Encrypts an entry under the active key, bound to its path.
     #[must_use]
     pub fn encrypt(&self, path: &str, plaintext: &[u8]) -> Vec<u8> {
+        self.encrypt_with(&mut Nonces::default(), path, plaintext)
+    }
+
+    /// As [`Self::encrypt`], for one of several entries of a transaction.
+    pub(crate) fn encrypt_with(
+        &self,
+        nonces: &mut Nonces,
+        path: &str,
+        plaintext: &[u8],
+    ) -> Vec<u8> {
         let term = self.keyring.active_term();
         let key = &self.entry_keys[&term];
         self.encryptions.fetch_add(1, Ordering::Relaxed);
-        key.seal(term, path, plaintext)
+        key.seal_with(nonces.take(), term, path, plaintext)
     }
 
     /// Decrypts an entry read at `path`.

@@ -94,3 +94,10 @@ fn keys_and_barrier_never_show_in_debug() {
     assert_eq!(format!("{:?}", UnsealKey::generate()), "UnsealKey");
     assert_eq!(format!("{:?}", barrier()), "Barrier[term 1]");
 }
+
+#[test]
+fn no_nonce_is_taken_twice() {
+    let mut sources = [(); 2].map(|()| super::Nonces::default());
+    let taken = (0..20).map(|turn| *sources[turn % 2].take().as_ref());
+    assert_eq!(std::collections::BTreeSet::from_iter(taken).len(), 20);
+}
