@@ -11,11 +11,14 @@ use crate::raft::message::Message;
 use crate::types::{LogIndex, Millis, NodeId, Term};
 
 const DELAY: Millis = Millis(3);
+/// After a pause this long, no message is likely to follow, and followers hear of a commit at once.
+const QUIET: Millis = Millis(12);
 
 #[derive(Default)]
 pub struct CommitNotices {
     peers: BTreeMap<NodeId, Announced>,
     due: Option<Millis>,
+    last_held: Millis,
 }
 
 /// The latest announcement to a peer, which may still be held back.
@@ -90,7 +93,10 @@ impl CommitNotices {
     pub fn take_due(&mut self, now: Millis) -> Vec<(NodeId, Message)> {
         if self.peers.values().all(|last| last.held.is_none()) {
             self.due = None;
-        } else if *self.due.get_or_insert(Millis(now.0 + DELAY.0)) <= now {
+            return Vec::new();
+        }
+        let was_quiet = std::mem::replace(&mut self.last_held, now).0 + QUIET.0 <= now.0;
+        if was_quiet || *self.due.get_or_insert(Millis(now.0 + DELAY.0)) <= now {
             self.due = None;
             let held = |(to, last): (&NodeId, &mut Announced)| Some((*to, last.held.take()?));
             return self.peers.iter_mut().filter_map(held).collect();
@@ -128,6 +134,14 @@ mod tests {
         let sent = notices.take_due(notices.deadline());
         assert_eq!(sent, [(PEER, heartbeat(2, 0))]);
         assert_eq!(notices.deadline(), Millis(u64::MAX));
+    }
+
+    #[test]
+    fn notice_after_a_pause_is_sent_in_its_own_turn() {
+        let mut notices = holding_a_notice();
+        notices.take_due(notices.deadline());
+        notices.filter(PEER, heartbeat(3, 0));
+        assert_eq!(notices.take_due(Millis(99)), [(PEER, heartbeat(3, 0))]);
     }
 
     #[test]
