@@ -19,6 +19,7 @@ use holdfast_node::snapshots::content::{self, Target};
 use super::autopilot::policy::AutopilotPolicy;
 use super::autopilot::state::Autopilot;
 use super::state::machine::{Session, StoreMachine, empty_entry};
+use super::state::notes_file::NotesFile;
 use super::state::replaying::try_apply_all;
 use super::state::tables::Tables;
 use super::tally::Tally;
@@ -29,6 +30,7 @@ use super::upkeep::purge::{Purger, Purges};
 use super::upkeep::reclaim::Reclaim;
 use crate::codec;
 use crate::physical::feed::Feed;
+use crate::physical::notes::Noted;
 use crate::snapshot::{self, SnapshotError, SnapshotInfo, TableCare};
 use crate::store::{self, Layers, Saved, Store, View};
 use crate::types::{Entry, EntryPayload, LogIndex};
@@ -46,6 +48,7 @@ type State = extension::State<StoreMachine>;
 pub(crate) struct StoreExtension {
     pub tables: Arc<Tables>,
     pub feed: Arc<Feed>,
+    pub notes_file: Option<NotesFile>,
     pub autopilot: Arc<Autopilot>,
     pub tally: Arc<Tally>,
     pub monitor: Arc<Monitor>,
@@ -60,6 +63,7 @@ impl StoreExtension {
         Self {
             tables,
             feed: Arc::default(),
+            notes_file: None,
             autopilot: Arc::default(),
             tally: Arc::default(),
             monitor: Arc::default(),
@@ -172,6 +176,10 @@ impl Extension<StoreMachine> for StoreExtension {
     }
 
     fn write_snapshot(&self, view: &View, to: &Target) -> io::Result<Option<Update<StoreMachine>>> {
+        if let Some(file) = &self.notes_file {
+            let last = Noted::new(view.applied_index().0, view.entries_digest(), &[]);
+            file.save(&self.feed.notes, &last);
+        }
         if view.is_incremental() {
             return (self.tables.write(view, to).map(rebase)).map_err(io::Error::other);
         }

@@ -63,7 +63,8 @@ pub fn check_bounds(transaction: &Transaction) -> Result<(), PhysicalError> {
 }
 
 fn check_within(transaction: &Transaction, limits: SizeLimits) -> Result<(), PhysicalError> {
-    let mut total: usize = 0;
+    let (note, preconditions) = super::notes::split(transaction);
+    let mut total: usize = note.iter().map(|it| it.key.len()).sum();
     let mut check_key = |key: &String| {
         total += key.len();
         if key.len() > KEY_BYTES_MAX {
@@ -74,7 +75,7 @@ fn check_within(transaction: &Transaction, limits: SizeLimits) -> Result<(), Phy
         }
         Ok(())
     };
-    for precondition in &transaction.preconditions {
+    for precondition in preconditions {
         check_key(&precondition.key)?;
     }
     for operation in &transaction.operations {

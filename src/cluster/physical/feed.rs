@@ -1,5 +1,5 @@
 //! The commands that a node applied most recently, kept in memory for DR secondaries and for
-//! continuous archiving.
+//! continuous archiving, and their [notes](super::notes) for event streams.
 //!
 //! The buffer has a fixed size and no knowledge of its readers, so a reader can neither
 //! delay the node nor hold back its compaction.
@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
+use super::notes::{self, Notes};
 use crate::clock;
-
-use crate::types::{Precondition, Transaction};
+use crate::types::{NOTE_PREFIX, Precondition, Transaction};
 
 /// A node fills its feed while this storage entry exists.
 pub const DR_STATE_PATH: &str = "core/dr/state";
@@ -56,6 +56,7 @@ pub(crate) struct Feed {
     is_used: AtomicBool,
     is_timestamped: AtomicBool,
     window: Mutex<Window>,
+    pub(crate) notes: Notes,
 }
 
 /// Invariant: holds every entry that took effect after `base`, up to and including `last`.
@@ -125,7 +126,11 @@ impl Feed {
     }
 
     /// Adds the current time to a transaction that is about to be proposed, if that is turned on.
-    pub(crate) fn timestamp(&self, transaction: &mut Transaction) {
+    /// An empty note tells it from that of an older leader, whose changes have no events.
+    pub(crate) fn stamp(&self, transaction: &mut Transaction) {
+        if notes::split(transaction).0.is_empty() {
+            notes::attach(transaction, NOTE_PREFIX.to_owned());
+        }
         if self.is_timestamped.load(Relaxed) {
             let now = clock::now().duration_since(SystemTime::UNIX_EPOCH);
             let now = now.unwrap_or_default();

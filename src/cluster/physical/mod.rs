@@ -11,6 +11,8 @@ pub mod feed;
 pub mod gossip;
 pub mod in_memory;
 pub mod measure;
+#[doc(hidden)]
+pub mod notes;
 mod problem;
 mod reader;
 pub use holdfast_node::monitor::timeline;
@@ -549,6 +551,19 @@ pub trait Backend: Physical {
     #[doc(hidden)]
     fn applied_after(&self, _base: u64, _last: u64) -> Option<Vec<feed::Applied>> {
         None
+    }
+
+    /// At most `limit` consecutive entries of the history that ends in `view`, from the one that is
+    /// nearest to the index `first`. Empty if this storage keeps no notes.
+    #[doc(hidden)]
+    fn notes_from(&self, _first: u64, _view: &dyn Reader, _limit: usize) -> Vec<notes::Noted> {
+        Vec::new()
+    }
+
+    /// Waits until [`Physical::local`] includes `index`. Meanwhile a follower applies without delay.
+    #[doc(hidden)]
+    fn await_applied(&self, _index: u64) -> BoxFuture<'_, Result<(), PhysicalError>> {
+        Box::pin(async { Err(PhysicalError::NotRunning) })
     }
 
     /// A picture for an archive, confirmed as a read is.

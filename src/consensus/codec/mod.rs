@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bincode::config::{Configuration, Fixint, Limit, LittleEndian};
 use bincode::{Decode, Encode};
 
-use crate::types::{Command, CommandRef, EntryPayload, Membership};
+use crate::types::{Command, CommandRef, EntryPayload, Membership, NOTE_PREFIX};
 
 /// The largest encoded value accepted anywhere, in bytes: a message of at most
 /// 8 MiB of entries plus its own framing.
@@ -114,6 +114,22 @@ pub fn borrow_command(bytes: &[u8]) -> Option<Result<CommandRef<'_>, CodecError>
             reason: error.to_string(),
         }),
     })
+}
+
+/// The [note](NOTE_PREFIX) of an encoded command, without decoding the rest. It is empty for an
+/// empty transaction and a restore step, and `None` for another transaction without a note.
+#[must_use]
+pub fn note_of(command: &[u8]) -> Option<&[u8]> {
+    type Head = (u32, u64, u64);
+    match bincode::decode_from_slice::<Head, _>(command, DECODE).ok()? {
+        // The variant, the number of preconditions, and the length of the first key.
+        ((0, 1.., length), used) => {
+            let key = command[used..].get(..usize::try_from(length).ok()?)?;
+            key.strip_prefix(NOTE_PREFIX.as_bytes())
+        }
+        ((0, 0, 1..), _) => None,
+        _ => Some(&[]),
+    }
 }
 
 /// What an entry of this size can be decoded to, some 48 bytes for each twelve

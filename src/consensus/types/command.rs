@@ -52,6 +52,10 @@ pub struct Precondition {
     pub expected: Option<Vec<u8>>,
 }
 
+/// A transaction's first precondition may be that `<prefix><note>` is absent, which always holds.
+/// The note thus travels with the transaction, and older releases apply it alike.
+pub const NOTE_PREFIX: &str = "\0note ";
+
 /// A [`Command`] as it lies in an entry: whoever executes it copies keys and
 /// values once, to where they stay.
 #[derive(Debug, PartialEq, Eq, BorrowDecode)]

@@ -12,8 +12,8 @@ mod repair;
 mod state;
 
 pub use command::{
-    Command, CommandRef, Operation, OperationRef, Outcome, Precondition, PreconditionRef,
-    RestoreStep, Transaction, TransactionRef,
+    Command, CommandRef, NOTE_PREFIX, Operation, OperationRef, Outcome, Precondition,
+    PreconditionRef, RestoreStep, Transaction, TransactionRef,
 };
 pub use entry::{Entry, EntryPayload};
 pub use ids::{ByteCount, ClusterId, Incarnation, LogIndex, Millis, NodeId, Sequence, Term};

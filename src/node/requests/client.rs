@@ -105,11 +105,19 @@ impl<M: StateMachine> Client<M> {
     pub async fn tentative(&self) -> Option<Arc<M::View>> {
         let applied = |index| async move {
             let _permit = self.readers.try_acquire().ok()?;
-            let event = |reply| Event::AwaitApplied(index, reply);
-            let applied = self.running().ok()?.session.events.request(event);
-            timeout(READ_TIMEOUT, applied).await.ok()?.ok()?.ok()
+            timeout(READ_TIMEOUT, self.applied(index)).await.ok()?
         };
         self.context.board.tentative(applied).await
+    }
+
+    /// Waits for a view that includes `index`; `None` if Raft stops first.
+    pub fn applied(
+        &self,
+        index: LogIndex,
+    ) -> impl Future<Output = Option<Arc<Published<M>>>> + use<M> {
+        let event = |reply| Event::AwaitApplied(index, reply);
+        let response = self.running().map(|it| it.session.events.request(event));
+        async { response.ok()?.await.ok()?.ok() }
     }
 
     /// Commits and applies a command. With a `term`, the leader appends it only in that term.

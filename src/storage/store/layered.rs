@@ -11,7 +11,7 @@ use super::cursor::{Cursor, Merged, ReadError, walk};
 use super::digest::{ControlDigest, Fingerprint, Sum, Totals};
 use super::map::ByKey;
 use super::recent::{Change, Changes, Recent};
-use crate::types::Pair;
+use crate::types::{NOTE_PREFIX, Pair};
 pub use damage::Loss;
 
 /// About what a change takes in memory beside its key and value.
@@ -277,6 +277,9 @@ impl Layered {
 
     /// Whether `key` has the `expected` value. For a lost one, its hash decides.
     pub(super) fn holds(&self, key: &str, expected: Option<&[u8]>) -> Result<bool, ReadError> {
+        if expected.is_none() && key.starts_with(NOTE_PREFIX) {
+            return Ok(true);
+        }
         Ok(match self.pair(key) {
             Ok(pair) => pair.as_ref().map(Pair::value) == expected,
             Err(_) => self.replaced_by(key)? == expected.map(|it| (&Pair::new(key, it)).into()),

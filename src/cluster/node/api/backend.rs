@@ -23,6 +23,7 @@ use crate::node::writes::restore::restore;
 use crate::peer::request_notice;
 use crate::physical::feed::{Applied, AppliedCommand};
 use crate::physical::measure::Metric;
+use crate::physical::notes::Noted;
 use crate::physical::{
     ArchiveSource, Backend, BoxFuture, JoinGrant, JoinRequest, Leadership, MemberWish,
     NoticeSource, PeerInfo, Physical, PhysicalError, Problem, RaftStatus, Reader, RestoreEntries,
@@ -322,6 +323,16 @@ impl Backend for RaftNode {
 
     fn applied_after(&self, base: u64, last: u64) -> Option<Vec<Applied>> {
         self.instance().store.feed.applied(base, last)
+    }
+
+    fn notes_from(&self, first: u64, view: &dyn Reader, limit: usize) -> Vec<Noted> {
+        let last = Noted::new(view.applied_index(), view.digest().unwrap_or(0), &[]);
+        self.instance().store.feed.notes.read(first, last, limit)
+    }
+
+    fn await_applied(&self, index: u64) -> Pending<'_, ()> {
+        let applied = self.instance().node.client.applied(LogIndex(index));
+        Box::pin(async { applied.await.map(drop).ok_or(PhysicalError::NotRunning) })
     }
 
     fn archive_source(&self) -> Pending<'_, ArchiveSource> {

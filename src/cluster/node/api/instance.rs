@@ -26,6 +26,7 @@ use crate::node::data::founding::clear_unfinished;
 use crate::node::extension::StoreExtension;
 use crate::node::options::NodeOptions;
 use crate::node::state::machine::StoreMachine;
+use crate::node::state::notes_file::NotesFile;
 use crate::node::state::tables::Tables;
 use crate::node::writes::error::{physical, refused};
 use crate::node::writes::limits::Quota;
@@ -78,11 +79,15 @@ impl Instance {
             _ => u64::MAX,
         };
         let autopilot = Autopilot::new(&options.autopilot, options.autopilot_is_off);
+        let fresh = StoreExtension::new(Tables::new(&snapshots, full_bytes_max));
+        let notes_file = NotesFile::new(&directory);
+        notes_file.load(&fresh.feed.notes);
         let store = Arc::new(StoreExtension {
+            notes_file: Some(notes_file),
             autopilot: former.map_or(autopilot, |it| it.autopilot.clone()),
             tally: former.map(|it| it.tally.clone()).unwrap_or_default(),
             monitor: Arc::new(monitor),
-            ..StoreExtension::new(Tables::new(&snapshots, full_bytes_max))
+            ..fresh
         });
         let opened = store.owners(settings, directory).open(name, progress)?;
         let directory = &opened.context.directory;

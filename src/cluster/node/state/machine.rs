@@ -21,7 +21,7 @@ pub struct StoreMachine {
     pub(crate) tables: Arc<Tables>,
     /// Gets each command before the view that includes it is published.
     pub(crate) feed: Arc<Feed>,
-    /// Whether the feed is on; `None` until the state has been consulted.
+    /// Whether the feed keeps commands; `None` until the state has been consulted.
     pub(crate) feeds: Option<bool>,
 }
 
@@ -29,8 +29,9 @@ impl StoreMachine {
     /// The store takes every entry, because its digest includes the term and the membership.
     pub(crate) fn apply_entry(&mut self, entry: &Entry) -> io::Result<Outcome> {
         let feeds = self.feeds.map_or_else(|| self.configure_feed(), Ok)?;
-        let feed = feeds.then_some(&*self.feed);
-        apply_entry(&mut self.store, entry, Ready::new(entry), feed).map_err(io::Error::other)
+        let feed = Some(&*self.feed);
+        apply_entry(&mut self.store, entry, Ready::new(entry), feed, feeds)
+            .map_err(io::Error::other)
     }
 
     /// Returns whether the state asks for the feed.

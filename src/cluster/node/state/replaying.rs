@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 use std::thread;
 
+use crate::codec::note_of;
 use crate::physical::feed::{Applied, Feed};
+use crate::physical::notes::{Noted, RESET};
 use crate::store::{self, Layers, ReadError, Ready, ReadyRecord, RestoreError, Store};
 use crate::types::{Entry, EntryPayload, Outcome, Record, SnapshotMeta, StateHeader};
 
@@ -29,7 +31,7 @@ pub(crate) fn try_apply_all(
     let mut sources = entries.iter();
     let mut apply = |ready| {
         let entry = sources.next().expect("each was made from an entry");
-        apply_entry(store, entry, ready, feed).map(|_| each())
+        apply_entry(store, entry, ready, feed, true).map(|_| each())
     };
     if rest.is_empty() {
         return first.iter().map(Ready::new).try_for_each(apply);
@@ -63,6 +65,7 @@ pub(crate) fn apply_entry(
     entry: &Entry,
     ready: Ready<'_>,
     feed: Option<&Feed>,
+    keeps_command: bool,
 ) -> Result<Outcome, ReadError> {
     let (restore_epoch, staged) = (store.restore_epoch(), staged_bytes(store));
     let previous_digest = store.state().totals().digest;
@@ -74,17 +77,29 @@ pub(crate) fn apply_entry(
         _ if restore_epoch != store.restore_epoch() => Some(None),
         // The chunks of a restore would only fill the feed.
         _ if staged != staged_bytes(store) => None,
-        (EntryPayload::Command(command), Outcome::Applied) => Some(Some(Arc::clone(command))),
+        (EntryPayload::Command(command), Outcome::Applied) => Some(Some(command)),
         _ => None,
     };
-    let applied = effect.map(|command| Applied {
-        index: entry.index.0,
-        term: entry.term.0,
-        previous_digest,
-        digest: store.state().totals().digest,
-        command,
-    });
-    feed.record(entry.index.0, applied);
+    let (index, digest) = (entry.index.0, store.state().totals().digest);
+    let note = match effect {
+        Some(Some(command)) => note_of(command),
+        Some(None) => Some(RESET.as_bytes()),
+        None => Some(&[][..]),
+    };
+    // An entry without a note is left out, so no stream can resume across it.
+    if let Some(note) = note {
+        (feed.notes).record(previous_digest, Noted::new(index, digest, note));
+    }
+    if keeps_command {
+        let applied = effect.map(|command| Applied {
+            index,
+            term: entry.term.0,
+            previous_digest,
+            digest,
+            command: command.map(Arc::clone),
+        });
+        feed.record(index, applied);
+    }
     Ok(outcome)
 }
 

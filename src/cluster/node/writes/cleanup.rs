@@ -5,7 +5,7 @@
 //! logs only the operations, on condition that they directly follow that state in the log.
 
 use crate::node::state::reader::{unreadable, value_in};
-use crate::physical::PhysicalError;
+use crate::physical::{PhysicalError, notes};
 use crate::store::{Layers, View};
 use crate::types::{Operation, Transaction};
 
@@ -17,7 +17,7 @@ pub(super) fn check_writable(transaction: &Transaction, state: &View) -> Result<
     }
     let written = transaction.operations.iter();
     let written = written.map(|(Operation::Put { key, .. } | Operation::Delete { key })| key);
-    let mut keys = written.chain(transaction.preconditions.iter().map(|it| &it.key));
+    let mut keys = written.chain(notes::split(transaction).1.iter().map(|it| &it.key));
     keys.try_for_each(|key| state.state().check_writable(key).map_err(unreadable))
 }
 
@@ -34,7 +34,8 @@ pub(super) fn equivalent(
     transaction: &Transaction,
     state: &View,
 ) -> Result<Transaction, PhysicalError> {
-    for precondition in &transaction.preconditions {
+    let (note, preconditions) = notes::split(transaction);
+    for precondition in preconditions {
         if value_in(state, &precondition.key)?.as_deref() != precondition.expected.as_deref() {
             return Ok(Transaction {
                 preconditions: vec![precondition.clone()],
@@ -43,7 +44,7 @@ pub(super) fn equivalent(
         }
     }
     Ok(Transaction {
-        preconditions: Vec::new(),
+        preconditions: note.to_vec(),
         operations: transaction.operations.clone(),
     })
 }

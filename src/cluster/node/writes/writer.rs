@@ -177,7 +177,7 @@ impl Writer {
     }
 
     async fn propose(&self, term: Option<Term>, mut transaction: Transaction) -> Result<Outcome> {
-        self.store.feed.timestamp(&mut transaction);
+        self.store.feed.stamp(&mut transaction);
         check_bounds(&transaction)?;
         let command = encode_command(&Command::Transaction(transaction));
         (self.node.client.propose(term, command).await).map_err(physical)
@@ -198,7 +198,7 @@ impl Writer {
         }
         let mut transaction = equivalent(transaction, &state)?;
         drop(state);
-        self.store.feed.timestamp(&mut transaction);
+        self.store.feed.stamp(&mut transaction);
         let command = encode_command(&Command::Transaction(transaction));
         match client.propose_after(index, state_term, command).await {
             Err(Error::Busy | Error::NotLeader) => Ok(None),
