@@ -49,6 +49,8 @@ pub struct SecretsEngine {
     pub gauges: Option<Gauges>,
     /// Present if its storage keys hide the paths. Returns each lost entry's key, and its API path.
     pub lost: Option<Report>,
+    /// What it publishes. When the server recovers an entry by copying it, it publishes the first.
+    pub events: &'static [&'static super::EventType],
 }
 
 /// Returns each unsupported item's path within the mount, and what that means. A dry run of a
@@ -83,6 +85,7 @@ impl SecretsEngine {
         external: None,
         gauges: None,
         lost: None,
+        events: &[],
     };
 }
 

@@ -10,8 +10,8 @@ use zeroize::Zeroizing;
 
 use super::fairness::Source;
 use super::{
-    Fields, Method, NameCodec, Page, Params, Request, Response, VaultError, is_scan, malformed,
-    page_response,
+    Event, EventType, Fields, Method, NameCodec, Page, Params, Request, Response, VaultError,
+    is_scan, malformed, page_response,
 };
 
 /// One mount's entries, under keys relative to the mount.
@@ -57,6 +57,8 @@ pub trait Storage: Send + Sync {
     /// Lets full storage accept these writes although they grow it a little. Only for writes
     /// that mark something as deleted, which a client cannot repeat.
     fn begin_removal(&self) {}
+    /// Sends `event` to subscribers if the writes are committed. A transaction has at most one.
+    fn publish(&self, _event: Event<'_>) {}
     /// Whether `key` has a value that is lost to corruption. It can still be deleted or replaced.
     async fn has_lost(&self, _key: &str) -> bool {
         false
@@ -188,6 +190,16 @@ impl Context {
     /// The mount's storage.
     pub fn storage(&self) -> &dyn Storage {
         &*self.storage
+    }
+
+    /// See [`Storage::publish`].
+    pub fn publish(&self, kind: &'static EventType, name: &str, values: &str) {
+        self.storage.publish(Event {
+            kind,
+            name,
+            values,
+            time: self.now(),
+        });
     }
 
     /// The mount's lease durations.

@@ -10,6 +10,7 @@ mod context;
 mod declared;
 mod encoded;
 mod error;
+mod events;
 mod external;
 pub mod fairness;
 pub mod fields;
@@ -36,6 +37,7 @@ pub use context::{
 pub use declared::{Declared, Remarks};
 pub use encoded::{Encoded, Output, Raw};
 pub use error::{VaultError, bad, malformed};
+pub use events::{Event, EventType};
 pub use external::{COMPARED_FOLDERS, Consequence, Databases, External, Rollback};
 pub use fields::Fields;
 pub use leases::{CREATION_TIME_MAX, Effect, LeaseHooks, LeaseTerms, Leased, RenewLease};

@@ -37,6 +37,7 @@ pub const BACKEND: Backend = Backend {
         report: Some(|storage| Box::pin(report(storage))),
         external: Some(rollback::EXTERNAL),
         gauges: Some(|storage| Box::pin(rotation::gauges(storage))),
+        events: &[&rotation::ROTATE, &rotation::ROTATE_ROOT],
         ..SecretsEngine::PLAIN
     }),
     routes: || Vec::from_iter(settings_routes().into_iter().chain(account_routes())),

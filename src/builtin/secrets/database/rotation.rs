@@ -18,13 +18,29 @@ use super::statements::listed;
 use super::undropped::{self, UNDROPPED};
 use super::username::random_text;
 use crate::logical::{
-    Context, Gauge, Page, Periodic, Permit, Reply, Step, Storage, VaultError, bad,
+    Context, Event, EventType, Gauge, Page, Periodic, Permit, Reply, Step, Storage, VaultError, bad,
 };
 use crate::stored::{Stored, time_text, unix_seconds};
 
 /// How long the periodic work leaves a pending password to the attempt that made it.
 const PATIENCE_SECONDS: u64 = 5;
 const ENTRIES_PER_STEP: usize = 256;
+
+pub(super) const ROTATE: EventType = EventType {
+    name: "database/rotate",
+    path: "rotate-role/",
+    subject: "static-creds/",
+    has_data_path: true,
+    fields: &["name"],
+    is_plain: false,
+};
+pub(super) const ROTATE_ROOT: EventType = EventType {
+    name: "database/rotate-root",
+    path: "rotate-root/",
+    subject: "config/",
+    has_data_path: false,
+    ..ROTATE
+};
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Pending {
@@ -275,6 +291,16 @@ impl Attempt {
             }
             target.put(&*storage);
             storage.begin_removal();
+            let (kind, name) = match &target {
+                Target::Root(name, _) => (&ROTATE_ROOT, name),
+                Target::Role(name, _) => (&ROTATE, name),
+            };
+            storage.publish(Event {
+                kind,
+                name,
+                values: name,
+                time: now,
+            });
             Ok(Vec::new())
         })
     }

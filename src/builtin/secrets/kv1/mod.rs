@@ -7,16 +7,33 @@ use serde_json::{Map, Value};
 
 use crate::logical::fields::seconds_of;
 use crate::logical::{
-    Backend, Class, Context, Encoded, GoDuration, LeaseLimits, Reply, Response, Route, Schema,
-    SecretsEngine, VaultError, bad, malformed,
+    Backend, Class, Context, Encoded, EventType, GoDuration, LeaseLimits, Reply, Response, Route,
+    Schema, SecretsEngine, VaultError, bad, malformed,
 };
 
 pub const BACKEND: Backend = Backend {
     types: &["kv", "generic"],
     versions: &["", "1"],
     level: 0,
-    class: Class::Secrets(SecretsEngine::PLAIN),
+    class: Class::Secrets(SecretsEngine {
+        events: &[&WRITE, &DELETE],
+        ..SecretsEngine::PLAIN
+    }),
     routes,
+};
+
+const WRITE: EventType = EventType {
+    name: "kv-v1/write",
+    path: "",
+    subject: "",
+    has_data_path: true,
+    fields: &[],
+    is_plain: true,
+};
+const DELETE: EventType = EventType {
+    name: "kv-v1/delete",
+    has_data_path: false,
+    ..WRITE
 };
 
 const RECOVERY: &str = "
@@ -82,19 +99,22 @@ async fn write(cx: Context) -> Result<(), VaultError> {
     if cx.raw_path().ends_with('/') {
         return bad("cannot write to a path ending in '/'");
     }
-    if cx.param("path").is_empty() {
+    let path = cx.param("path");
+    if path.is_empty() {
         return bad("missing path");
     }
     let Some(body) = cx.body() else {
         return bad("missing data fields");
     };
-    cx.storage().put(cx.param("path"), &Encoded::json(body));
+    cx.storage().put(path, &Encoded::json(body));
+    cx.publish(&WRITE, path, "");
     Ok(())
 }
 
 async fn delete(cx: Context) -> Result<(), VaultError> {
     if !names_nothing(cx.param("path")) {
         cx.storage().delete(cx.param("path"));
+        cx.publish(&DELETE, cx.param("path"), "");
     }
     Ok(())
 }

@@ -3,6 +3,7 @@
 use prost::Message;
 use serde_json::Map;
 
+use super::events::{CONFIG_WRITE, METADATA_DELETE, METADATA_PATCH, METADATA_WRITE};
 use super::input::{self, DELETE_AFTER, SETTINGS};
 use super::records::{Config, Time};
 use super::store::{CONFIG, Mode, Secret, Store, own_key};
@@ -19,6 +20,7 @@ pub(super) async fn write_config(cx: Context) -> Result<(), VaultError> {
     input::update(&cx, &mut config)?;
     cx.storage()
         .put(&own_key(cx.storage(), CONFIG), &config.encode_to_vec());
+    cx.publish(&CONFIG_WRITE, "", "");
     Ok(())
 }
 
@@ -77,6 +79,11 @@ pub(super) async fn write(cx: Context, is_patch: bool) -> Result<Response, Vault
     metadata.created_time.get_or_insert(now);
     metadata.updated_time = Some(now);
     store.save(&secret);
+    let kind = match is_patch {
+        true => &METADATA_PATCH,
+        false => &METADATA_WRITE,
+    };
+    cx.publish(kind, cx.param("path"), "");
     Ok(response)
 }
 
@@ -102,6 +109,7 @@ pub(super) async fn delete(cx: Context) -> Result<(), VaultError> {
     let secret = store.secret_to_remove(cx.param("path")).await?;
     if secret.exists {
         store.remove(&secret);
+        cx.publish(&METADATA_DELETE, cx.param("path"), "");
     }
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! KV version 2: versioned secrets, in the storage format of OpenBao and Vault.
 
+mod events;
 mod input;
 mod metadata;
 mod names;
@@ -24,6 +25,7 @@ pub const BACKEND: Backend = Backend {
     class: Class::Secrets(SecretsEngine {
         upgrade: Some(upgrade::UPGRADE),
         lost: Some(|storage| Box::pin(store::lost_entries(storage))),
+        events: events::ALL,
         ..SecretsEngine::PLAIN
     }),
     routes,

@@ -6,10 +6,13 @@ use serde::de::IgnoredAny;
 use serde_json::{Map, Value, json};
 use zeroize::Zeroizing;
 
+use super::events::{DATA_DELETE, DATA_PATCH, DATA_WRITE, DELETE, DESTROY, UNDELETE};
 use super::input;
 use super::records::{Config, Time};
 use super::store::{Mode, Secret, Store, upgrade_info};
-use crate::logical::{Context, Encoded, Reply, Response, VaultError, bad, data, malformed, object};
+use crate::logical::{
+    Context, Encoded, EventType, Reply, Response, VaultError, bad, data, malformed, object,
+};
 
 type Data = Map<String, Value>;
 type Json = Zeroizing<Vec<u8>>;
@@ -123,6 +126,7 @@ fn without_values(mut data: Data, depth: i64) -> Data {
 
 /// One new version of a secret.
 struct Write<'a> {
+    cx: &'a Context,
     store: Store<'a>,
     config: Config,
     secret: Secret,
@@ -133,6 +137,7 @@ impl<'a> Write<'a> {
     async fn begin(cx: &'a Context) -> Result<Self, VaultError> {
         let store = Store::of(cx, Mode::Write).await?;
         Ok(Self {
+            cx,
             config: store.config().await?,
             secret: store.secret(input::written_path(cx)?).await?,
             store,
@@ -154,10 +159,11 @@ impl<'a> Write<'a> {
         }
     }
 
-    fn finish(mut self, content: &Data) -> Response {
+    fn finish(mut self, kind: &'static EventType, content: &Data) -> Response {
         let json = std::mem::take(&mut *Encoded::json(content));
         self.store
             .add_version(&mut self.secret, &self.config, json, self.now);
+        publish(self.cx, kind, &self.secret, "");
         let metadata = &self.secret.metadata;
         data(
             metadata
@@ -166,6 +172,19 @@ impl<'a> Write<'a> {
                 .unwrap_or_default(),
         )
     }
+}
+
+/// `changed` is a JSON list of version numbers, for the types that have one.
+fn publish(cx: &Context, kind: &'static EventType, secret: &Secret, changed: &str) {
+    let (current, oldest) = (
+        secret.metadata.current_version,
+        secret.metadata.oldest_version,
+    );
+    cx.publish(
+        kind,
+        cx.param("path"),
+        &format!("{current} {oldest} {changed}"),
+    );
 }
 
 fn data_and_cas(cx: &Context) -> Result<(Cow<'_, Data>, Option<Value>), VaultError> {
@@ -180,7 +199,7 @@ pub(super) async fn write(cx: Context) -> Result<Response, VaultError> {
     let write = Write::begin(&cx).await?;
     let (content, cas) = data_and_cas(&cx)?;
     write.check_cas(cas)?;
-    Ok(write.finish(&content))
+    Ok(write.finish(&DATA_WRITE, &content))
 }
 
 pub(super) async fn patch(cx: Context) -> Result<Response, VaultError> {
@@ -193,7 +212,9 @@ pub(super) async fn patch(cx: Context) -> Result<Response, VaultError> {
     let current = write.secret.metadata.current_version;
     Ok(
         match version(&write.store, &write.secret, current, write.now).await? {
-            (_, Some(content)) => write.finish(&merge_patch(content, changes.into_owned())),
+            (_, Some(content)) => {
+                write.finish(&DATA_PATCH, &merge_patch(content, changes.into_owned()))
+            }
             (metadata, None) => Response {
                 status: Some(404),
                 ..data(object(metadata))
@@ -221,7 +242,7 @@ pub(super) async fn recover(cx: Context, snapshot: Context) -> Result<Response, 
     let write = Write::begin(&cx).await?;
     write.check_cas(cx.query("cas").map(|cas| json!(cas)))?;
     match recoverable(snapshot).await {
-        Ok(Some(content)) => Ok(write.finish(&content)),
+        Ok(Some(content)) => Ok(write.finish(&DATA_WRITE, &content)),
         Ok(None) => bad("the secret's current version is deleted or destroyed in the snapshot"),
         Err(VaultError::NotFound) => bad("the snapshot holds no such secret in this mount"),
         Err(error) => Err(error),
@@ -271,7 +292,7 @@ pub(super) async fn change(cx: Context, change: Change) -> Result<(), VaultError
         _ => return bad("No version number provided"),
     }
     let expiry = secret.metadata.deletion_time(&store.config().await?, now);
-    let mut is_changed = false;
+    let mut changed = Vec::new();
     for number in numbers {
         let Some(version) = secret.metadata.versions.get_mut(&number) else {
             continue;
@@ -294,13 +315,20 @@ pub(super) async fn change(cx: Context, change: Change) -> Result<(), VaultError
                 version.explicit_deletion_time = version.deletion_time;
             }
         }
-        is_changed |= secret.metadata.versions[&number] != before;
+        changed.extend((secret.metadata.versions[&number] != before).then_some(number));
     }
-    if is_changed {
+    if !changed.is_empty() {
         if change != Change::Undelete {
             cx.storage().begin_removal();
         }
         store.save(&secret);
+        let kind = match change {
+            Change::DeleteCurrent => &DATA_DELETE,
+            Change::Delete => &DELETE,
+            Change::Undelete => &UNDELETE,
+            Change::Destroy => &DESTROY,
+        };
+        publish(&cx, kind, &secret, &json!(changed).to_string());
     }
     Ok(())
 }

@@ -48,6 +48,7 @@ pub const BACKEND: Backend = Backend {
         external: Some(rollback::EXTERNAL),
         gauges: Some(|storage| Box::pin(gauges::gauges(storage))),
         lost: None,
+        events: &[],
     }),
     routes: routes::all,
 };

@@ -16,6 +16,7 @@ pub(crate) mod legacy_tables;
 mod listing;
 pub(crate) mod mount_settings;
 mod mount_storage;
+pub(crate) mod note;
 mod periodic;
 mod steps;
 pub(crate) mod unserved;
@@ -85,6 +86,7 @@ struct Summary {
     backend: Option<&'static Backend>,
     backend_uuid: Arc<str>,
     data_prefix: Arc<str>,
+    publisher: Arc<note::Publisher>,
     is_tainted: bool,
     default_lease_seconds: u64,
     max_lease_seconds: u64,
@@ -110,6 +112,7 @@ impl MountEntry {
             backend: find_backend(table.is_auth(), kind, version.unwrap_or_default()),
             backend_uuid: text_field(&entry.fields, "backend_aware_uuid").into(),
             data_prefix: data_prefix.into(),
+            publisher: note::Publisher::new(&entry, kind).into(),
             is_tainted: entry.fields.get("tainted") == Some(&Value::Bool(true)),
             default_lease_seconds: entry.setting_seconds("default_lease_ttl"),
             max_lease_seconds: entry.setting_seconds("max_lease_ttl"),

@@ -6,9 +6,11 @@ use std::sync::{Arc, Mutex};
 use quick_cache::sync::Cache;
 use zeroize::Zeroizing;
 
+use super::note::Publisher;
 use super::{MountEntry, listing};
+use crate::barrier::envelope::Nonces;
 use crate::logical;
-use crate::logical::{NameCodec, Page, Parse, Parsed, Permit, malformed};
+use crate::logical::{Event, NameCodec, Page, Parse, Parsed, Permit, malformed};
 use crate::types::{Operation, StoredValue, Transaction};
 use crate::vault::storage::{Batch, Session, Storage};
 use crate::vault::{Result, internal, lock};
@@ -28,9 +30,13 @@ pub(crate) struct MountStorage {
     prefix: Arc<str>,
     backend_uuid: Arc<str>,
     pending: Mutex<Transaction>,
+    nonces: Mutex<Nonces>,
     is_removal: AtomicBool,
     /// Decides on permits. Without it the backend gets none.
     server: Option<Arc<Storage>>,
+    /// Without it the backend's events are dropped.
+    publisher: Option<Arc<Publisher>>,
+    note: Mutex<Option<String>>,
 }
 
 impl MountStorage {
@@ -51,6 +57,7 @@ impl MountStorage {
     ) -> Arc<Self> {
         Arc::new(Self {
             server: Some(Arc::clone(server)),
+            publisher: Some(Arc::clone(&mount.summary.publisher)),
             ..Self::shared(session, mount)
         })
     }
@@ -66,8 +73,11 @@ impl MountStorage {
             prefix,
             backend_uuid,
             pending: Mutex::default(),
+            nonces: Mutex::default(),
             is_removal: AtomicBool::new(false),
             server: None,
+            publisher: None,
+            note: Mutex::default(),
         }
     }
 
@@ -78,6 +88,9 @@ impl MountStorage {
     /// Moves the pending writes into `batch`.
     pub(crate) fn drain_into(&self, batch: &mut Batch<'_>) {
         batch.take_from(&mut lock(&self.pending));
+        if let Some(note) = lock(&self.note).take() {
+            batch.attach_note(note);
+        }
         if self.is_removal.load(Ordering::Relaxed) {
             batch.begin_removal();
         }
@@ -104,6 +117,10 @@ impl MountStorage {
             }
         }
         Ok(true)
+    }
+
+    fn encrypt(&self, path: &str, plaintext: &[u8]) -> Vec<u8> {
+        (self.session.unsealed.barrier).encrypt_with(&mut lock(&self.nonces), path, plaintext)
     }
 
     fn record(&self, write: impl FnOnce(&mut Batch<'_>)) {
@@ -165,7 +182,11 @@ impl logical::Storage for MountStorage {
     }
 
     fn put(&self, key: &str, value: &[u8]) {
-        self.record(|batch| batch.put(&self.path(key), value));
+        let key = self.path(key);
+        let value = self.encrypt(&key, value);
+        lock(&self.pending)
+            .operations
+            .push(Operation::Put { key, value });
     }
 
     fn delete(&self, key: &str) {
@@ -174,6 +195,15 @@ impl logical::Storage for MountStorage {
 
     fn begin_removal(&self) {
         self.is_removal.store(true, Ordering::Relaxed);
+    }
+
+    fn publish(&self, event: Event<'_>) {
+        let has_log = self.session.reader.applied_term().is_some();
+        if let Some(publisher) = self.publisher.as_ref().filter(|_| has_log) {
+            let note = publisher.note(&event, |path, text| self.encrypt(path, text));
+            let earlier = lock(&self.note).replace(note);
+            debug_assert!(earlier.is_none(), "a transaction has one event");
+        }
     }
 
     async fn has_lost(&self, key: &str) -> bool {

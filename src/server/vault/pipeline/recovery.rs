@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::routing::Target;
 use super::{Call, Route};
 use crate::logical::{Reply, Storage as _, bad};
-use crate::vault::mounts::MountStorage;
+use crate::vault::mounts::{MountStorage, note};
 use crate::vault::storage::Session;
 use crate::vault::{Method, Request, Response, Result};
 
@@ -93,5 +93,8 @@ async fn recover(call: &Call, route: &Route, snapshot: Arc<Session>) -> Result<R
     };
     let storage = call.mount_storage()?;
     storage.put(&to, &value);
+    if let Some([kind, ..]) = call.mount()?.entry.backend().map(note::event_types_of) {
+        (call.context(storage.clone(), call.params.clone())?).publish(kind, &to, "");
+    }
     call.commit(&storage, Response::default()).await
 }

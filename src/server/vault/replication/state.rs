@@ -368,6 +368,10 @@ impl<'a> Edit<'a> {
         for path in [DR_STATE_PATH, POSITION] {
             batch.expect(path, self.session.stored(path).await?.as_deref());
         }
+        // What a secondary has replicated made no events.
+        if self.session.unsealed.dr_role.is_secondary() && !self.state.role.is_secondary() {
+            batch.attach_note([crate::types::NOTE_PREFIX, crate::physical::notes::RESET].concat());
+        }
         if self.lapses_schedule {
             batch.put_plain(LAPSED_SCHEDULE, MARK.to_vec());
         }

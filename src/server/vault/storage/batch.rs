@@ -5,8 +5,8 @@ use super::key_usage::{KeyUsage, Reservation};
 use super::session::Session;
 use super::tentative::Tentative;
 use crate::barrier::Barrier;
-use crate::physical::Backend;
 use crate::physical::bounds::SizeLimits;
+use crate::physical::{Backend, notes};
 use crate::types::{Operation, Precondition, Term, Transaction};
 
 /// Writes that are applied atomically.
@@ -49,6 +49,11 @@ impl<'a> Batch<'a> {
     /// Lets Raft storage append the batch only in the term of `session`.
     pub(crate) fn bind_to_term(&mut self, session: &Session) {
         self.term = session.reader.applied_term();
+    }
+
+    /// See [`notes::attach`].
+    pub(crate) fn attach_note(&mut self, note: String) {
+        notes::attach(&mut self.transaction, note);
     }
 
     /// Encrypts `plaintext` and stores it.
