@@ -37,8 +37,9 @@ export function isOpen() {
 
 /** Says so if the view shows something other than what the draft started from. */
 export function compare(/** @type {Secret} */ shown) {
-  if (!draft || JSON.stringify(shown.data ?? {}, null, 2) === draft.original) return;
-  setText(byId("editor-note"), "The secret above is not the one that you began to edit. Your edit is kept.");
+  const differs = draft && JSON.stringify(shown.data ?? {}, null, 2) !== draft.original;
+  const text = "The secret above differs from the one that you began to edit. Your edit is kept.";
+  setText(byId("editor-note"), differs ? text : "");
 }
 
 /** Closes the editor, unless it has changes that the user chooses to keep. */

@@ -78,9 +78,13 @@ function addRow(stored) {
   const plain = { autocomplete: "off", autocapitalize: "off", spellcheck: false };
   const key = Object.assign(create("input", ""), plain, { value: name, ariaLabel: "Key" });
   // A password input would drop line breaks, and the browser would offer to store its value.
-  const value = Object.assign(create("textarea", "masked"), plain, { rows: 1, ariaLabel: "Value" });
+  const value = Object.assign(create("textarea", "masked"), plain, { ariaLabel: "Value" });
   if (!stored) [key.placeholder, value.placeholder] = ["key", "value"];
   value.value = isText ? content : JSON.stringify(content, null, 2);
+  // The height gives away a stray line break, which the mask would hide.
+  const fit = () => (value.rows = value.value.split("\n").length);
+  value.addEventListener("input", fit);
+  fit();
   const type = create("select", "", new Option("Text", "text"), new Option("JSON", "json"));
   Object.assign(type, { value: isText ? "text" : "json", ariaLabel: "Type" });
   const toggle = createButton("Show", () => {
