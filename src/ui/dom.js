@@ -91,6 +91,16 @@ export function setChildren(/** @type {Element} */ parent, /** @type {Element[]}
   });
 }
 
+/** Runs `redraw`, which replaces the buttons in `parent`, and moves the focus to the same new one. */
+export function keepFocus(/** @type {Element} */ parent, /** @type {() => void} */ redraw) {
+  const focused = document.activeElement;
+  redraw();
+  if (!focused || focused.isConnected) return;
+  const label = (/** @type {Element} */ it) => it.ariaLabel ?? it.textContent;
+  const twin = [...parent.querySelectorAll("button")].find((it) => label(it) === label(focused));
+  twin?.focus({ preventScroll: true });
+}
+
 /** @param {(Node | string)[]} cells */
 export function createRow(...cells) {
   return create("tr", "", ...cells.map((cell) => create("td", "", cell)));

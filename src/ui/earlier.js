@@ -6,6 +6,7 @@ import { guardUnload, notify } from "./dom.js";
 import { bytes, number, reason } from "./format.js";
 import { canonical } from "./json.js";
 import * as kv from "./kv.js";
+import { sleep } from "./poll.js";
 
 /**
  * @typedef {object} Difference
@@ -15,7 +16,7 @@ import * as kv from "./kv.js";
  * @property {() => Promise<boolean>} [recover] Resolves to false if the secret has changed since.
  */
 
-/** @typedef {(text: string, done?: number, total?: number) => void} Progress */
+/** @typedef {(text: string, done?: number, total?: number) => unknown} Progress */
 
 const RAFT = "sys/storage/raft";
 const NAMES_MAX = 1000;
@@ -65,7 +66,7 @@ async function awaitReady(id, signal) {
     const { status, error } = await read(`${RAFT}/snapshot-load/${id}`);
     if (status === "ready") return;
     if (status !== "loading") throw new Error(error);
-    await new Promise((resolve) => setTimeout(resolve, 300));
+    await sleep(300);
   }
 }
 
@@ -117,5 +118,6 @@ function effects(then, { data: now = {} }) {
     "brings back": Object.keys(then).filter((key) => !Object.hasOwn(now, key)),
     reverts: shared.filter((key) => canonical(then[key]) !== canonical(now[key])),
     removes: Object.keys(now).filter((key) => !Object.hasOwn(then, key)),
-  }).filter(([, keys]) => keys.length > 0).map(([verb, keys]) => `${verb} ${keys.join(", ")}`).join("; ");
+  }).filter(([, keys]) => keys.length > 0)
+    .map(([verb, keys]) => `${verb} ${keys.map((key) => JSON.stringify(key)).join(", ")}`).join("\n");
 }

@@ -1,12 +1,13 @@
 // The secrets view's list of mounts, folders and secrets.
 
 import * as address from "./address.js";
-import { hasToken, statusOf } from "./api.js";
+import { except, hasToken, statusOf } from "./api.js";
 import { dismiss } from "./dialog.js";
-import { byId, create, createButton, input, onClick, onSubmit, setText, show } from "./dom.js";
+import { byId, create, createButton, input, keepFocus, onClick, onSubmit, setText, show } from "./dom.js";
 import * as editor from "./editor.js";
 import { describe, reason } from "./format.js";
-import { isFolder, list, locate, mounts, PAGE_SIZE } from "./kv.js";
+import { isFolder, list, listUpTo, locate, mounts, PAGE_SIZE } from "./kv.js";
+import { watch } from "./live.js";
 import * as recover from "./recover.js";
 import * as secret from "./secret.js";
 import { isRejected, isSignedIn } from "./state.js";
@@ -18,6 +19,8 @@ let folder = "";
 let last = "";
 /** Counts requests, so that a late response cannot replace a newer list. */
 let round = 0;
+/** The latest request for a page of names. */
+let listing = Promise.resolve();
 let wasShown = false;
 /** Whether the view may hold something that the token has read. */
 let isUsed = false;
@@ -40,18 +43,30 @@ export function render() {
     secret.hideValues();
   }
   wasShown = isShown;
+  watchShown();
 }
 
 onSubmit("path-form", () => go(input("path").value));
 byId("folder-more").addEventListener("click", async () => {
   const next = byId("folder-list").children.length;
-  await extend();
+  await (listing = extend());
   byId("folder-list").children[next]?.querySelector("button")?.focus();
 });
 onClick(byId("folder-recover"), () => recover.open(locate(folder), secret.showRecovered));
 secret.changes.addEventListener("change", () => browse(folder));
 secret.changes.addEventListener("open", () => wasShown && address.set(fragment()));
 addEventListener("hashchange", () => (wasShown && isInView("secrets") ? follow() : render()));
+onClick(byId("live-refresh"), () => reread(true));
+document.addEventListener("visibilitychange", watchShown);
+
+function watchShown() {
+  const isInMount = wasShown && mounts().some(({ mount }) => folder.startsWith(mount));
+  watch(isInMount ? { folder: locate(folder), secret: secret.place(), reread } : undefined);
+}
+
+function reread(/** @type {boolean} */ withSecret) {
+  return Promise.all([relist(), withSecret && secret.reread()]);
+}
 
 /** The URL fragment of what the view shows. */
 function fragment() {
@@ -82,20 +97,20 @@ async function go(path, version, isNewEntry = true) {
   secret.close();
   path = place ? place.mount + place.name : "";
   address.set(address.of(path, version), isNewEntry);
-  if (!place || isFolder(place)) {
-    byId("folder-path").focus();
-    await browse(path);
-    return;
-  }
+  const isSecret = !!place && !isFolder(place);
+  if (!isSecret) byId("folder-path").focus();
   const parent = path.slice(0, path.lastIndexOf("/") + 1);
-  await Promise.all([parent === folder || browse(parent), secret.open(place, version)]);
+  const isListed = isSecret && parent === folder;
+  const arrivals = [isListed || browse(parent), isSecret && secret.open(place, version)];
+  watchShown();
+  await Promise.all(arrivals);
   markOpen();
 }
 
 /** @param {string} path */
 async function browse(path) {
   enter(path);
-  if (path !== "") return extend();
+  if (path !== "") return (listing = extend());
   const rows = mounts().map((it) => item(it.mount, it.isVersioned ? "version 2" : "version 1"));
   byId("folder-list").append(...rows);
 }
@@ -120,16 +135,38 @@ async function extend() {
   const started = ++round;
   try {
     const names = await list(locate(folder), last);
-    if (started !== round) return;
-    last = names.at(-1) ?? last;
-    byId("folder-list").append(...names.map((name) => item(name)));
-    setText(byId("folder-note"), last === "" ? "This folder is empty." : "");
-    show("folder-more", names.length === PAGE_SIZE);
-    markOpen();
+    if (started === round) append(names);
   } catch (error) {
     const denial = "The token may not list this folder. Enter a secret's path to open it.";
     if (started === round) setText(byId("folder-note"), statusOf(error) === 403 ? denial : describe(error));
   }
+}
+
+/** Lists the pages that are shown again, and keeps the scroll position and the focus. */
+async function relist() {
+  await listing;
+  if (folder === "") return;
+  const [started, rows] = [round, byId("folder-list")];
+  const names = await listUpTo(locate(folder), rows.children.length).catch(except(403));
+  if (started !== round) return relist();
+  const listed = [...rows.children].map((row) => row.textContent);
+  if (!names || JSON.stringify(names) === JSON.stringify(listed)) return;
+  const { scrollTop } = rows;
+  keepFocus(rows, () => {
+    last = "";
+    rows.replaceChildren();
+    append(names);
+  });
+  rows.scrollTop = scrollTop;
+}
+
+/** @param {string[]} names Whole pages, unless the folder ends. */
+function append(names) {
+  last = names.at(-1) ?? last;
+  byId("folder-list").append(...names.map((name) => item(name)));
+  setText(byId("folder-note"), last === "" ? "This folder is empty." : "");
+  show("folder-more", names.length > 0 && names.length % PAGE_SIZE === 0);
+  markOpen();
 }
 
 /** @param {string} name */

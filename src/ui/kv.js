@@ -129,7 +129,7 @@ export async function undelete(/** @type {Secret} */ { place, version }) {
 }
 
 /** @param {Place} place @param {string} section */
-function pathOf({ mount, isVersioned, name }, section) {
+export function pathOf({ mount, isVersioned, name }, section) {
   return `${mount}${isVersioned ? `${section}/` : ""}${name}`;
 }
 

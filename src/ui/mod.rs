@@ -85,6 +85,7 @@ const ASSETS: &[Asset] = embed![
     "join.js",
     "json.js",
     "kv.js",
+    "live.js",
     "main.js",
     "members.js",
     "oidc.js",

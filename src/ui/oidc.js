@@ -1,6 +1,7 @@
 // The OIDC login. A popup visits the provider, and callback.js posts the result back.
 
 import { read, write } from "./api.js";
+import { sleep } from "./poll.js";
 
 const CLOSED = "the sign-in window was closed or has isolated itself; if it is still open, continue there";
 
@@ -104,5 +105,5 @@ function callback(source, state, signal) {
  * @returns {Promise<void>}
  */
 async function closing(source) {
-  while (!source.closed) await new Promise((resolve) => setTimeout(resolve, 100));
+  while (!source.closed) await sleep(100);
 }

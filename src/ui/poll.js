@@ -62,3 +62,7 @@ export class Poll {
     updates.dispatchEvent(new Event("change"));
   }
 }
+
+export function sleep(/** @type {number} */ durationMs) {
+  return new Promise((resolve) => setTimeout(resolve, durationMs));
+}

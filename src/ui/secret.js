@@ -5,7 +5,7 @@
 import * as address from "./address.js";
 import { isUncertain } from "./api.js";
 import { confirm } from "./dialog.js";
-import { byId, copyText, create, createButton, createRow, notify, setText, show } from "./dom.js";
+import { byId, copyText, create, createButton, createRow, keepFocus, notify, setText, show } from "./dom.js";
 import * as editor from "./editor.js";
 import { mask } from "./fields.js";
 import { dateTime, reason } from "./format.js";
@@ -23,13 +23,20 @@ let shown;
 let pinned;
 /** Counts requests, so that a late response cannot replace a newer secret or outlive the token. */
 let round = 0;
+/** @type {{place: Place, arrival: Promise<unknown>} | undefined} The last secret asked for. */
+let requested;
+/** @type {Set<string>} The keys whose values are visible. */
+const revealed = new Set();
 
 /** @param {Place} place @param {number} [version] */
 export async function open(place, version) {
   const started = ++round;
-  const secret = await kv.load(place, version);
+  const arrival = kv.load(place, version);
+  requested = { place, arrival };
+  const secret = await arrival;
   if (started === round) {
     pinned = version;
+    revealed.clear();
     fill(secret);
     changes.dispatchEvent(new Event("open"));
     if (!editor.isOpen()) byId("secret-title").focus();
@@ -37,8 +44,26 @@ export async function open(place, version) {
   return secret;
 }
 
+/** Reads the secret again. The focus, the visible values and the editor stay as they are. */
+export async function reread() {
+  // A read in flight may predate the change.
+  const asked = requested;
+  await Promise.allSettled([asked?.arrival]);
+  if (!shown || asked !== requested) return;
+  const started = ++round;
+  const secret = await kv.load(shown.place, pinned);
+  if (started !== round || JSON.stringify(secret) === JSON.stringify(shown)) return;
+  keepFocus(byId("secret"), () => fill(secret));
+}
+
+/** The secret that is open or opening. */
+export function place() {
+  return requested?.place;
+}
+
 export function close() {
   round++;
+  requested = undefined;
   fill(undefined);
 }
 
@@ -49,6 +74,7 @@ export function showRecovered() {
 }
 
 export function hideValues() {
+  revealed.clear();
   fill(shown);
   mask();
 }
@@ -122,16 +148,19 @@ function actions(secret) {
 /** @param {string} key @param {unknown} value */
 function valueRow(key, value) {
   const text = typeof value === "string" ? value : JSON.stringify(value, null, 2);
-  const cell = create("code", "", MASK);
-  let isVisible = false;
-  const toggle = createButton("Show", () => {
-    isVisible = !isVisible;
-    setText(cell, isVisible ? text : MASK);
-    setText(toggle, isVisible ? "Hide" : "Show");
+  const cell = create("code", "");
+  const draw = () => {
+    setText(cell, revealed.has(key) ? text : MASK);
+    setText(toggle, revealed.has(key) ? "Hide" : "Show");
     toggle.ariaLabel = `${toggle.textContent}: ${key}`;
+  };
+  const toggle = createButton("", () => {
+    if (!revealed.delete(key)) revealed.add(key);
+    draw();
   });
+  draw();
   const copy = createButton("Copy", () => copyText(text, `the value of ${key}`));
-  [toggle.ariaLabel, copy.ariaLabel] = [`Show: ${key}`, `Copy: ${key}`];
+  copy.ariaLabel = `Copy: ${key}`;
   return createRow(key, cell, create("div", "buttons", toggle, copy));
 }
 
@@ -174,7 +203,7 @@ async function change(secret, request, done) {
     const outcome = isUncertain(error) ? "The outcome is unknown" : "Nothing was changed";
     notify(`${outcome}: ${reason(error)}.`, "bad");
   }
-  if (shown !== secret) return;
+  if (shown?.place !== secret.place) return;
   await reload(secret.place, secret.version === secret.revision ? undefined : secret.version);
 }
 

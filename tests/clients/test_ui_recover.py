@@ -42,7 +42,7 @@ def test_folder_is_recovered_from_a_file(page, cluster, tmp_path, folder):
     # The server holds one file, so each comparison also shows that the last one unloaded its own.
     compare_file(page, file)
     page.shows("#recover", "Compared with old.snap: 4 to recover, 1 unchanged.")
-    page.shows("#recover", f"{folder}changed brings back lost; reverts n; removes {MARKUP}")
+    page.shows("#recover", f'{folder}changed brings back "lost" reverts "n" removes "{MARKUP}"')
     assert not holds(page, "hunter2") and stored(cluster, folder + "deep/exact") is None
     page.click(f"#recover [value='{folder}declined']")
     page.screenshot("recover")
