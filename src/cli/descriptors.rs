@@ -25,15 +25,11 @@ pub fn raise_limit() {
     }
 }
 
-/// Connections that clients may have at a time: a standby needs another for each
-/// request that it passes on.
-pub fn connection_slots() -> Arc<Semaphore> {
+/// One permit for each descriptor that clients may use.
+pub fn client_descriptors() -> Arc<Semaphore> {
     let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(MANY);
-    let connections = descriptors.saturating_sub(OWN) / 2;
-    let connections = usize::try_from(connections).unwrap_or(usize::MAX);
-    Arc::new(Semaphore::new(
-        connections.clamp(16, Semaphore::MAX_PERMITS),
-    ))
+    let spare = usize::try_from(descriptors.saturating_sub(OWN)).unwrap_or(usize::MAX);
+    Arc::new(Semaphore::new(spare.clamp(32, Semaphore::MAX_PERMITS)))
 }
 
 /// Where there is no limit.

@@ -20,7 +20,7 @@ use tokio_util::task::AbortOnDropHandle;
 use self::registration::Registration;
 use self::self_init::SelfInit;
 use super::connect::{DiscoveredLeader, NodeDial};
-use super::descriptors::connection_slots;
+use super::descriptors::client_descriptors;
 use super::signals::{Signals, Wish};
 use super::storage::Opened;
 use super::{ServerFlags, foreign, logging, memory, node_headers, storage, version};
@@ -263,6 +263,7 @@ impl Server {
         drop(self.self_init);
         let deregistration = self.registration.map(|it| tokio::spawn(it.stop()));
         self.logs.close();
+        holdfast_server::vault::streams::close(&self.vault);
         self.stop.cancel();
         while self.listeners.join_next().await.is_some() {}
         if tokio::time::timeout(SHUTDOWN_TIME_MAX, self.vault.shutdown())
@@ -295,10 +296,10 @@ async fn start_retry_join(vault: &Arc<Vault>, storage: &StorageConfig) -> anyhow
 async fn bind_all(
     listeners: Vec<FullListener>,
 ) -> anyhow::Result<(Vec<Listener>, Vec<Arc<ReloadableTls>>)> {
-    let (mut bound, mut tls, slots) = (Vec::new(), Vec::new(), connection_slots());
+    let (mut bound, mut tls, slots) = (Vec::new(), Vec::new(), client_descriptors());
     for listener in listeners {
         let listener = bind(listener, &mut tls).await?;
-        bound.push(listener.with_slots(Arc::clone(&slots)));
+        bound.push(listener.with_descriptors(Arc::clone(&slots)));
     }
     Ok((bound, tls))
 }

@@ -13,6 +13,7 @@ mod controls;
 pub(crate) mod diagnostics;
 mod entrance;
 mod errors;
+mod events;
 mod fields;
 pub mod forward;
 #[cfg(test)]
@@ -37,6 +38,7 @@ mod router;
 mod seal;
 pub mod server;
 mod service;
+mod slots;
 mod snapshot;
 mod spool;
 pub mod tls;

@@ -31,7 +31,7 @@ pub(crate) struct ListenerOptions {
     /// By `default`, a status class such as `4xx`, or a status code.
     pub(crate) response_headers: BTreeMap<String, HeaderMap>,
     pub(crate) require_request_header: bool,
-    /// Serves the cluster page at `/ui/`.
+    /// Serves the web UI at `/ui/`.
     pub(crate) serves_ui: bool,
     pub(crate) hides_replication_status: bool,
     /// Generating a DR operation token needs a token.
@@ -85,7 +85,7 @@ impl ListenerOptions {
         reply
     }
 
-    /// Whether the request is for a file of the cluster page, or a path that redirects to it.
+    /// Whether the request is for a file of the web UI, or a path that redirects to it.
     fn is_page(&self, request: &Request<Body>, arrival: &Arrival) -> bool {
         let path = request.uri().path();
         self.serves_ui

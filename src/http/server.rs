@@ -3,17 +3,19 @@
 
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
+use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -23,6 +25,7 @@ use super::metrics::MetricsAccess;
 use super::options::{ListenerOptions, Peer};
 use super::patience::{Activity, Impatient, Patience};
 use super::request::Arrival;
+use super::slots::{Slot, Slots};
 use super::tls::ReloadableTls;
 use super::unix::SocketFile;
 
@@ -58,7 +61,7 @@ pub struct Listener {
     limits: Limits,
     may_generate_root: bool,
     metrics: MetricsAccess,
-    slots: Arc<Semaphore>,
+    slots: Slots,
 }
 
 enum Socket {
@@ -102,7 +105,7 @@ impl Listener {
             limits,
             may_generate_root: false,
             metrics: MetricsAccess::default(),
-            slots: Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)),
+            slots: Slots::new(Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)), 1),
         }
     }
 
@@ -114,6 +117,14 @@ impl Listener {
     /// share it: the log needs files, and must never find none left.
     #[must_use]
     pub fn with_slots(self, slots: Arc<Semaphore>) -> Self {
+        let slots = Slots::new(slots, 1);
+        Self { slots, ..self }
+    }
+
+    /// As [`Self::with_slots`], with a permit for each file descriptor. A connection takes two,
+    /// because a standby needs another for each request that it forwards.
+    pub(crate) fn with_descriptors(self, descriptors: Arc<Semaphore>) -> Self {
+        let slots = Slots::new(descriptors, 2);
         Self { slots, ..self }
     }
 
@@ -162,20 +173,16 @@ pub async fn serve(
         metrics: listener.metrics,
         stop: stop.clone(),
     });
-    let mut is_full = false;
+    let mut slots = listener.slots;
     loop {
         let accepted = tokio::select! {
             () = stop.cancelled() => break,
-            accepted = accept(&listener.socket, &listener.slots, &mut is_full) => accepted,
+            accepted = accept(&listener.socket, &mut slots) => accepted,
         };
         match accepted {
             Ok((stream, slot)) => {
                 // Boxed, because spawning copies a future several times.
-                let connection = Box::pin(Arc::clone(&endpoint).connection(stream));
-                connections.spawn(async move {
-                    connection.await;
-                    drop(slot);
-                });
+                connections.spawn(Box::pin(Arc::clone(&endpoint).connection(stream, slot)));
             }
             Err(error) => {
                 // Out of descriptors, most likely: accepting at once again
@@ -204,23 +211,8 @@ pub async fn serve(
 }
 
 /// The next connection, once there may be another.
-async fn accept(
-    socket: &Socket,
-    slots: &Arc<Semaphore>,
-    is_full: &mut bool,
-) -> std::io::Result<(Accepted, OwnedSemaphorePermit)> {
-    let free = Arc::clone(slots).try_acquire_owned();
-    if free.is_err() && !*is_full {
-        tracing::warn!("connection limit reached; new connections must wait");
-    }
-    *is_full = free.is_err();
-    let slot = match free {
-        Ok(slot) => slot,
-        Err(_) => {
-            let next = Arc::clone(slots).acquire_owned().await;
-            next.map_err(std::io::Error::other)?
-        }
-    };
+async fn accept(socket: &Socket, slots: &mut Slots) -> std::io::Result<(Accepted, Arc<Slot>)> {
+    let slot = slots.acquire().await?;
     let stream = match socket {
         Socket::Tcp(tcp) => {
             let (stream, peer) = tcp.accept().await?;
@@ -257,16 +249,16 @@ enum Protocol {
 }
 
 impl Endpoint {
-    async fn connection(self: Arc<Self>, accepted: Accepted) {
+    async fn connection(self: Arc<Self>, accepted: Accepted, slot: Arc<Slot>) {
         let (mut stream, peer) = match accepted {
             Accepted::Tcp(stream, peer) => (stream, peer),
-            Accepted::Unix(stream) => return self.secure(Box::new(stream), None, true).await,
+            Accepted::Unix(stream) => return self.secure(Box::new(stream), None, true, slot).await,
         };
         // Replies are small and whole: waiting to fill packets only delays.
         let _ = stream.set_nodelay(true);
         let Some(proxy) = &self.options.proxy_protocol else {
             return self
-                .secure(Box::new(stream), Some(peer), peer.is_loopback())
+                .secure(Box::new(stream), Some(peer), peer.is_loopback(), slot)
                 .await;
         };
         let header = proxy.accept(&mut stream, Some(peer));
@@ -276,7 +268,7 @@ impl Endpoint {
             Ok(Ok((client, unused))) => {
                 let (reader, writer) = stream.into_split();
                 let stream = tokio::io::join(std::io::Cursor::new(unused).chain(reader), writer);
-                self.secure(Box::new(stream), client, false).await;
+                self.secure(Box::new(stream), client, false, slot).await;
             }
         }
     }
@@ -287,6 +279,7 @@ impl Endpoint {
         stream: Box<dyn super::forward::Stream>,
         address: Option<IpAddr>,
         is_local: bool,
+        slot: Arc<Slot>,
     ) {
         let mut peer = Peer {
             address,
@@ -294,7 +287,9 @@ impl Endpoint {
         };
         let Some(tls) = &self.tls else {
             let is_private = is_local && self.options.forwarded_for.is_none();
-            return self.serve(stream, Protocol::Http1, peer, is_private).await;
+            return self
+                .serve(stream, Protocol::Http1, peer, is_private, slot)
+                .await;
         };
         let acceptor = tokio_rustls::TlsAcceptor::from(tls.current());
         let handshake = tokio::time::timeout(self.limits.head_time_max, acceptor.accept(stream));
@@ -307,13 +302,19 @@ impl Endpoint {
                     _ => Protocol::Http1,
                 };
                 peer.chain = tls.client_chain(stream.get_ref().1);
-                self.serve(stream, protocol, peer, true).await;
+                self.serve(stream, protocol, peer, true, slot).await;
             }
         }
     }
 
-    async fn serve<S>(&self, stream: S, protocol: Protocol, peer: Peer, is_private: bool)
-    where
+    async fn serve<S>(
+        &self,
+        stream: S,
+        protocol: Protocol,
+        peer: Peer,
+        is_private: bool,
+        slot: Arc<Slot>,
+    ) where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
         let activity = Arc::new(Activity::default());
@@ -328,8 +329,7 @@ impl Endpoint {
             head,
             write: self.options.write_time_max.unwrap_or(WRITE_TIME_MAX),
         };
-        let stream = Impatient::new(stream, Arc::clone(&activity), patience);
-        let entrance = Arc::clone(&self.entrance);
+        let stream = TokioIo::new(Impatient::new(stream, Arc::clone(&activity), patience));
         let arrival = Arc::new(Arrival {
             forwarded: false,
             is_vouched_for: false,
@@ -339,50 +339,66 @@ impl Endpoint {
             body_bytes_max: self.limits.body_bytes_max,
             body_time_max: self.limits.body_time_max,
         });
-        let options = Arc::clone(&self.options);
-        let service = service_fn(move |request: Request<Incoming>| {
-            let options = Arc::clone(&options);
-            let entrance = Arc::clone(&entrance);
-            let arrival = Arc::clone(&arrival);
-            let peer = peer.clone();
+        let service = service_fn(|mut request: Request<Incoming>| {
+            let (options, entrance) = (Arc::clone(&self.options), Arc::clone(&self.entrance));
+            let (arrival, peer, slot) = (Arc::clone(&arrival), peer.clone(), Arc::clone(&slot));
+            let upgrade = request.extensions_mut().remove();
             let in_flight = activity.begin();
             let request = received(request, activity.begin());
             async move {
-                let reply = options.serve(&entrance, request, &arrival, peer).await;
+                let mut reply = options.serve(&entrance, request, &arrival, peer).await;
+                slot.admit(&mut reply, protocol == Protocol::Http1, upgrade);
                 // The guard lives as long as the reply's body.
                 let reply: Response<_> = reply.map(|body| Guarded { body, in_flight });
                 Ok::<_, Infallible>(reply)
             }
         });
-        let builder = builder(protocol);
-        let connection = builder.serve_connection(TokioIo::new(stream), service);
-        let mut connection = std::pin::pin!(connection);
-        let ended = tokio::select! {
-            ended = connection.as_mut() => ended,
-            () = self.stop.cancelled() => {
-                connection.as_mut().graceful_shutdown();
-                connection.as_mut().await
+        let connection = match protocol {
+            Protocol::Http1 => {
+                let connection = http1::Builder::new()
+                    .max_headers(HEADERS_MAX)
+                    .serve_connection(stream, service);
+                self.run(connection.with_upgrades(), |it| it.graceful_shutdown())
+            }
+            Protocol::Http2 => {
+                let connection = http2_builder().serve_connection(stream, service);
+                self.run(connection, |it| it.graceful_shutdown())
             }
         };
-        if let Err(error) = ended {
+        if let Err(error) = connection.await {
             tracing::debug!(%error, "connection ended");
         }
+        // A WebSocket is never idle, however long its client is silent.
+        let _in_flight = activity.begin();
+        slot.serve_upgrade().await;
+    }
+
+    /// Runs a connection to its end, and calls `shut_down` when the listener stops.
+    fn run<'a, C>(&'a self, connection: C, shut_down: fn(Pin<&mut C>)) -> BoxFuture<'a, C::Output>
+    where
+        C: Future<Output = hyper::Result<()>> + Send + 'a,
+    {
+        let mut connection = Box::pin(connection);
+        Box::pin(async move {
+            tokio::select! {
+                ended = connection.as_mut() => ended,
+                () = self.stop.cancelled() => {
+                    shut_down(connection.as_mut());
+                    connection.await
+                }
+            }
+        })
     }
 }
 
-fn builder(protocol: Protocol) -> auto::Builder<TokioExecutor> {
-    let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder.http1().max_headers(HEADERS_MAX);
+fn http2_builder() -> http2::Builder<TokioExecutor> {
+    let mut builder = http2::Builder::new(TokioExecutor::new());
     builder
-        .http2()
         .timer(TokioTimer::new())
         .keep_alive_interval(PING_INTERVAL)
         .max_header_list_size(HEADER_LIST_BYTES_MAX)
         .max_concurrent_streams(STREAMS_MAX);
-    match protocol {
-        Protocol::Http1 => builder.http1_only(),
-        Protocol::Http2 => builder.http2_only(),
-    }
+    builder
 }
 
 use guarded::Guarded;

@@ -9,6 +9,7 @@ import pytest
 import replicas
 from databases import MariaDb, Postgres, Relay
 from sessions import Session, mount, root_of
+from streams import Stream, grant, metadata, subscriber, summary
 from waiting import await_that
 
 CREATION = {
@@ -121,6 +122,21 @@ def test_root_and_static_passwords_rotate(cluster, database):
     assert database.admits(name, second) and not database.admits(name, first)
     root.put(f"{path}/static-roles/s", username=name, rotation_period="5s")
     await_that("a rotation", lambda: root.get(f"{path}/static-creds/s")["password"] != second)
+    root.ok("DELETE", f"{path}/static-roles/s")
+
+
+@pytest.mark.beyond_openbao("has no events")
+def test_rotations_send_events(cluster, postgres):
+    root = root_of(cluster)
+    path, name = connect(root, postgres), account(postgres)
+    everything = Stream(root, "database/*", prefix=path)
+    own = Stream(subscriber(root, "rotations", grant(f"{path}/static-creds/s")))
+    root.put(f"{path}/rotate-root/main")
+    root.put(f"{path}/static-roles/s", db_name="main", username=name, rotation_period="5s")
+    assert summary(everything.next()) == ("database/rotate-root", f"{path}/rotate-root/main")
+    for event in (own.next(), own.next()):
+        assert summary(event) == ("database/rotate", f"{path}/rotate-role/s")
+        assert metadata(event)["name"] == "s"
     root.ok("DELETE", f"{path}/static-roles/s")
 
 

@@ -10,6 +10,7 @@ import pathlib
 import re
 import subprocess
 import sys
+import zlib
 
 import pytest
 import schemathesis
@@ -20,6 +21,7 @@ pytestmark = pytest.mark.skipif(KIND == "openbao", reason="the document is Holdf
 
 EXAMPLES = os.environ.get("OPENAPI_EXAMPLES", "2")
 SEED = os.environ.get("OPENAPI_SEED", "1")
+IS_SLICE = "OPENAPI_EXAMPLES" not in os.environ
 
 CHECKS = (
     "status_code_conformance",
@@ -98,8 +100,16 @@ def test_answers_are_documented(document, cluster):
     # A demoted cluster would refuse every later request.
     others += "|(^/sys/replication/dr/primary/demote$)"
     # Its response never ends.
-    others += "|(^/sys/monitor$)"
-    run(document, cluster.standbys()[0], cluster.root_token, "--exclude-path-regex", others)
+    others += "|(^/sys/monitor$)|(^/sys/events/subscribe/)"
+    arguments = (document, cluster.standbys()[0], cluster.root_token, "--exclude-path-regex", others)
+    if not IS_SLICE:
+        run(*arguments)
+        return
+    # Boundary values take about 40 requests for each operation. The seed selects their paths.
+    paths = sorted(json.loads(document.read_text())["paths"])
+    chosen = [path for path in paths if zlib.crc32(path.encode()) % 5 == int(SEED) % 5]
+    run(*arguments, "--phases", "coverage", *(f"--include-path={path}" for path in chosen))
+    run(*arguments, "--phases", "examples,fuzzing")
 
 
 def test_answers_about_the_end_of_tokens_are_documented(document, cluster):
@@ -124,7 +134,7 @@ def test_answers_of_a_sealed_node_are_documented(document, cluster):
     run(document, node, cluster.root_token, *sealing, examples="1", checks=checks)
     assert node.seal_status()["sealed"]
     others = ("--exclude-path-regex", "/join$")
-    if "OPENAPI_EXAMPLES" not in os.environ:
+    if IS_SLICE:
         # A sealed node refuses a request before it reads the fields, so the slice varies none.
         others += ("--phases", "fuzzing")
     run(document, node, cluster.root_token, *others, examples="1", checks=checks)

@@ -8,7 +8,7 @@ use crate::source::{end_of_item, is_test_file, product_code_of, words};
 const FOLDER: &str = "src/server/vault/";
 
 /// The modules of `vault`. Each may use only those before it, so no two import each other.
-const LAYERS: [&str; 21] = [
+const LAYERS: [&str; 22] = [
     "printable",
     "api",
     "events",
@@ -22,6 +22,7 @@ const LAYERS: [&str; 21] = [
     "policies",
     "controls",
     "tokens",
+    "watch",
     "system",
     "members",
     "join",
@@ -33,10 +34,11 @@ const LAYERS: [&str; 21] = [
 ];
 
 /// Each owner's folder and type.
-const OWNERS: [(&str, &str); 9] = [
+const OWNERS: [(&str, &str); 10] = [
     ("storage", "Storage"),
     ("controls", "Controls"),
     ("tokens", "Tokens"),
+    ("watch", "Watch"),
     ("members", "Members"),
     ("join", "Joiner"),
     ("seal", "Seal"),

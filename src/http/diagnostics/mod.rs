@@ -44,6 +44,10 @@ pub(super) async fn serve(
     arrival: &Arrival,
 ) -> Reply {
     let method = match (call.method.as_str(), kind) {
+        (_, Diagnostic::Subscribe) => {
+            let served = super::events::serve(router, name, call).await;
+            return served.unwrap_or_else(|error| errors::reply(&error, Spelling::Logical));
+        }
         ("GET", _) => Method::Read,
         ("PUT" | "POST", Diagnostic::Loggers) => Method::Update,
         ("DELETE", Diagnostic::Loggers) => Method::Delete,
@@ -67,6 +71,7 @@ pub(super) async fn serve(
         }
         let process = || router.process.get().ok_or(VaultError::UnsupportedPath);
         match kind {
+            Diagnostic::Subscribe => Err(VaultError::UnsupportedOperation),
             Diagnostic::Events => Ok(data(diagnostics::events(vault)?, Vec::new())),
             Diagnostic::InFlight => Ok(reply::bare(StatusCode::OK, &router.requests.list())),
             Diagnostic::Configuration => {

@@ -30,6 +30,7 @@ mod storage;
 mod system;
 mod tasks;
 mod tokens;
+mod watch;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
@@ -51,6 +52,7 @@ use crate::vault::seal::Seal;
 use crate::vault::storage::{Hooks, Storage};
 use crate::vault::tasks::{Tasks, Wake, When};
 use crate::vault::tokens::Tokens;
+use crate::vault::watch::Watch;
 use crate::{barrier, membership};
 pub use api::*;
 #[doc(hidden)]
@@ -78,7 +80,7 @@ pub use service::ambient::{client_address, client_chain, with_client, with_clien
 pub use service::{
     bootstrap_with_share, note_refusal, problems::problems, reload_seal_credentials, serve,
 };
-pub use service::{diagnostics, emergency_unseal, host, self_init, snapshots};
+pub use service::{diagnostics, emergency_unseal, host, self_init, snapshots, streams};
 #[doc(hidden)]
 pub use settings::{AuditDevice, AuditSettings, Settings, UserLockout};
 pub use storage::{gossip::Host, outside::DRILL, restore_status::RestoreOptions};
@@ -130,6 +132,7 @@ pub struct Vault {
     storage: Arc<Storage>,
     controls: Arc<Controls>,
     tokens: Arc<Tokens>,
+    watch: Arc<Watch>,
     members: Arc<Members>,
     joiner: Arc<Joiner>,
     seal: Arc<Seal>,
@@ -166,6 +169,7 @@ impl Vault {
         let vault = Arc::new(Self {
             tasks: Tasks::new(storage.clone()),
             pipeline: Pipeline::new(&storage, owners),
+            watch: Watch::new(&storage, &tokens),
             storage,
             controls,
             tokens,
@@ -184,9 +188,10 @@ impl Vault {
     /// Subscribes every owner to the lifecycle events, and starts its tasks.
     fn start(&self) {
         let tasks = &self.tasks;
-        let subscribers: [Arc<dyn Subscriber>; 8] = [
+        let subscribers: [Arc<dyn Subscriber>; 9] = [
             self.controls.clone(),
             self.tokens.clone(),
+            self.watch.clone(),
             self.members.clone(),
             self.joiner.clone(),
             self.seal.clone(),
@@ -207,6 +212,7 @@ impl Vault {
         mounts::upgrade::start(&self.storage, tasks);
         self.controls.start(tasks);
         self.tokens.start(tasks);
+        self.watch.start(tasks);
         self.members.start(tasks);
         self.joiner.start(tasks);
         self.seal.start(tasks);

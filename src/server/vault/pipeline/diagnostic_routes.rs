@@ -1,4 +1,5 @@
-//! Routes that describe the receiving node. Their handlers are in `http`, and need no quorum.
+//! Routes that the receiving node serves itself. Their handlers are in `http`. Only an event stream
+//! needs a quorum.
 
 use std::sync::LazyLock;
 
@@ -15,6 +16,7 @@ pub enum Diagnostic {
     InFlight,
     Loggers,
     Monitor,
+    Subscribe,
 }
 
 static DIAGNOSTICS: LazyLock<Vec<(Diagnostic, Route)>> = LazyLock::new(all);
@@ -84,9 +86,29 @@ fn all() -> Vec<(Diagnostic, Route)> {
         (Diagnostic::Loggers, loggers),
         (Diagnostic::Loggers, logger),
         (Diagnostic::Monitor, monitor),
+        (Diagnostic::Subscribe, subscribe()),
     ]
 }
 
+fn subscribe() -> Route {
+    Route::new("events/subscribe/{*id}")
+        .read("events-subscribe", "Stream the events whose type matches.")
+        .query(
+            "after     string   Resume after this cursor or index.
+             prefix    string   Send only events about paths that start so.
+             progress  boolean  Send progress and end messages.
+             json      boolean  Must be true for a WebSocket.",
+        )
+        .responds(200, Body::Bytes("application/x-ndjson"))
+        .responds(410, Body::Json(GONE))
+        .responds(429, Body::ERRORS)
+}
+
+const GONE: Schema = Schema::new(
+    "EventsGone",
+    "errors        [string]!  Why the stream cannot resume.
+     oldest_index  integer!   The lowest index after which this node can resume.",
+);
 const LEVELS: Schema = Schema::inline("{string}");
 const LEVEL: Schema = Schema::new(
     "LogLevelRequest",

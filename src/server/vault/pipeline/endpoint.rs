@@ -68,7 +68,7 @@ impl Exchange {
         let Some(progress) = lock(&self.endpoint).take() else {
             return Ok(());
         };
-        let result = match status.is_success() {
+        let result = match status.is_success() || status.is_informational() {
             true => Ok(Output::Decoded(Response::default())),
             false => Err(VaultError::Internal(status.to_string())),
         };

@@ -9,6 +9,7 @@ pub(super) mod problems;
 pub mod self_init;
 pub mod snapshots;
 mod status;
+pub mod streams;
 
 use std::sync::Arc;
 

@@ -89,6 +89,7 @@ impl Vault {
                 .await?;
         }
         let mut metrics = metrics::of_node(&self.storage, &self.members);
+        metrics.push(self.watch.metric());
         if let Some(session) = session.as_ref().filter(|_| self.storage.serves_clients()) {
             metrics.extend(self.tokens.quota_metrics(session).await);
             metrics.extend(usage::metrics(&self.storage, &self.tokens, session).await);

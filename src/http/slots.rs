@@ -1,0 +1,87 @@
+//! Shares the process's file descriptors among connections.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use hyper::header::{CONNECTION, HeaderValue};
+use hyper::upgrade::OnUpgrade;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::errors::{self, Spelling};
+use super::events::{Socket, Streaming};
+use super::reply::{Reply, add_common_headers};
+use crate::vault::VaultError;
+
+/// The connections that may be open at a time.
+pub(super) struct Slots {
+    permits: Arc<Semaphore>,
+    per_connection: u32,
+    /// Streams last for days, so they must leave this many permits to requests.
+    reserve: usize,
+    is_full: bool,
+}
+
+/// What a connection holds until it ends.
+pub(super) struct Slot {
+    reserve: usize,
+    held: Mutex<(OwnedSemaphorePermit, Option<(OnUpgrade, Socket)>)>,
+}
+
+impl Slots {
+    pub(super) fn new(permits: Arc<Semaphore>, per_connection: u32) -> Self {
+        Self {
+            reserve: permits.available_permits() / 4,
+            permits,
+            per_connection,
+            is_full: false,
+        }
+    }
+
+    /// Waits until there may be another connection.
+    pub(super) async fn acquire(&mut self) -> std::io::Result<Arc<Slot>> {
+        let is_full = self.permits.available_permits() < self.per_connection as usize;
+        if !std::mem::replace(&mut self.is_full, is_full) && is_full {
+            tracing::warn!("connection limit reached; new connections must wait");
+        }
+        let permit = Arc::clone(&self.permits).acquire_many_owned(self.per_connection);
+        let permit = permit.await.map_err(std::io::Error::other)?;
+        Ok(Arc::new(Slot {
+            reserve: self.reserve,
+            held: Mutex::new((permit, None)),
+        }))
+    }
+}
+
+impl Slot {
+    /// Admits or refuses `reply` if it begins an event stream. In HTTP/1 that is the connection's
+    /// last request, so it returns the descriptor that it kept for forwarding.
+    pub(super) fn admit(&self, reply: &mut Reply, is_http1: bool, upgrade: Option<OnUpgrade>) {
+        let Some(streaming) = reply.extensions_mut().remove::<Streaming>() else {
+            return;
+        };
+        let (permit, socket) = &mut *self.held.lock().unwrap_or_else(PoisonError::into_inner);
+        if permit.semaphore().available_permits() < self.reserve {
+            let text = "this node has too few file descriptors left for another event stream";
+            *reply = errors::reply(&VaultError::TooMany(text), Spelling::Logical);
+            add_common_headers(reply);
+        } else if is_http1 {
+            drop(permit.split(permit.num_permits() - 1));
+            *socket = upgrade.zip(streaming.into_socket());
+        }
+        if is_http1 && socket.is_none() {
+            reply
+                .headers_mut()
+                .insert(CONNECTION, HeaderValue::from_static("close"));
+        }
+    }
+
+    /// Serves the WebSocket to which the connection was upgraded, if any.
+    pub(super) async fn serve_upgrade(&self) {
+        let socket = self.held.lock().ok().and_then(|mut held| held.1.take());
+        if let Some((upgrade, socket)) = socket
+            && let Ok(connection) = upgrade.await
+            && let Err(error) = Box::pin(socket.serve(connection)).await
+        {
+            tracing::debug!(%error, "WebSocket ended");
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! Finds the streams that a change concerns, at a cost that does not grow with the others.
+//!
+//! Streams with the same filter form a group, and groups are indexed by the path prefixes that they
+//! may see. This only decides which streams wake up: each authorizes its events again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::message::Change;
+use crate::logical::glob;
+use crate::vault::policies::{Acl, longest_prefix};
+
+/// A group with more is indexed by its request's prefix alone.
+const PREFIXES_MAX: usize = 64;
+
+/// The changes that a request asks for.
+#[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Interest {
+    /// A glob over event types.
+    pub(super) types: String,
+    pub(super) prefix: String,
+}
+
+#[derive(Clone)]
+pub(super) struct Filter {
+    pub(super) interest: Arc<Interest>,
+    /// `None` until it is known; then everything passes.
+    pub(super) acl: Option<Arc<Acl>>,
+}
+
+/// The address of the ACL, which the group keeps alive, and the interest.
+type Key = (usize, Arc<Interest>);
+/// The indexes of the first and the last change that concern a stream.
+pub(super) type Span = (u64, u64);
+
+impl Filter {
+    pub(super) fn passes(&self, change: &Change) -> bool {
+        change.subject.as_ref().is_none_or(|path| {
+            path.starts_with(&self.interest.prefix)
+                && glob::matches(&self.interest.types, change.kind)
+                && (self.acl.as_ref()).is_none_or(|acl| acl.allows_event(path, change.kind))
+        })
+    }
+
+    pub(super) fn key(&self) -> Key {
+        let acl = self.acl.as_ref().map_or(0, |acl| Arc::as_ptr(acl).addr());
+        (acl, Arc::clone(&self.interest))
+    }
+
+    fn prefixes(&self) -> Vec<&str> {
+        let asked = self.interest.prefix.as_str();
+        let Some(acl) = &self.acl else {
+            return vec![asked];
+        };
+        let narrower =
+            acl.event_prefixes()
+                .filter_map(|granted| match granted.starts_with(asked) {
+                    true => Some(granted),
+                    false => asked.starts_with(granted).then_some(asked),
+                });
+        match Vec::from_iter(narrower) {
+            all if all.len() <= PREFIXES_MAX => all,
+            _ => vec![asked],
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Audience {
+    groups: BTreeMap<Key, BTreeSet<u64>>,
+    by_prefix: BTreeMap<String, BTreeMap<Key, Filter>>,
+}
+
+impl Audience {
+    pub(super) fn add(&mut self, stream: u64, filter: &Filter) {
+        let members = self.groups.entry(filter.key()).or_insert_with(|| {
+            for prefix in filter.prefixes() {
+                let groups = self.by_prefix.entry(prefix.to_owned()).or_default();
+                groups.insert(filter.key(), filter.clone());
+            }
+            BTreeSet::new()
+        });
+        members.insert(stream);
+    }
+
+    pub(super) fn remove(&mut self, stream: u64, filter: &Filter) {
+        let key = filter.key();
+        if !(self.groups.get_mut(&key)).is_some_and(|it| it.remove(&stream) && it.is_empty()) {
+            return;
+        }
+        self.groups.remove(&key);
+        for prefix in filter.prefixes() {
+            let groups = self.by_prefix.get_mut(prefix);
+            if groups.is_some_and(|it| it.remove(&key).is_some() && it.is_empty()) {
+                self.by_prefix.remove(prefix);
+            }
+        }
+    }
+
+    /// Each stream that some of `changes` concern.
+    pub(super) fn of(&self, changes: &[Change]) -> impl Iterator<Item = (u64, Span)> {
+        let mut spans = BTreeMap::<&Key, Span>::new();
+        for change in changes {
+            let index = change.cursor.index;
+            let mut extend = |key| spans.entry(key).or_insert((index, index)).1 = index;
+            let mut rest = change.subject.as_deref();
+            if rest.is_none() {
+                self.groups.keys().for_each(&mut extend);
+            }
+            while let Some((prefix, groups)) =
+                rest.and_then(|it| longest_prefix(&self.by_prefix, it))
+            {
+                let passing = groups.iter().filter(|(_, filter)| filter.passes(change));
+                passing.for_each(|(key, _)| extend(key));
+                rest = prefix.strip_suffix(|_| true);
+            }
+        }
+        let members =
+            |(key, span): (&Key, Span)| self.groups[key].iter().map(move |id| (*id, span));
+        spans.into_iter().flat_map(members)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::vault::policies::Policy;
+
+    fn filter((prefix, rules): (String, Vec<(String, bool)>)) -> Filter {
+        let rule = |(path, grants): &(String, bool)| {
+            let capability = if *grants { "subscribe" } else { "deny" };
+            let body = format!(r#"capabilities = ["list", "{capability}"]"#);
+            format!("path \"{path}\" {{\n{body}\nsubscribe_event_types = [\"*\"]\n}}\n")
+        };
+        let policy = Policy::parse(&String::from_iter(rules.iter().map(rule))).unwrap();
+        let types = "*".to_owned();
+        Filter {
+            interest: Arc::new(Interest { types, prefix }),
+            acl: (!rules.is_empty()).then(|| Acl::of(&policy.rules).into()),
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn index_finds_exactly_the_streams_whose_filters_pass(
+            streams in vec(("[aé/]{0,2}", vec(("([aé+]/){0,2}[aé]?[*]?", any::<bool>()), 0..4)), 8),
+            subject in proptest::option::of("([aé]/){1,2}[aé]{1,2}"),
+        ) {
+            let filters = Vec::from_iter((0..).zip(streams.into_iter().map(filter)));
+            let (mut audience, (gone, kept)) = (Audience::default(), filters.split_at(2));
+            filters.iter().for_each(|(id, it)| audience.add(*id, it));
+            gone.iter().for_each(|(id, it)| audience.remove(*id, it));
+            let changes = [Change { subject, ..Change::default() }];
+            let expected = kept.iter().filter(|(_, it)| it.passes(&changes[0])).map(|it| it.0);
+            let found = BTreeSet::from_iter(audience.of(&changes).map(|it| it.0));
+            prop_assert_eq!(found, BTreeSet::from_iter(expected));
+            kept.iter().for_each(|(id, it)| audience.remove(*id, it));
+            prop_assert!(audience.groups.is_empty() && audience.by_prefix.is_empty());
+        }
+    }
+}
