@@ -13,23 +13,41 @@ HEAD = """\
 Every path begins with `/v1/sys/storage/raft/`. Send the token in `X-Vault-Token`. `PUT` and `POST`
 are the same. [HTTP API](api.md) explains snapshot transfer and joins.
 
-The examples come from real clusters. They shorten long values and lists, and of the usual envelope
-they show only `data`. A failure is `{"errors": ["…"]}` with one of these statuses:
+A field marked \\* is required in a request, and always in a response. A duration is seconds or a
+string such as `"24h"`. Examples shorten long values and lists, and show only the envelope's `data`.
+A failure is `{"errors": ["…"]}` with one of these statuses:
 """
-# The manual's page for the paths that begin so. The first match counts.
-GUIDES = {
-    "autopilot": "[Autopilot](../operating/autopilot.md)",
-    "bootstrap/": "[Join](api.md#join)",
-    "bootstrap": "[HA-only mode](../operating/ha-only.md)",
-    "drill": "[Drills and copies](../operating/drills.md)",
-    "events": "[Diagnostics](../operating/diagnostics.md)",
-    "keyring": "[Security](../internals/security.md)",
-    "lost-keys": "[Lost entries](../operating/recovery.md#lost-entries)",
-    "purge": "[Recovery](../operating/recovery.md#remove-deleted-secrets-from-the-disk)",
-    "snapshot-upload": "[Snapshot transfer](api.md#snapshot-transfer)",
-    ("snapshot", "restore"): "[Backup and restore](../operating/backup.md)",
-    "usage": "[Monitoring](../operating/monitoring.md#find-what-is-growing)",
-    "": "[Membership](../operating/membership.md)",
+# Each section's title, its page in the manual, and a pattern of its paths.
+SECTIONS = [
+    ("Membership", "membership", "configuration|demote|promote|remove-peer|transfer-leader"),
+    ("Joining", "membership", "join.*|bootstrap/.*"),
+    ("Autopilot", "autopilot", "autopilot/.*"),
+    ("Save and restore", "restore", "snapshot(-force|-upload/.*)?|restore/status"),
+    ("Schedules", "backup", "snapshot-auto/(adopt|config|status).*"),
+    ("Loaded snapshots", "undo", "snapshot-at|.*snapshot-load.*"),
+    ("Drills", "drills", "drill"),
+    ("Lost and deleted entries", "recovery", "lost-keys|purge"),
+    ("Peer keys", "keys", "keyring.*"),
+    ("Timeline and usage", "monitoring", "events|usage"),
+    ("HA-only mode", "ha-only", "bootstrap"),
+]
+# The operations whose example shows more than their fields do.
+EXAMPLES = {
+    "GET autopilot/configuration",
+    "GET snapshot-auto/status/{name}",
+    "POST remove-peer",
+    "POST snapshot-auto/config/{name}",
+}
+# What only the test's S3 server needs. Examples leave it out.
+TEST_ONLY = {"aws_access_key_id", "aws_secret_access_key", "aws_s3_disable_tls"}
+# OpenAPI 3.0 allows no description beside a `$ref`, so such fields have theirs here.
+NESTED = {
+    "AutopilotState.upgrade_info": "The progress of an upgrade.",
+    "Forecast.after": "The quorum after the change.",
+    "Forecast.before": "The present quorum.",
+    "JoinStatus.opening": "The progress of opening storage at startup.",
+    "JoinStatus.progress": "How far it has caught up.",
+    "RaftConfiguration.config": "The membership.",
 }
 
 
@@ -51,7 +69,7 @@ def without_samples(page):
 
 def shortened(value):
     if isinstance(value, dict):
-        return {name: shortened(each) for name, each in value.items()}
+        return {name: shortened(each) for name, each in value.items() if name not in TEST_ONLY}
     if isinstance(value, list):
         return [shortened(each) for each in value[:3]]
     if len(str(value)) > 60 and not re.search(r"\s|://", str(value)):
@@ -81,17 +99,12 @@ def example(exchange):
     sent = exchange.request
     text = f"{sent.method} {sent.path_url}\n"
     if sent.body:
-        is_json = sent.headers.get("Content-Type") == "application/json"
-        text += f"\n{laid_out(shortened(json.loads(sent.body))) if is_json else '(snapshot)'}\n"
+        text += f"\n{laid_out(shortened(json.loads(sent.body)))}\n"
     text += f"\nHTTP/1.1 {exchange.status_code} {exchange.reason}\n"
-    if exchange.content and "json" in exchange.headers["Content-Type"]:
+    if exchange.content:
         body = shortened(exchange.json())
-        text += "\n" + (
-            f'{{"data": {laid_out(body["data"])}}}' if "data" in body else laid_out(body)
-        )
-        text += "\n"
-    elif exchange.content:
-        text += "\n(snapshot)\n"
+        shown = f'{{"data": {laid_out(body["data"])}}}' if "data" in body else laid_out(body)
+        text += f"\n{shown}\n"
     return f"```http\n{text}```"
 
 
@@ -104,81 +117,94 @@ def anchor(title):
     return re.sub(r"[^\w -]", "", title.lower()).replace(" ", "-")
 
 
+def type_of(schema):
+    if choices := schema.get("anyOf") or schema.get("allOf"):
+        return " or ".join(map(type_of, choices)).replace("integer or string", "duration")
+    if schema.get("type") == "array":
+        return type_of(schema["items"]) + " list"
+    if isinstance(schema.get("additionalProperties"), dict):
+        return type_of(schema["additionalProperties"]) + " map"
+    formats = {"date-time": "time", "binary": "a snapshot file"}
+    return formats.get(schema.get("format"), schema.get("type", "object"))
+
+
 class Page:
+    """Lists the fields of each object at its first use, and refers to that afterwards."""
+
     def __init__(self, document):
-        self.document, self.types = document, []
+        self.document, self.title, self.first_use = document, "", {}
 
-    def type_of(self, schema):
-        """Names the type, and notes each object type that the page must define."""
-        if "$ref" in schema:
-            name = schema["$ref"].rsplit("/", 1)[1]
-            self.types += [name] * (name not in self.types)
-            return f"[{name}](#{anchor(name)})"
-        if choices := schema.get("anyOf") or schema.get("allOf"):
-            return " or ".join(map(self.type_of, choices))
-        if schema.get("type") == "array":
-            return "list of " + self.type_of(schema["items"])
-        if isinstance(schema.get("additionalProperties"), dict):
-            return "map of " + self.type_of(schema["additionalProperties"])
-        formats = {"date-time": "time", "binary": "a snapshot file"}
-        return formats.get(schema.get("format"), schema.get("type", "any"))
+    def earlier(self, shape):
+        """Where the page has described `shape`, or None if it must do so now."""
+        if title := self.first_use.get(shape):
+            return "above" if title == self.title else f"in [`{title}`](#{anchor(title)})"
+        self.first_use[shape] = self.title
+        return None
 
-    def body_of(self, message):
+    def item(self, text, schema):
+        """A list item, with the fields of the object that `schema` holds below it."""
+        reference = re.search(r"#/components/schemas/(\w+)", json.dumps(schema))
+        if not reference:
+            return [f"- {text}"]
+        if place := self.earlier(reference[1]):
+            return [f"- {text} As {place}."]
+        shape, lines = self.document["components"]["schemas"][reference[1]], [f"- {text}"]
+        for name, it in shape["properties"].items():
+            meaning = it.get("description") or NESTED.get(f"{reference[1]}.{name}")
+            lines += self.field(name, it, meaning, name in shape.get("required", []))
+        return lines
+
+    def field(self, name, schema, meaning, is_required):
+        assert meaning, f"{self.title}: `{name}` has no meaning"
+        mark = "\\*" * is_required
+        lines = self.item(f"`{name}`{mark} ({type_of(schema)}): {meaning}", schema)
+        return ["  " + line for line in lines]
+
+    def query(self, parameters):
+        # One parameter is shorter than a reference to it.
+        if len(parameters) > 1 and (place := self.earlier(json.dumps(parameters))):
+            return [f"- Query: As {place}."]
+        lines = ["- Query:"]
+        for it in parameters:
+            lines += self.field(it["name"], it["schema"], it["description"], it["required"])
+        return lines
+
+    def body(self, label, message):
         for content in message.get("content", {}).values():
             schema = content["schema"]
             # The second envelope is the one that only carries a warning.
             if "request_id" in (first := schema.get("anyOf", [{}])[0]).get("properties", {}):
                 schema = first
             if "request_id" in schema.get("properties", {}):
-                return self.type_of(schema["properties"]["data"]) + " in `data`"
-            return self.type_of(schema)
-        return "no body"
+                label, schema = f"{label}, in `data`", schema["properties"]["data"]
+            kind = "" if "$ref" in schema else " " + type_of(schema)
+            return self.item(f"{label}:{kind}", schema)
+        return [f"- {label}: no body"]
 
     def operation(self, title, operation, item, exchange):
-        access = "Needs `sudo`." if item.get("x-vault-sudo") else ""
-        access = access if operation.get("security") else "Needs no token."
-        facts = [
-            f"- Query `{it['name']}` ({self.type_of(it['schema'])}): {it.get('description', '')}"
-            for it in operation.get("parameters", [])
-        ]
+        self.title = title
+        access = " Needs `sudo`." if item.get("x-vault-sudo") else ""
+        access = access if operation.get("security") else " Needs no token."
+        facts = self.query(operation["parameters"]) if "parameters" in operation else []
         if "requestBody" in operation:
-            facts.append(f"- Body: {self.body_of(operation['requestBody'])}")
-        responses = operation["responses"].items()
-        responses = {code: it for code, it in responses if "a warning" not in it["description"]}
-        facts += [f"- {code}: {self.body_of(it)}" for code, it in responses.items() if code < "300"]
-        guide = next(it for start, it in GUIDES.items() if title.split()[1].startswith(start))
-        about = " ".join(filter(None, [operation["summary"], access, f"See {guide}."]))
-        facts = "\n".join(fact.rstrip(": ") for fact in facts)
-        return [f"### `{title}`", about, facts, example(exchange)]
-
-    def definition(self, name):
-        schema = self.document["components"]["schemas"][name]
-        rows = [
-            [
-                f"`{field}`" + " *" * (field in schema.get("required", [])),
-                self.type_of(it),
-                it.get("description", ""),
-            ]
-            for field, it in schema["properties"].items()
-        ]
-        return [f"### {name}", table(["Field", "Type", "Meaning"], rows)]
+            facts += self.body("Body", operation["requestBody"])
+        for code, it in operation["responses"].items():
+            if code < "300" and "a warning" not in it["description"]:
+                facts += self.body(code, it)
+        blocks = [f"### `{title}`", operation["summary"] + access, "\n".join(facts)]
+        return [*blocks, example(exchange)] if title in EXAMPLES else blocks
 
     def render(self, exchanges):
         found = operations(self.document)
-        assert set(exchanges) == set(found), "each operation needs one example"
+        assert set(exchanges) == set(found), "the test must call each operation"
         responses = [it for each, _ in found.values() for it in each["responses"].items()]
         failures = {code: it["description"] for code, it in sorted(responses, key=lambda it: it[0])}
         failures = [[code, text] for code, text in failures.items() if code >= "400"]
-        index = [[f"[`{it}`](#{anchor(it)})", each["summary"]] for it, (each, _) in found.items()]
-        blocks = [HEAD.strip(), table(["Status", "Meaning"], failures), "## Operations"]
-        blocks.append(table(["Operation", "Purpose"], index))
-        for title, (operation, item) in found.items():
-            blocks += self.operation(title, operation, item, exchanges[title])
-        blocks += [
-            "## Types",
-            "A field marked * is required in a request, and always in a response.",
-        ]
-        # A definition may add types.
-        defined = {name: self.definition(name) for name in self.types}
-        blocks += [block for name in sorted(defined) for block in defined[name]]
+        blocks = [HEAD.strip(), table(["Status", "Meaning"], failures)]
+        blocks.append("Sections: " + ", ".join(f"[{it}](#{anchor(it)})" for it, _, _ in SECTIONS))
+        for name, guide, paths in SECTIONS:
+            blocks += [f"## {name}", f"See the [guide](../operating/{guide}.md)."]
+            for title in [it for it in found if re.fullmatch(paths, it.split()[1])]:
+                blocks += self.operation(title, *found.pop(title), exchanges[title])
+        assert not found, f"no section has {list(found)}"
         return "\n\n".join(blocks) + "\n"

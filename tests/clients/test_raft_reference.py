@@ -1,7 +1,6 @@
 """Checks docs/reference/raft-api.md against the routes. With UPDATE=1, rewrites it."""
 
 import os
-import re
 
 import pytest
 from challenges import opened, unseal_key
@@ -42,9 +41,12 @@ def members(call, cluster):
     call("POST demote", {"server_id": "node4"})
     call("POST remove-peer", {"server_id": "node4"})
     joiner.kill()
+    call("POST remove-peer", {"server_id": "node3", "dry_run": True})
+    call("POST autopilot/configuration", {"server_stabilization_time": "10s"})
+    call("GET autopilot/configuration")
     call("POST autopilot/configuration", {"server_stabilization_time": "1s"})
     await_that("health", lambda: call("GET autopilot/state")["healthy"])
-    for title in ("GET autopilot/configuration", "GET configuration", "GET keyring", "GET events"):
+    for title in ("GET configuration", "GET keyring", "GET events"):
         call(title)
     await_that("sizes", lambda: call("GET usage")["mounts"])
     call("POST keyring/rotate")
@@ -66,13 +68,14 @@ def snapshots(call, store):
 
     def saved():
         status = call("GET snapshot-auto/status/{name}", name="daily")
-        return status["continuous"]["windows"] and status["last_snapshot_url"]
+        return status["continuous"]["windows"] and status["last_snapshot_url"] and status
 
-    url = await_that("a scheduled snapshot", saved)
+    status = await_that("a scheduled snapshot", saved)
     call("POST snapshot-auto/adopt/{name}", {"dry_run": True}, name="daily")
     for title, body in (
-        ("POST snapshot-auto/snapshot-load/{name}", {"url": url}),
+        ("POST snapshot-auto/snapshot-load/{name}", {"url": status["last_snapshot_url"]}),
         ("POST snapshot-load", file),
+        ("POST snapshot-at", {"index": status["continuous"]["windows"][0]["end_index"]}),
     ):
         loaded = {"snapshot_id": call(title, body, name="daily")["snapshot_id"]}
         await_that(
@@ -122,12 +125,9 @@ def lost_entries(call, cluster):
     call("POST lost-keys", {"keys": [call("GET lost-keys")["keys"][0]["key"]]})
 
 
-def with_example_names(page, cluster, store):
+def with_example_names(page, store):
     page = page.replace(f"127.0.0.1:{store.port}", "s3.example.com")
-    for number, node in enumerate(cluster.nodes, 1):
-        page = page.replace(node.address, f"https://10.0.0.{number}:8200")
-        page = page.replace(node.cluster_address, f"10.0.0.{number}:8201")
-    return re.sub(r"127\.0\.0\.1:\d+", "10.0.0.5:8201", page)
+    return page.replace("http://s3.", "https://s3.").replace("of/holdfast", "production")
 
 
 @pytest.fixture
@@ -135,6 +135,13 @@ def store(tmp_path):
     store = S3(tmp_path / "s3").start()
     yield store
     store.stop()
+
+
+@pytest.mark.parametrize("field", [{"type": "string"}, {"$ref": "#/components/schemas/Peer"}])
+def test_field_without_a_meaning_is_refused(field):
+    page = Page({"components": {"schemas": {"Peer": {"properties": {"zone": field}}}}})
+    with pytest.raises(AssertionError, match="`zone` has no meaning"):
+        page.item("Body:", {"$ref": "#/components/schemas/Peer"})
 
 
 @pytest.mark.beyond_openbao("the page describes Holdfast")
@@ -149,7 +156,7 @@ def test_reference_describes_the_routes(fresh_cluster, store, tmp_path):
     handshake(call, cluster)
     ha_only(call, fresh_cluster(size=1, formed=False), tmp_path / "shared")
     lost_entries(call, in_one_table(fresh_cluster, 1))
-    page = with_example_names(Page(document.json()).render(call.exchanges), cluster, store)
+    page = with_example_names(Page(document.json()).render(call.exchanges), store)
     if os.environ.get("UPDATE"):
         PAGE.write_text(page)
     assert without_samples(PAGE.read_text()) == without_samples(page), "run `make reference`"
