@@ -16,7 +16,7 @@ run() { # name argument...
 run non-voters --nodes 5 --non-voters 2
 run lease      --nodes 3 --read-mode lease --wal-io mmap
 run postgresql --nodes 3 --storage postgresql
-run restore    --nodes 4 --non-voters 1 --workload snapshot,membership
+run restore    --nodes 4 --non-voters 1 --workload snapshot,membership,watch
 run five       --nodes 5 --non-voters 0 --overlap 3 --snapshot-threshold 100
 run single     --nodes 2 --non-voters 1
 run points     --nodes 3 --workload point-in-time \

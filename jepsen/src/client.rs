@@ -8,8 +8,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Method, Request, header};
+use http::{Method, Request, Response, header};
 use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
@@ -58,6 +59,31 @@ impl std::fmt::Display for Reply {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let body = String::from_utf8_lossy(&self.body);
         write!(formatter, "status {} {:.200}", self.status, body.trim())
+    }
+}
+
+/// A response whose body is still arriving. Dropping it closes the connection.
+pub struct Lines {
+    response: Response<Incoming>,
+    buffer: Vec<u8>,
+}
+
+impl Lines {
+    /// The value of a response header.
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.response.headers().get(name)?.to_str().ok()
+    }
+
+    /// The next complete line; `None` once the body has ended or the connection has failed.
+    pub async fn next(&mut self) -> Option<String> {
+        loop {
+            if let Some(end) = self.buffer.iter().position(|&byte| byte == b'\n') {
+                let line = self.buffer.drain(..=end);
+                return Some(String::from_utf8_lossy(line.as_slice()).into_owned());
+            }
+            let frame = self.response.frame().await?.ok()?;
+            self.buffer.extend_from_slice(frame.data_ref()?);
+        }
     }
 }
 
@@ -143,6 +169,21 @@ impl Client {
             .unwrap_or_else(|_| Err(Failure::Unknown(self.timed_out("answer"))))?;
         self.connection = Some(connection);
         Ok(reply)
+    }
+
+    /// Sends a GET on a new connection. Returns the body as lines, or the server's refusal.
+    pub async fn stream(&self, path: &str) -> anyhow::Result<Result<Lines, Reply>> {
+        let open = async {
+            let request = self.request(Method::GET, path, None);
+            let response = self.connect().await?.send_request(request).await?;
+            let (status, buffer) = (response.status().as_u16(), Vec::new());
+            if status == 200 {
+                return Ok(Ok(Lines { response, buffer }));
+            }
+            let body = response.into_body().collect().await?.to_bytes();
+            Ok(Err(Reply { status, body }))
+        };
+        timeout(self.timeout, open).await?
     }
 
     async fn connect(&self) -> Result<SendRequest<Full<Bytes>>, Failure> {

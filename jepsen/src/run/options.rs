@@ -10,10 +10,10 @@ use clap::{Parser, ValueEnum};
 #[derive(Clone, Debug, Parser)]
 pub struct Options {
     /// Workloads: register, set, cas, cas-kv2, kv2, tokens, token-trees, limited-writes,
-    /// secret-ids, identity, snapshot, membership, removals.
+    /// secret-ids, identity, watch, snapshot, membership, removals.
     /// Default: all of them. Or `dr` alone, which runs two clusters under kills and partitions.
     /// Or `self-init` alone, where --rounds counts start-ups.
-    /// `snapshot` restores only alone or with `membership`.
+    /// `snapshot` restores only alone or with `membership` and `watch`.
     #[arg(long, value_delimiter = ',')]
     pub workload: Vec<String>,
     /// Faults, as NAME or NAME:MODE: kill, pause, partition, delay, member, seal, rotate,

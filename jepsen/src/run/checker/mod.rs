@@ -24,6 +24,7 @@ mod snapshot;
 mod tests;
 pub mod token_trees;
 mod transit;
+pub mod watch;
 
 use std::collections::BTreeMap;
 
@@ -38,7 +39,7 @@ trait Checker {
     fn check(&self, recording: &Recording) -> Result<Option<String>, Finding>;
 }
 
-const CHECKERS: [(&str, &dyn Checker); 18] = [
+const CHECKERS: [(&str, &dyn Checker); 19] = [
     ("dr", &dr::Dr),
     ("linearizable", &linearizable::Linearizable),
     ("set", &set::Set),
@@ -50,6 +51,7 @@ const CHECKERS: [(&str, &dyn Checker); 18] = [
     ("transit", &transit::Transit),
     ("crl", &pki::Crl),
     ("lease-quota", &pki::LeaseQuota),
+    ("watch", &watch::Watch),
     ("removals", &removals::Removals),
     ("snapshot", &snapshot::Snapshot),
     ("point-in-time", &point_in_time::PointInTime),

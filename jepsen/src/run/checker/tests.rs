@@ -1,6 +1,7 @@
 //! Each rule is tested with a legal history and the smallest change that breaks it.
 
 mod episodes;
+mod watch;
 
 use jepsen::linearizability::{self, Budget, read};
 use jepsen::store::{Fault, Incident, Role, Sample};

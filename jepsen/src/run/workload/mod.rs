@@ -17,6 +17,7 @@ mod snapshot;
 mod token_trees;
 mod tokens;
 mod transit;
+mod watch;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -76,8 +77,9 @@ type Named = (&'static str, Arc<dyn Workload>);
 
 fn catalogue(options: &Options) -> Vec<Named> {
     // A restore rolls back the data of every other workload.
-    let keeps_no_data = |name: &String| name == "snapshot" || name == "membership";
-    let restores = !options.workload.is_empty() && options.workload.iter().all(keeps_no_data);
+    let allows_restores = |name: &String| matches!(&**name, "snapshot" | "membership" | "watch");
+    let named = &options.workload;
+    let restores = named.iter().any(|it| it == "snapshot") && named.iter().all(allows_restores);
     // Checking a key takes time exponential in the number of its concurrent clients.
     let keys = (options.nodes * options.concurrency / 4).max(4) as u64;
     vec![
@@ -100,6 +102,7 @@ fn catalogue(options: &Options) -> Vec<Named> {
         ("transit", Arc::new(transit::Transit::default())),
         ("crl", Arc::new(pki::Crl::default())),
         ("lease-quota", Arc::new(pki::LeaseQuota)),
+        ("watch", Arc::new(watch::Watch::new(options, restores))),
         ("snapshot", Arc::new(snapshot::Snapshot::new(restores))),
         (
             "point-in-time",
@@ -118,6 +121,7 @@ fn obstacle(name: &str, options: &Options, server: &Server) -> Option<&'static s
             .iter()
             .any(|name| it.starts_with(name))
     };
+    let is_old = server.version.contains(" v0.1.") || server.version.contains(" v0.2.");
     match name {
         "accounts" if !options.workload.iter().any(|it| it == name) => {
             Some("it needs PostgreSQL, so it runs only when named")
@@ -131,7 +135,9 @@ fn obstacle(name: &str, options: &Options, server: &Server) -> Option<&'static s
         "snapshot" | "point-in-time" if options.is_ha_only() => {
             Some("HA-only mode has no snapshots")
         }
-        "membership" | "removals" | "lease-quota" if !server.is_holdfast() => {
+        "watch" if options.is_ha_only() => Some("HA-only mode serves no events"),
+        "watch" if options.old_server.is_some() || is_old => Some("an old server has no events"),
+        "membership" | "removals" | "lease-quota" | "watch" if !server.is_holdfast() => {
             Some("it needs a Holdfast server")
         }
         // Removing one of an even number of voters never costs a quorum that exists.
