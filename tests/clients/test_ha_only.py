@@ -6,6 +6,7 @@ import contextlib
 import re
 import signal
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -20,6 +21,8 @@ pytestmark = pytest.mark.beyond_openbao("its fail-over over PostgreSQL is anothe
 
 JOIN = "sys/storage/raft/join"
 BOOTSTRAP = "sys/storage/raft/bootstrap"
+# It admits more requests than the four connections that the server reserves.
+POOL = 10
 
 
 class SharedNode(Node):
@@ -103,17 +106,26 @@ def test_status_names_the_storage_and_the_elected(shared):
     assert {peer["node_id"] for peer in peers["data"]["config"]["servers"]} == {"node1", "node2", "node3"}
 
 
+@pytest.fixture
+def small_pool(database, fresh_cluster, tmp_path):
+    storage = in_table(database, tmp_path.name).replace("\n}", f"\n  max_parallel = {POOL}\n}}")
+    cluster = fresh_cluster(size=0, formed=False)
+    cluster.nodes = [SharedNode("node", tmp_path, storage)]
+    return cluster.form(1, 1)
+
+
 @pytest.mark.parametrize("path", ["lookup-self", "revoke", "revoke-orphan"])
-def test_requests_that_read_twice_do_not_exhaust_the_connection_pool(shared, path):
-    """Each held one connection and waited for a second, until all of them timed out."""
-    active, root = shared.await_active(), shared.root_token
+def test_requests_that_read_twice_do_not_exhaust_the_connection_pool(small_pool, database, path):
+    """Each held one connection and waited for a second, until all of them timed out.
+    The queue is short, so that only such a deadlock can make a request wait that long."""
+    active, root = small_pool.await_active(), small_pool.root_token
 
     def create(parent, **body):
         answer = active.request("POST", "auth/token/create", parent, json=body)
         assert answer.ok, answer.text
         return answer.json()["auth"]["client_token"]
 
-    def prepare(_):
+    def prepare():
         if path == "lookup-self":
             return create(root, num_uses=2), {}
         parent = create(root)
@@ -121,16 +133,15 @@ def test_requests_that_read_twice_do_not_exhaust_the_connection_pool(shared, pat
         return root, {"token": parent}
 
     def send(prepared):
-        together.wait()
         return active.request("POST", f"auth/token/{path}", prepared[0], json=prepared[1])
 
-    together = threading.Barrier(48)
-    with ThreadPoolExecutor(together.parties) as pool:
-        prepared = list(pool.map(prepare, range(together.parties)))
-        refused = [answer.text for answer in pool.map(send, prepared) if not answer.ok]
-    # On a slow machine the last few in the queue wait too long, too.
-    assert len(refused) < together.parties / 2, refused
-    assert all("too many requests in flight" in text for text in refused)
+    with ThreadPoolExecutor(POOL + 2) as clients:
+        prepared = [prepare() for _ in range(POOL + 2)]
+        # Every request asks for its first connection before any can ask for its second.
+        with database.frozen():
+            answers = clients.map(send, prepared)
+            time.sleep(0.5)
+        assert [answer.text for answer in answers if not answer.ok] == []
 
 
 def test_refusals_are_the_documented_ones(shared, tmp_path):
