@@ -138,7 +138,13 @@ def test_bootstrap_expect_counts_pods_that_are_not_ready(fresh_cluster, api):
             auto_join="provider=k8s", auto_join_scheme="http", auto_join_port=other.port
         )
         node.start()
-    # Init gives each target 2.5 s, which a loaded machine may exceed.
-    await_that("init", lambda: cluster.initialise(1, 1) or True)
-    first.unseal(cluster.keys)
+
+    def init():
+        """A target that takes 2.5 s counts as absent. Only that refusal may be repeated."""
+        answer = first.request("PUT", "sys/init", json={"secret_shares": 1, "secret_threshold": 1})
+        return "start the others first" not in answer.text and answer.json()
+
+    answer = await_that("init to see both pods", init)
+    assert "errors" not in answer
+    first.unseal(answer["keys"])
     await_that("a challenge", lambda: second.seal_status()["initialized"])
