@@ -13,6 +13,7 @@ import zlib
 import pytest
 import requests
 
+from floods import Memory
 from servers import Bao
 from waiting import await_that
 
@@ -188,14 +189,9 @@ WRONG_ARCHIVES = {
 }
 
 
-def resident_kib(node):
-    with open(f"/proc/{node.process.pid}/status") as status:
-        return next(int(line.split()[1]) for line in status if line.startswith("VmRSS:"))
-
-
 def refused(node, path, token, archive):
     """Posts an archive; it must be refused with a reason."""
-    answer = node.request("POST", f"sys/storage/raft/{path}", token, data=archive, timeout=300)
+    answer = node.request("POST", f"sys/storage/raft/{path}", token, data=archive, timeout=120)
     assert 400 <= answer.status_code <= 500, f"{answer.status_code} {answer.text}"
     assert answer.json()["errors"], answer.text
     return answer
@@ -241,12 +237,14 @@ def test_truncated_and_flipped_archives_are_refused(cluster, bao, tmp_path, path
     assert_unharmed(cluster, node)
 
 
-def test_bomb_is_refused_within_bounded_memory(cluster):
+def test_bomb_is_refused_within_bounded_memory(fresh_cluster):
+    cluster = fresh_cluster(size=1)
+    cluster.mount_kv()
     node = cluster.await_active()
     node.request("PUT", "kv/intact", cluster.root_token, json={"v": "intact"})
-    before = resident_kib(node)
-    refused(node, "snapshot-force", cluster.root_token, zero_bomb(mebibytes=300))
-    assert resident_kib(node) < before + (100 << 10)
+    memory = Memory(node)
+    refused(node, "snapshot-force", cluster.root_token, zero_bomb(mebibytes=96))
+    assert memory.growth() < 32 << 20
     assert_unharmed(cluster, node)
 
 
