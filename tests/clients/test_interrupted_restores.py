@@ -88,9 +88,10 @@ class Restore:
             self.answer = "cut off"
 
     def await_part(self, part):
-        """Returns when that much of the archive is on its way, or all is done. No
-        pause: the middle is short."""
+        """Returns when that much of the archive is on its way, or all is done. The
+        middle is short, and so is the pause."""
         while self.thread.is_alive():
+            self.thread.join(0.01)
             told = self.told()
             if told is None or told["begun"] == self.before["begun"]:
                 continue

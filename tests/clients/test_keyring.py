@@ -48,7 +48,7 @@ def wrong_clock(tmp_path_factory):
 
 
 class Writers:
-    """Clients that write without a pause, each to a node that lives. A write
+    """Clients that keep writing, each to a node that lives. A write
     that fails may only do so while a leader is being replaced."""
 
     def __init__(self, cluster, count=3):
@@ -104,7 +104,7 @@ class Writers:
                 self.written[number] = value
             elif before % 2 == 0 and before == self.disturbances:
                 self.failures.append((node.name, problem))
-            time.sleep(0.01)
+            time.sleep(0.05)
 
     def check(self):
         assert self.failures == []

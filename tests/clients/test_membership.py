@@ -301,7 +301,7 @@ def test_reads_of_a_non_voter_never_go_back_and_it_never_leads(fresh_cluster):
     def count():
         nonlocal acknowledged
         number = 0
-        while not over.is_set():
+        while not over.wait(0.02):
             number += 1
             for node in cluster.nodes[:3]:
                 with contextlib.suppress(requests.RequestException):
@@ -326,6 +326,7 @@ def test_reads_of_a_non_voter_never_go_back_and_it_never_leads(fresh_cluster):
                 if answer.status_code == 200:
                     seen, reads = answer.json()["data"]["n"], reads + 1
                     assert least <= seen
+                time.sleep(0.01)
             killed.start()
             killed.unseal(cluster.keys[:3])
     finally:

@@ -25,7 +25,7 @@ class Writer(threading.Thread):
         self.acknowledged, self.longest = 0, 0.0
 
     def run(self):
-        while not self.stopping.is_set():
+        while not self.stopping.wait(0.05):
             began = time.monotonic()
             while not self.wrote(self.acknowledged):
                 time.sleep(0.05)
