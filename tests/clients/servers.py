@@ -418,6 +418,9 @@ class Bao:
         self.environment = {
             "BAO_ADDR": node.address,
             "BAO_MAX_RETRIES": "0",  # a hidden retry would hide a wrong answer
+            # With these two, `bao` starts faster.
+            "GOGC": "off",
+            "GOMAXPROCS": "1",
             "HOME": str(home),
             "PATH": os.environ["PATH"],
         }
