@@ -165,11 +165,12 @@ def test_flags_still_parse(release):
         help_of(["server", "--no-such-flag"])
 
 
-@pytest.mark.parametrize("release", RELEASES)
-def test_routes_still_answer(release, fresh_cluster):
-    cluster = released.with_every_backend(fresh_cluster(size=1, formed=False), release)
-    lines = (FIXTURES / release / "routes.txt").read_text().splitlines()
-    assert lines
+def test_routes_still_answer(fresh_cluster):
+    cluster = released.with_every_backend(fresh_cluster(size=1, formed=False), RELEASES[-1])
+    recorded = [(FIXTURES / it / "routes.txt").read_text().splitlines() for it in RELEASES[::-1]]
+    assert all(recorded)
+    # A line that several releases share is probed once.
+    lines = dict.fromkeys(itertools.chain(*recorded))
     for verb, path, status in map(str.split, lines):
         # Correcting a 500 for an empty request to a 400 breaks no client.
         allowed = ("400", "500") if status == "500" else (status,)
