@@ -58,6 +58,12 @@ endif
 ALL := --workspace --locked
 CHECKED_HOLDFAST := target/debug/holdfast
 CHECKED_JEPSEN := target/debug/jepsen
+# With these, another workspace reuses the dependencies of that build.
+SHARED := --config target/dev.toml --target-dir target
+# There our crates count as dependencies, which would lose their assertions.
+LOOM_CHECKED := loom $(addprefix holdfast-,consensus disk formats node storage tls)
+LOOM := --locked --manifest-path tests/loom/Cargo.toml $(SHARED) \
+    $(foreach check,debug-assertions overflow-checks,$(LOOM_CHECKED:%=--config profile.dev.package.%.$(check)=true))
 
 # The client tests of `make test`. They need nothing but the Python packages.
 BAO_TESTS := $(patsubst %,tests/clients/test_%.py,agent cli_parity interoperability key_values \
@@ -76,14 +82,14 @@ MODEL_SECONDS ?= 300
 JEPSEN_SECONDS ?= 120
 SEED ?= 1
 
-.PHONY: test test-rest basic-tools venv clients-bao clients-rest
+.PHONY: test test-rest test-all basic-tools venv clients-bao clients-rest clients-collect
 .PHONY: check lint lint-ui lint-packages lint-standalone docs audit server harness unit-build unit tools system-tools
 .PHONY: jepsen jepsen-short server-mutants
 .PHONY: clients openapi kills-short kills lag bench storage fuzz fuzz-build calibrate clean compat differential histories
 .PHONY: enumerations archive archive-short postgresql sim sim-short model mutants mutants-short cargo-mutants loom faults unsafe
 
-## BESIDE names more targets for `make test` to run while its tests wait for timers.
-test test-rest:
+## `test-all` is both in one schedule, as .ci/run uses it.
+test test-rest test-all:
 	@tests/run.sh $@
 
 ## Every long campaign at its default size, which takes hours and needs root. A second run
@@ -104,22 +110,21 @@ lint: $(VENV)/installed
 	$(VENV)/bin/ruff check
 	cargo clippy $(ALL) --all-targets -- -D warnings
 
-## eslint and the type checker on the cluster page.
+## eslint and the type checker on the web UI.
 lint-ui: | system-tools
 	tests/lint-ui.sh
 
-## The loom models and the peer benchmarks. They have build directories of their own, so they
-## need not wait for the other lints.
-lint-packages:
-	cargo clippy --locked --manifest-path tests/loom/Cargo.toml --target-dir target/loom -- -D warnings
-	cargo clippy $(ALL) --manifest-path jepsen/peers/Cargo.toml --target-dir target/peers -- -D warnings
+## The loom models and the peer benchmarks.
+lint-packages: target/dev.toml
+	cargo clippy $(LOOM) -- -D warnings
+	cargo clippy $(ALL) $(SHARED) --manifest-path jepsen/peers/Cargo.toml -- -D warnings
 
 ## The server without `sim`, and the fuzz targets. They reuse its dependencies and are not
 ## linked, so libFuzzer need not be compiled.
 lint-standalone: target/dev.toml
 	cargo clippy --locked --package holdfast -- -D warnings
-	CUSTOM_LIBFUZZER_PATH=unused/libfuzzer.a cargo clippy --config target/dev.toml \
-	    --manifest-path fuzz/Cargo.toml --target-dir target -- -D warnings
+	CUSTOM_LIBFUZZER_PATH=unused/libfuzzer.a cargo clippy $(SHARED) \
+	    --manifest-path fuzz/Cargo.toml -- -D warnings
 
 # The dev profile for another workspace, so that it can reuse the dependencies.
 target/dev.toml: Cargo.toml
@@ -157,10 +162,9 @@ enumerations:
 
 ## Threads of the node under loom: every interleaving within a bound. A
 ## workspace of its own, because loom replaces the standard library's primitives.
-loom:
-	cargo run --locked --manifest-path tests/loom/Cargo.toml --target-dir target/loom
-	cargo run --locked --manifest-path tests/loom/Cargo.toml --target-dir target/loom \
-	    --bin plants -- --check
+loom: target/dev.toml
+	cargo run $(LOOM)
+	cargo run $(LOOM) --bin plants -- --check
 
 ## Whole clusters in simulation, one a seed: SEEDS=0..20000 JOBS=2. A failing
 ## seed is shrunk to a story; `jepsen sim --seed S --trace` tells any.
@@ -239,6 +243,10 @@ clients-bao: unit-build venv
 
 clients-rest: unit-build tools
 	$(CLIENT_TESTS) $(BAO_TESTS:%=--ignore=%) tests/clients
+
+# Caches the tests' bytecode, which each of the CLIENTS workers would otherwise compile.
+clients-collect: venv
+	$(PYTEST) --collect-only --quiet --quiet tests/clients
 
 venv: $(VENV)/installed
 
@@ -410,6 +418,12 @@ bench: server $(VENV)/installed $(ETCD) $(TOOLS)/vault/bin/vault
 $(TOOLS)/etcd/bin/etcd:
 	micromamba create --quiet --yes --prefix $(CURDIR)/$(TOOLS)/etcd --override-channels \
 	    --channel conda-forge etcd=3.4
+
+## Event streams beside etcd's watch, in under three minutes. WATCH passes options.
+.PHONY: bench-watch
+bench-watch: server $(VENV)/installed $(ETCD)
+	PATH=$(abspath $(dir $(ETCD))):$$PATH PYTHONPATH=tests/clients \
+	    $(VENV)/bin/python tests/bench/watch.py $(WATCH) | tee target/watch.md
 
 ## Transit and PKI beside OpenBao, and the cost of archiving changes. Both need wrk.
 .PHONY: bench-engines bench-archiving

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# The schedules of `make test` and `make test-rest`. Each stage is a make target and also
-# runs alone.
+# The schedules of `make test`, `make test-rest` and `make test-all`. Each stage is a make
+# target and also runs alone.
 set -uo pipefail
 cd "$(dirname "$0")/.."
 
@@ -37,23 +37,30 @@ passing() {
 }
 
 # Tests that wait for real timers run one stage at a time and come first for the CPU.
+# The untimed lane starts without Cargo, so that `unit` need not wait for its lock.
 case ${1:-} in
 test)
+    prepare() { stages 0 venv; }
     timed() { stages 0 unit clients-bao jepsen-short archive-short; }
-    untimed() { stages 19 ${BESIDE:-} loom sim-short; }
+    untimed() { stages 19 sim-short loom; }
     ;;
 test-rest)
-    timed() { stages 0 tools clients-rest lint-ui audit mutants-short lint-packages; }
-    untimed() { stages 19 lint docs lint-standalone; }
+    prepare() { stages 0 tools clients-collect; }
+    timed() { stages 0 clients-rest lint-ui audit mutants-short; }
+    untimed() { stages 19 lint docs lint-standalone lint-packages; }
+    ;;
+test-all)
+    prepare() { stages 0 tools clients-collect; }
+    timed() { stages 0 unit clients jepsen-short archive-short lint-ui audit mutants-short; }
+    untimed() { stages 19 sim-short lint docs lint-standalone loom lint-packages; }
     ;;
 *)
-    echo "usage: $0 test|test-rest" >&2
+    echo "usage: $0 test|test-rest|test-all" >&2
     exit 2
     ;;
 esac
 
 build() { stages 0 unit-build; }
-prepare() { stages 0 venv; }
 stages 0 basic-tools
 passing && overlap build prepare
 if passing; then
