@@ -95,7 +95,7 @@ test test-rest test-all:
 ## Every long campaign at its default size, which takes hours and needs root. A second run
 ## skips those that have passed on the same code. CAMPAIGNS selects some.
 CAMPAIGNS ?= operator jepsen self-init faults dr differential compat dist-test container-test \
-    sim model mutants server-mutants floods fuzz
+    sim model mutants server-mutants floods openapi fuzz
 .PHONY: release-check
 release-check:
 	@tests/release-check.sh $(CAMPAIGNS)

@@ -30,7 +30,7 @@ from waiting import await_that
 
 SECONDS = float(os.environ.get("FLOOD_SECONDS", "0"))
 CLIENTS = 300
-# The tests' build is too slow for `make floods`' load, so each route gets one small burst.
+# The tests' build is too slow for `make floods`' load, so a route gets one small burst.
 FLOODERS = CLIENTS if SECONDS else 36
 GROWTH_MAX = 100_000_000
 # For serial number 1 of an unknown issuer, which the default issuer answers.
@@ -96,9 +96,13 @@ def test_every_tokenless_route_withstands_a_flood(tmp_path, provider):
             own = [mount for mount in mounts if path.startswith(f"{mount.path}/")]
             fields = costly_credentials(own[0]) if own else {"server_id": "x"}
             other = own[0] if own else mounts[0]
+            sent = costliest(method, path, fields)
+            # All routes share the query's decoder, so the slice sends one burst of queries.
+            is_burst = SECONDS or method == "POST" or (method, path) == ("GET", "sys/health")
+            clients, awaited = (FLOODERS, FLOODERS / 3) if is_burst else (len(sent), len(sent))
             memory.reset_peak()
-            with Flood(node, costliest(method, path, fields), FLOODERS, once=not SECONDS) as flood:
-                await_that("responses", lambda flood=flood: flood.statuses.total() >= FLOODERS / 3)
+            with Flood(node, sent, clients, once=not SECONDS) as flood:
+                await_that("responses", lambda it=flood, n=awaited: it.statuses.total() >= n)
                 time.sleep(SECONDS)
                 login = f"{other.path}/{other.login_path}"
                 assert send(node, BYSTANDER, "POST", login, other.credentials)[0] == 200, path

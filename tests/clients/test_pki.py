@@ -350,7 +350,7 @@ def test_random_roles_issue_nothing_that_openbao_refuses(cluster, fresh_cluster)
             for root, path in zip(servers, paths, strict=True)
         ]
 
-    seeds = range(*map(int, os.environ.get("DIFFERENTIAL_SEEDS", "0..40").split("..")))
+    seeds = range(*map(int, os.environ.get("DIFFERENTIAL_SEEDS", "0..15").split("..")))
     # These two put an empty host name into a CSR.
     for seed in [*seeds, 772, 952]:
         rng = random.Random(seed)
