@@ -25,7 +25,7 @@ use crate::vault::storage::{Batch, Session, malformed};
 use crate::vault::{Method, Response, Result, VaultError};
 use config::Config;
 pub(crate) use continuous::Archiving;
-pub(super) use continuous::continuous_name;
+pub(super) use continuous::{NEEDS_CONTINUOUS, continuous_name};
 pub use continuous::{Point, Rebuilt, rebuild_snapshot};
 use load::loads_by_itself;
 use record::Record;

@@ -1,4 +1,5 @@
-//! Verifies that an archive is this cluster's, then writes its entries to a file in key order.
+//! Verifies that an archive is this cluster's, or rebuilds an earlier state, then writes its
+//! entries to a file in key order.
 
 use std::fs::File;
 use std::io;
@@ -10,12 +11,12 @@ use super::entries::LoadedReader;
 use super::{LoadedSnapshot, Origin, refuse_second};
 use crate::depot::Depot;
 use crate::logical::{bad, data};
-use crate::vault::backup::Backups;
-use crate::vault::backup::archived::Archived;
+use crate::vault::backup::archived::{Archived, OpeningEntries};
 use crate::vault::backup::restore::verified_archive;
+use crate::vault::backup::{Backups, Point};
 use crate::vault::seal::OpenError;
 use crate::vault::storage::{Session, Unsealed};
-use crate::vault::{Response, Result, Scratch, VaultError};
+use crate::vault::{Response, Result, Scratch, VaultError, blocking};
 
 /// The data of secrets engines. Nothing else is extracted, so old tokens and keys stay unreadable.
 const SECRETS: &str = "logical/";
@@ -32,7 +33,7 @@ impl Backups {
     }
 
     pub(crate) async fn load(&self, spooled: File) -> Result<Response> {
-        let loaded = self.begin_load(None)?;
+        let loaded = self.begin_load(|cluster| self.loaded_snapshot.begin(cluster, None))?;
         match self.own_archive(spooled).await {
             Ok(_) if !self.loaded_snapshot.holds(&loaded) => {
                 bad("the snapshot was unloaded while it was being verified")
@@ -55,7 +56,8 @@ impl Backups {
         file: String,
         origin: Origin,
     ) -> Result<Response> {
-        let loaded = self.begin_load(Some(origin))?;
+        let loaded =
+            self.begin_load(|cluster| self.loaded_snapshot.begin(cluster, Some(origin)))?;
         let told = data(loaded.json());
         let (backups, stop) = (self.this.clone(), loaded.stop.clone());
         let scratch = Arc::clone(&self.scratch);
@@ -84,13 +86,50 @@ impl Backups {
         Ok(told)
     }
 
-    /// Takes the slot, which only the active node may hold.
-    fn begin_load(&self, origin: Option<Origin>) -> Result<Arc<LoadedSnapshot>> {
+    /// Rebuilds the state at `point` in the background, until it is unloaded.
+    pub(super) fn load_earlier(self: &Arc<Self>, point: Point) -> Result<Response> {
+        let loaded =
+            self.begin_load(|cluster| self.loaded_snapshot.begin_earlier(cluster, point))?;
+        let response = data(loaded.json());
+        let (backups, stop) = (Arc::clone(self), loaded.stop.clone());
+        let loaded = Arc::downgrade(&loaded);
+        tokio::spawn(async move {
+            let rebuilding = backups.secrets_at(point, stop.clone());
+            let outcome = stop.run_until_cancelled(rebuilding).await;
+            if let Some((loaded, outcome)) = loaded.upgrade().zip(outcome) {
+                loaded.end(outcome);
+            }
+        });
+        Ok(response)
+    }
+
+    /// The rebuild authenticates its files, so there is no seal to check.
+    async fn secrets_at(&self, point: Point, stop: CancellationToken) -> Result<Session> {
+        let (state, scratch) = (self.state_at(point).await?, Arc::clone(&self.scratch));
+        let extracting = blocking(move || {
+            let opening = OpeningEntries::with_mounts((state.source.entries)());
+            let entries =
+                (state.source.entries)().map(|it| Ok((it.key().to_owned(), it.value().to_vec())));
+            let secrets = extracted(entries, 0, &scratch, &stop)?;
+            match state.failure.get() {
+                Some(error) => Err(VaultError::Internal(error.clone())),
+                None => Ok((opening, secrets)),
+            }
+        });
+        let (opening, secrets) = extracting.await?;
+        let live = self.storage.session().await?;
+        let keys = self.own_keys(&live, &opening).await?;
+        Ok(Session::new(Arc::new(secrets), keys))
+    }
+
+    /// Takes a place, which only the active node may hold. `claim` gets the cluster's id.
+    fn begin_load(
+        &self,
+        claim: impl FnOnce(String) -> Result<Arc<LoadedSnapshot>>,
+    ) -> Result<Arc<LoadedSnapshot>> {
         self.storage.observe();
         let cluster_id = self.storage.keys().map(|keys| keys.cluster.id.clone());
-        let loaded = self
-            .loaded_snapshot
-            .begin(cluster_id.unwrap_or_default(), origin)?;
+        let loaded = claim(cluster_id.unwrap_or_default())?;
         if !self.storage.is_active() {
             self.loaded_snapshot.clear();
             return Err(VaultError::Standby);
@@ -107,13 +146,7 @@ impl Backups {
         }
         // Take the keys after the verification, so that they do not outlive a seal during it.
         let live = self.storage.session().await?;
-        let unsealed = match self.seal.reopen(&live.unsealed, &archived.opening).await {
-            // The id may differ: a cluster bootstrapped from an archive keeps the original's keys.
-            Ok(unsealed) => unsealed,
-            Err(OpenError::WrongRootKey) => return bad(FOREIGN),
-            Err(OpenError::Other(error)) => return bad(format!("{FOREIGN}: {error}")),
-        };
-        let unsealed = Arc::new(unsealed);
+        let unsealed = self.own_keys(&live, &archived.opening).await?;
         let session = Session::new(Arc::new(archived.opening.clone()), Arc::clone(&unsealed));
         let check = async |state| {
             archived
@@ -129,12 +162,22 @@ impl Backups {
         Ok(OwnArchive { archived, unsealed })
     }
 
+    async fn own_keys(&self, live: &Session, opening: &OpeningEntries) -> Result<Arc<Unsealed>> {
+        match self.seal.reopen(&live.unsealed, opening).await {
+            // The id may differ: a cluster bootstrapped from an archive keeps the original's keys.
+            Ok(unsealed) => Ok(Arc::new(unsealed)),
+            Err(OpenError::WrongRootKey) => bad(FOREIGN),
+            Err(OpenError::Other(error)) => bad(format!("{FOREIGN}: {error}")),
+        }
+    }
+
     /// Extracts the entries in the background, until `loaded` is dropped or canceled.
     fn extract(&self, loaded: &Arc<LoadedSnapshot>, own: OwnArchive) {
         let scratch = Arc::clone(&self.scratch);
         let (loaded, stop) = (Arc::downgrade(loaded), loaded.stop.clone());
         tokio::task::spawn_blocking(move || {
-            let entries = extracted(&own.archived, &scratch, &stop);
+            let entries = own.archived.entries();
+            let entries = entries.and_then(|it| extracted(it, own.archived.bytes, &scratch, &stop));
             let session = entries.map(|entries| Session::new(Arc::new(entries), own.unsealed));
             if let Some(loaded) = loaded.upgrade() {
                 loaded.end(session);
@@ -149,15 +192,16 @@ const FOREIGN: &str =
     "the snapshot is not from this cluster: this cluster's keys cannot decrypt it";
 
 fn extracted(
-    archived: &Archived,
+    entries: impl Iterator<Item = io::Result<(String, Vec<u8>)>>,
+    bytes: u64,
     scratch: &Scratch,
     stop: &CancellationToken,
 ) -> Result<LoadedReader> {
-    let entries = archived.entries()?.map(|entry| match stop.is_cancelled() {
+    let entries = entries.map(|entry| match stop.is_cancelled() {
         true => Err(io::Error::other("loading was canceled")),
         false => entry,
     });
     let is_secret = |(key, _): &(String, Vec<u8>)| key.starts_with(SECRETS);
     let entries = entries.filter(|entry| entry.as_ref().map_or(true, is_secret));
-    LoadedReader::extract(scratch, archived.bytes, entries)
+    LoadedReader::extract(scratch, bytes, entries)
 }

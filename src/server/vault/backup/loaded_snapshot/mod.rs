@@ -1,8 +1,9 @@
 //! `sys/storage/raft/snapshot-load`, with Vault Enterprise's API (D-045): loads a snapshot beside
 //! the live state, so that clients can read and recover single secrets.
 //!
-//! The active node holds one for 72 hours, plus a replacement while a schedule loads it. A
-//! step-down, a seal or an exit drops it. Its file is unlinked, and holds only ciphertext.
+//! The active node holds one for 72 hours, plus a replacement while a schedule loads it. Earlier
+//! states from `snapshot-at` are held beside it, so that autoload does not block an undo. A
+//! step-down, a seal or an exit drops them all. Their files are unlinked, and hold only ciphertext.
 
 pub(super) mod entries;
 mod load;
@@ -13,8 +14,9 @@ use std::time::{Duration, Instant, SystemTime};
 use serde_json::{Map, Value, json};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::{Call, Route};
-use crate::logical::{Fields, Schema, bad, data, keys};
+use super::auto_snapshots::{NEEDS_CONTINUOUS, continuous_name};
+use super::{Call, Point, Route};
+use crate::logical::{Access, Fields, Schema, bad, data, keys};
 use crate::vault::storage::Session;
 use crate::vault::{
     Response, Result, Scratch, ScratchError, VaultError, lock, object, rfc3339, uuid,
@@ -22,8 +24,11 @@ use crate::vault::{
 
 /// As long as Vault Enterprise keeps it.
 pub(crate) const KEPT_FOR: Duration = Duration::from_secs(72 * 3600);
+/// Short, because a client that was killed cannot unload its state.
+const EARLIER_KEPT_FOR: Duration = Duration::from_secs(3600);
+const EARLIER_MAX: usize = 4;
 
-/// Holds one loaded snapshot, and its replacement while that is loading.
+/// Holds one loaded snapshot, its replacement while that is loading, and earlier states.
 #[derive(Default)]
 pub(crate) struct SnapshotSlot(Mutex<Held>);
 
@@ -33,6 +38,8 @@ struct Held {
     present: Option<Arc<LoadedSnapshot>>,
     /// The same schedule's newest snapshot, until it is ready. It waits only beside `present`.
     next: Option<Arc<LoadedSnapshot>>,
+    /// The states that `snapshot-at` rebuilt, oldest load first.
+    earlier: Vec<Arc<LoadedSnapshot>>,
 }
 
 /// A loaded or loading snapshot. The loader holds it weakly, so dropping it cancels the load.
@@ -41,6 +48,8 @@ pub(crate) struct LoadedSnapshot {
     cluster_id: String,
     /// `None` for an uploaded snapshot.
     origin: Option<Origin>,
+    /// Set for an earlier state.
+    point: Option<Point>,
     created: SystemTime,
     deadline: Instant,
     phase: Mutex<Phase>,
@@ -70,12 +79,22 @@ impl SnapshotSlot {
         self.up_to_date().present.clone()
     }
 
+    /// The snapshots that a client can name.
+    fn listed(&self) -> Vec<Arc<LoadedSnapshot>> {
+        let held = self.up_to_date();
+        held.present.iter().chain(&held.earlier).cloned().collect()
+    }
+
+    fn find(&self, id: &str) -> Option<Arc<LoadedSnapshot>> {
+        self.listed().into_iter().find(|loaded| loaded.id == id)
+    }
+
     /// Drops an expired snapshot, and releases one if the disk is short of space, so that it cannot
     /// block the cluster's writes. The replacement is released first.
     pub(crate) fn tend(&self, scratch: &Scratch) {
         let last = {
             let held = self.up_to_date();
-            let mut all = [&held.next, &held.present].into_iter().flatten();
+            let mut all = held.next.iter().chain(&held.earlier).chain(&held.present);
             all.find(|loaded| !loaded.has_failed()).cloned()
         };
         if let Some(last) = last
@@ -93,6 +112,7 @@ impl SnapshotSlot {
         if held.present.take_if(is_over).is_some() {
             tracing::info!("loaded snapshot expired");
         }
+        held.earlier.retain_mut(|loaded| !is_over(loaded));
         let is_alone = held.present.is_none();
         if let Some(next) = held.next.take_if(|next| is_alone || next.is_ready()) {
             held.present = Some(next);
@@ -103,27 +123,31 @@ impl SnapshotSlot {
     /// Claims the slot for a new load, or fails if it is taken. An automatic load leaves its
     /// predecessor in place until it is ready.
     fn begin(&self, cluster_id: String, origin: Option<Origin>) -> Result<Arc<LoadedSnapshot>> {
-        let stop = CancellationToken::new();
-        let loaded = Arc::new(LoadedSnapshot {
-            id: uuid(),
-            cluster_id,
-            origin,
-            created: SystemTime::now(),
-            deadline: Instant::now() + KEPT_FOR,
-            phase: Mutex::new(Phase::Loading),
-            stop: stop.clone(),
-            _stops: stop.drop_guard(),
-        });
+        let loaded = LoadedSnapshot::new(cluster_id, origin, None);
         let mut held = self.up_to_date();
         if loaded.is_by_itself() && held.has_room_for_next() {
             held.next = Some(Arc::clone(&loaded));
             return Ok(loaded);
         }
         refuse_second(held.present.as_deref())?;
-        *held = Held {
-            present: Some(Arc::clone(&loaded)),
-            next: None,
-        };
+        (held.present, held.next) = (Some(Arc::clone(&loaded)), None);
+        Ok(loaded)
+    }
+
+    /// Claims a place for an earlier state. A failed one stays until its place is needed.
+    fn begin_earlier(&self, cluster_id: String, point: Point) -> Result<Arc<LoadedSnapshot>> {
+        let earlier = &mut self.up_to_date().earlier;
+        if EARLIER_MAX <= earlier.len() {
+            let Some(failed) = earlier.iter().position(|loaded| loaded.has_failed()) else {
+                return bad(format!(
+                    "{EARLIER_MAX} earlier states are already loaded: list \
+                     sys/storage/raft/snapshot-load, and unload one"
+                ));
+            };
+            earlier.remove(failed);
+        }
+        let loaded = LoadedSnapshot::new(cluster_id, None, Some(point));
+        earlier.push(Arc::clone(&loaded));
         Ok(loaded)
     }
 
@@ -172,8 +196,10 @@ impl SnapshotSlot {
     }
 
     pub(crate) fn remove(&self, id: &str) {
-        let removed = lock(&self.0).present.take_if(|present| present.id == id);
-        if removed.is_some() {
+        let is_named = |loaded: &mut Arc<LoadedSnapshot>| loaded.id == id;
+        let present = lock(&self.0).present.take_if(is_named);
+        let earlier = lock(&self.0).earlier.extract_if(.., is_named).next();
+        if present.or(earlier).is_some() {
             tracing::info!(id, "snapshot unloaded");
         }
     }
@@ -187,9 +213,9 @@ impl SnapshotSlot {
     }
 
     pub(super) fn ready(&self, id: &str) -> Result<Arc<Session>> {
-        let Some(present) = self.present().filter(|present| present.id == id) else {
+        let Some(present) = self.find(id) else {
             return bad(
-                "no snapshot with this id is loaded: it is dropped after 72 hours, and when another \
+                "no snapshot with this id is loaded: it is dropped when it expires, and when another \
                  node becomes active; load it again",
             );
         };
@@ -220,7 +246,26 @@ fn refuse_second(present: Option<&LoadedSnapshot>) -> Result<()> {
     }
 }
 
+fn kept_for(point: Option<Point>) -> Duration {
+    point.map_or(KEPT_FOR, |_| EARLIER_KEPT_FOR)
+}
+
 impl LoadedSnapshot {
+    fn new(cluster_id: String, origin: Option<Origin>, point: Option<Point>) -> Arc<Self> {
+        let stop = CancellationToken::new();
+        Arc::new(Self {
+            id: uuid(),
+            cluster_id,
+            origin,
+            point,
+            created: SystemTime::now(),
+            deadline: Instant::now() + kept_for(point),
+            phase: Mutex::new(Phase::Loading),
+            stop: stop.clone(),
+            _stops: stop.drop_guard(),
+        })
+    }
+
     /// Records the outcome of the load. A failure is final.
     fn end(&self, outcome: Result<Session>) {
         if self.has_failed() {
@@ -264,7 +309,7 @@ impl LoadedSnapshot {
         let mut told = object(json!({
             "cluster_id": self.cluster_id,
             "created_at": rfc3339(self.created),
-            "expires_at": rfc3339(self.created + KEPT_FOR),
+            "expires_at": rfc3339(self.created + kept_for(self.point)),
             "snapshot_id": self.id,
             "status": status,
         }));
@@ -275,6 +320,10 @@ impl LoadedSnapshot {
             told.insert("auto_config_name".to_owned(), json!(origin.config_name));
             told.insert("url".to_owned(), json!(origin.url));
         }
+        told.extend(self.point.map(|point| match point {
+            Point::Time(_) => ("at".to_owned(), point.to_string().into()),
+            Point::Index(index) => ("index".to_owned(), index.into()),
+        }));
         told
     }
 }
@@ -292,19 +341,41 @@ pub(crate) fn routes() -> Vec<Route> {
             .delete("raft-unload-snapshot", "Unload the snapshot.")
             .query("force  boolean  Also cancel a load in progress.")
             .run(unload),
+        Route::new("storage/raft/snapshot-at")
+            .access(Access::Sudo)
+            .on_active()
+            .write(
+                "raft-load-earlier-state",
+                "Start loading an earlier state from the archived changes.",
+            )
+            .takes(EARLIER_STATE)
+            .returns(LOADED_SNAPSHOT)
+            .run(load_earlier),
     ]
+}
+
+async fn load_earlier(call: Call) -> Result<Response> {
+    call.storage.needs_raft_storage()?;
+    let fields = Fields::of(call.request.body.as_ref());
+    let text = |name| fields.has(name).then(|| fields.text(name)).transpose();
+    let Some(point) = Point::parse(text("at")?.as_deref(), text("index")?.as_deref())? else {
+        return bad("give either at or index");
+    };
+    if continuous_name(&call.session).await?.is_none() {
+        return bad(NEEDS_CONTINUOUS);
+    }
+    call.owner.load_earlier(point)
 }
 
 pub(crate) async fn list_loaded(call: Call) -> Result<Response> {
     call.storage.needs_raft_storage()?;
-    let present = call.owner.loaded_snapshot.present();
-    keys(vec![present.ok_or(VaultError::NotFound)?.id.clone()])
+    let listed = call.owner.loaded_snapshot.listed();
+    keys(listed.iter().map(|loaded| loaded.id.clone()).collect())
 }
 
 fn named(call: &Call) -> Result<Option<Arc<LoadedSnapshot>>> {
     call.storage.needs_raft_storage()?;
-    let present = call.owner.loaded_snapshot.present();
-    Ok(present.filter(|present| present.id == call.param("snapshot_id")))
+    Ok(call.owner.loaded_snapshot.find(call.param("snapshot_id")))
 }
 
 async fn unload(call: Call) -> Result<()> {
@@ -321,6 +392,11 @@ async fn unload(call: Call) -> Result<()> {
     Ok(())
 }
 
+const EARLIER_STATE: Schema = Schema::new(
+    "EarlierState",
+    "at     string   A time with its zone, or an age such as 10m.
+     index  integer  A Raft log index, instead of at.",
+);
 pub(crate) const LOADED_SNAPSHOT: Schema = Schema::new(
     "LoadedSnapshot",
     "snapshot_id       string!  Identifies it in reads and recoveries.
@@ -329,6 +405,8 @@ pub(crate) const LOADED_SNAPSHOT: Schema = Schema::new(
      cluster_id        string!  This cluster's id.
      created_at        time!    When it was loaded.
      expires_at        time!    When it will be dropped.
+     at                time     The time that snapshot-at was asked for.
+     index             integer  The log index that snapshot-at was asked for.
      auto_config_name  string   The schedule that stored it.
      url               string   Where it is stored.",
 );

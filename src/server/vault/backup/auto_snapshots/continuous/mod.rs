@@ -9,6 +9,7 @@ mod format;
 mod history;
 mod inventory;
 mod listing;
+mod moment;
 mod offline;
 mod rebuild;
 mod retention;
@@ -44,6 +45,8 @@ const WAIT_MAX: Duration = Duration::from_secs(6);
 const POLL: Duration = Duration::from_millis(50);
 /// Memory for the keys that changed between a base and the point.
 const KEY_BYTES_MAX: usize = 512 << 20;
+pub(crate) const NEEDS_CONTINUOUS: &str =
+    "point-in-time recovery needs a snapshot schedule with continuous=true";
 
 /// What the active node knows about the open stream.
 #[derive(Default)]
@@ -130,9 +133,7 @@ impl Backups {
             let (now, session) = (now(), self.storage.session().await?);
             let name = continuous_name(&session).await?.unwrap_or_default();
             let Some((config, _)) = read_config(&session, &name).await? else {
-                return bad(
-                    "point-in-time recovery needs a snapshot schedule with continuous=true",
-                );
+                return bad(NEEDS_CONTINUOUS);
             };
             let objects = open(&config)?;
             let (record, _) = self.read_record(&session, &name).await?;

@@ -104,11 +104,13 @@ pub(super) struct Window<'a> {
 impl Point {
     /// From the text of `at` and `index`; `None` if neither is given.
     pub fn parse(at: Option<&str>, index: Option<&str>) -> Result<Option<Self>> {
-        match (at.map(Timestamp::parse), index.map(str::parse)) {
+        let time = at.map(|at| super::moment::parse(at, super::now()));
+        match (time, index.map(str::parse)) {
             (None, None) => Ok(None),
             (Some(_), Some(_)) => bad("give either at or index, not both"),
             (Some(None), _) => bad(format!(
-                "at must be an RFC 3339 time such as 2026-03-01T12:00:00Z{}",
+                "at must be an age such as 10m, or a time with its zone, as in RFC 3339: \
+                 2026-03-01T12:00:00Z{}",
                 match at.is_some_and(|at| at.contains('T') && at.contains(' ')) {
                     true => "; in a URL, write + as %2B",
                     false => "",
@@ -116,11 +118,7 @@ impl Point {
             )),
             (_, Some(Err(_))) => bad("index must be a non-negative integer"),
             (_, Some(Ok(index))) => Ok(Some(Self::Index(index))),
-            (Some(Some(time)), _) => {
-                let seconds = u64::try_from(time.seconds).unwrap_or(0);
-                let fraction = u64::from(time.nanoseconds / 1000);
-                Ok(Some(Self::Time(seconds * 1_000_000 + fraction)))
-            }
+            (Some(Some(time)), _) => Ok(Some(Self::Time(time))),
         }
     }
 
