@@ -22,6 +22,8 @@ pub(super) enum Kind {
     /// `-flag` or `-flag=BOOL`.
     Switch,
     Text,
+    /// Text that must not be empty, because an unset shell variable would change the meaning.
+    Name,
     Integer,
     /// Sent in Go's notation.
     Duration,
@@ -74,6 +76,9 @@ impl Flag {
         match self.kind {
             Kind::Switch => go_switch(argument),
             Kind::Text => argument.value_name("TEXT"),
+            Kind::Name => argument
+                .value_name("TEXT")
+                .value_parser(clap::builder::NonEmptyStringValueParser::new()),
             Kind::Integer => argument
                 .value_name("NUMBER")
                 .allow_negative_numbers(true)
@@ -102,7 +107,9 @@ impl Flag {
         Some(match self.kind {
             Kind::Switch => (*matches.get_one::<bool>(self.name)?).into(),
             Kind::Integer => (*matches.get_one::<i64>(self.name)?).into(),
-            Kind::Text | Kind::Duration => matches.get_one::<String>(self.name)?.as_str().into(),
+            Kind::Text | Kind::Name | Kind::Duration => {
+                matches.get_one::<String>(self.name)?.as_str().into()
+            }
             Kind::List => matches.get_many::<String>(self.name)?.cloned().collect(),
             Kind::Pairs => {
                 let pairs = matches.get_many::<(String, String)>(self.name)?.cloned();

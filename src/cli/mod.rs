@@ -6,6 +6,7 @@
 mod client;
 mod cluster;
 mod commands;
+mod completions;
 mod connect;
 mod descriptors;
 mod dev;
@@ -28,6 +29,7 @@ mod server;
 mod signals;
 mod snapshot;
 mod storage;
+mod usage;
 mod wal;
 
 #[cfg(test)]
@@ -60,11 +62,7 @@ fn boxed_dispatch(arguments: Vec<OsString>) -> BoxFuture<'static, anyhow::Result
 async fn dispatch(arguments: Vec<OsString>) -> anyhow::Result<ExitCode> {
     let matches = match parser().try_get_matches_from(&arguments) {
         Ok(matches) => matches,
-        // Vault's client commands exit with 1 here; the server and the tools with 2.
-        Err(error) if error.use_stderr() && commands::is_named_by(&arguments) => {
-            error.print()?;
-            return Ok(ExitCode::FAILURE);
-        }
+        Err(error) if error.use_stderr() => return usage::report(&error, &arguments),
         Err(error) => error.exit(),
     };
     if let Some(code) = commands::run(&matches).await? {
@@ -83,11 +81,7 @@ async fn dispatch(arguments: Vec<OsString>) -> anyhow::Result<ExitCode> {
         Command::Server(flags) => server::run(&flags).await?,
         Command::Dev { dr } => cluster::run(dr).await?,
         Command::Version => println!("{}", version()),
-        Command::Completions { shell } => {
-            let mut script = Vec::new();
-            clap_complete::generate(shell, &mut parser(), "holdfast", &mut script);
-            output::print(String::from_utf8(script)?.trim_end())?;
-        }
+        Command::Completions { shell } => output::print(&completions::script(shell, parser())?)?,
         Command::Wal { command } => return Ok(wal::run(&command)?.into()),
         Command::Operator {
             command:

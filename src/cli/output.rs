@@ -52,17 +52,19 @@ impl Output {
     /// Prints `value`, or its selected field, or in table format the result of `table`.
     pub fn data(&self, value: &Value, table: impl FnOnce() -> String) -> anyhow::Result<()> {
         match (&self.field, self.format) {
-            (Some(field), _) => self.selected(&value[field]),
+            (Some(field), _) => self.selected(&value[field], "map"),
             (None, Format::Table) => print(&table()),
             (None, _) => self.bare(value),
         }
     }
 
-    /// Prints the value that `-field` selected; `Null` means that there is none.
-    pub fn selected(&self, value: &Value) -> anyhow::Result<()> {
+    /// Prints the value that `-field` selected; `Null` means that `container` has none.
+    pub fn selected(&self, value: &Value, container: &str) -> anyhow::Result<()> {
         if value.is_null() {
             let field = self.field.as_deref().unwrap_or_default();
-            return Err(Exit::local(format!("the response has no field {field:?}")));
+            return Err(Exit::local(format!(
+                "Field {field:?} not present in {container}"
+            )));
         }
         self.bare(value)
     }
@@ -70,8 +72,8 @@ impl Output {
     /// Prints one value. In table format a pipe receives no trailing newline.
     pub fn bare(&self, value: &Value) -> anyhow::Result<()> {
         match self.format {
-            Format::Table if std::io::stdout().is_terminal() => print(&text(value)),
-            Format::Table => write(text(value).as_bytes()),
+            Format::Table if std::io::stdout().is_terminal() => print(&go_text(value)),
+            Format::Table => write(go_text(value).as_bytes()),
             Format::Json | Format::Raw => write(format!("{value:#}\n").as_bytes()),
             Format::Yaml => print(&yaml(value)),
         }
@@ -98,20 +100,32 @@ pub(super) fn write(bytes: &[u8]) -> anyhow::Result<()> {
 }
 
 /// A value as Go prints it, which scripts that use `-field` rely on.
-pub(super) fn text(value: &Value) -> String {
+fn go_text(value: &Value) -> String {
     match value {
         Value::Null => "<nil>".to_owned(),
         Value::String(text) => text.clone(),
         Value::Array(items) => {
-            format!("[{}]", items.iter().map(text).collect::<Vec<_>>().join(" "))
+            format!(
+                "[{}]",
+                items.iter().map(go_text).collect::<Vec<_>>().join(" ")
+            )
         }
         Value::Object(map) => {
             let pairs = map
                 .iter()
-                .map(|(key, value)| format!("{key}:{}", text(value)));
+                .map(|(key, value)| format!("{key}:{}", go_text(value)));
             format!("map[{}]", pairs.collect::<Vec<_>>().join(" "))
         }
         other => other.to_string(),
+    }
+}
+
+/// A value for a table: JSON if it is nested, and otherwise as Go prints it.
+pub(super) fn text(value: &Value) -> String {
+    let is_nested = |item: &Value| item.is_object() || item.is_array();
+    match value.is_object() || value.as_array().is_some_and(|it| it.iter().any(is_nested)) {
+        true => value.to_string(),
+        false => go_text(value),
     }
 }
 

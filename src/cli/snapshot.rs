@@ -9,6 +9,7 @@
 mod drill;
 mod load;
 mod meter;
+mod mount_names;
 mod prefixes;
 mod rebuild;
 mod restore;
@@ -26,7 +27,9 @@ use super::client::Connection;
 use super::ending::Ending;
 use crate::store;
 use crate::types::Pair;
+pub(super) use load::{LOADED, await_loaded, loaded_id, send_to_load};
 pub(super) use meter::{Meter, bytes as readable_bytes};
+use mount_names::MountNames;
 use prefixes::{Changes, Counts, Prefixes};
 use source::{Entries, Flaw, Source};
 pub(super) use transfer::{download, effects, send_archive, unsupported};
@@ -50,6 +53,8 @@ pub(super) enum SnapshotCommand {
     /// Load a snapshot without restoring it, to read or recover individual
     /// secrets. Prints the snapshot ID.
     Load(load::Load),
+    /// Unload a loaded snapshot.
+    Unload(load::Unload),
     /// Verify a snapshot and summarize its contents by key prefix.
     Inspect {
         /// A snapshot archive or snapshot file, or - for standard input.
@@ -64,7 +69,8 @@ pub(super) enum SnapshotCommand {
         #[arg(value_name = "FILE")]
         file: PathBuf,
     },
-    /// Count added, removed and changed entries between two snapshots, by key prefix.
+    /// Count added, removed and changed entries between two snapshots, by key prefix. Given an
+    /// address and a token, it asks that server for the mounts' names.
     Diff {
         /// The older snapshot.
         #[arg(value_name = "FILE")]
@@ -74,6 +80,8 @@ pub(super) enum SnapshotCommand {
         after: PathBuf,
         #[command(flatten)]
         shape: Shape,
+        #[command(flatten)]
+        server: Connection,
     },
 }
 
@@ -110,13 +118,15 @@ pub(super) async fn run(command: &SnapshotCommand) -> anyhow::Result<Ending> {
         SnapshotCommand::Rebuild(flags) => rebuild::rebuild(flags).await.map(|()| Ending::Fine),
         SnapshotCommand::Status(server) => transfer::status(server).await.map(|()| Ending::Fine),
         SnapshotCommand::Load(load) => load::load(load).await.map(|()| Ending::Fine),
+        SnapshotCommand::Unload(flags) => load::unload(flags).await.map(|()| Ending::Fine),
         SnapshotCommand::Inspect { file, shape } => inspect(file, shape),
         SnapshotCommand::Verify { file } => verify(file),
         SnapshotCommand::Diff {
             before,
             after,
             shape,
-        } => diff(before, after, shape),
+            server,
+        } => diff(before, after, shape, &MountNames::fetch(server).await),
     };
     match outcome {
         Err(error) if error.is::<Flaw>() => {
@@ -185,8 +195,12 @@ fn inspect(file: &Path, shape: &Shape) -> anyhow::Result<Ending> {
     Ok(Ending::Fine)
 }
 
-fn diff(before: &Path, after: &Path, shape: &Shape) -> anyhow::Result<Ending> {
-    let (old, new) = (Source::open(before)?, Source::open(after)?);
+/// The changes by prefix, and their total.
+fn compare(
+    old: &Source,
+    new: &Source,
+    shape: &Shape,
+) -> anyhow::Result<(Prefixes<Changes>, Changes)> {
     let mut prefixes: Prefixes<Changes> = Prefixes::new(shape.depth);
     let mut total = Changes::default();
     let mut note = |key: &str, change: fn(&mut Changes)| {
@@ -224,9 +238,22 @@ fn diff(before: &Path, after: &Path, shape: &Shape) -> anyhow::Result<Ending> {
             (Some(_), None) => unreachable!("a key is before no key"),
         }
     }
+    Ok((prefixes, total))
+}
+
+fn diff(before: &Path, after: &Path, shape: &Shape, mounts: &MountNames) -> anyhow::Result<Ending> {
+    let (old, new) = (Source::open(before)?, Source::open(after)?);
+    let (prefixes, total) = compare(&old, &new, shape)?;
     let is_equal = total.added + total.removed + total.changed == 0;
     if shape.format == Format::Json {
-        let by_prefix: Vec<Value> = prefixes.rows().map(|row| changes_json(&row)).collect();
+        let by_prefix = prefixes.rows().map(|row| {
+            let mut changes = changes_json(&row);
+            if let Some((path, _)) = mounts.find(&row.0) {
+                changes["mount"] = path.into();
+            }
+            changes
+        });
+        let by_prefix: Vec<Value> = by_prefix.collect();
         print_json(&json!({
             "before": old.describe(),
             "after": new.describe(),
@@ -242,7 +269,13 @@ fn diff(before: &Path, after: &Path, shape: &Shape) -> anyhow::Result<Ending> {
         let all = differing.chain([("all".to_owned(), &total)]);
         let rows = all.map(|(prefix, it)| {
             let numbers = [it.added, it.removed, it.changed, it.same];
-            (prefix, numbers.map(|number| number.to_string()))
+            let named = mounts
+                .find(&prefix)
+                .map(|(path, rest)| [path, rest].concat());
+            (
+                named.unwrap_or(prefix),
+                numbers.map(|number| number.to_string()),
+            )
         });
         print_table(["prefix", "added", "removed", "changed", "same"], rows);
     }

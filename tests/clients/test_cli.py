@@ -33,8 +33,7 @@ class Holdfast(Bao):
         return done.stdout + done.stderr
 
     def error(self, *arguments, code=2, **options):
-        (line,) = self.run(*arguments, code=code, **options).splitlines()
-        return line
+        return self.run(*arguments, code=code, **options)
 
     def typed(self, secret, *arguments):
         """Answers the command's prompt on a terminal; returns all that the terminal showed."""
@@ -177,7 +176,7 @@ def test_empty_argument_does_not_revoke_the_current_token(root):
     root.run("token", "lookup")
 
 
-def test_server_text_stays_on_one_line(root):
+def test_server_text_cannot_control_the_terminal(root):
     line = root.error("operator", "raft", "demote", "first\nsecond\x1b[2J")
     assert "second" in line and "\x1b" not in line
 
@@ -238,9 +237,63 @@ def test_dr_token(fresh_cluster):
 
 def test_version_and_completions(root):
     assert root.run("--version").startswith("Holdfast v")
-    for shell in ["bash", "zsh", "fish"]:
-        assert "list-peers" in root.run("completions", shell)
+    flags = {"zsh": "'-mount=", "fish": "-o mount", "elvish": " -mount ", "powershell": "'-mount'"}
+    for shell, flag in flags.items():
+        script = root.run("completions", shell)
+        assert "list-peers" in script and flag in script
     script = root.run("completions", "bash")
-    script += "COMP_WORDS=(holdfast kv ro) COMP_CWORD=2; _holdfast holdfast ro kv; echo $COMPREPLY"
+    lines = {"kv ro": "rollback", "kv get -mo": "-mount", "kv get --mo": "--mount"}
+    lines |= {"server -con": "-config", "read -format j": "json"}
+    for line in lines:
+        words = line.split()
+        script += f"COMP_WORDS=(holdfast {line}) COMP_CWORD={len(words)}\n"
+        script += f"_holdfast holdfast {words[-1]} {words[-2]}; echo $COMPREPLY\n"
     done = subprocess.run(["bash"], input=script, capture_output=True, text=True, check=True)
-    assert done.stdout == "rollback\n"
+    assert done.stdout.split() == list(lines.values())
+
+
+def test_mistakes_name_the_right_command(cluster, root):
+    root.run("secrets", "enable", "kv-v2")
+    for command, code, text in [
+        ("write kv-v2/x a=b", 2, "`holdfast kv put`"),
+        ("delete kv-v2/x", 2, "`holdfast kv delete`"),
+        ("agent -config=x", 2, "`bao agent`"),
+        ("pki issue", 2, "`holdfast write`"),
+        ("operator rekey -init", 2, "`holdfast operator rotate-keys`"),
+        ("policy fmt x", 1, "`bao policy fmt`"),
+        ("kv get -mout=kv a", 1, "did you mean -mount?"),
+    ]:
+        assert text in root.run(*command.split(), code=code)
+    warning = root.run("operator", "raft", "remove-peer", "typo")
+    assert '"typo" was not a member' in warning
+    assert all(node.name in warning for node in cluster.nodes)
+
+
+def test_tables_show_objects_as_json(root):
+    root.run("write", "kv/nested", "-", stdin='{"a": {"b": 1}, "c": [{"d": "e f"}]}')
+    table = root.run("read", "kv/nested")
+    assert '{"b":1}' in table and '[{"d":"e f"}]' in table
+    for command in ["secrets list -detailed", "read sys/storage/raft/configuration"]:
+        assert "map[" not in root.run(*command.split())
+
+
+def test_curl_string_sends_nothing_hides_the_token_and_runs(cluster, root):
+    def curl(*arguments):
+        line = root.run(*arguments, "-output-curl-string")
+        assert line.startswith("curl ") and cluster.root_token not in line
+        return line
+
+    def run(line):
+        script = f'holdfast() {{ "{program_of("holdfast")}" "$@"; }}; {line.strip()} -fsS'
+        environment = root.environment | {"PATH": os.environ["PATH"]}
+        return json.loads(subprocess.check_output(["sh", "-c", script], env=environment))["data"]
+
+    root.run("secrets", "enable", "-path=curled", "kv-v2")
+    text = 'it\'s "$(false)" `false` \\ ! *'
+    line = curl("kv", "put", f"-header=X-Note={text}", f"curled/{text}", f"a={text}\n")
+    assert "No value found" in root.error("kv", "list", "curled")
+    run(line)
+    run(curl("kv", "patch", "-tls-server-name=localhost", f"curled/{text}", "b=2"))
+    assert run(curl("kv", "get", f"curled/{text}"))["data"] == {"a": f"{text}\n", "b": "2"}
+    assert run(curl("token", "lookup", cluster.root_token))["policies"] == ["root"]
+    assert "hunter2" not in curl("operator", "raft", "list-peers", "-dr-token=hunter2")

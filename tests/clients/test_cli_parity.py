@@ -1,4 +1,4 @@
-"""One script gives the same output and exit codes with `holdfast` and with `bao`."""
+"""One script gives the same output, errors and exit codes with `holdfast` and with `bao`."""
 
 import json
 import os
@@ -24,6 +24,8 @@ RANDOM = {
     "port": r"(?<=127\.0\.0\.1:)\d+",
     "index": r"(?<=Index) +\d+",
 }
+# Holdfast's tables show an object as JSON, and the API treats PUT and POST alike.
+EQUIVALENT = {"object": r"(?<=    )(map\[.*\]|\{.*\})", "write": r"(?<=URL: )(PUT|POST)"}
 COUNTERS = {"raft_committed_index", "raft_applied_index", "LastIndex", "LastContact"}
 COUNTERS |= {"creation_time", "encryptions", "ttl"}
 
@@ -37,9 +39,14 @@ def masked(value):
         if "Seal Type" in value:
             # Holdfast adds a row, which may widen the columns.
             value = re.sub(" +", " ", re.sub("Holdfast Version.*\n", "", value))
-        for name, pattern in RANDOM.items():
+        for name, pattern in (RANDOM | EQUIVALENT).items():
             value = re.sub(pattern, f"<{name}>", value)
     return value
+
+
+def without_hint(output):
+    """Holdfast ends an error with a remedy, and `bao` ends some with empty lines."""
+    return re.sub(r"(\nstderr: (Hint: .*)?)+$", "", output)
 
 
 def transcript(program, node):
@@ -67,6 +74,7 @@ def transcript(program, node):
     )
     print(f"--- standard error of {program}\n{done.stderr}")
     parsers = {"json": json.loads, "yaml": yaml.safe_load, "text": str, "code": lambda _: None}
+    parsers["error"] = without_hint
     results = {}
     for record in done.stdout.split("\x1e")[1:]:
         kind, line, code, output = record.split("\x1f")
@@ -90,5 +98,5 @@ def test_script_gives_the_same_results(fresh_cluster):
     assert not different, "\n".join(different)
     # Two sessions that both break down would also be equal.
     failed = [lines[number] for number, (code, _) in ours.items() if code]
-    assert [line for line in failed if not re.search("code |status|absent", line)] == []
+    assert [line for line in failed if not re.search("code |error |status|absent", line)] == []
     assert max(ours) == max(lines)

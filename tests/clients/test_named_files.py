@@ -94,7 +94,7 @@ def test_snapshots_are_read_from_pipes(shell, command):
 
 
 def test_snapshot_is_loaded_from_a_pipe(shell):
-    assert "read_snapshot_id" in shell("snapshot save f; snapshot load <(cat f)")
+    assert "-snapshot-id=" in shell("snapshot save f; snapshot load <(cat f)")
 
 
 def test_endless_input_that_is_no_snapshot_is_refused(shell):

@@ -7,6 +7,7 @@ use clap::Args;
 use holdfast_cloud::outbound::{Pem, Trust};
 use zeroize::Zeroizing;
 
+use super::curl::Curl;
 use super::{Client, token_file};
 use crate::cli::flag::{duration, switch_value};
 
@@ -47,10 +48,6 @@ pub(in crate::cli) struct Connection {
 impl Connection {
     /// Builds a client from the flags, the environment and the token file, in that order.
     pub fn client(&self) -> anyhow::Result<Client> {
-        let setting = |flag: &Option<String>, name| {
-            let value = flag.clone().or_else(|| variable(name));
-            value.filter(|value| !value.is_empty())
-        };
         let file = |flag, name, label| {
             let read = |path: String| {
                 Pem::read(label, &path).with_context(|| format!("{label}: read {path}"))
@@ -105,6 +102,40 @@ impl Connection {
         client.token = variable("TOKEN").map_or_else(token_file::read, Zeroizing::new);
         Ok(client)
     }
+
+    /// A client for `-output-curl-string`.
+    pub fn curl_client(&self) -> anyhow::Result<Client> {
+        let mut client = self.client()?;
+        let option = |option: &str, flag, name| Some([option.to_owned(), setting(flag, name)?]);
+        let mut options = Vec::new();
+        match client.endpoint.tls.trust {
+            Trust::System => {}
+            Trust::Unverified => options.push("--insecure".to_owned()),
+            _ => options.extend(
+                option("--cacert", &self.ca_cert, "CACERT")
+                    .or(option("--capath", &self.ca_path, "CAPATH"))
+                    .context("curl cannot use BAO_CACERT_BYTES; pass a file as -ca-cert")?,
+            ),
+        }
+        let identity = [
+            option("--cert", &self.client_cert, "CLIENT_CERT"),
+            option("--key", &self.client_key, "CLIENT_KEY"),
+        ];
+        options.extend(identity.into_iter().flatten().flatten());
+        let own_token = client.token.clone();
+        client.curl = Some(Curl { options, own_token });
+        Ok(client)
+    }
+
+    /// Whether the user chose a server, rather than leaving the default.
+    pub fn has_address(&self) -> bool {
+        setting(&self.address, "ADDR").is_some()
+    }
+}
+
+fn setting(flag: &Option<String>, name: &str) -> Option<String> {
+    let value = flag.clone().or_else(|| variable(name));
+    value.filter(|value| !value.is_empty())
 }
 
 /// A second server. The environment's settings are for the first one.

@@ -17,6 +17,10 @@ pub(in crate::cli) struct Unreachable(pub ClientError);
 #[error("{message}")]
 pub(in crate::cli) struct Refused {
     pub status: StatusCode,
+    /// The server's own texts.
+    pub errors: Vec<String>,
+    /// Empty if none is known.
+    pub remedy: String,
     message: String,
 }
 
@@ -74,7 +78,8 @@ impl Refused {
             .into_iter()
             .flatten()
             .filter_map(|text| text.as_str());
-        let text = texts.collect::<Vec<_>>().join("; ");
+        let errors: Vec<String> = texts.map(str::to_owned).collect();
+        let text = errors.join("; ");
         let text = text.trim_start_matches("1 error occurred:\n\t* ").trim();
         let (address, status) = (client.address(), reply.status);
         let cause = match text {
@@ -91,6 +96,8 @@ impl Refused {
             "check the token's validity and policies with `holdfast token lookup`"
         } else if status == StatusCode::SERVICE_UNAVAILABLE && text == "Vault is sealed" {
             "run `holdfast operator unseal`, or first `holdfast operator init` for a new cluster"
+        } else if reply.json["oldest_index"].is_u64() {
+            "changes were missed: subscribe without -after, and then read the secrets again"
         } else if reply.bytes.starts_with(b"Client sent an HTTP request") {
             USE_HTTPS
         } else if reply.json.is_null() && !reply.bytes.is_empty() {
@@ -98,10 +105,27 @@ impl Refused {
         } else {
             ""
         };
+        let remedy = kv_remedy(reply).unwrap_or_else(|| remedy.to_owned());
         let separator = if remedy.is_empty() { "" } else { "; " };
         let message = format!("{}{separator}{remedy}", one_line(&cause));
-        Self { status, message }
+        Self {
+            status,
+            errors,
+            remedy,
+            message,
+        }
     }
+}
+
+/// KV version 2 refuses a version 1 path with no error, but with a warning that names a command.
+fn kv_remedy(reply: &Reply) -> Option<String> {
+    let warning = reply.json["warnings"][0].as_str()?;
+    let advice = warning.strip_prefix("Invalid path for a versioned K/V")?;
+    let mut commands = ["get", "put", "patch", "delete", "list"].into_iter();
+    let command = commands.find(|command| advice.contains(&format!(" kv {command}'")))?;
+    Some(format!(
+        "this is a KV version 2 mount: use `holdfast kv {command}`"
+    ))
 }
 
 /// Replaces line breaks and other control characters, which a terminal would interpret.

@@ -4,6 +4,7 @@
 //! Its errors quote neither the token nor the request body.
 
 mod connection;
+mod curl;
 mod failure;
 mod setup;
 pub(super) mod token_file;
@@ -23,6 +24,7 @@ use zeroize::Zeroizing;
 
 use crate::http::Body;
 pub(super) use connection::{Connection, SourceConnection, variable};
+pub(super) use curl::CurlCommand;
 pub(super) use failure::{Refused, Unreachable, one_line};
 use transport::Endpoint;
 
@@ -35,6 +37,8 @@ pub(super) struct Client {
     /// Bounds a JSON request, but not a snapshot transfer.
     timeout: Duration,
     follows_redirects: bool,
+    /// If set, no request is sent: each fails with its [`CurlCommand`].
+    curl: Option<curl::Curl>,
 }
 
 /// A complete response of any status.
@@ -57,11 +61,24 @@ impl Client {
             headers: HeaderMap::new(),
             timeout: TIMEOUT_DEFAULT,
             follows_redirects: true,
+            curl: None,
         })
     }
 
     pub fn address(&self) -> String {
         self.endpoint.to_string()
+    }
+
+    pub fn url(&self, path: &str) -> String {
+        format!("{}{}", self.endpoint, self.endpoint.uri(path))
+    }
+
+    /// For a read that decides what the request is, and so is sent despite `-output-curl-string`.
+    pub fn preflight(&self) -> Self {
+        Self {
+            curl: None,
+            ..self.clone()
+        }
     }
 
     pub fn token(&self) -> &str {
@@ -104,6 +121,7 @@ impl Client {
         path: &str,
         body: &Value,
     ) -> anyhow::Result<Reply> {
+        self.divert_to_curl(&method, path, body)?;
         let bytes = match body {
             Value::Null => Bytes::new(),
             body => Bytes::from(body.to_string()),
@@ -158,6 +176,7 @@ impl Client {
         body: Body,
         length: u64,
     ) -> anyhow::Result<Response<Incoming>> {
+        self.divert_to_curl(&method, path, &Value::Null)?;
         let request = self.request(&method, &self.endpoint.uri(path), body, length)?;
         self.endpoint.send(request).await
     }

@@ -19,7 +19,7 @@ pub(super) struct Endpoint {
     /// The path of the address, for a server behind a reverse proxy.
     prefix: String,
     /// If set, it replaces `origin` as the destination.
-    socket: Option<String>,
+    pub socket: Option<String>,
 }
 
 impl Endpoint {

@@ -5,9 +5,10 @@ use serde_json::json;
 use super::call::trimmed;
 use super::secret::confirm;
 use super::{Call, Command, Outcome};
+use crate::cli::ending::Exit;
 use crate::cli::flag::Kind::{Switch, Text};
 use crate::cli::flag::{Flag, flag};
-use crate::cli::output::{cell, table};
+use crate::cli::output::{cell, print, table};
 
 const PATH: &[Flag] = &[flag(
     "path",
@@ -64,7 +65,8 @@ fn list(call: &Call) -> Outcome {
         .cloned()
         .unwrap_or_default();
     if devices.is_empty() && call.output.is_table() {
-        anyhow::bail!("no audit devices are enabled");
+        print("No audit devices are enabled.")?;
+        return Err(Exit::negative());
     }
     let count = if call.is_set("detailed") { 5 } else { 3 };
     let titles = ["Path", "Type", "Description", "Replication", "Options"];

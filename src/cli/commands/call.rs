@@ -10,6 +10,7 @@ use serde_json::{Map, Value};
 use tokio::runtime::Handle;
 use zeroize::Zeroizing;
 
+use super::errors::Attempt;
 use super::{ARGUMENTS, Command, input};
 use crate::cli::client::{Client, Connection, Refused, Reply, variable};
 use crate::cli::ending::Exit;
@@ -17,6 +18,7 @@ use crate::cli::flag::Kind::{Duration, Switch, Text};
 use crate::cli::flag::{Flag, flag};
 use crate::cli::output::{Format, Output, text};
 
+const CURL: &str = "output-curl-string";
 pub(super) const COMMON: &[Flag] = &[
     flag(
         "field",
@@ -31,6 +33,11 @@ pub(super) const COMMON: &[Flag] = &[
     // Holdfast has no namespaces. The flag is accepted for scripts written for `bao`.
     flag("namespace", Text, "").hidden(),
     flag("non-interactive", Switch, "Fail instead of prompting"),
+    flag(
+        CURL,
+        Switch,
+        "Print the request as a curl command instead of sending it",
+    ),
 ];
 
 pub(super) struct Call {
@@ -46,10 +53,15 @@ impl Call {
         let arguments: Vec<String> = arguments.cloned().collect();
         command.check_count(arguments.len())?;
         let format = Format::resolve(matches.get_one("format").copied())?;
+        let connection = Connection::from_arg_matches(&matches)?;
+        let client = match matches.get_one(CURL) == Some(&true) {
+            true => connection.curl_client()?,
+            false => connection.client()?,
+        };
         let mut call = Self {
             arguments,
             output: Output::new(format, matches.get_one("field").cloned()),
-            client: Connection::from_arg_matches(&matches)?.client()?,
+            client,
             matches,
         };
         let namespace = call.text("namespace").map(str::to_owned);
@@ -57,6 +69,16 @@ impl Call {
             call.client.add_header("X-Vault-Namespace", &namespace)?;
         }
         Ok(call)
+    }
+
+    /// For a command that no single request can replace.
+    pub fn refuse_curl(&self) -> anyhow::Result<()> {
+        match self.is_set(CURL) {
+            true => Err(Exit::local(format!(
+                "-{CURL}: this command sends several requests"
+            ))),
+            false => Ok(()),
+        }
     }
 
     pub fn argument(&self, index: usize) -> Option<&str> {
@@ -143,7 +165,7 @@ impl Call {
     }
 }
 
-/// Sends a request that must succeed. GET and DELETE carry `fields` in the query.
+/// Sends a request that must succeed. GET, DELETE and RECOVER carry `fields` in the query.
 pub(super) fn send(
     client: &Client,
     method: Method,
@@ -153,7 +175,7 @@ pub(super) fn send(
     let reply = exchange(client, method.clone(), path, fields)?;
     client
         .accept(path, reply)
-        .with_context(|| format!("{method} {path}"))
+        .with_context(|| Attempt::new(client, &method, path, fields))
 }
 
 /// Reads a path; `None` if nothing is there. A deleted KV version is a 404 that has data.
@@ -165,7 +187,7 @@ pub(super) fn find(client: &Client, path: &str, query: &Value) -> anyhow::Result
     }
     let json = client
         .accept(path, reply)
-        .with_context(|| format!("GET {path}"))?;
+        .with_context(|| Attempt::new(client, &Method::GET, path, query))?;
     Ok(Some(json).filter(|json| !json.is_null()))
 }
 
@@ -175,26 +197,33 @@ pub(super) fn exchange(
     path: &str,
     fields: &Value,
 ) -> anyhow::Result<Reply> {
+    let (uri, body) = match method.as_str() {
+        "GET" | "DELETE" | "RECOVER" => (uri(path, fields), &Value::Null),
+        _ => (uri(path, &Value::Null), fields),
+    };
+    let reply = Handle::current().block_on(client.exchange(method.clone(), &uri, body));
+    reply.with_context(|| Attempt::new(client, &method, path, fields))
+}
+
+/// Percent-encodes a path and its query.
+pub(super) fn uri(path: &str, query: &Value) -> String {
     const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
         .remove(b'/')
         .remove(b'-')
         .remove(b'_')
         .remove(b'.');
     let encode = |text: &str| utf8_percent_encode(text, RESERVED).to_string();
-    let (mut uri, mut body) = (encode(path), fields);
-    if matches!(method, Method::GET | Method::DELETE) {
-        body = &Value::Null;
-        for (key, value) in fields.as_object().into_iter().flatten() {
-            for item in value
-                .as_array()
-                .map_or(std::slice::from_ref(value), Vec::as_slice)
-            {
-                uri.push(if uri.contains('?') { '&' } else { '?' });
-                uri += &format!("{}={}", encode(key), encode(&text(item)));
-            }
+    let mut uri = encode(path);
+    for (key, value) in query.as_object().into_iter().flatten() {
+        for item in value
+            .as_array()
+            .map_or(std::slice::from_ref(value), Vec::as_slice)
+        {
+            uri.push(if uri.contains('?') { '&' } else { '?' });
+            uri += &format!("{}={}", encode(key), encode(&text(item)));
         }
     }
-    Handle::current().block_on(client.exchange(method, &uri, body))
+    uri
 }
 
 /// Whether the server refused a request with this status.

@@ -91,6 +91,7 @@ struct Bundle {
 }
 
 fn debug(call: &Call) -> Outcome {
+    call.refuse_curl()?;
     let chosen = Vec::from_iter(call.list("target").flat_map(|list| list.split(',')));
     if let Some(unknown) = chosen
         .iter()

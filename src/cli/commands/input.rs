@@ -30,7 +30,8 @@ pub(super) fn data(arguments: &[String]) -> anyhow::Result<Map<String, Value>> {
     }
     let mut data = Map::new();
     for (position, argument) in (1..).zip(arguments) {
-        let added = add(&mut data, argument).with_context(|| format!("data argument {position}"));
+        let added = add(&mut data, argument)
+            .with_context(|| format!("Failed to parse K=V data: argument {position}"));
         added.map_err(Exit::local)?;
     }
     Ok(data)

@@ -5,15 +5,15 @@ use http::{Method, StatusCode};
 use serde_json::{Map, Value, json};
 
 use super::call::{find, has_status, send, trimmed};
-use super::logical::{change, list, missing};
+use super::logical::{SNAPSHOT, change, list, missing};
 use super::secret::{confirm, data_rows, show, show_or, warn};
 use super::{Call, Command, Outcome};
 use crate::cli::ending::Exit;
 use crate::cli::flag::Kind::{Duration, Integer, List, Pairs, Switch, Text};
 use crate::cli::flag::{Flag, flag};
-use crate::cli::output::{cell, pairs, print};
+use crate::cli::output::{pairs, print};
 
-const MOUNT: &[Flag] = &[flag(
+pub(super) const MOUNT: &[Flag] = &[flag(
     "mount",
     Text,
     "Path of the mount; KEY is then relative to it",
@@ -57,7 +57,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         usage: "kv get KEY",
         about: "Read a secret",
-        flags: &[MOUNT, VERSION],
+        flags: &[MOUNT, VERSION, SNAPSHOT],
         run: get,
     },
     Command {
@@ -75,13 +75,13 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         usage: "kv list [KEY]",
         about: "List the secrets in a folder",
-        flags: &[MOUNT],
+        flags: &[MOUNT, SNAPSHOT],
         run: |call| {
             list(
                 call,
                 &Key::locate(call)?.path("metadata"),
                 "list",
-                json!({}),
+                call.body(SNAPSHOT),
                 false,
             )
         },
@@ -89,13 +89,13 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         usage: "kv scan [KEY]",
         about: "List the secrets below a folder recursively",
-        flags: &[MOUNT],
+        flags: &[MOUNT, SNAPSHOT],
         run: |call| {
             list(
                 call,
                 &Key::locate(call)?.path("metadata"),
                 "scan",
-                json!({}),
+                call.body(SNAPSHOT),
                 false,
             )
         },
@@ -181,67 +181,107 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 /// A secret's path as the user wrote it.
-struct Key {
-    full: String,
-    /// The mount's path, if it is KV version 2.
-    versioned_mount: Option<String>,
+pub(super) struct Key {
+    pub full: String,
+    /// The server's description of the mount; `Null` if it has none.
+    mount: Value,
 }
 
 impl Key {
-    fn locate(call: &Call) -> anyhow::Result<Self> {
+    pub fn locate(call: &Call) -> anyhow::Result<Self> {
         let full = format!(
             "{}/{}",
             trimmed(call.text("mount").unwrap_or_default()),
             call.path()
         );
-        let full = trimmed(&full).to_owned();
+        Self::at(call, trimmed(&full))
+    }
+
+    pub fn at(call: &Call, full: &str) -> anyhow::Result<Self> {
         if full.is_empty() {
             return Err(Exit::local("no path; pass KEY or -mount"));
         }
         let path = format!("sys/internal/ui/mounts/{full}");
-        let mount = find(&call.client, &path, &Value::Null)?.unwrap_or_default();
-        let is_versioned = mount["data"]["options"]["version"] == "2";
+        let mut mount = find(&call.client.preflight(), &path, &Value::Null)?.unwrap_or_default();
         Ok(Self {
-            full,
-            versioned_mount: is_versioned.then(|| trimmed(&cell(&mount["data"]["path"])).into()),
+            full: full.to_owned(),
+            mount: mount["data"].take(),
         })
     }
 
-    /// The API path; `segment` applies to version 2 only.
-    fn path(&self, segment: &str) -> String {
-        match &self.versioned_mount {
-            Some(mount) => {
-                let rest = self.full.strip_prefix(mount).unwrap_or_default();
-                format!("{mount}/{segment}{rest}")
-            }
-            None => self.full.clone(),
+    /// As [`Self::locate`], but refuses the other engines.
+    pub fn locate_in_kv(call: &Call) -> anyhow::Result<Self> {
+        let key = Self::locate(call)?;
+        match key.mount["type"].as_str() {
+            Some("kv" | "generic") => Ok(key),
+            _ => Err(Exit::local(format!("{} is not in a KV mount", key.full))),
         }
     }
 
+    pub fn is_versioned(&self) -> bool {
+        self.mount["options"]["version"] == "2"
+    }
+
+    /// Without a final slash.
+    pub fn mount_path(&self) -> &str {
+        trimmed(self.mount["path"].as_str().unwrap_or_default())
+    }
+
+    /// The API path; `segment` applies to version 2 only.
+    pub fn path(&self, segment: &str) -> String {
+        self.path_of(&self.full, segment)
+    }
+
+    /// The same for another secret or folder of the mount.
+    pub fn path_of(&self, full: &str, segment: &str) -> String {
+        let mount = self.mount_path();
+        match self.is_versioned() {
+            true => format!(
+                "{mount}/{segment}{}",
+                full.strip_prefix(mount).unwrap_or_default()
+            ),
+            false => full.to_owned(),
+        }
+    }
+
+    /// For the commands that exit with 1 on a version 1 mount.
     fn versioned_path(&self, segment: &str) -> anyhow::Result<String> {
-        ensure!(
-            self.versioned_mount.is_some(),
-            "{} is not in a KV version 2 mount; see `holdfast kv enable-versioning`",
-            self.full
-        );
-        Ok(self.path(segment))
+        let action = match segment {
+            _ if self.is_versioned() => return Ok(self.path(segment)),
+            "metadata" => "Metadata",
+            "undelete" => "Undelete",
+            "destroy" => "Destroy",
+            _ => "-versions",
+        };
+        Err(Exit::local(format!(
+            "{action} not supported on KV Version 1\n{UPGRADE}"
+        )))
     }
 }
 
-/// For the commands that exit with 1 on a version 1 mount. `patch` and `rollback` exit with 2.
+const UPGRADE: &str = "Hint: `holdfast kv enable-versioning` upgrades a mount";
+
 fn versioned(call: &Call, segment: &str) -> anyhow::Result<String> {
-    Key::locate(call)?
-        .versioned_path(segment)
-        .map_err(Exit::local)
+    Key::locate(call)?.versioned_path(segment)
+}
+
+/// For `patch` and `rollback`, which exit with 2 on a version 1 mount.
+fn versioned_data(call: &Call, command: &str) -> anyhow::Result<String> {
+    let key = Key::locate(call)?;
+    ensure!(
+        key.is_versioned(),
+        "K/V engine mount must be version 2 for {command} support\n{UPGRADE}"
+    );
+    Ok(key.path("data"))
 }
 
 fn get(call: &Call) -> Outcome {
     let key = Key::locate(call)?;
-    let (path, is_versioned) = (key.path("data"), key.versioned_mount.is_some());
+    let (path, is_versioned) = (key.path("data"), key.is_versioned());
     let query = if is_versioned {
-        call.body(VERSION)
+        call.body(&[VERSION, SNAPSHOT].concat())
     } else {
-        Value::Null
+        call.body(SNAPSHOT)
     };
     let response = find(&call.wrapping()?, &path, &query)?.with_context(|| missing(&path))?;
     let data = &response["data"];
@@ -249,13 +289,11 @@ fn get(call: &Call) -> Outcome {
         return show(&call.output, &response);
     }
     match (&call.output.field, is_versioned) {
-        (Some(_), true) if data["data"].is_null() => bail!(missing(&path)),
+        (Some(_), true) if data["data"].is_null() => bail!("No data found at {path}"),
         (Some(name), true) => {
-            call.output
-                .selected(data["data"].get(name).unwrap_or(match name.as_str() {
-                    "data" => &data["data"],
-                    _ => &Value::Null,
-                }))
+            let whole = (name == "data").then_some(&data["data"]);
+            let value = data["data"].get(name).or(whole);
+            call.output.selected(value.unwrap_or(&Value::Null), "map")
         }
         _ if !call.output.is_table() => show(&call.output, &response),
         (_, true) => {
@@ -273,11 +311,11 @@ fn put(call: &Call) -> Outcome {
     let data = call.data()?;
     let key = Key::locate(call)?;
     let cas = call.integer("cas").filter(|cas| 0 <= *cas);
-    match key.versioned_mount {
-        Some(_) => write_version(call, Method::PUT, &key.path("data"), data, cas),
+    match key.is_versioned() {
+        true => write_version(call, Method::PUT, &key.path("data"), data, cas),
         // Ignoring the flag would overwrite what the caller meant to protect.
-        None if cas.is_some() => Err(Exit::local("-cas needs a KV version 2 mount")),
-        None => change(call, Method::PUT, &key.full, &data.into()),
+        false if cas.is_some() => Err(Exit::local("-cas needs a KV version 2 mount")),
+        false => change(call, Method::PUT, &key.full, &data.into()),
     }
 }
 
@@ -288,11 +326,9 @@ fn patch(call: &Call) -> Outcome {
             .map(|name| (name.to_owned(), Value::Null)),
     );
     if changes.is_empty() {
-        return Err(Exit::local(
-            "no data; pass KEY=VALUE arguments, or -remove-data",
-        ));
+        return Err(Exit::local("Must supply data"));
     }
-    let path = Key::locate(call)?.versioned_path("data")?;
+    let path = versioned_data(call, "patch")?;
     let cas = call.integer("cas").filter(|cas| 0 < *cas);
     match call.text("method") {
         method @ (None | Some("patch")) => {
@@ -303,7 +339,7 @@ fn patch(call: &Call) -> Outcome {
                 outcome => return outcome,
             }
         }
-        Some("rw") => {}
+        Some("rw") => call.refuse_curl()?,
         Some(_) => bail!("-method: expected patch or rw"),
     }
     let (data, version) = read_version(call, &path, &Value::Null)?;
@@ -318,13 +354,14 @@ fn patch(call: &Call) -> Outcome {
 }
 
 fn rollback(call: &Call) -> Outcome {
-    let Some(wanted) = call.integer("version").filter(|version| 0 < *version) else {
-        return Err(Exit::local("pass the version to restore as -version"));
-    };
-    let path = Key::locate(call)?.versioned_path("data")?;
+    if call.integer("version").is_none_or(|version| version <= 0) {
+        return Err(Exit::local("Version flag must be specified"));
+    }
+    call.refuse_curl()?;
+    let path = versioned_data(call, "rollback")?;
     let (_, current) = read_version(call, &path, &Value::Null)?;
     let (data, _) = read_version(call, &path, &call.body(VERSION))?;
-    let data = data.with_context(|| format!("version {wanted} is deleted or destroyed"))?;
+    let data = data.context("Cannot roll back to a version that has been deleted or destroyed")?;
     let body = json!({"data": data, "options": {"cas": current}});
     change(call, Method::PUT, &path, &body)
 }
@@ -364,14 +401,17 @@ fn delete(call: &Call) -> Outcome {
         return change(call, Method::DELETE, &key.path("data"), &Value::Null);
     };
     // On version 1, ignoring -versions would delete the only copy.
-    let response = call.put(&key.versioned_path("delete").map_err(Exit::local)?, &body)?;
+    let response = call.put(&key.versioned_path("delete")?, &body)?;
     let success = format!("Data deleted (if it existed) at: {}", key.path("data"));
     show_or(&call.output, &response, &success)
 }
 
 fn change_versions(call: &Call, segment: &str) -> Outcome {
-    let body =
-        versions(call).ok_or_else(|| Exit::local(format!("pass the -versions to {segment}")))?;
+    let Some(body) = versions(call) else {
+        return Err(Exit::local(format!(
+            "No versions provided, use the \"-versions\" flag to specify the version to {segment}."
+        )));
+    };
     change(call, Method::PUT, &versioned(call, segment)?, &body)
 }
 

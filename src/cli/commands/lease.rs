@@ -55,7 +55,11 @@ pub(super) const COMMANDS: &[Command] = &[
 
 fn revoke(call: &Call) -> Outcome {
     let (action, done) = match (call.is_set("prefix"), call.is_set("force")) {
-        (false, true) => return Err(Exit::local("-force needs -prefix")),
+        (false, true) => {
+            return Err(Exit::local(
+                "Specifying -force requires also specifying -prefix",
+            ));
+        }
         (false, false) => ("revoke", "Revoked lease"),
         (true, false) => ("revoke-prefix", "Revoked any leases with prefix"),
         (true, true) => ("revoke-force", "Force revoked any leases with prefix"),
@@ -70,6 +74,6 @@ fn revoke(call: &Call) -> Outcome {
     let response = call.put(&format!("sys/leases/{action}/{id}"), &body)?;
     match sync || is_forced {
         true => confirm(&response, &format!("{done}: {id}")),
-        false => print("Revocation is queued."),
+        false => print("All revocation operations queued successfully!"),
     }
 }

@@ -1,14 +1,16 @@
-//! Commands for any API path: `read`, `write`, `patch`, `delete`, `list`, `scan`, `unwrap`.
+//! Commands for any API path: `read`, `write`, `patch`, `delete`, `list`, `scan`, `recover`
+//! and `unwrap`.
 
 use anyhow::{Context, bail};
 use http::Method;
 use serde_json::{Value, json};
 
 use super::call::{exchange, find, send};
+use super::kv::Key;
 use super::secret::{show, show_or, warn};
 use super::{Call, Command, Outcome};
 use crate::cli::ending::Exit;
-use crate::cli::flag::Kind::{Integer, Switch, Text};
+use crate::cli::flag::Kind::{Integer, Name, Switch, Text};
 use crate::cli::flag::{Flag, flag};
 use crate::cli::output::{self, Format, cell, table, text};
 
@@ -18,12 +20,19 @@ const PAGE: &[Flag] = &[
     flag("after", Text, "Start after this key"),
     flag("limit", Integer, "Return at most this many keys"),
 ];
+pub(super) const SNAPSHOT: &[Flag] =
+    &[flag("snapshot-id", Name, "Read from this loaded snapshot").sets("read_snapshot_id")];
+const RECOVER: &[Flag] = &[
+    flag("snapshot-id", Name, "ID of the loaded snapshot").sets("recover_snapshot_id"),
+    flag("from", Name, "Path in the snapshot, if it differs").sets("recover_source_path"),
+    flag("cas", Integer, "Current version of a KV version 2 secret"),
+];
 
 pub(super) const COMMANDS: &[Command] = &[
     Command {
         usage: "read PATH [DATA...]",
         about: "Read a path",
-        flags: &[],
+        flags: &[SNAPSHOT],
         run: read,
     },
     Command {
@@ -47,13 +56,13 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         usage: "list PATH",
         about: "List the keys at a path",
-        flags: &[DETAILED, PAGE],
+        flags: &[DETAILED, PAGE, SNAPSHOT],
         run: |call| {
             list(
                 call,
                 call.path(),
                 "list",
-                call.body(PAGE),
+                call.body(&[PAGE, SNAPSHOT].concat()),
                 call.is_set("detailed"),
             )
         },
@@ -61,16 +70,22 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         usage: "scan PATH",
         about: "List the keys below a path recursively",
-        flags: &[DETAILED, PAGE],
+        flags: &[DETAILED, PAGE, SNAPSHOT],
         run: |call| {
             list(
                 call,
                 call.path(),
                 "scan",
-                call.body(PAGE),
+                call.body(&[PAGE, SNAPSHOT].concat()),
                 call.is_set("detailed"),
             )
         },
+    },
+    Command {
+        usage: "recover PATH",
+        about: "Copy a secret from a loaded snapshot; see also `kv recover`",
+        flags: &[RECOVER],
+        run: recover,
     },
     Command {
         usage: "unwrap [TOKEN]",
@@ -90,7 +105,10 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 fn read(call: &Call) -> Outcome {
-    let (client, path, query) = (call.wrapping()?, call.path(), call.data()?.into());
+    let (client, path, mut query) = (call.wrapping()?, call.path(), call.body(SNAPSHOT));
+    for (name, value) in call.data()? {
+        query[name] = value;
+    }
     if call.output.format != Format::Raw {
         let response = find(&client, path, &query)?;
         return show(&call.output, &response.with_context(|| missing(path))?);
@@ -104,9 +122,24 @@ fn read(call: &Call) -> Outcome {
 
 fn write(call: &Call, method: Method) -> Outcome {
     if call.arguments.len() == 1 && !call.is_set("force") {
-        return Err(Exit::local("no data; pass KEY=VALUE arguments, or -force"));
+        return Err(Exit::local("Must supply data or use -force"));
     }
     change(call, method, call.path(), &call.data()?.into())
+}
+
+fn recover(call: &Call) -> Outcome {
+    if call.text("snapshot-id").is_none() {
+        return Err(Exit::local("pass the loaded snapshot as -snapshot-id"));
+    }
+    if call.integer("cas").is_some() && !Key::at(call, call.path())?.is_versioned() {
+        return Err(Exit::local("-cas needs a KV version 2 mount"));
+    }
+    change(call, recover_method(), call.path(), &call.body(RECOVER))
+}
+
+/// A server without loaded snapshots refuses this method, but would take a POST for a write.
+pub(super) fn recover_method() -> Method {
+    Method::from_bytes(b"RECOVER").expect("the name is a valid token")
 }
 
 /// Writes or deletes, and prints the response or a confirmation.
@@ -196,5 +229,5 @@ fn unwrap(call: &Call) -> Outcome {
 }
 
 pub(super) fn missing(path: &str) -> String {
-    format!("no value found at {path}")
+    format!("No value found at {path}")
 }

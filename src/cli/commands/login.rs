@@ -70,7 +70,7 @@ fn login(call: &Call) -> Outcome {
     }
     if let Some(path) = stored.filter(|_| call.output.is_table()) {
         print(&format!(
-            "Success! Later commands use the token in {}.\n",
+            "Success! You are now authenticated. Later commands use the token in {}.\n",
             path.display()
         ))?;
     }
@@ -116,6 +116,7 @@ fn authenticate(call: &Call, is_stored: bool) -> anyhow::Result<Value> {
         call.wrapping()?
     };
     if method == "oidc" {
+        call.refuse_curl()?;
         let query = oidc::authorize(&call.client.with_token(""), &mount, &data)?;
         return send(
             &client.with_token(""),

@@ -1,14 +1,18 @@
 //! The commands that Vault's CLI also has, declared in tables.
 //!
 //! A handler is blocking code that calls the API through [`Call`] and prints the
-//! result. JSON output and exit codes match `bao`.
+//! result. JSON output, common errors and exit codes match `bao`.
 
 mod audit;
 mod autopilot;
 mod call;
 mod debug;
+mod errors;
+mod events;
+mod events_stream;
 mod input;
 mod kv;
+mod kv_recover;
 mod lease;
 mod logical;
 mod login;
@@ -29,10 +33,10 @@ use std::process::ExitCode;
 
 use clap::{Arg, ArgMatches, Args};
 
-use super::client::{Connection, one_line};
+use super::client::{Connection, CurlCommand};
 use super::ending::Exit;
 use super::flag::Flag;
-use super::output::Format;
+use super::output::{Format, print};
 use call::Call;
 
 type Outcome = anyhow::Result<()>;
@@ -50,6 +54,8 @@ const TABLES: &[&[Command]] = &[
     login::COMMANDS,
     logical::COMMANDS,
     kv::COMMANDS,
+    kv_recover::COMMANDS,
+    events::COMMANDS,
     mounts::COMMANDS,
     policy::COMMANDS,
     token::COMMANDS,
@@ -71,6 +77,7 @@ const GROUPS: &[(&str, &str)] = &[
         "metadata",
         "Manage the versions and settings of a KV v2 secret",
     ),
+    ("events", "Follow changes"),
     ("secrets", "Manage secrets engines"),
     ("auth", "Manage auth methods"),
     ("policy", "Manage ACL policies"),
@@ -110,23 +117,26 @@ pub(super) async fn run(mut matches: &ArgMatches) -> anyhow::Result<Option<ExitC
     let Some(command) = all().find(|command| command.words() == words) else {
         return Ok(None);
     };
-    let matches = matches.clone();
-    let handler = move || {
-        let call = Call::new(command, matches).map_err(|error| match command.usage {
-            // There, code 2 means sealed.
-            "status" => Exit::local(error),
-            _ => error,
-        });
-        (command.run)(&call?)
-    };
+    let owned = matches.clone();
+    let handler = move || (command.run)(&Call::new(command, owned)?);
     let Err(error) = tokio::task::spawn_blocking(handler).await? else {
         return Ok(Some(ExitCode::SUCCESS));
     };
-    let message = one_line(&format!("{error:#}"));
-    if !message.is_empty() {
-        eprintln!("holdfast: {message}");
+    if let Some(CurlCommand(line)) = error.downcast_ref() {
+        return print(line).map(|()| Some(ExitCode::SUCCESS));
     }
-    let code = error.downcast_ref::<Exit>().map_or(2, |exit| exit.code);
+    let argument = matches
+        .get_one::<String>(ARGUMENTS)
+        .map_or("", String::as_str);
+    let message = errors::describe(&error, &words.join(" "), argument);
+    if !message.is_empty() {
+        eprintln!("{message}");
+    }
+    // For `status`, code 2 means sealed.
+    let default = if command.usage == "status" { 1 } else { 2 };
+    let code = error
+        .downcast_ref::<Exit>()
+        .map_or(default, |exit| exit.code);
     Ok(Some(code.into()))
 }
 
@@ -160,13 +170,23 @@ impl Command {
     fn check_count(&self, count: usize) -> Outcome {
         let names: Vec<&str> = self.usage.split(' ').skip(self.words().len()).collect();
         let required = names.iter().filter(|name| !name.starts_with('[')).count();
-        if count < required || names.len() < count && !self.usage.contains("...") {
-            let usage = self.usage;
-            return Err(Exit::local(format!(
-                "wrong number of arguments ({count}); usage: holdfast {usage}"
-            )));
-        }
-        Ok(())
+        let (usage, repeats) = (self.usage, self.usage.contains("..."));
+        let expected = match repeats || required == names.len() {
+            true => format!("expected {required}, got {count}"),
+            false => format!("expected {required}-{}, got {count}", names.len()),
+        };
+        let problem = if names.get(count) == Some(&"DATA...") {
+            "Must supply data".to_owned()
+        } else if count < required {
+            format!("Not enough arguments ({expected})")
+        } else if names.len() < count && !repeats {
+            format!("Too many arguments ({expected})")
+        } else {
+            return Ok(());
+        };
+        Err(Exit::local(format!(
+            "{problem}\nHint: the usage is `holdfast {usage}`"
+        )))
     }
 
     fn parser(&self, name: &'static str) -> clap::Command {

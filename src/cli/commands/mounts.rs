@@ -300,7 +300,9 @@ fn remount(call: &Call, Table { noun, .. }: &Table) -> Outcome {
         let status = call.get(&format!("sys/remount/status/{id}"))?;
         match status["data"]["migration_info"]["status"].as_str() {
             Some("success") => {
-                return confirm(&started, &format!("Moved the {noun} {from} to {to}"));
+                let moved =
+                    format!("Finished moving {noun} {from} to {to}, with migration ID {id}");
+                return confirm(&started, &moved);
             }
             Some("in-progress") => std::thread::sleep(std::time::Duration::from_millis(200)),
             _ => bail!("failed to move {from} to {to}; see migration {id} in the server's log"),

@@ -57,7 +57,7 @@ fn read(call: &Call) -> Outcome {
     let rules = response["data"]["policy"]
         .as_str()
         .filter(|rules| !rules.is_empty());
-    let rules = rules.with_context(|| format!("no policy named {name}"))?;
+    let rules = rules.with_context(|| format!("No policy named: {name}"))?;
     call.output
         .data(&json!({"policy": rules}), || rules.trim().to_owned())
 }

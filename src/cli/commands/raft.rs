@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use super::call::send;
 use super::secret::{confirm, copy_nonempty, project, show, warn};
 use super::{Call, Command, Outcome};
+use crate::cli::client::one_line;
 use crate::cli::flag::Kind::{Switch, Text};
 use crate::cli::flag::{Flag, flag};
 use crate::cli::output::{cell, print, table};
@@ -45,7 +46,7 @@ pub(super) const COMMANDS: &[Command] = &[
         usage: "operator raft remove-peer NODE_ID",
         about: "Remove a member",
         flags: &[DR_TOKEN, CHANGE],
-        run: |call| change(call, "remove-peer", "Peer removed successfully!"),
+        run: remove_peer,
     },
     Command {
         usage: "operator raft promote NODE_ID",
@@ -136,16 +137,38 @@ pub(super) fn request(
     )
 }
 
-fn list_peers(call: &Call) -> Outcome {
-    let response = match call.text("dr-token") {
+fn configuration(call: &Call) -> anyhow::Result<Value> {
+    match call.text("dr-token") {
         Some(token) => request(
             call,
             Method::PUT,
             "configuration",
             &json!({"dr_operation_token": token}),
-        )?,
-        None => request(call, Method::GET, "configuration", &Value::Null)?,
-    };
+        ),
+        None => request(call, Method::GET, "configuration", &Value::Null),
+    }
+}
+
+/// Removing an unknown node succeeds, as in Vault, so that a script can repeat the command.
+fn remove_peer(call: &Call) -> Outcome {
+    // The token may be allowed to remove a member but not to list them.
+    let before = configuration(call).unwrap_or_default();
+    change(call, "remove-peer", "Peer removed successfully!")?;
+    let servers = before["data"]["config"]["servers"]
+        .as_array()
+        .into_iter()
+        .flatten();
+    let members: Vec<String> = servers.map(|server| cell(&server["node_id"])).collect();
+    let name = &call.arguments[0];
+    if !members.is_empty() && !members.contains(name) && !call.is_set("dry-run") {
+        let members = one_line(&members.join(", "));
+        eprintln!("warning: {name:?} was not a member; the members are: {members}");
+    }
+    Ok(())
+}
+
+fn list_peers(call: &Call) -> Outcome {
+    let response = configuration(call)?;
     if !call.output.is_table() {
         return show(&call.output, &response);
     }

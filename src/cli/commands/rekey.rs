@@ -65,6 +65,7 @@ fn rotate(call: &Call) -> Outcome {
         return confirm(&call.delete(&attempt)?, done);
     }
     if !call.is_set("status") {
+        call.refuse_curl()?;
         let body = share(call, &unwrapped(call.get(&attempt)?))?;
         let response = send(&call.wrapping()?, Method::PUT, &update, &body)?;
         if response["wrap_info"].is_object() {

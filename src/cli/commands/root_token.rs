@@ -87,6 +87,7 @@ fn generate(call: &Call) -> Outcome {
 /// The API to use and its status. Without a valid token, tries the endpoint that a
 /// listener may leave unauthenticated.
 fn locate(call: &Call) -> anyhow::Result<(&'static str, Value)> {
+    call.refuse_curl()?;
     let status = |api| Ok((api, unwrapped(call.get(&format!("{api}/attempt"))?)));
     if call.is_set("dr-token") {
         return status("sys/replication/dr/secondary/generate-operation-token");

@@ -1,7 +1,9 @@
 //! `operator init`, `unseal`, `seal`, `rotate` and `key-status`.
 
+use http::Method;
 use serde_json::{Value, json};
 
+use super::call::send;
 use super::secret::{confirm, project, warn};
 use super::{Call, Command, Outcome, status};
 use crate::cli::ending::Exit;
@@ -99,7 +101,13 @@ fn init(call: &Call) -> Outcome {
             "-field would discard keys that are shown only once",
         ));
     }
-    let is_auto = call.get("sys/seal-status")?["recovery_seal"] == true;
+    let seal = send(
+        &call.client.preflight(),
+        Method::GET,
+        "sys/seal-status",
+        &Value::Null,
+    )?;
+    let is_auto = seal["recovery_seal"] == true;
     let (shamir, auto) = if is_auto { (0, 1) } else { (1, 0) };
     let defaults = json!({
         "secret_shares": 5 * shamir, "secret_threshold": 3 * shamir,

@@ -11,7 +11,7 @@ use crate::membership::GoDuration;
 pub(super) fn show(output: &Output, response: &Value) -> Outcome {
     let secret = envelope(response);
     if let Some(name) = &output.field {
-        return output.selected(&field(&secret, name));
+        return output.selected(&field(&secret, name), "secret");
     }
     warn(output, &secret);
     let rows = rows(&secret);

@@ -14,8 +14,8 @@ pub(super) const COMMANDS: &[Command] = &[Command {
     about: "Show the seal and HA status; exits with 0 if unsealed, 2 if sealed, 1 on error",
     flags: &[],
     run: |call| {
-        let seal = call.get("sys/seal-status").map_err(Exit::local)?;
-        show(call, &seal).map_err(Exit::local)?;
+        let seal = call.get("sys/seal-status")?;
+        show(call, &seal)?;
         match seal["sealed"] == false {
             true => Ok(()),
             false => Err(Exit::negative()),

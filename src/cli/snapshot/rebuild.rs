@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use anyhow::Context;
 use clap::Args;
 use holdfast_server::vault::{Point, rebuild_snapshot};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Map, Value};
 
 use super::meter::bytes;
@@ -14,7 +15,7 @@ use crate::cli::named_file::Output;
 /// Selects an earlier state.
 #[derive(Args, Debug)]
 pub(super) struct PointFlags {
-    /// The state at this RFC 3339 time, such as 2026-03-01T12:00:00Z.
+    /// The state at this time or age, such as 2026-03-01T12:00:00Z or 10m.
     #[arg(long, value_name = "TIME", conflicts_with = "index")]
     at: Option<String>,
     /// The state at this Raft log index.
@@ -44,10 +45,11 @@ impl PointFlags {
         Ok(Point::parse(self.at.as_deref(), self.index.as_deref())?)
     }
 
-    /// The query parameter, if any. A time is sent in UTC, which needs no escaping.
+    /// The query parameter, if any. The server resolves an age, since its clock may differ.
     pub(super) fn query(&self) -> anyhow::Result<Vec<String>> {
+        let at = utf8_percent_encode(self.at.as_deref().unwrap_or_default(), NON_ALPHANUMERIC);
         Ok(Vec::from_iter(self.point()?.map(|point| match point {
-            Point::Time(_) => format!("at={point}"),
+            Point::Time(_) => format!("at={at}"),
             Point::Index(index) => format!("index={index}"),
         })))
     }

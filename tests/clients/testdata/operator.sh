@@ -6,12 +6,15 @@ set -u
 # Records the exit code and standard output. The first argument says how to compare the output.
 record() {
     "$CLI" "${@:2}" > out 2> err
+    [ "$1" != error ] || sed 's/^/stderr: /' err >> out
     printf '\036%s\037%s\037%s\037%s' "$1" "${BASH_LINENO[1]}" $? "$(cat out)"
     cat err >&2
 }
 json() { BAO_FORMAT=json record json "$@"; }
 text() { record text "$@"; }
 code() { record code "$@"; }
+# Also compares standard error.
+error() { record error "$@"; }
 
 # A string in the last JSON output: that of key $1, or item $2 of its list.
 value() { grep -m1 -A "${2:-0}" "\"$1\":" out | tail -n1 | sed -E 's/.*"([^"]*)",?$/\1/'; }
@@ -22,7 +25,7 @@ json operator init -key-shares=3 -key-threshold=2
 key1=$(value unseal_keys_b64 1) key2=$(value unseal_keys_b64 2) root=$(value root_token)
 text operator unseal "$key1"
 code operator unseal < /dev/null
-code read secret/sealed
+error read secret/sealed
 code operator unseal "$key2"
 json login "$root"
 json status
@@ -30,8 +33,14 @@ text status
 code login wrong
 code status -address="$CLOSED"
 code read -address="$CLOSED" secret/x
-code read -no-such-flag secret/x
-code read
+error read -no-such-flag secret/x
+error read
+error list a b
+error token lookup a b
+error operator init
+error unwrap wrong
+error write absent/a b=c
+error kv get absent/a
 
 text secrets enable -path=v1 kv
 text secrets enable -path=v2 -version=2 -description=two -max-lease-ttl=1h kv
@@ -45,31 +54,41 @@ text read v1/j
 record yaml read -format=yaml v1/j
 text read -field=map v1/j
 json read -field=map v1/j
-code read -field=absent v1/j
-code read v1/absent
+error read -field=absent v1/j
+error read v1/absent
 json read sys/leader
-code write v1/a
+error write v1/a
 code write v1/a no-equals-sign
 text list v1
 json list v1/absent
+error list v1/absent
+error secrets enable -path=v1 kv
 json read -wrap-ttl=1m v1/j
 json unwrap "$(value token)"
 text delete v1/j
 
 text kv put v1/k a=1
 text kv get v1/k
-code kv patch v1/k a=2
-code kv undelete -versions=1 v1/k
+error kv patch v1/k a=2
+error kv undelete -versions=1 v1/k
 text kv put v2/k a=1 b=2
-code kv put -cas=0 v2/k a=2
+error kv put -cas=0 v2/k a=2
 json kv patch -mount=v2 -remove-data=b k c=3
 json kv patch -method=rw v2/k d=4
 text kv get v2/k
+error kv get v2/absent
+error kv list v2/absent
+error kv get -field=absent v2/k
+error kv metadata get v2/absent
+error kv metadata get v1/k
+error kv put v2/k
+error kv destroy v2/k
+error kv rollback v2/k
 text kv get -version=1 -field=b v2/k
 json kv rollback -version=1 v2/k
 text kv delete v2/k
 json kv get v2/k
-code kv get -field=a v2/k
+error kv get -field=a v2/k
 text kv undelete -versions=4 v2/k
 text kv destroy -versions=1,2 v2/k
 code kv rollback -version=1 v2/k
@@ -85,7 +104,7 @@ text secrets disable v1
 echo 'path "v2/*" { capabilities = ["read", "create", "update"] }' | text policy write App -
 json policy read app
 text policy list
-code policy read absent
+error policy read absent
 text auth enable -token-type=service userpass
 text auth tune -description=people -user-lockout-threshold=7 userpass
 json auth list
@@ -99,8 +118,16 @@ json token renew -increment=1h "$token"
 text token capabilities "$token" v2/data/k
 BAO_TOKEN=$token json kv put v2/k a=1
 BAO_TOKEN=$token json kv patch v2/k b=2
-BAO_TOKEN=$token code policy list
+BAO_TOKEN=$token error policy list
+BAO_TOKEN=$token error read sys/mounts
+BAO_TOKEN=$token error kv list v2/k
+BAO_TOKEN=$token error kv delete v2/k
+BAO_TOKEN=$token error token create
+BAO_TOKEN=$token error auth enable approle
+BAO_TOKEN=$token error secrets disable v2
 text token revoke "$token"
+BAO_TOKEN=$token error token lookup
+text lease revoke absent/a
 text lease revoke -sync -prefix auth/userpass/login
 text auth disable userpass
 text policy delete app
@@ -109,6 +136,7 @@ json audit list
 text audit enable file file_path=discard
 json audit list
 text audit disable file
+error audit list
 
 json operator rotate
 json operator members

@@ -1,0 +1,131 @@
+//! A subscription to `sys/events/subscribe` that resumes from its cursor when a connection ends.
+
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use http::{Method, StatusCode};
+use http_body_util::{BodyExt, Empty};
+use hyper::body::Incoming;
+use serde_json::Value;
+use tokio::time::{sleep, timeout};
+
+use super::call::uri;
+use super::errors::Attempt;
+use crate::cli::client::{Client, Refused, one_line};
+use crate::cli::output::cell;
+
+pub(super) struct Subscription<'a> {
+    client: &'a Client,
+    path: String,
+    /// `after` is the cursor of the last complete message.
+    query: Value,
+    body: Incoming,
+    unread: Vec<u8>,
+}
+
+/// The busiest node reports progress every 17 seconds.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+const PAUSE_MIN: Duration = Duration::from_millis(200);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+const LINE_BYTES_MAX: usize = 1 << 20;
+
+impl<'a> Subscription<'a> {
+    /// Does not retry, so that a wrong address fails at once.
+    pub async fn open(
+        client: &'a Client,
+        event_type: &str,
+        mut query: Value,
+    ) -> anyhow::Result<Self> {
+        let path = format!("sys/events/subscribe/{event_type}");
+        let body = connect(client, &path, &mut query).await?;
+        Ok(Self {
+            client,
+            path,
+            query,
+            body,
+            unread: Vec::new(),
+        })
+    }
+
+    /// The next change or `reset`. Fails only if the server refuses to resume.
+    pub async fn next(&mut self) -> anyhow::Result<Value> {
+        loop {
+            let reason = match self.message().await {
+                Ok(message) => match message["data"]["event_type"].as_str() {
+                    Some("progress") => continue,
+                    Some("end") => cell(&message["reason"]),
+                    _ => return Ok(message),
+                },
+                Err(error) => format!("{error:#}"),
+            };
+            eprintln!(
+                "warning: the stream ended: {}; reconnecting",
+                one_line(&reason)
+            );
+            self.body = self.reconnect().await?;
+            self.unread.clear();
+        }
+    }
+
+    async fn message(&mut self) -> anyhow::Result<Value> {
+        loop {
+            if let Some(end) = memchr::memchr(b'\n', &self.unread) {
+                let message: Value = serde_json::from_slice(self.unread.drain(..=end).as_slice())?;
+                let cursor = message["cursor"].as_str();
+                self.query["after"] = cursor.context("a message has no cursor")?.into();
+                return Ok(message);
+            }
+            ensure!(self.unread.len() <= LINE_BYTES_MAX, "a message is too long");
+            let frame = timeout(SILENCE_MAX, self.body.frame()).await;
+            let frame = frame.context("the node is silent")?;
+            let frame = frame.context("the node closed the connection")??;
+            self.unread
+                .extend_from_slice(&frame.into_data().unwrap_or_default());
+        }
+    }
+
+    async fn reconnect(&mut self) -> anyhow::Result<Incoming> {
+        let (mut pause, mut reported) = (PAUSE_MIN, String::new());
+        loop {
+            sleep(pause).await;
+            pause = PAUSE_MAX.min(pause * 3 / 2);
+            let reason = match connect(self.client, &self.path, &mut self.query).await {
+                Err(error) if !is_final(&error) => one_line(&format!("{error:#}")),
+                outcome => return outcome,
+            };
+            if reason != reported {
+                eprintln!("warning: will retry: {reason}");
+                reported = reason;
+            }
+        }
+    }
+}
+
+fn is_final(error: &anyhow::Error) -> bool {
+    let transient = [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_MANY_REQUESTS];
+    let refused = error.downcast_ref::<Refused>();
+    refused.is_some_and(|it| it.status.is_client_error() && !transient.contains(&it.status))
+}
+
+/// Sets `after` to the stream's start, so that a connection without messages leaves no gap.
+async fn connect(client: &Client, path: &str, query: &mut Value) -> anyhow::Result<Incoming> {
+    let request = async {
+        let empty = Empty::new().map_err(|never| match never {}).boxed_unsync();
+        let response = client
+            .stream(Method::GET, &uri(path, query), empty, 0)
+            .await?;
+        let cursor = response.headers().get("x-holdfast-cursor");
+        let Some(cursor) = cursor.filter(|_| response.status().is_success()) else {
+            client.data_of(response).await?;
+            bail!("the response has no X-Holdfast-Cursor header");
+        };
+        query["after"] = cursor.to_str()?.into();
+        eprintln!("subscribed after {}", cell(&query["after"]));
+        Ok(response.into_body())
+    };
+    let body = timeout(SILENCE_MAX, request)
+        .await
+        .context("the node did not respond");
+    body.flatten()
+        .with_context(|| Attempt::new(client, &Method::GET, path, &Value::Null))
+}

@@ -1,0 +1,341 @@
+//! `kv recover`: compares secrets with an earlier state, and copies back those that differ.
+//!
+//! It uses only requests that the token's policies govern. It deletes nothing and prints no value.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use anyhow::{Context, bail, ensure};
+use holdfast_server::vault::Point;
+use http::{Method, StatusCode};
+use serde::Serialize;
+use serde_json::{Map, Value, json};
+use tokio::runtime::Handle;
+use tokio_util::sync::CancellationToken;
+
+use super::call::{find, has_status, send};
+use super::kv::{Key, MOUNT};
+use super::logical::{SNAPSHOT, recover_method};
+use super::{Call, Command, Outcome};
+use crate::cli::client::{Refused, one_line};
+use crate::cli::ending::Exit;
+use crate::cli::flag::Kind::{Name, Switch};
+use crate::cli::flag::{Flag, flag};
+use crate::cli::output::{cell, table};
+use crate::cli::signals::Signals;
+use crate::cli::snapshot::{LOADED, await_loaded, loaded_id, send_to_load};
+
+const POINT: &[Flag] = &[
+    flag(
+        "at",
+        Name,
+        "Age or time, such as 10m or 2026-03-01T12:00:00Z",
+    ),
+    flag("index", Name, "Raft log index to recover from"),
+];
+const FLAGS: &[Flag] = &[
+    flag("snapshot", Name, "Snapshot file, or - for standard input"),
+    flag("recursive", Switch, "Also recover the secrets below KEY"),
+    flag("dry-run", Switch, "Show what differs, and write nothing"),
+];
+
+pub(super) const COMMANDS: &[Command] = &[Command {
+    usage: "kv recover [KEY]",
+    about: "Bring back secrets from an earlier time or a snapshot",
+    flags: &[MOUNT, POINT, SNAPSHOT, FLAGS],
+    run,
+}];
+
+fn run(call: &Call) -> Outcome {
+    call.refuse_curl()?;
+    let sources = ["at", "index", "snapshot", "snapshot-id"].map(|name| call.text(name));
+    if sources.iter().flatten().count() != 1 {
+        return Err(Exit::local(
+            "pass one of -at, -index, -snapshot and -snapshot-id",
+        ));
+    }
+    Point::parse(call.text("at"), call.text("index")).map_err(Exit::local)?;
+    let key = Key::locate_in_kv(call)?;
+    let stop = on_interrupt()?;
+    if let Some(id) = call.text("snapshot-id") {
+        return Recovery::run(call, &key, id, &stop);
+    }
+    let id = begin_load(call, &stop)?;
+    let loading = stop.run_until_cancelled(await_loaded(&call.client, &id));
+    let loaded = Handle::current().block_on(loading).context(INTERRUPTED);
+    let outcome = loaded
+        .flatten()
+        .and_then(|()| Recovery::run(call, &key, &id, &stop));
+    let path = format!("{LOADED}/{id}");
+    if let Err(error) = send(&call.client, Method::DELETE, &path, &json!({"force": true})) {
+        eprintln!("warning: the snapshot may still be loaded: {error:#}");
+    }
+    outcome
+}
+
+const INTERRUPTED: &str = "interrupted";
+
+/// The first signal lets the current request finish; the second exits at once.
+fn on_interrupt() -> anyhow::Result<CancellationToken> {
+    let (mut signals, stop) = (Signals::listen(false)?, CancellationToken::new());
+    let stopped = stop.clone();
+    tokio::spawn(async move {
+        signals.exit().await;
+        stop.cancel();
+        eprintln!("stopping; interrupt again to exit without cleaning up");
+        signals.exit().await;
+        std::process::exit(2);
+    });
+    Ok(stopped)
+}
+
+/// Returns the id of a snapshot that this command must unload.
+fn begin_load(call: &Call, stop: &CancellationToken) -> anyhow::Result<String> {
+    let Some(file) = call.text("snapshot") else {
+        let response = call.put("sys/storage/raft/snapshot-at", &call.body(POINT))?;
+        if let Some(at) = response["data"]["at"]
+            .as_str()
+            .filter(|_| call.output.is_table())
+        {
+            eprintln!("loading the state at {}", one_line(at));
+        }
+        return loaded_id(&response["data"]);
+    };
+    match Handle::current().block_on(send_to_load(&call.client, Path::new(file), stop)) {
+        Err(error) if says(&error, "already loaded") => bail!(
+            "{error}\nHint: `holdfast list {LOADED}` shows its ID, for -snapshot-id or for \
+             `holdfast operator raft snapshot unload`"
+        ),
+        Err(error) if error.is::<std::io::Error>() => Err(Exit::local(error)),
+        id => id,
+    }
+}
+
+fn says(error: &anyhow::Error, text: &str) -> bool {
+    let refused = error.downcast_ref::<Refused>();
+    refused.is_some_and(|refused| refused.errors.iter().any(|error| error.contains(text)))
+}
+
+struct Recovery<'a> {
+    call: &'a Call,
+    key: &'a Key,
+    snapshot_id: &'a str,
+    rows: Vec<Row>,
+}
+
+/// The result for one secret. The lists name the keys that recovery adds, changes and removes.
+#[derive(Default, Serialize)]
+struct Row {
+    path: String,
+    result: &'static str,
+    added: Vec<String>,
+    changed: Vec<String>,
+    removed: Vec<String>,
+    /// The new version.
+    version: Option<u64>,
+    reason: Option<String>,
+}
+
+const SKIPPED: &str = "skipped";
+const FAILED: &str = "failed";
+
+/// A secret's current version.
+struct Version {
+    /// `None` if it is absent, deleted, destroyed or expired.
+    data: Option<Map<String, Value>>,
+    /// 0 if there is none, and on KV version 1.
+    number: u64,
+}
+
+impl<'a> Recovery<'a> {
+    fn run(
+        call: &'a Call,
+        key: &'a Key,
+        snapshot_id: &'a str,
+        stop: &CancellationToken,
+    ) -> Outcome {
+        let mut recovery = Self {
+            call,
+            key,
+            snapshot_id,
+            rows: Vec::new(),
+        };
+        let (outcome, rows) = (recovery.walk(stop), recovery.rows);
+        // What was written is shown even after an error.
+        if !rows.is_empty() {
+            let result = json!({"dry_run": call.is_set("dry-run"), "secrets": rows});
+            let titles = ["Secret", "Result", "Details"];
+            call.output
+                .data(&result, || table(&titles, rows.iter().map(Row::cells)))?;
+        }
+        match outcome {
+            Err(error) if says(&error, "as KV version 2") => bail!(
+                "{error:#}\nHint: if the mount was upgraded since, load the snapshot and use \
+                 `holdfast recover`"
+            ),
+            outcome => outcome?,
+        }
+        let count = |result| rows.iter().filter(|row| row.result == result).count();
+        ensure!(
+            count(FAILED) == 0,
+            "{} of {} paths failed",
+            count(FAILED),
+            rows.len()
+        );
+        let hint = match rows.is_empty() && !call.is_set("recursive") {
+            true => "for a folder, add -recursive",
+            false => "choose a time at which the secret existed in this mount",
+        };
+        ensure!(
+            count(SKIPPED) < rows.len(),
+            "No value found at {} in the earlier state\nHint: {hint}",
+            key.full
+        );
+        Ok(())
+    }
+
+    /// Visits the secrets in order. A folder's path ends with a slash.
+    fn walk(&mut self, stop: &CancellationToken) -> Outcome {
+        let (root, is_recursive) = (&self.key.full, self.call.is_set("recursive"));
+        let is_folder = root == self.key.mount_path()
+            || is_recursive && self.call.argument(0).is_some_and(|it| it.ends_with('/'));
+        let mut pending = BTreeSet::new();
+        pending.extend((!is_folder).then(|| root.clone()));
+        pending.extend(is_recursive.then(|| format!("{root}/")));
+        while let Some(path) = pending.pop_first() {
+            ensure!(!stop.is_cancelled(), INTERRUPTED);
+            let outcome = match path.ends_with('/') {
+                true => self.list(&path, &mut pending),
+                false => self.recover(&path),
+            };
+            let reason = match outcome {
+                Ok(()) => continue,
+                Err(error) if says(&error, "check-and-set") => {
+                    "another client wrote meanwhile".to_owned()
+                }
+                Err(error) if has_status(&error, StatusCode::FORBIDDEN) => {
+                    // A policy for `folder/*` does not cover a secret with the folder's name.
+                    if is_recursive && path == *root && self.read(root, &self.then()).is_err() {
+                        continue;
+                    }
+                    format!("permission denied: {error}")
+                }
+                Err(error) => return Err(error),
+            };
+            self.rows.push(Row {
+                path,
+                result: FAILED,
+                reason: Some(reason),
+                ..Row::default()
+            });
+        }
+        Ok(())
+    }
+
+    /// The query that selects the earlier state.
+    fn then(&self) -> Value {
+        json!({"read_snapshot_id": self.snapshot_id})
+    }
+
+    /// Adds what the folder held then and what it holds now.
+    fn list(&self, folder: &str, paths: &mut BTreeSet<String>) -> Outcome {
+        let path = self.key.path_of(folder, "metadata");
+        for mut query in [self.then(), json!({})] {
+            query["list"] = true.into();
+            // A policy's `pagination_limit` shortens a list without notice.
+            while let Some(page) = find(&self.call.client, &path, &query)?
+                && let Some(names) = page["data"]["keys"].as_array()
+                && let Some(last) = names.last().filter(|last| **last != query["after"])
+            {
+                paths.extend(names.iter().map(|name| format!("{folder}{}", cell(name))));
+                query["after"] = last.clone();
+            }
+        }
+        Ok(())
+    }
+
+    fn read(&self, secret: &str, query: &Value) -> anyhow::Result<Version> {
+        let path = self.key.path_of(secret, "data");
+        let body = &find(&self.call.client, &path, query)?.unwrap_or_default()["data"];
+        let (data, number) = match self.key.is_versioned() {
+            true => (&body["data"], body["metadata"]["version"].as_u64()),
+            false => (body, None),
+        };
+        Ok(Version {
+            data: data.as_object().cloned(),
+            number: number.unwrap_or(0),
+        })
+    }
+
+    fn recover(&mut self, secret: &str) -> Outcome {
+        let (then, now) = (
+            self.read(secret, &self.then())?,
+            self.read(secret, &Value::Null)?,
+        );
+        let mut row = Row {
+            path: secret.to_owned(),
+            ..Row::default()
+        };
+        match &then.data {
+            None if then.number == 0 && now.number == 0 && now.data.is_none() => return Ok(()),
+            None => {
+                let reason = match then.number {
+                    0 => "did not exist then".to_owned(),
+                    number => {
+                        format!("version {number} was deleted or destroyed then, or has expired")
+                    }
+                };
+                (row.result, row.reason) = (SKIPPED, Some(reason));
+            }
+            Some(_) if then.data == now.data => row.result = "unchanged",
+            Some(data) => {
+                row.compare(data, &now.data.unwrap_or_default());
+                (row.result, row.version) = match self.call.is_set("dry-run") {
+                    true => ("would recover", None),
+                    false => ("recovered", self.write(secret, now.number)?),
+                };
+            }
+        }
+        self.rows.push(row);
+        Ok(())
+    }
+
+    /// Returns the new version. The server copies the data, so that it stays exact.
+    fn write(&self, secret: &str, current: u64) -> anyhow::Result<Option<u64>> {
+        let mut query = json!({"recover_snapshot_id": self.snapshot_id});
+        if self.key.is_versioned() {
+            query["cas"] = current.into();
+        }
+        let path = self.key.path_of(secret, "data");
+        Ok(send(&self.call.client, recover_method(), &path, &query)?["data"]["version"].as_u64())
+    }
+}
+
+impl Row {
+    fn compare(&mut self, then: &Map<String, Value>, now: &Map<String, Value>) {
+        for (name, value) in then {
+            match now.get(name) {
+                None => self.added.push(name.clone()),
+                Some(other) if other != value => self.changed.push(name.clone()),
+                Some(_) => {}
+            }
+        }
+        let removed = now.keys().filter(|name| !then.contains_key(*name));
+        self.removed = removed.cloned().collect();
+    }
+
+    fn cells(&self) -> Vec<String> {
+        let mut details = Vec::from_iter(self.reason.clone());
+        details.extend(self.version.map(|number| format!("version {number}")));
+        for (verb, names) in [
+            ("adds", &self.added),
+            ("changes", &self.changed),
+            ("removes", &self.removed),
+        ] {
+            details.extend((!names.is_empty()).then(|| format!("{verb} {}", names.join(", "))));
+        }
+        [self.path.as_str(), self.result, &details.join("; ")]
+            .map(one_line)
+            .to_vec()
+    }
+}

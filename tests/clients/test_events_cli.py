@@ -1,0 +1,136 @@
+"""`events subscribe` and `kv watch`."""
+
+import json
+import signal
+import subprocess
+
+import pytest
+from conftest import running
+from replicas import post, restart, restore, save
+from servers import Cluster, free_port, program_of
+from test_cli import Holdfast
+from waiting import await_that
+
+pytestmark = pytest.mark.beyond_openbao("has no events")
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with running(Cluster(tmp_path_factory.mktemp("events"), 1)) as it:
+        it.form(1, 1).mount_kv()
+        post(it, "sys/mounts/team/v2", type="kv-v2")
+        yield it
+
+
+@pytest.fixture
+def cli(cluster):
+    return Holdfast(cluster.await_active(), cluster.root_token)
+
+
+class Follower(subprocess.Popen):
+    def __init__(self, arguments, environment, file):
+        self.output, self.log = file, file.with_suffix(".log")
+        with self.output.open("w") as output, self.log.open("w") as log:
+            command = [program_of("holdfast"), *arguments]
+            super().__init__(command, env=environment, stdout=output, stderr=log)
+
+    def lines(self, count):
+        await_that(f"{count} lines", lambda: self.output.read_text().count("\n") >= count)
+        return self.output.read_text().splitlines()
+
+
+@pytest.fixture
+def follow(cli, tmp_path):
+    started = []
+
+    def start(*arguments, **environment):
+        it = Follower(arguments, cli.environment | environment, tmp_path / str(len(started)))
+        started.append(it)
+        assert await_that("the subscription", it.log.read_text).startswith("subscribed")
+        return it
+
+    yield start
+    for it in started:
+        it.kill()
+        it.wait()
+        print(it.log.read_text())
+
+
+def paths(lines):
+    return [json.loads(line)["data"]["event"]["metadata"]["path"] for line in lines]
+
+
+def test_subscription_resumes_across_a_restart(cluster, cli, follow):
+    follower = follow("events", "subscribe", "kv-v1/*")
+    post(cluster, "kv/1", password="hunter2")
+    follower.lines(1)
+    # The command must not reconnect before the next writes.
+    follower.send_signal(signal.SIGSTOP)
+    restart(cli.node, cluster.keys)
+    cluster.await_active()
+    post(cluster, "team/v2/data/other", data={})
+    post(cluster, "kv/2", a=1)
+    cli.node.kill()
+    follower.send_signal(signal.SIGCONT)
+    await_that("a failed attempt", lambda: "will retry" in follower.log.read_text())
+    restart(cli.node, cluster.keys)
+    cluster.await_active()
+    post(cluster, "kv/3", a=1)
+    lines = follower.lines(3)
+    assert paths(lines) == ["kv/1", "kv/2", "kv/3"] and "hunter2" not in str(lines)
+    after = json.loads(lines[0])["cursor"]
+    again = follow("events", "subscribe", f"-after={after}", "kv-v1/*")
+    assert paths(again.lines(2)) == ["kv/2", "kv/3"]
+
+
+def test_watch_prints_its_secrets_and_resets(cluster, follow):
+    archive = save(cluster)
+    one = follow("kv", "watch", "kv/app")
+    two = follow("kv", "watch", "-format=json", "-mount=team/v2", "app")
+    for name in ["apple", "app", "app/db"]:
+        post(cluster, f"kv/{name}", a=1)
+        post(cluster, f"team/v2/data/{name}", data={"a": 1})
+    post(cluster, "team/v2/destroy/app", versions=[1])
+    assert [(it["type"], it["path"], it["version"]) for it in map(json.loads, two.lines(3))] == [
+        ("kv-v2/data-write", "team/v2/app", 1),
+        ("kv-v2/data-write", "team/v2/app/db", 1),
+        ("kv-v2/destroy", "team/v2/app", 1),
+    ]
+    one.lines(2)
+    restore(cluster, archive)
+    changes = [line.split(" ", 1)[1] for line in one.lines(3)]
+    assert changes == ["kv-v1/write kv/app", "kv-v1/write kv/app/db", "reset kv/app"]
+
+
+def test_exec_uses_no_shell_and_survives_a_failure(cluster, follow):
+    echo = follow("kv", "watch", "-exec=/bin/echo 'a  b' $HOME; *", "kv/run")
+    failing = follow("kv", "watch", "-exec=/usr/bin/printenv HOLDFAST_EVENT_PATH UNSET", "kv/run")
+    absent = follow("kv", "watch", "-exec=/absent", "kv/run")
+    for name in ["$(id)", "b"]:
+        post(cluster, f"kv/run/{name}", a=1)
+    assert echo.lines(4)[1::2] == ["a  b $HOME; *"] * 2
+    assert failing.lines(4)[1::2] == ["kv/run/$(id)", "kv/run/b"]
+    assert "printenv failed" in failing.log.read_text()
+    assert absent.wait(60) == 1 and "run /absent" in absent.log.read_text()
+
+
+def test_revocation_ends_the_command(cli, follow):
+    token = cli.run("token", "create", "-field=token")
+    follower = follow("events", "subscribe", "*", BAO_TOKEN=token)
+    cli.run("token", "revoke", token)
+    assert follower.wait(60) == 2 and "Code: 403" in follower.log.read_text()
+
+
+def test_refusals_are_not_retried(cli, fresh_cluster):
+    other = fresh_cluster(1, formed=False).form(1, 1)
+    elsewhere = Holdfast(other.await_active(), other.root_token)
+    foreign = elsewhere.run("events", "subscribe", "-timeout=1ms", "*").split()[-1]
+    for command, code, text in [
+        (f"events subscribe -after={foreign} *", 2, "changes were missed"),
+        (f"events subscribe -address=http://127.0.0.1:{free_port()} *", 2, "refused"),
+        ("events subscribe -filter=a *", 2, "filter"),
+        ("events subscribe -field=index *", 1, "-field"),
+        ("kv watch -exec='a kv/a", 1, "balanced quotes"),
+        ("kv watch cubbyhole/a", 1, "not in a KV mount"),
+    ]:
+        assert text in cli.run(*command.split(), code=code), command
