@@ -487,14 +487,20 @@ fuzz-build:
 
 # With this target's many features, the entropic schedule costs a third of the executions.
 fuzz-operations: FUZZ_FLAGS = -entropic=0
+# The runs share FUZZ_SECONDS and the corpus. Each bounds an input's bytes; 0 lets libFuzzer choose.
+FUZZ_LENGTHS = 0
+# Six steps, which reach most edges at a fraction of the cost, and then sixty.
+fuzz-operations: FUZZ_LENGTHS = 13 121
 
 fuzz-%: fuzz-build
 	@mkdir -p $(FUZZ_CORPUS)/$* fuzz/artifacts
 	@echo "fuzzing $* for $(FUZZ_SECONDS) s; log: $(FUZZ_CORPUS)/$*.log"
-	@{ time -p $(FUZZ_BUILD)/release/$* $(FUZZ_CORPUS)/$* fuzz/corpus/$* $(FUZZ_FLAGS) \
+	@runs=$(words $(FUZZ_LENGTHS)); (for length in $(FUZZ_LENGTHS); do \
+	    time -p $(FUZZ_BUILD)/release/$* $(FUZZ_CORPUS)/$* fuzz/corpus/$* $(FUZZ_FLAGS) \
 	    $(addprefix -dict=,$(wildcard fuzz/dictionaries/$*.dict)) -artifact_prefix=fuzz/artifacts/$*- \
-	    -max_total_time=$(FUZZ_SECONDS) -timeout=60 -rss_limit_mb=2048 -print_funcs=0 -print_final_stats=1; \
-	} > $(FUZZ_CORPUS)/$*.log 2>&1 || { tail -n 60 $(FUZZ_CORPUS)/$*.log; exit 1; }
+	    -max_len=$$length -max_total_time=$$((($(FUZZ_SECONDS) + runs - 1) / runs)) \
+	    -timeout=60 -rss_limit_mb=2048 -print_funcs=0 -print_final_stats=1 || exit; \
+	done) > $(FUZZ_CORPUS)/$*.log 2>&1 || { tail -n 60 $(FUZZ_CORPUS)/$*.log; exit 1; }
 
 ## Licences, sources and bans of all dependencies, those of other platforms too
 ## (a build fetches only its own); ADVISORIES=1 also asks the RustSec database,

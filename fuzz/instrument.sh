@@ -8,7 +8,10 @@ holdfast*)
         export RUSTC_BOOTSTRAP=1
         set -- "$@" -Zsanitizer="$FUZZ_SANITIZER" -Cunsafe-allow-abi-mismatch=sanitizer
     fi
-    exec "$@" --cfg fuzzing -Cdebug-assertions -Coverflow-checks -Cpasses=sancov-module \
+    set -- "$@" --cfg fuzzing -Cdebug-assertions -Coverflow-checks
+    # Coverage of the simulated disk would only reward inputs that write more.
+    [ "$CARGO_PKG_NAME" = holdfast-disk ] && exec "$@"
+    exec "$@" -Cpasses=sancov-module \
         -Cllvm-args=-sanitizer-coverage-level=4 \
         -Cllvm-args=-sanitizer-coverage-inline-8bit-counters \
         -Cllvm-args=-sanitizer-coverage-pc-table \

@@ -1,4 +1,4 @@
-# One row for each log of `make fuzz`.
+# One row for each log of `make fuzz`. A log can hold several runs.
 function row() {
     if (target != "") printf form, target, loaded, runs, cpu, cpu ? int(runs / cpu) : "-", edges, result
 }
@@ -14,9 +14,9 @@ FNR == 1 {
     loaded = runs = cpu = edges = 0
     result = "FAILED"
 }
-/^INFO: seed corpus: files:/ { loaded = $5 }
+/^INFO: seed corpus: files:/ { if (!runs) loaded = $5; result = "FAILED" }
 $3 == "cov:" { edges = $4 }
 /^Done [0-9]+ runs/ { result = "ok" }
-/^stat::number_of_executed_units/ { runs = $2 }
+/^stat::number_of_executed_units/ { runs += $2 }
 /^(user|sys) / { cpu += $2 }
 END { row() }
