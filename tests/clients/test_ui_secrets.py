@@ -168,9 +168,9 @@ def test_conflict_keeps_the_text(page, browser, cluster, path):
         save(page, text)
         page.shows("#editor .error", error)
     put(cluster, path, '{"theirs":1}')
+    page.shows("#secret-rows", "theirs")
     save(page, '{"mine": 1}')
     page.shows("#editor .error", "Not saved: another client")
-    page.shows("#secret-rows", "theirs")
     page.screenshot("conflict")
 
     press(page, "#folder-path", "Mounts")
@@ -197,6 +197,7 @@ def test_another_secret_with_the_same_version_is_a_conflict(page, cluster):
     press(page, "#secret", "Edit")
     call(cluster, "DELETE", "team/v2/metadata/recreated")
     put(cluster, path, '{"theirs":1}')
+    page.shows("#secret-rows", "theirs")
     save(page, '{"mine": 1}')
     page.shows("#editor .error", "Not saved: another client")
     assert stored(cluster, path) == {"theirs": 1}
