@@ -82,14 +82,14 @@ MODEL_SECONDS ?= 300
 JEPSEN_SECONDS ?= 120
 SEED ?= 1
 
-.PHONY: test test-rest test-all basic-tools venv clients-bao clients-rest clients-collect
+.PHONY: test test-rest basic-tools venv clients-bao clients-rest clients-collect
 .PHONY: check lint lint-ui lint-packages lint-standalone docs audit server harness unit-build unit tools system-tools
 .PHONY: jepsen jepsen-short server-mutants
 .PHONY: clients openapi kills-short kills lag bench storage fuzz fuzz-build calibrate clean compat differential histories
 .PHONY: enumerations archive archive-short postgresql sim sim-short model mutants mutants-short cargo-mutants loom faults unsafe
 
-## `test-all` is both in one schedule, as .ci/run uses it.
-test test-rest test-all:
+## BESIDE names more targets for `make test` to run while its tests wait for timers.
+test test-rest:
 	@tests/run.sh $@
 
 ## Every long campaign at its default size, which takes hours and needs root. A second run

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# The schedules of `make test`, `make test-rest` and `make test-all`. Each stage is a make
-# target and also runs alone.
+# The schedules of `make test` and `make test-rest`. Each stage is a make target and also
+# runs alone.
 set -uo pipefail
 cd "$(dirname "$0")/.."
 
@@ -42,20 +42,15 @@ case ${1:-} in
 test)
     prepare() { stages 0 venv; }
     timed() { stages 0 unit clients-bao jepsen-short archive-short; }
-    untimed() { stages 19 sim-short loom; }
+    untimed() { stages 19 sim-short ${BESIDE:-} loom; }
     ;;
 test-rest)
     prepare() { stages 0 tools clients-collect; }
     timed() { stages 0 clients-rest lint-ui audit mutants-short; }
     untimed() { stages 19 lint docs lint-standalone lint-packages; }
     ;;
-test-all)
-    prepare() { stages 0 tools clients-collect; }
-    timed() { stages 0 unit clients jepsen-short archive-short lint-ui audit mutants-short; }
-    untimed() { stages 19 sim-short lint docs lint-standalone loom lint-packages; }
-    ;;
 *)
-    echo "usage: $0 test|test-rest|test-all" >&2
+    echo "usage: $0 test|test-rest" >&2
     exit 2
     ;;
 esac
