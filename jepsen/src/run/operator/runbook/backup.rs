@@ -1,5 +1,5 @@
-//! Snapshots, database backups and storage migration: docs/operating/backup.md, ha-only.md
-//! and migration.md.
+//! Snapshots, database backups and storage migration: docs/operating/backup.md, restore.md,
+//! ha-only.md and migration.md.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! Emergency unseal: docs/operating/seal.md.
+//! Emergency unseal: docs/operating/emergency-unseal.md.
 
 use anyhow::{bail, ensure};
 use futures_util::future::try_join_all;

@@ -1,4 +1,4 @@
-//! Key shares, tokens, rotations and seal migration: docs/operating/seal.md.
+//! Key shares, tokens, rotations and seal migration: docs/operating/keys.md and seal.md.
 
 use anyhow::{Context, bail, ensure};
 use base64::Engine as _;
