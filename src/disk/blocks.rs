@@ -1,5 +1,6 @@
 //! Bytes in memory where direct I/O wants them.
 
+#[cfg(not(fuzzing))]
 use memmap2::{Advice, MmapMut};
 
 use super::BLOCK_BYTES;
@@ -13,7 +14,10 @@ use super::BLOCK_BYTES;
 #[derive(Debug, Default)]
 pub struct BlockBuffer {
     /// Pages of its own, zero until they are used.
+    #[cfg(not(fuzzing))]
     memory: Option<MmapMut>,
+    #[cfg(fuzzing)]
+    memory: Option<Vec<u8>>,
     /// Where the content begins in them.
     start: usize,
     length: usize,
@@ -99,11 +103,29 @@ impl BlockBuffer {
         all - self.start
     }
 
+    /// Faults on new mappings would take half of a fuzzer's time.
+    #[cfg(fuzzing)]
+    fn allocate(wanted: usize) -> Self {
+        let memory = vec![0; wanted + BLOCK_BYTES];
+        Self {
+            start: memory.as_ptr().align_offset(BLOCK_BYTES),
+            memory: Some(memory),
+            length: 0,
+        }
+    }
+
     fn reserve(&mut self, additional: usize) {
         if additional <= self.room() - self.length {
             return;
         }
-        let wanted = (self.length + additional).max(2 * self.length);
+        let mut grown = Self::allocate((self.length + additional).max(2 * self.length));
+        grown.length = self.length;
+        grown.as_mut_slice().copy_from_slice(self.as_slice());
+        *self = grown;
+    }
+
+    #[cfg(not(fuzzing))]
+    fn allocate(wanted: usize) -> Self {
         let is_large = LARGE_PAGE_BYTES <= wanted;
         let (unit, margin) = match is_large {
             true => (LARGE_PAGE_BYTES, LARGE_PAGE_BYTES),
@@ -121,9 +143,7 @@ impl BlockBuffer {
                 let _ = memory.advise(Advice::HugePage);
             }
         }
-        grown.length = self.length;
-        grown.as_mut_slice().copy_from_slice(self.as_slice());
-        *self = grown;
+        grown
     }
 }
 
