@@ -296,4 +296,7 @@ def test_curl_string_sends_nothing_hides_the_token_and_runs(cluster, root):
     run(curl("kv", "patch", "-tls-server-name=localhost", f"curled/{text}", "b=2"))
     assert run(curl("kv", "get", f"curled/{text}"))["data"] == {"a": f"{text}\n", "b": "2"}
     assert run(curl("token", "lookup", cluster.root_token))["policies"] == ["root"]
+    for command in (["token", "revoke"], ["unwrap"], ["operator", "unseal"]):
+        assert "hunter2" not in curl(*command, "hunter2")
+    assert run(f"SECRET={cluster.root_token}; {curl('token', 'lookup', '-')}")["id"]
     assert "hunter2" not in curl("operator", "raft", "list-peers", "-dr-token=hunter2")

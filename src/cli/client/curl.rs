@@ -6,6 +6,9 @@ use zeroize::Zeroizing;
 
 use super::Client;
 
+/// Stands for a password, key share or token, which the printed command reads from `$SECRET`.
+pub(in crate::cli) const CURL_SECRET: &str = "<holdfast-secret>";
+
 /// The settings that a [`Client`] does not keep as text.
 #[derive(Clone)]
 pub(super) struct Curl {
@@ -54,7 +57,7 @@ impl Client {
             let value = String::from_utf8_lossy(value.as_bytes());
             words.push(format!("-H {}", quoted(&format!("{name}: {value}"))));
         }
-        let mut data = quoted(&body.to_string());
+        let mut data = quoted(&body.to_string()).replace(CURL_SECRET, r#"'"${SECRET:?}"'"#);
         if !self.token.is_empty() {
             let token = match self.token == curl.own_token {
                 true => "$(holdfast print token)",

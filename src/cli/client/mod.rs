@@ -24,7 +24,7 @@ use zeroize::Zeroizing;
 
 use crate::http::Body;
 pub(super) use connection::{Connection, SourceConnection, variable};
-pub(super) use curl::CurlCommand;
+pub(super) use curl::{CURL_SECRET, CurlCommand};
 pub(super) use failure::{Refused, Unreachable, one_line};
 use transport::Endpoint;
 

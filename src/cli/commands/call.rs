@@ -123,6 +123,9 @@ impl Call {
     /// The given secret; standard input for `-`; or else the answer to a hidden prompt.
     pub fn secret(&self, given: Option<&str>, name: &str) -> anyhow::Result<Zeroizing<String>> {
         let secret = Zeroizing::new(match given {
+            _ if self.is_set(CURL) && given != Some(self.client.token()) => {
+                crate::cli::client::CURL_SECRET.to_owned()
+            }
             Some("-") => input::stdin(holdfast_formats::text::decode)?
                 .trim()
                 .to_owned(),
