@@ -431,7 +431,7 @@ const JOIN_STATUS: Schema = Schema::new(
 )
 .with(&[JOIN_TARGET, JOIN_PROGRESS, OPENING]);
 const SAVE_QUERY: &str =
-    "at      time     Return the state at this time; needs a continuous schedule.
+    "at      string   Return the state at this time or age; needs a continuous schedule.
      index   integer  Return the state at this log index.
      format  string   vault, for a snapshot that Vault can restore.
      partial boolean  Put placeholders for lost entries, instead of failing.";

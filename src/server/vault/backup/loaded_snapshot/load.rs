@@ -94,9 +94,11 @@ impl Backups {
         let (backups, stop) = (Arc::clone(self), loaded.stop.clone());
         let loaded = Arc::downgrade(&loaded);
         tokio::spawn(async move {
-            let rebuilding = backups.secrets_at(point, stop.clone());
-            let outcome = stop.run_until_cancelled(rebuilding).await;
-            if let Some((loaded, outcome)) = loaded.upgrade().zip(outcome) {
+            let turn = stop.run_until_cancelled(backups.loaded_snapshot.turn.lock());
+            let Some(_turn) = turn.await else { return };
+            // Dropping a rebuild would leave its blocking work running beside the next.
+            let outcome = backups.secrets_at(point, stop.clone()).await;
+            if let Some(loaded) = loaded.upgrade() {
                 loaded.end(outcome);
             }
         });
@@ -118,7 +120,7 @@ impl Backups {
         });
         let (opening, secrets) = extracting.await?;
         let live = self.storage.session().await?;
-        let keys = self.own_keys(&live, &opening).await?;
+        let keys = own_keys(self.seal.reopen_or_unwrap(&live.unsealed, &opening).await)?;
         Ok(Session::new(Arc::new(secrets), keys))
     }
 
@@ -146,7 +148,7 @@ impl Backups {
         }
         // Take the keys after the verification, so that they do not outlive a seal during it.
         let live = self.storage.session().await?;
-        let unsealed = self.own_keys(&live, &archived.opening).await?;
+        let unsealed = own_keys(self.seal.reopen(&live.unsealed, &archived.opening).await)?;
         let session = Session::new(Arc::new(archived.opening.clone()), Arc::clone(&unsealed));
         let check = async |state| {
             archived
@@ -160,15 +162,6 @@ impl Backups {
             return bad(format!("{OTHER_SEAL}: {error}"));
         }
         Ok(OwnArchive { archived, unsealed })
-    }
-
-    async fn own_keys(&self, live: &Session, opening: &OpeningEntries) -> Result<Arc<Unsealed>> {
-        match self.seal.reopen(&live.unsealed, opening).await {
-            // The id may differ: a cluster bootstrapped from an archive keeps the original's keys.
-            Ok(unsealed) => Ok(Arc::new(unsealed)),
-            Err(OpenError::WrongRootKey) => bad(FOREIGN),
-            Err(OpenError::Other(error)) => bad(format!("{FOREIGN}: {error}")),
-        }
     }
 
     /// Extracts the entries in the background, until `loaded` is dropped or canceled.
@@ -190,6 +183,15 @@ const OTHER_SEAL: &str = "the snapshot is not from this cluster, or the seal of 
      longer configured";
 const FOREIGN: &str =
     "the snapshot is not from this cluster: this cluster's keys cannot decrypt it";
+
+fn own_keys(opened: Result<Unsealed, OpenError>) -> Result<Arc<Unsealed>> {
+    match opened {
+        // The id may differ: a cluster bootstrapped from an archive keeps the original's keys.
+        Ok(unsealed) => Ok(Arc::new(unsealed)),
+        Err(OpenError::WrongRootKey) => bad(FOREIGN),
+        Err(OpenError::Other(error)) => bad(format!("{FOREIGN}: {error}")),
+    }
+}
 
 fn extracted(
     entries: impl Iterator<Item = io::Result<(String, Vec<u8>)>>,

@@ -30,7 +30,11 @@ const EARLIER_MAX: usize = 4;
 
 /// Holds one loaded snapshot, its replacement while that is loading, and earlier states.
 #[derive(Default)]
-pub(crate) struct SnapshotSlot(Mutex<Held>);
+pub(crate) struct SnapshotSlot {
+    held: Mutex<Held>,
+    /// Earlier states load one at a time.
+    turn: tokio::sync::Mutex<()>,
+}
 
 #[derive(Default)]
 struct Held {
@@ -107,7 +111,7 @@ impl SnapshotSlot {
 
     /// Locks the slot, drops an expired snapshot, and promotes a replacement that is ready.
     fn up_to_date(&self) -> MutexGuard<'_, Held> {
-        let mut held = lock(&self.0);
+        let mut held = lock(&self.held);
         let is_over = |present: &mut Arc<LoadedSnapshot>| present.deadline <= Instant::now();
         if held.present.take_if(is_over).is_some() {
             tracing::info!("loaded snapshot expired");
@@ -141,7 +145,7 @@ impl SnapshotSlot {
             let Some(failed) = earlier.iter().position(|loaded| loaded.has_failed()) else {
                 return bad(format!(
                     "{EARLIER_MAX} earlier states are already loaded: list \
-                     sys/storage/raft/snapshot-load, and unload one"
+                     sys/storage/raft/snapshot-at, and unload one"
                 ));
             };
             earlier.remove(failed);
@@ -197,15 +201,15 @@ impl SnapshotSlot {
 
     pub(crate) fn remove(&self, id: &str) {
         let is_named = |loaded: &mut Arc<LoadedSnapshot>| loaded.id == id;
-        let present = lock(&self.0).present.take_if(is_named);
-        let earlier = lock(&self.0).earlier.extract_if(.., is_named).next();
+        let present = lock(&self.held).present.take_if(is_named);
+        let earlier = lock(&self.held).earlier.extract_if(.., is_named).next();
         if present.or(earlier).is_some() {
             tracing::info!(id, "snapshot unloaded");
         }
     }
 
     pub(crate) fn clear(&self) {
-        if std::mem::take(&mut *lock(&self.0)).present.is_some() {
+        if std::mem::take(&mut *lock(&self.held)).present.is_some() {
             tracing::info!(
                 "loaded snapshot dropped: this node is no longer active, or its state was replaced"
             );
@@ -350,7 +354,12 @@ pub(crate) fn routes() -> Vec<Route> {
             )
             .takes(EARLIER_STATE)
             .returns(LOADED_SNAPSHOT)
-            .run(load_earlier),
+            .run(load_earlier)
+            .list(
+                "raft-list-earlier-states",
+                "List the loaded earlier states.",
+            )
+            .run(async |call| list(&call, true)),
     ]
 }
 
@@ -368,8 +377,13 @@ async fn load_earlier(call: Call) -> Result<Response> {
 }
 
 pub(crate) async fn list_loaded(call: Call) -> Result<Response> {
+    list(&call, false)
+}
+
+fn list(call: &Call, is_earlier: bool) -> Result<Response> {
     call.storage.needs_raft_storage()?;
-    let listed = call.owner.loaded_snapshot.listed();
+    let mut listed = call.owner.loaded_snapshot.listed();
+    listed.retain(|loaded| loaded.point.is_some() == is_earlier);
     keys(listed.iter().map(|loaded| loaded.id.clone()).collect())
 }
 
@@ -429,7 +443,7 @@ mod tests {
         drop(slot.begin("c".to_owned(), None).unwrap());
         let stop = slot.present().unwrap().stop.clone();
         assert!(slot.begin("c".to_owned(), None).is_err());
-        let mut held = lock(&slot.0);
+        let mut held = lock(&slot.held);
         let present = Arc::get_mut(held.present.as_mut().unwrap()).unwrap();
         present.deadline = Instant::now();
         drop(held);
