@@ -40,9 +40,9 @@ def cli(cluster):
     assert loaded(cluster) == []
 
 
-def loaded(cluster):
-    response = cluster.await_active().request("LIST", LOADED, cluster.root_token)
-    return [] if response.status_code == 404 else response.json()["data"]["keys"]
+def loaded(cluster, routes=(LOADED, AT)):
+    responses = (cluster.await_active().request("LIST", it, cluster.root_token) for it in routes)
+    return [key for it in responses if it.status_code != 404 for key in it.json()["data"]["keys"]]
 
 
 def load(cluster, **point):
@@ -91,6 +91,9 @@ def test_folder_gets_new_versions_and_loses_nothing(cluster, cli):
 
     plan = cli.run("kv", "recover", at, "-recursive", "-dry-run", "v2/app")
     assert "adds user; changes password; removes extra" in plan and "hunter" not in plan
+    assert "use -at=20" in plan
+    assert "empty" in cli.run("kv", "recover", at, "-recursive", "-mount=v2", "", code=1)
+    assert "-recursive" in cli.run("kv", "recover", at, "v2/apple/", code=1)
     rows = recover(cli, at, "-recursive", "-mount=v2", "app")
     rest = {"same": "unchanged"} | dict.fromkeys(["gone", "later", "expired"], "skipped")
     assert results(rows) == dict.fromkeys(lost, "recovered") | rest
@@ -252,7 +255,7 @@ def test_earlier_states_are_limited_and_failed_ones_give_way(cluster):
     failed = f"{LOADED}/{load(cluster, index=1)['snapshot_id']}"
     await_that("the load to fail", lambda: read(cluster, failed)["status"] == "error")
     states = [load(cluster, at="0s")["snapshot_id"] for _ in range(4)]
-    assert loaded(cluster) == states
+    assert loaded(cluster) == states and not loaded(cluster, [LOADED])
     assert "unload one" in refusal(cluster, AT, at="0s")
     unload(cluster)
 

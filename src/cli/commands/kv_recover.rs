@@ -3,6 +3,7 @@
 //! It uses only requests that the token's policies govern. It deletes nothing and prints no value.
 
 use std::collections::BTreeSet;
+use std::io::Write as _;
 use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
@@ -55,17 +56,24 @@ fn run(call: &Call) -> Outcome {
         ));
     }
     Point::parse(call.text("at"), call.text("index")).map_err(Exit::local)?;
+    match call.argument(0) {
+        Some("") => return Err(Exit::local("KEY is empty; omit it for the whole mount")),
+        Some(key) if key.ends_with('/') && !call.is_set("recursive") => {
+            return Err(Exit::local("for a folder, add -recursive"));
+        }
+        _ => {}
+    }
     let key = Key::locate_in_kv(call)?;
     let stop = on_interrupt()?;
     if let Some(id) = call.text("snapshot-id") {
-        return Recovery::run(call, &key, id, &stop);
+        return Recovery::run(call, &key, (id, &Value::Null), &stop);
     }
-    let id = begin_load(call, &stop)?;
+    let (id, at) = begin_load(call, &stop)?;
     let loading = stop.run_until_cancelled(await_loaded(&call.client, &id));
     let loaded = Handle::current().block_on(loading).context(INTERRUPTED);
     let outcome = loaded
         .flatten()
-        .and_then(|()| Recovery::run(call, &key, &id, &stop));
+        .and_then(|()| Recovery::run(call, &key, (&id, &at), &stop));
     let path = format!("{LOADED}/{id}");
     if let Err(error) = send(&call.client, Method::DELETE, &path, &json!({"force": true})) {
         eprintln!("warning: the snapshot may still be loaded: {error:#}");
@@ -80,17 +88,21 @@ fn on_interrupt() -> anyhow::Result<CancellationToken> {
     let (mut signals, stop) = (Signals::listen(false)?, CancellationToken::new());
     let stopped = stop.clone();
     tokio::spawn(async move {
-        signals.exit().await;
+        // This includes SIGHUP, after which the terminal may be gone.
+        signals.next().await;
         stop.cancel();
-        eprintln!("stopping; interrupt again to exit without cleaning up");
+        let _ = writeln!(
+            std::io::stderr(),
+            "stopping; interrupt again to exit without cleaning up"
+        );
         signals.exit().await;
         std::process::exit(2);
     });
     Ok(stopped)
 }
 
-/// Returns the id of a snapshot that this command must unload.
-fn begin_load(call: &Call, stop: &CancellationToken) -> anyhow::Result<String> {
+/// Returns the id of a snapshot that this command must unload, and the time that `-at` means.
+fn begin_load(call: &Call, stop: &CancellationToken) -> anyhow::Result<(String, Value)> {
     let Some(file) = call.text("snapshot") else {
         let response = call.put("sys/storage/raft/snapshot-at", &call.body(POINT))?;
         if let Some(at) = response["data"]["at"]
@@ -99,7 +111,10 @@ fn begin_load(call: &Call, stop: &CancellationToken) -> anyhow::Result<String> {
         {
             eprintln!("loading the state at {}", one_line(at));
         }
-        return loaded_id(&response["data"]);
+        return Ok((
+            loaded_id(&response["data"])?,
+            response["data"]["at"].clone(),
+        ));
     };
     match Handle::current().block_on(send_to_load(&call.client, Path::new(file), stop)) {
         Err(error) if says(&error, "already loaded") => bail!(
@@ -107,7 +122,7 @@ fn begin_load(call: &Call, stop: &CancellationToken) -> anyhow::Result<String> {
              `holdfast operator raft snapshot unload`"
         ),
         Err(error) if error.is::<std::io::Error>() => Err(Exit::local(error)),
-        id => id,
+        id => Ok((id?, Value::Null)),
     }
 }
 
@@ -151,7 +166,7 @@ impl<'a> Recovery<'a> {
     fn run(
         call: &'a Call,
         key: &'a Key,
-        snapshot_id: &'a str,
+        (snapshot_id, at): (&'a str, &Value),
         stop: &CancellationToken,
     ) -> Outcome {
         let mut recovery = Self {
@@ -163,7 +178,7 @@ impl<'a> Recovery<'a> {
         let (outcome, rows) = (recovery.walk(stop), recovery.rows);
         // What was written is shown even after an error.
         if !rows.is_empty() {
-            let result = json!({"dry_run": call.is_set("dry-run"), "secrets": rows});
+            let result = json!({"at": at, "dry_run": call.is_set("dry-run"), "secrets": rows});
             let titles = ["Secret", "Result", "Details"];
             call.output
                 .data(&result, || table(&titles, rows.iter().map(Row::cells)))?;
@@ -191,6 +206,12 @@ impl<'a> Recovery<'a> {
             "No value found at {} in the earlier state\nHint: {hint}",
             key.full
         );
+        if !at.is_null() && call.is_set("dry-run") && call.output.is_table() {
+            eprintln!(
+                "To recover exactly this state, use -at={}",
+                one_line(&cell(at))
+            );
+        }
         Ok(())
     }
 
@@ -219,6 +240,9 @@ impl<'a> Recovery<'a> {
                         continue;
                     }
                     format!("permission denied: {error}")
+                }
+                Err(error) if has_status(&error, StatusCode::INTERNAL_SERVER_ERROR) => {
+                    format!("{error:#}")
                 }
                 Err(error) => return Err(error),
             };
