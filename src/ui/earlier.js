@@ -31,6 +31,9 @@ const NAMES_MAX = 1000;
 export async function compare(place, source, progress, signal) {
   const allowUnload = guardUnload();
   let id = "";
+  const release = () => id && unload(id);
+  // A closed tab runs no `finally`. Capturing puts this request before the sign-out.
+  addEventListener("pagehide", release, true);
   try {
     const loading = await load(source, progress);
     id = encodeURIComponent(loading.snapshot_id);
@@ -46,7 +49,8 @@ export async function compare(place, source, progress, signal) {
     }
     return { at: loading.at, differences };
   } finally {
-    if (id) await unload(id);
+    removeEventListener("pagehide", release, true);
+    await release();
     allowUnload();
   }
 }
@@ -72,7 +76,8 @@ async function awaitReady(id, signal) {
 
 /** @param {string} id */
 async function unload(id) {
-  await send(`${RAFT}/snapshot-load/${id}?force=true`, { method: "DELETE" }).catch((error) => {
+  const options = { method: "DELETE", keepalive: true };
+  await send(`${RAFT}/snapshot-load/${id}?force=true`, options).catch((error) => {
     notify(`Cannot unload snapshot ${id}: ${reason(error)}.`, "warn");
   });
 }
