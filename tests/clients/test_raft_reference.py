@@ -82,7 +82,8 @@ def snapshots(call, store):
             "the load",
             lambda it=loaded: call("GET snapshot-load/{snapshot_id}", **it)["status"] == "ready",
         )
-        call("GET snapshot-at" if title.endswith("-at") else "GET snapshot-load", query="?list=true")
+        route = "snapshot-at" if title.endswith("-at") else "snapshot-load"
+        call(f"GET {route}", query="?list=true")
         call("DELETE snapshot-load/{snapshot_id}", **loaded)
     call("DELETE snapshot-auto/config/{name}", name="daily")
     call("POST drill", {"enabled": False})
