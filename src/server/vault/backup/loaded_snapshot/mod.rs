@@ -359,6 +359,7 @@ pub(crate) fn routes() -> Vec<Route> {
                 "raft-list-earlier-states",
                 "List the loaded earlier states.",
             )
+            .returns(EARLIER_IDS)
             .run(async |call| list(&call, true)),
     ]
 }
@@ -406,6 +407,7 @@ async fn unload(call: Call) -> Result<()> {
     Ok(())
 }
 
+const EARLIER_IDS: Schema = Schema::new("EarlierStateIds", "keys  [string]!  Their ids.");
 const EARLIER_STATE: Schema = Schema::new(
     "EarlierState",
     "at     string   A time with its zone, or an age such as 10m.
