@@ -8,6 +8,8 @@ import pytest
 from conftest import running
 from replicas import post, restart, restore, save
 from servers import Cluster, free_port, program_of
+from sessions import root_of
+from streams import grant, subscriber
 from test_cli import Holdfast
 from waiting import await_that
 
@@ -112,6 +114,13 @@ def test_exec_uses_no_shell_and_survives_a_failure(cluster, follow):
     assert failing.lines(4)[1::2] == ["kv/run/$(id)", "kv/run/b"]
     assert "printenv failed" in failing.log.read_text()
     assert absent.wait(60) == 1 and "run /absent" in absent.log.read_text()
+
+
+def test_watch_warns_of_a_missing_grant(cluster, cli):
+    token = subscriber(root_of(cluster), "watcher", grant("team/v2/data/own/*")).token
+    for name in ("own", "other"):
+        output = cli.run("kv", "watch", "-timeout=1ms", f"team/v2/{name}", BAO_TOKEN=token)
+        assert ("needs list and subscribe" in output) == (name == "other")
 
 
 def test_revocation_ends_the_command(cli, follow):

@@ -81,6 +81,7 @@ fn follow(
 fn watch(call: &Call) -> Outcome {
     let command = call.text("exec").map(words).transpose()?;
     let key = Key::locate_in_kv(call)?;
+    warn_unless_allowed(call, &key.path("data"));
     let mut query = call.body(AFTER);
     // Version 1 watches the whole mount, because an upgrade would move the secret below `data/`.
     query["prefix"] = match key.is_versioned() {
@@ -107,6 +108,23 @@ fn watch(call: &Call) -> Outcome {
             None => Ok(()),
         }
     })
+}
+
+/// The server omits forbidden events, so a missing grant would look like a secret that never changes.
+fn warn_unless_allowed(call: &Call, path: &str) {
+    let paths = [path.to_owned(), format!("{}/*", path.trim_end_matches('/'))];
+    let Ok(response) = call.put("sys/capabilities-self", &json!({"paths": paths})) else {
+        return;
+    };
+    let is_allowed = |path: &String| {
+        let granted = response["data"][path].as_array();
+        let has = |name: &str| granted.is_some_and(|it| it.contains(&name.into()));
+        has("root") || has("list") && has("subscribe")
+    };
+    if !paths.iter().any(is_allowed) {
+        let path = one_line(path);
+        eprintln!("warning: the token needs list and subscribe on {path} to see its changes");
+    }
 }
 
 /// The event with its path as `kv get` takes it. `None` unless it concerns the data of `key`.
