@@ -132,8 +132,7 @@ impl Call {
             Some(given) => given.to_owned(),
             None if self.is_set("non-interactive") || !std::io::stdin().is_terminal() => {
                 return Err(Exit::local(format!(
-                    "cannot prompt for the {name}; pass it as an argument, \
-                     or as - to read standard input"
+                    "cannot prompt for the {name}; pass - to read it from standard input"
                 )));
             }
             None => rpassword::prompt_password(format!("Enter the {name} (hidden): "))

@@ -293,7 +293,7 @@ impl Pipeline {
         }
         let is_from_snapshot = is_about_snapshot(request);
         if is_from_snapshot && !target.is_recoverable() {
-            return bad("a loaded snapshot serves only KV secrets");
+            return bad("a loaded snapshot serves only KV secrets, in version 2 below data/");
         }
         let (route, params) = target.route(&request.path)?;
         if is_scan(request) && !route.is_scannable {
