@@ -419,7 +419,7 @@ $(TOOLS)/etcd/bin/etcd:
 	micromamba create --quiet --yes --prefix $(CURDIR)/$(TOOLS)/etcd --override-channels \
 	    --channel conda-forge etcd=3.4
 
-## Event streams beside etcd's watch, in under three minutes. WATCH passes options.
+## Event streams beside etcd's watch, in about five minutes. WATCH passes options.
 .PHONY: bench-watch
 bench-watch: server $(VENV)/installed $(ETCD)
 	PATH=$(abspath $(dir $(ETCD))):$$PATH PYTHONPATH=tests/clients \

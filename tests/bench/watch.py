@@ -22,7 +22,10 @@ from measuring import VALUE, cpu_seconds, heading, put, resident_mib, row
 TIMEOUT_SECONDS = 30
 STREAMS_PER_TOKEN = 1000
 WRITERS = 64
-LATENCIES = ["First event, ms", "From ack, p50", "p99", "From request, p50", "p99"]
+TURNS = 10
+# The pause between writes, and the share of --seconds that a turn lasts.
+PACES = {"20 ms apart": (0.02, 0.4), "back to back": (0, 0.1)}
+LATENCIES = ["From ack, p50", "p99", "From request, p50", "p99"]
 POLICY = """
 path "sys/events/subscribe/*" { capabilities = ["read"] }
 path "kv/seen/*" {
@@ -167,6 +170,8 @@ class Bench:
         )
         leader, token = self.server.ports[0], self.server.token
         self.writers = [stack.enter_context(kind(leader, token)) for _ in range(WRITERS)]
+        # Holdfast closes a connection that sends no first request within ten seconds.
+        self.hidden_rate([], 0)
 
     def token(self) -> str:
         if not self.server.cluster:
@@ -187,11 +192,11 @@ class Bench:
                     pass
         return clients
 
-    def latencies(self, node: int, pause: float, seconds: float) -> list[float]:
-        """The `LATENCIES` in ms. After the first event, the writer never waits for one. An event
-        that precedes its acknowledgement counts as negative."""
+    def latencies(self, node: int, pause: float, seconds: float) -> list[tuple[float, float]]:
+        """Each event's delay from its acknowledgement, which may be negative, and from its request.
+        The first event is left out: a node's first stream waits until the history is decrypted."""
         (subscriber,), writer = self.subscribe(node, 1), self.writers[0]
-        figures = [self.fan_out_ms([subscriber], 0)]
+        self.fan_out_ms([subscriber], 0)
         sent, acknowledged, seen = [], [], {}
         due = time.monotonic()
         end = due + seconds
@@ -210,10 +215,7 @@ class Bench:
                 acknowledged.append(now)
                 due = sent[-1] + pause
         subscriber.close()
-        for times in (acknowledged, sent):
-            delays = sorted((seen[number] - at) * 1000 for number, at in enumerate(times))
-            figures += [delays[len(delays) // 2], delays[len(delays) * 99 // 100]]
-        return figures
+        return [(at - acknowledged[number], at - sent[number]) for number, at in seen.items()]
 
     def hidden_rate(self, subscribers: list[Client], seconds: float) -> float:
         """Writes per second to keys outside the subscribers' policy, or in etcd their range."""
@@ -274,6 +276,20 @@ class Bench:
         return figures | {"Hidden writes without them": self.hidden_rate([], seconds * 0.6)}
 
 
+def compare_latencies(benches: dict[str, Bench], seconds: float) -> None:
+    """The servers take turns, because the host's speed varies."""
+    heading("Node", "Writes", "Stream", *LATENCIES)
+    for node, role in enumerate(["leader", "follower"]):
+        for pace, (pause, share) in PACES.items():
+            samples: dict[str, list[tuple[float, float]]] = {name: [] for name in benches}
+            for name in [*benches] * TURNS:
+                samples[name] += benches[name].latencies(node, pause, seconds * share)
+            for name, delays in samples.items():
+                columns = (statistics.quantiles(it, n=100) for it in zip(*delays, strict=True))
+                row(role, pace, name, *(it[rank - 1] * 1000 for it in columns for rank in (50, 99)))
+    assert all(it.server.leads(it.server.ports[0]) for it in benches.values()), "a leader changed"
+
+
 def main() -> None:
     kinds = {"lines": Lines, "websocket": WebSocket, "etcd": Grpc}
     parser = argparse.ArgumentParser(description=__doc__)
@@ -286,18 +302,14 @@ def main() -> None:
         parser.error(f"--subscribers must be 1 to {files - 500} (ulimit -n), --seconds positive")
     resource.setrlimit(resource.RLIMIT_NOFILE, (files, files))
 
+    with contextlib.ExitStack() as stack:
+        benches = {name: Bench(stack, kinds[name]) for name in options.streams}
+        compare_latencies(benches, options.seconds)
     crowds = {}
-    heading("Stream", "Node", "Writes", *LATENCIES)
     for name in options.streams:
         with contextlib.ExitStack() as stack:
             bench = Bench(stack, kinds[name])
             crowds[name] = bench.crowd(options.subscribers, options.seconds)
-            assert bench.server.leads(bench.server.ports[0]), "the leader changed"
-        with contextlib.ExitStack() as stack:
-            bench = Bench(stack, kinds[name])
-            for node, role in enumerate(["leader", "follower"]):
-                row(name, role, "20 ms apart", *bench.latencies(node, 0.02, options.seconds * 1.4))
-                row(name, role, "back to back", *bench.latencies(node, 0, options.seconds * 0.3))
             assert bench.server.leads(bench.server.ports[0]), "the leader changed"
     heading(f"{options.subscribers:,} subscribers on the leader", *crowds)
     for figure in crowds[options.streams[0]]:
