@@ -11,14 +11,16 @@ use crate::raft::message::Message;
 use crate::types::{LogIndex, Millis, NodeId, Term};
 
 const DELAY: Millis = Millis(3);
-/// After a pause this long, no message is likely to follow, and followers hear of a commit at once.
-const QUIET: Millis = Millis(12);
+/// Writes are a stream if an append follows a commit this soon. Otherwise no append is likely to
+/// replace the next notice, and a follower's event streams would wait for it in vain.
+const STREAM_GAP_MAX: Millis = Millis(1);
 
 #[derive(Default)]
 pub struct CommitNotices {
     peers: BTreeMap<NodeId, Announced>,
     due: Option<Millis>,
-    last_held: Millis,
+    /// The time of the current turn.
+    pub now: Millis,
 }
 
 /// The latest announcement to a peer, which may still be held back.
@@ -27,6 +29,9 @@ struct Announced {
     round: (Term, u64),
     commit_index: LogIndex,
     held: Option<Message>,
+    /// The time of the last notice, until an append follows it.
+    noticed_at: Option<Millis>,
+    is_streaming: bool,
     /// The round of its latest response.
     answered: (Term, u64),
     /// The last read was confirmed without it.
@@ -54,12 +59,20 @@ impl CommitNotices {
         };
         let round = (term, read_context);
         let last = self.peers.entry(to).or_default();
-        // A periodic heartbeat repeats the commit index, and a read starts a new round.
-        let may_wait = match last.round == round {
-            true => last.commit_index < commit_index,
-            false => last.is_spare && last.round.0 == term,
+        let is_held = if matches!(message, Message::AppendEntries { .. }) {
+            if let Some(noticed_at) = last.noticed_at.take() {
+                last.is_streaming = self.now.0 <= noticed_at.0 + STREAM_GAP_MAX.0;
+            }
+            false
+        } else if last.round != round {
+            last.is_spare && last.round.0 == term
+        } else if last.commit_index < commit_index {
+            last.noticed_at = Some(self.now);
+            last.is_streaming
+        } else {
+            // A periodic heartbeat.
+            false
         };
-        let is_held = may_wait && matches!(message, Message::Heartbeat { .. });
         (last.round, last.commit_index, last.held) = (round, commit_index, Some(message));
         [None, last.held.take_if(|_| !is_held)]
     }
@@ -95,8 +108,7 @@ impl CommitNotices {
             self.due = None;
             return Vec::new();
         }
-        let was_quiet = std::mem::replace(&mut self.last_held, now).0 + QUIET.0 <= now.0;
-        if was_quiet || *self.due.get_or_insert(Millis(now.0 + DELAY.0)) <= now {
+        if *self.due.get_or_insert(Millis(now.0 + DELAY.0)) <= now {
             self.due = None;
             let held = |(to, last): (&NodeId, &mut Announced)| Some((*to, last.held.take()?));
             return self.peers.iter_mut().filter_map(held).collect();
@@ -120,9 +132,22 @@ mod tests {
         }
     }
 
+    fn append(commit_index: u64) -> Message {
+        Message::AppendEntries {
+            term: Term(1),
+            prev_index: LogIndex(commit_index),
+            prev_term: Term(1),
+            entries: Vec::new(),
+            commit_index: LogIndex(commit_index),
+            read_context: 0,
+        }
+    }
+
     fn holding_a_notice() -> CommitNotices {
         let mut notices = CommitNotices::default();
-        notices.filter(PEER, heartbeat(1, 0));
+        for message in [append(0), heartbeat(1, 0), append(1)] {
+            notices.filter(PEER, message);
+        }
         assert_eq!(notices.filter(PEER, heartbeat(2, 0)), [None, None]);
         assert_eq!(notices.take_due(Millis(10)), []);
         notices
@@ -137,24 +162,24 @@ mod tests {
     }
 
     #[test]
-    fn notice_after_a_pause_is_sent_in_its_own_turn() {
-        let mut notices = holding_a_notice();
-        notices.take_due(notices.deadline());
-        notices.filter(PEER, heartbeat(3, 0));
-        assert_eq!(notices.take_due(Millis(99)), [(PEER, heartbeat(3, 0))]);
+    fn notices_of_spaced_writes_are_sent_at_once_also_to_the_slower_follower() {
+        let (mut notices, peers) = (holding_a_notice(), [PEER, NodeId(3)]);
+        for index in 3..9 {
+            notices.now = Millis(index * 5);
+            for peer in peers {
+                notices.filter(peer, append(index - 1));
+            }
+            for peer in peers {
+                notices.now.0 += 1;
+                let sent = notices.filter(peer, heartbeat(index, 0));
+                assert_eq!(sent, [None, Some(heartbeat(index, 0))]);
+            }
+        }
     }
 
     #[test]
     fn append_periodic_heartbeat_and_read_round_replace_the_notice() {
-        let append = Message::AppendEntries {
-            term: Term(1),
-            prev_index: LogIndex(2),
-            prev_term: Term(1),
-            entries: Vec::new(),
-            commit_index: LogIndex(2),
-            read_context: 0,
-        };
-        for message in [append, heartbeat(2, 0), heartbeat(3, 1)] {
+        for message in [append(2), heartbeat(2, 0), heartbeat(3, 1)] {
             let mut notices = holding_a_notice();
             assert_eq!(notices.filter(PEER, message.clone()), [None, Some(message)]);
             assert_eq!(notices.take_due(Millis(99)), []);

@@ -135,6 +135,7 @@ impl<M: StateMachine> RaftLoop<M> {
         // time before an event arrived.
         let now = clock();
         self.core.now = now;
+        self.core.ports.notices.now = now;
         self.step_batch();
         for deferred in std::mem::take(&mut self.deferred) {
             self.handle_deferred(deferred);
