@@ -24,7 +24,7 @@ use super::reply::{self, Reply};
 use super::request::{Call, token};
 use super::router::{Router, wrong_method};
 use super::service::text;
-use super::urlencoded;
+use super::{slots, urlencoded};
 use crate::vault::VaultError;
 
 /// A client has nothing to send but control frames.
@@ -74,6 +74,7 @@ pub(super) async fn serve(router: &Router, types: &str, call: Call) -> Result<Re
             return Ok(reply::bare(StatusCode::GONE, &body));
         }
     };
+    slots::admit_stream()?;
     let start = subscription.cursor();
     let (mut reply, socket) = match upgrade {
         Some(reply) => (

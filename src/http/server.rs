@@ -4,6 +4,7 @@
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ use super::metrics::MetricsAccess;
 use super::options::{ListenerOptions, Peer};
 use super::patience::{Activity, Impatient, Patience};
 use super::request::Arrival;
-use super::slots::{Slot, Slots};
+use super::slots::{SLOT, Slot, Slots};
 use super::tls::ReloadableTls;
 use super::unix::SocketFile;
 
@@ -346,8 +347,11 @@ impl Endpoint {
             let in_flight = activity.begin();
             let request = received(request, activity.begin());
             async move {
-                let mut reply = options.serve(&entrance, request, &arrival, peer).await;
-                slot.admit(&mut reply, protocol == Protocol::Http1, upgrade);
+                let served = pin!(options.serve(&entrance, request, &arrival, peer));
+                let mut reply = SLOT.scope(Arc::clone(&slot), served).await;
+                if protocol == Protocol::Http1 {
+                    slot.hand_over(&mut reply, upgrade);
+                }
                 // The guard lives as long as the reply's body.
                 let reply: Response<_> = reply.map(|body| Guarded { body, in_flight });
                 Ok::<_, Infallible>(reply)

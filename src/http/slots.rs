@@ -6,10 +6,14 @@ use hyper::header::{CONNECTION, HeaderValue};
 use hyper::upgrade::OnUpgrade;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::errors::{self, Spelling};
 use super::events::{Socket, Streaming};
-use super::reply::{Reply, add_common_headers};
+use super::reply::Reply;
 use crate::vault::VaultError;
+
+tokio::task_local! {
+    /// The slot of the current request's connection.
+    pub(super) static SLOT: Arc<Slot>;
+}
 
 /// The connections that may be open at a time.
 pub(super) struct Slots {
@@ -51,23 +55,31 @@ impl Slots {
     }
 }
 
+/// Refuses an event stream that would take a descriptor from the reserve.
+pub(super) fn admit_stream() -> Result<(), VaultError> {
+    let is_short = SLOT.try_with(|slot| {
+        let (permit, _) = &*slot.held.lock().unwrap_or_else(PoisonError::into_inner);
+        permit.semaphore().available_permits() < slot.reserve
+    });
+    match is_short {
+        Ok(true) => Err(VaultError::TooMany(
+            "this node has too few file descriptors left for another event stream",
+        )),
+        _ => Ok(()),
+    }
+}
+
 impl Slot {
-    /// Admits or refuses `reply` if it begins an event stream. In HTTP/1 that is the connection's
-    /// last request, so it returns the descriptor that it kept for forwarding.
-    pub(super) fn admit(&self, reply: &mut Reply, is_http1: bool, upgrade: Option<OnUpgrade>) {
+    /// If `reply` begins an event stream, that is the last request of this HTTP/1 connection, so
+    /// the slot returns the descriptor that it kept for forwarding.
+    pub(super) fn hand_over(&self, reply: &mut Reply, upgrade: Option<OnUpgrade>) {
         let Some(streaming) = reply.extensions_mut().remove::<Streaming>() else {
             return;
         };
         let (permit, socket) = &mut *self.held.lock().unwrap_or_else(PoisonError::into_inner);
-        if permit.semaphore().available_permits() < self.reserve {
-            let text = "this node has too few file descriptors left for another event stream";
-            *reply = errors::reply(&VaultError::TooMany(text), Spelling::Logical);
-            add_common_headers(reply);
-        } else if is_http1 {
-            drop(permit.split(permit.num_permits() - 1));
-            *socket = upgrade.zip(streaming.into_socket());
-        }
-        if is_http1 && socket.is_none() {
+        drop(permit.split(permit.num_permits() - 1));
+        *socket = upgrade.zip(streaming.into_socket());
+        if socket.is_none() {
             reply
                 .headers_mut()
                 .insert(CONNECTION, HeaderValue::from_static("close"));

@@ -117,6 +117,8 @@ class Node:
         self.address = f"{scheme}://127.0.0.1:{self.port}"
         self.cluster_address = f"127.0.0.1:{self.cluster_port}"
         self.log = self.directory / "server.log"
+        # A command that executes the server, such as prlimit.
+        self.launcher = []
         self.process = None
         self.environment = {}
         self.config = self.directory / "config.hcl"
@@ -171,7 +173,7 @@ class Node:
         assert self.process is None, f"{self.name} is running"
         with self.log.open("ab") as log:
             arguments = [program_of(self.kind), "server", f"-config={self.config}"]
-            self.process = start_process(arguments, log, self.environment)
+            self.process = start_process([*self.launcher, *arguments], log, self.environment)
         await_that(f"{self.name} to open its storage", self.is_open)
         return self
 

@@ -201,6 +201,22 @@ def test_websocket_over_tls_is_audited_and_ends_with_its_cursor(fresh_cluster, t
         assert next(messages)["reason"] == "the node is stopping"
 
 
+def test_streams_leave_descriptors_to_requests(fresh_cluster, tmp_path):
+    cluster = fresh_cluster(1, formed=False)
+    node = cluster.nodes[0]
+    configure(node, stanza("main", tmp_path / "audit"))
+    # 256 are the node's own, and a quarter of the rest is the reserve.
+    node.launcher = ["prlimit", f"--nofile={256 + 40}"]
+    root = root_of(replicas.form(cluster, shares=1))
+    streams = []
+    while (response := node.request("GET", SUBSCRIBE + "*", root.token, stream=True)).ok:
+        streams.append(response)
+        assert len(streams) <= 30
+    assert "file descriptors" in response.text and len(streams) > 20
+    assert "429" in records(tmp_path / "audit", SUBSCRIBE + "*")[-1]["error"]
+    replicas.post(cluster, "kv/a", a=1)
+
+
 def test_stream_outlives_a_leader_but_not_the_quorum(fresh_cluster):
     cluster = fresh_cluster()
     cluster.mount_kv()
