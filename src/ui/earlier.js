@@ -31,9 +31,11 @@ const NAMES_MAX = 1000;
 export async function compare(place, source, progress, signal) {
   const allowUnload = guardUnload();
   let id = "";
-  const release = () => id && unload(id);
-  // A closed tab runs no `finally`. Capturing puts this request before the sign-out.
-  addEventListener("pagehide", release, true);
+  /** @type {Promise<void> | undefined} */
+  let unloading;
+  const release = () => id && (unloading ??= unload(id));
+  // A closed tab runs no `finally`, and after a sign-out it has no token.
+  addEventListener("signout", release);
   try {
     const loading = await load(source, progress);
     id = encodeURIComponent(loading.snapshot_id);
@@ -49,7 +51,7 @@ export async function compare(place, source, progress, signal) {
     }
     return { at: loading.at, differences };
   } finally {
-    removeEventListener("pagehide", release, true);
+    removeEventListener("signout", release);
     await release();
     allowUnload();
   }

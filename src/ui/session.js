@@ -66,6 +66,8 @@ async function logIn() {
 }
 
 function signOut() {
+  // The last chance for a request with the token.
+  dispatchEvent(new Event("signout"));
   show("notice", false);
   setText(byId("notice-text"), "");
   if (ownsToken && !isRejected()) {

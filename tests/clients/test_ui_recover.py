@@ -7,6 +7,7 @@ import test_ui_secrets
 from test_point_in_time import archive, await_windows, local
 from test_ui import MARKUP, RAFT, call, token_with
 from test_ui_secrets import EXACT, holds, open_secret, press, put, stored
+from waiting import await_that
 
 pytestmark = test_ui_secrets.pytestmark
 page, cluster = test_ui_secrets.page, test_ui_secrets.cluster
@@ -80,6 +81,25 @@ def test_recovery_names_what_the_token_may_not_do(page, cluster, tmp_path):
     page.shows("#recover", "hidden failed: the token may not read it")
     page.shows("#recover", "readable failed: it differs, but the token may not write it")
     assert page.text("#recover .primary") == ""
+
+
+def test_leaving_the_page_unloads_its_snapshot(page, browser, cluster, tmp_path):
+    def is_loaded():
+        node = cluster.await_active()
+        return node.request("LIST", RAFT + "snapshot-load", cluster.root_token).status_code != 404
+
+    put(cluster, "v1/left")
+    open_secret(page, cluster, "v1/left")
+    press(page, "#secret", "Recover")
+    # No read from the snapshot ever ends.
+    browser.evaluate("""void (window.fetch = ((real) => (url, options) =>
+        url.includes("read_snapshot_id") ? new Promise(() => {}) : real(url, options))(fetch))""")
+    compare_file(page, snapshot(cluster, tmp_path / "old.snap"))
+    page.shows("#recover", "Comparing")
+    assert is_loaded()
+    browser.open("about:blank")
+    await_that("the snapshot to be unloaded", lambda: not is_loaded())
+    open_secret(page, cluster, "v1/left")
 
 
 def test_destroyed_secret_is_recovered_from_a_time(page, browser, cluster, tmp_path):
