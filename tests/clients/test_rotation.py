@@ -7,6 +7,7 @@ import hvac
 import pytest
 
 from servers import Bao
+from test_cli import Holdfast
 from waiting import await_that
 
 
@@ -105,6 +106,13 @@ def test_new_shares_that_are_verified_count_once_they_came_back(fresh_cluster, t
     assert "verification successful" in client.run(*verify, told["keys_base64"][2])
     seal_and_unseal(cluster, told["keys_base64"][:2])
     assert "no backed-up keys" in client.run("operator", "rotate-keys", "-backup-retrieve", code=2)
+
+
+def test_cli_warns_that_unverified_shares_are_inactive(fresh_cluster):
+    cluster = fresh_cluster(1, formed=False).form(1, 1)
+    client = Holdfast(cluster.nodes[0], cluster.root_token)
+    nonce = rotate_keys(client, "-init", "-verify")["nonce"]
+    assert "inactive" in client.run("operator", "rotate-keys", f"-nonce={nonce}", cluster.keys[0])
 
 
 @pytest.mark.beyond_openbao("sys/rekey is switched off")

@@ -86,6 +86,12 @@ fn show(call: &Call, response: Value, is_verifying: bool) -> Outcome {
     warn(&Output::new(Format::Table, None), &response);
     let data = unwrapped(response);
     let has_keys = data["keys"].is_array();
+    if has_keys && data["verification_required"] == true && call.output.is_table() {
+        eprintln!(
+            "warning: the new keys are inactive until you enter them with -verify; keep the old \
+             keys until then"
+        );
+    }
     let mut defaults = match has_keys {
         true => json!({"nonce": "", "complete": false, "keys": null, "keys_base64": null}),
         false => json!({"nonce": "", "started": false, "t": 0, "n": 0, "progress": 0}),
