@@ -81,6 +81,7 @@ pub(super) async fn restore(restore: &Restore) -> anyhow::Result<()> {
     }
     let mut is_named = true;
     if knows_options {
+        eprintln!("checking the effects of {name} in a dry run");
         match send(true).await {
             Ok((plan, _)) => {
                 eprint!("{}", effects(&plan));
@@ -95,6 +96,7 @@ pub(super) async fn restore(restore: &Restore) -> anyhow::Result<()> {
             Err(error) => return Err(error),
         }
     }
+    eprintln!("restoring {name}");
     let (_, length) = send(false).await?;
     eprintln!("restored {name} ({})", bytes(length));
     let status = restore_status(&server).await.unwrap_or_default();
@@ -104,13 +106,17 @@ pub(super) async fn restore(restore: &Restore) -> anyhow::Result<()> {
     if restore.drill {
         eprintln!("{} is in drill mode", server.address());
     }
+    print_next_steps(restore, &status);
+    Ok(())
+}
+
+fn print_next_steps(restore: &Restore, status: &Value) {
     if status["founds"] == true {
         eprintln!("bootstrapped a new cluster: unseal it with the keys of the snapshot");
     } else if restore.force {
         eprintln!("if the snapshot is from another cluster, unseal with that cluster's keys");
     }
-    eprint!("{}", unsupported(&status));
-    Ok(())
+    eprint!("{}", unsupported(status));
 }
 
 /// Whether the server understands a query parameter, for a token that may not read the restore
