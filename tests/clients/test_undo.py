@@ -10,9 +10,10 @@ from subprocess import PIPE, Popen
 
 import pytest
 from conftest import running
-from replicas import post, read, refusal
+from replicas import form, post, read, refusal
 from runbooks import Runbook
 from servers import Cluster, program_of
+from test_auto_unseal import static
 from test_cli import Holdfast
 from test_point_in_time import CLI, SNAPSHOT, archive, local, now
 from waiting import await_that
@@ -160,12 +161,14 @@ def test_policies_apply_to_each_secret(cluster, cli):
 
 
 class Relay(BaseHTTPRequestHandler):
-    """Passes requests to `server.node`, and calls `server.before_write` first for a recovery."""
+    """Passes requests to `server.node`, and calls `server.before_write` first for a recovery.
+    That may return the status of an error."""
 
     def relay(self):
-        if self.command == "RECOVER":
-            self.server.before_write()
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        if self.command == "RECOVER" and (status := self.server.before_write()):
+            self.send_error(status)
+            return
         path, token = self.path.removeprefix("/v1/"), self.headers["X-Vault-Token"]
         response = self.server.node.request(self.command, path, token, data=body)
         self.send_response(response.status_code)
@@ -201,9 +204,17 @@ def test_concurrent_write_is_not_overwritten(cluster, cli, relay):
     assert pair(cluster) == ["newest", "old"]
 
 
-def test_interrupt_reports_its_writes_and_unloads(cluster, cli, relay):
+def test_internal_error_fails_only_its_secret(cluster, cli, relay):
+    relay.before_write = [None, 500].pop
+    rows = recover(cli, relay.at, "-recursive", "v2/pair", code=2)
+    assert results(rows) == {"a": "failed", "b": "recovered"}
+    assert pair(cluster) == ["new", "old"]
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGHUP])
+def test_interrupt_reports_its_writes_and_unloads(cluster, cli, relay, number):
     def interrupt():
-        process.send_signal(signal.SIGINT)
+        process.send_signal(number)
         assert any(b"stopping" in line for line in process.stderr)
 
     relay.before_write = interrupt
@@ -212,6 +223,18 @@ def test_interrupt_reports_its_writes_and_unloads(cluster, cli, relay):
         assert process.wait(timeout=60) == 2
         assert process.stdout.read().count(b"recovered") == 1
     assert pair(cluster) == ["old", "new"]
+
+
+@pytest.mark.parametrize("seal", ["", static()], ids=["shamir", "static"])
+def test_state_under_an_older_root_key_opens(fresh_cluster, tmp_path, seal):
+    cluster = form(fresh_cluster(1, formed=False), seal, shares=1)
+    archive(cluster, local(tmp_path / "backups"))
+    post(cluster, "kv/a", value="old")
+    at = f"-at={now()}"
+    post(cluster, "sys/rotate/root")
+    post(cluster, "kv/a", value="new")
+    recover(Holdfast(cluster.nodes[0], cluster.root_token), at, "kv/a")
+    assert read(cluster, "kv/a") == {"value": "old"}
 
 
 def test_mistakes_are_explained(cluster, cli):
