@@ -38,7 +38,7 @@ pub const LEVEL_OF_TABLES: u32 = 3;
 pub const LEVEL_OF_HEALING: u32 = 6;
 
 /// The feature level that a member announces; the operator's `upgrade_version` does not count.
-/// `docs/internals/requests.md` lists the levels.
+/// `docs/operating/upgrade.md` lists the levels.
 #[must_use]
 pub fn level_of(label: &Label) -> u32 {
     let level = label.program.split_once("+level.");
