@@ -11,9 +11,11 @@ use crate::raft::message::Message;
 use crate::types::{LogIndex, Millis, NodeId, Term};
 
 const DELAY: Millis = Millis(3);
-/// Writes are a stream if an append follows a commit this soon. Otherwise no append is likely to
-/// replace the next notice, and a follower's event streams would wait for it in vain.
+/// Writes are a stream if appends keep following commits this soon. Otherwise no append is likely
+/// to replace the next notice, and a follower's event streams would wait for it in vain.
 const STREAM_GAP_MAX: Millis = Millis(1);
+/// A notice waits only above half of this, so a short burst of writes is no stream.
+const STREAK_MAX: u8 = 8;
 
 #[derive(Default)]
 pub struct CommitNotices {
@@ -31,7 +33,8 @@ struct Announced {
     held: Option<Message>,
     /// The time of the last notice, until an append follows it.
     noticed_at: Option<Millis>,
-    is_streaming: bool,
+    /// Counts the notices that an append soon followed. Each other notice halves it.
+    streak: u8,
     /// The round of its latest response.
     answered: (Term, u64),
     /// The last read was confirmed without it.
@@ -61,14 +64,17 @@ impl CommitNotices {
         let last = self.peers.entry(to).or_default();
         let is_held = if matches!(message, Message::AppendEntries { .. }) {
             if let Some(noticed_at) = last.noticed_at.take() {
-                last.is_streaming = self.now.0 <= noticed_at.0 + STREAM_GAP_MAX.0;
+                last.streak = match self.now.0 <= noticed_at.0 + STREAM_GAP_MAX.0 {
+                    true => STREAK_MAX.min(last.streak + 1),
+                    false => last.streak / 2,
+                };
             }
             false
         } else if last.round != round {
             last.is_spare && last.round.0 == term
         } else if last.commit_index < commit_index {
             last.noticed_at = Some(self.now);
-            last.is_streaming
+            STREAK_MAX / 2 < last.streak
         } else {
             // A periodic heartbeat.
             false
@@ -145,9 +151,8 @@ mod tests {
 
     fn holding_a_notice() -> CommitNotices {
         let mut notices = CommitNotices::default();
-        for message in [append(0), heartbeat(1, 0), append(1)] {
-            notices.filter(PEER, message);
-        }
+        notices.filter(PEER, append(1));
+        notices.peers.get_mut(&PEER).unwrap().streak = STREAK_MAX;
         assert_eq!(notices.filter(PEER, heartbeat(2, 0)), [None, None]);
         assert_eq!(notices.take_due(Millis(10)), []);
         notices
@@ -159,6 +164,16 @@ mod tests {
         let sent = notices.take_due(notices.deadline());
         assert_eq!(sent, [(PEER, heartbeat(2, 0))]);
         assert_eq!(notices.deadline(), Millis(u64::MAX));
+    }
+
+    #[test]
+    fn only_a_long_burst_of_writes_holds_its_notices() {
+        let mut notices = CommitNotices::default();
+        for index in 1..20 {
+            notices.filter(PEER, append(index - 1));
+            let [_, sent] = notices.filter(PEER, heartbeat(index, 0));
+            assert_eq!(sent.is_some(), index <= 5);
+        }
     }
 
     #[test]
