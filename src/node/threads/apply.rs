@@ -253,15 +253,16 @@ impl<M: StateMachine> ApplyThread<M> {
     fn reply(&mut self) {
         let applied = self.state.meta.index;
         assert_eq!(self.session.board.applied(), applied);
-        for (reply, output) in self.replies.drain(..) {
-            reply.finish(Ok(output));
-        }
+        // Readers first: an event has further to go than the response to its write.
         while let Some(first) = self.reads.first_entry()
             && *first.key() <= applied
         {
             for reply in first.remove() {
                 let _ = reply.send(Ok(self.session.board.newest()));
             }
+        }
+        for (reply, output) in self.replies.drain(..) {
+            reply.finish(Ok(output));
         }
     }
 

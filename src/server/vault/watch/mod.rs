@@ -133,8 +133,9 @@ impl Watch {
             let position = self.dispatch(&mut scoped).await.inspect_err(|_| {
                 lock(&self.registry).clear("the node failed to read its events");
             })?;
+            // The streams go first, because the next wait runs the Raft loop and wakes a thread.
+            tokio::task::yield_now().await;
             if position < self.storage.backend().local().applied_index() {
-                tokio::task::yield_now().await;
                 continue;
             }
             // The node keeps an abandoned wait until the next entry, so this one is reused.
