@@ -11,6 +11,8 @@ use crate::raft::message::Message;
 use crate::types::{LogIndex, Millis, NodeId, Term};
 
 const DELAY: Millis = Millis(3);
+/// After a pause this long between read rounds, no other round is likely to follow.
+const QUIET: Millis = Millis(12);
 /// Writes are a stream if appends keep following commits this soon. Otherwise no append is likely
 /// to replace the next notice, and a follower's event streams would wait for it in vain.
 const STREAM_GAP_MAX: Millis = Millis(1);
@@ -29,6 +31,7 @@ pub struct CommitNotices {
 #[derive(Default)]
 struct Announced {
     round: (Term, u64),
+    round_began: Millis,
     commit_index: LogIndex,
     held: Option<Message>,
     /// The time of the last notice, until an append follows it.
@@ -70,14 +73,20 @@ impl CommitNotices {
                 };
             }
             false
-        } else if last.round != round {
-            last.is_spare && last.round.0 == term
-        } else if last.commit_index < commit_index {
-            last.noticed_at = Some(self.now);
-            STREAK_MAX / 2 < last.streak
         } else {
-            // A periodic heartbeat.
-            false
+            // A periodic heartbeat is neither.
+            let (is_round, is_notice) = (last.round != round, last.commit_index < commit_index);
+            let mut may_wait = is_round || is_notice;
+            if is_round {
+                let previous = std::mem::replace(&mut last.round_began, self.now);
+                may_wait &=
+                    last.is_spare && last.round.0 == term && self.now.0 < previous.0 + QUIET.0;
+            }
+            if is_notice {
+                last.noticed_at = Some(self.now);
+                may_wait &= STREAK_MAX / 2 < last.streak;
+            }
+            may_wait
         };
         (last.round, last.commit_index, last.held) = (round, commit_index, Some(message));
         [None, last.held.take_if(|_| !is_held)]
@@ -223,6 +232,17 @@ mod tests {
         assert_eq!(round(&mut notices, 3, peers[1]), ([false, true], 1));
         notices.forget_quorum();
         assert_eq!(round(&mut notices, 4, peers[0]), ([true, true], 0));
+    }
+
+    #[test]
+    fn isolated_round_and_isolated_commit_reach_a_spare_peer_at_once() {
+        for (now, message) in [(QUIET, heartbeat(1, 2)), (Millis(0), heartbeat(2, 2))] {
+            let mut notices = CommitNotices::default();
+            notices.filter(PEER, heartbeat(1, 1));
+            notices.peers.get_mut(&PEER).unwrap().is_spare = true;
+            notices.now = now;
+            assert_eq!(notices.filter(PEER, message.clone()), [None, Some(message)]);
+        }
     }
 
     #[test]
