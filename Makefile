@@ -3,7 +3,7 @@
 #   make check      the inner loop: lints, unit tests and repository rules
 #   make test       the Rust tests, loom, short campaigns, and `bao` against real clusters;
 #                   needs only Rust, a C compiler and Python
-#   make test-rest  the lints and all other client tests; installs or names the tools it needs
+#   make test-rest  the lints and most other client tests; installs or names the tools it needs
 #   make server     the release binary: target/release/holdfast
 #   make dist       a stripped tarball and a .deb in target/dist
 #   make release-check   the long campaigns in turn; it can resume
@@ -71,10 +71,11 @@ BAO_TESTS := $(patsubst %,tests/clients/test_%.py,agent cli_parity interoperabil
 # Most of their time is waiting, so CLIENTS files run at once.
 CLIENT_TESTS = HOLDFAST_PROGRAM=$(abspath $(or $(BINARY),$(CHECKED_HOLDFAST))) $(PYTEST) \
     --numprocesses $(CLIENTS) --dist loadfile --no-loadscope-reorder --durations 20
+WITHOUT_SLOW := $(patsubst %,'--deselect=%',$(shell grep ^test_ tests/clients/slow.txt))
 
 SEEDS ?= 0..20000
 JOBS ?= 2
-CLIENTS ?= 6
+CLIENTS ?= 4
 OPENAPI_EXAMPLES ?= 200
 OPENAPI_SEED ?= 1
 export PROPTEST_RNG_SEED ?= 1
@@ -94,8 +95,8 @@ test test-rest:
 
 ## Every long campaign at its default size, which takes hours and needs root. A second run
 ## skips those that have passed on the same code. CAMPAIGNS selects some.
-CAMPAIGNS ?= operator jepsen self-init faults dr differential compat dist-test container-test \
-    sim model mutants server-mutants floods openapi fuzz
+CAMPAIGNS ?= clients-release operator jepsen self-init faults dr differential compat dist-test \
+    container-test sim model mutants server-mutants floods openapi fuzz
 .PHONY: release-check
 release-check:
 	@tests/release-check.sh $(CAMPAIGNS)
@@ -237,12 +238,17 @@ faults: server harness
 clients: unit-build tools
 	$(CLIENT_TESTS) $(if $(TESTS),-k '$(TESTS)') tests/clients
 
-## Its two parts: that of `make test`, and that of `make test-rest`.
+## All of them against the release binary.
+.PHONY: clients-release
+clients-release: server
+	$(MAKE) clients BINARY=$(HOLDFAST)
+
+## The parts of `make test` and of `make test-rest`. They omit tests/clients/slow.txt.
 clients-bao: unit-build venv
-	$(CLIENT_TESTS) $(BAO_TESTS)
+	$(CLIENT_TESTS) $(WITHOUT_SLOW) $(BAO_TESTS)
 
 clients-rest: unit-build tools
-	$(CLIENT_TESTS) $(BAO_TESTS:%=--ignore=%) tests/clients
+	$(CLIENT_TESTS) $(WITHOUT_SLOW) $(BAO_TESTS:%=--ignore=%) tests/clients
 
 # Caches the tests' bytecode, which each of the CLIENTS workers would otherwise compile.
 clients-collect: venv
