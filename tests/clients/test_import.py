@@ -278,6 +278,10 @@ def test_rerun_trusts_neither_a_silent_source_nor_a_sealed_target(source, fresh_
     assert read(target, "kv/new") == {"a": 1}
 
 
+def leader_records(cluster):
+    return sum(path.startswith("core/leader/") for path in entries(root_of(cluster).snapshot()))
+
+
 def test_write_while_the_standbys_are_sealed_stops_the_import(source, fresh_cluster, tmp_path):
     target, node = fresh_cluster(1), source.nodes[0]
 
@@ -293,6 +297,9 @@ def test_write_while_the_standbys_are_sealed_stops_the_import(source, fresh_clus
         advertise(node, proxy.address)
         restart(node, source.keys[:3])
         await_that("the new address", lambda: proxy.address in str(read(source, "sys/ha-status")))
+        # The import checks a source that changes by itself only while sealing it, and the source
+        # deletes this record 200 ms after an election.
+        await_that("the old leader's record to go", lambda: leader_records(source) == 1)
         assert "changed after the final snapshot" in run_import(source, target, tmp_path, code=1)
     assert node.health() == target.nodes[0].health() == 200
 
