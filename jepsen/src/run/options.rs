@@ -10,14 +10,15 @@ use clap::{Parser, ValueEnum};
 #[derive(Clone, Debug, Parser)]
 pub struct Options {
     /// Workloads: register, set, cas, cas-kv2, kv2, tokens, token-trees, limited-writes,
-    /// secret-ids, identity, watch, snapshot, membership, removals.
-    /// Default: all of them. Or `dr` alone, which runs two clusters under kills and partitions.
-    /// Or `self-init` alone, where --rounds counts start-ups.
+    /// secret-ids, identity, transit, crl, lease-quota, watch, snapshot, membership, removals.
+    /// Default: all of those. `accounts` needs PostgreSQL and runs only when named.
     /// `snapshot` restores only alone or with `membership` and `watch`.
+    /// These run alone: `point-in-time`; `operator`, which walks through the runbooks; `dr`, which
+    /// runs two clusters under kills and partitions; `self-init`, where --rounds counts start-ups.
     #[arg(long, value_delimiter = ',')]
     pub workload: Vec<String>,
-    /// Faults, as NAME or NAME:MODE: kill, pause, partition, delay, member, seal, rotate,
-    /// transfer, corrupt, clock, power, disk, upgrade, database; or `rootless` or `none`.
+    /// Faults, as NAME or NAME:MODE: kill, pause, partition, delay, bandwidth, member, seal,
+    /// rotate, transfer, corrupt, clock, power, disk, upgrade, database; or `rootless` or `none`.
     /// Default: all that this machine and configuration support.
     #[arg(long, value_delimiter = ',')]
     pub nemesis: Vec<String>,
