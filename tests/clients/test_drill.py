@@ -51,7 +51,8 @@ def test_restored_drill_serves_clients_and_acts_only_once_it_ends(
     assert "will rotate" not in cli(copy, "restore", "-force", "-drill", tmp_path / "file")
     assert health(copy)["drill"]
     unseal(copy, world.cluster)
-    await_that("the backup", lambda: not read(world.cluster, STATUS)["in_progress"])
+    await_that("the first backup", lambda: read(world.cluster, STATUS)["last_snapshot_url"])
+    await_that("the last backup", lambda: not read(world.cluster, STATUS)["in_progress"])
     before = files(folder)
     copy.nodes[0].await_warning("drill mode")
     post(copy, "kv/a", value=1)
