@@ -6,7 +6,7 @@ import contextlib
 import pytest
 
 from browsers import chromium
-from described import assert_described
+from described import assert_described, learn
 from outside import database, single, world  # noqa: F401
 from servers import KIND, Bao, Cluster, Tls
 
@@ -56,6 +56,14 @@ def running(cluster):
         raise
     finally:
         cluster.stop_all()
+
+
+@pytest.fixture(scope="session", autouse=True)
+def openapi_document(tmp_path_factory):
+    """Fetches it before the first test, so that no test's result depends on the order."""
+    if KIND == "holdfast":
+        with running(Cluster(tmp_path_factory.mktemp("document"), 1)) as cluster:
+            learn(cluster.form(1, 1).nodes[0], cluster.root_token)
 
 
 @pytest.fixture(scope="module")

@@ -21,12 +21,11 @@ def remember(method, path, headers, status):
 
 
 def learn(node, token):
-    """Fetches the document, once for all clusters."""
+    """Fetches the document for all clusters."""
     global _document
-    if _document is None:
-        answer = node.request("GET", "sys/internal/specs/openapi", token)
-        assert answer.status_code == 200, answer.text
-        _document = answer.json()
+    answer = node.request("GET", "sys/internal/specs/openapi", token)
+    assert answer.status_code == 200, answer.text
+    _document = answer.json()
 
 
 def assert_described():
@@ -40,8 +39,8 @@ def assert_described():
 
 
 def _complaint(verb, path, status):
-    if not re.match(r"(sys|auth)/[\w/.-]+$", path) or status in (307, 404, 405):
-        # Engines have documents of their own mounts; these three say that
+    if not re.match(r"(sys|auth/token)/[\w/.-]+$", path) or status in (307, 404, 405):
+        # Engines and logins have documents of their own mounts; these three say that
         # there is nothing to describe.
         return None
     item = _item(path)

@@ -289,7 +289,6 @@ class Cluster:
         self.await_active()
         self.join(others, threshold)
         if self.kind == "holdfast":
-            described.learn(first, self.root_token)
             for node in others:
                 self.promote(node)
         self.await_voters(len(self.nodes))

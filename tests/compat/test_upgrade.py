@@ -12,7 +12,7 @@ import pytest
 import replicas
 import requests
 import test_released
-from conftest import running
+from conftest import openapi_document, running  # noqa: F401
 from outside import send, unseal
 from released import (
     FIRST,
