@@ -278,6 +278,29 @@ def test_rerun_trusts_neither_a_silent_source_nor_a_sealed_target(source, fresh_
     assert read(target, "kv/new") == {"a": 1}
 
 
+def test_rerun_accepts_a_target_that_is_unsealed_meanwhile(source, fresh_cluster, tmp_path):
+    target, journal = fresh_cluster(1), tmp_path / "work" / "import.json"
+    node = target.nodes[0]
+    run_import(source, target, tmp_path)
+    node.kill()
+    node.start()
+
+    def relay(asked):
+        path, token = asked.path.removeprefix("/v1/"), asked.headers.get("x-vault-token")
+        # As the last request of an interrupted run does, or an operator.
+        if path == "sys/unseal":
+            node.unseal(source.keys[:3])
+        answer = node.request(asked.method, path, token, data=asked.body)
+        return answer.status_code, answer.content
+
+    with Double(relay) as proxy:
+        state = json.loads(journal.read_text())
+        state["target"]["nodes"] = [proxy.address]
+        journal.write_text(json.dumps(state | {"phase": "unsealing"}))
+        assert "Success!" in run_import(source, target, tmp_path)
+    assert node.read("kv/secret", source.root_token) == {"a": 1}
+
+
 def leader_records(cluster):
     return sum(path.startswith("core/leader/") for path in entries(root_of(cluster).snapshot()))
 

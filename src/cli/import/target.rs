@@ -101,8 +101,12 @@ impl Target {
     /// Returns when every node accepts the token of `client`.
     pub async fn unseal(&self, client: &Client, keys: &Keys) -> anyhow::Result<()> {
         let open = async |node: &Client| {
-            if settle(node, !keys.is_empty()).await? {
-                unseal(node, keys).await?;
+            if settle(node, !keys.is_empty()).await?
+                && let Err(error) = unseal(node, keys).await
+                // An operator, or the last request of an interrupted run, may have unsealed it.
+                && get(node, "sys/seal-status").await.unwrap_or_default()["sealed"] != false
+            {
+                return Err(error);
             }
             settle(node, false).await
         };
