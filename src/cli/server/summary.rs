@@ -37,7 +37,7 @@ pub(super) async fn print(server: &Server) {
         ("Cluster Address", of_raft(text(&settings["cluster_addr"]))),
         ("Listeners", Vec::from_iter(listeners).join(", ")),
         ("Seal", text(&settings["seals"][0]["type"])),
-        ("Page", page),
+        ("Web UI", page),
         ("Next Step", next_step(server).await.to_owned()),
     ];
     let rows = rows.iter().filter(|(_, value)| !value.is_empty());
