@@ -2,9 +2,12 @@
 //!
 //! The server runs in this process, so this must be the only test in its binary.
 
+#[path = "cluster/ports.rs"]
+mod ports;
+
 use std::alloc::System;
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
@@ -97,8 +100,7 @@ fn wait_for<T>(mut attempt: impl FnMut() -> Option<T>) -> T {
 
 /// Starts a single node, and returns a client with its root token.
 fn start(folder: &std::path::Path) -> Client {
-    let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-    let [api, cluster] = listeners.map(|listener| listener.local_addr().unwrap());
+    let [api, cluster] = [(); 2].map(|()| ports::free_address());
     let (config, data) = (folder.join("config.json"), folder.join("data"));
     let settings = json!({
         "storage": {"raft": {"path": data, "node_id": "a"}},

@@ -2,9 +2,11 @@
 //! with the keys given here, and what it adds comes back. Needs `bao` on PATH,
 //! where `make test` puts it.
 
+#[path = "cluster/ports.rs"]
+mod ports;
+
 use std::fs::File;
 use std::io::Write as _;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -219,7 +221,7 @@ struct OpenBao {
 
 impl OpenBao {
     fn start(folder: &Path) -> Self {
-        let (api, cluster) = (free_port(), free_port());
+        let [api, cluster] = [(); 2].map(|()| ports::free_address().port());
         std::fs::create_dir(folder.join("data")).expect("data directory");
         let data = folder.join("data").display().to_string();
         let config = format!(
@@ -343,11 +345,6 @@ fn spawn(folder: &Path) -> Child {
         .stdin(Stdio::null())
         .spawn()
         .expect("bao starts")
-}
-
-fn free_port() -> u16 {
-    let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
-    listener.local_addr().expect("bound").port()
 }
 
 fn text(value: &Value) -> &str {

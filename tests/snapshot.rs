@@ -1,6 +1,9 @@
 //! Snapshots across modules: store and file, archive and seal, and a real
 //! OpenBao at the other end.
 
+#[path = "cluster/ports.rs"]
+mod ports;
+
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -198,7 +201,7 @@ struct Bao {
 
 impl Bao {
     fn start(folder: &Path) -> Self {
-        let (api, cluster) = (free_port(), free_port());
+        let [api, cluster] = [(); 2].map(|()| ports::free_address().port());
         let data: PathBuf = folder.join("data");
         std::fs::create_dir(&data).expect("is created");
         let configuration = format!(
@@ -281,9 +284,4 @@ impl Drop for Bao {
         let _ = self.server.kill();
         let _ = self.server.wait();
     }
-}
-
-fn free_port() -> u16 {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    listener.local_addr().expect("it is bound").port()
 }

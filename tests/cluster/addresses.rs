@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 
 use holdfast::physical::Backend;
 
-use crate::cluster::{Cluster, Shape, confirmed, eventually, free_address};
+use crate::cluster::{Cluster, Shape, confirmed, eventually};
+use crate::ports::free_address;
 
 fn address_of(cluster: &Cluster, index: usize) -> SocketAddr {
     cluster.members[index].options.cluster_listen

@@ -1,6 +1,5 @@
 //! A few nodes on loopback, founded as `sys/init` and join do it.
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +14,8 @@ use holdfast::physical::{
 use holdfast::types::{Operation, Outcome, Transaction};
 use holdfast::wal::WalOptions;
 use tokio::time::{Instant, sleep};
+
+use crate::ports::free_address;
 
 pub const CLUSTER: [u8; 16] = *b"cluster-of-tests";
 /// Generous: the machine may be busy.
@@ -297,9 +298,4 @@ pub async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
         assert!(Instant::now() < deadline, "never: {what}");
         sleep(Duration::from_millis(10)).await;
     }
-}
-
-pub fn free_address() -> SocketAddr {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
-    listener.local_addr().expect("an address")
 }

@@ -2,6 +2,7 @@
 //! in production; only the processes are missing.
 
 mod cluster;
+mod ports;
 
 mod addresses;
 mod crashes;

@@ -100,7 +100,10 @@ async fn leader_gets_responses_while_an_old_membership_omits_it() {
 async fn restarted_peer_is_dialed_again() {
     let key = key();
     let mut one = Setup::new(&key).start(1);
-    let two = Setup::new(&key).start(2);
+    let mut setup = Setup::new(&key);
+    // No other test binds this address, so none takes the port during the restart.
+    setup.listen = "127.0.0.2:0".to_owned();
+    let two = setup.start(2);
     join(1, &[&one, &two]);
     one.connected(two.id()).await;
     let listen = two.transport.local_address().to_string();
