@@ -203,7 +203,8 @@ def test_long_outage_leaves_a_gap_and_blocks_no_write(single, tmp_path):
         assert value_at(single, at=await_windows(single) and during) == "during"
 
         cloud.stop()
-        for _ in range(80):
+        # The node keeps 64 MiB, and an upload that it is retrying can hold as much again.
+        for _ in range(160):
             post(single, "kv/bulk", value="x" * 900_000)
         lost = write(single, "lost")
         cloud.start()
