@@ -31,6 +31,7 @@ use crate::http::forward;
 use crate::http::server::{Listener, serve};
 use crate::http::tls::ReloadableTls;
 use crate::http::{Arrival, Before, Entrance, Identity, Router, Spool};
+use crate::node::RaftNode;
 use crate::peer;
 use crate::physical::Backend;
 use crate::vault::{
@@ -87,7 +88,7 @@ pub(super) async fn run(flags: &ServerFlags) -> anyhow::Result<()> {
             }
             Wish::Orphaned => {
                 tracing::warn!("parent process exited; shutting down");
-                server.stop().await;
+                server.close().await;
                 if let Some(folder) = &flags.exit_with_parent {
                     super::cluster::remove_folder(folder);
                 }
@@ -128,6 +129,7 @@ pub(super) struct Server {
     /// Its vault.
     pub vault: Arc<Vault>,
     pub router: Arc<Router>,
+    node: Option<Arc<RaftNode>>,
     entrance: Arc<Entrance>,
     config: Config,
     /// The settings that hold no secret.
@@ -217,6 +219,7 @@ impl Server {
         Ok(Self {
             vault,
             router,
+            node: opened.node,
             entrance,
             config,
             sanitized,
@@ -282,6 +285,15 @@ impl Server {
             tracing::warn!(%error, "failed to remove pid file");
         }
         tracing::info!("stopped");
+    }
+
+    /// As [`Self::stop`], and waits for background work, so that the data directory can be removed.
+    pub async fn close(mut self) {
+        let node = self.node.take();
+        self.stop().await;
+        if let Some(node) = node {
+            holdfast_cluster::node::close(&node).await;
+        }
     }
 }
 

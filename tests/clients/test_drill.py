@@ -236,13 +236,13 @@ def test_token_that_may_only_restore_can_drill(world, tmp_path):
     assert health(cluster)["drill"]
 
 
-def drill(tmp_path, snapshot, *flags, keys=(), code=0):
+def drill(tmp_path, snapshot, *flags, keys=(), **options):
     (tmp_path / "file").write_bytes(snapshot)
     (tmp_path / "keys").write_text("\r\n".join(keys), encoding="utf-8-sig")
     scratch = tmp_path / "scratch"
     scratch.mkdir(exist_ok=True)
     flags += (f"-unseal-key-file={tmp_path / 'keys'}",) * bool(keys)
-    output = holdfast(*CLI, "drill", *flags, tmp_path / "file", code=code, TMPDIR=str(scratch))
+    output = holdfast(*CLI, "drill", *flags, tmp_path / "file", TMPDIR=str(scratch), **options)
     assert not files(scratch) and not any(key in output for key in keys)
     return output
 
@@ -279,3 +279,29 @@ def test_drill_command_takes_only_the_seal_of_a_configuration(fresh_cluster, tmp
     assert "no such seal stanza" in drill(tmp_path, snapshot, keys=cluster.keys, code=1)
     post(cluster, "sys/config/emergency-unseal", enabled=True)
     assert "usable" in drill(tmp_path, save(cluster), keys=cluster.keys)
+
+
+# The first delay lets the node's background thread begin a write, and the second outlasts the node.
+SLOW_OPEN = r"""
+#include <fcntl.h>
+#include <stdio.h>
+#include <string.h>
+#include <unistd.h>
+
+int open64(const char *path, int flags, int mode) {
+    int is_background = strstr(path, "/purged.tmp") != NULL;
+    if (strstr(path, "/file")) usleep(500000);
+    if (is_background) sleep(3);
+    int file = openat(AT_FDCWD, path, flags, mode);
+    if (is_background && file >= 0) fputs("wrote in the background\n", stderr);
+    return file;
+}
+"""
+
+
+def test_drill_command_removes_its_directory_after_the_last_write(fresh_cluster, tmp_path):
+    cluster, library = fresh_cluster(1), tmp_path / "slow.so"
+    command = ["cc", "-shared", "-fPIC", "-o", library, "-xc", "-"]
+    subprocess.run(command, input=SLOW_OPEN, text=True, check=True)
+    output = drill(tmp_path, save(cluster), keys=cluster.keys, LD_PRELOAD=str(library))
+    assert "wrote in the background" in output and "usable" in output

@@ -48,7 +48,7 @@ pub(super) async fn drill(flags: &Drill) -> anyhow::Result<Ending> {
         proof = prove(&server.vault, input.path(), flags) => proof,
         _ = signals.exit() => Err(anyhow::anyhow!("interrupted")),
     };
-    server.stop().await;
+    server.close().await;
     folder.close().context("remove the node's directory")?;
     Ok(report(&proof?))
 }

@@ -260,6 +260,11 @@ impl RaftNode {
     }
 }
 
+/// Stops `node` for good, and waits until none of its threads writes to its directory.
+pub async fn close(node: &RaftNode) {
+    node.instance().node.close().await;
+}
+
 /// Whether the node's directory was that of an `ha_storage` member when it was opened.
 #[must_use]
 pub fn holds_only_elections(node: &RaftNode) -> bool {
