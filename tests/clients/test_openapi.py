@@ -158,6 +158,18 @@ def archive(_context, value):
     return value if isinstance(value, bytes) else str(value).encode()
 
 
+@schemathesis.hook
+def before_call(_context, case, _options):
+    """Omits the statuses that a caller chooses for sys/health: the document lists only the
+    defaults. Invalid values stay, and test_conformance.py checks the valid ones."""
+    if case.operation.path != "/sys/health" or not isinstance(case.query, dict):
+        return
+    for name, value in list(case.query.items()):
+        values = value if isinstance(value, list) else [value]
+        if name.endswith("code") and any(re.fullmatch(r"\+?0*[2-9]\d\d", str(it)) for it in values):
+            del case.query[name]
+
+
 @schemathesis.check
 def answer_is_meant(_context, response, case):
     """Other verbs than those described are refused; PUT is the same as POST."""
