@@ -304,6 +304,8 @@ fn meaning(status: u16) -> &'static str {
         413 => "The body is too large. Nothing was changed.",
         415 => "The Content-Type is wrong. Nothing was changed.",
         429 => "Too many requests; from sys/health, the node is a standby.",
+        472 => "The node belongs to a DR secondary.",
+        474 => "The node is unsealed but cannot serve.",
         501 => "The node is not initialized.",
         503 => "The node is sealed, starting or without a quorum. Nothing was changed; retry.",
         507 => "Storage is full. Nothing was changed.",

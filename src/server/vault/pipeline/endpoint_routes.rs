@@ -277,6 +277,7 @@ const HEALTH_QUERY: &str = "
     standbyok        boolean  Return the active node's status on a standby too.
     activecode       integer  Status of the active node.
     standbycode      integer  Status of a standby.
+    drsecondarycode  integer  Status of a DR secondary's node.
     sealedcode       integer  Status of a sealed node.
     uninitcode       integer  Status of an uninitialized node.
     removedcode      integer  Status of a removed node.
