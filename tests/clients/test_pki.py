@@ -4,6 +4,7 @@ import datetime
 import os
 import random
 import subprocess
+import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
@@ -323,12 +324,12 @@ def hosts_of(csr):
 
 
 def content(answer):
-    """What a certificate asserts, without its keys and in minutes."""
+    """What a certificate asserts, without its keys."""
     certificate = x509.load_pem_x509_certificate(answer.json()["data"]["certificate"].encode())
     lifetime = certificate.not_valid_after_utc - certificate.not_valid_before_utc
     found = {
         "subject": certificate.subject.rfc4514_string(),
-        "minutes": round(lifetime.total_seconds() / 600),
+        "seconds": lifetime.total_seconds(),
     }
     for extension in certificate.extensions:
         value = extension.value
@@ -364,11 +365,16 @@ def test_random_roles_issue_nothing_that_openbao_refuses(cluster, fresh_cluster)
             )
             route = rng.choices(["issue/r", "sign/r", "sign-verbatim/r"], [6, 3, 1])[0]
             csr = {} if route == "issue/r" else {"csr": signing_request(rng, names)}
+            begun = time.monotonic()
             ours, theirs = both(route, body | csr)
+            elapsed = time.monotonic() - begun
             counts[ours.ok, theirs.ok] += 1
             seen = [
                 content(it) if ours.ok and theirs.ok else it.status_code for it in (ours, theirs)
             ]
+            if ours.ok and theirs.ok:
+                # The servers read the clock at different moments, and truncate to seconds.
+                seen[1]["seconds"] = pytest.approx(seen[1]["seconds"], abs=elapsed + 2)
             # OpenBao issues a certificate that ends before it begins. It also stops checking
             # at an empty host name, and copies one when it signs verbatim.
             has_empty = csr and "" in hosts_of(csr["csr"])
