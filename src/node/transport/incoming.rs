@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -12,7 +13,9 @@ use tokio::time::{Instant, timeout};
 use super::connections::Connection;
 use super::frame::{FrameError, FrameKind, PAYLOAD_BYTES_MAX, Partial};
 use super::handler::Refuser;
+use super::handshake::check_membership;
 use super::hello::{Goodbye, Hello, Printable, decode_goodbye, send, send_goodbye};
+use super::members;
 use super::message::PeerMessage;
 use super::pong::Pong;
 use super::service::PeerStream;
@@ -47,13 +50,18 @@ enum Disconnect {
 
 /// `retired` completes when the peer's key is no longer accepted.
 pub(super) async fn receive(
-    shared: &Shared,
+    shared: &Arc<Shared>,
     stream: PeerStream,
     hello: &Hello,
     retired: impl Future<Output = ()>,
 ) {
     let stop = shared.stop.child_token();
     let connection = shared.connections.add_inbound(hello, stop);
+    // A membership change during the handshake did not see this connection. Later ones do.
+    if check_membership(shared, hello).is_err() {
+        return connection.stop.cancel();
+    }
+    members::learn_from(shared, hello);
     let mut stream = BufReader::with_capacity(READ_BUFFER_BYTES, stream);
     let end = tokio::select! {
         () = connection.stop.cancelled() => None,

@@ -143,7 +143,10 @@ async fn accept_tls(
 }
 
 async fn serve_peer(shared: &Arc<Shared>, stream: PeerStream, service: Service, hello: Hello) {
-    members::learn(shared, hello.node, &hello.cluster_address);
+    // A Raft connection records the address once it is registered.
+    if service != Service::Raft {
+        members::learn_from(shared, &hello);
+    }
     let certificate = certificate_of(&stream);
     let retired = shared.credentials.until(|it| it.is_retired(&certificate));
     match service {

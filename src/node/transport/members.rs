@@ -15,6 +15,7 @@ use tokio::time::sleep;
 use super::address::AddressBook;
 use super::dial::dial_at;
 use super::handshake::check_membership;
+use super::hello::Hello;
 use super::outgoing;
 use super::peer::Peer;
 use super::service::Service;
@@ -37,13 +38,24 @@ pub(super) fn set(shared: &Arc<Shared>, index: LogIndex, members: BTreeMap<NodeI
     for hello in connections.retain_inbound(|hello| check_membership(shared, hello).is_ok()) {
         // A connected peer sends no further handshake. It needs responses even if this
         // membership, which may be an old one, lacks its address.
-        learn(shared, hello.node, &hello.cluster_address);
+        learn_from(shared, &hello);
     }
 }
 
 pub(super) fn learn(shared: &Arc<Shared>, id: NodeId, address: &str) {
+    learn_if(shared, id, address, || true);
+}
+
+/// Records the address in a handshake, unless the peer has been removed since its check.
+pub(super) fn learn_from(shared: &Arc<Shared>, hello: &Hello) {
+    let is_accepted = || check_membership(shared, hello).is_ok();
+    learn_if(shared, hello.node, &hello.cluster_address, is_accepted);
+}
+
+/// The membership cannot change between `condition` and the update.
+fn learn_if(shared: &Arc<Shared>, id: NodeId, address: &str, condition: impl FnOnce() -> bool) {
     shared.names.note_address(id, address);
-    change_book(shared, |book| book.learn(id, address));
+    change_book(shared, |book| condition() && book.learn(id, address));
     if let Some(peer) = shared.roster.peer(id) {
         peer.wake.notify_one();
     }
@@ -88,7 +100,7 @@ pub(super) async fn probe_forever(shared: Arc<Shared>) {
 async fn probe(shared: &Arc<Shared>, address: &str) {
     // A Raft connection would replace the one that this node may have there.
     match dial_at(shared, None, Service::Forward, address).await {
-        Ok((_, hello)) => learn(shared, hello.node, &hello.cluster_address),
+        Ok((_, hello)) => learn_from(shared, &hello),
         Err(error) => {
             tracing::debug!(address, error = %shared.names.applied_to(&chain(&error)),
                 "probe found no member");

@@ -25,6 +25,9 @@ use crate::types::{ClusterId, Incarnation, LogIndex, Member, NodeId, Term};
 type SinkOpener =
     Box<dyn Fn(&SnapshotOffer) -> Result<Box<dyn SnapshotSink>, SinkError> + Send + Sync>;
 
+/// Runs in an inbound handshake, after the membership check.
+type AcceptHook = Arc<std::sync::OnceLock<Box<dyn Fn() + Send + Sync>>>;
+
 /// A handler that hands everything to its test.
 struct Recorder {
     messages: mpsc::UnboundedSender<(NodeId, PeerMessage)>,
@@ -32,6 +35,7 @@ struct Recorder {
     refused: mpsc::UnboundedSender<(NodeId, Goodbye, Refuser)>,
     is_stopping: bool,
     sink: Option<SinkOpener>,
+    on_accept: AcceptHook,
 }
 
 impl Handler for Recorder {
@@ -48,6 +52,9 @@ impl Handler for Recorder {
     }
 
     fn accept(&self, _hello: &Hello, _service: Service) -> Result<(), Goodbye> {
+        if let Some(hook) = self.on_accept.get() {
+            hook();
+        }
         if self.is_stopping {
             let reason = "stopping".to_owned();
             return Err(Goodbye::Unavailable { reason });
@@ -86,6 +93,7 @@ struct Node {
     messages: mpsc::UnboundedReceiver<(NodeId, PeerMessage)>,
     unreachable: mpsc::UnboundedReceiver<NodeId>,
     refused: mpsc::UnboundedReceiver<(NodeId, Goodbye, Refuser)>,
+    on_accept: AcceptHook,
 }
 
 /// How a [`Node`] differs from the usual one.
@@ -126,12 +134,14 @@ impl Setup {
         let (messages_sender, messages) = mpsc::unbounded_channel();
         let (unreachable_sender, unreachable) = mpsc::unbounded_channel();
         let (refused_sender, refused) = mpsc::unbounded_channel();
+        let on_accept = AcceptHook::default();
         let handler = Recorder {
             messages: messages_sender,
             unreachable: unreachable_sender,
             refused: refused_sender,
             is_stopping: self.is_stopping,
             sink: self.sink,
+            on_accept: Arc::clone(&on_accept),
         };
         let mut hello = Hello {
             cluster: ClusterId([self.cluster; 16]),
@@ -169,6 +179,7 @@ impl Setup {
             messages,
             unreachable,
             refused,
+            on_accept,
         }
     }
 }

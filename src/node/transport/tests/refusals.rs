@@ -79,6 +79,32 @@ async fn removed_member_is_disconnected_and_refused_with_the_reason() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn member_removed_during_its_handshake_is_disconnected_and_not_dialed() {
+    let key = key();
+    let mut setup = Setup::new(&key);
+    // Otherwise the client's silence would close the connection.
+    setup.change = |settings| settings.timing.ping_interval = Duration::from_secs(60);
+    let one = setup.start(1);
+    // With another key, its own connections end before the handshake.
+    let two = Setup::new(&super::key()).start(2);
+    join(1, &[&one, &two]);
+    let (shared, alone) = (Arc::downgrade(&one.transport.shared), one.member());
+    one.on_accept.get_or_init(|| {
+        Box::new(move || {
+            let members = BTreeMap::from([alone.clone()]);
+            crate::transport::members::set(&shared.upgrade().unwrap(), LogIndex(2), members);
+        })
+    });
+    let mut stream = connect_as(&one, &key, &two.hello).await;
+    let closed = timeout(Duration::from_secs(10), stream.read_u8()).await;
+    let dialed = one.transport.peer_states();
+    assert!(
+        matches!(closed, Ok(Err(_))) && dialed.is_empty(),
+        "{closed:?}, {dialed:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn wrong_node_at_an_address_is_refused() {
     let key = key();
     let mut one = Setup::new(&key).start(1);
@@ -246,6 +272,7 @@ async fn unspecified_address_is_not_advertised() {
     let (unreachable, _) = mpsc::unbounded_channel();
     let (refused, _) = mpsc::unbounded_channel();
     let handler = Recorder {
+        on_accept: AcceptHook::default(),
         messages,
         unreachable,
         refused,
