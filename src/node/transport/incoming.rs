@@ -57,8 +57,8 @@ pub(super) async fn receive(
 ) {
     let stop = shared.stop.child_token();
     let connection = shared.connections.add_inbound(hello, stop);
-    // A membership change during the handshake did not see this connection. Later ones do.
-    if check_membership(shared, hello).is_err() {
+    // A change of membership or run during the handshake missed this connection. Later ones see it.
+    if check_membership(shared, hello).is_err() || shared.settings.witness.is_replaced(hello) {
         return connection.stop.cancel();
     }
     members::learn_from(shared, hello);

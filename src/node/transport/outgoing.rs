@@ -83,6 +83,9 @@ async fn dial_forever(shared: &Arc<Shared>, peer: &Peer, queue: &mut Queue) {
                 let started = Instant::now();
                 let stop = peer.stop.child_token();
                 let connection = shared.connections.add(peer.id, hello.run, stop);
+                if shared.settings.witness.is_replaced(&hello) {
+                    connection.stop.cancel();
+                }
                 let sending =
                     send_until_rotation(shared, peer, (stream, &hello), queue, &connection);
                 let end = match sending.await {

@@ -139,6 +139,12 @@ impl Witness {
         }
     }
 
+    /// Whether another run has replaced the one in `hello` since its check.
+    pub(super) fn is_replaced(&self, hello: &Hello) -> bool {
+        let known = self.seen.locked().get(&hello.node).copied();
+        known.is_some_and(|it| it.incarnation == hello.incarnation && it.run != hello.run)
+    }
+
     /// Records what a message proves durable at its sender.
     #[doc(hidden)]
     pub fn note(&self, hello: &Hello, message: &Message) {

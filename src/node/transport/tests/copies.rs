@@ -67,6 +67,25 @@ async fn copy_is_refused_while_the_original_responds() {
     );
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn run_replaced_during_its_handshake_is_disconnected() {
+    let key = key();
+    let mut setup = Setup::new(&key);
+    // Otherwise the client's silence would close the connection.
+    setup.change = |settings| settings.timing.ping_interval = Duration::from_secs(60);
+    let one = setup.start(1);
+    let [original, copy] = [5, 6].map(|number| second(&super::key(), number, end(0, 0)));
+    let (witness, copy) = (
+        Arc::clone(&one.transport.shared.settings.witness),
+        copy.hello.clone(),
+    );
+    let replace = move || witness.replace_run(&copy, run(5)).unwrap();
+    one.on_accept.get_or_init(|| Box::new(replace));
+    let mut stream = connect_as(&one, &key, &original.hello).await;
+    let closed = timeout(Duration::from_secs(10), stream.read_u8()).await;
+    assert!(matches!(closed, Ok(Err(_))), "{closed:?}");
+}
+
 // A member can leave and rejoin while its connections stay open. If the witness forgot its run
 // meanwhile, it would accept a copy (simulator seeds 2237 and 5836).
 #[tokio::test(flavor = "multi_thread")]
