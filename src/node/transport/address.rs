@@ -106,6 +106,10 @@ impl AddressBook {
         true
     }
 
+    pub(super) fn has_learned(&self, id: NodeId) -> bool {
+        self.learned.contains_key(&id)
+    }
+
     /// Every node with a known address.
     pub(super) fn ids(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.members.keys().copied().chain(self.non_members())

@@ -114,7 +114,7 @@ impl Transport {
     }
 
     /// Sets the peers to dial and accept, and the log index of the active membership. Closes the
-    /// connections from all other nodes, unless they have a newer membership.
+    /// Raft connections from all other nodes, unless they have a newer membership.
     pub fn set_members(&self, index: LogIndex, members: BTreeMap<NodeId, Member>) {
         members::set(&self.shared, index, members);
     }

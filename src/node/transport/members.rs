@@ -37,8 +37,11 @@ pub(super) fn set(shared: &Arc<Shared>, index: LogIndex, members: BTreeMap<NodeI
     let connections = &shared.connections;
     for hello in connections.retain_inbound(|hello| check_membership(shared, hello).is_ok()) {
         // A connected peer sends no further handshake. It needs responses even if this
-        // membership, which may be an old one, lacks its address.
-        learn_from(shared, &hello);
+        // membership, which may be an old one, lacks its address. A learned address may be newer.
+        learn_if(shared, hello.node, &hello.cluster_address, || {
+            !shared.roster.book.load().has_learned(hello.node)
+                && check_membership(shared, &hello).is_ok()
+        });
     }
 }
 

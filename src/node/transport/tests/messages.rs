@@ -97,6 +97,27 @@ async fn leader_gets_responses_while_an_old_membership_omits_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn membership_change_keeps_the_address_of_a_moved_peer() {
+    let key = key();
+    let mut one = Setup::new(&key).start(1);
+    let two = Setup::new(&key).start(2);
+    let members = BTreeMap::from([one.member(), two.member()]);
+    join(1, &[&one, &two]);
+    two.connected(one.id()).await;
+    two.transport.send(one.id(), heartbeat(1));
+    one.message().await;
+    two.transport.shutdown().await;
+    let moved = Setup::new(&key).start(2);
+    let address = &moved.hello.cluster_address;
+    // With another key it sends no handshake, which would record the address again.
+    moved.install(&[&super::key()]);
+    one.transport.learn(moved.id(), address);
+    one.transport.set_members(LogIndex(2), members);
+    let book = one.transport.shared.roster.book.load();
+    assert!(book.candidates(moved.id()).contains(address));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn restarted_peer_is_dialed_again() {
     let key = key();
     let mut one = Setup::new(&key).start(1);
