@@ -56,7 +56,12 @@ pub(super) fn check_membership(shared: &Shared, theirs: &Hello) -> Result<(), Go
         members: book.members(),
         committed: committed.as_deref(),
     };
-    hello::judge(&own_hello(shared), roll, theirs)
+    // The index must belong to the same book as the members.
+    let own = Hello {
+        membership_index: book.membership_index(),
+        ..own_hello(shared)
+    };
+    hello::judge(&own, roll, theirs)
 }
 
 fn own_hello(shared: &Shared) -> Hello {
