@@ -362,7 +362,12 @@ impl Raft {
         let State::Leader(lead) = &self.state else {
             return;
         };
-        let peers: Vec<NodeId> = lead.peers.keys().copied().collect();
+        let mut peers: Vec<NodeId> = lead.peers.keys().copied().collect();
+        if !self.is_ready() {
+            // A learner must not be the only survivor with an entry of this term. It never
+            // campaigns, and would refuse a voter that holds its promotion from an earlier term.
+            peers.retain(|id| self.memberships.active().membership.is_voter(*id));
+        }
         for peer in peers {
             self.check_arrival(peer);
             while self.replicate_to(peer) {}
