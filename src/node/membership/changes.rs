@@ -77,7 +77,9 @@ pub fn admission(
 pub fn is_caught_up(now: Millis, status: &Status, id: NodeId) -> bool {
     status.peers.get(&id).is_some_and(|peer| {
         let lag = status.last_index.0.saturating_sub(peer.match_index.0);
-        is_responding(now, peer) && !peer.snapshot_in_flight && lag <= LAG_MAX
+        // The core refuses a promotion until the learner has acknowledged an entry in this term.
+        let is_close = 0 < peer.match_index.0 && lag <= LAG_MAX;
+        is_responding(now, peer) && !peer.snapshot_in_flight && is_close
     })
 }
 
@@ -182,6 +184,15 @@ mod tests {
             ]
             .into(),
             ..Status::default()
+        }
+    }
+
+    #[test]
+    fn member_is_not_caught_up_before_its_first_acknowledgement() {
+        let (now, id, mut status) = (Millis(60_000), NodeId(2), four());
+        for (index, expected) in [(0, false), (1, true)] {
+            status.peers.get_mut(&id).expect("a peer").match_index = LogIndex(index);
+            assert_eq!(is_caught_up(now, &status, id), expected, "at {index}");
         }
     }
 
