@@ -156,9 +156,19 @@ def test_disabling_leaves_nothing_new_under_an_exposed_key(single):
     assert term_of_a_write(single) == 2
 
 
-def test_secondary_follows_the_primary(single, fresh_cluster):
-    secondary = form(fresh_cluster(1, formed=False), static("west"))
-    replicate(single, secondary)
+def secondary_of(primary, fresh_cluster, seal, migrated):
+    """A secondary that has migrated to its seal has a root key of its own."""
+    secondary = fresh_cluster(1) if migrated else form(fresh_cluster(1, formed=False), seal)
+    replicate(primary, secondary)
+    if migrated:
+        assert submit(restart(secondary.nodes[0], seal), primary.keys, migrate=True).ok
+        await_sync(primary, secondary)
+    return secondary
+
+
+@pytest.mark.parametrize("migrated", [False, True])
+def test_secondary_follows_the_primary(single, fresh_cluster, migrated):
+    secondary = secondary_of(single, fresh_cluster, static("west"), migrated)
     for enabled in (True, False):
         post(single, CONFIG, enabled=enabled)
         post(single, "kv/later", a=1)
@@ -169,6 +179,22 @@ def test_secondary_follows_the_primary(single, fresh_cluster):
         assert submit(node, single.keys, emergency=True).ok == enabled
         restart(node, static("west"))
         await_that("auto-unseal", lambda node=node: not node.seal_status()["sealed"])
+
+
+@pytest.mark.parametrize("enabled", [True, False])
+def test_secondary_that_leaves_shamir_follows_an_idle_primary(single, fresh_cluster, enabled):
+    post(single, CONFIG, enabled=enabled)
+    secondary = fresh_cluster(1)
+    token = replicate(single, secondary)
+    node = restart(secondary.nodes[0], static("west"))
+    assert submit(node, single.keys, migrate=True).ok
+    await_that("the migration", lambda: not node.seal_status()["migration"])
+    # The next round then begins after the migration.
+    restart(node)
+    await_sync(single, secondary)
+    post(secondary, replicas.DR + "secondary/promote", dr_operation_token=token, force=True)
+    assert is_enabled(secondary) == enabled
+    assert submit(restart(node, static("lost")), single.keys, emergency=True).ok == enabled
 
 
 def test_secondary_that_missed_the_setting_keeps_no_way_to_the_new_keys(single, fresh_cluster):

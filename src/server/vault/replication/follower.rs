@@ -6,7 +6,7 @@ use std::time::{Instant, SystemTime};
 
 use super::activation::{ADDRESSES_MAX, RESPONSE_TIMEOUT, check_descent};
 use super::health::{HALTED, read_standstill};
-use super::keys::Keys;
+use super::keys::{Keys, enable_emergency_unseal, lacks_emergency_unseal};
 use super::retry::Obstacle;
 use super::scope::{Forecast, point_of};
 use super::state::{
@@ -122,6 +122,7 @@ impl Follower<'_> {
                 if round.position != stored
                     || base != stored.point
                     || self.adopted(&state, &round) != state
+                    || lacks_emergency_unseal(&session, &round).await?
                 {
                     self.commit_steps(stored, steps, &round).await?;
                 }
@@ -248,12 +249,14 @@ impl Follower<'_> {
         round: &Round,
     ) -> Result<()> {
         let mut keys = round.keys.as_ref();
+        let mut changes_seal = keys.is_some();
         for (operations, to) in steps {
             let edit = Edit::begin(self.replication).await?;
             self.check(&edit.state)?;
             if edit.position != from {
                 return Err(changed());
             }
+            changes_seal |= lacks_emergency_unseal(&edit.session, round).await?;
             let mut transaction = self
                 .bookkeeping(
                     &edit,
@@ -274,7 +277,7 @@ impl Follower<'_> {
             }
             from = to;
         }
-        if round.keys.is_some() {
+        if changes_seal {
             self.replication.storage.make_known().await;
         }
         Ok(())
@@ -298,6 +301,9 @@ impl Follower<'_> {
                     lock(&self.replication.activity).retry.obstacle = Some(Obstacle::KeyService);
                 }
                 installed?
+            }
+            None if lacks_emergency_unseal(session, round).await? => {
+                enable_emergency_unseal(session)
             }
             None => Batch::new(&session.unsealed.barrier),
         };

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::Replication;
 use super::scope::local_entries;
 use super::state::{Blob, to_json};
+use super::wire::Round;
 use crate::barrier::{Barrier, KEYRING_PATH, ROOT_KEY_PATH, RootKey, UPGRADES, UnsealKey};
 use crate::logical::bad;
 use crate::vault::Result;
@@ -137,6 +138,24 @@ impl Keys {
         put_seal_under(seal.as_ref(), &mut batch, barrier.keyring(), shares).await?;
         Ok(batch)
     }
+}
+
+/// Whether this secondary holds the primary's keys without its emergency unseal, for example
+/// because it received them under a Shamir seal.
+pub(super) async fn lacks_emergency_unseal(session: &Session, round: &Round) -> Result<bool> {
+    Ok(round.emergency_unseal
+        && round.keys.is_none()
+        && share_counts(session).await?.is_auto()
+        && !emergency::is_enabled(&*session.reader, &session.unsealed).await?)
+}
+
+/// Enables emergency unseal for the secondary's root key, which may differ from the primary's.
+pub(super) fn enable_emergency_unseal(session: &Session) -> Batch<'_> {
+    let held = &session.unsealed;
+    let (mut batch, keyring) = (Batch::new(&held.barrier), held.barrier.keyring());
+    emergency::put(&mut batch, keyring.root_key(), &held.unseal_key);
+    batch.delete(LAPSED_EMERGENCY_UNSEAL);
+    batch
 }
 
 pub(super) async fn has_shares(session: &Session) -> Result<bool> {

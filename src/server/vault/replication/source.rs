@@ -22,6 +22,7 @@ use crate::peer::link::{Acceptor, PeerStream, Trust};
 use crate::physical::BoxFuture;
 use crate::physical::feed::AppliedCommand;
 use crate::types::{Command, Operation};
+use crate::vault::auto_seal::emergency;
 use crate::vault::storage::Session;
 use crate::vault::storage::dr::{Role, is_local, key_of};
 use crate::vault::{Result, VaultError, lock};
@@ -271,6 +272,7 @@ impl Connection<'_> {
             position,
             is_copy: commands.is_none(),
             keys,
+            emergency_unseal: emergency::is_enabled(&*session.reader, &session.unsealed).await?,
             is_ahead: false,
             timelines: history::timelines_for(&self.replication.storage, held, mark).await?,
             superseded,

@@ -112,6 +112,9 @@ pub(super) struct Round {
     pub(super) is_copy: bool,
     /// Present in a copy, and when they differ from the secondary's.
     pub(super) keys: Option<Keys>,
+    /// Repeats the setting in `keys`, for a secondary that could not store it when they came.
+    #[serde(default)]
+    pub(super) emergency_unseal: bool,
     /// The primary has lost the secondary's position. Nothing else is set, and nothing follows.
     #[serde(default)]
     pub(super) is_ahead: bool,
