@@ -217,11 +217,12 @@ def test_secondary_that_missed_the_setting_keeps_no_way_to_the_new_keys(single, 
     assert handovers() <= before
 
 
-def test_enabling_after_the_loss_saves_backups_and_the_secondary(fresh_cluster):
+@pytest.mark.parametrize("migrated", [False, True])
+def test_enabling_after_the_loss_saves_backups_and_the_secondary(fresh_cluster, migrated):
     service = fresh_cluster(1, kind="openbao")
     write(service, "sys/mounts/transit", type="transit")
-    primary, secondary = (form(fresh_cluster(1, formed=False), transit(service, "k")) for _ in "ab")
-    replicate(primary, secondary)
+    primary = form(fresh_cluster(1, formed=False), transit(service, "k"))
+    secondary = secondary_of(primary, fresh_cluster, transit(service, "k"), migrated)
     service.stop_all()
     post(primary, CONFIG, enabled=True)
     post(primary, "kv/later", a=1)

@@ -100,7 +100,7 @@ impl Follower<'_> {
                 position.keys_id = Blob::default();
             }
             let wants_copy = lock(activity).needs_copy(&state);
-            let base = position.point;
+            let (base, keys_id) = (position.point, position.keys_id.clone());
             let poll = Poll {
                 epoch: state.epochs.last().copied(),
                 position,
@@ -108,7 +108,7 @@ impl Follower<'_> {
                 time_ms: unix_ms(SystemTime::now()),
             };
             self.wire.send(&Ask::Poll(poll)).await?;
-            let round: Round = within(RESPONSE_TIMEOUT, self.wire.receive()).await?;
+            let mut round: Round = within(RESPONSE_TIMEOUT, self.wire.receive()).await?;
             let received = Instant::now();
             if !state.is_discarding && self.is_ahead(&state, &stored, &round) {
                 return Err(self.halt(&stored).await?);
@@ -119,6 +119,13 @@ impl Follower<'_> {
                 self.install_copy(&round).await?;
             } else {
                 let steps = self.verified_steps(&session, base, &round).await?;
+                if let Some(keys) = &round.keys
+                    && keys.only_enable_after_migration(&session, &keys_id)?
+                    && self.replication.seal.seal_in_use(&session).await.is_err()
+                {
+                    // Only the key service could wrap the primary's root key, so ours stays.
+                    (round.keys, round.emergency_unseal) = (None, true);
+                }
                 if round.position != stored
                     || base != stored.point
                     || self.adopted(&state, &round) != state

@@ -6,7 +6,7 @@ use super::Replication;
 use super::scope::local_entries;
 use super::state::{Blob, to_json};
 use super::wire::Round;
-use crate::barrier::{Barrier, KEYRING_PATH, ROOT_KEY_PATH, RootKey, UPGRADES, UnsealKey};
+use crate::barrier::{Barrier, KEYRING_PATH, Keyring, ROOT_KEY_PATH, RootKey, UPGRADES, UnsealKey};
 use crate::logical::bad;
 use crate::vault::Result;
 use crate::vault::auto_seal::emergency;
@@ -41,20 +41,27 @@ pub(super) struct Keys {
 impl Keys {
     /// Changes with a rotation, a rekey or the keyring's settings, but not when a fence rewrites the keyring.
     pub(super) async fn id(session: &Session) -> Result<Blob> {
-        let keyring = session.unsealed.barrier.keyring();
-        let mut hash = aws_lc_rs::digest::Context::new(&aws_lc_rs::digest::SHA256);
-        hash.update(keyring.root_key().as_bytes());
-        hash.update(keyring.active_install_time().as_bytes());
-        hash.update(&keyring.active_term().to_be_bytes());
-        hash.update(&to_json(&(&keyring.rotation, keyring.batch_tokens)));
-        let config = share_counts(session).await?;
-        hash.update(&[config.secret_shares, config.secret_threshold]);
-        hash.update(session.unsealed.unseal_key.as_bytes());
-        // Only when enabled, so that the id stays that of earlier versions.
-        if emergency::is_enabled(&*session.reader, &session.unsealed).await? {
-            hash.update(b"emergency unseal");
-        }
-        Ok(Blob::of(hash.finish().as_ref()))
+        let (held, config) = (&session.unsealed, share_counts(session).await?);
+        Ok(id_of(
+            held.barrier.keyring(),
+            [config.secret_shares, config.secret_threshold],
+            held.unseal_key.as_bytes(),
+            emergency::is_enabled(&*session.reader, held).await?,
+        ))
+    }
+
+    /// Whether these keys add only emergency unseal to the `installed` ones, whose root key a
+    /// seal migration has since replaced in `session`.
+    pub(super) fn only_enable_after_migration(
+        &self,
+        session: &Session,
+        installed: &Blob,
+    ) -> Result<bool> {
+        let (barrier, counts) = (self.barrier()?, [self.shares, self.threshold]);
+        let keyring = barrier.keyring();
+        Ok(self.emergency_unseal
+            && keyring.root_key() != session.unsealed.barrier.keyring().root_key()
+            && id_of(keyring, counts, &self.share_key.0, false) == *installed)
     }
 
     pub(super) async fn export(session: &Session) -> Result<Self> {
@@ -138,6 +145,21 @@ impl Keys {
         put_seal_under(seal.as_ref(), &mut batch, barrier.keyring(), shares).await?;
         Ok(batch)
     }
+}
+
+fn id_of(keyring: &Keyring, counts: [u8; 2], share_key: &[u8], emergency_unseal: bool) -> Blob {
+    let mut hash = aws_lc_rs::digest::Context::new(&aws_lc_rs::digest::SHA256);
+    hash.update(keyring.root_key().as_bytes());
+    hash.update(keyring.active_install_time().as_bytes());
+    hash.update(&keyring.active_term().to_be_bytes());
+    hash.update(&to_json(&(&keyring.rotation, keyring.batch_tokens)));
+    hash.update(&counts);
+    hash.update(share_key);
+    // Only when enabled, so that the id stays that of earlier versions.
+    if emergency_unseal {
+        hash.update(b"emergency unseal");
+    }
+    Blob::of(hash.finish().as_ref())
 }
 
 /// Whether this secondary holds the primary's keys without its emergency unseal, for example
