@@ -390,6 +390,27 @@ def test_snapshot_that_is_newer_than_the_last_batch_is_the_newest_state(single, 
     for batch in set(folder.glob("*/*.batch")) - batches:
         batch.unlink()
     assert rebuilt_value(single, tmp_path, local(folder)) == "newer"
+    max(folder.glob("*/*.base")).write_bytes(b"damaged")
+    assert "are missing" in rebuild(tmp_path, local(folder), code=1)
+
+
+def test_snapshot_of_an_idle_cluster_is_rebuilt_before_the_next_batch(single, tmp_path):
+    folder = tmp_path / "backups"
+    write(single, "newer")
+    archive(single, local(folder), interval="5s", retain=99)
+    await_snapshots(single, 1)
+    indexes = lambda suffix: {int(it.name[:20]) for it in folder.glob(f"*/[0-9]*{suffix}")}
+    # Such a snapshot has the index of the batch before it, but a later time.
+    idle = lambda: set(sorted(indexes(".base"))[1:]) & indexes(".batch")
+    await_that("a snapshot of the idle cluster", idle)
+    post(single, "sys/storage/raft/drill", enabled=True)
+    time.sleep(1)
+    index = max(idle())
+    for file in folder.glob("*/[0-9]*"):
+        if int(file.name[:20]) != index:
+            file.unlink()
+    for flags in [(), (f"-index={index}",)]:
+        assert rebuilt_value(single, tmp_path, local(folder), *flags) == "newer"
 
 
 def test_stalled_upload_is_reported_and_retried_within_seconds(single, bucket):

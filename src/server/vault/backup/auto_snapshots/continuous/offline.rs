@@ -192,14 +192,20 @@ async fn from_stream(
     if point.is_none() && !flaws.is_empty() {
         return Ok(None);
     }
+    // A snapshot past the last batch is the newest state, even if it cannot be read.
+    if let (None, Some(end), Some(&newest)) =
+        (point, &mut folder.stream.end, folder.listing.bases.last())
+    {
+        end.position.index = end.position.index.max(newest);
+    }
     for index in folder.listing.bases.clone().into_iter().rev() {
         match folder.base(objects, index).await {
             Ok(base) => {
-                // Until the next batch, a snapshot is newer than the stream's end.
-                if let (None, Some(end)) = (point, &mut folder.stream.end)
-                    && end.position.index < base.index
+                // Until the next batch, a snapshot's time is past the stream's end.
+                if point.is_none_or(|it| matches!(it, Point::Index(at) if base.index <= at))
+                    && let Some(end) = &mut folder.stream.end
                 {
-                    end.position = base.position();
+                    end.position.time = end.position.time.max(base.time);
                 }
                 folder.stream.bases = vec![base];
             }
