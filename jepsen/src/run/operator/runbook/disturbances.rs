@@ -97,6 +97,13 @@ impl Operator<'_> {
         };
         let destination = &self.site.destination;
         let mut files = destination.files(&ARCHIVED);
+        // Mounting hides a snapshot or a base file that a node wrote to the empty mount point.
+        let url = schedule.status["snapshot_url"].as_str().unwrap_or_default();
+        if !files.iter().any(|it| url.ends_with(&it.name()))
+            || self.stream_of_latest_snapshot(&schedule).is_err()
+        {
+            bail!(Refused("its latest snapshot is lost".to_owned()));
+        }
         // The stream's last batch says where it ends, however old it is.
         let mut batches = destination.files(&[".batch"]).into_iter().map(|it| it.path);
         let last = batches.rfind(|it| it.starts_with(destination.path.join(&stream)));

@@ -107,7 +107,12 @@ impl Operator<'_> {
         if let Some(folder) = schedule.status["continuous"]["stream"].as_str() {
             return Ok(folder.to_owned());
         }
-        // An older server does not name it, but a file in it names the latest snapshot.
+        // An older server does not name it.
+        self.stream_of_latest_snapshot(schedule)
+    }
+
+    /// The folder whose base file names the schedule's latest snapshot.
+    pub fn stream_of_latest_snapshot(&self, schedule: &Schedule) -> anyhow::Result<String> {
         let url = schedule.status["snapshot_url"].as_str();
         let (_, snapshot) = url
             .and_then(|it| it.rsplit_once('/'))
