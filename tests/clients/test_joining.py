@@ -224,6 +224,8 @@ def test_members_that_all_moved_at_once_are_told_where_all_are(fresh_cluster):
     cluster.await_voters(3)
     addresses = {name: server["address"] for name, server in cluster.servers().items()}
     assert addresses == {node.name: node.cluster_address for node in cluster.nodes}
+    # The log records the membership's commit with its next write.
+    assert cluster.await_active().request("PUT", "kv/y", cluster.root_token, json={"v": "1"}).ok
     for node in cluster.nodes:
         answer = node.request("GET", "kv/x", cluster.root_token)
         assert answer.json()["data"] == {"v": "1"}, answer.text

@@ -6,7 +6,7 @@
 //!
 //! The operator gives every stopped survivor the same file. A starting node takes the members'
 //! incarnations from its log, and converts the file to `raft/survivors.json`, which adds the
-//! current term. That file applies at every start until the log holds the new membership (see
+//! current term. That file applies at every start until the log records its commit (see
 //! [`crate::raft::Raft::force_membership`]), and is then removed.
 
 mod syntax;
@@ -43,7 +43,7 @@ pub struct Forced {
     pub since: LogIndex,
     /// This node's term when it first read the file.
     pub term: Term,
-    /// Removes the file, once the log holds the membership.
+    /// Removes the file, once the log records the membership's commit.
     pub forget: Arc<dyn Fn() -> Result<(), String> + Send + Sync>,
 }
 

@@ -13,7 +13,7 @@ use crate::monitor::status::{Leadership, PeerInfo};
 use crate::monitor::transitions::{self, TransitionLog};
 use crate::raft::{Role, Status};
 use crate::session::Session;
-use crate::types::Millis;
+use crate::types::{LogIndex, Millis};
 
 /// How old the published status may be while only its indexes change.
 const INTERVAL: Millis = Millis(50);
@@ -21,8 +21,10 @@ const INTERVAL: Millis = Millis(50);
 pub struct Publisher {
     pub removal: Removal,
     pub transitions: TransitionLog,
-    /// A forced membership that the log has not committed yet.
+    /// A forced membership whose commit is not durable yet.
     forced: Option<Forced>,
+    /// The end of the log when the forced membership was committed.
+    end_at_commit: Option<LogIndex>,
     /// The last published status and its time. `None` makes the next one count as changed.
     pub last: Option<(Arc<Status>, Millis)>,
     /// A membership has included this node since the start.
@@ -35,12 +37,16 @@ impl Publisher {
             removal,
             transitions: TransitionLog::new(Arc::clone(&monitor.timeline)),
             forced,
+            end_at_commit: None,
             last: None,
             was_member: false,
         }
     }
 
     pub fn publish<M: StateMachine>(&mut self, session: &Session<M>, status: Status, now: Millis) {
+        if let Err(reason) = self.end_recovery(&status) {
+            session.fail(&reason);
+        }
         let urgent = |it: &Status| {
             let memberships = (it.membership_index, it.committed_membership_index);
             (
@@ -98,13 +104,18 @@ impl Publisher {
         (session.monitor.leadership).send_if_modified(|it| std::mem::replace(it, next) != *it);
     }
 
-    /// Blocks on the disk, but only once for a recovery and once for a removal.
+    /// Forgets a forced membership, which blocks on the disk once. The log records a commit only
+    /// with its next write, and a restart before that would dial the excluded members.
+    fn end_recovery(&mut self, status: &Status) -> Result<(), String> {
+        let ended = self.forced.take_if(|it| {
+            it.since < status.committed_membership_index
+                && *self.end_at_commit.get_or_insert(status.last_index) < status.durable_index
+        });
+        ended.map_or(Ok(()), |it| (it.forget)())
+    }
+
+    /// Records a removal, which blocks on the disk once.
     fn persist(&mut self, directory: &Directory, status: &Status) -> Result<(), String> {
-        if let Some(forced) =
-            (self.forced).take_if(|it| it.since < status.committed_membership_index)
-        {
-            (forced.forget)()?;
-        }
         let Some(index) = self.removal.observe(status) else {
             return Ok(());
         };
@@ -119,5 +130,44 @@ impl Publisher {
         (monitor.leadership)
             .send_modify(|it| (it.is_leader, it.leader, it.term) = (false, None, status.term.0));
         monitor.status.stopped();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use super::*;
+    use crate::raft::Recovered;
+    use crate::tests::{owners, session};
+    use crate::types::{Incarnation, Term};
+
+    #[test]
+    fn forced_membership_is_kept_until_its_commit_is_durable() {
+        let session = session(owners(&crate::disk::MemoryDisk::new()));
+        let is_forgotten = Arc::new(AtomicBool::new(false));
+        let flag = Arc::clone(&is_forgotten);
+        let forced = Forced {
+            membership: Arc::default(),
+            since: LogIndex(4),
+            term: Term(1),
+            forget: Arc::new(move || {
+                flag.store(true, Ordering::Relaxed);
+                Ok(())
+            }),
+        };
+        let own = (session.id(), Incarnation(1));
+        let removal = Removal::recover(own, LogIndex(0), &Recovered::default());
+        let mut publisher = Publisher::new(&session.monitor, removal, Some(forced));
+        for (committed, last, durable) in [(1, 5, 5), (5, 6, 5), (5, 7, 6), (5, 7, 7)] {
+            let status = Status {
+                committed_membership_index: LogIndex(committed),
+                last_index: LogIndex(last),
+                durable_index: LogIndex(durable),
+                ..Status::default()
+            };
+            publisher.publish(&session, status, Millis(0));
+            assert_eq!(is_forgotten.load(Ordering::Relaxed), durable == 7);
+        }
     }
 }
