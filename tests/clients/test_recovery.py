@@ -2,7 +2,9 @@
 old addresses."""
 
 import json
+import select
 import shutil
+import socket
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
@@ -206,3 +208,22 @@ def test_new_node_replaces_a_dead_member_at_its_address_but_no_live_one(fresh_cl
     expected = names - {member.name} | {"heir"}
     await_that("the dead member's removal", lambda: set(cluster.servers()) == expected)
     write(cluster, "after")
+
+
+def test_node_that_joins_a_recovered_cluster_dials_no_former_member(fresh_cluster):
+    """The former members of a copy are its original, and would learn that they were removed."""
+    cluster = with_secret(fresh_cluster(2))
+    # The joiner must receive the old and the new memberships in different messages.
+    for number in range(30):
+        body = {"v": "x" * 300_000}
+        assert cluster.nodes[0].request("PUT", f"kv/{number}", cluster.root_token, json=body).ok
+    former, (survivor,) = cluster.nodes.pop(), cluster.nodes
+    survivor.kill()
+    former.kill()
+    peers_file(survivor).write_text(json.dumps([entry(survivor)]))
+    start(cluster)
+    write(cluster, "recovered")
+    with socket.create_server(("127.0.0.1", former.cluster_port)) as listener:
+        cluster.join([cluster.node("new")], 3)
+        write(cluster, "joined")
+        assert not select.select([listener], [], [], 2)[0]

@@ -29,11 +29,21 @@ pub(super) struct Connected<M: StateMachine> {
     pub handler: Arc<PeerHandler<M>>,
     pub runtime: Handle,
     pub roster: Arc<Mutex<Roster>>,
+    /// The index that the leader granted at the join, or 0.
+    pub member_since: LogIndex,
     /// The peers that a snapshot is being prepared for or sent to.
     pub streams: Arc<Mutex<BTreeSet<NodeId>>>,
 }
 
 impl<M: StateMachine> Connected<M> {
+    /// Whether this node only replays the membership. Its addresses may now belong to a copy of
+    /// this cluster, or to its original, which would take this log's removals for its own.
+    fn predates_join(&self, index: LogIndex, membership: &Membership) -> bool {
+        let own = &self.handler.context.directory.identity;
+        let member = membership.members.get(&own.id);
+        index < self.member_since && member.is_none_or(|it| it.incarnation != own.incarnation)
+    }
+
     fn change_roster(&self, change: impl FnOnce(&mut Roster)) {
         let has_removed = self.roster.locked().change(change);
         let (roster, transport) = (Arc::clone(&self.roster), Arc::downgrade(&self.transport));
@@ -96,14 +106,24 @@ impl<M: StateMachine> Peers for Connected<M> {
     }
 
     fn set_members(&self, index: LogIndex, membership: &Membership) {
-        self.change_roster(|it| (it.index, it.active) = (index, membership.members.clone()));
+        let predates_join = self.predates_join(index, membership);
+        // A node that restarts before it has caught up has no other addresses. It keeps
+        // advertising this index, because another cluster would accept it with a newer one.
+        if !predates_join || self.transport.peer_states().is_empty() {
+            self.change_roster(|it| {
+                (it.index, it.active) = (index, membership.members.clone());
+                it.predates_join = predates_join;
+            });
+        }
     }
 
     fn set_committed(&self, index: LogIndex, committed: &Arc<Membership>) {
         if !committed.members.is_empty() {
             let membership = Arc::clone(committed);
             (self.transport).set_committed(MembershipProof { index, membership });
-            self.change_roster(|it| it.committed.clone_from(&committed.members));
+            if !self.predates_join(index, committed) {
+                self.change_roster(|it| it.committed.clone_from(&committed.members));
+            }
         }
     }
 

@@ -71,6 +71,7 @@ impl Network {
         let (runtime, handler) = (runtime.handle()?, Arc::new(handler));
         let directory = &handler.context.directory;
         let own = endpoint.advertised.hello(directory);
+        let member_since = directory.contents().member_since;
         handler.handshakes.note(&own);
         let settings = TransportSettings {
             snapshot_bytes_per_second: endpoint.snapshot_bytes_per_second,
@@ -90,6 +91,7 @@ impl Network {
                 handler,
                 runtime,
                 roster: Arc::default(),
+                member_since,
                 streams: Arc::default(),
             }),
             transport,

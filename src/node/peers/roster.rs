@@ -16,13 +16,18 @@ pub struct Roster {
     pub index: LogIndex,
     pub active: BTreeMap<NodeId, Member>,
     pub committed: BTreeMap<NodeId, Member>,
+    /// The active membership is from before this node joined, so its members get no [`GRACE`].
+    pub predates_join: bool,
     removed: BTreeMap<NodeId, (Member, Instant)>,
 }
 
 impl Roster {
     /// Applies `change`, and returns whether a removed member is still listed.
     pub fn change(&mut self, change: impl FnOnce(&mut Self)) -> bool {
-        let before = self.members();
+        let before = match self.predates_join {
+            true => BTreeMap::new(),
+            false => self.members(),
+        };
         change(self);
         let (after, now) = (self.members(), Instant::now());
         (self.removed).extend(before.into_iter().map(|(id, member)| (id, (member, now))));
@@ -66,5 +71,14 @@ mod tests {
         assert!(roster.change(|known| known.committed = members(&[1])));
         assert_eq!(roster.members(), members(&[1]));
         assert!(roster.removed.contains_key(&NodeId(2)));
+    }
+
+    #[test]
+    fn members_from_before_the_join_are_dropped_at_once() {
+        let only = |id| BTreeMap::from([(NodeId(id), Member::default())]);
+        let mut roster = Roster::default();
+        roster.change(|it| (it.active, it.predates_join) = (only(1), true));
+        roster.change(|it| (it.active, it.predates_join) = (only(2), false));
+        assert_eq!(roster.current(), only(2));
     }
 }
