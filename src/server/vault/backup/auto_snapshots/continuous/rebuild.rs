@@ -126,7 +126,7 @@ fn refuse<T>(window: &Window<'_>, point: Point, (after, last): Range, place: &st
 fn chain(mut ranges: Vec<Range>, from: u64, to: u64) -> (Vec<Range>, Option<Range>) {
     ranges.sort_unstable_by_key(|&(after, last)| (last, after));
     let (mut chain, mut position, mut next) = (Vec::new(), from, to);
-    for (after, last) in ranges {
+    for &(after, last) in &ranges {
         if last <= position || to <= position {
             continue;
         } else if after <= position {
@@ -136,6 +136,10 @@ fn chain(mut ranges: Vec<Range>, from: u64, to: u64) -> (Vec<Range>, Option<Rang
             // A longer batch that overlaps this one may still follow.
             next = next.min(after);
         }
+    }
+    if chain.is_empty() && from < to {
+        // The batch before the hole says until which time the state at `from` was current.
+        chain.extend(ranges.iter().rfind(|(_, last)| *last == from));
     }
     (chain, (position < to).then_some((position, next)))
 }
@@ -243,6 +247,13 @@ mod tests {
         assert!(says(None, (40, 50)).contains("not archived yet"));
         assert!(says(None, (20, 30)).contains("missing"));
         assert!(says(Some(base(60).position()), (40, 60)).contains("missing"));
+    }
+
+    #[test]
+    fn batch_that_ends_at_the_base_is_read_only_before_a_hole() {
+        let found = |next| chain(vec![(1, 4), next], 4, 12);
+        assert_eq!(found((8, 12)), (vec![(1, 4)], Some((4, 8))));
+        assert_eq!(found((4, 12)), (vec![(4, 12)], None));
     }
 
     #[test]
