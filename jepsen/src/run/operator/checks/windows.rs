@@ -30,6 +30,8 @@ pub struct Archive {
     /// When the cluster last got its state from elsewhere. Earlier windows may be another
     /// cluster's, or need keys that it no longer has.
     restored: Option<SystemTime>,
+    /// The starts of the windows that the cluster has archived itself.
+    own_starts: BTreeSet<SystemTime>,
 }
 
 /// What the cluster held at one check.
@@ -93,11 +95,10 @@ impl Archive {
         self.check_retention(at, schedule)?;
         let windows = schedule.windows();
         for &(start, end) in &windows {
-            // A window is unbroken, so its last mark has the writes of all its moments.
-            let mark = self
-                .marks
-                .iter()
-                .rfind(|it| start <= it.time && it.time <= end);
+            if self.restored < Some(start) {
+                self.own_starts.insert(start);
+            }
+            let mark = self.last_mark(start, end);
             let held = mark.map(|it| it.writes.clone());
             // A restore may bring back writes of an old window, but they are archived only later.
             let is_current = windows.last() == Some(&(start, end))
@@ -120,6 +121,13 @@ impl Archive {
             Some(start) => check_restorable(operator, at, start).await,
             None => Ok(()),
         }
+    }
+
+    /// A window is unbroken, so its last mark has the writes of all its moments. But a copy that
+    /// gets its original's state also gets its windows, which never had the copy's writes.
+    fn last_mark(&self, start: SystemTime, end: SystemTime) -> Option<&Mark> {
+        let mark = (self.marks.iter()).rfind(|it| start <= it.time && it.time <= end);
+        mark.filter(|it| self.restored < Some(it.time) || self.own_starts.contains(&start))
     }
 
     /// The first moment that the cluster has archived from its present state.
