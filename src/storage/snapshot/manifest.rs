@@ -16,7 +16,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 use super::export::{self, Plan};
 use super::format::{Header, VERSION_OF_MANIFESTS};
 use super::reader::{flaw, read_at, read_header};
-use super::table::{Stack, Summary, Table, TableFiles};
+use super::table::{self, Stack, Summary, Table, TableFiles};
 use super::{SnapshotError, SnapshotInfo, Usage};
 use crate::codec;
 use crate::disk::File;
@@ -94,6 +94,9 @@ impl Manifest {
             .chain(state.restore.map(|_| state.staged_count));
         if !counts.eq(stored.iter().map(|part| part.0)) {
             return Err(damaged("record count does not match the header"));
+        }
+        if (stored.iter()).any(|part| table::BYTES_MAX < table::weight(part.0, part.1)) {
+            return Err(damaged("the manifest states an impossible size"));
         }
         let parts = stored.into_iter().map(|part| Part::open(part, open));
         Ok(Self::new(header, parts.collect::<Result<_, _>>()?))

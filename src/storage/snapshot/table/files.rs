@@ -82,17 +82,18 @@ impl TableFiles {
     /// Opens the table that a manifest names, unless it is open already.
     pub fn open(&self, summary: Summary) -> Result<Arc<Table>, SnapshotError> {
         let [path, mirror_path] = self.paths(summary.id);
+        let damaged = |reason| SnapshotError::Damaged {
+            path: path.clone(),
+            offset: 0,
+            reason,
+        };
+        if !summary.is_plausible() {
+            return Err(damaged("the manifest's entry for the table is malformed"));
+        }
         let known = self.state().tables.get(&summary.id).cloned().flatten();
         match known {
             Some(table) if table.summary == summary => return Ok(table),
-            Some(_) => {
-                let (offset, reason) = (0, "another table has this name");
-                return Err(SnapshotError::Damaged {
-                    path,
-                    offset,
-                    reason,
-                });
-            }
+            Some(_) => return Err(damaged("another table has this name")),
             None => {}
         }
         let open = |path| match self.disk.exists(path)? {

@@ -167,3 +167,63 @@ fn with_parts(disk: &Arc<dyn Disk>, directory: &SnapshotDirectory, parts: &[u8])
     disk.create(&path).ok()?.write_at(0, &bytes).ok()?;
     read(&SnapshotDirectory::open(Arc::clone(disk), Path::new(FOLDER)).ok()?)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::snapshot::table::index::Index;
+    use crate::snapshot::table::mirror::MirrorWriter;
+
+    /// Whether a snapshot is readable after the number at `offset` in its manifest's parts has changed.
+    fn opens_with(offset: usize, change: impl Fn(u64) -> u64) -> bool {
+        let (disk, directory) = empty();
+        let bytes = publish(&directory, vec![sample(&directory, 3)], Totals::default()).encode();
+        let mut parts = bytes[BLOCK_BYTES..bytes.len() - 32].to_vec();
+        let number = parts[offset..].first_chunk_mut().unwrap();
+        *number = change(u64::from_le_bytes(*number)).to_le_bytes();
+        with_parts(&disk, &directory, &parts).is_some()
+    }
+
+    #[test]
+    fn manifest_with_an_impossible_size_is_refused() {
+        let sizes = [
+            ("bytes of the state", 16),
+            ("start of the index", 72),
+            ("end of the index", 80),
+            ("records of the table", 104),
+            ("bytes of the table", 112),
+        ];
+        for (name, offset) in sizes {
+            assert!(opens_with(offset, |size| size), "{name}");
+            for size in [1 << 50, u64::MAX] {
+                assert!(!opens_with(offset, |_| size), "{name}: {size}");
+            }
+        }
+    }
+
+    /// A merge allocates a filter for as many records as its inputs claim.
+    #[test]
+    fn table_with_more_records_than_its_files_can_hold_is_refused() {
+        let open = |count| {
+            let (_, directory) = empty();
+            let (files, pace) = (directory.tables(), &mut Pace::unhindered());
+            let (id, mut output, mirror) = files.create().unwrap();
+            output.append(b"truncated", pace).unwrap();
+            let (mut index, start) = (Index::new(0), 1 << 34);
+            index.add_block(b"key", 0, start);
+            let index = index.encode(0);
+            let summary = Summary {
+                id,
+                index: (start, start + index.len() as u64),
+                digest: xxh3_128(&index),
+                count,
+                bytes: 3,
+            };
+            let mirror = MirrorWriter::new(mirror);
+            let mirror = mirror.finish(&index, summary.digest, pace).unwrap();
+            files.publish(output.finish(pace).unwrap(), mirror, summary)
+        };
+        assert!(open(1).is_ok());
+        assert!(open(1 << 33).is_err());
+    }
+}

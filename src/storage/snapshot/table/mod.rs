@@ -44,6 +44,8 @@ use pages::Pages;
 
 /// What a record costs in a table beside its key and value, at most.
 const RECORD_BYTES: u64 = 8;
+/// The largest size that a manifest may state. The sum over all its tables then fits in 64 bits.
+pub(super) const BYTES_MAX: u64 = 1 << 44;
 
 /// What a manifest says about a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +59,14 @@ pub(super) struct Summary {
     pub count: u64,
     /// The length of their keys and values.
     pub bytes: u64,
+}
+
+impl Summary {
+    /// Whether a table can have these sizes. Offsets and sums rely on it.
+    fn is_plausible(&self) -> bool {
+        let (start, end) = self.index;
+        start.max(self.count) <= end && end.max(weight(self.count, self.bytes)) <= BYTES_MAX
+    }
 }
 
 /// An open table.
@@ -82,9 +92,6 @@ impl Table {
             offset: start,
             reason,
         };
-        if end < start || end < summary.count {
-            return Err(damaged("the manifest's entry for the table is malformed"));
-        }
         let pages = Pages::new(file, path, summary.id, end);
         let decode = |bytes: Vec<u8>| {
             Index::decode(&bytes, start).filter(|_| xxh3_128(&bytes) == summary.digest)
@@ -95,6 +102,8 @@ impl Table {
                 .ok_or_else(|| damaged("the table's index does not match its manifest"))?,
             Err(error) => {
                 let copy = mirror.as_ref().filter(|_| error.is_about_content());
+                // Without the table's file, only the mirror bounds the count, which sizes a merge's filter.
+                let copy = copy.filter(|it| summary.count <= it.file_bytes);
                 copy.and_then(Mirror::index).and_then(decode).ok_or(error)?
             }
         };
