@@ -8,6 +8,7 @@
 //!
 //! The first part is the state. A second one holds what a restore has staged.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
@@ -97,6 +98,10 @@ impl Manifest {
         }
         if (stored.iter()).any(|part| table::BYTES_MAX < table::weight(part.0, part.1)) {
             return Err(damaged("the manifest states an impossible size"));
+        }
+        let distinct = |tables: &[StoredTable]| BTreeSet::from_iter(tables.iter().map(|it| it.0));
+        if (stored.iter()).any(|(.., tables)| distinct(tables).len() < tables.len()) {
+            return Err(damaged("the manifest names a table twice"));
         }
         let parts = stored.into_iter().map(|part| Part::open(part, open));
         Ok(Self::new(header, parts.collect::<Result<_, _>>()?))

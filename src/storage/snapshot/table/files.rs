@@ -165,8 +165,13 @@ impl TableFiles {
     pub(super) fn create(&self) -> Result<(u64, PageOutput, PageOutput), SnapshotError> {
         let id = {
             let mut state = self.state();
-            state.last_id = state.last_id.wrapping_add(1);
-            state.last_id
+            // A stray file's name can make the ids wrap around.
+            loop {
+                state.last_id = state.last_id.wrapping_add(1);
+                if !state.tables.contains_key(&state.last_id) {
+                    break state.last_id;
+                }
+            }
         };
         let create = |mut path: PathBuf, page_id| {
             path.as_mut_os_string().push(".tmp");

@@ -201,6 +201,32 @@ mod tests {
         }
     }
 
+    #[test]
+    fn manifest_that_repeats_a_table_is_refused() {
+        let (disk, directory) = empty();
+        publish(
+            &directory,
+            vec![sample(&directory, 3); 2],
+            Totals::default(),
+        );
+        let reopened = SnapshotDirectory::open(disk, Path::new(FOLDER)).unwrap();
+        assert!(reopened.newest().is_none());
+    }
+
+    #[test]
+    fn ids_that_wrap_around_skip_existing_tables() {
+        let (_, directory) = empty();
+        let existing = sample(&directory, 3);
+        assert!(
+            directory
+                .tables()
+                .take_in(&format!("table-{}.tbl", u64::MAX))
+        );
+        for _ in 0..3 {
+            assert_ne!(directory.tables().create().unwrap().0, existing.summary.id);
+        }
+    }
+
     /// A merge allocates a filter for as many records as its inputs claim.
     #[test]
     fn table_with_more_records_than_its_files_can_hold_is_refused() {

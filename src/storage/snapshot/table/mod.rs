@@ -44,7 +44,8 @@ use pages::Pages;
 
 /// What a record costs in a table beside its key and value, at most.
 const RECORD_BYTES: u64 = 8;
-/// The largest size that a manifest may state. The sum over all its tables then fits in 64 bits.
+/// The largest size that a manifest may state. It has room for fewer than 2^19 tables, so the sum
+/// of their sizes fits in 64 bits.
 pub(super) const BYTES_MAX: u64 = 1 << 44;
 
 /// What a manifest says about a table.
@@ -102,7 +103,8 @@ impl Table {
                 .ok_or_else(|| damaged("the table's index does not match its manifest"))?,
             Err(error) => {
                 let copy = mirror.as_ref().filter(|_| error.is_about_content());
-                // Without the table's file, only the mirror bounds the count, which sizes a merge's filter.
+                // The table's file may be missing or short, so the mirror must bound the count,
+                // which sizes a merge's filter.
                 let copy = copy.filter(|it| summary.count <= it.file_bytes);
                 copy.and_then(Mirror::index).and_then(decode).ok_or(error)?
             }
