@@ -11,6 +11,12 @@ holdfast*)
     set -- "$@" --cfg fuzzing -Cdebug-assertions -Coverflow-checks
     # Coverage of the simulated disk would only reward inputs that write more.
     [ "$CARGO_PKG_NAME" = holdfast-disk ] && exec "$@"
+    # This target's input consists of one-byte opcodes and arguments, so recording 64-bit
+    # comparisons cannot guide it. Replacing the hooks at link time avoids a second build.
+    if [ "${CARGO_BIN_NAME:-}" = operations ]; then
+        set -- "$@" -Clink-arg=-O2 -Clink-arg="$CARGO_MANIFEST_DIR/no_comparisons.c" \
+            -Clink-arg=-Wl,--wrap=__sanitizer_cov_trace_cmp8,--wrap=__sanitizer_cov_trace_const_cmp8
+    fi
     exec "$@" -Cpasses=sancov-module \
         -Cllvm-args=-sanitizer-coverage-level=4 \
         -Cllvm-args=-sanitizer-coverage-inline-8bit-counters \
