@@ -34,6 +34,10 @@ def _session(command: list, environment: dict | None) -> subprocess.Popen:
     return subprocess.Popen(command, env=environment, text=True, bufsize=1, **pipes)
 
 
+def _is_zombie(pid: str) -> bool:
+    return "State:\tZ" in pathlib.Path(f"/proc/{pid}/status").read_text()
+
+
 class Postgres:
     """One database server; `kill` and `start` as often as one likes."""
 
@@ -105,7 +109,10 @@ class Postgres:
         """As a crash: SIGKILL for the server and all its sessions."""
         if self.process is None:
             return
-        self._signal(signal.SIGKILL)
+        children = self._signal_children(signal.SIGKILL)
+        # PostgreSQL refuses to start while an old process holds its shared memory.
+        await_that("the sessions to exit", lambda: all(map(_is_zombie, children)))
+        self.process.kill()
         self.process.wait()
         self.process = None
         (self.data / "postmaster.pid").unlink(missing_ok=True)
@@ -113,18 +120,22 @@ class Postgres:
     @contextlib.contextmanager
     def frozen(self):
         """Connections stay, and nothing is answered."""
-        self._signal(signal.SIGSTOP)
+        self._signal_children(signal.SIGSTOP)
         try:
             yield
         finally:
-            self._signal(signal.SIGCONT)
+            self._signal_children(signal.SIGCONT)
+            self.process.send_signal(signal.SIGCONT)
 
-    def _signal(self, number):
-        """To the server and all its sessions."""
-        children = pathlib.Path(f"/proc/{self.process.pid}/task/{self.process.pid}/children")
-        for pid in [self.process.pid, *map(int, children.read_text().split())]:
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, number)
+    def _signal_children(self, number):
+        """Returns the children's PIDs. Leaves the server stopped, so that it forks and reaps none."""
+        pid = self.process.pid
+        os.kill(pid, signal.SIGSTOP)
+        os.waitid(os.P_PID, pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+        children = pathlib.Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
+        for child in children:
+            os.kill(int(child), number)
+        return children
 
     def query(self, statement, code=0):
         """The rows, one text each. `code=None`: however it ends."""

@@ -4,7 +4,6 @@ token, and generating a token needed a leader."""
 import contextlib
 import json
 import shutil
-import signal
 
 import pytest
 from conftest import running
@@ -132,7 +131,6 @@ def test_database_outage_right_after_an_election_leaves_metrics_and_seal_working
         await_that("another leader", lambda: any(node.health() == 200 for node in others))
         for node in cluster.nodes:
             node.request("GET", "sys/key-status", root)
-        database._signal(signal.SIGKILL)
         database.kill()
         for node in cluster.nodes:
             assert node.request("GET", "sys/metrics", token).status_code == 200
