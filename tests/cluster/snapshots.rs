@@ -131,7 +131,7 @@ async fn sending_slowly(bytes_per_second: u64) -> Cluster {
     cluster
 }
 
-/// Replicas write the same files, so that it does not matter who sends one.
+/// Replicas send the same bytes for a snapshot, even if their own tables differ.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_leader_began_to_send_is_continued_by_the_next() {
     let mut cluster = sending_slowly(8 << 20).await;
@@ -150,15 +150,12 @@ async fn what_a_leader_began_to_send_is_continued_by_the_next() {
         cluster.write("small", "1").await;
     }
     let due = last() - last() % TINY.snapshot_entries;
-    let newest = |member| {
-        let file = files(&cluster, member, ".snap").pop()?;
-        let name = file.file_name()?.to_str()?.to_owned();
-        Some((name, std::fs::read(file).ok()?))
+    let has_last = |member| {
+        let newest = files(&cluster, member, ".snap").pop();
+        newest.is_some_and(|it| it.to_string_lossy().contains(&format!("snap-{due:020}-")))
     };
     eventually("both have written the last one", async || {
-        let both = [leader, next].map(newest);
-        let is_last = |(name, _): &(String, _)| name.starts_with(&format!("snap-{due:020}-"));
-        both[0].as_ref().is_some_and(is_last) && both[0] == both[1]
+        has_last(leader) && has_last(next)
     })
     .await;
 
