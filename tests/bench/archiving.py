@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from measuring import VALUE, Call, cpu_seconds, heading, put, row, unstarted, wrk
 from servers import Cluster
+from waiting import relisting
 
 AUTO = "sys/storage/raft/snapshot-auto"
 TURNS, SECONDS = 9, 4
@@ -26,6 +27,7 @@ def load(cluster: Cluster) -> tuple[float, float]:
     return writes, (cpu() - before) / writes * 1e6
 
 
+@relisting
 def archived_bytes(folder: pathlib.Path) -> int:
     return sum(file.stat().st_size for file in folder.rglob("*.batch"))
 

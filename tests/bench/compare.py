@@ -17,7 +17,7 @@ import contenders
 import requests
 from contenders import Contender
 from measuring import VALUE, cpu_seconds, heading, resident_mib, row, send_all, wrk
-from waiting import await_that
+from waiting import await_that, relisting
 
 NAMES = ("Holdfast", "OpenBao", "Vault", "etcd")
 # Label, calls, clients, and the port that takes them.
@@ -98,6 +98,7 @@ class Bench:
                 row(count, cost, cost / own, *self.latencies(server))
 
 
+@relisting
 def disk_mib(server: Contender) -> float:
     return sum(file.stat().st_blocks for file in server.data.rglob("*")) / 2048
 

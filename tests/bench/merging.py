@@ -14,18 +14,15 @@ import state
 from measuring import Call, exchange, heading, row, send_all
 from servers import Cluster, Node
 from soak import prepare
-from waiting import await_that
+from waiting import await_that, relisting
 
 LARGE = {"value": "x" * (64 << 10)}
 PER_MIB = 16
 
 
+@relisting
 def table_mib(node: Node) -> float:
-    total = 0
-    for file in (node.data / "snapshots").iterdir():
-        with contextlib.suppress(FileNotFoundError):
-            total += file.stat().st_size
-    return total / state.MIB
+    return sum(file.stat().st_size for file in (node.data / "snapshots").iterdir()) / state.MIB
 
 
 def large(numbers: Iterator[int]) -> Iterator[Call]:

@@ -52,12 +52,10 @@ def soak(cluster: Cluster, options: argparse.Namespace) -> Samples:
     while time.monotonic() < end:
         window = [next(source) for _ in range(options.rate * WINDOW_SECONDS)]
         latencies = send_all(node.port, cluster.root_token, window, rate=options.rate)
-        # A merge may remove a file meanwhile.
-        with contextlib.suppress(FileNotFoundError):
-            tables = len(list(node.data.glob("snapshots/*.tbl")))
-            p99 = latencies[len(latencies) * 99 // 100]
-            samples.append([state.disk_mib(node), tables, state.heap_mib(node), p99])
-            print(*(f"{it:.0f}" for it in samples[-1]), sep="\t", file=sys.stderr)
+        tables = len(list(node.data.glob("snapshots/*.tbl")))
+        p99 = latencies[len(latencies) * 99 // 100]
+        samples.append([state.disk_mib(node), tables, state.heap_mib(node), p99])
+        print(*(f"{it:.0f}" for it in samples[-1]), sep="\t", file=sys.stderr)
     return samples
 
 

@@ -16,7 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 import replicas
 from measuring import Call, counter, exchange, heading, row, unstarted, wrk
 from servers import Cluster, Node, program_of
-from waiting import await_that
+from waiting import await_that, relisting
 
 MIB = 1 << 20
 SECRET = {"value": "x" * 4096}
@@ -43,6 +43,7 @@ def written_bytes(node: Node) -> int:
     return now
 
 
+@relisting
 def disk_mib(node: Node) -> float:
     return sum(file.stat().st_blocks * 512 for file in node.data.rglob("*")) / MIB
 

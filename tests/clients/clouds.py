@@ -12,7 +12,7 @@ import boto3
 import requests
 
 from servers import REPOSITORY, free_port, start_process
-from waiting import await_that
+from waiting import await_that, relisting
 
 RCLONE = REPOSITORY / ".venv" / "bin" / "rclone"
 MOTO = REPOSITORY / ".venv" / "bin" / "moto_server"
@@ -76,6 +76,7 @@ class S3(Cloud):
             "aws_secret_access_key": self.secret,
         }
 
+    @relisting
     def objects(self):
         """Name → content of all that is in the bucket's folder."""
         folder = self.directory / "data" / self.bucket / "of" / "holdfast"

@@ -29,7 +29,7 @@ from test_point_in_time import (
     value_at,
     write,
 )
-from waiting import await_that
+from waiting import await_that, relisting
 
 pytestmark = pytest.mark.beyond_openbao("has no snapshot schedules")
 ADOPT = f"{SNAPSHOT}-auto/adopt/main"
@@ -212,7 +212,8 @@ def test_hung_folder_blocks_one_check_and_a_slow_one_reports_its_last(single, tm
     os.mkfifo(folder / name)
     for _ in range(2):
         assert "takes over 5s" in str(read(single, STATUS))
-    waits = [it.read_text() for it in Path(f"/proc/{node.process.pid}/task").glob("*/wchan")]
+    threads = Path(f"/proc/{node.process.pid}/task")
+    waits = relisting(lambda: [it.read_text() for it in threads.glob("*/wchan")])()
     assert sum("fifo" in it or "partner" in it for it in waits) == 1
     os.close(os.open(folder / name, os.O_WRONLY))
     assert listed(single) == {name}

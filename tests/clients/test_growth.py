@@ -8,6 +8,7 @@ import pytest
 from databases import Postgres, Relay
 from servers import Cluster
 from test_ha_only import SharedNode, in_table
+from waiting import relisting
 
 pytestmark = pytest.mark.beyond_openbao("it has another storage layout")
 
@@ -24,6 +25,7 @@ def single(fresh_cluster):
     return cluster, node, put
 
 
+@relisting
 def bytes_written(node):
     counters = pathlib.Path(f"/proc/{node.process.pid}/task").glob("*/io")
     wal = next(io for io in counters if io.with_name("comm").read_text() == "wal\n")
@@ -43,6 +45,7 @@ def test_write_size_is_independent_of_key_rotations(single):
 def test_segments_start_small_and_grow_with_the_state(single):
     cluster, node, put = single
 
+    @relisting
     def lengths():
         return {file.stat().st_size >> 20 for file in node.data.glob("wal/*.wal")}
 

@@ -9,7 +9,7 @@ import pytest
 
 from clouds import S3
 from servers import Bao, program_of
-from waiting import await_that
+from waiting import await_that, relisting
 
 pytestmark = pytest.mark.beyond_openbao("has no loaded snapshots")
 
@@ -45,6 +45,7 @@ def value(answer):
     return answer.json()["data"]
 
 
+@relisting
 def spooled(node):
     """What the process holds in files without a name in its data directory."""
     files = pathlib.Path(f"/proc/{node.process.pid}/fd").iterdir()

@@ -15,7 +15,7 @@ from identities import Double
 from replicas import post, read, refusal, restart
 from runbooks import Runbook, holdfast
 from test_keyring import wrong_clock  # noqa: F401
-from waiting import await_that
+from waiting import await_that, relisting
 
 pytestmark = pytest.mark.beyond_openbao("has no point-in-time recovery")
 
@@ -223,6 +223,7 @@ def test_long_outage_leaves_a_gap_and_blocks_no_write(single, tmp_path):
 def test_changes_stay_within_local_max_space_and_an_idle_cluster_adds_none(single, tmp_path):
     folder = tmp_path / "backups"
 
+    @relisting
     def used():
         return sum(file.stat().st_size for file in folder.rglob("*") if file.is_file())
 

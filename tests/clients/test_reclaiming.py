@@ -8,7 +8,7 @@ import snapshots
 from released import call
 from table_files import SMALL, await_secrets, filled, push_out, tables
 from test_point_in_time import archive, await_windows, local, value_at, write
-from waiting import await_that
+from waiting import await_that, relisting
 
 pytestmark = pytest.mark.beyond_openbao("it has other storage")
 
@@ -25,6 +25,7 @@ def deleted_ciphertext(cluster):
     return value[10:40], value[50:80]
 
 
+@relisting
 def holders(node, pieces):
     files = (path for path in node.data.rglob("*") if path.is_file())
     return [path.name for path in files if any(map(path.read_bytes().__contains__, pieces))]

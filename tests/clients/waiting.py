@@ -1,5 +1,7 @@
 """Awaiting conditions instead of sleeping."""
 
+import contextlib
+import functools
 import time
 
 
@@ -22,3 +24,17 @@ def await_that(description, condition, seconds=60):
         time.sleep(pause)
         # Polling takes CPU time from the servers that it waits for.
         pause = min(pause * 1.1, 0.2)
+
+
+def relisting(read):
+    """Decorates a function that lists and reads the files of a running server. If the server
+    removes a file in between, the function starts again, so it does not miss a renamed file."""
+
+    @functools.wraps(read)
+    def retrying(*arguments):
+        for _ in range(100):
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                return read(*arguments)
+        return read(*arguments)
+
+    return retrying
