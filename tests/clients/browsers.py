@@ -3,7 +3,6 @@
 import base64
 import contextlib
 import os
-import re
 import signal
 import subprocess
 from collections.abc import Iterator
@@ -11,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import requests
+from servers import free_port
 from waiting import await_that
 
 ARGUMENTS = [
@@ -119,14 +119,14 @@ class Browser:
 
 @contextlib.contextmanager
 def chromium(profile: Path) -> Iterator[Browser]:
-    with subprocess.Popen(
-        ["chromedriver", "--port=0"], stdout=subprocess.PIPE, text=True, start_new_session=True
-    ) as driver:
+    # With port 0, chromedriver picks a free IPv6 port and exits if that is taken on IPv4.
+    port = free_port()
+    program = ["chromedriver", f"--port={port}"]
+    with subprocess.Popen(program, stdout=subprocess.PIPE, start_new_session=True) as driver:
         try:
-            ports = (re.search(r"successfully on port (\d+)", line) for line in driver.stdout)
-            port = next(filter(None, ports), None)
-            assert port, "chromedriver did not start"
-            url = f"http://127.0.0.1:{port[1]}/session"
+            started = any(b"started successfully" in line for line in driver.stdout)
+            assert started, "chromedriver did not start"
+            url = f"http://127.0.0.1:{port}/session"
             options = {"goog:chromeOptions": {"args": [*ARGUMENTS, f"--user-data-dir={profile}"]}}
             session = command(url, capabilities={"alwaysMatch": options})["sessionId"]
             yield Browser(f"{url}/{session}")
