@@ -89,11 +89,22 @@ async fn name_stands_for_all_its_addresses() {
     assert!(nobody.hosts().await.is_err());
 }
 
+/// A port that is free for one protocol can be taken for the other.
+async fn bind_udp_and_tcp() -> (UdpSocket, TcpListener) {
+    for _ in 0..100 {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("binds");
+        let address = listener.local_addr().expect("an address");
+        if let Ok(socket) = UdpSocket::bind(address).await {
+            return (socket, listener);
+        }
+    }
+    panic!("no port is free for both UDP and TCP");
+}
+
 /// A DNS server that knows two services, one of them too long for UDP.
 async fn dns_server() -> SocketAddr {
-    let socket = UdpSocket::bind("127.0.0.1:0").await.expect("binds");
+    let (socket, listener) = bind_udp_and_tcp().await;
     let address = socket.local_addr().expect("an address");
-    let listener = TcpListener::bind(address).await.expect("binds");
     tokio::spawn(async move {
         let mut buffer = [0; 1500];
         loop {
