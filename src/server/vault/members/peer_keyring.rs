@@ -57,13 +57,10 @@ struct Stored {
     index: u64,
 }
 
-/// The keys that the backend needs to connect to its peers.
-async fn peer_keys(reader: &dyn Reader, unsealed: &Unsealed) -> Result<PeerKeys> {
-    let stored = reader.value(PEER_KEYRING).await?;
-    let missing = || VaultError::Internal(format!("{PEER_KEYRING} is missing"));
-    let keyring = unsealed
-        .barrier
-        .decrypt(PEER_KEYRING, &stored.ok_or_else(missing)?);
+/// The keys that the backend needs to connect to its peers. `stored` is the keyring that the caller
+/// read: on shared storage, a second read could return one that a rollback has brought back.
+async fn peer_keys(reader: &dyn Reader, unsealed: &Unsealed, stored: &[u8]) -> Result<PeerKeys> {
+    let keyring = unsealed.barrier.decrypt(PEER_KEYRING, stored);
     let succession = reader.value(SUCCESSION).await?;
     Ok(PeerKeys {
         keyring: keyring.map_err(decryption_failed)?,
@@ -82,7 +79,7 @@ impl Members {
         unsealed: &Unsealed,
     ) -> Result<PeerKeys> {
         let mut keys = match reader.value(PEER_KEYRING).await? {
-            Some(_) => peer_keys(reader, unsealed).await?,
+            Some(stored) => peer_keys(reader, unsealed, &stored).await?,
             None => PeerKeys::from(Vec::new()),
         };
         if let Some(live) = &lock(&self.peer_keyring).live
@@ -119,7 +116,7 @@ impl Members {
         Zeroizing::new((self.generate_peer_keyring)())
     }
 
-    /// Extends the lineage, uses the stored keyring, and rotates it when that is due.
+    /// Extends the lineage and follows the stored keyring.
     pub(super) async fn maintain_keys(&self) -> Result<()> {
         let unsealed = &self.storage.keys().ok_or(VaultError::Sealed)?;
         let session = Session::new(self.backend.local(), Arc::clone(unsealed));
@@ -128,13 +125,18 @@ impl Members {
         {
             tracing::debug!(%error, "failed to store the lineage; will retry");
         }
-        let stored = stored_keyring(&session).await?;
-        let is_rolled_back = rollback::undo(self, &session, stored.as_ref()).await?;
+        self.follow_keyring(&session).await
+    }
+
+    /// Uses the keyring in `session` unless it was rolled back, and rotates it when that is due.
+    pub(crate) async fn follow_keyring(&self, session: &Session) -> Result<()> {
+        let stored = stored_keyring(session).await?;
+        let is_rolled_back = rollback::undo(self, session, stored.as_ref()).await?;
         let Some(stored) = stored.filter(|_| !is_rolled_back) else {
             return Ok(());
         };
         if lock(&self.peer_keyring).used.as_ref() != Some(&stored.value) {
-            let keys = peer_keys(session.reader.as_ref(), unsealed).await?;
+            let keys = peer_keys(session.reader.as_ref(), &session.unsealed, &stored.value).await?;
             self.backend.set_tls_keyring(keys)?;
             lock(&self.peer_keyring).used = Some(stored.value.clone());
         }
@@ -148,7 +150,7 @@ impl Members {
                 keys = stored.keyring.keys.len(), "raft TLS keyring in use");
         }
         if self.storage.is_active() && !self.storage.is_restoring() {
-            self.renew_peer_keyring(&session, &stored).await?;
+            self.renew_peer_keyring(session, &stored).await?;
         }
         Ok(())
     }

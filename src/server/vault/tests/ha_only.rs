@@ -1,9 +1,12 @@
 //! Raft elects, and the entries are elsewhere: what `api.md` calls HA-only.
 
+use super::restores::RolledBack;
 use super::*;
+use crate::membership::Keyring;
 use crate::physical::{PeerInfo, Physical, PhysicalError};
 use crate::shared::journal::Journal;
 use crate::shared::{SharedBackend, SharedStorage};
+use crate::vault::storage::{Committed, PEER_KEYRING, Session};
 
 const NOBODY_LEADS: &str = "unable to fetch leadership entry";
 const MOMENT: std::time::Duration = std::time::Duration::from_millis(20);
@@ -327,4 +330,38 @@ async fn cluster_is_founded_beside_a_known_keyring_only_by_force() {
     );
     assert!(node.bootstrap(None, true).await.is_err());
     node.bootstrap(Some(&keys.root_token), true).await.unwrap();
+}
+
+#[tokio::test]
+async fn rollback_between_two_reads_brings_back_no_former_peer_keyring() {
+    let raft = InMemory::new("n1");
+    let server = Place::new().server("n1", Some(Arc::clone(&raft)));
+    server.unseal(&server.init().await).await;
+    server.vault.tasks.stop();
+    let Vault {
+        storage, members, ..
+    } = &*server.vault;
+    let mut keyring = Keyring::parse(&crate::peer::generate_keyring().unwrap()).unwrap();
+    let mut store_next = async || {
+        keyring.term += 1;
+        let session = storage.session().await.unwrap();
+        let mut batch = session.batch();
+        batch.put(PEER_KEYRING, &keyring.to_stored());
+        assert!(storage.commit(batch).await.unwrap() == Committed::Applied);
+        storage.session().await.unwrap()
+    };
+    let term_in_use = || Keyring::parse(&raft.tls_keyring()).unwrap().term;
+    let backup = store_next().await.reader;
+    members.follow_keyring(&store_next().await).await.unwrap();
+    for reads in 0..5 {
+        let (before, current) = (term_in_use(), store_next().await);
+        let database = RolledBack {
+            views: [current.reader, Arc::clone(&backup)],
+            left: Mutex::new(reads),
+        };
+        let session = Session::new(Arc::new(database), current.unsealed);
+        members.follow_keyring(&session).await.unwrap();
+        assert!(before <= term_in_use(), "after {reads} reads");
+    }
+    assert_eq!(term_in_use(), keyring.term);
 }

@@ -104,9 +104,9 @@ async fn peer_keyring_is_not_stored_under_a_key_that_a_restore_removed() {
 }
 
 /// A database that is rolled back after `left` more reads.
-struct RolledBack {
-    views: [Arc<dyn Reader>; 2],
-    left: Mutex<usize>,
+pub(super) struct RolledBack {
+    pub(super) views: [Arc<dyn Reader>; 2],
+    pub(super) left: Mutex<usize>,
 }
 
 impl Reader for RolledBack {
