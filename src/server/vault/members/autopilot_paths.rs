@@ -14,6 +14,14 @@ use crate::vault::{Response, Result, VaultError, object};
 /// The autopilot configuration: JSON.
 pub(crate) const AUTOPILOT: &str = "core/raft/autopilot/configuration";
 
+/// What this node has made of the stored configuration.
+#[derive(Default)]
+pub(super) struct Followed {
+    applied: Option<StoredValue>,
+    /// The last entry that failed to decrypt, so that the node warns of it once.
+    unreadable: Option<StoredValue>,
+}
+
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::new("storage/raft/autopilot/state")
@@ -50,17 +58,23 @@ impl Members {
         &self,
         session: &Session,
     ) -> Result<(AutopilotConfig, Option<StoredValue>)> {
-        match session.stored(AUTOPILOT).await? {
-            None => Ok((self.autopilot_initial.clone(), None)),
-            Some(stored) => {
-                let json = session.decrypt(AUTOPILOT, &stored)?;
-                let config = parse(&json).unwrap_or_else(|| {
-                    tracing::warn!("ignoring invalid stored autopilot configuration");
-                    self.backend.autopilot()
-                });
-                Ok((config, Some(stored)))
-            }
-        }
+        let stored = session.stored(AUTOPILOT).await?;
+        Ok((self.decode_autopilot(session, stored.as_deref())?, stored))
+    }
+
+    fn decode_autopilot(
+        &self,
+        session: &Session,
+        stored: Option<&[u8]>,
+    ) -> Result<AutopilotConfig> {
+        let Some(stored) = stored else {
+            return Ok(self.autopilot_initial.clone());
+        };
+        let json = session.decrypt(AUTOPILOT, stored)?;
+        Ok(parse(&json).unwrap_or_else(|| {
+            tracing::warn!("ignoring invalid stored autopilot configuration");
+            self.backend.autopilot()
+        }))
     }
 
     async fn update_autopilot(&self, call: &Call) -> Result<Option<Response>> {
@@ -104,12 +118,19 @@ impl Members {
         let Ok(stored) = session.stored(AUTOPILOT).await else {
             return;
         };
-        if std::mem::replace(&mut *followed, stored.clone()) == stored {
+        if followed.applied == stored {
             return;
         }
-        match self.autopilot_config(session).await {
-            Ok((config, _)) => self.backend.set_autopilot(config),
-            Err(error) => tracing::warn!(%error, "failed to read the autopilot configuration"),
+        match self.decode_autopilot(session, stored.as_deref()) {
+            Ok(config) => {
+                self.backend.set_autopilot(config);
+                followed.applied = stored;
+            }
+            Err(_) if followed.unreadable == stored => {}
+            Err(error) => {
+                tracing::warn!(%error, "failed to read the autopilot configuration; will retry");
+                followed.unreadable = stored;
+            }
         }
     }
 }

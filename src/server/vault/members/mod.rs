@@ -42,8 +42,8 @@ pub(super) struct Members {
     challenge_rates: Mutex<Rates>,
     /// The configuration file's settings, which apply until storage holds some.
     autopilot_initial: AutopilotConfig,
-    /// The stored entry that is in force. Locked while it is read and applied.
-    autopilot: tokio::sync::Mutex<Option<StoredValue>>,
+    /// Locked while the stored entry is read and applied.
+    autopilot: tokio::sync::Mutex<autopilot_paths::Followed>,
     /// The stored labels that the backend was last given.
     labels: Mutex<Option<StoredValue>>,
     /// The term in which this node stored its address.

@@ -322,3 +322,24 @@ async fn dr_operation_token_is_ignored_off_a_secondary() {
     assert_eq!(refused, "permission denied");
     assert_eq!(ask(&node, "remove-peer", body).await, Ok(None));
 }
+
+#[tokio::test]
+async fn autopilot_applies_a_configuration_that_it_could_not_decrypt_at_first() {
+    let node = unsealed().await;
+    node.vault.tasks.stop();
+    let (storage, members) = (&node.vault.storage, &node.vault.members);
+    let former_keys = storage.keys().unwrap();
+    node.call(Method::Update, "sys/rotate", None).await.unwrap();
+    let session = storage.session().await.unwrap();
+    let path = crate::vault::members::autopilot_paths::AUTOPILOT;
+    let mut config: Value =
+        serde_json::from_slice(&session.value(path).await.unwrap().unwrap()).unwrap();
+    config["min_quorum"] = 5.into();
+    let mut batch = session.batch();
+    batch.put(path, config.to_string().as_bytes());
+    storage.commit(batch).await.unwrap();
+    members.follow_autopilot(&former_keys).await;
+    assert_ne!(node.backend.autopilot().min_quorum, 5);
+    members.follow_autopilot(&session.unsealed).await;
+    assert_eq!(node.backend.autopilot().min_quorum, 5);
+}
