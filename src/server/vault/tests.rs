@@ -2,6 +2,7 @@
 //! was seen to answer.
 
 mod auto_snapshots;
+mod emptied_table;
 mod founding;
 mod growth;
 mod ha_only;

@@ -32,6 +32,8 @@ pub(crate) struct Loaded {
     fence: Option<StoredValue>,
     restore_epoch: u64,
     applied_index: u64,
+    /// If not, the parts may come from several states, such as a table that a restore had emptied.
+    is_consistent: bool,
     validated: Validated,
     settings: Arc<Settings>,
     pub(crate) audit: audit::Broker,
@@ -152,7 +154,9 @@ impl Controls {
 
     fn cached(&self, session: &Session, fence: &Option<StoredValue>) -> Option<Arc<Loaded>> {
         self.newest().filter(|held| {
-            let is_current = held.fence == *fence && session.accepts_epoch(held.restore_epoch);
+            let is_current = held.fence == *fence
+                && session.accepts_epoch(held.restore_epoch)
+                && (held.is_consistent || !session.reader.is_consistent());
             held.validated.record(&*session.reader, is_current)
         })
     }
@@ -174,6 +178,7 @@ impl Controls {
             validated: Validated::default(),
             restore_epoch: session.reader.restore_epoch(),
             applied_index: session.reader.applied_index(),
+            is_consistent: session.reader.is_consistent(),
             audit: audit::Broker::load(session, &settings.audit, open).await?,
             is_audit_required: session.stored(audit::coverage::MARKER).await?.is_some(),
             quotas: quotas::Quotas::load(session, counted).await?,

@@ -124,6 +124,10 @@ impl Reader for RolledBack {
         self.views[1].list(prefix)
     }
 
+    fn is_consistent(&self) -> bool {
+        false
+    }
+
     fn restore_epoch(&self) -> u64 {
         0
     }
