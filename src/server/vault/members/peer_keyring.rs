@@ -17,7 +17,7 @@ use crate::membership::{Keyring, KeyringWatch, MemberKey, PeerKeys, Rotation};
 use crate::physical::Reader;
 use crate::types::{LogIndex, Millis, StoredValue};
 use crate::vault::storage::{
-    Committed, PEER_KEYRING, SUCCESSION, Session, Unsealed, decryption_failed,
+    Committed, PEER_KEYRING, SUCCESSION, Session, Unsealed, decryption_failed, refuse_emptied,
 };
 use crate::vault::{Response, Result, VaultError, lock, object};
 
@@ -80,7 +80,10 @@ impl Members {
     ) -> Result<PeerKeys> {
         let mut keys = match reader.value(PEER_KEYRING).await? {
             Some(stored) => peer_keys(reader, unsealed, &stored).await?,
-            None => PeerKeys::from(Vec::new()),
+            None => {
+                refuse_emptied(reader).await?;
+                PeerKeys::from(Vec::new())
+            }
         };
         if let Some(live) = &lock(&self.peer_keyring).live
             && let Some(newer) = live.newer_than(parsed(&keys.keyring).ok().as_ref())

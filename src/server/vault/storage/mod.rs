@@ -39,7 +39,7 @@ use leadership::Observed;
 pub(crate) use leadership::SERVING_WITHIN;
 use restore_status::RestoreTrace;
 pub(crate) use session::{Client, LOST_VALUE, Session, keys_below};
-pub(crate) use unsealed::{ClusterInfo, Unsealed, plaintext};
+pub(crate) use unsealed::{ClusterInfo, Unsealed, plaintext, refuse_emptied};
 pub(crate) use validity::{Sources, Validated};
 
 /// Seal configuration: plain JSON.

@@ -14,7 +14,7 @@ use super::{CLUSTER_INFO, Validated, decryption_failed, malformed};
 use crate::barrier::{Barrier, KEYRING_PATH, ROOT_KEY_PATH, UnsealKey};
 use crate::physical::Reader;
 use crate::types::StoredValue;
-use crate::vault::Result;
+use crate::vault::{Result, VaultError};
 
 /// The keys of one stored keyring. Another keyring makes another `Unsealed`.
 pub(crate) struct Unsealed {
@@ -79,7 +79,7 @@ impl Unsealed {
         keyring_stored: StoredValue,
         unseal_key: UnsealKey,
     ) -> Result<Self> {
-        Ok(Self {
+        let unsealed = Self {
             cluster: ClusterInfo::read(reader, &barrier).await?,
             dr_role: Role::read(reader, &barrier).await?,
             fence: keyring_fence(reader, &barrier, &keyring_stored).await?,
@@ -90,7 +90,9 @@ impl Unsealed {
             since: Instant::now(),
             caches: Caches::new(reader.restore_epoch()).into(),
             validated: Validated::default(),
-        })
+        };
+        refuse_emptied(reader).await?;
+        Ok(unsealed)
     }
 
     // Values are shared, not copied: almost always the pointers are equal.
@@ -103,6 +105,15 @@ impl Unsealed {
         let fits = same(keyring.as_ref(), Some(&self.keyring_stored))
             && same(fence.as_ref(), Some(&self.fence.1));
         Ok(self.validated.record(reader, fits))
+    }
+}
+
+/// Fails if a database restore has emptied the table, so that an entry that the caller has just
+/// found absent does not count as unset.
+pub(crate) async fn refuse_emptied(reader: &dyn Reader) -> Result<()> {
+    match reader.is_consistent() || reader.value(KEYRING_PATH).await?.is_some() {
+        true => Ok(()),
+        false => Err(VaultError::Internal(format!("{KEYRING_PATH} is missing"))),
     }
 }
 

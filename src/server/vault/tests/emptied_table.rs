@@ -30,3 +30,26 @@ async fn requests_never_use_controls_that_were_read_from_an_emptied_table() {
         assert!(controls.apply(), "after {reads} reads");
     }
 }
+
+#[tokio::test]
+async fn keys_are_not_opened_with_parts_from_an_emptied_table() {
+    let node = unsealed().await;
+    let held = node.vault.storage.keys().unwrap();
+    let mut ids = Vec::new();
+    for reads in 0..20 {
+        let database = emptied_after(reads, &node);
+        let opened = node.vault.seal.reopen(&held, &*database).await;
+        ids.extend(opened.ok().map(|keys| keys.cluster.id));
+    }
+    ids.dedup();
+    assert_eq!(ids, [held.cluster.id.as_str()]);
+}
+
+#[tokio::test]
+async fn emptied_table_is_not_taken_for_a_cluster_that_needs_a_bootstrap() {
+    let node = unsealed().await;
+    let (members, held) = (&node.vault.members, node.vault.storage.keys().unwrap());
+    let (emptied, whole) = (emptied_after(0, &node), emptied_after(20, &node));
+    assert!(members.keys_for_peers(&*emptied, &held).await.is_err());
+    assert!(members.keys_for_peers(&*whole, &held).await.is_ok());
+}
