@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 use crate::physical::Problem;
 use crate::types::StoredValue;
 use crate::vault::events::{Event, Subscriber};
-use crate::vault::storage::{AUDIT, Batch, Session, Storage, Validated, malformed};
+use crate::vault::storage::{AUDIT, Batch, Session, Storage, Validated, malformed, refuse_emptied};
 use crate::vault::tasks::{TICK, Tasks, Wake, When};
 use crate::vault::{Response, Result, Settings, call};
 use quotas::lease_count::LeaseQuotas;
@@ -186,6 +186,7 @@ impl Controls {
             cors: read(session, cors::CONFIG).await?.unwrap_or_default(),
             settings,
         });
+        refuse_emptied(&*session.reader).await?;
         if held.is_none_or(|held| {
             held.applied_index <= loaded.applied_index || held.restore_epoch != loaded.restore_epoch
         }) {

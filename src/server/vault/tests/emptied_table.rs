@@ -53,3 +53,26 @@ async fn emptied_table_is_not_taken_for_a_cluster_that_needs_a_bootstrap() {
     assert!(members.keys_for_peers(&*emptied, &held).await.is_err());
     assert!(members.keys_for_peers(&*whole, &held).await.is_ok());
 }
+
+#[tokio::test]
+async fn emptied_table_does_not_replace_the_cached_controls() {
+    let node = unsealed().await;
+    node.vault.tasks.stop();
+    let quota = Some(json!({"rate": 100}));
+    let written = node.call(Method::Update, "sys/quotas/rate-limit/all", quota);
+    written.await.unwrap();
+    let controls = &node.vault.controls;
+    let keys = node.vault.storage.keys().unwrap();
+    // Like every view of shared storage, it has no index that would make it the newer one.
+    let whole = Arc::new(RolledBack {
+        views: [node.backend.local(), node.backend.local()],
+        left: Mutex::new(0),
+    });
+    controls.on_event(Event::Sealed);
+    let whole = Session::new(whole, Arc::clone(&keys));
+    controls.of(&whole).await.unwrap();
+    assert!(controls.apply());
+    let local = Session::new(emptied_after(0, &node), keys);
+    let _ = controls.of(&local).await;
+    assert!(controls.apply());
+}
