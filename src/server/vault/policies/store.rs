@@ -140,14 +140,22 @@ pub(super) async fn find(
     session: &Session,
     name: &str,
 ) -> Result<(Option<StoredPolicy>, Option<StoredValue>)> {
-    let path = path_of(name);
-    let stored = session.stored(&path).await?;
-    let policy = match &stored {
+    let stored = session.stored(&path_of(name)).await?;
+    Ok((decode(session, name, stored.as_ref())?, stored))
+}
+
+/// As [`find`], for an entry that the caller has read.
+fn decode(
+    session: &Session,
+    name: &str,
+    stored: Option<&StoredValue>,
+) -> Result<Option<StoredPolicy>> {
+    let policy = match stored {
         _ if name == RESPONSE_WRAPPING => Some(StoredPolicy::built_in(
             RESPONSE_WRAPPING_TEXT,
             Timestamp::default(),
         )),
-        Some(stored) => Some(decrypted(session, &path, stored)?),
+        Some(stored) => Some(decrypted(session, &path_of(name), stored)?),
         None if name == DEFAULT => {
             let policy = StoredPolicy::built_in(DEFAULT_TEXT, Timestamp::default());
             Some(StoredPolicy {
@@ -158,7 +166,7 @@ pub(super) async fn find(
         None => None,
     };
     let now = now();
-    Ok((policy.filter(|policy| !policy.is_over(now)), stored))
+    Ok(policy.filter(|policy| !policy.is_over(now)))
 }
 
 /// Whether a name, in lower case, grants or denies anything.
@@ -279,14 +287,14 @@ pub(crate) async fn cached_acl(
     }
     let cached = match cached.filter(|cached| cached.is_of(&entries)) {
         Some(cached) => CachedAcl { digest, ..cached },
-        None => merge(session, &key, entries, identity).await?,
+        None => merge(session, &key, entries, identity)?,
     };
     insert_bounded(cache, key, cached.clone());
     Ok(cached)
 }
 
 /// Builds the ACL of `key`, whose policies are stored as `entries`.
-async fn merge(
+fn merge(
     session: &Session,
     (names, granting, _): &AclKey,
     entries: Vec<Option<StoredValue>>,
@@ -295,7 +303,7 @@ async fn merge(
     let (mut rules, mut expirations, mut needs_identity) = (Vec::new(), Vec::new(), false);
     let (mut substitutions, now) = (Vec::new(), now());
     for (position, (name, entry)) in names.iter().zip(&entries).enumerate() {
-        let policy = parsed(session, name, entry.as_ref()).await?;
+        let policy = parsed(session, name, entry.as_ref())?;
         let Some(policy) = policy.filter(|policy| !policy.stored.is_over(now)) else {
             continue;
         };
@@ -324,7 +332,7 @@ async fn merge(
 }
 
 /// The policy `name`, which is stored as `entry`. It may have expired since it was cached.
-async fn parsed(
+fn parsed(
     session: &Session,
     name: &str,
     entry: Option<&StoredValue>,
@@ -334,7 +342,7 @@ async fn parsed(
     if let Some(cached) = cached.filter(|cached| cached.entry.as_ref() == entry) {
         return Ok(Some(cached));
     }
-    let (Some(stored), entry) = find(session, name).await? else {
+    let Some(stored) = decode(session, name, entry)? else {
         return Ok(None);
     };
     let Policy { rules, .. } = Policy::parse(&stored.raw).map_err(|reason| {
@@ -342,7 +350,7 @@ async fn parsed(
         VaultError::Internal(format!("policy {name:?} in storage cannot be read"))
     })?;
     let policy = Arc::new(ParsedPolicy {
-        entry,
+        entry: entry.cloned(),
         stored,
         rules,
     });

@@ -4,6 +4,7 @@ use super::restores::RolledBack;
 use super::*;
 use crate::physical::{Physical, Reader};
 use crate::vault::events::{Event, Subscriber};
+use crate::vault::policies::store::cached_acl;
 use crate::vault::storage::Session;
 
 fn emptied_after(reads: usize, node: &Node) -> Arc<dyn Reader> {
@@ -75,4 +76,20 @@ async fn emptied_table_does_not_replace_the_cached_controls() {
     let local = Session::new(emptied_after(0, &node), keys);
     let _ = controls.of(&local).await;
     assert!(controls.apply());
+}
+
+#[tokio::test]
+async fn cached_acl_keeps_a_policy_that_disappeared_between_two_reads() {
+    let node = unsealed().await;
+    // The expiration shows whether the ACL has the rule.
+    let text = r#"path "a" { capabilities = ["deny"] expiration = "2999-01-01T00:00:00Z" }"#;
+    let policy = Some(json!({"policy": text}));
+    let written = node.call(Method::Update, "sys/policies/acl/denial", policy);
+    written.await.unwrap();
+    let whole = node.vault.storage.session().await.unwrap();
+    let local = Session::new(emptied_after(1, &node), Arc::clone(&whole.unsealed));
+    for session in [local, whole] {
+        let cached = cached_acl(&session, (vec!["denial".to_owned()], 1), None).await;
+        assert!(cached.unwrap().acl.until.is_some());
+    }
 }
