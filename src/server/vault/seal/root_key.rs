@@ -9,7 +9,7 @@ use crate::logical::Access;
 use crate::vault::auto_seal::emergency::{self, EMERGENCY_KEY};
 use crate::vault::auto_seal::{Shares, Wrapper, put_seal_under};
 use crate::vault::storage::seal_config::{SealConfig, read_seal_config};
-use crate::vault::storage::{Batch, Session};
+use crate::vault::storage::{Batch, Committed, Session, refuse_emptied};
 use crate::vault::{Response, Result};
 
 /// How long a node may be behind a rotation and still follow.
@@ -51,7 +51,7 @@ impl Seal {
 
     /// Deletes the upgrade entries after [`UPGRADES_KEPT_FOR`]. They let a node follow a rotation
     /// that it missed, but also an attacker who knows an old key.
-    pub(super) async fn forget_upgrades(&self, session: &Session) {
+    pub(crate) async fn forget_upgrades(&self, session: &Session) {
         #[derive(Default)]
         struct Forgotten(AtomicBool);
         let (held, Forgotten(is_done)) = (&session.unsealed, session.cache());
@@ -66,7 +66,11 @@ impl Seal {
         names
             .iter()
             .for_each(|name| batch.delete(&format!("{UPGRADES}{name}")));
-        if names.is_empty() || self.storage.commit(batch).await.is_ok() {
+        let are_gone = match names.is_empty() {
+            true => refuse_emptied(&*session.reader).await.is_ok(),
+            false => matches!(self.storage.commit(batch).await, Ok(Committed::Applied)),
+        };
+        if are_gone {
             is_done.store(true, Ordering::Relaxed);
         }
     }

@@ -93,3 +93,24 @@ async fn cached_acl_keeps_a_policy_that_disappeared_between_two_reads() {
         assert!(cached.unwrap().acl.until.is_some());
     }
 }
+
+#[tokio::test]
+async fn upgrade_keys_are_deleted_once_the_table_is_back() {
+    let node = unsealed().await;
+    node.vault.tasks.stop();
+    node.call(Method::Update, "sys/rotate", None).await.unwrap();
+    let (seal, upgrade) = (&node.vault.seal, crate::barrier::upgrade_path(1));
+    let held = node.vault.storage.session().await.unwrap().unsealed;
+    let (mut keys, _) = seal.open_local(held.unseal_key.clone()).await.unwrap();
+    keys.since -= std::time::Duration::from_secs(3600);
+    let keys = Arc::new(keys);
+    for (reader, remains) in [
+        (emptied_after(0, &node), true),
+        (node.backend.local(), false),
+    ] {
+        seal.forget_upgrades(&Session::new(reader, Arc::clone(&keys)))
+            .await;
+        let stored = node.backend.local().value(&upgrade).await.unwrap();
+        assert_eq!(stored.is_some(), remains);
+    }
+}
