@@ -20,9 +20,9 @@ const ELECTION_PAUSE: Duration = Duration::from_millis(100);
 
 impl Seal {
     /// Gives a single-node cluster its first peer keyring, and a new id if its entries came from an
-    /// archive or a migration. After a crash, the next unseal repeats this. The caller holds the
-    /// transition lock.
-    pub(crate) async fn finish_bootstrap(&self, keys: &Unsealed) -> Result<()> {
+    /// archive or a migration. After a crash, the next unseal repeats this. A keyring in shared
+    /// storage stays unless `may_replace` is set. The caller holds the transition lock.
+    pub(crate) async fn finish_bootstrap(&self, keys: &Unsealed, may_replace: bool) -> Result<()> {
         let elects = self.backend.raft_role() == RaftRole::Election;
         let keyring = self.members.first_keyring(keys).await?;
         self.backend.start(keyring.to_vec().into()).await?;
@@ -32,6 +32,13 @@ impl Seal {
         loop {
             let mut batch = Batch::new(&keys.barrier);
             batch.expect(keys.fence.0, Some(&keys.fence.1));
+            // A database restore may have brought back the entries that were absent.
+            if elects && !may_replace {
+                batch.expect(PEER_KEYRING, None);
+            }
+            if elects && !has_policy {
+                batch.expect(AUTOPILOT, None);
+            }
             batch.put(PEER_KEYRING, &keyring);
             if !has_policy {
                 self.members.put_initial_autopilot(&mut batch);
@@ -66,7 +73,7 @@ impl Seal {
         let own = self.backend.node_id();
         let (_, servers) = self.backend.servers();
         if !is_storage || servers.iter().all(|server| server.node_id == own) {
-            let finished = self.finish_bootstrap(&unsealed).await;
+            let finished = self.finish_bootstrap(&unsealed, false).await;
             if finished.is_err() {
                 // The node stays sealed.
                 self.backend.stop().await;

@@ -115,7 +115,7 @@ async fn create_cluster(seal: &Seal, force: bool) -> Result<()> {
     }
     let founded = seal.backend.bootstrap(*random_bytes()).await;
     founded.map_err(|error| has_state(&error.to_string()))?;
-    seal.finish_bootstrap(&keys).await
+    seal.finish_bootstrap(&keys, force).await
 }
 
 fn sealed() -> Result<()> {

@@ -365,3 +365,18 @@ async fn rollback_between_two_reads_brings_back_no_former_peer_keyring() {
     }
     assert_eq!(term_in_use(), keyring.term);
 }
+
+// The unseal found no peer keyring in an emptied table, which a restore has filled since.
+#[tokio::test]
+async fn unseal_does_not_overwrite_a_restored_peer_keyring() {
+    let server = Place::new().server("n1", Some(InMemory::new("n1")));
+    server.unseal(&server.init().await).await;
+    server.vault.tasks.stop();
+    let stored = async || server.backend.local().value(PEER_KEYRING).await.unwrap();
+    let (seal, held) = (&server.vault.seal, server.vault.storage.keys().unwrap());
+    let (keys, _) = seal.open_local(held.unseal_key.clone()).await.unwrap();
+    let restored = stored().await;
+    let refused = seal.open_without_keyring(keys).await.unwrap_err();
+    assert!(refused.to_string().contains("changed during the bootstrap"));
+    assert!(restored.is_some() && stored().await == restored);
+}
