@@ -58,7 +58,7 @@ pub(super) struct Seal {
     joiner: Arc<Joiner>,
     /// Held to change the keys, or to start or stop Raft. A request takes it only to follow a
     /// new keyring.
-    transition: tokio::sync::Mutex<()>,
+    pub(super) transition: tokio::sync::Mutex<()>,
     init_turn: tokio::sync::Mutex<()>,
     auto_seal_turn: tokio::sync::Mutex<()>,
     state: Mutex<SealState>,

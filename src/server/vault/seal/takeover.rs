@@ -104,7 +104,13 @@ async fn create_cluster(seal: &Seal, force: bool) -> Result<()> {
     if seal.backend.cluster_id().is_some() {
         return Err(has_state(HAS_STATE));
     }
-    let stored = seal.backend.confirmed().await?.value(PEER_KEYRING).await?;
+    let stored = {
+        let view = seal.backend.confirmed().await?;
+        if !keys.fits(&*view).await? {
+            return internal("the stored keys changed before the bootstrap: try again");
+        }
+        view.value(PEER_KEYRING).await?
+    };
     if stored.is_some() && !force {
         let text = "could not generate TLS keyring during bootstrap: TLS keyring already present";
         return internal(text);

@@ -380,3 +380,26 @@ async fn unseal_does_not_overwrite_a_restored_peer_keyring() {
     assert!(refused.to_string().contains("changed during the bootstrap"));
     assert!(restored.is_some() && stored().await == restored);
 }
+
+#[tokio::test]
+async fn bootstrap_creates_no_cluster_over_a_table_that_was_emptied_meanwhile() {
+    let place = Place::new();
+    let alone = place.server("n0", None);
+    let keys = alone.init().await;
+    alone.unseal(&keys).await;
+    alone.vault.tasks.stop();
+    let node = place.server("n1", Some(InMemory::new("n1")));
+    node.unseal(&keys).await;
+    let session = alone.vault.storage.session().await.unwrap();
+    let guard = node.vault.seal.transition.lock().await;
+    let empty = async {
+        tokio::time::sleep(MOMENT).await;
+        let mut batch = session.batch();
+        batch.delete(crate::barrier::KEYRING_PATH);
+        assert!(alone.vault.storage.commit(batch).await.unwrap() == Committed::Applied);
+        drop(guard);
+    };
+    let (refused, ()) = tokio::join!(node.bootstrap(None, false), empty);
+    assert!(refused.is_err());
+    assert_eq!(node.backend.cluster_id(), None);
+}
