@@ -58,7 +58,7 @@ pub(super) struct Seal {
     joiner: Arc<Joiner>,
     /// Held to change the keys, or to start or stop Raft. A request takes it only to follow a
     /// new keyring.
-    pub(super) transition: tokio::sync::Mutex<()>,
+    transition: tokio::sync::Mutex<()>,
     init_turn: tokio::sync::Mutex<()>,
     auto_seal_turn: tokio::sync::Mutex<()>,
     state: Mutex<SealState>,
@@ -116,6 +116,11 @@ impl Subscriber for Seal {
 }
 
 impl Seal {
+    #[cfg(test)]
+    pub(super) async fn delay_transitions(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.transition.lock().await
+    }
+
     pub(super) fn new(
         storage: &Arc<Storage>,
         members: &Arc<Members>,

@@ -391,7 +391,7 @@ async fn bootstrap_creates_no_cluster_over_a_table_that_was_emptied_meanwhile() 
     let node = place.server("n1", Some(InMemory::new("n1")));
     node.unseal(&keys).await;
     let session = alone.vault.storage.session().await.unwrap();
-    let guard = node.vault.seal.transition.lock().await;
+    let guard = node.vault.seal.delay_transitions().await;
     let empty = async {
         tokio::time::sleep(MOMENT).await;
         let mut batch = session.batch();
