@@ -9,7 +9,7 @@ use crate::logical::Access;
 use crate::vault::auto_seal::emergency::{self, EMERGENCY_KEY};
 use crate::vault::auto_seal::{Shares, Wrapper, put_seal_under};
 use crate::vault::storage::seal_config::{SealConfig, read_seal_config};
-use crate::vault::storage::{Batch, Committed, Session, refuse_emptied};
+use crate::vault::storage::{Batch, Committed, Session};
 use crate::vault::{Response, Result};
 
 /// How long a node may be behind a rotation and still follow.
@@ -58,7 +58,11 @@ impl Seal {
         if held.since.elapsed() <= UPGRADES_KEPT_FOR || is_done.load(Ordering::Relaxed) {
             return;
         }
-        let Ok(names) = session.reader.list(UPGRADES).await else {
+        // The local reader could list a table that a database restore has emptied.
+        let Ok(confirmed) = self.storage.session().await else {
+            return;
+        };
+        let Ok(names) = confirmed.reader.list(UPGRADES).await else {
             return;
         };
         let mut batch = Batch::new(&held.barrier);
@@ -66,11 +70,7 @@ impl Seal {
         names
             .iter()
             .for_each(|name| batch.delete(&format!("{UPGRADES}{name}")));
-        let are_gone = match names.is_empty() {
-            true => refuse_emptied(&*session.reader).await.is_ok(),
-            false => matches!(self.storage.commit(batch).await, Ok(Committed::Applied)),
-        };
-        if are_gone {
+        if names.is_empty() || matches!(self.storage.commit(batch).await, Ok(Committed::Applied)) {
             is_done.store(true, Ordering::Relaxed);
         }
     }

@@ -1,11 +1,13 @@
 //! A database restore empties the table between two reads, and then fills it again.
 
+use std::time::Duration;
+
 use super::restores::RolledBack;
 use super::*;
 use crate::physical::{Physical, Reader};
 use crate::vault::events::{Event, Subscriber};
 use crate::vault::policies::store::cached_acl;
-use crate::vault::storage::Session;
+use crate::vault::storage::{Session, Unsealed};
 
 fn emptied_after(reads: usize, node: &Node) -> Arc<dyn Reader> {
     Arc::new(RolledBack {
@@ -94,23 +96,28 @@ async fn cached_acl_keeps_a_policy_that_disappeared_between_two_reads() {
     }
 }
 
-#[tokio::test]
-async fn upgrade_keys_are_deleted_once_the_table_is_back() {
+async fn with_old_upgrade_key() -> (Node, Arc<Unsealed>) {
     let node = unsealed().await;
     node.vault.tasks.stop();
     node.call(Method::Update, "sys/rotate", None).await.unwrap();
-    let (seal, upgrade) = (&node.vault.seal, crate::barrier::upgrade_path(1));
     let held = node.vault.storage.session().await.unwrap().unsealed;
-    let (mut keys, _) = seal.open_local(held.unseal_key.clone()).await.unwrap();
-    keys.since -= std::time::Duration::from_secs(3600);
-    let keys = Arc::new(keys);
-    for (reader, remains) in [
-        (emptied_after(0, &node), true),
-        (node.backend.local(), false),
-    ] {
-        seal.forget_upgrades(&Session::new(reader, Arc::clone(&keys)))
-            .await;
-        let stored = node.backend.local().value(&upgrade).await.unwrap();
-        assert_eq!(stored.is_some(), remains);
-    }
+    let opened = node.vault.seal.open_local(held.unseal_key.clone());
+    let (mut keys, _) = opened.await.unwrap();
+    keys.since -= Duration::from_secs(3600);
+    assert!(has_upgrade_key(&node).await);
+    (node, Arc::new(keys))
+}
+
+async fn has_upgrade_key(node: &Node) -> bool {
+    let (local, path) = (node.backend.local(), crate::barrier::upgrade_path(1));
+    local.value(&path).await.unwrap().is_some()
+}
+
+#[tokio::test]
+async fn upgrade_keys_are_deleted_if_the_table_is_back_right_after_the_listing() {
+    let (node, keys) = with_old_upgrade_key().await;
+    // It lists the emptied table, and reads values from the full one.
+    let session = Session::new(emptied_after(usize::MAX, &node), keys);
+    node.vault.seal.forget_upgrades(&session).await;
+    assert!(!has_upgrade_key(&node).await);
 }
