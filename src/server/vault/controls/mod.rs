@@ -109,7 +109,7 @@ impl Controls {
 
     async fn follow_replacement(&self) -> Result<()> {
         let epoch = self.storage.backend().local().restore_epoch();
-        if self.cached_satisfy(|held| held.restore_epoch != epoch) {
+        if self.cached_satisfy(|held| held.restore_epoch != epoch || !held.is_consistent) {
             self.of(&self.storage.session().await?).await?;
         }
         Ok(())

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::owners::eventually;
 use super::restores::RolledBack;
 use super::*;
 use crate::physical::{Physical, Reader};
@@ -120,4 +121,20 @@ async fn upgrade_keys_are_deleted_if_the_table_is_back_right_after_the_listing()
     let session = Session::new(emptied_after(usize::MAX, &node), keys);
     node.vault.seal.forget_upgrades(&session).await;
     assert!(!has_upgrade_key(&node).await);
+}
+
+#[tokio::test]
+async fn controls_that_were_read_while_the_table_was_empty_are_loaded_again() {
+    let node = unsealed().await;
+    node.vault.tasks.stop();
+    let quota = Some(json!({"rate": 100}));
+    let written = node.call(Method::Update, "sys/quotas/rate-limit/all", quota);
+    written.await.unwrap();
+    let (controls, keys) = (&node.vault.controls, node.vault.storage.keys().unwrap());
+    controls.on_event(Event::Sealed);
+    let local = Session::new(emptied_after(usize::MAX, &node), keys);
+    controls.of(&local).await.unwrap();
+    assert!(!controls.apply());
+    controls.start(&node.vault.tasks);
+    eventually("the quota applies", async || controls.apply()).await;
 }

@@ -20,7 +20,7 @@ fn watched<T: Any + Send + Sync>(name: &'static str, value: &Arc<T>) -> Watched 
     (name, Arc::<T>::downgrade(value))
 }
 
-async fn eventually(what: &str, holds: impl AsyncFn() -> bool) {
+pub(super) async fn eventually(what: &str, holds: impl AsyncFn() -> bool) {
     for _ in 0..6000 {
         if holds().await {
             return;
