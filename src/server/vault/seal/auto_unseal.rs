@@ -170,7 +170,10 @@ impl Seal {
             .as_ref()
             .is_none_or(|(known, due)| *known != inputs || *due <= Instant::now())
         {
-            let pause = if self.maintain_seal().await {
+            // A database restore may have filled only part of the table.
+            let is_done = self.maintain_seal().await
+                && !(inputs.0.is_some() && self.awaits_auto_unseal().await);
+            let pause = if is_done {
                 *backoff = Backoff::default();
                 CHECK_INTERVAL
             } else {
@@ -302,6 +305,13 @@ impl Seal {
     pub(crate) fn may_auto_unseal(&self) -> bool {
         let is_busy = self.is_awaiting_storage() || lock(&self.state).successor.is_some();
         !is_busy && !self.storage.is_removed() && !lock(&self.auto_seal).is_sealed_on_request
+    }
+
+    async fn awaits_auto_unseal(&self) -> bool {
+        self.storage.is_sealed()
+            && self.seals().current.is_some()
+            && self.may_auto_unseal()
+            && !self.is_migration_pending().await
     }
 
     async fn unwrap_and_note(&self, reader: &dyn Reader) -> Result<Option<Unwrapped>> {
