@@ -19,7 +19,7 @@ from test_ha_only import SharedNode, in_table
 
 FIXTURES = REPOSITORY / "tests" / "compat" / "testdata"
 # Each release has a folder in FIXTURES.
-FIRST, SECOND, THIRD = RELEASES = ("95290b9", "e4c60fc", "e18621d5")
+FIRST, SECOND, THIRD, FOURTH = RELEASES = ("95290b9", "e4c60fc", "e18621d5", "cd6b7ffa")
 # The fixtures' tokens must not expire.
 CENTURY = "876000h"
 SEAL = f'seal "static" {{\n  current_key_id = "fixture"\n  current_key = "{"5a" * 32}"\n}}\n'
@@ -201,6 +201,17 @@ def dr_pair(folder: pathlib.Path) -> tuple[Cluster, Cluster]:
 
 def tables_cluster(folder: pathlib.Path) -> Cluster:
     return on_fixed_ports(Cluster(folder, size=1, snapshot_threshold=16, trailing_logs=4))
+
+
+def self_initializing(folder: pathlib.Path, stanzas: str) -> Cluster:
+    cluster = on_fixed_ports(
+        Cluster(folder, snapshot_threshold=150, trailing_logs=10, bootstrap_expect=3)
+    )
+    for node in cluster.nodes:
+        for other in cluster.nodes:
+            node.retry_join(leader_api_addr=other.address)
+        with_seal(node, SEAL + stanzas).environment["ADMIN_PASSWORD"] = "test"
+    return cluster
 
 
 @contextlib.contextmanager

@@ -52,7 +52,7 @@ def fill_engines(node: Node, token: str) -> dict[str, Any]:
 
     paths = [f"transit/keys/{name}" for name in CIPHERS | SIGNERS]
     paths += ["pki/roles/web", "pki/config/urls", "pki/config/issuers", "pki/issuer/default"]
-    paths += [f"database/{path}" for path in ("config/main", "roles/app", "static-roles/app")]
+    paths += [f"database/{path}" for path in ("config/main", "roles/app", "static-roles/static")]
     paths += ["auth/cert/certs/web", "auth/oidc/config", "auth/oidc/role/staff"]
     paths += ["sys/rotate/config", "sys/quotas/lease-count/one"]
     responses = {path: root.get(path) for path in paths}
@@ -129,13 +129,13 @@ def fill_database(root: Session) -> dict[str, Any]:
             f"@127.0.0.1:{database.port}/postgres?sslmode=disable",
             username=account(database, "admin", is_admin=True),
             password="first",
-            allowed_roles="app",
+            allowed_roles="app,static",
         )
         root.put("database/rotate-root/main")
         role = {"db_name": "main", "creation_statements": CREATION[Postgres]}
         root.put("database/roles/app", default_ttl=CENTURY, **role)
         static = {"db_name": "main", "username": account(database, "app")}
-        root.put("database/static-roles/app", rotation_period=CENTURY, **static)
+        root.put("database/static-roles/static", rotation_period=CENTURY, **static)
         lease = root.send("GET", "database/creds/app").json()
         accounts = database.query(
             "SELECT format('CREATE ROLE %I LOGIN %s PASSWORD %L', rolname, "
@@ -147,8 +147,14 @@ def fill_database(root: Session) -> dict[str, Any]:
         "lease_id": lease["lease_id"],
         "leased": lease["data"],
         "expire_time": root.put("sys/leases/lookup", lease_id=lease["lease_id"])["expire_time"],
-        "static_password": root.get("database/static-creds/app")["password"],
+        "static_role": "static",
+        "static_password": root.get("database/static-creds/static")["password"],
     }
+
+
+def static_role(database: dict[str, Any]) -> str:
+    """In the fixtures of 0.2.0, it shares its name with the dynamic role."""
+    return database.get("static_role", "app")
 
 
 def check_engines(node: Node, token: str, engines: dict[str, Any]) -> None:
@@ -166,7 +172,10 @@ def check_engines(node: Node, token: str, engines: dict[str, Any]) -> None:
         assert root.get(f"pki/cert/{serial}")["certificate"].strip() == certificate.strip()
     number, revoked = crl_of(root)
     assert pki["crl_number"] <= number and revoked == {int(pki["revoked"].replace(":", ""), 16)}
-    assert root.get("database/static-creds/app")["password"] == database["static_password"]
+    assert (
+        root.get(f"database/static-creds/{static_role(database)}")["password"]
+        == database["static_password"]
+    )
     lease = root.put("sys/leases/lookup", lease_id=database["lease_id"])
     assert lease["expire_time"] == database["expire_time"]
 
@@ -185,7 +194,7 @@ def use_engines(node: Node, token: str, engines: dict[str, Any]) -> None:
         root.put("sys/leases/renew", lease_id=stored["lease_id"], increment="1h")
         root.put("sys/leases/revoke", lease_id=stored["lease_id"], sync=True)
         assert stored["leased"]["username"] not in database.users()
-        root.put("database/rotate-role/app")
-        for path in ("database/static-creds/app", "database/creds/app"):
+        root.put(f"database/rotate-role/{static_role(stored)}")
+        for path in (f"database/static-creds/{static_role(stored)}", "database/creds/app"):
             made = root.get(path)
             assert database.admits(made["username"], made["password"])

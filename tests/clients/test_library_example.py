@@ -1,5 +1,6 @@
 """The library's example in three processes, set up by the commands of its README."""
 
+import contextlib
 import itertools
 import os
 import re
@@ -52,23 +53,28 @@ class Replica:
         )
 
 
-@pytest.fixture
-def replicas(tmp_path):
+@contextlib.contextmanager
+def started(folder, first_port=None, is_new=True):
+    """Three replicas with new certificates. They have fixed Raft ports from `first_port` on."""
+
     def shell(script):
         command = ["bash", "-eo", "pipefail", "-c", script]
-        return subprocess.check_output(command, cwd=tmp_path, text=True, timeout=120)
+        return subprocess.check_output(command, cwd=folder, text=True, timeout=120)
 
     certificates, _, forming = re.findall(
         "```sh\n(.*?)```", (CRATE / "README.md").read_text(), re.DOTALL
     )
-    nodes = [Replica(tmp_path, f"n{n}") for n in (1, 2, 3)]
+    nodes = [Replica(folder, f"n{n}") for n in (1, 2, 3)]
     forming = forming.replace("127.0.0.1:720", "")
     forming = re.sub(r"call (\d)", lambda it: f"call {nodes[int(it[1]) - 1].http}", forming)
     shell(certificates)
     try:
-        for node in nodes:
+        for number, node in enumerate(nodes):
+            if first_port:
+                node.raft = f"127.0.0.1:{first_port + number}"
             node.start()
-        assert '"blue"' in shell(forming).splitlines()
+        if is_new:
+            assert '"blue"' in shell(forming).splitlines()
 
         def all_vote():
             return [it["suffrage"] for it in nodes[0].call("GET", "members")] == ["Voter"] * 3
@@ -78,6 +84,12 @@ def replicas(tmp_path):
     finally:
         for node in nodes:
             node.kill()
+
+
+@pytest.fixture
+def replicas(tmp_path):
+    with started(tmp_path) as nodes:
+        yield nodes
 
 
 def test_example_is_short():

@@ -10,18 +10,22 @@ import subprocess
 import pytest
 import released
 import replicas
+import test_library_example as library
 import test_point_in_time as continuous
 from conftest import running
 from databases import Postgres
-from released import FIRST, FIXTURES, RELEASES, SEAL, SECOND, THIRD, call, help_of, probe
+from released import FIRST, FIXTURES, FOURTH, RELEASES, SEAL, call, help_of, probe
 from released_engines import check_engines, use_engines
 from runbooks import holdfast
+from sessions import root_of
+from streams import Stream
 from waiting import await_that
 
 pytestmark = pytest.mark.beyond_openbao("these are Holdfast's own formats")
 DIRECTORIES = [(FIRST, "raft"), (FIRST, "file")]
-DIRECTORIES += itertools.product((SECOND, THIRD), ("auto-seal", "file", "postgresql", "dr"))
-DIRECTORIES += [(THIRD, "tables"), (THIRD, "changes")]
+DIRECTORIES += itertools.product(RELEASES[1:], ("auto-seal", "file", "postgresql", "dr"))
+DIRECTORIES += itertools.product(RELEASES[2:], ("tables", "changes"))
+DIRECTORIES += [(FOURTH, "self-init"), (FOURTH, "drill")]
 
 
 def access_to(release, name):
@@ -31,6 +35,7 @@ def access_to(release, name):
 @contextlib.contextmanager
 def unpacked(release, name, folder):
     """Yields the stopped clusters of a fixture, a DR primary first, and their credentials."""
+    access = access_to(release, name)
     with contextlib.ExitStack() as stack:
         if name == "postgresql":
             database = stack.enter_context(contextlib.closing(Postgres())).start()
@@ -44,6 +49,8 @@ def unpacked(release, name, folder):
             "dr": lambda: released.dr_pair(folder),
             "tables": lambda: [released.tables_cluster(folder)],
             "changes": lambda: [released.tables_cluster(folder)],
+            "self-init": lambda: [released.self_initializing(folder, access["stanzas"])],
+            "drill": lambda: [released.tables_cluster(folder)],
         }
         clusters = [stack.enter_context(running(cluster)) for cluster in make[name]()]
         archive = FIXTURES / release / f"{name}.tar.xz"
@@ -52,7 +59,7 @@ def unpacked(release, name, folder):
             database.query(f"\\i {shutil.copy(folder / 'database.sql', database.directory)}")
         if name == "changes":
             shutil.copytree(folder / "backups", backups, dirs_exist_ok=True)
-        yield clusters, access_to(release, name)
+        yield clusters, access
 
 
 def start(cluster, access):
@@ -73,6 +80,19 @@ def check_node(node, access):
         check_engines(node, access["root"], access["engines"])
 
 
+def check_self_initialized(cluster, watched):
+    """The administrator logs in, and a watcher resumes on any node with the same events."""
+    for number, node in enumerate(cluster.nodes):
+        node.await_healthy()
+        assert call(node, None, "POST", "auth/userpass/login/admin", password="test")["auth"]
+        root = root_of(cluster, number)
+        stream = Stream(root, after=watched["cursor"])
+        events = [stream.next() for _ in range(watched["count"])]
+        for found, recorded in zip(events[:2] + events[-2:], watched["events"], strict=True):
+            released.assert_contains(found, recorded, "event")
+        assert len(root.get("sys/policies/password/short/generate")["password"]) == 9
+
+
 def check(cluster, access):
     """The cluster takes writes, and every node serves all that the release stored."""
     root = cluster.root_token = access["root"]
@@ -84,7 +104,7 @@ def check(cluster, access):
         call(node, root, "POST", "versions/undelete/a/b", versions=[2, 3])
         assert node.read("versions/data/a/b?version=2", root) == 404
         assert node.read("versions/data/a/b?version=3", root)["data"] == {"number": 3}
-    assert replicas.accepts(cluster, access["keys"])
+    assert not access["keys"] or replicas.accepts(cluster, access["keys"])
 
 
 @pytest.mark.parametrize("release, name", DIRECTORIES)
@@ -104,13 +124,27 @@ def test_data_directories_open_whole(release, name, tmp_path):
             cluster.await_voters(len(cluster.nodes))
         if name == "tables":
             use_engines(cluster.nodes[0], access["root"], access["engines"])
+        if name == "self-init":
+            check_self_initialized(cluster, access["watched"])
+        health = cluster.nodes[0].request("GET", "sys/health").json()
+        assert health.get("drill", False) == (name == "drill")
         for value, moment in enumerate(access.get("moments", [])):
             assert continuous.value_at(cluster, at=moment["at"]) == value
 
 
-def test_change_archive_rebuilds_each_moment_and_the_newest_state(fresh_cluster, tmp_path):
-    access, output = access_to(THIRD, "changes"), tmp_path / "rebuilt.snap"
-    archive = FIXTURES / THIRD / "changes.tar.xz"
+def test_directories_of_the_library_open_whole(tmp_path):
+    subprocess.run(["tar", "-xof", FIXTURES / FOURTH / "library.tar.xz"], cwd=tmp_path, check=True)
+    with library.started(tmp_path, first_port=32_751, is_new=False) as nodes:
+        assert nodes[0].call("PUT", "keys/colour", "red") == {"previous": "blue"}
+        for node, number in itertools.product(nodes, [*range(0, 450, 7), 449]):
+            expected = {"error": "not found"} if number == 7 else f"<{number}>"
+            assert node.call("GET", f"keys/{number}") == expected
+
+
+@pytest.mark.parametrize("release", RELEASES[2:])
+def test_change_archive_rebuilds_each_moment_and_the_newest_state(release, fresh_cluster, tmp_path):
+    access, output = access_to(release, "changes"), tmp_path / "rebuilt.snap"
+    archive = FIXTURES / release / "changes.tar.xz"
     subprocess.run(["tar", "-xof", archive, "-C", tmp_path, "backups"], check=True)
     place = continuous.fields(continuous.local(tmp_path / "backups"))
     points = [([f"-at={moment['at']}"], moment) for moment in access["moments"]]
@@ -126,9 +160,11 @@ def test_change_archive_rebuilds_each_moment_and_the_newest_state(fresh_cluster,
         cluster.stop_all()
 
 
-def test_recovery_keys_open_an_archive_without_its_seal(fresh_cluster):
-    access, node = access_to(THIRD, "auto-seal"), fresh_cluster(1, formed=False).nodes[0].start()
-    holdfast(*continuous.CLI, "restore", FIXTURES / THIRD / "archive.snap", node=node)
+@pytest.mark.parametrize("release", RELEASES[2:])
+def test_recovery_keys_open_an_archive_without_its_seal(release, fresh_cluster):
+    access = access_to(release, "auto-seal")
+    node = fresh_cluster(1, formed=False).nodes[0].start()
+    holdfast(*continuous.CLI, "restore", FIXTURES / release / "archive.snap", node=node)
     for key in access["keys"][:2]:
         call(node, None, "PUT", "sys/unseal", key=key, emergency=True)
     await_that("the restored data", lambda: node.read("kv/pad", access["root"]) == {"a": 1})

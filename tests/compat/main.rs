@@ -44,3 +44,8 @@ mod commit_e18621d5 {
     use super::{any, send};
     include!("testdata/e18621d5/api.rs.in");
 }
+
+mod commit_cd6b7ffa {
+    use super::{any, send};
+    include!("testdata/cd6b7ffa/api.rs.in");
+}

@@ -1,6 +1,7 @@
 """Records testdata/COMMIT from that release's binary. Never run it with another one.
 
-    HOLDFAST_PROGRAM=<binary> PYTHONPATH=tests/clients python tests/compat/record.py COMMIT
+    HOLDFAST_PROGRAM=<binary> HOLDFAST_EXAMPLE=<its example map> PYTHONPATH=tests/clients \\
+        python tests/compat/record.py COMMIT
 
 The unseal keys and tokens that it stores protect nothing but these fixtures.
 """
@@ -18,12 +19,27 @@ from typing import Any
 import conftest
 import released
 import replicas
+import test_library_example as library
 import test_point_in_time as continuous
 from databases import Postgres
-from released import CENTURY, FIRST, FIXTURES, SECOND, call, fill, fill_features, help_of, probe
+from released import (
+    CENTURY,
+    FIRST,
+    FIXTURES,
+    SECOND,
+    THIRD,
+    call,
+    fill,
+    fill_features,
+    help_of,
+    probe,
+)
 from released_engines import fill_engines
 from servers import Cluster
+from sessions import root_of
+from streams import Stream
 from table_files import push_out, tables
+from test_self_init import ADMIN
 from waiting import await_that
 
 RELEASE = sys.argv[1]
@@ -189,6 +205,68 @@ def record_changes(folder: pathlib.Path) -> None:
         pack(folder, "changes", cluster, filled=filled, moments=moments)
 
 
+def record_self_init(folder: pathlib.Path) -> None:
+    """A watcher's cursor precedes events that are in the notes of a snapshot, and in the log."""
+    with running(released.self_initializing(folder, ADMIN)) as cluster:
+        for node in cluster.nodes:
+            node.start()
+
+        def log_in() -> str:
+            login = call(node, None, "POST", "auth/userpass/login/admin", password="test")
+            return login["auth"]["client_token"]
+
+        admin = await_that("a login", log_in)
+        call(node, admin, "POST", "sys/auth/token/tune", max_lease_ttl=CENTURY)
+        lasting = call(node, admin, "POST", "auth/token/create-orphan", ttl=CENTURY)
+        root = cluster.root_token = lasting["auth"]["client_token"]
+        rules = """path "*" {
+          capabilities = ["create", "read", "update", "delete", "list", "sudo", "subscribe"]
+          subscribe_event_types = ["*"]
+        }"""
+        call(node, root, "PUT", "sys/policies/acl/admin", policy=rules)
+        passwords = 'length = 9\nrule "charset" { charset = "ab" }'
+        call(node, root, "PUT", "sys/policies/password/short", policy=passwords)
+        cluster.mount_kv()
+        session = root_of(cluster)
+        session.mount_versioned("versions")
+        stream, events = Stream(session), []
+
+        def write() -> None:
+            for path in ("kv/watched", "versions/data/watched"):
+                session.put(path, data={"number": len(events)})
+                events.append(stream.next())
+
+        def notes() -> list[pathlib.Path]:
+            return list(folder.glob("*/data/raft/notes"))
+
+        await_that("notes", lambda: write() or len(notes()) == len(cluster.nodes))
+        write()
+        watched = {"cursor": stream.start, "count": len(events), "events": events[:2] + events[-2:]}
+        filled = {"early": fill(node, root, "early")}
+        pack(folder, "self-init", cluster, stanzas=ADMIN, filled=filled, watched=watched)
+
+
+def record_drill(folder: pathlib.Path) -> None:
+    with running(released.tables_cluster(folder)) as cluster:
+        node = cluster.form(3, 2).nodes[0]
+        cluster.mount_kv()
+        replicas.post(cluster, "sys/storage/raft/drill", enabled=True)
+        pack(folder, "drill", cluster, filled={"early": fill(node, cluster.root_token, "early")})
+
+
+def record_library(folder: pathlib.Path) -> None:
+    """The example's first keys are in a snapshot, and the last only in the log."""
+    with library.started(folder, first_port=32_751) as nodes:
+        for number in range(450):
+            nodes[0].call("PUT", f"keys/{number}", f"<{number}>")
+        nodes[0].call("DELETE", "keys/7")
+        assert all(node.call("GET", "keys/449") for node in nodes)
+        await_that("snapshots", lambda: all(list(it.data.rglob("*.snap")) for it in nodes))
+    with tarfile.open(OUTPUT / "library.tar.xz", "w:xz", preset=1) as archive:
+        for node in nodes:
+            archive.add(node.data, node.data.name)
+
+
 def record_routes(folder: pathlib.Path) -> None:
     with conftest.running(Cluster(folder, size=1)) as cluster:
         node, lines = released.with_every_backend(cluster, RELEASE).nodes[0], []
@@ -229,6 +307,7 @@ if __name__ == "__main__":
     (OUTPUT / "flags.txt").write_text(flags([]))
     later = [record_auto_seal, record_dr, record_postgresql]
     later += [record_tables, record_changes] * (RELEASE != SECOND)
+    later += [record_self_init, record_drill, record_library] * (RELEASE not in (SECOND, THIRD))
     for record in (record_file, record_routes, *([record_raft] if RELEASE == FIRST else later)):
         with tempfile.TemporaryDirectory() as temporary:
             record(pathlib.Path(temporary))

@@ -318,6 +318,10 @@ def data_type(api, item):
             try:
                 trait, target = printer.path(inner["trait"]), printer.type(inner["for"])
                 own = printer.binding({"Self": target})
+                if inner["is_synthetic"] and types:
+                    # Rustdoc omits the type's own bounds from the impl of an auto trait.
+                    declared = {one["name"]: one for one in item.inner["generics"]["params"]}
+                    types = [declared.get(one["name"], one) for one in types]
                 generics = own.generics(inner["generics"] | {"params": types})
             except Unnameable:
                 continue
@@ -348,13 +352,15 @@ def trait(api, item):
     if any("generic" in one.inner["for"] for one in item.children(item.inner["implementations"])):
         yield f"{{ fn f<X: {bounds}>() {{ implements!(X: {name}); }} }}"
         return
-    lines, is_implementable = [], True
+    types = [one for one in methods if one.kind == "assoc_type"]
+    methods = [one for one in methods if one not in types]
+    lines, is_implementable = [(False, f"    type {one.name} = u8;") for one in types], True
     for method in methods:
         try:
             lines.append((method.inner["has_body"], stub(printer, method)))
         except Unnameable:  # Users can only call this method.
             is_implementable &= method.inner["has_body"]
-    if len(lines) < len(methods):
+    if len(lines) < len(types + methods):
         for method in methods:
             own = printer.binding({"Self": f"(dyn {name} + 'static)"})
             yield function(own, method, f"{name}::{method.name}")

@@ -307,7 +307,7 @@ def test_rebuild_does_not_join_old_clusters_that_ran_side_by_side(release, tmp_p
     assert "several clusters" in rebuild(tmp_path, place, code=1)
 
 
-@pytest.mark.parametrize("release", [THIRD])
+@pytest.mark.parametrize("release", RELEASES[2:])
 def test_tables_go_both_ways(release, tmp_path, use):
     with running(Cluster(tmp_path, size=1, **SMALL)) as cluster:
         use("old")
