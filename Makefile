@@ -6,7 +6,7 @@
 #   make test-rest  the lints and most other client tests; installs or names the tools it needs
 #   make server     the release binary: target/release/holdfast
 #   make dist       a stripped tarball and a .deb in target/dist
-#   make release-check   the long campaigns in turn; it can resume
+#   make release-check   the long campaigns that the changes since their last pass can affect
 #
 # Longer runs: jepsen, sim, model, mutants, cargo-mutants, loom, kills, faults, archive, bench,
 # scale, soak, merging, fuzz, openapi, differential, kubernetes, compat, histories, unsafe,
@@ -43,7 +43,11 @@ unexport PYTHONDONTWRITEBYTECODE
 
 FUZZ_SECONDS ?= 600
 FUZZ_CORPUS ?= target/fuzz-corpus
-FUZZ_TARGETS := $(basename $(notdir $(wildcard fuzz/fuzz_targets/*.rs)))
+FUZZ_ALL := $(sort $(basename $(notdir $(wildcard fuzz/fuzz_targets/*.rs))))
+FUZZ_TARGETS := $(FUZZ_ALL)
+# The first group reaches only the storage and consensus crates, so its result lasts longer.
+FUZZ_STORAGE := archive batch entry message operations raft snapshot table wal
+FUZZ_SERVER := $(filter-out $(FUZZ_STORAGE),$(FUZZ_ALL))
 FUZZ_BUILD := fuzz/target
 ifdef FUZZ_SANITIZER
 # The targets that reach src/disk, which has the only unsafe code.
@@ -93,13 +97,19 @@ SEED ?= 1
 test test-rest:
 	@tests/run.sh $@
 
-## Every long campaign at its default size, which takes hours and needs root. A second run
-## skips those that have passed on the same code. CAMPAIGNS selects some.
-CAMPAIGNS ?= clients-release operator jepsen self-init faults dr differential compat dist-test \
-    container-test sim model mutants server-mutants floods openapi fuzz
-.PHONY: release-check
-release-check:
-	@tests/release-check.sh $(CAMPAIGNS)
+## The long campaigns at their default sizes, which takes hours and needs root. It skips those
+## whose result in tests/release/results.json still holds. CAMPAIGNS selects some, and
+## release-status only says which are due.
+.PHONY: release-check release-status release-tests newest
+release-check release-status:
+	@$(PYTHON) tests/release/check.py $(if $(filter release-status,$@),--status) $(CAMPAIGNS)
+
+release-tests: venv
+	$(PYTEST) -c tests/clients/pytest.ini tests/release
+
+## The workspace and its unit tests with the newest dependencies that the manifests allow.
+newest:
+	tests/release/newest.sh
 
 ## TESTS filters the tests by name. Many of them wait for timers, hence the threads.
 check: lint
@@ -482,7 +492,8 @@ storage: server harness
 ## the inputs in FUZZ_CORPUS and saves findings in fuzz/artifacts. Needs g++.
 ## FUZZ_SANITIZER=address runs the targets that reach src/disk under AddressSanitizer.
 fuzz: fuzz-build
-	@trap 'awk -f fuzz/table.awk $(FUZZ_TARGETS:%=$(FUZZ_CORPUS)/%.log)' EXIT; \
+	@trap '$(if $(findstring n,$(firstword -$(MAKEFLAGS))),:,awk) -f fuzz/table.awk \
+	    $(FUZZ_TARGETS:%=$(FUZZ_CORPUS)/%.log)' EXIT; \
 	$(MAKE) --no-print-directory --keep-going --jobs $(JOBS) --assume-old=fuzz-build \
 	    $(FUZZ_TARGETS:%=fuzz-%)
 

@@ -47,7 +47,7 @@ test)
 test-rest)
     prepare() { stages 0 tools clients-collect; }
     timed() { stages 0 clients-rest lint-ui audit mutants-short; }
-    untimed() { stages 19 lint docs lint-standalone lint-packages; }
+    untimed() { stages 19 lint release-tests docs lint-standalone lint-packages; }
     ;;
 *)
     echo "usage: $0 test|test-rest" >&2
