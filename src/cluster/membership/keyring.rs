@@ -219,7 +219,10 @@ impl KeyringKey {
     }
 
     fn to_wire(&self) -> WireKey {
-        let number = |scalar: &Scalar| Number::from_string_unchecked(scalar.to_decimal());
+        let number = |scalar: &Scalar| {
+            let parsed = scalar.to_decimal().parse::<Number>();
+            parsed.expect("decimal digits without a leading zero are a JSON number")
+        };
         WireKey {
             id: self.id.clone(),
             key_type: KEY_TYPE.to_owned(),
