@@ -15,6 +15,8 @@ pub enum Step {
     Transaction(Box<dyn FnOnce(Arc<dyn Storage>, SystemTime) -> NextSteps + Send>),
     /// Runs without a view, beside other steps. It may wait for another server, and must time out.
     Outside(NextSteps),
+    /// The server logs it, and returns it to a client that revokes a lease.
+    Warning(String),
 }
 
 impl Step {

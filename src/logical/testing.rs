@@ -102,6 +102,7 @@ impl TestMount {
         while let Some(step) = steps.pop() {
             let next = match step {
                 Step::Outside(work) => work.await,
+                Step::Warning(_) => Ok(Vec::new()),
                 Step::Transaction(work) => {
                     let storage = self.transaction();
                     let next = work(storage.clone(), self.now).await;

@@ -297,20 +297,60 @@ def test_mysql_administrator_who_cannot_see_sessions_is_warned(root, mariadb):
     )
 
 
-def test_lease_outlasts_a_session_that_holdfast_cannot_end(root, postgres):
-    schema, signal = (
-        Schema(root, postgres, "CREATEROLE"),
-        "EXECUTE ON FUNCTION pg_terminate_backend",
-    )
-    lease, name, password = schema.grant()
-    postgres.query(f"REVOKE {signal} FROM PUBLIC")
+@pytest.mark.parametrize("statements", ["", 'ALTER ROLE "{{name}}" VALID UNTIL \'epoch\''])
+@pytest.mark.parametrize(
+    "right", ["EXECUTE ON FUNCTION pg_terminate_backend", "SELECT ON pg_stat_activity"]
+)
+def test_lease_ends_with_a_warning_if_sessions_are_out_of_reach(root, postgres, right, statements):
+    schema = Schema(root, postgres, "CREATEROLE")
+    lease, name, password = schema.grant(revocation_statements=statements)
+    postgres.query(f"REVOKE {right} FROM PUBLIC")
     with postgres.session(name, password) as session:
         assert ask(session, "SELECT 1") == "1"
-        status = revoke(root, lease).status_code
-        postgres.query(f"GRANT {signal} TO PUBLIC")
-        assert status == 500
-        await_gone(postgres, name)
-        assert "FATAL" in ask(session, "SELECT 1")
+        answer = revoke(root, lease)
+        postgres.query(f"GRANT {right} TO PUBLIC")
+        assert answer.status_code == 200 and "sessions may go on" in answer.text
+        assert statements or "ERROR" in ask(session, f"SELECT id FROM {schema.name}.orders")
+    assert not postgres.admits(name, password)
+    assert root.status("PUT", "sys/leases/lookup", {"lease_id": lease}) == 400
+
+
+def test_lease_ends_if_the_catalog_of_grants_is_private(root, postgres):
+    lease, name, password = Schema(root, postgres, "CREATEROLE").grant()
+    postgres.query("REVOKE SELECT ON pg_shdepend FROM PUBLIC")
+    answer = revoke(root, lease)
+    postgres.query("GRANT SELECT ON pg_shdepend TO PUBLIC")
+    assert answer.ok and not postgres.admits(name, password)
+    await_gone(postgres, name)
+
+
+@pytest.mark.parametrize("procedure", ["rds_kill", "az_kill", None])
+def test_mysql_administrator_of_a_managed_server_revokes(cluster, root, mariadb, procedure):
+    name = account(mariadb)
+    mariadb.query(f"GRANT SELECT, PROCESS, CREATE USER, EXECUTE ON *.* TO {name} WITH GRANT OPTION")
+    mariadb.query("DROP PROCEDURE IF EXISTS mysql.rds_kill; DROP PROCEDURE IF EXISTS mysql.az_kill")
+    if procedure:
+        mariadb.query(f"CREATE PROCEDURE mysql.{procedure}(thread BIGINT) KILL thread")
+    lease, made = create(root, connect(root, mariadb, username=name))
+    with mariadb.session(made["username"], made["password"]) as session:
+        assert ask(session, "SELECT 1") == "1"
+        answer = revoke(root, lease)
+        assert answer.status_code == (204 if procedure else 200), answer.text
+        assert (ask(session, "SELECT 1") == "1") == (not procedure)
+    for text in (answer.text, cluster.await_active().log.read_text()):
+        assert (made["username"] in text and "sessions may go on" in text) == (not procedure)
+    assert made["username"] not in mariadb.users()
+    assert root.status("PUT", "sys/leases/lookup", {"lease_id": lease}) == 400
+
+
+def test_mysql_takes_an_address_without_a_protocol_and_skips_empty_statements(root, mariadb):
+    path = connect(root, mariadb, connection_url=f"{LOGIN}(127.0.0.1:{mariadb.port})/")
+    creation = "; " + engine.CREATION[MariaDb].replace(";", ";;")
+    revocation = "DROP USER '{{name}}'; ;"
+    root.put(f"{path}/roles/app", creation_statements=creation, revocation_statements=revocation)
+    lease, made = create(root, path)
+    assert mariadb.admits(made["username"], made["password"])
+    assert revoke(root, lease).ok and made["username"] not in mariadb.users()
 
 
 def test_static_role_whose_first_rotation_fails_is_not_stored(root, database):

@@ -246,9 +246,14 @@ impl Config {
             ("password", password.as_str(), is_safe),
             ("expiration", expiration, true),
         ];
-        templates
-            .iter()
-            .map(|it| statements::fill(it, name, &values))
+        let is_mysql = matches!(self.dialect(), Ok(Dialect::Mysql));
+        let tidied = templates.iter().map(|it| match is_mysql {
+            true => statements::without_empty(it),
+            false => it.clone(),
+        });
+        tidied
+            .filter(|it| !it.trim().is_empty())
+            .map(|it| statements::fill(&it, name, &values))
             .collect()
     }
 

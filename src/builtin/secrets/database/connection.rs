@@ -41,10 +41,30 @@ pub(super) enum FailureKind {
     Other,
 }
 
+impl Failure {
+    /// The database's reason if it has refused, which a retry would not change.
+    pub(super) fn into_refusal(self) -> Result<String, Self> {
+        match self.kind {
+            FailureKind::Refused | FailureKind::NoAccess | FailureKind::WrongPassword => {
+                Ok(self.text)
+            }
+            _ => Err(self),
+        }
+    }
+}
+
 impl From<Failure> for VaultError {
     fn from(failure: Failure) -> Self {
         Self::Internal(failure.text)
     }
+}
+
+/// What a revocation could not do. The account can no longer log in, so its lease ends.
+#[derive(Default)]
+pub(super) struct Remains {
+    pub(super) undropped: Option<Undropped>,
+    /// Why the account's sessions may still be open.
+    pub(super) sessions: Option<String>,
 }
 
 /// An account that can no longer log in, and that the database would not drop.
@@ -80,7 +100,7 @@ pub(super) trait Driver: Send {
         &mut self,
         name: &str,
         statements: &[Zeroizing<String>],
-    ) -> Result<Option<Undropped>, Failure>;
+    ) -> Result<Remains, Failure>;
     /// Drops an [`Undropped`] account. Succeeds if it is gone, or somebody has let it log in again.
     async fn drop_again(&mut self, _name: &str, _id: u32) -> Result<(), Failure> {
         Ok(())
@@ -140,7 +160,7 @@ impl Connection {
         &mut self,
         name: &str,
         statements: &[Zeroizing<String>],
-    ) -> Result<Option<Undropped>, Failure> {
+    ) -> Result<Remains, Failure> {
         bounded("revoke the user", &[], self.driver.revoke(name, statements)).await
     }
 

@@ -198,12 +198,17 @@ async fn revoke(storage: Arc<dyn Storage>, lease: Value) -> Result<Vec<Step>, Va
     let database = database.to_owned();
     Ok(vec![Step::outside(async move {
         let mut connection = Connection::open(&config, permit).await?;
-        let left = connection
-            .revoke(text(&lease, "username"), &statements)
-            .await?;
+        let username = text(&lease, "username");
+        let remains = connection.revoke(username, &statements).await?;
+        let warning = remains.sessions.map(|reason| {
+            Step::Warning(format!(
+                "the database account {username:?} is revoked, but its open sessions may go on: \
+                 {reason}. End them as a database administrator"
+            ))
+        });
         Ok(vec![Step::transaction(
             async move |storage: Arc<dyn Storage>, now| {
-                if let Some(left) = &left {
+                if let Some(left) = &remains.undropped {
                     undropped::record(&*storage, (&database, text(&lease, "username")), left, now);
                 }
                 if storage
@@ -213,7 +218,7 @@ async fn revoke(storage: Arc<dyn Storage>, lease: Value) -> Result<Vec<Step>, Va
                 {
                     storage.delete(&key);
                 }
-                Ok(Vec::new())
+                Ok(Vec::from_iter(warning))
             },
         )])
     })])

@@ -28,6 +28,24 @@ pub(super) fn without_mark(text: &str) -> &str {
     text.trim_start_matches('\u{feff}')
 }
 
+/// Removes each semicolon that ends an empty statement, which MySQL would refuse.
+pub(super) fn without_empty(statements: &str) -> String {
+    let (mut kept, mut open, mut is_escaped) = (String::new(), None, false);
+    let mut is_empty = true;
+    for next in statements.chars() {
+        match (next, open) {
+            (';', None) if is_empty => continue,
+            _ if is_escaped => is_escaped = false,
+            ('\\', Some('\'' | '"')) => is_escaped = true,
+            ('\'' | '"' | '`', None) => open = Some(next),
+            _ => open = open.filter(|quote| *quote != next),
+        }
+        is_empty = open.is_none() && (next == ';' || is_empty && next.is_whitespace());
+        kept.push(next);
+    }
+    kept
+}
+
 /// Whether `value` means the same inside any quotes, and cannot end a statement outside them.
 pub(super) fn is_plain(value: &str) -> bool {
     value
@@ -102,6 +120,17 @@ mod tests {
         let encoded = crate::crypto::to_base64("\u{feff}DROP");
         let stored = serde_json::json!(["\u{feff}DROP", "\u{feff}[\"DROP\"]", encoded]);
         assert_eq!(listed(&stored), ["DROP"; 3]);
+    }
+
+    #[test]
+    fn empty_statements_are_removed_outside_quotes() {
+        for (given, expected) in [
+            ("; a;; b;\n;", " a; b;\n"),
+            (r"a ';;\';;'; ;", r"a ';;\';;'; "),
+            (";", ""),
+        ] {
+            assert_eq!(without_empty(given), expected);
+        }
     }
 
     #[test]

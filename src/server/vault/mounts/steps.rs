@@ -22,6 +22,7 @@ pub(crate) struct Steps<'a> {
     turn: Option<&'a Mutex<()>>,
     /// A restore invalidates what earlier steps have seen.
     restore_epoch: Option<u64>,
+    warnings: Vec<String>,
 }
 
 impl<'a> Steps<'a> {
@@ -31,6 +32,7 @@ impl<'a> Steps<'a> {
             mount,
             turn: None,
             restore_epoch: None,
+            warnings: Vec::new(),
         }
     }
 
@@ -40,9 +42,10 @@ impl<'a> Steps<'a> {
     }
 
     /// As [`Self::run`], for a client that waits. An error never makes the server repeat the request.
-    pub(crate) async fn finish(self, first: Step) -> Result<()> {
+    /// Returns the warnings.
+    pub(crate) async fn finish(mut self, first: Step) -> Result<Vec<String>> {
         match self.run(first).await {
-            Ok(Committed::Applied) => Ok(()),
+            Ok(Committed::Applied) => Ok(self.warnings),
             Ok(Committed::Conflict) => internal("storage changed meanwhile: try again"),
             Err(error) if is_for_others(&error) => internal(&format!("interrupted: {error}")),
             Err(error) => Err(error),
@@ -50,7 +53,7 @@ impl<'a> Steps<'a> {
     }
 
     /// Runs `first` and all that follow. Returns the first error, or else whether any conflicted.
-    pub(crate) async fn run(mut self, first: Step) -> Result<Committed> {
+    pub(crate) async fn run(&mut self, first: Step) -> Result<Committed> {
         let (mut steps, mut outside) = (vec![first], JoinSet::new());
         let mut outcome = Ok(Committed::Applied);
         loop {
@@ -62,6 +65,11 @@ impl<'a> Steps<'a> {
                 Some(Step::Transaction(step)) => self.transaction(step).await,
                 Some(Step::Outside(work)) => {
                     outside.spawn(work);
+                    continue;
+                }
+                Some(Step::Warning(text)) => {
+                    tracing::warn!(mount = self.mount.entry.path(), "{text}");
+                    self.warnings.push(text);
                     continue;
                 }
                 None => match outside.join_next().await {

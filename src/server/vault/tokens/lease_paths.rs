@@ -119,9 +119,9 @@ impl Tokens {
         prefix: &str,
     ) -> Result<Response> {
         let (served, unserved) = self.revoke_tokens_below(session, prefix).await?;
-        self.secrets.revoke(&served).await?;
+        let response = self.secrets.revoke(&served).await?;
         match unserved.len() {
-            0 => Ok(Response::default()),
+            0 => Ok(response),
             count => bad(format!(
                 "{count} lease(s) belong to an engine that Holdfast does not serve: revoke those \
                  credentials in their own system, then write to sys/leases/revoke-force/{}",
@@ -143,7 +143,7 @@ impl Tokens {
             own.extend(found.filter(|it| it.lease.mount_uuid == uuid).map(|_| key));
             tokio::task::consume_budget().await;
         }
-        self.secrets.revoke(&own).await
+        self.secrets.revoke(&own).await.map(drop)
     }
 
     /// Returns the storage keys of the leases of secrets, of served engines and of others.
@@ -222,9 +222,7 @@ async fn revoke(call: Call) -> Result<Reply> {
         }
         Some(_) => {
             let secrets = Arc::clone(&call.tokens().secrets);
-            Ok(Reply::defer(async move {
-                secrets.revoke(&[key]).await.map(|()| Response::default())
-            }))
+            Ok(Reply::defer(async move { secrets.revoke(&[key]).await }))
         }
         None => {
             let names = Vec::from_iter(lifetime.and(name_of(&id)));

@@ -15,10 +15,12 @@ use crate::logical::{Backend, bad};
 use crate::physical::measure::Metric;
 use crate::vault::mounts::Steps;
 use crate::vault::storage::{Committed, Session, Storage};
-use crate::vault::{Result, internal, lock};
+use crate::vault::{Response, Result, internal, lock};
 
 const WORKERS_MAX: usize = 4;
 const TRIES: usize = 8;
+/// In one response. The log has them all.
+const WARNINGS_MAX: usize = 20;
 
 pub(super) struct SecretRevoker {
     storage: Arc<Storage>,
@@ -73,7 +75,7 @@ impl SecretRevoker {
     }
 
     /// Revokes these leases now. The expiry task takes over those that fail.
-    pub(super) async fn revoke(&self, keys: &[String]) -> Result<()> {
+    pub(super) async fn revoke(&self, keys: &[String]) -> Result<Response> {
         let names: Vec<String> = keys.iter().filter_map(|key| name_of(key)).collect();
         let _claim = self.expiry.claim(&names);
         self.refuse_without_permit(keys).await?;
@@ -83,7 +85,13 @@ impl SecretRevoker {
         let revocations = keys.iter().map(|key| self.end(key, clock::now()));
         let ended = stream::iter(Vec::from_iter(revocations)).buffer_unordered(WORKERS_MAX);
         // It tries them all, because `revoke-force` discards those that remain.
-        ended.fold(Ok(()), async |all, next| all.and(next)).await
+        let all = ended.fold(Ok(Response::default()), async |all, next| {
+            let mut response: Response = all?;
+            let room = WARNINGS_MAX - response.warnings.len();
+            response.warnings.extend(next?.into_iter().take(room));
+            Ok(response)
+        });
+        all.await
     }
 
     /// A refused request must not drop accounts later, when drill mode ends.
@@ -155,14 +163,15 @@ impl SecretRevoker {
         {
             return Ok(());
         }
-        self.end(key, now).await
+        self.end(key, now).await.map(drop)
     }
 
-    /// Ends the secret of a lease that is marked as revoked, and deletes the lease.
-    async fn end(&self, key: &str, now: SystemTime) -> Result<()> {
+    /// Ends the secret of a lease that is marked as revoked, and deletes the lease. Returns the
+    /// engine's warnings.
+    async fn end(&self, key: &str, now: SystemTime) -> Result<Vec<String>> {
         let found = SecretLease::read(&self.storage.session().await?, key).await?;
         let Some(found) = found.filter(|it| it.lease.is_revoked) else {
-            return Ok(());
+            return Ok(Vec::new());
         };
         let Some((mount, hooks)) = &found.engine else {
             return bad("the lease belongs to an engine that Holdfast does not serve");
@@ -172,7 +181,7 @@ impl SecretRevoker {
         }
         let revocation = (hooks.revoke)(found.internal_data());
         let revoked = Steps::new(&self.storage, mount).finish(revocation).await;
-        revoked.inspect_err(|_| self.expiry.agenda().note_failed(key))?;
+        let warnings = revoked.inspect_err(|_| self.expiry.agenda().note_failed(key))?;
         let session = self.storage.session().await?;
         let mut batch = session.batch();
         batch.expect(key, Some(&found.stored));
@@ -181,7 +190,8 @@ impl SecretRevoker {
             batch.delete(&index);
         }
         batch.begin_removal();
-        Ok(self.storage.commit(batch).await.map(drop)?)
+        self.storage.commit(batch).await?;
+        Ok(warnings)
     }
 }
 

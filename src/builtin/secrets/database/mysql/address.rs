@@ -129,10 +129,10 @@ fn decoded(text: &str) -> String {
 
 fn read_places(text: &str) -> Option<Vec<Place<'_>>> {
     let hosts = match text {
-        "" | "tcp" | "tcp()" => "127.0.0.1",
+        "" | "()" | "tcp" | "tcp()" => "127.0.0.1",
         _ => match text.strip_suffix(')')?.split_once('(')? {
             ("unix", path) => return Some(vec![Place::Socket(path)]),
-            ("tcp", hosts) => hosts,
+            ("" | "tcp" | "tcp4" | "tcp6", hosts) => hosts,
             _ => return None,
         },
     };

@@ -9,7 +9,7 @@ use mysql_async::{ClientIdentity, Conn, DriverError, Error, OptsBuilder, SslOpts
 use zeroize::Zeroizing;
 
 use super::config::Config;
-use super::connection::{Driver, Failure, FailureKind, IDLE_SECONDS, TIMEOUT, Undropped};
+use super::connection::{Driver, Failure, FailureKind, IDLE_SECONDS, Remains, TIMEOUT};
 use super::statements::fill;
 use address::{Address, Place, Tls};
 
@@ -17,6 +17,8 @@ use address::{Address, Place, Tls};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const NO_SUCH_THREAD: u16 = 1094;
 const RIGHT_MISSING: u16 = 1227;
+/// Amazon RDS and Azure let their administrators end sessions only through these procedures.
+const KILL_PROCEDURES: [&str; 2] = ["mysql.rds_kill", "mysql.az_kill"];
 
 struct Session(Conn);
 
@@ -168,25 +170,35 @@ impl Session {
     }
 
     /// A session keeps its rights when its account is dropped. Only `PROCESS` makes it visible.
-    async fn end_sessions(&mut self, name: &str) -> Result<(), Failure> {
+    /// Returns the server's reason if it refuses to list the sessions or to end one.
+    async fn end_sessions(&mut self, name: &str) -> Result<Option<String>, Failure> {
         let query = "SELECT ID FROM information_schema.PROCESSLIST
             WHERE CAST(USER AS BINARY) = ? AND ID <> CONNECTION_ID()";
-        let sessions = self.0.exec::<mysql_async::Row, _, _>(query, (name,)).await;
-        let sessions = sessions.map_err(failure)?;
+        let sessions = match self.0.exec::<mysql_async::Row, _, _>(query, (name,)).await {
+            Ok(sessions) => sessions,
+            Err(error) => return failure(error).into_refusal().map(Some),
+        };
+        let mut refusal = None;
         for id in sessions
             .iter()
             .filter_map(|row| row.get_opt::<u64, _>(0)?.ok())
         {
-            match self.0.query_drop(format!("KILL {id}")).await {
-                Err(Error::Server(error)) if error.code == NO_SUCH_THREAD => {}
-                Err(error) => {
-                    let reason = failure(error).text;
-                    return Err(format!("the user still has a session: {reason}").into());
-                }
-                Ok(()) => {}
+            refusal = refusal.or(self.kill(id).await?);
+        }
+        Ok(refusal)
+    }
+
+    async fn kill(&mut self, id: u64) -> Result<Option<String>, Failure> {
+        let calls = KILL_PROCEDURES.map(|name| format!("CALL {name}({id})"));
+        let mut refusal = None;
+        for statement in [format!("KILL {id}")].into_iter().chain(calls) {
+            match self.0.query_drop(statement).await {
+                Err(Error::Server(error)) if error.code == NO_SUCH_THREAD => return Ok(None),
+                Err(error) => refusal = refusal.or(Some(failure(error).into_refusal()?)),
+                Ok(()) => return Ok(None),
             }
         }
-        Ok(())
+        Ok(refusal)
     }
 }
 
@@ -226,7 +238,7 @@ impl Driver for Session {
         &mut self,
         name: &str,
         statements: &[Zeroizing<String>],
-    ) -> Result<Option<Undropped>, Failure> {
+    ) -> Result<Remains, Failure> {
         let exists = self.has_user(name).await?;
         // A session could hold a lock for which the statements wait.
         self.lock(name).await;
@@ -244,7 +256,10 @@ impl Driver for Session {
         let ended = self.end_sessions(name).await;
         match revoked {
             Err(it) if exists.unwrap_or(it.kind != FailureKind::NoSuchUser) => Err(it),
-            _ => ended.map(|()| None),
+            _ => ended.map(|sessions| Remains {
+                undropped: None,
+                sessions,
+            }),
         }
     }
 }

@@ -10,7 +10,7 @@ use tokio_postgres::error::{Severity, SqlState};
 use zeroize::Zeroizing;
 
 use super::config::Config;
-use super::connection::{Driver, Failure, FailureKind, IDLE_SECONDS, TIMEOUT, Undropped};
+use super::connection::{Driver, Failure, FailureKind, IDLE_SECONDS, Remains, TIMEOUT};
 
 /// Two transactions that change the grants of one table would fail each other. Any account can hold
 /// this lock, so the wait for it is short.
@@ -134,19 +134,22 @@ impl Driver for Session {
         &mut self,
         name: &str,
         statements: &[Zeroizing<String>],
-    ) -> Result<Option<Undropped>, Failure> {
+    ) -> Result<Remains, Failure> {
         match (self.find(name).await?, statements) {
-            (None, []) => Ok(None),
-            (None, _) => self.execute(statements).await.map(|()| None).or(Ok(None)),
+            (None, []) => Ok(Remains::default()),
+            (None, _) => {
+                let _ = self.execute(statements).await;
+                Ok(Remains::default())
+            }
             (Some(role), []) => self.revoke_by_default(&role).await,
-            (Some(role), _) => self.revoke_with(&role, statements).await.map(|()| None),
+            (Some(role), _) => self.revoke_with(&role, statements).await,
         }
     }
 
     async fn drop_again(&mut self, name: &str, id: u32) -> Result<(), Failure> {
         match self.find(name).await? {
             Some(role) if role.id == id && !role.can_log_in => {
-                let left = self.revoke_by_default(&role).await?;
+                let left = self.revoke_by_default(&role).await?.undropped;
                 left.map_or(Ok(()), |it| Err(it.reason.into()))
             }
             _ => Ok(()),

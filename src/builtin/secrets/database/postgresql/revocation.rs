@@ -9,7 +9,8 @@ use std::time::Duration;
 use tokio_postgres::SimpleQueryMessage;
 use zeroize::Zeroizing;
 
-use super::{Driver as _, Failure, FailureKind, ONE_AT_A_TIME, Role, Session, Undropped, failure};
+use super::{Driver as _, Failure, FailureKind, ONE_AT_A_TIME, Remains, Role, Session, failure};
+use crate::secrets::database::connection::Undropped;
 
 /// No account's function may shadow a built-in one. A wait for a lock ends long before PostgreSQL
 /// looks for a deadlock, which it could resolve by aborting the other transaction.
@@ -61,23 +62,23 @@ impl Role {
 
 impl Session {
     /// Succeeds once the role has no access, even if it cannot be dropped.
-    pub(super) async fn revoke_by_default(
-        &self,
-        role: &Role,
-    ) -> Result<Option<Undropped>, Failure> {
+    pub(super) async fn revoke_by_default(&self, role: &Role) -> Result<Remains, Failure> {
         let locked_out = self.lock_out(role).await;
         self.revoke_grants(role).await?;
-        if locked_out.is_err() {
+        let sessions = match locked_out {
+            Ok(None) => None,
             // One of its memberships may have kept this session from acting as the role.
-            self.lock_out(role).await?;
-        }
-        let Err(refusal) = self.drop_role(role).await else {
-            return Ok(None);
+            _ => self.lock_out(role).await?,
         };
-        Ok(Some(Undropped {
+        let dropped = self.drop_role(role, sessions.is_none()).await;
+        let undropped = dropped.err().map(|refusal| Undropped {
             id: role.id,
             reason: refusal.text,
-        }))
+        });
+        Ok(Remains {
+            undropped,
+            sessions,
+        })
     }
 
     /// The statements may need the role's grants, so Holdfast revokes those only if they fail.
@@ -85,32 +86,47 @@ impl Session {
         &mut self,
         role: &Role,
         statements: &[Zeroizing<String>],
-    ) -> Result<(), Failure> {
+    ) -> Result<Remains, Failure> {
         let executed = match self.lock_out(role).await {
+            Ok(sessions) => self.execute(statements).await.map(|()| sessions),
             // An administrator may have no other right than to call the statements' functions.
-            Err(failure) if failure.kind != FailureKind::NoAccess => Err(failure),
-            _ => self.execute(statements).await,
+            Err(failure) if failure.kind == FailureKind::NoAccess => {
+                self.execute(statements).await.map(|()| None)
+            }
+            Err(failure) => Err(failure),
         };
         if executed.is_err() && self.roll_back().await.is_ok() {
             self.revoke_grants(role).await?;
         }
-        executed
+        executed.map(|sessions| Remains {
+            undropped: None,
+            sessions,
+        })
     }
 
-    /// Ends the role's login and its sessions.
-    async fn lock_out(&self, role: &Role) -> Result<(), Failure> {
+    /// Ends the role's login and its sessions. Returns the server's reason if it refuses to list
+    /// the sessions or to end them.
+    async fn lock_out(&self, role: &Role) -> Result<Option<String>, Failure> {
         let locking = format!("ALTER ROLE {} NOLOGIN", role.quoted);
         // A session can block that by changing its own password in an open transaction.
         if role.can_log_in && self.commit(&locking).await.is_err() {
-            self.terminate(role).await?;
+            tolerate_refusal(self.terminate(role).await)?;
             self.commit(&locking).await?;
         }
         let sessions = role.fill(&format!("SELECT 1 {SESSIONS} LIMIT 1"));
         for _ in 0..40 {
-            if self.commit(&sessions).await?.is_empty() {
-                return Ok(());
+            let ended = match self.commit(&sessions).await {
+                Ok(open) if open.is_empty() => return Ok(None),
+                Ok(_) => self.terminate(role).await,
+                Err(failure) => Err(failure),
+            };
+            match ended {
+                Err(failure) if failure.kind == FailureKind::NoAccess => {
+                    return Ok(Some(failure.text));
+                }
+                // Another error, such as a lock timeout, may pass, so the server retries.
+                ended => ended?,
             }
-            self.terminate(role).await?;
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         Err(Failure {
@@ -133,9 +149,12 @@ impl Session {
         self.commit(&as_role).await.map(drop)
     }
 
-    /// Skips a grant whose object is locked, or that this session may not revoke.
+    /// Skips a grant whose object is locked, or that this session may not see or revoke.
     async fn revoke_grants(&self, role: &Role) -> Result<(), Failure> {
-        let statements = self.commit(&role.fill(REVOCATIONS)).await?;
+        let statements = match self.commit(&role.fill(REVOCATIONS)).await {
+            Err(failure) if failure.kind == FailureKind::NoAccess => Vec::new(),
+            statements => statements?,
+        };
         for chunk in statements.chunks(GRANTS_PER_TRANSACTION) {
             if self.change_grants(&chunk.join("; ")).await.is_err() {
                 for statement in chunk {
@@ -146,12 +165,15 @@ impl Session {
         Ok(())
     }
 
-    async fn drop_role(&self, role: &Role) -> Result<(), Failure> {
+    async fn drop_role(&self, role: &Role, has_no_session: bool) -> Result<(), Failure> {
         let name = &role.quoted;
         let dropping = format!("DROP ROLE IF EXISTS {name}");
         let Err(refusal) = self.commit(&dropping).await else {
             return Ok(());
         };
+        if !has_no_session {
+            return Err(refusal);
+        }
         // Its own default privileges and its place in row policies remain. `DROP OWNED` removes
         // them, and no data if the role has none and no session in which to create any.
         let guard = role.fill(REFUSE_OWNER);
@@ -190,8 +212,5 @@ impl Session {
 }
 
 fn tolerate_refusal(outcome: Result<(), Failure>) -> Result<(), Failure> {
-    outcome.or_else(|it| match it.kind {
-        FailureKind::Refused | FailureKind::NoAccess => Ok(()),
-        _ => Err(it),
-    })
+    outcome.or_else(|it| it.into_refusal().map(drop))
 }
