@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import replicas
 import requests
-from clouds import S3
+from clouds import S3, EncryptingS3
 from identities import Double
 from outside import CLI, SNAPSHOT, image, send, unseal
 from replicas import DR, post, read, refusal, replicate, save
@@ -334,7 +334,7 @@ class Gateway(Double):
         answer = requests.request(
             asked.method, url, params=asked.query, headers=headers, data=asked.body
         )
-        kept = ("ETag", "Last-Modified")
+        kept = ("ETag", "Last-Modified", "Content-Range")
         return (
             answer.status_code,
             answer.content,
@@ -377,6 +377,99 @@ def test_files_in_cold_storage_do_not_block_a_newer_state(single, bucket, tmp_pa
     bucket.asked.clear()
     assert rebuilt_value(single, tmp_path, bucket.place) == "new"
     assert not cold & {it.path for it in bucket.asked}
+
+
+DENIED = (403, b"<Error><Code>AccessDenied</Code></Error>")
+
+
+def is_read(asked):
+    return asked.method in ("GET", "HEAD") and "list-type" not in asked.query
+
+
+def await_several(cluster, bucket, continuous):
+    """Leaves three snapshots or more, and no further one due."""
+    schedule = {"continuous": continuous, "retain": 99, **bucket.place}
+    post(cluster, CONFIG, interval="1s", **schedule)
+    await_snapshots(cluster, 3)
+    post(cluster, CONFIG, interval="1h", **schedule)
+    await_that("the last snapshot", lambda: not read(cluster, STATUS)["in_progress"])
+
+
+@pytest.mark.parametrize("continuous", [False, True])
+def test_status_downloads_no_snapshot_and_a_revoked_key_loses_none(single, bucket, continuous):
+    await_several(single, bucket, continuous)
+    bucket.asked.clear()
+    before = read(single, STATUS)
+    reads = [it for it in bucket.asked if it.method == "GET" and it.path.endswith(".snap")]
+    assert {it.headers.get("range") for it in reads} == ({"bytes=0-0"} if continuous else set())
+
+    bucket.intercept = lambda _: (403, b"<Error><Code>InvalidAccessKeyId</Code></Error>")
+    after = read(single, STATUS)
+    assert after["snapshots"] == before["snapshots"] and not after["missing_snapshots"]
+    assert "permission denied" in after["destination_error"]
+    assert not continuous or after["continuous"]["windows"]
+
+
+def test_retention_goes_on_beside_a_snapshot_that_gives_an_error(single, bucket):
+    await_several(single, bucket, continuous=False)
+    early = listed(single)
+    bad = max(early)
+    bucket.intercept = lambda it: is_read(it) and it.path.endswith(bad) and (400, b"")
+    assert listed(single) == early and bad in read(single, STATUS)["destination_error"]
+    post(single, CONFIG, interval="1s", retain=2, **bucket.place)
+    await_that("retention", lambda: not listed(single) & early)
+
+
+def test_foreign_object_with_an_invalid_name_stops_nothing(fresh_cluster, tmp_path):
+    cloud, cluster = EncryptingS3(tmp_path / "cloud").start(), fresh_cluster(1)
+    try:
+        for name in ("/old.snap", "/a/b", "vault-snapshot-1//x"):
+            cloud.client.put_object(Bucket=cloud.bucket, Key=f"of/holdfast/{name}", Body=b"")
+        cluster.mount_kv()
+        archive(cluster, cloud.place())
+        inside = f"of/holdfast/{status(cluster)['stream']}//x"
+        cloud.client.put_object(Bucket=cloud.bucket, Key=inside, Body=b"")
+        write(cluster, "kept")
+        await_archived(cluster)
+        assert post(cluster, ADOPT, dry_run=True)["data"]["adopted"] == []
+        assert rebuilt_value(cluster, tmp_path, cloud.place()) == "kept"
+    finally:
+        cloud.stop()
+
+
+def folders(bucket):
+    """The streams that the cluster has tried to write to."""
+    paths = (it.path for it in bucket.asked if it.method == "PUT")
+    return {it.partition(".changes/")[0] for it in paths if ".changes/" in it}
+
+
+def test_bucket_that_only_takes_writes_gets_one_stream(single, bucket, tmp_path):
+    is_delete = lambda it: it.method == "DELETE" or "delete" in it.query
+    bucket.intercept = lambda it: (is_read(it) or is_delete(it)) and DENIED
+    post(single, CONFIG, interval="1h", continuous=True, **bucket.place)
+    await_that("a snapshot", lambda: listed(single) or 1 < len(folders(bucket)))
+    assert len(folders(bucket)) == 1
+    for value in ("before", "after"):
+        moment = datetime.fromisoformat(write(single, value))
+        ends = lambda: [datetime.fromisoformat(it["end"]) for it in status(single)["windows"]]
+        await_that("the batch", lambda moment=moment, ends=ends: moment <= ends()[-1])
+        found = read(single, STATUS)
+        replicas.restart(single.nodes[0], single.keys[:3])
+    assert "not verified" in found["last_snapshot_error"] and found["consecutive_errors"]
+    assert "unverified" in found["continuous"]["error"] and len(folders(bucket)) == 1
+    bucket.intercept = lambda _: None
+    assert rebuilt_value(single, tmp_path, bucket.place) == "after"
+
+
+def test_stream_that_fails_to_open_keeps_its_folder(single, bucket):
+    is_delete = lambda it: it.method == "DELETE" or "delete" in it.query
+    bucket.intercept = lambda it: is_read(it) and (404, b"") or is_delete(it) and DENIED
+    post(single, CONFIG, interval="1h", continuous=True, **bucket.place)
+    batches = lambda: [it for it in bucket.asked if it.method == "PUT" and ".batch" in it.path]
+    await_that("three attempts", lambda: 3 <= len(batches()))
+    bucket.intercept = lambda _: None
+    await_that("the stream", lambda: status(single)["stream"])
+    assert len(folders(bucket)) == 1
 
 
 def test_snapshot_that_is_newer_than_the_last_batch_is_the_newest_state(single, tmp_path):

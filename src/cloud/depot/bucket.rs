@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::TryStreamExt as _;
 use object_store::path::{Path, PathPart};
-use object_store::{Error, ObjectStore, ObjectStoreExt as _, WriteMultipart};
+use object_store::{Error, GetResult, ObjectStore, ObjectStoreExt as _, WriteMultipart};
 use tokio::sync::mpsc;
 use tokio_util::io::{StreamReader, SyncIoBridge};
 use tokio_util::sync::CancellationToken;
@@ -63,11 +63,12 @@ impl Bucket {
         parts.fold(self.folder.clone(), Path::join)
     }
 
+    /// The inner error says why the stored archive could not be read back.
     pub(super) async fn store(
         &self,
         parcel: Parcel,
         stop: &CancellationToken,
-    ) -> Result<(), DepotError> {
+    ) -> Result<Result<(), DepotError>, DepotError> {
         let Parcel {
             name,
             bytes,
@@ -132,14 +133,22 @@ impl Bucket {
         upload.finish().await.map(drop).map_err(failed)
     }
 
-    async fn verify(
+    /// The inner error says why the check could not run.
+    pub(super) async fn verify(
         &self,
         name: &str,
         verify: impl FnOnce(&mut dyn io::Read) -> Result<(), String> + Send + 'static,
         stop: &CancellationToken,
-    ) -> Result<(), DepotError> {
-        let verified = self.read(name, verify, stop).await?;
-        verified.map_err(|reason| DepotError::Damaged {
+    ) -> Result<Result<(), DepotError>, DepotError> {
+        let found = match self.store.get(&self.path(name)).await {
+            Ok(found) => found,
+            Err(error @ Error::NotFound { .. }) => {
+                return Err(self.failed("read back", name, &error));
+            }
+            Err(error) => return Ok(Err(self.failed("read back", name, &error))),
+        };
+        let verified = consume(found, verify, stop).await?;
+        verified.map(Ok).map_err(|reason| DepotError::Damaged {
             url: self.url(name),
             reason,
         })
@@ -151,35 +160,14 @@ impl Bucket {
         take: impl FnOnce(&mut dyn io::Read) -> Result<T, String> + Send + 'static,
         stop: &CancellationToken,
     ) -> Result<T, DepotError> {
-        let taken = self.read(name, take, stop).await?;
+        let found = self.store.get(&self.path(name)).await;
+        let found = found.map_err(|error| self.failed("read back", name, &error))?;
+        let taken = consume(found, take, stop).await?;
         taken.map_err(|reason| DepotError::Cloud {
             action: "fetch",
             url: self.url(name),
             reason,
         })
-    }
-
-    /// Gives what was stored to `take`; the inner error is what that says.
-    async fn read<T: Send + 'static>(
-        &self,
-        name: &str,
-        take: impl FnOnce(&mut dyn io::Read) -> Result<T, String> + Send + 'static,
-        stop: &CancellationToken,
-    ) -> Result<Result<T, String>, DepotError> {
-        let found = self.store.get(&self.path(name)).await;
-        let found = found.map_err(|error| self.failed("read back", name, &error))?;
-        // The words of an error may repeat a request.
-        let content = found
-            .into_stream()
-            .map_err(|_| io::Error::other("the download was interrupted"));
-        let mut input = Stoppable {
-            inner: SyncIoBridge::new(StreamReader::new(content)),
-            stop: stop.clone(),
-        };
-        match tokio::task::spawn_blocking(move || take(&mut input)).await {
-            Ok(taken) if !stop.is_cancelled() => Ok(taken),
-            _ => Err(DepotError::Interrupted),
-        }
     }
 
     pub(super) async fn remove(&self, name: &str) -> Result<(), DepotError> {
@@ -204,6 +192,26 @@ impl Bucket {
                 None => kind.to_owned(),
             },
         }
+    }
+}
+
+/// Gives what was stored to `take`; the inner error is what that says.
+async fn consume<T: Send + 'static>(
+    found: GetResult,
+    take: impl FnOnce(&mut dyn io::Read) -> Result<T, String> + Send + 'static,
+    stop: &CancellationToken,
+) -> Result<Result<T, String>, DepotError> {
+    // The words of an error may repeat a request.
+    let content = found
+        .into_stream()
+        .map_err(|_| io::Error::other("the download was interrupted"));
+    let mut input = Stoppable {
+        inner: SyncIoBridge::new(StreamReader::new(content)),
+        stop: stop.clone(),
+    };
+    match tokio::task::spawn_blocking(move || take(&mut input)).await {
+        Ok(taken) if !stop.is_cancelled() => Ok(taken),
+        _ => Err(DepotError::Interrupted),
     }
 }
 

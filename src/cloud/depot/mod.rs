@@ -21,7 +21,7 @@ use folder::Folder;
 
 pub use clouds::Credentials;
 pub use destination::{AwsS3, AzureBlob, Destination, GoogleGcs, Local, Place};
-pub use objects::{Objects, Presence};
+pub use objects::{Found, Objects, Presence, Probe};
 
 /// An archive on its way.
 pub struct Parcel {
@@ -142,7 +142,7 @@ impl Depot {
     pub async fn store(&self, parcel: Parcel, stop: &CancellationToken) -> Result<(), DepotError> {
         match self {
             Self::Folder(folder) => folder.store(parcel, stop).await,
-            Self::Bucket(bucket) => bucket.store(parcel, stop).await,
+            Self::Bucket(bucket) => bucket.store(parcel, stop).await.flatten(),
         }
     }
 

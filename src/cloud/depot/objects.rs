@@ -8,11 +8,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::TryStreamExt as _;
-use object_store::ObjectStoreExt as _;
 use object_store::path::PathPart;
+use object_store::{Error, ObjectStoreExt as _};
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
+use super::bucket::Bucket;
 use super::folder::{Folder, blocking, failed};
 use super::{Depot, DepotError, Parcel};
 
@@ -21,14 +22,35 @@ const MEASURE_INTERVAL: Duration = Duration::from_secs(60);
 const NAMES_MAX: usize = 4 << 20;
 
 /// Whether a destination has a file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Presence {
-    /// It can be read.
+    /// It exists, and nothing suggests that it cannot be read.
     Readable,
     /// It exists but cannot be read, as in cold storage.
     Unreadable,
-    /// It does not exist, or the credentials cannot see it.
+    /// The destination says that it does not exist.
     Missing,
+    /// The destination gave this error, which is no evidence of loss.
+    Unknown(String),
+}
+
+/// How [`Objects::presence`] looks at an object in a bucket.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Probe {
+    /// Reads none of it.
+    Metadata,
+    /// Reads one byte, because an object in cold storage shows only then.
+    FirstByte,
+}
+
+/// The result of [`Objects::find`].
+pub enum Found {
+    /// What [`Objects::get`] returns.
+    Content(Vec<u8>),
+    /// The destination says that it does not exist.
+    Missing,
+    /// The credentials may not read it, or it is in cold storage.
+    Refused,
 }
 
 /// A destination's subfolders. Names hold only letters, digits, `.`, `_` and `-`.
@@ -37,6 +59,8 @@ pub struct Objects {
     depot: Arc<Depot>,
     /// When the local subfolders were last measured, and their bytes including those written since.
     used: Arc<Mutex<Option<(Instant, u64)>>>,
+    /// Why the last [`Self::put`] could not read its object back.
+    unverified: Arc<Mutex<Option<String>>>,
 }
 
 impl Objects {
@@ -46,6 +70,7 @@ impl Objects {
         Self {
             depot: Arc::new(depot),
             used: Arc::default(),
+            unverified: Arc::default(),
         }
     }
 
@@ -60,7 +85,7 @@ impl Objects {
         local.is_exempt = Arc::new(is_exempt);
         Self {
             depot: Arc::new(Depot::Folder(local)),
-            used: Arc::clone(&self.used),
+            ..self.clone()
         }
     }
 
@@ -76,8 +101,26 @@ impl Objects {
         self.depot.place()
     }
 
-    /// Stores `content` and reads it back. A local folder keeps `headroom` bytes free for the next
-    /// snapshots, without which retention would never free any.
+    /// As [`Depot::store`], but a snapshot that a bucket does not give back is stored all the same.
+    /// The inner error then says why it is not verified.
+    pub async fn store(
+        &self,
+        parcel: Parcel,
+        stop: &CancellationToken,
+    ) -> Result<Result<(), DepotError>, DepotError> {
+        match &*self.depot {
+            Depot::Folder(local) => local.store(parcel, stop).await.map(Ok),
+            Depot::Bucket(bucket) => bucket.store(parcel, stop).await,
+        }
+    }
+
+    /// Why the last [`Self::put`] stored its object without verifying it.
+    pub async fn unverified(&self) -> Option<String> {
+        self.unverified.lock().await.clone()
+    }
+
+    /// Stores `content`, and reads it back if the destination allows that. A local folder keeps
+    /// `headroom` bytes free for the next snapshots, without which retention would never free any.
     pub async fn put(
         &self,
         (folder, name): (&str, &str),
@@ -97,10 +140,9 @@ impl Objects {
                 let path = path.join(PathPart::from(name));
                 let stored = bucket.store.put(&path, content.clone().into()).await;
                 stored.map_err(|error| bucket.failed("upload", &shown, &error))?;
-                if self.get((folder, name), content.len() as u64).await? != content {
-                    let (url, reason) = (bucket.url(&shown), DIFFERS.to_owned());
-                    return Err(DepotError::Damaged { url, reason });
-                }
+                let (verify, never) = (parcel(name, content).verify, CancellationToken::new());
+                let verified = bucket.verify(&shown, verify, &never).await?;
+                *self.unverified.lock().await = verified.err().map(|it| it.to_string());
                 Ok(())
             }
         }
@@ -162,54 +204,36 @@ impl Objects {
         }
     }
 
-    /// Opens the object or snapshot at `path`, and reads none of it.
-    pub async fn presence(&self, path: &str) -> Result<Presence, DepotError> {
-        use object_store::Error::{AlreadyExists, NotFound, PermissionDenied};
-        let bucket = match &*self.depot {
-            Depot::Bucket(bucket) => bucket,
+    /// Looks for the object or snapshot at `path`, without downloading it.
+    pub async fn presence(&self, path: &str, probe: Probe) -> Presence {
+        let found = match &*self.depot {
+            Depot::Bucket(bucket) => object_presence(bucket, path, probe).await,
             Depot::Folder(local) => {
                 let path = local.path.join(path);
-                return blocking(
-                    move || match File::open(&path).map_err(|it| (it.kind(), it)) {
-                        Ok(_) => Ok(Presence::Readable),
-                        Err((io::ErrorKind::NotFound, _)) => Ok(Presence::Missing),
-                        Err((io::ErrorKind::PermissionDenied, _)) if path.exists() => {
-                            Ok(Presence::Unreadable)
-                        }
-                        Err((_, error)) => Err(failed("open", &path)(error)),
-                    },
-                )
-                .await;
+                blocking(move || file_presence(&path)).await
             }
         };
-        let location = bucket.path(path);
-        // HEAD succeeds for an archived object, and some stores mishandle ranges.
-        let outcome = match bucket.store.get(&location).await {
-            // S3 responds with 403 for an archived object, and Azure with 409.
-            Err(PermissionDenied { .. } | AlreadyExists { .. }) => {
-                (bucket.store.head(&location).await).map(|_| Presence::Unreadable)
-            }
-            outcome => outcome.map(|_| Presence::Readable),
-        };
-        match outcome {
-            // Without permission to list, S3 responds with 403 for a missing object too.
-            Err(NotFound { .. } | PermissionDenied { .. }) => Ok(Presence::Missing),
-            outcome => outcome.map_err(|error| bucket.failed("check", path, &error)),
-        }
+        found.unwrap_or_else(|error| Presence::Unknown(error.to_string()))
     }
 
-    /// As [`Self::get`]; `None` if the object is missing.
-    pub async fn find(
-        &self,
-        path: (&str, &str),
-        bytes_max: u64,
-    ) -> Result<Option<Vec<u8>>, DepotError> {
-        match self.get(path, bytes_max).await {
-            Ok(content) => Ok(Some(content)),
-            Err(error) => match self.presence(&format!("{}/{}", path.0, path.1)).await? {
-                Presence::Readable => Err(error),
-                _ => Ok(None),
-            },
+    /// As [`Self::get`], for an object that may be missing or unreadable.
+    pub async fn find(&self, path: (&str, &str), bytes_max: u64) -> Result<Found, DepotError> {
+        let error = match self.get(path, bytes_max).await {
+            Ok(content) => return Ok(Found::Content(content)),
+            Err(error) => error,
+        };
+        let path = format!("{}/{}", path.0, path.1);
+        let Depot::Bucket(bucket) = &*self.depot else {
+            return match self.presence(&path, Probe::Metadata).await {
+                Presence::Missing => Ok(Found::Missing),
+                Presence::Unreadable => Ok(Found::Refused),
+                _ => Err(error),
+            };
+        };
+        match bucket.store.get(&bucket.path(&path)).await {
+            Err(Error::NotFound { .. }) => Ok(Found::Missing),
+            Err(refusal) if is_refusal(&refusal) => Ok(Found::Refused),
+            _ => Err(error),
         }
     }
 
@@ -294,13 +318,50 @@ impl Objects {
     }
 }
 
+fn file_presence(path: &Path) -> Result<Presence, DepotError> {
+    match File::open(path).map_err(|it| (it.kind(), it)) {
+        Ok(_) => Ok(Presence::Readable),
+        Err((io::ErrorKind::NotFound, _)) => Ok(Presence::Missing),
+        Err((io::ErrorKind::PermissionDenied, _)) if path.exists() => Ok(Presence::Unreadable),
+        Err((_, error)) => Err(failed("open", path)(error)),
+    }
+}
+
+/// S3 responds with 403 for a missing object if the credentials may not list, but also for every
+/// object if they are revoked. Only 404 therefore counts as missing.
+async fn object_presence(
+    bucket: &Bucket,
+    path: &str,
+    probe: Probe,
+) -> Result<Presence, DepotError> {
+    let location = bucket.path(path);
+    match bucket.store.head(&location).await {
+        Ok(_) if probe == Probe::Metadata => Ok(Presence::Readable),
+        Ok(_) => match bucket.store.get_range(&location, 0..1).await {
+            Err(error) if is_refusal(&error) => Ok(Presence::Unreadable),
+            // Some stores mishandle ranges.
+            _ => Ok(Presence::Readable),
+        },
+        Err(Error::NotFound { .. }) => Ok(Presence::Missing),
+        Err(error) => Err(bucket.failed("check", path, &error)),
+    }
+}
+
+/// S3 responds with 403 for an object in cold storage, and Azure with 409.
+fn is_refusal(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::PermissionDenied { .. } | Error::AlreadyExists { .. }
+    )
+}
+
 const DIFFERS: &str = "it does not match the data written";
 
 fn parcel(name: &str, content: Bytes) -> Parcel {
     let expected = content.clone();
     let verify = move |input: &mut dyn Read| {
         let mut stored = Vec::new();
-        let read = input.read_to_end(&mut stored);
+        let read = (input.take(expected.len() as u64 + 1)).read_to_end(&mut stored);
         read.map_err(|error| error.to_string())?;
         (stored == expected).then_some(()).ok_or(DIFFERS.to_owned())
     };

@@ -8,6 +8,7 @@ mod body;
 mod environment;
 mod error;
 mod exchange;
+mod listing;
 mod origin;
 mod pool;
 mod proxy;

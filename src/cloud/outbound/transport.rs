@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use futures_util::stream;
+use http::header::CONTENT_LENGTH;
 use http::{Response, StatusCode};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Incoming;
@@ -20,7 +21,7 @@ use object_store::client::{
 use tokio::time::timeout;
 
 use super::body::BodyError;
-use super::{ClientError, Origin, Remote, chain, pool, read_body};
+use super::{ClientError, Origin, Remote, chain, listing, pool, read_body};
 
 /// Makes clients that share one memory of what went wrong.
 #[derive(Clone, Debug, Default)]
@@ -131,11 +132,21 @@ impl HttpConnector for Transport {
 #[async_trait]
 impl HttpService for Transport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let (parts, body) = self.exchange(request).await?.into_parts();
-        if parts.status.is_success() && !self.is_buffered {
+        let is_listing = listing::is_listing(&request);
+        let (mut parts, body) = self.exchange(request).await?.into_parts();
+        let is_page = is_listing && parts.status.is_success();
+        if parts.status.is_success() && !self.is_buffered && !is_page {
             return Ok(Response::from_parts(parts, unhurried(body)));
         }
-        let text = match timeout(PAUSE_LIMIT, read_body(body, BUFFERED_BYTES_MAX)).await {
+        let (limit, bytes_max) = match is_page {
+            true => (REQUEST_LIMIT, listing::BYTES_MAX),
+            false => (PAUSE_LIMIT, BUFFERED_BYTES_MAX),
+        };
+        let text = match timeout(limit, read_body(body, bytes_max)).await {
+            Ok(Ok(page)) if is_page => {
+                parts.headers.remove(CONTENT_LENGTH);
+                listing::without_invalid_keys(&page)
+            }
             Ok(Ok(text)) => text,
             failure if parts.status.is_success() => {
                 // object_store retries only an interrupted response.

@@ -33,6 +33,9 @@ pub(crate) struct Record {
     /// Consecutive failures to remove them. Unlike failed attempts, they cause no early retry.
     #[serde(default)]
     retention_errors: u32,
+    /// Consecutive snapshots that are stored but not verified. Only the first causes an early retry.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    unverified: u32,
     /// Oldest first.
     snapshots: Vec<Snapshot>,
     /// Of archived changes, oldest first. Only the last can be open.
@@ -65,6 +68,16 @@ pub(crate) struct Snapshot {
     /// The destination lacked it when retention last looked, so it does not count against `retain`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_missing: bool,
+    /// The destination took it, but did not give it back.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_unverified: bool,
+    /// The destination gave an error when retention last looked.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_unconfirmed: bool,
+}
+
+fn is_zero(count: &u32) -> bool {
+    *count == 0
 }
 
 /// Before the first attempt after a failure; doubled by each further one.
@@ -91,6 +104,7 @@ impl Record {
         // An attempt without an end was one too many for somebody.
         let unended = u32::from(self.begun.is_some());
         let errors = self.consecutive_errors.saturating_add(unended);
+        let errors = errors.max((self.unverified == 1).into());
         let wait = match errors {
             0 => interval,
             errors => interval.min(RETRY_MS << (errors - 1).min(10)),
@@ -180,7 +194,9 @@ impl Record {
     ) -> Option<u64> {
         let stream = self.streams.last().filter(|it| it.folder == folder)?;
         let started = self.begun.max(self.last.as_ref().map(|last| last.started));
-        (stream.is_open() && !has_base(stream)).then(|| match started {
+        // Another snapshot would be as unreadable as the last.
+        let is_futile = 0 < self.unverified && !stream.bases.is_empty();
+        (stream.is_open() && !has_base(stream) && !is_futile).then(|| match started {
             Some(started) if started <= stream.opened / 1000 => now,
             _ if self.consecutive_errors == 0 && !stream.bases.is_empty() => {
                 self.due(LOST_BASE_SECONDS, now)
@@ -214,7 +230,7 @@ impl Record {
                     self.snapshots[position].whole = true;
                     url = format!("{}{name}", self.place);
                 }
-                self.consecutive_errors = 0;
+                (self.consecutive_errors, self.unverified) = (0, 0);
                 self.good = Some(attempt(url.clone(), String::new()));
                 self.last = Some(attempt(url, String::new()));
             }
@@ -222,6 +238,19 @@ impl Record {
                 self.consecutive_errors = self.consecutive_errors.saturating_add(1);
                 self.last = Some(attempt(String::new(), error.clone()));
             }
+        }
+    }
+
+    /// The attempt stored its snapshot, but could not verify it for `reason`.
+    pub(super) fn end_unverified(&mut self, now: u64, name: &str, reason: &str) {
+        let (good, count) = (self.good.take(), self.unverified);
+        self.end(now, name, &Ok(()));
+        (self.good, self.unverified) = (good, count.saturating_add(1));
+        if let Some(last) = &mut self.last {
+            last.error = format!("the snapshot is stored, but not verified: {reason}");
+        }
+        for snapshot in self.snapshots.iter_mut().filter(|it| it.name == name) {
+            snapshot.is_unverified = true;
         }
     }
 
@@ -259,6 +288,7 @@ impl Record {
     pub(super) fn consecutive_errors(&self) -> u32 {
         self.consecutive_errors
             .saturating_add(self.retention_errors)
+            .saturating_add(self.unverified)
     }
 
     /// Seconds since 1970.
@@ -289,6 +319,9 @@ impl Record {
             let mut shown = json!({"url": format!("{}{}", self.place, snapshot.name)});
             if !snapshot.node_id.is_empty() {
                 shown["node_id"] = snapshot.node_id.clone().into();
+            }
+            if snapshot.is_unverified {
+                shown["unverified"] = true.into();
             }
             if snapshot.is_inherited {
                 shown["inherited"] = true.into();
@@ -491,7 +524,7 @@ mod tests {
         ] {
             taken(&mut record, name, node_id, Ok(()));
         }
-        let (here, gone) = (Presence::Readable, Presence::Missing);
+        let (here, gone) = (&Presence::Readable, &Presence::Missing);
         let found = [
             ("a", here),
             ("b", here),
@@ -500,11 +533,32 @@ mod tests {
             ("e", gone),
         ];
         record.follow(
-            ("n2", &found.map(|(name, it)| (name.to_owned(), it)).into()),
+            (
+                "n2",
+                &found.map(|(name, it)| (name.to_owned(), it.clone())).into(),
+            ),
             2,
         );
         assert_eq!(names(&record.surplus(2, "n2")), ["a"]);
         assert_eq!(names(&record.surplus(0, "n3")), ["e"]);
+    }
+
+    #[test]
+    fn doubtful_snapshots_displace_only_each_other() {
+        let mut record = Record::default();
+        for name in ["a", "b", "c", "d"] {
+            taken(&mut record, name, "", Ok(()));
+        }
+        let unclear = [("d".to_owned(), Presence::Unknown(String::new()))];
+        record.follow(("", &unclear.into()), 2);
+        assert_eq!(names(&record.surplus(2, "")), ["a"]);
+        for (name, wait) in [("e", RETRY_MS), ("f", HOUR * 1000), ("g", HOUR * 1000)] {
+            record.begin(NOW, "s3://", snapshot(name, ""));
+            record.end_unverified(NOW, name, "denied");
+            assert_eq!(record.due(HOUR, NOW), NOW + wait);
+        }
+        assert_eq!(names(&record.surplus(2, "")), ["e", "d", "a"]);
+        assert_eq!(record.newest_url(), Some("s3://d"));
     }
 
     #[test]

@@ -18,7 +18,7 @@ use super::continuous::{Base, Stream, add_base, continuous_name, microseconds, p
 use super::record::{Record, Snapshot, milliseconds};
 use super::{CONFIGS, RECORDS, read_config};
 use crate::clock;
-use crate::depot::{Depot, DepotError, Objects, Parcel, Place};
+use crate::depot::{Depot, DepotError, Objects, Parcel, Place, Probe};
 use crate::snapshot::archive::ArchiveReader;
 use crate::vault::auto_seal::ArchiveSeal;
 use crate::vault::backup::Backups;
@@ -150,11 +150,12 @@ impl Backups {
         let stored = match seal {
             Ok(seal) => {
                 let source = SnapshotSource::new(captured, seal.clone());
-                store(objects.depot(), source, &file, seal, stop).await
+                store(&objects, source, &file, seal, stop).await
             }
             Err(error) => Err(DepotError::Settings(error.to_string())),
         };
-        let base = stored.map(|sha256| Base {
+        let unverified = stored.as_ref().ok().and_then(|it| it.1.clone());
+        let base = stored.map(|(sha256, _)| Base {
             name: file.clone(),
             index,
             time: microseconds(started),
@@ -170,8 +171,13 @@ impl Backups {
                 .map(|()| base),
             (base, _) => base,
         };
-        self.end_attempt((name, &config), &objects, &file, (base, stream))
-            .await
+        self.end_attempt(
+            (name, &config),
+            &objects,
+            (&file, unverified),
+            (base, stream),
+        )
+        .await
     }
 
     /// Records the outcome of storing `file`, as a base of `stream` if there is one.
@@ -179,10 +185,14 @@ impl Backups {
         &self,
         (name, config): (&str, &Config),
         objects: &Objects,
-        file: &str,
+        (file, unverified): (&str, Option<String>),
         (stored, stream): (Result<Base, DepotError>, Option<&Stream>),
     ) -> Result<()> {
         match &stored {
+            Ok(_) if unverified.is_some() => {
+                let error = unverified.as_deref();
+                tracing::warn!(name, error, "automated snapshot stored, but not verified");
+            }
             Ok(_) => tracing::info!(
                 name,
                 destination = objects.place(),
@@ -201,31 +211,28 @@ impl Backups {
         let (record, _) = self
             .read_record(&self.storage.session().await?, name)
             .await?;
-        let names = Vec::from_iter(
-            record
-                .snapshot_names()
-                .filter(|it| may_retire && it != file),
-        );
+        let names = record.snapshot_names();
+        let names = names.filter(|it| may_retire && it != file);
+        let names = Vec::from_iter(names.map(|it| (it, Probe::Metadata)));
         let (keeper, found) = (self.keeper(config), presence(objects, names).await);
         let record = self.record(name, |record| {
-            record.end(ended, file, &outcome);
+            match unverified.as_ref().filter(|_| stored.is_ok()) {
+                Some(reason) => record.end_unverified(ended, file, reason),
+                None => record.end(ended, file, &outcome),
+            }
             if let (Ok(base), Some(stream)) = (&stored, stream)
                 && let Some(stream) = record.stream_mut(&stream.folder)
             {
                 stream.bases.push(base.clone());
             }
-            match &found {
-                Ok(found) if may_retire => {
-                    if is_full {
-                        record.end_extras();
-                    }
-                    record.follow((&keeper, found), config.retain);
+            if may_retire {
+                if is_full {
+                    record.end_extras();
                 }
-                Ok(_) => {}
-                Err(error) => record.forget(&[], &error.to_string()),
+                record.follow((&keeper, &found), config.retain);
             }
         });
-        match record.await?.filter(|_| may_retire && found.is_ok()) {
+        match record.await?.filter(|_| may_retire) {
             Some(record) => self.retire((name, config), objects, &record, is_full).await,
             None => Ok(()),
         }
@@ -321,14 +328,14 @@ impl Backups {
     }
 }
 
-/// Returns the file's SHA-256.
+/// Returns the file's SHA-256, and why it could not be verified.
 async fn store(
-    depot: &Depot,
+    objects: &Objects,
     source: SnapshotSource,
     file: &str,
     seal: ArchiveSeal,
     stop: &CancellationToken,
-) -> Result<[u8; 32], DepotError> {
+) -> Result<([u8; 32], Option<String>), DepotError> {
     let prepared = tokio::task::spawn_blocking(move || source.prepare()).await;
     let Ok(Ok(prepared)) = prepared else {
         return Err(DepotError::Settings(
@@ -342,7 +349,8 @@ async fn store(
         write: Box::new(move |output| prepared.write_to(output)),
         verify: Box::new(move |input| verify(input, bytes, sha256, &seal)),
     };
-    depot.store(parcel, stop).await.map(|()| sha256)
+    let verified = objects.store(parcel, stop).await?;
+    Ok((sha256, verified.err().map(|it| it.to_string())))
 }
 
 /// Checks that `input` matches the bytes that were written, and is a restorable archive.

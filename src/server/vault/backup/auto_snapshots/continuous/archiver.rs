@@ -14,7 +14,7 @@ use super::writer::{WRITER, new_mark, put_mark, read_mark};
 use super::{Progress, continuous_name, failed, microseconds, now, open};
 use crate::clock;
 use crate::codec::decode_command;
-use crate::depot::Objects;
+use crate::depot::{Found, Objects};
 use crate::physical::feed::{Applied, DR_STATE_PATH, timestamp_of};
 use crate::types::{Command, Operation, StoredValue};
 use crate::vault::backup::Backups;
@@ -50,6 +50,9 @@ pub(crate) struct Archiver {
     config: StoredValue,
     objects: Objects,
     head: Option<Head>,
+    /// A stream that failed to open. The next attempt uses it again, because the destination may
+    /// have kept its files.
+    opening: Option<Head>,
     last_attempt: Option<Instant>,
 }
 
@@ -57,6 +60,7 @@ pub(crate) struct Archiver {
 struct Head {
     stream: Stream,
     position: Position,
+    /// Empty if the destination refused to give the last batch.
     digest: Vec<u8>,
     /// This leader's mark, unless the destination refused it, and when it was last checked.
     claim: Option<(Option<String>, Instant)>,
@@ -109,6 +113,10 @@ impl Backups {
         if let (Some(archiver), Err(_)) = (archiver.as_mut(), &outcome) {
             archiver.last_attempt = Some(Instant::now());
         }
+        let unverified = match archiver.as_ref() {
+            Some(archiver) => archiver.objects.unverified().await,
+            None => None,
+        };
         let head = archiver.as_ref().and_then(|it| it.head.as_ref());
         let error = outcome.as_ref().err().map(ToString::to_string);
         let mut progress = lock(&self.archiving.progress);
@@ -118,12 +126,18 @@ impl Backups {
             (None, true) => tracing::info!("archiving changes again"),
             _ => {}
         }
+        if let Some(error) = &unverified
+            && progress.as_ref().is_none_or(|it| it.unverified.is_none())
+        {
+            tracing::warn!(error, "archiving changes without verifying them");
+        }
         let before = progress.as_ref().map_or_else(now, |it| it.caught_up);
         *progress = self.storage.serves_clients().then(|| Progress {
             head: head.map(|head| (head.stream.folder.clone(), head.position)),
             caught_up: (head.filter(|head| self.archiving.has_base(&head.stream)))
                 .map_or(before, |head| head.position.time),
             error: error.unwrap_or_default(),
+            unverified,
             has_attempted: true,
             round_begun: None,
         });
@@ -155,6 +169,7 @@ impl Backups {
                 config: stored,
                 objects: open(&config)?,
                 head: None,
+                opening: None,
                 last_attempt: None,
             }),
         };
@@ -179,6 +194,7 @@ impl Backups {
             .head
             .take_if(|it| Some(&it.stream.folder) != folder);
         if let Some(stream) = stream {
+            archiver.opening = None;
             let end = self.continue_stream(archiver, stream, &round).await?;
             let is_renamed = !Stream::is_of(&stream.folder, &round.config.destination.file_prefix);
             let head = archiver.head.as_ref().filter(|_| is_renamed);
@@ -188,8 +204,7 @@ impl Backups {
             archiver.head = None;
             self.close_stream(&round.name, stream, end).await?;
         }
-        archiver.head = Some(self.open_stream(&round).await?);
-        Ok(())
+        self.open_stream(archiver, &round).await
     }
 
     /// Archives up to the round's position. Returns the stream's end if it cannot continue.
@@ -223,6 +238,9 @@ impl Backups {
                 |it| digest_bytes(it.previous_digest),
             )
         });
+        if let Some(digest) = previous.as_ref().filter(|_| head.digest.is_empty()) {
+            head.digest.clone_from(digest);
+        }
         if last < base || previous.is_some_and(|digest| digest != head.digest) {
             self.branch_off("its stream has changes that its log lacks")
                 .await?;
@@ -254,7 +272,13 @@ impl Backups {
             return Ok(true);
         }
         let (name, place) = (&round.name, (&round.objects, &head.stream));
-        let found = read_mark(place.0, place.1).await?;
+        // The status warns of a destination that cannot be read.
+        let Ok(Some(found)) = read_mark(place.0, place.1).await else {
+            if let Some((_, checked)) = &mut head.claim {
+                *checked = Instant::now();
+            }
+            return Ok(true);
+        };
         let is_own = claim.is_some_and(|(mark, _)| *mark == found);
         if !is_own && self.yields_to(name, place, found.as_ref()).await? {
             return Ok(false);
@@ -292,7 +316,10 @@ impl Backups {
     /// An old image of the cluster may no longer find the stream that would show it to be one.
     async fn branch_if_outdated(&self, round: &Round) -> Result<()> {
         let prefix = &round.config.destination.file_prefix;
-        let names = round.objects.top_level(prefix).await.map_err(failed)?;
+        let names = round.objects.top_level(prefix).await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "failed to check the destination for newer streams of changes");
+            Vec::new()
+        });
         let session = self.storage.session().await?;
         let (branch, index) = (self.branch(&session).await?, session.reader.applied_index());
         let mut streams = names
@@ -305,16 +332,28 @@ impl Backups {
     }
 
     /// Begins a stream with an empty batch, so that the next leader finds its position.
-    async fn open_stream(&self, round: &Round) -> Result<Head> {
-        let (Position { index, time }, objects) = (round.position, &round.objects);
+    async fn open_stream(&self, archiver: &mut Archiver, round: &Round) -> Result<()> {
         self.branch_if_outdated(round).await?;
         let branch = self.branch(&self.storage.session().await?).await?;
-        let name = (&*round.config.destination.file_prefix, branch.short_id());
-        let (mut stream, mark) = (
-            Stream::new(name, self.keeper(&round.config), round.position),
-            new_mark(&branch),
-        );
-        stream.writers.push(mark.clone());
+        let (prefix, objects) = (&*round.config.destination.file_prefix, &round.objects);
+        let is_current = |head: &Head| {
+            let origin = Stream::origin(&head.stream.folder, prefix).and_then(|it| it.branch);
+            origin.is_some_and(|(id, _)| id == branch.short_id())
+        };
+        let earlier = archiver.opening.take().filter(is_current);
+        let head = archiver.opening.insert(earlier.unwrap_or_else(|| {
+            let (name, keeper) = ((prefix, branch.short_id()), self.keeper(&round.config));
+            Head {
+                stream: Stream::new(name, keeper, round.position),
+                position: round.position,
+                digest: round.digest.clone(),
+                claim: None,
+                last_step: round.last_step,
+            }
+        }));
+        let mark = new_mark(&branch);
+        head.stream.writers = vec![mark.clone()];
+        let (stream, Position { index, time }) = (&head.stream, head.position);
         // Without permission to list, nobody could read the stream.
         Listing::read(objects, &stream.folder, 0)
             .await
@@ -322,33 +361,32 @@ impl Backups {
         let batch = Batch {
             last: index,
             until: time,
-            digest: round.digest.clone(),
+            digest: head.digest.clone(),
             changes: Vec::new(),
         };
         let name = batch_name(index, index);
         let (path, bytes) = (
             (&*stream.folder, &*name),
-            format::encode(&stream, &name, &batch),
+            format::encode(stream, &name, &batch),
         );
         let opening = async {
             let stored = objects.put(path, bytes, round.headroom).await;
             stored.map_err(failed)?;
-            let (is_marked, place) = (put_mark(objects, &stream, &mark).await, objects.place());
-            let recorded = self.record(&round.name, |it| it.add_stream(&place, &stream));
+            let (is_marked, place) = (put_mark(objects, stream, &mark).await, objects.place());
+            let recorded = self.record(&round.name, |it| it.add_stream(&place, stream));
             recorded.await.map(|_| is_marked)
         };
         match opening.await {
-            Ok(is_marked) => Ok(Head {
-                position: round.position,
-                digest: batch.digest,
-                claim: Some((is_marked.then_some(mark), Instant::now())),
-                last_step: round.last_step,
-                stream,
-            }),
+            Ok(is_marked) => {
+                head.claim = Some((is_marked.then_some(mark), Instant::now()));
+                archiver.head = archiver.opening.take();
+                Ok(())
+            }
             Err(error) => {
-                let _ = objects.remove(path).await;
+                let is_removed = objects.remove(path).await.is_ok();
                 let _ = objects.remove((&stream.folder, WRITER)).await;
                 objects.remove_folder(&stream.folder).await;
+                archiver.opening.take_if(|_| is_removed);
                 Err(error)
             }
         }
@@ -404,7 +442,14 @@ async fn resume(objects: &Objects, stream: &Stream) -> Result<Result<Head, End>>
     for from in [base.unwrap_or_default().index, 0] {
         if batch.is_none() {
             let listing = Listing::read(objects, &stream.folder, from).await;
-            (batch, flaw) = last_batch(objects, stream, &listing.map_err(failed)?).await?;
+            let listing = listing.map_err(failed)?;
+            (batch, flaw) = match last_batch(objects, stream, &listing).await {
+                Ok(found) => found,
+                Err(error) => (
+                    Some(unread(objects, stream, &listing).await.ok_or(error)?),
+                    None,
+                ),
+            };
         }
     }
     Ok(match (batch, flaw) {
@@ -419,6 +464,18 @@ async fn resume(objects: &Objects, stream: &Stream) -> Result<Result<Head, End>>
             position: batch.map(|it| it.end()).or(base).unwrap_or_default(),
             reason: flaw.unwrap_or_else(|| NOT_FOUND.to_owned()),
         }),
+    })
+}
+
+/// What the name of the last batch says about it, if the destination refuses to give it.
+async fn unread(objects: &Objects, stream: &Stream, listing: &Listing) -> Option<Batch> {
+    let (name, last) = listing.last_batches().next().zip(listing.last_index())?;
+    let found = objects.find((&stream.folder, &name), 0).await;
+    let base = stream.bases.iter().rfind(|it| it.index <= last);
+    matches!(found, Ok(Found::Refused)).then(|| Batch {
+        last,
+        until: base.map_or(stream.opened, |it| it.time),
+        ..Batch::default()
     })
 }
 

@@ -5,13 +5,13 @@ use std::fmt::Display;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{StreamExt as _, stream};
 
 use super::format::{Batch, fetch};
 use super::listing::Listing;
 use super::stream::{Position, Stream, Window, windows};
 use super::{Archiving, continuous_name, failed, open};
-use crate::depot::{DepotError, Objects, Presence};
+use crate::depot::{Objects, Presence, Probe};
 use crate::vault::backup::Backups;
 use crate::vault::backup::auto_snapshots::read_config;
 use crate::vault::backup::auto_snapshots::record::Record;
@@ -32,13 +32,13 @@ const HOLES_MAX: usize = 64;
 /// What a destination lacked. Files that were written since count as present.
 #[derive(Default)]
 pub(crate) struct Inventory {
-    /// The snapshots that are not readable.
+    /// The snapshots that are missing or unreadable.
     pub(crate) snapshots: BTreeMap<String, Presence>,
     /// By folder: the indexes of the bases that lack their file.
     bases: BTreeSet<(String, u64)>,
     /// By folder, in order: where the changes stop, and the last index that is missing.
     holes: BTreeMap<String, Vec<(Position, u64)>>,
-    /// Why the check failed. Nothing counts as recoverable then.
+    /// Why a part of the check failed. Its files count as present.
     pub(crate) error: Option<String>,
 }
 
@@ -118,24 +118,32 @@ impl Inventory {
     }
 
     /// `head` is from before the listing, so the destination must have everything up to it.
-    async fn read(
-        objects: &Objects,
-        record: &Record,
-        head: Option<(String, Position)>,
-    ) -> Result<Self> {
+    async fn read(objects: &Objects, record: &Record, head: Option<(String, Position)>) -> Self {
         let mut inventory = Self::default();
-        if record.place() == objects.place() {
-            for window in windows(record.streams(record.place()), head.as_ref()) {
-                inventory.add_stream(objects, &window).await?;
-            }
-            inventory.snapshots = presence(objects, record.stored_names())
-                .await
-                .map_err(failed)?;
-            inventory
-                .snapshots
-                .retain(|_, found| *found != Presence::Readable);
+        if record.place() != objects.place() {
+            return inventory;
         }
-        Ok(inventory)
+        let streams = record.streams(record.place());
+        for window in windows(streams, head.as_ref()) {
+            if let Err(error) = inventory.add_stream(objects, &window).await {
+                inventory.error = Self::failed(error).error;
+            }
+        }
+        // A window needs a base that can be read.
+        let bases = BTreeSet::from_iter(streams.iter().flat_map(|it| &it.bases).map(|it| &it.name));
+        let probed = |name: String| match bases.contains(&name) {
+            true => (name, Probe::FirstByte),
+            false => (name, Probe::Metadata),
+        };
+        let names = Vec::from_iter(record.stored_names().into_iter().map(probed));
+        for (name, found) in presence(objects, names).await {
+            match found {
+                Presence::Readable => {}
+                Presence::Unknown(error) => inventory.error = Self::failed(error).error,
+                _ => drop(inventory.snapshots.insert(name, found)),
+            }
+        }
+        inventory
     }
 
     fn has(&self, stream: &Stream, base: &super::Base) -> bool {
@@ -150,11 +158,7 @@ impl Inventory {
     /// The parts of `whole` that its files can recover.
     pub(super) fn parts_of<'a>(&self, whole: &Window<'a>) -> Vec<Window<'a>> {
         let (stream, mut parts) = (whole.stream, Vec::<Window<'a>>::new());
-        for base in stream
-            .bases
-            .iter()
-            .filter(|it| self.error.is_none() && self.has(stream, it))
-        {
+        for base in stream.bases.iter().filter(|it| self.has(stream, it)) {
             let hole = self
                 .holes_of(stream)
                 .iter()
@@ -214,15 +218,14 @@ impl Inventory {
 /// Looks for each of the snapshots `names`.
 pub(crate) async fn presence(
     objects: &Objects,
-    names: Vec<String>,
-) -> Result<BTreeMap<String, Presence>, DepotError> {
-    let look =
-        |name: String| async move { objects.presence(&name).await.map(|found| (name, found)) };
-    stream::iter(names)
-        .map(look)
-        .buffered(REQUESTS_MAX)
-        .try_collect()
-        .await
+    names: Vec<(String, Probe)>,
+) -> BTreeMap<String, Presence> {
+    let look = |(name, probe): (String, Probe)| async move {
+        let found = objects.presence(&name, probe).await;
+        (name, found)
+    };
+    let all = stream::iter(names).map(look).buffered(REQUESTS_MAX);
+    all.collect().await
 }
 
 impl Archiving {
@@ -272,8 +275,10 @@ impl Backups {
                 Arc::clone(&checks),
             );
             let task = tokio::spawn(async move {
-                let read = async { Inventory::read(&open(&config)?, &record, head).await };
-                let inventory = Arc::new(read.await.unwrap_or_else(Inventory::failed));
+                let inventory = Arc::new(match open(&config) {
+                    Ok(objects) => Inventory::read(&objects, &record, head).await,
+                    Err(error) => Inventory::failed(error),
+                });
                 *lock(&checks.last) = Some(Check {
                     begun,
                     took: begun.elapsed(),

@@ -65,6 +65,8 @@ struct Progress {
     /// Everything that was acknowledged before this time is recoverable, or lies in a gap.
     caught_up: u64,
     error: String,
+    /// Why the last batch is stored but not verified.
+    unverified: Option<String>,
     has_attempted: bool,
     /// While a round is under way.
     round_begun: Option<Instant>,

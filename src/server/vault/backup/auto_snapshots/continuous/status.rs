@@ -58,6 +58,7 @@ impl Archiving {
             .is_some_and(|it| STALLED_AFTER < it.elapsed());
         let error = (refusal.or(Some(progress.error).filter(|it| !it.is_empty())))
             .or(is_stalled.then(|| STALLED.to_owned()))
+            .or((progress.unverified).map(|it| format!("changes are archived unverified: {it}")))
             .or(inventory.error.clone());
         json!({
             "windows": Vec::from_iter(windows.iter().map(window)),

@@ -6,7 +6,7 @@
 use super::failed;
 use super::stream::Stream;
 use crate::barrier::random_bytes;
-use crate::depot::Objects;
+use crate::depot::{Found, Objects};
 use crate::vault::Result;
 use crate::vault::backup::Backups;
 use crate::vault::backup::auto_snapshots::branch::Branch;
@@ -26,11 +26,17 @@ pub(super) async fn put_mark(objects: &Objects, stream: &Stream, mark: &str) -> 
     stored.is_ok()
 }
 
-pub(super) async fn read_mark(objects: &Objects, stream: &Stream) -> Result<Option<String>> {
+/// The outer `None` means that the destination refuses to give it.
+pub(super) async fn read_mark(
+    objects: &Objects,
+    stream: &Stream,
+) -> Result<Option<Option<String>>> {
     let found = objects.find((&stream.folder, WRITER), MARK_BYTES_MAX).await;
-    Ok(found
-        .map_err(failed)?
-        .map(|it| String::from_utf8_lossy(&it).into_owned()))
+    Ok(match found.map_err(failed)? {
+        Found::Content(mark) => Some(Some(String::from_utf8_lossy(&mark).into_owned())),
+        Found::Missing => Some(None),
+        Found::Refused => None,
+    })
 }
 
 impl Backups {
@@ -103,7 +109,8 @@ impl Backups {
             .iter()
             .filter(|it| !it.is_inherited && !it.writers.is_empty())
         {
-            let found = read_mark(objects, stream).await?;
+            // A mark in cold storage is old, so no other cluster has written it lately.
+            let found = read_mark(objects, stream).await?.flatten();
             if self
                 .yields_to(name, (objects, stream), found.as_ref())
                 .await?

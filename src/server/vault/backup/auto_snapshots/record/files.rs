@@ -61,12 +61,14 @@ impl Record {
         retain: usize,
     ) {
         for snapshot in &mut self.snapshots {
-            match found.get(&snapshot.name) {
+            let found = found.get(&snapshot.name);
+            snapshot.is_unconfirmed = matches!(found, Some(Presence::Unknown(_)));
+            match found {
                 Some(Presence::Missing) => {
                     snapshot.is_missing = snapshot.whole && snapshot.node_id == keeper
                 }
+                Some(Presence::Unknown(_)) | None => {}
                 Some(_) => (snapshot.node_id, snapshot.is_missing) = (keeper.to_owned(), false),
-                None => {}
             }
         }
         let missing = self.snapshots.iter().filter(|it| it.is_missing).count();
@@ -80,7 +82,7 @@ impl Record {
         // changes.
         let (inherited, own): (Vec<_>, Vec<_>) =
             self.snapshots.iter().partition(|it| it.is_inherited);
-        let kept = newest(own.into_iter(), retain).chain(inherited);
+        let kept = kept(&own, retain).chain(inherited);
         let kept = BTreeSet::from_iter(kept.map(|it| &it.name));
         for stream in &mut self.streams {
             stream.bases.retain(|base| kept.contains(&base.name));
@@ -96,9 +98,10 @@ impl Record {
     /// Those older than the newest `retain` in the folder of `node_id`.
     pub(crate) fn surplus(&self, retain: usize, node_id: &str) -> Vec<Snapshot> {
         let here = |it: &&Snapshot| it.node_id == node_id && !it.is_inherited;
-        let kept = newest(self.snapshots.iter().filter(here), retain).count();
-        let newest_first = self.snapshots.iter().rev().filter(here);
-        newest_first.skip(kept).cloned().collect()
+        let own = Vec::from_iter(self.snapshots.iter().filter(here));
+        let kept = BTreeSet::from_iter(kept(&own, retain).map(|it| &it.name));
+        let surplus = own.iter().rev().filter(|it| !kept.contains(&it.name));
+        surplus.map(|it| (*it).clone()).collect()
     }
 
     /// The snapshots that retention deletes after the next one.
@@ -146,7 +149,17 @@ impl Snapshot {
     }
 }
 
-/// The snapshots that `retain` keeps, newest first.
+/// The snapshots that `retain` keeps. One that may be unusable displaces none that is known to be
+/// good, so that a failing check never costs the last good backup.
+fn kept<'a>(snapshots: &[&'a Snapshot], retain: usize) -> impl Iterator<Item = &'a Snapshot> {
+    let all = snapshots.iter().copied();
+    let good = all
+        .clone()
+        .filter(|it| it.is_counted() && !it.is_unverified && !it.is_unconfirmed);
+    newest(all, retain).chain(newest(good, retain))
+}
+
+/// The newest snapshots, up to the last of `retain` that count.
 fn newest<'a>(
     snapshots: impl DoubleEndedIterator<Item = &'a Snapshot>,
     retain: usize,
