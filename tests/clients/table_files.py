@@ -52,11 +52,11 @@ def await_secrets(cluster, node):
     await_that(f"the secrets on {node.name}", has_all)
 
 
-def corrupt(node, pages):
-    """Overwrites these pages in the largest table of a stopped node, and returns that table."""
-    table = max(tables(node), key=lambda path: path.stat().st_size)
+def corrupt(node, pages, table=None):
+    """Overwrites these pages in a table of a stopped node, by default the largest. Returns it."""
+    table = table or max(tables(node), key=lambda path: path.stat().st_size)
     with table.open("r+b") as file:
-        for page in pages:
+        for page in (it for it in pages if it * PAGE < table.stat().st_size):
             file.seek(page * PAGE + 99)
             file.write(b"rotten")
     return table

@@ -28,7 +28,7 @@ from released import (
 )
 from released_engines import check_engines, fill_engines, use_engines
 from servers import Cluster, program_of
-from table_files import SECRETS, SMALL, await_secrets, push_out, tables
+from table_files import SECRETS, SMALL, await_secrets, corrupt, push_out, tables
 from table_files import filled as with_tables
 from test_destinations import await_archived, await_snapshots, rebuild
 from test_fail_closed import rule
@@ -320,6 +320,33 @@ def test_tables_go_both_ways(release, tmp_path, use):
             cluster.promote(cluster.nodes[-1])
             lead(cluster, cluster.nodes[-1])
             push_out(cluster)
+
+
+@pytest.mark.parametrize("release", [THIRD])
+@pytest.mark.parametrize("has_mirror", [True, False])
+def test_upgraded_standby_heals_among_old_members(release, has_mirror, tmp_path, use):
+    with running(Cluster(tmp_path, **SMALL)) as cluster:
+        use("old")
+        with_tables(cluster.form(1, 1))
+        node = cluster.standbys()[0]
+        use("new")
+        replicas.restart(node, cluster.keys)
+        # Large writes take the secrets out of the log's kept segments.
+        for number in range(120):
+            call(node, cluster.root_token, "PUT", "kv/pad", pad="x" * 500_000, number=number)
+        call(node, cluster.root_token, "DELETE", "kv/pad")
+        push_out(cluster)
+        await_that("a mirror", lambda: all(it.with_suffix(".keys").exists() for it in tables(node)))
+        node.stop()
+        damaged = [corrupt(node, range(20, 36), table) for table in tables(node)]
+        for table in [] if has_mirror else damaged:
+            table.with_suffix(".keys").unlink()
+        replicas.restart(node, cluster.keys)
+        await_secrets(cluster, node)
+        node.await_healthy()
+        assert "requesting a snapshot" in node.log.read_text()
+        replicas.restart(node, cluster.keys)
+        await_secrets(cluster, node)
 
 
 @pytest.mark.parametrize("release", [FIRST, SECOND])

@@ -140,7 +140,8 @@ impl<M: StateMachine> Handler for PeerHandler<M> {
         _: NodeId,
         offer: &SnapshotOffer,
     ) -> Result<Box<dyn SnapshotSink>, SinkError> {
-        if offer.meta.index <= self.applied.unwrap_or(self.context.board.applied()) {
+        let applied = self.applied.unwrap_or(self.context.board.applied());
+        if !(self.context.snapshots).is_wanted(offer.meta.index, applied) {
             // A response was lost, and the leader has purged the entries that it acknowledged.
             // After a refusal, the leader would offer the same snapshot for ever.
             return Ok(Box::new(AlreadyApplied(offer.bytes)));

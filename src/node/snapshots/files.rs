@@ -29,6 +29,10 @@ pub struct Snapshots {
 #[derive(Default)]
 struct State {
     is_writing: bool,
+    /// How many snapshots are arriving.
+    arriving: usize,
+    /// The state is damaged, so a snapshot from this index on is of use even if it is applied.
+    wanted_from: Option<LogIndex>,
     /// Received and verified. The next one replaces it.
     staged: Option<StagedSnapshot>,
     /// Handed to the core, which may have decided to begin its log after it. It stays until it is
@@ -88,10 +92,28 @@ impl Snapshots {
         self.state.locked().staged = Some(snapshot);
     }
 
-    /// Whether a received snapshot beyond `index` waits to be published.
-    pub fn has_staged_after(&self, index: LogIndex) -> bool {
-        let staged = &self.state.locked().staged;
-        (staged.as_ref()).is_some_and(|it| index < it.info().meta.index)
+    /// The index of the received snapshot that waits to be published.
+    pub fn staged_index(&self) -> Option<LogIndex> {
+        (self.state.locked().staged.as_ref()).map(|it| it.info().meta.index)
+    }
+
+    pub(super) fn count_arriving(&self, change: isize) {
+        let mut state = self.state.locked();
+        state.arriving = state.arriving.saturating_add_signed(change);
+    }
+
+    pub fn is_arriving(&self) -> bool {
+        0 < self.state.locked().arriving
+    }
+
+    /// Accepts snapshots from `index` on to replace a damaged state, until it is called with `None`.
+    pub fn want_from(&self, index: Option<LogIndex>) {
+        self.state.locked().wanted_from = index;
+    }
+
+    /// Whether a node that has applied `applied` has a use for a snapshot at `index`.
+    pub fn is_wanted(&self, index: LogIndex, applied: LogIndex) -> bool {
+        applied < index || (self.state.locked().wanted_from).is_some_and(|least| least <= index)
     }
 
     /// Whether the core may install this snapshot. If so, the file stays from now on. For a
@@ -131,7 +153,8 @@ impl Snapshots {
         prepare: Prepare,
     ) -> Result<Option<SnapshotMeta>, String> {
         let staged = self.state.locked().staged.take();
-        let staged = staged.filter(|it| after < it.info().meta.index);
+        let staged = staged.filter(|it| self.is_wanted(it.info().meta.index, after));
+        self.want_from(None);
         staged.map(|it| self.publish(it, prepare)).transpose()
     }
 

@@ -76,6 +76,7 @@ impl Incoming {
             // Dropping the other one removes its file.
             _ => snapshots.files.receiver(offer.bytes).map_err(sink_error)?,
         };
+        snapshots.count_arriving(1);
         Ok(Box::new(Sink {
             id: offer.id,
             meta: offer.meta.clone(),
@@ -131,6 +132,7 @@ impl SnapshotSink for Sink {
 
 impl Drop for Sink {
     fn drop(&mut self) {
+        self.snapshots.count_arriving(-1);
         if let Some(receiver) = self.receiver.take() {
             *self.incoming.0.locked() = Some((self.id, receiver));
         }

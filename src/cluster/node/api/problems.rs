@@ -19,8 +19,9 @@ const ONE_WAY: &str = "this node hears the active node but cannot connect to it:
 const REPAIRING: &str = "this node is repairing its corrupt log from the other members: make sure \
                          that they are running and unsealed";
 const DAMAGED: &str = "some of this node's stored data is corrupt, and the node is searching its log \
-                       and any other members for it. If this persists, no member that is running has a copy: \
-                       keep the data directory and run `holdfast operator raft lost-keys`";
+                       and any other members for the entries or a snapshot. If this persists, check that \
+                       the others are unsealed, keep the data directory and run `holdfast operator raft \
+                       lost-keys`";
 const BLOCKED: &str = "this node cannot apply its log, because a table has lost both copies of \
                        some keys. It requests a snapshot from the active node. If there is no \
                        other member, keep the data directory and restore a snapshot";

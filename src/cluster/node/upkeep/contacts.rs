@@ -31,12 +31,17 @@ impl Deref for Contacts {
 impl Contacts {
     /// Sends nothing that a member of an older release would not understand.
     pub fn send(&self, to: NodeId, message: StorageMessage) {
-        let level = (self.peers.hello(to)).map(|it| level_of(&Label::of_greeting(&it.version)));
-        if level.map_or(self.trusts_peer_version, |level| LEVEL_OF_HEALING <= level) {
+        if self.can_heal(to) {
             (self.peers).send(to, PeerMessage::Application(codec::encode(&message)));
         } else if let StorageMessage::GetSnapshot(_) = message {
             (self.peers).send(to, PeerMessage::Repair(RepairMessage::AskSnapshot));
         }
+    }
+
+    /// Whether a member understands requests for entries.
+    pub fn can_heal(&self, id: NodeId) -> bool {
+        let level = (self.peers.hello(id)).map(|it| level_of(&Label::of_greeting(&it.version)));
+        level.map_or(self.trusts_peer_version, |level| LEVEL_OF_HEALING <= level)
     }
 
     /// The other members.

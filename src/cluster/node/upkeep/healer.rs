@@ -10,6 +10,7 @@ use holdfast_node::events::Event;
 use holdfast_node::extension::{Healer, Need};
 
 use super::contacts::Contacts;
+use super::last_resort::LastResort;
 use super::message::StorageMessage;
 use super::purge::Purges;
 use super::search::Search;
@@ -38,6 +39,8 @@ pub(crate) struct TableHealer {
     episode: Option<Episode>,
     /// The bytes healed since the last request for a checkpoint.
     unsaved: usize,
+    /// A peer or the log has supplied something since the last step.
+    has_progressed: bool,
 }
 
 struct Episode {
@@ -53,6 +56,7 @@ struct Episode {
     log_next: Option<LogIndex>,
     /// The last patch for lost ranges, and when it may be repeated.
     patch: Option<(Totals, Millis)>,
+    last_resort: LastResort,
 }
 
 impl Healer for TableHealer {
@@ -74,8 +78,13 @@ impl Healer for TableHealer {
             } => {
                 let mut pairs = Vec::from_iter(pairs.iter().map(|it| Pair::new(&it.0, &it.1)));
                 pairs.sort_by(|one, other| one.key().cmp(other.key()));
-                if let Some(search) = self.episode.as_mut().and_then(|it| it.search.as_mut()) {
+                if let Some(episode) = &mut self.episode
+                    && let Some(search) = &mut episode.search
+                {
+                    let before = search.found.len();
                     search.note(&view, id, &pairs, next, is_whole);
+                    // After a failed patch, each search finds the same entries again.
+                    self.has_progressed |= before < search.found.len() && episode.patch.is_none();
                 }
                 self.heal(&view, pairs);
             }
@@ -91,7 +100,11 @@ impl Healer for TableHealer {
     fn step(&mut self, now: Millis) -> Need {
         let (view, episode) = (self.contacts.board.view(), self.episode.take());
         if view.damage().is_none() {
-            episode.inspect(|_| tracing::info!("the corrupt tables are replaced"));
+            if episode.is_some() {
+                tracing::info!("the corrupt tables are replaced");
+                self.contacts.snapshots.want_from(None);
+                (self.contacts.snapshots).discard_received(view.applied_index());
+            }
             return Need::Pause;
         }
         let mut episode = episode.unwrap_or_else(|| Episode {
@@ -103,7 +116,11 @@ impl Healer for TableHealer {
             scrub: Some(SnapshotScrub::new(self.contacts.snapshots.files.clone())),
             log_next: Some(LogIndex(0)),
             patch: None,
+            last_resort: LastResort::new(now),
         });
+        if std::mem::take(&mut self.has_progressed) {
+            episode.last_resort.note_progress(now);
+        }
         let tables = &self.contacts.tables;
         let need = match tables.has_backlog(&view, 4 * CHECKPOINT_BYTES as u64) {
             true => Need::Pause,
@@ -121,11 +138,19 @@ impl TableHealer {
             purges,
             episode: None,
             unsaved: 0,
+            has_progressed: false,
         }
     }
 
     /// Searches come first, because readers wait for them.
     fn work(&mut self, now: Millis, view: &View, episode: &mut Episode) -> Need {
+        if let Some(base) = self.received_replacement(view) {
+            return Need::Reload(base);
+        }
+        // A blocked node has its own request, and a checkpoint may be applying a patch.
+        if !self.contacts.board.is_blocked() && !self.contacts.snapshots.is_writing() {
+            episode.last_resort.step(now, view, &self.contacts);
+        }
         let stripes = self.contacts.snapshots.files.lost_stripes();
         if episode.search.is_none() && (episode.due <= now || episode.stripes != stripes) {
             if std::mem::replace(&mut episode.stripes, stripes) != stripes {
@@ -162,6 +187,19 @@ impl TableHealer {
         }
     }
 
+    /// The base of the log, if the last resort has brought a snapshot that the log continues.
+    fn received_replacement(&self, view: &View) -> Option<LogIndex> {
+        let (snapshots, applied) = (&self.contacts.snapshots, view.applied_index());
+        let index = snapshots.staged_index().filter(|it| *it <= applied)?;
+        let base = self.contacts.log.bounds().0.previous();
+        let is_usable = snapshots.is_wanted(index, applied) && base <= index;
+        if is_usable && view.losses().next().is_some() && self.has_log(index, applied) {
+            return Some(base);
+        }
+        snapshots.discard_received(applied);
+        None
+    }
+
     /// Heals from some entries of the log, and returns the index of the next one.
     fn search_log(&mut self, view: &View, next: LogIndex) -> Option<LogIndex> {
         let (first, last) = (next.max(self.contacts.log.bounds().0), view.applied_index());
@@ -177,6 +215,7 @@ impl TableHealer {
             return;
         }
         tracing::info!(entries = pairs.len(), "recovered lost values");
+        self.has_progressed = true;
         self.unsaved += pairs.iter().map(|it| it.content().len()).sum::<usize>();
         let heal = Event::<StoreMachine>::Update(Box::new(move |it| heal(&mut it.store, &pairs)));
         self.contacts.events.send(heal);
@@ -228,7 +267,7 @@ impl TableHealer {
         let older = self.contacts.tables.undamaged(base);
         let older = older.filter(|it| Some(it) != self.contacts.snapshots.files.newest().as_ref());
         let has_older = || older.is_some_and(|it| self.has_log(it.meta.index, applied));
-        if is_stuck && (self.contacts.snapshots.has_staged_after(applied) || has_older()) {
+        if is_stuck && (Some(applied) < self.contacts.snapshots.staged_index() || has_older()) {
             return Need::Reload(base);
         }
         if is_blocked {

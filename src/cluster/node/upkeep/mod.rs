@@ -2,6 +2,7 @@
 
 pub(super) mod contacts;
 pub(super) mod healer;
+mod last_resort;
 pub(super) mod message;
 pub(super) mod purge;
 pub(super) mod reclaim;
