@@ -33,6 +33,8 @@ path "kv/seen/*" {
   subscribe_event_types = ["*"]
 }
 """
+# Each stream has its own entity, and so its own rule.
+OWN_POLICY = POLICY.replace("kv/seen/*", "kv/+/{{identity.entity.name}}/*")
 UPGRADE = (
     "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n"
     "Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n"
@@ -180,11 +182,18 @@ class Bench:
         put(node, root, "sys/policies/acl/watch", policy=POLICY)
         return put(node, root, "auth/token/create", policies=["watch"])["auth"]["client_token"]
 
-    def subscribe(self, node: int, count: int) -> list[Client]:
-        tokens, clients = [self.token() for _ in range(0, count, STREAMS_PER_TOKEN)], []
+    def log_in(self, name: str) -> str:
+        """Creates an entity, as a first login does, and returns its token."""
+        node, root = self.server.cluster.nodes[0], self.server.token
+        created = put(node, root, "auth/token/create/own", entity_alias=name, policies=["own"])
+        return created["auth"]["client_token"]
+
+    def subscribe(self, node: int, count: int, tokens: list[str] | None = None) -> list[Client]:
+        tokens = tokens or [self.token() for _ in range(0, count, STREAMS_PER_TOKEN)]
+        clients = []
         for first in range(0, count, 50):
             for number in range(first, min(first + 50, count)):
-                client = self.kind(self.server.ports[node], tokens[number // STREAMS_PER_TOKEN])
+                client = self.kind(self.server.ports[node], tokens[number % len(tokens)])
                 clients.append(self.stack.enter_context(client))
                 client.subscribe()
             for client in clients[first:]:
@@ -275,6 +284,37 @@ class Bench:
         time.sleep(seconds * 0.4)
         return figures | {"Hidden writes without them": self.hidden_rate([], seconds * 0.6)}
 
+    def login_ms(self, name: str, seconds: float) -> float:
+        """The leader's CPU time for a first login and the next write, less its idle time."""
+        pid, count = self.server.pids[0], 20
+        idle = self.idle_percent(seconds) / 100
+        start, before = time.monotonic(), cpu_seconds(pid)
+        for number in range(count):
+            self.log_in(f"{name}{number}")
+            put(self.server.cluster.nodes[0], self.server.token, "kv/hidden/0", **VALUE)
+            time.sleep(seconds / count)
+        return (cpu_seconds(pid) - before - idle * (time.monotonic() - start)) * 1000 / count
+
+    def own_rules(self, count: int, seconds: float) -> None:
+        """What streams cost that each have a rule such as `kv/+/app7/*`."""
+        node, root = self.server.cluster.nodes[0], self.server.token
+        put(node, root, "sys/policies/acl/own", policy=OWN_POLICY)
+        put(node, root, "auth/token/roles/own", allowed_entity_aliases="*")
+        tokens = [self.log_in(f"app{number}") for number in range(count)]
+        rates: dict[bool, list[float]] = {False: [], True: []}
+        logins: dict[bool, list[float]] = {False: [], True: []}
+        for turn, has_streams in enumerate([False, True] * 3):
+            self.hidden_rate([], 0)
+            subscribers = self.subscribe(0, count, tokens) if has_streams else []
+            rates[has_streams].append(self.hidden_rate(subscribers, seconds * 0.6))
+            logins[has_streams].append(self.login_ms(f"new{turn}-", seconds * 0.6))
+            for subscriber in subscribers:
+                subscriber.close()
+            time.sleep(seconds * 0.4)
+        heading("Each with its own `+` rule", f"{count:,} streams", "None")
+        for name, figures in [("Hidden writes per second", rates), ("First login, CPU ms", logins)]:
+            row(name, *(statistics.median(figures[it]) for it in (True, False)))
+
 
 def compare_latencies(benches: dict[str, Bench], seconds: float) -> None:
     """The servers take turns, because the host's speed varies."""
@@ -294,6 +334,8 @@ def main() -> None:
     kinds = {"lines": Lines, "websocket": WebSocket, "etcd": Grpc}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--subscribers", type=int, default=10_000)
+    parser.add_argument("--rules", type=int, default=3000, help="streams with their own rule")
+    parser.add_argument("--only-rules", action="store_true", help="measure only those")
     parser.add_argument("--seconds", type=float, default=5, help="scales every measurement")
     parser.add_argument("--streams", nargs="+", choices=kinds, default=list(kinds))
     options = parser.parse_args()
@@ -302,6 +344,10 @@ def main() -> None:
         parser.error(f"--subscribers must be 1 to {files - 500} (ulimit -n), --seconds positive")
     resource.setrlimit(resource.RLIMIT_NOFILE, (files, files))
 
+    with contextlib.ExitStack() as stack:
+        Bench(stack, Lines).own_rules(options.rules, options.seconds)
+    if options.only_rules:
+        return
     with contextlib.ExitStack() as stack:
         benches = {name: Bench(stack, kinds[name]) for name in options.streams}
         compare_latencies(benches, options.seconds)

@@ -127,6 +127,36 @@ def test_each_event_is_authorized_with_the_present_policies(cluster):
     assert not list(stream.messages)
 
 
+def test_stream_follows_each_change_of_its_identity(cluster):
+    root = root_of(cluster)
+    root.put("sys/auth/people", type="userpass")
+    opening = root.policy({SUBSCRIBE + "*": ["read"]})
+    own = grant("kv/+/{{identity.entity.metadata.team}}/*")
+    root.put("sys/policies/acl/own", policy=own)
+    root.put("auth/people/users/ada", password="test", token_policies=[opening, "own"])
+    login = root.put("auth/people/login/ada", password="test")
+    stream, entity = Stream(Session(root.node, login["client_token"])), login["entity_id"]
+    for name in ("inner", "outer", "later"):
+        root.put(f"sys/policies/acl/{name}", policy=grant(f"kv/{name}"))
+    inner = root.put("identity/group", name="inner", policies=["inner"])["id"]
+    for path, body, granted in [
+        (f"identity/entity/id/{entity}", {"metadata": {"team": "blue"}}, "x/blue/a"),
+        ("identity/group/name/inner", {"member_entity_ids": [entity]}, "inner"),
+        ("identity/group/name/outer", {"member_group_ids": [inner], "policies": "outer"}, "outer"),
+        ("identity/group/name/outer", {"policies": "later"}, "later"),
+        ("sys/policies/acl/later", {"policy": grant("kv/last")}, "last"),
+    ]:
+        # The node dispatches this write under the earlier ACL.
+        root.put(f"kv/{granted}", early=True)
+        index = int(Stream(root).start.partition("-")[0])
+        await_that("progress", lambda index=index: index <= next(stream.messages)["index"])
+        root.put(path, **body)
+        root.put(f"kv/{granted}", early=False)
+        assert stream.paths(1) == [f"kv/{granted}"]
+    root.put(f"identity/entity/id/{entity}", disabled=True)
+    assert stream.next()["reason"] == "permission denied"
+
+
 def test_event_right_after_a_denial_expires_is_sent(cluster):
     root, end = root_of(cluster), int(time.time()) + 3
     denial = f'path "kv/late" {{\ncapabilities = ["deny"]\nexpiration = "{end}"\n}}'

@@ -55,6 +55,28 @@ impl IdentityStore {
         self.entities.is_empty() && self.groups.is_empty() && self.enforcements.is_empty()
     }
 
+    /// The entities and groups whose tokens may have other rights than in `earlier`. A group that
+    /// only gains or loses members counts as those members.
+    pub(super) fn changed_ids(&self, earlier: &Self) -> BTreeSet<String> {
+        let mut ids = BTreeSet::new();
+        for entity in self.entities.changes(&earlier.entities).flatten().flatten() {
+            ids.extend(entity.merged_entity_ids.iter().chain([&entity.id]));
+        }
+        for versions in self.groups.changes(&earlier.groups) {
+            let [old, new] = versions.map(|group| {
+                let members = group.iter().flat_map(|it| &it.member_entity_ids);
+                let rights = group.map(|it| (&it.name, &it.policies, &it.metadata));
+                let parents = group.map(|it| &it.parent_group_ids);
+                (BTreeSet::from_iter(members), (rights, parents))
+            });
+            ids.extend(old.0.symmetric_difference(&new.0));
+            if old.1 != new.1 {
+                ids.extend(versions.iter().flatten().map(|it| &it.id));
+            }
+        }
+        ids.into_iter().cloned().collect()
+    }
+
     pub(super) fn enforcement_names(&self) -> impl Iterator<Item = &str> {
         self.enforcements
             .iter()
@@ -171,6 +193,11 @@ impl Identity {
             Subject::Entity(entity) => &entity.id,
             Subject::Lost { .. } => "",
         }
+    }
+
+    /// The ids of its groups, inherited ones too.
+    pub(super) fn group_ids(&self) -> impl Iterator<Item = &str> {
+        self.groups.iter().map(|group| group.id.as_str())
     }
 
     /// Whether its policies may only deny.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use imbl::ordmap::DiffItem;
 use imbl::{OrdMap, OrdSet};
 
 use super::records::{Alias, Entity, Group};
@@ -25,7 +26,7 @@ pub(super) enum Index {
 }
 
 /// An entity or a group.
-pub(super) trait Record: Clone {
+pub(super) trait Record: Clone + PartialEq {
     const NOUN: &'static str;
     fn id(&self) -> &str;
     fn name(&self) -> &str;
@@ -122,6 +123,18 @@ impl<T: Record> Table<T> {
         let first: (Index, Arc<str>, Arc<str>) = (index, first.into(), "".into());
         let entries = self.indexes.range(first..);
         entries.map_while(move |entry| (entry.0 == index).then_some(&*entry.1))
+    }
+
+    /// Each record that differs, as it is in `earlier` and here. Shared parts are skipped.
+    pub(super) fn changes<'a>(
+        &'a self,
+        earlier: &'a Self,
+    ) -> impl Iterator<Item = [Option<&'a T>; 2]> {
+        earlier.records.diff(&self.records).map(|item| match item {
+            DiffItem::Add(_, new) => [None, Some(&**new)],
+            DiffItem::Update { old, new } => [Some(&**old.1), Some(&**new.1)],
+            DiffItem::Remove(_, old) => [Some(&**old), None],
+        })
     }
 
     pub(super) fn get(&self, id: &str) -> Option<&Arc<T>> {

@@ -16,6 +16,7 @@ use std::time::Duration;
 use serde_json::{Map, Value, json};
 
 use super::capabilities::Capabilities;
+use super::patterns::candidates;
 use super::permissions::Permissions;
 use super::rules::{Pattern, Rule};
 use crate::logical::glob::matches as matches_glob;
@@ -217,12 +218,24 @@ impl Acl {
             || self.deciding(path, false).is_some_and(allows) && self.limits(path).all(allows)
     }
 
-    /// Every path for which [`Self::allows_event`] holds starts with one of these.
-    pub(crate) fn event_prefixes(&self) -> impl Iterator<Item = &str> {
-        let rules = (self.exact.iter().chain(&self.prefixes)).chain(&self.segments);
-        let granting = rules.filter(|(_, rule)| !rule.event_types.is_empty());
-        let prefixes = granting.filter_map(|(path, _)| path.split('+').next());
-        prefixes.chain(self.is_root.then_some(""))
+    /// Every path for which [`Self::allows_event`] holds matches one of these patterns.
+    pub(crate) fn event_patterns(&self) -> impl Iterator<Item = String> {
+        let granting = self
+            .rules()
+            .filter(|(.., rule)| !rule.event_types.is_empty());
+        let patterns = granting.map(|(path, end, _)| [path, end].concat());
+        patterns.chain(self.is_root.then(|| "*".to_owned()))
+    }
+
+    /// The rules that can grant. Each pattern is in two parts.
+    fn rules(&self) -> impl Iterator<Item = (&str, &str, &Permissions)> {
+        let tables = [
+            (&self.exact, ""),
+            (&self.prefixes, "*"),
+            (&self.segments, ""),
+        ];
+        (tables.into_iter())
+            .flat_map(|(table, end)| table.iter().map(move |(path, rule)| (&**path, end, rule)))
     }
 
     /// What may be done with a path, in order: `["deny"]` where nothing may.
@@ -307,38 +320,6 @@ impl Acl {
             .or_else(|| self.fitting(folder?))
     }
 
-    /// The `+` patterns that may match. It walks the sorted table as a trie, so patterns
-    /// for other paths cost nothing.
-    fn segment_candidates(&self, parts: &[&str]) -> Vec<(&String, &Permissions)> {
-        let is_started = |start: &String| {
-            let next = self.segments.range::<String, _>(start..).next();
-            next.is_some_and(|(pattern, _)| pattern.starts_with(start))
-        };
-        let (mut found, mut folders) = (Vec::new(), vec![String::new()]);
-        for part in parts {
-            let spellings = if *part == "+" {
-                &["+"][..]
-            } else {
-                &["+", part]
-            };
-            for folder in std::mem::take(&mut folders) {
-                for spelling in spellings {
-                    let (mut start, mut rest) = (folder.clone(), spelling.chars());
-                    while is_started(&start) {
-                        found.extend(self.segments.get_key_value(&format!("{start}*")));
-                        let Some(next) = rest.next() else {
-                            found.extend(self.segments.get_key_value(&start));
-                            folders.push(start + "/");
-                            break;
-                        };
-                        start.push(next);
-                    }
-                }
-            }
-        }
-        found
-    }
-
     /// Whether any `+` pattern starts with a wildcard, or as `path` does.
     fn may_match_segments(&self, path: &str) -> bool {
         let first = path.chars().next().map_or(0, char::len_utf8);
@@ -357,7 +338,7 @@ impl Acl {
         }
         let prefix = prefix.map(|(prefix, permissions)| (Rank::of_prefix(prefix), permissions));
         let parts: Vec<&str> = path.split('/').collect();
-        let segments = self.segment_candidates(&parts).into_iter();
+        let segments = candidates(&self.segments, &parts).into_iter();
         let segments = segments.filter(|(pattern, _)| segments_fit(pattern, &parts));
         segments
             .map(|(pattern, permissions)| (Rank::of_segments(pattern), permissions))
@@ -405,7 +386,7 @@ fn add(table: &mut BTreeMap<String, Permissions>, path: String, permissions: &Pe
 }
 
 /// A prefix of `path` sorts before it, and is also a prefix of every key in between.
-pub(crate) fn longest_prefix<'t, T>(
+fn longest_prefix<'t, T>(
     table: &'t BTreeMap<String, T>,
     mut path: &str,
 ) -> Option<(&'t str, &'t T)> {

@@ -7,13 +7,14 @@ mod acl;
 mod capabilities;
 pub(super) mod memo;
 pub(super) mod passwords;
+pub(super) mod patterns;
 mod permissions;
 mod requests;
 mod rules;
 pub(super) mod store;
 pub(crate) mod template;
 
-pub(super) use acl::{Acl, Ask, Fold, Operation, longest_prefix};
+pub(super) use acl::{Acl, Ask, Fold, Operation};
 
 pub(super) use requests::routes;
 pub(super) use store::{policy_exists, put_built_in, unenforceable_policies};

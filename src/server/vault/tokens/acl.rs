@@ -81,7 +81,7 @@ impl TokenEntry {
     }
 
     /// The token's policies, then its identity's, and how many of them may grant.
-    fn policy_names(&self, identity: Option<&Identity>) -> (Vec<String>, usize) {
+    pub(crate) fn policy_names(&self, identity: Option<&Identity>) -> (Vec<String>, usize) {
         let mut names = self.policies().to_vec();
         if !self.no_identity_policies {
             names.extend(identity.into_iter().flat_map(Identity::policies));

@@ -1,17 +1,18 @@
 //! Finds the streams that a change concerns, at a cost that does not grow with the others.
 //!
-//! Streams with the same filter form a group, and groups are indexed by the path prefixes that they
-//! may see. This only decides which streams wake up: each authorizes its events again.
+//! Streams with the same filter form a group, and groups are indexed by the patterns of the paths
+//! that they may see. This only decides which streams wake up: each authorizes its events again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::message::Change;
 use crate::logical::glob;
-use crate::vault::policies::{Acl, longest_prefix};
+use crate::vault::policies::Acl;
+use crate::vault::policies::patterns::{candidates, narrowed};
 
 /// A group with more is indexed by its request's prefix alone.
-const PREFIXES_MAX: usize = 64;
+const PATTERNS_MAX: usize = 256;
 
 /// The changes that a request asks for.
 #[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,8 +25,7 @@ pub(super) struct Interest {
 #[derive(Clone)]
 pub(super) struct Filter {
     pub(super) interest: Arc<Interest>,
-    /// `None` until it is known; then everything passes.
-    pub(super) acl: Option<Arc<Acl>>,
+    pub(super) acl: Arc<Acl>,
 }
 
 /// The address of the ACL, which the group keeps alive, and the interest.
@@ -38,29 +38,21 @@ impl Filter {
         change.subject.as_ref().is_none_or(|path| {
             path.starts_with(&self.interest.prefix)
                 && glob::matches(&self.interest.types, change.kind)
-                && (self.acl.as_ref()).is_none_or(|acl| acl.allows_event(path, change.kind))
+                && self.acl.allows_event(path, change.kind)
         })
     }
 
-    pub(super) fn key(&self) -> Key {
-        let acl = self.acl.as_ref().map_or(0, |acl| Arc::as_ptr(acl).addr());
-        (acl, Arc::clone(&self.interest))
+    fn key(&self) -> Key {
+        (Arc::as_ptr(&self.acl).addr(), Arc::clone(&self.interest))
     }
 
-    fn prefixes(&self) -> Vec<&str> {
+    /// The subject of every event that passes matches one of these.
+    fn patterns(&self) -> Vec<String> {
         let asked = self.interest.prefix.as_str();
-        let Some(acl) = &self.acl else {
-            return vec![asked];
-        };
-        let narrower =
-            acl.event_prefixes()
-                .filter_map(|granted| match granted.starts_with(asked) {
-                    true => Some(granted),
-                    false => asked.starts_with(granted).then_some(asked),
-                });
-        match Vec::from_iter(narrower) {
-            all if all.len() <= PREFIXES_MAX => all,
-            _ => vec![asked],
+        let granted = self.acl.event_patterns();
+        match Vec::from_iter(granted.filter_map(|it| narrowed(&it, asked))) {
+            all if all.len() <= PATTERNS_MAX => all,
+            _ => vec![format!("{asked}*")],
         }
     }
 }
@@ -68,14 +60,14 @@ impl Filter {
 #[derive(Default)]
 pub(super) struct Audience {
     groups: BTreeMap<Key, BTreeSet<u64>>,
-    by_prefix: BTreeMap<String, BTreeMap<Key, Filter>>,
+    by_pattern: BTreeMap<String, BTreeMap<Key, Filter>>,
 }
 
 impl Audience {
     pub(super) fn add(&mut self, stream: u64, filter: &Filter) {
         let members = self.groups.entry(filter.key()).or_insert_with(|| {
-            for prefix in filter.prefixes() {
-                let groups = self.by_prefix.entry(prefix.to_owned()).or_default();
+            for pattern in filter.patterns() {
+                let groups = self.by_pattern.entry(pattern).or_default();
                 groups.insert(filter.key(), filter.clone());
             }
             BTreeSet::new()
@@ -89,10 +81,10 @@ impl Audience {
             return;
         }
         self.groups.remove(&key);
-        for prefix in filter.prefixes() {
-            let groups = self.by_prefix.get_mut(prefix);
+        for pattern in filter.patterns() {
+            let groups = self.by_pattern.get_mut(&pattern);
             if groups.is_some_and(|it| it.remove(&key).is_some() && it.is_empty()) {
-                self.by_prefix.remove(prefix);
+                self.by_pattern.remove(&pattern);
             }
         }
     }
@@ -103,17 +95,14 @@ impl Audience {
         for change in changes {
             let index = change.cursor.index;
             let mut extend = |key| spans.entry(key).or_insert((index, index)).1 = index;
-            let mut rest = change.subject.as_deref();
-            if rest.is_none() {
+            let Some(subject) = &change.subject else {
                 self.groups.keys().for_each(&mut extend);
-            }
-            while let Some((prefix, groups)) =
-                rest.and_then(|it| longest_prefix(&self.by_prefix, it))
-            {
-                let passing = groups.iter().filter(|(_, filter)| filter.passes(change));
-                passing.for_each(|(key, _)| extend(key));
-                rest = prefix.strip_suffix(|_| true);
-            }
+                continue;
+            };
+            let found = candidates(&self.by_pattern, &Vec::from_iter(subject.split('/')));
+            let groups = found.into_iter().flat_map(|(_, groups)| groups);
+            let passing = groups.filter(|(_, filter)| filter.passes(change));
+            passing.for_each(|(key, _)| extend(key));
         }
         let members =
             |(key, span): (&Key, Span)| self.groups[key].iter().map(move |id| (*id, span));
@@ -139,14 +128,17 @@ mod tests {
         let types = "*".to_owned();
         Filter {
             interest: Arc::new(Interest { types, prefix }),
-            acl: (!rules.is_empty()).then(|| Acl::of(&policy.rules).into()),
+            acl: Arc::new(match rules.is_empty() {
+                true => Acl::root(),
+                false => Acl::of(&policy.rules),
+            }),
         }
     }
 
     proptest! {
         #[test]
         fn index_finds_exactly_the_streams_whose_filters_pass(
-            streams in vec(("[aé/]{0,2}", vec(("([aé+]/){0,2}[aé]?[*]?", any::<bool>()), 0..4)), 8),
+            streams in vec(("[aé/]{0,4}", vec(("([aé+]/){0,2}[aé]?[*]?", any::<bool>()), 0..4)), 8),
             subject in proptest::option::of("([aé]/){1,2}[aé]{1,2}"),
         ) {
             let filters = Vec::from_iter((0..).zip(streams.into_iter().map(filter)));
@@ -158,7 +150,7 @@ mod tests {
             let found = BTreeSet::from_iter(audience.of(&changes).map(|it| it.0));
             prop_assert_eq!(found, BTreeSet::from_iter(expected));
             kept.iter().for_each(|(id, it)| audience.remove(*id, it));
-            prop_assert!(audience.groups.is_empty() && audience.by_prefix.is_empty());
+            prop_assert!(audience.groups.is_empty() && audience.by_pattern.is_empty());
         }
     }
 }

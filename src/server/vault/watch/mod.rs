@@ -11,21 +11,19 @@
 mod audience;
 mod message;
 mod registry;
+mod scopes;
 mod subscription;
 
 use std::hash::RandomState;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use crate::logical::bad;
-use crate::membership::timestamp::Timestamp;
 use crate::physical::measure::Metric;
 use crate::vault::events::{Event, Subscriber};
-use crate::vault::identity::IdentityStore;
-use crate::vault::policies::store::{POLICIES, now};
 use crate::vault::storage::{Session, Storage};
 use crate::vault::tasks::{TICK, Tasks, Wake, When};
 use crate::vault::tokens::Tokens;
@@ -33,6 +31,7 @@ use crate::vault::{Result, lock};
 use message::Change;
 pub use message::{Cursor, Message};
 use registry::Registry;
+use scopes::Scopes;
 pub use subscription::{Gone, Subscription};
 
 const SEALED: &str = "the node is sealed";
@@ -50,14 +49,6 @@ pub(super) struct Watch {
     /// Tells the dispatcher of a new stream.
     wanted: Arc<Notify>,
     hasher: RandomState,
-}
-
-/// What the streams' ACLs were computed from.
-#[derive(Default)]
-struct Scoped {
-    policies: Option<u128>,
-    identities: Weak<IdentityStore>,
-    until: Option<Timestamp>,
 }
 
 impl Subscriber for Watch {
@@ -128,9 +119,10 @@ impl Watch {
     }
 
     async fn follow_log(&self) -> Result<()> {
-        let (mut scoped, mut awaited) = (Scoped::default(), None);
+        let (mut scopes, mut awaited) = (Scopes::default(), None);
+        lock(&self.registry).unscope_all();
         while 0 < self.count() {
-            let position = self.dispatch(&mut scoped).await.inspect_err(|_| {
+            let position = self.dispatch(&mut scopes).await.inspect_err(|_| {
                 lock(&self.registry).clear("the node failed to read its events");
             })?;
             // The streams go first, because the next wait runs the Raft loop and wakes a thread.
@@ -150,7 +142,7 @@ impl Watch {
     }
 
     /// Moves the next entries from the feed to the registry, and returns the index of the last.
-    async fn dispatch(&self, scoped: &mut Scoped) -> Result<u64> {
+    async fn dispatch(&self, scopes: &mut Scopes) -> Result<u64> {
         let position = lock(&self.registry).position();
         let mut session = self.session().await?;
         let backend = self.storage.backend();
@@ -160,42 +152,35 @@ impl Watch {
             [entries.first(), entries.last()].map(|it| it.map_or(oldest, Cursor::from));
         let decrypt = |entry| Change::of(entry, &session.unsealed.barrier);
         let changes = Vec::from_iter(entries.iter().skip(1).filter_map(decrypt));
-        if !changes.is_empty() {
-            self.scope(&mut session, scoped).await;
-        }
+        self.scope(&mut session, scopes).await;
+        let spans = scopes.audience.of(&changes).collect();
         let mut registry = lock(&self.registry);
         // The registry may have been cleared meanwhile.
         if 0 < registry.count() && registry.position() == position {
-            registry.append([oldest, from, to], changes);
+            registry.append([oldest, from, to], changes, spans);
         }
         Ok(registry.position().index)
     }
 
-    /// Gives the registry each stream's ACL in `session`, so that a new grant covers the next event.
+    /// Gives the audience each stream's ACL in `session`, so that a new grant covers the next event.
     /// A stream whose token fails here is woken for everything, and checks the token itself.
-    async fn scope(&self, session: &mut Session, scoped: &mut Scoped) {
-        let identities = IdentityStore::read(session).await;
-        let identities = identities.as_ref().map(Arc::downgrade).unwrap_or_default();
-        let policies = session.reader.folder_digest(POLICIES);
-        let has_changed = scoped.policies != policies
-            || !scoped.identities.ptr_eq(&identities)
-            || scoped.until.is_some_and(|until| until <= now());
-        let until = scoped.until.filter(|_| !has_changed);
-        *scoped = Scoped {
-            policies,
-            identities,
-            until,
+    async fn scope(&self, session: &mut Session, scopes: &mut Scopes) {
+        let Ok(outdated) = scopes.outdated(session).await else {
+            *scopes = Scopes::default();
+            return lock(&self.registry).unscope_all();
         };
-        let streams = lock(&self.registry).to_scope(has_changed);
+        let (ended, streams) = {
+            let mut registry = lock(&self.registry);
+            (registry.take_ended(), registry.unscope(&outdated))
+        };
+        let removed = ended.into_iter().chain(outdated);
+        let _old_acls = Vec::from_iter(removed.filter_map(|id| scopes.remove(id)));
         for (id, watcher) in streams {
-            let acl = watcher.authorize(&self.tokens, session).await.ok();
-            scoped.until = acl
-                .iter()
-                .filter_map(|it| it.until)
-                .chain(scoped.until)
-                .min();
-            let is_current = watcher.admitted_at <= session.reader.applied_index();
-            lock(&self.registry).scope(id, acl.filter(|_| is_current));
+            if watcher.admitted_at <= session.reader.applied_index()
+                && let Ok(until) = scopes.add((id, &watcher), &self.tokens, session).await
+            {
+                lock(&self.registry).scope(id, until);
+            }
             tokio::task::consume_budget().await;
         }
     }

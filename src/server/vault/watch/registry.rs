@@ -7,18 +7,16 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::audience::{Audience, Filter, Span};
+use super::audience::Span;
 use super::message::{Change, Cursor};
 use super::subscription::Watcher;
-use crate::vault::policies::Acl;
+use crate::membership::timestamp::Timestamp;
 use crate::vault::{Result, VaultError};
 
 const STREAMS_MAX: usize = 16_384;
 const STREAMS_PER_TOKEN_MAX: usize = 1024;
-/// Bounds what a connection buffers for a client that does not read.
-const TAKEN_MAX: usize = 8;
 /// Bounds the time under the lock.
-const SCANNED_MAX: usize = 512;
+const TAKEN_MAX: usize = 256;
 const CHECK_INTERVAL: Duration = Duration::from_millis(900);
 /// Bounds the work for idle streams.
 const CHECKS_PER_SWEEP: usize = 250;
@@ -31,9 +29,10 @@ pub(super) struct Registry {
     base: u64,
     position: Cursor,
     streams: BTreeMap<u64, Stream>,
-    audience: Audience,
-    /// The streams whose ACL the audience does not know.
+    /// The streams that the dispatcher's audience lacks. Every change wakes them.
     unscoped: BTreeSet<u64>,
+    /// The streams that have ended, and that the audience still has.
+    ended: Vec<u64>,
     per_token: BTreeMap<u64, usize>,
     next_id: u64,
     next_checked: u64,
@@ -42,7 +41,8 @@ pub(super) struct Registry {
 
 struct Stream {
     watcher: Arc<Watcher>,
-    filter: Filter,
+    /// When the ACL that the audience has for it expires.
+    until: Option<Timestamp>,
     /// It needs no change up to this index.
     start: u64,
     unread: Option<Span>,
@@ -53,19 +53,21 @@ struct Stream {
 
 /// What a stream has to do.
 pub(super) struct Work {
+    /// Those that concern it are among these.
     pub(super) changes: Vec<Arc<Change>>,
     /// With these changes, the stream is complete up to here.
     pub(super) cursor: Cursor,
     pub(super) is_due: bool,
+    /// The dispatcher vouches for the stream's policies, until this time if there is one.
+    pub(super) scoped: Option<Option<Timestamp>>,
 }
 
 impl Stream {
     fn mark_unread(&mut self, (first, last): Span) {
-        let first = self
-            .unread
-            .map_or(first.max(self.start + 1), |(first, _)| first);
+        let first = first.max(self.start + 1);
         if first <= last {
-            self.unread = Some((first, last));
+            let known = self.unread.unwrap_or((first, last));
+            self.unread = Some((first.min(known.0), last.max(known.1)));
             self.watcher.wake.notify_one();
         }
     }
@@ -99,7 +101,7 @@ impl Registry {
         }
         let mut stream = Stream {
             watcher: Arc::clone(watcher),
-            filter: watcher.filter(None),
+            until: None,
             start,
             unread: None,
             checked_at: Instant::now(),
@@ -107,21 +109,17 @@ impl Registry {
         };
         stream.mark_unread((0, self.position.index));
         self.next_id += 1;
-        self.audience.add(self.next_id, &stream.filter);
         self.unscoped.insert(self.next_id);
         self.streams.insert(self.next_id, stream);
         Ok(self.next_id)
     }
 
     pub(super) fn end(&mut self, id: u64, reason: &'static str) {
-        let Some(Stream {
-            watcher, filter, ..
-        }) = self.streams.remove(&id)
-        else {
+        let Some(Stream { watcher, .. }) = self.streams.remove(&id) else {
             return;
         };
-        self.audience.remove(id, &filter);
-        self.unscoped.remove(&id);
+        self.ended
+            .extend((!self.unscoped.remove(&id)).then_some(id));
         watcher.end.get_or_init(|| reason);
         watcher.wake.notify_one();
     }
@@ -142,34 +140,41 @@ impl Registry {
         (self.changes, self.base, self.position) = Default::default();
     }
 
-    /// The streams that need [`Self::scope`]: all, or those that never had it.
-    pub(super) fn to_scope(&self, all: bool) -> Vec<(u64, Arc<Watcher>)> {
-        let pair = |id: &u64| (*id, Arc::clone(&self.streams[id].watcher));
-        match all {
-            true => self.streams.keys().map(pair).collect(),
-            false => self.unscoped.iter().map(pair).collect(),
-        }
+    /// The streams that have ended since the last call, and that the audience still has.
+    pub(super) fn take_ended(&mut self) -> Vec<u64> {
+        std::mem::take(&mut self.ended)
     }
 
-    /// From now on, wakes a stream only for the changes that `acl` allows.
-    pub(super) fn scope(&mut self, id: u64, acl: Option<Arc<Acl>>) {
-        let Some(stream) = self.streams.get_mut(&id) else {
-            return;
-        };
-        match acl {
-            Some(_) => self.unscoped.remove(&id),
-            None => self.unscoped.insert(id),
-        };
-        let filter = stream.watcher.filter(acl);
-        if filter.key() != stream.filter.key() {
-            self.audience.remove(id, &stream.filter);
-            self.audience.add(id, &filter);
-            stream.filter = filter;
+    /// Counts `outdated` as missing from the audience, and returns all streams that are.
+    pub(super) fn unscope(&mut self, outdated: &BTreeSet<u64>) -> Vec<(u64, Arc<Watcher>)> {
+        let open = outdated.iter().filter(|id| self.streams.contains_key(id));
+        self.unscoped.extend(open);
+        let pair = |id: &u64| (*id, Arc::clone(&self.streams[id].watcher));
+        self.unscoped.iter().map(pair).collect()
+    }
+
+    /// Notes that the audience is empty.
+    pub(super) fn unscope_all(&mut self) {
+        (self.unscoped, self.ended) = (self.streams.keys().copied().collect(), Vec::new());
+    }
+
+    /// Notes that the audience has the stream, with an ACL that expires at `until`.
+    pub(super) fn scope(&mut self, id: u64, until: Option<Timestamp>) {
+        match self.streams.get_mut(&id) {
+            Some(stream) => stream.until = until,
+            None => self.ended.push(id),
         }
+        self.unscoped.remove(&id);
     }
 
     /// Adds all changes after `from`, up to and including `to`, and drops those up to `oldest`.
-    pub(super) fn append(&mut self, [oldest, from, to]: [Cursor; 3], changes: Vec<Change>) {
+    /// `spans` are the audience's streams that they concern.
+    pub(super) fn append(
+        &mut self,
+        [oldest, from, to]: [Cursor; 3],
+        changes: Vec<Change>,
+        spans: Vec<(u64, Span)>,
+    ) {
         if from != self.position {
             // A stream that needs the missing changes ends when it tries to read them.
             let missing = (from.index.min(self.position.index + 1), from.index);
@@ -178,7 +183,10 @@ impl Registry {
                 .for_each(|it| it.mark_unread(missing));
             (self.changes, self.base) = (VecDeque::new(), from.index);
         }
-        for (id, span) in self.audience.of(&changes) {
+        let all = changes.first().zip(changes.last());
+        let all = all.map(|(first, last)| (first.cursor.index, last.cursor.index));
+        let unscoped = self.unscoped.iter().map_while(|id| Some((*id, all?)));
+        for (id, span) in spans.into_iter().chain(unscoped) {
             self.streams.entry(id).and_modify(|it| it.mark_unread(span));
         }
         self.changes.extend(changes.into_iter().map(Arc::new));
@@ -207,20 +215,23 @@ impl Registry {
                 .changes
                 .range(start..)
                 .take_while(|it| it.cursor.index <= last);
-            for (scanned, change) in (1..).zip(unread) {
-                changes.extend(stream.filter.passes(change).then(|| Arc::clone(change)));
-                if changes.len() == TAKEN_MAX || scanned == SCANNED_MAX {
-                    cursor = change.cursor;
-                    stream.mark_unread((cursor.index + 1, last));
-                    break;
-                }
+            changes.extend(unread.take(TAKEN_MAX).cloned());
+            if let Some(change) = changes.get(TAKEN_MAX - 1) {
+                cursor = change.cursor;
+                stream.mark_unread((cursor.index + 1, last));
             }
         }
         Some(Work {
             changes,
             cursor,
             is_due: std::mem::take(&mut stream.is_due),
+            scoped: (!self.unscoped.contains(&id)).then_some(stream.until),
         })
+    }
+
+    /// Makes the stream read again the changes that it has taken but not sent.
+    pub(super) fn put_back(&mut self, id: u64, span: Span) {
+        self.streams.entry(id).and_modify(|it| it.mark_unread(span));
     }
 
     /// Has the next streams in turn check their tokens and report progress.
@@ -247,49 +258,56 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::vault::watch::audience::Interest;
 
     fn watcher(token_hash: u64) -> Arc<Watcher> {
-        let (types, prefix) = ("*".to_owned(), "0".to_owned());
         Arc::new(Watcher {
-            interest: Arc::new(Interest { types, prefix }),
             token_hash,
             ..Watcher::default()
         })
     }
 
-    /// The watchers want every third index.
+    /// The first stream wants every 30th index.
     fn append(registry: &mut Registry, indexes @ [_, from, to]: [u64; 3]) {
         let cursor = |index| Cursor { index, digest: 0 };
         let change = |index: u64| Change {
             cursor: cursor(index),
-            subject: Some((index % 3).to_string()),
             ..Change::default()
         };
-        registry.append(indexes.map(cursor), (from + 1..=to).map(change).collect());
+        let spans = (from + 1..=to).filter(|it| it % 30 == 0);
+        let spans = spans.map(|it| (1, (it, it))).collect();
+        let changes = (from + 1..=to).map(change).collect();
+        registry.append(indexes.map(cursor), changes, spans);
     }
 
     proptest! {
         #[test]
         fn stream_is_complete_up_to_its_cursor_or_ends(
             (begun, start) in (0..60_u64, 0..90_u64),
-            steps in proptest::collection::vec((0..20_u8, 1..60_u64), 0..40),
+            steps in proptest::collection::vec((0..20_u8, 1..300_u64), 0..40),
         ) {
             let mut registry = Registry::default();
             append(&mut registry, [0, 0, begun]);
             let id = registry.add(&watcher(0), start).unwrap();
             let (mut read, mut lost) = (start, 0);
             for (action, count) in steps {
+                if action == 7 {
+                    registry.scope(id, None);
+                }
                 let from = registry.position.index + u64::from(action == 0);
                 if action < 8 {
-                    let oldest = from.saturating_sub(100);
+                    let oldest = from.saturating_sub(500);
                     lost = lost.max(if action == 0 { from } else { oldest });
                     append(&mut registry, [oldest, from, from + count]);
                 } else if let Some(work) = registry.take(id) {
-                    let wanted = (read + 1..=work.cursor.index).filter(|it| it % 3 == 0);
-                    prop_assert!(work.changes.iter().map(|it| it.cursor.index).eq(wanted));
-                    prop_assert!(work.cursor.index == from || work.changes.len() == TAKEN_MAX);
+                    let wanted = (read + 1..=work.cursor.index).filter(|it| it % 30 == 0);
+                    let taken = Vec::from_iter(work.changes.iter().map(|it| it.cursor.index));
+                    prop_assert!(taken.iter().copied().filter(|it| it % 30 == 0).eq(wanted));
+                    prop_assert!(work.cursor.index == from || taken.len() == TAKEN_MAX);
                     read = read.max(work.cursor.index);
+                    if let (8, [sent, .., last]) = (action, &taken[..]) {
+                        registry.put_back(id, (sent + 1, *last));
+                        read = *sent;
+                    }
                 } else {
                     prop_assert!(read < lost);
                 }

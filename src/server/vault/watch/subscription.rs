@@ -16,11 +16,14 @@ use super::{SEALED, Watch};
 use crate::logical::{bad, glob};
 use crate::physical::notes::RESET;
 use crate::vault::mounts::note::event_types;
+use crate::vault::policies::store::now;
 use crate::vault::policies::{Acl, Ask, Operation};
 use crate::vault::storage::Session;
-use crate::vault::tokens::Tokens;
+use crate::vault::tokens::{TokenEntry, Tokens};
 use crate::vault::{Result, VaultError, lock};
 
+/// Bounds what a connection buffers for a client that does not read.
+const EVENTS_MAX: usize = 8;
 const TYPE_BYTES_MAX: usize = 128;
 const PARAMETER_BYTES_MAX: usize = 2048;
 
@@ -40,23 +43,32 @@ pub(super) struct Watcher {
 }
 
 impl Watcher {
-    pub(super) fn filter(&self, acl: Option<Arc<Acl>>) -> Filter {
+    pub(super) fn filter(&self, acl: Arc<Acl>) -> Filter {
         let interest = Arc::clone(&self.interest);
         Filter { interest, acl }
     }
 
-    /// The token's ACL in `session`, if it could still begin this stream.
-    pub(super) async fn authorize(
+    /// The token, if it is valid in `session`.
+    async fn authenticate(
         &self,
         tokens: &Tokens,
         session: &mut Session,
-    ) -> Result<Arc<Acl>> {
+    ) -> Result<Arc<TokenEntry>> {
         if session.unsealed.dr_role.is_secondary() {
             return Err(VaultError::UnsupportedPath);
         }
         session.client.address = self.address;
-        let token = tokens.presented(session, Some(&self.token)).await?;
-        let acl = token.entry.engine_acl(session).await?;
+        Ok(tokens.presented(session, Some(&self.token)).await?.entry)
+    }
+
+    /// The token and its ACL in `session`, if it could still begin this stream.
+    pub(super) async fn authorize(
+        &self,
+        tokens: &Tokens,
+        session: &mut Session,
+    ) -> Result<(Arc<TokenEntry>, Arc<Acl>)> {
+        let token = self.authenticate(tokens, session).await?;
+        let acl = token.engine_acl(session).await?;
         let path = ["sys/events/subscribe/", &self.interest.types].concat();
         let ask = Ask {
             parameters: Cow::Borrowed(&self.parameters),
@@ -64,7 +76,7 @@ impl Watcher {
         };
         acl.judge(&ask)
             .is_allowed
-            .then_some(acl)
+            .then_some((token, acl))
             .ok_or(VaultError::NotAllowed)
     }
 }
@@ -83,6 +95,8 @@ pub struct Subscription {
     id: u64,
     watcher: Arc<Watcher>,
     cursor: Cursor,
+    /// Keeps its last ACL alive, because the shared cache holds fewer than there can be streams.
+    filter: Option<Filter>,
 }
 
 impl Watch {
@@ -122,6 +136,7 @@ impl Watch {
             id,
             watcher,
             cursor,
+            filter: None,
         }))
     }
 
@@ -222,11 +237,25 @@ impl Subscription {
         };
         // This view is no older than the changes, so it has every revocation that preceded them.
         let mut session = watch.session().await?;
-        let acl = self.watcher.authorize(&watch.tokens, &mut session).await?;
-        let filter = self.watcher.filter(Some(acl));
+        let is_current = |until: Option<_>| until.is_none_or(|it| now() < it);
+        if work.changes.is_empty() && work.scoped.is_some_and(is_current) {
+            (self.watcher.authenticate(&watch.tokens, &mut session)).await?;
+            self.cursor = self.cursor.max(work.cursor);
+            return Ok(Some(Message::Progress(self.cursor)));
+        }
+        let (_, acl) = self.watcher.authorize(&watch.tokens, &mut session).await?;
+        let filter = self.filter.insert(self.watcher.filter(acl));
         let allowed = work.changes.iter().filter(|it| filter.passes(it));
-        let lines = String::from_iter(allowed.map(|it| it.line(&session.unsealed.cluster.name)));
-        self.cursor = self.cursor.max(work.cursor);
+        let (sent, mut cursor) = (Vec::from_iter(allowed.take(EVENTS_MAX)), work.cursor);
+        if let Some((full, last)) = sent.get(EVENTS_MAX - 1).zip(work.changes.last()) {
+            cursor = full.cursor;
+            lock(&watch.registry).put_back(self.id, (cursor.index + 1, last.cursor.index));
+        }
+        let lines = String::from_iter(
+            sent.iter()
+                .map(|it| it.line(&session.unsealed.cluster.name)),
+        );
+        self.cursor = self.cursor.max(cursor);
         Ok(match lines.is_empty() {
             true => work.is_due.then_some(Message::Progress(self.cursor)),
             false => Some(Message::Events(lines)),
