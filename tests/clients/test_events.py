@@ -86,6 +86,27 @@ def test_every_node_sends_the_same_event_for_each_kv_change(cluster):
     assert abs(datetime.datetime.fromisoformat(events[0]["time"]).timestamp() - time.time()) < 300
 
 
+def test_swap_of_mounts_resets_their_streams_and_hides_the_old_names(cluster):
+    root = root_of(cluster)
+    for path in ("live", "next"):
+        root.put(f"sys/mounts/{path}", type="kv")
+    reader = subscriber(root, "live", grant("live/*") + grant("kv/end"))
+    stream, unrelated = Stream(reader), Stream(root, prefix="kv/")
+    root.put("live/old-name", a=1)
+    assert stream.paths(1) == ["live/old-name"]
+    for source, target in (("live", "old"), ("next", "live")):
+        root.put("sys/remount", **{"from": source, "to": target})
+    root.put("live/new-name", a=1)
+    root.put("kv/end", a=1)
+    expected = ["reset", "reset", "live/new-name", "kv/end"]
+    assert stream.paths(4) == Stream(reader, after=stream.start).paths(4) == expected
+    root.put("sys/mounts/live/tune", options={"version": "2"})
+    root.ok("DELETE", "sys/mounts/live")
+    root.put("kv/end", a=2)
+    assert stream.paths(3) == ["reset", "reset", "kv/end"]
+    assert unrelated.paths(2) == ["kv/end"] * 2
+
+
 def test_conflicting_writers_make_one_event_for_each_version(cluster):
     root = root_of(cluster)
     root.mount_versioned("race")

@@ -4,6 +4,9 @@
 //! then the event's time (hexadecimal microseconds), type, values and name. The tail is empty unless
 //! the name is a storage key, which the log shows anyway. Then the head holds only the mount, and is
 //! encrypted once for all of its events.
+//!
+//! When the data below some mount paths is replaced, the head is `reset` and those paths, each after
+//! a line feed. Version 0.3.0 cannot parse that, and so resets every stream.
 
 use std::sync::OnceLock;
 use std::time::{Duration, SystemTime};
@@ -15,7 +18,9 @@ use super::MountEntry;
 use crate::barrier::Barrier;
 use crate::builtin::REGISTRY;
 use crate::logical::{Backend, Class, Event, EventType};
+use crate::physical::notes::RESET;
 use crate::types::NOTE_PREFIX;
+use crate::vault::storage::{Batch, Session};
 
 /// Writes the notes of one mount. It lives in the mount table, which is dropped with the keys.
 #[derive(Default)]
@@ -57,17 +62,44 @@ impl Publisher {
         event: &Event<'_>,
         encrypt: impl Fn(&str, &[u8]) -> Vec<u8>,
     ) -> String {
-        let encrypt = |head: &str| {
-            let mut note = String::with_capacity(2 * head.len() + 64) + NOTE_PREFIX;
-            let encrypted = encrypt(NOTE_PREFIX, head.as_bytes());
-            STANDARD_NO_PAD.encode_string(encrypted, &mut note);
-            note + " "
-        };
+        let encrypt = |head: &str| sealed(head, &encrypt);
         match event.kind.is_plain {
             true => append(self.encrypted.get_or_init(|| encrypt(&self.mount)), event),
             false => encrypt(&append(&self.mount, event)),
         }
     }
+}
+
+/// Makes `batch` reset the streams that watch `mount`, or the path that it is `moved_to`.
+pub(crate) fn reset(
+    session: &Session,
+    batch: &mut Batch<'_>,
+    mount: &MountEntry,
+    moved_to: Option<&str>,
+) {
+    let has_events = mount
+        .backend()
+        .is_some_and(|it| !event_types_of(it).is_empty());
+    if has_events && session.reader.applied_term().is_some() {
+        let head = Vec::from_iter([RESET, mount.path()].into_iter().chain(moved_to)).join("\n");
+        let barrier = &session.unsealed.barrier;
+        batch.attach_note(sealed(&head, |path, text| barrier.encrypt(path, text)));
+    }
+}
+
+/// The mount paths in a decrypted note of [`reset`]; none for any other note.
+pub(crate) fn reset_paths(text: &str) -> impl Iterator<Item = &str> {
+    let paths = text
+        .strip_prefix(RESET)
+        .and_then(|it| it.strip_prefix('\n'));
+    paths.into_iter().flat_map(|it| it.split('\n'))
+}
+
+/// A note with `head`, and without a tail so far.
+fn sealed(head: &str, encrypt: impl Fn(&str, &[u8]) -> Vec<u8>) -> String {
+    let mut note = String::with_capacity(2 * head.len() + 64) + NOTE_PREFIX;
+    STANDARD_NO_PAD.encode_string(encrypt(NOTE_PREFIX, head.as_bytes()), &mut note);
+    note + " "
 }
 
 /// Avoids `format!`, which would double the cost of an event.

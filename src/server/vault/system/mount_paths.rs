@@ -9,7 +9,7 @@ use crate::vault::controls::quotas;
 use crate::vault::mounts::legacy_tables::convert_legacy_tables;
 use crate::vault::mounts::unserved::{self, described};
 use crate::vault::mounts::upgrade::{check_upgrade, run_upgrade_hook, start_upgrade};
-use crate::vault::mounts::{MountEntry, MountTable, StoredMount, Table, find_backend};
+use crate::vault::mounts::{MountEntry, MountTable, StoredMount, Table, find_backend, note};
 use crate::vault::storage::{bounded_count, keys_below};
 use crate::vault::tokens::{Call, Route};
 use crate::vault::{Response, Result, object, text_field, uuid};
@@ -110,6 +110,9 @@ async fn tune(call: &Call, table: &MountTable, path: &str) -> Result<Option<Resp
         batch.expect(&mount.storage_path, Some(&mount.stored));
     }
     batch.put(&mount.storage_path, &tuned.to_json());
+    if is_upgrade {
+        note::reset(session, &mut batch, &mount.entry, None);
+    }
     match storage.finish(batch, Response::default()).await? {
         Some(_) if is_upgrade => Ok(Some(start_upgrade(storage, path).await)),
         response => Ok(response),
@@ -187,6 +190,8 @@ async fn disable(call: &Call, table: &MountTable, path: &str) -> Result<Option<R
         let marked = mount.entry.clone().with("tainted", json!(true));
         batch.expect(&mount.storage_path, Some(&mount.stored));
         batch.put(&mount.storage_path, &marked.to_json());
+        // No request reaches a tainted mount.
+        note::reset(session, &mut batch, &mount.entry, None);
         batch.begin_removal();
         storage.commit_queued(batch).await?;
         return Ok(None);

@@ -10,8 +10,8 @@ use serde_json::json;
 use super::mount_paths::{PROTECTED, is_sound};
 use crate::logical::{Access, Fields, Schema, bad, data, data_twice};
 use crate::vault::controls::quotas;
-use crate::vault::mounts::MountTable;
 use crate::vault::mounts::legacy_tables::convert_legacy_tables;
+use crate::vault::mounts::{MountTable, note};
 use crate::vault::storage::{Committed, Session};
 use crate::vault::tokens::{Call, Route};
 use crate::vault::{Response, Result, VaultError, object, uuid};
@@ -81,6 +81,7 @@ async fn remount(call: &Call) -> Result<Option<Response>> {
     batch.expect(MOVES, stored.as_deref());
     let json = serde_json::to_vec(&moves).expect("plain fields always encode");
     batch.put(MOVES, &json);
+    note::reset(session, &mut batch, &mount.entry, Some(&target));
     match storage.commit_queued(batch).await? {
         Committed::Conflict => Ok(None),
         Committed::Applied => {

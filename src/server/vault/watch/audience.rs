@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use super::message::Change;
 use crate::logical::glob;
+use crate::vault::mounts::note::reset_paths;
 use crate::vault::policies::Acl;
 use crate::vault::policies::patterns::{candidates, narrowed};
 
@@ -35,11 +36,18 @@ pub(super) type Span = (u64, u64);
 
 impl Filter {
     pub(super) fn passes(&self, change: &Change) -> bool {
-        change.subject.as_ref().is_none_or(|path| {
-            path.starts_with(&self.interest.prefix)
-                && glob::matches(&self.interest.types, change.kind)
-                && self.acl.allows_event(path, change.kind)
-        })
+        let Some(path) = &change.subject else {
+            let mut mounts = reset_paths(&change.note).peekable();
+            let reaches = |mount| {
+                self.patterns()
+                    .iter()
+                    .any(|it| narrowed(it, mount).is_some())
+            };
+            return mounts.peek().is_none() || mounts.any(reaches);
+        };
+        path.starts_with(&self.interest.prefix)
+            && glob::matches(&self.interest.types, change.kind)
+            && self.acl.allows_event(path, change.kind)
     }
 
     fn key(&self) -> Key {
@@ -96,6 +104,7 @@ impl Audience {
             let index = change.cursor.index;
             let mut extend = |key| spans.entry(key).or_insert((index, index)).1 = index;
             let Some(subject) = &change.subject else {
+                // A reset is rare, and each stream tests it.
                 self.groups.keys().for_each(&mut extend);
                 continue;
             };

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use crate::barrier::Barrier;
 use crate::physical::notes::{Noted, RESET};
+use crate::vault::mounts::MountTable;
 use crate::vault::mounts::note::{self, Note};
 use crate::vault::rfc3339;
 
@@ -65,7 +66,7 @@ fn envelope(cursor: Cursor, kind: &str) -> Value {
 pub(super) struct Change {
     pub(super) cursor: Cursor,
     pub(super) kind: &'static str,
-    /// The path on which it is authorized; `None` for a reset, which every stream gets.
+    /// The path on which it is authorized; `None` for a reset.
     pub(super) subject: Option<String>,
     pub(super) note: String,
     pub(super) line: OnceLock<Box<str>>,
@@ -86,6 +87,16 @@ impl Change {
             subject: parsed.map(|it| it.path(it.event.kind.subject)),
             note,
             line: OnceLock::new(),
+        })
+    }
+
+    /// Whether another mount has its path now. Policies for that mount must not reveal the names
+    /// in this one.
+    pub(super) fn is_superseded(&self, mounts: &MountTable) -> bool {
+        let present = self.subject.as_ref().and_then(|it| mounts.route(it));
+        let both = present.zip(Note::parse(&self.note));
+        both.is_some_and(|((mount, _), note)| {
+            (mount.entry.accessor(), mount.entry.path()) != (note.accessor, note.mount_path)
         })
     }
 

@@ -15,6 +15,7 @@ use super::message::{Cursor, Message};
 use super::{SEALED, Watch};
 use crate::logical::{bad, glob};
 use crate::physical::notes::RESET;
+use crate::vault::mounts::MountTable;
 use crate::vault::mounts::note::event_types;
 use crate::vault::policies::store::now;
 use crate::vault::policies::{Acl, Ask, Operation};
@@ -245,7 +246,9 @@ impl Subscription {
         }
         let (_, acl) = self.watcher.authorize(&watch.tokens, &mut session).await?;
         let filter = self.filter.insert(self.watcher.filter(acl));
-        let allowed = work.changes.iter().filter(|it| filter.passes(it));
+        let mounts = MountTable::read(&session).await?;
+        let allowed =
+            (work.changes.iter()).filter(|it| filter.passes(it) && !it.is_superseded(&mounts));
         let (sent, mut cursor) = (Vec::from_iter(allowed.take(EVENTS_MAX)), work.cursor);
         if let Some((full, last)) = sent.get(EVENTS_MAX - 1).zip(work.changes.last()) {
             cursor = full.cursor;
