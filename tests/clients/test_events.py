@@ -116,6 +116,17 @@ def test_conflicting_writers_make_one_event_for_each_version(cluster):
     assert [int(metadata(stream.next())["current_version"]) for _ in range(20)] == [*range(1, 21)]
 
 
+def test_filter_selects_events(cluster):
+    root = root_of(cluster)
+    chosen = Stream(root, filter='data_path == "kv/a b" or data_path == kv/c')
+    others = Stream(root, filter="operation != write and event_type == kv-v1/delete")
+    for name in ("a", "a b", "c"):
+        root.put(f"kv/{name}", a=1)
+    root.ok("DELETE", "kv/a")
+    assert chosen.paths(2) == ["kv/a b", "kv/c"]
+    assert summary(others.next()) == ("kv-v1/delete", "kv/a")
+
+
 def test_idle_stream_reports_progress(cluster):
     root = root_of(cluster)
     idle, busy = Stream(root, "database/*"), Stream(root)

@@ -17,7 +17,11 @@ use crate::cli::output::{Format, cell, print};
 const AFTER: &[Flag] = &[flag("after", Name, "Resume after this cursor or log index")];
 const TIMEOUT: &[Flag] = &[flag("timeout", Duration, "Exit after this time")];
 const SELECTION: &[Flag] = &[
-    flag("filter", Text, "Vault's filter, which the server refuses"),
+    flag(
+        "filter",
+        Text,
+        "Print only the events for which this holds, such as 'operation == data-write'",
+    ),
     flag("namespaces", List, "").hidden(),
 ];
 const EXEC: &[Flag] = &[flag(

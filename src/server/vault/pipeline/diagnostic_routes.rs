@@ -96,6 +96,7 @@ fn subscribe() -> Route {
         .query(
             "after     string   Resume after this cursor or index.
              prefix    string   Send only events about paths that start so.
+             filter    string   Send only events for which this expression holds.
              progress  boolean  Send progress and end messages.
              json      boolean  Must be true for a WebSocket.",
         )

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::expression::Expression;
 use super::message::Change;
 use crate::logical::glob;
 use crate::vault::mounts::note::reset_paths;
@@ -21,6 +22,7 @@ pub(super) struct Interest {
     /// A glob over event types.
     pub(super) types: String,
     pub(super) prefix: String,
+    pub(super) expression: Expression,
 }
 
 #[derive(Clone)]
@@ -39,14 +41,14 @@ impl Filter {
         let Some(path) = &change.subject else {
             let mut mounts = reset_paths(&change.note).peekable();
             let reaches = |mount| {
-                self.patterns()
-                    .iter()
-                    .any(|it| narrowed(it, mount).is_some())
+                let is_below = |pattern: String| narrowed(&pattern, mount).is_some();
+                self.patterns().into_iter().any(is_below) && self.acl.event_patterns().any(is_below)
             };
             return mounts.peek().is_none() || mounts.any(reaches);
         };
         path.starts_with(&self.interest.prefix)
             && glob::matches(&self.interest.types, change.kind)
+            && self.interest.expression.holds(change)
             && self.acl.allows_event(path, change.kind)
     }
 
@@ -56,6 +58,9 @@ impl Filter {
 
     /// The subject of every event that passes matches one of these.
     fn patterns(&self) -> Vec<String> {
+        if let Some(subjects) = self.interest.expression.subjects() {
+            return subjects.into_iter().map(str::to_owned).collect();
+        }
         let asked = self.interest.prefix.as_str();
         let granted = self.acl.event_patterns();
         match Vec::from_iter(granted.filter_map(|it| narrowed(&it, asked))) {
@@ -136,7 +141,11 @@ mod tests {
         let policy = Policy::parse(&String::from_iter(rules.iter().map(rule))).unwrap();
         let types = "*".to_owned();
         Filter {
-            interest: Arc::new(Interest { types, prefix }),
+            interest: Arc::new(Interest {
+                types,
+                prefix,
+                ..Interest::default()
+            }),
             acl: Arc::new(match rules.is_empty() {
                 true => Acl::root(),
                 false => Acl::of(&policy.rules),

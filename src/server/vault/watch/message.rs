@@ -68,6 +68,7 @@ pub(super) struct Change {
     pub(super) kind: &'static str,
     /// The path on which it is authorized; `None` for a reset.
     pub(super) subject: Option<String>,
+    pub(super) has_data_path: bool,
     pub(super) note: String,
     pub(super) line: OnceLock<Box<str>>,
 }
@@ -84,10 +85,21 @@ impl Change {
         Some(Self {
             cursor: entry.into(),
             kind: parsed.as_ref().map_or(RESET, |it| it.event.kind.name),
+            has_data_path: parsed
+                .as_ref()
+                .is_some_and(|it| it.event.kind.has_data_path),
             subject: parsed.map(|it| it.path(it.event.kind.subject)),
             note,
             line: OnceLock::new(),
         })
+    }
+
+    pub(super) fn data_path(&self) -> Option<&str> {
+        self.subject.as_deref().filter(|_| self.has_data_path)
+    }
+
+    pub(super) fn operation(&self) -> &'static str {
+        self.kind.rsplit('/').next().unwrap_or_default()
     }
 
     /// Whether another mount has its path now. Policies for that mount must not reveal the names
@@ -113,12 +125,12 @@ impl Change {
             .to_string();
         let (mut message, mut metadata) = (envelope(self.cursor, self.kind), json!({}));
         metadata["modified"] = "true".into();
-        metadata["operation"] = self.kind.rsplit('/').next().into();
+        metadata["operation"] = self.operation().into();
         if let Some(note) = Note::parse(&self.note) {
             let event = &note.event;
             metadata["path"] = note.path(event.kind.path).into();
-            if event.kind.has_data_path {
-                metadata["data_path"] = self.subject.as_deref().into();
+            if let Some(path) = self.data_path() {
+                metadata["data_path"] = path.into();
             }
             for (name, value) in event.kind.fields.iter().zip(event.values.split(' ')) {
                 metadata[name] = value.into();

@@ -9,6 +9,7 @@
 //! on the write path waits for that task, and the task waits for no client.
 
 mod audience;
+mod expression;
 mod message;
 mod registry;
 mod scopes;

@@ -11,6 +11,7 @@ use tokio::sync::Notify;
 use zeroize::Zeroizing;
 
 use super::audience::{Filter, Interest};
+use super::expression::Expression;
 use super::message::{Cursor, Message};
 use super::{SEALED, Watch};
 use crate::logical::{bad, glob};
@@ -178,12 +179,13 @@ fn interest(types: &str, query: &BTreeMap<String, String>) -> Result<Interest> {
             _ if PARAMETER_BYTES_MAX < value.len() => {
                 return bad("a parameter is longer than 2,048 bytes");
             }
-            "after" | "json" | "prefix" | "progress" => {}
-            "filter" | "namespaces" if value.is_empty() => {}
-            "filter" => {
-                return bad("filter expressions are not supported: use the parameter prefix");
+            "after" | "filter" | "json" | "prefix" | "progress" => {}
+            "namespaces" if value.is_empty() => {}
+            _ => {
+                return bad(
+                    "unsupported parameter: expected after, filter, json, prefix or progress",
+                );
             }
-            _ => return bad("unsupported parameter: expected after, json, prefix or progress"),
         }
     }
     let known = Vec::from_iter(event_types().map(|it| it.name).chain([RESET]));
@@ -197,6 +199,7 @@ fn interest(types: &str, query: &BTreeMap<String, String>) -> Result<Interest> {
     Ok(Interest {
         types: types.to_owned(),
         prefix: prefix.unwrap_or_default().to_owned(),
+        expression: Expression::parse(query.get("filter").map_or("", |it| it)).or_else(bad)?,
     })
 }
 
