@@ -8,10 +8,11 @@ use futures_util::{SinkExt, StreamExt, stream};
 use holdfast_server::vault::streams::{self, Gone, Message, Subscription};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
-use hyper::header::UPGRADE;
+use hyper::header::{HeaderValue, UPGRADE};
 use hyper::upgrade::Upgraded;
 use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
+use percent_encoding::{CONTROLS, utf8_percent_encode};
 use serde_json::json;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::handshake::server::create_response_with_body;
@@ -76,6 +77,7 @@ pub(super) async fn serve(router: &Router, types: &str, call: Call) -> Result<Re
     };
     slots::admit_stream()?;
     let start = subscription.cursor();
+    let warning = subscription.warning().map(header_text);
     let (mut reply, socket) = match upgrade {
         Some(reply) => (
             reply,
@@ -91,10 +93,19 @@ pub(super) async fn serve(router: &Router, types: &str, call: Call) -> Result<Re
     reply
         .headers_mut()
         .insert("x-holdfast-index", start.index.into());
+    if let Some(warning) = warning {
+        reply.headers_mut().insert("x-holdfast-warning", warning);
+    }
     reply
         .extensions_mut()
         .insert(Streaming(Arc::new(socket.into())));
     Ok(reply)
+}
+
+/// A warning may quote a policy's path, which is any text.
+fn header_text(text: &str) -> HeaderValue {
+    let escaped = utf8_percent_encode(text, CONTROLS).to_string();
+    escaped.try_into().expect("it is printable ASCII")
 }
 
 /// The response that accepts a WebSocket; `None` unless the request asks for one.
@@ -164,8 +175,10 @@ impl Socket {
 fn frames(message: Message, sends_progress: bool) -> Vec<websocket::Message> {
     let control = match &message {
         Message::Events(_) => None,
-        Message::Progress(_) if sends_progress => None,
-        Message::Progress(cursor) => Some(websocket::Message::Ping(cursor.to_string().into())),
+        Message::Progress(_) | Message::Warning(..) if sends_progress => None,
+        Message::Progress(cursor) | Message::Warning(cursor, _) => {
+            Some(websocket::Message::Ping(cursor.to_string().into()))
+        }
         Message::End(cursor, reason) => Some(websocket::Message::Close(Some(CloseFrame {
             code: CloseCode::Away,
             reason: format!("{reason}; after={cursor}").into(),

@@ -297,7 +297,7 @@ def test_mysql_administrator_who_cannot_see_sessions_is_warned(root, mariadb):
     )
 
 
-@pytest.mark.parametrize("statements", ["", 'ALTER ROLE "{{name}}" VALID UNTIL \'epoch\''])
+@pytest.mark.parametrize("statements", ["", "ALTER ROLE \"{{name}}\" VALID UNTIL 'epoch'"])
 @pytest.mark.parametrize(
     "right", ["EXECUTE ON FUNCTION pg_terminate_backend", "SELECT ON pg_stat_activity"]
 )

@@ -6,6 +6,7 @@ import json
 import re
 import ssl
 import time
+from urllib.parse import unquote
 
 import pytest
 import replicas
@@ -157,6 +158,29 @@ def test_each_event_is_authorized_with_the_present_policies(cluster):
     root.put("kv/g", a=3)
     assert stream.next()["reason"] == "permission denied"
     assert not list(stream.messages)
+
+
+def test_stream_that_can_get_no_event_names_the_missing_grant(cluster):
+    root = root_of(cluster)
+    root.mount_versioned("granted")
+    for rules, query, expected in [
+        (grant("kv/*"), {}, None),
+        (grant("later/*") + grant("kv/a", "[]"), {}, None),
+        (grant("kv*"), {"prefix": "kv/"}, None),
+        (grant("kv/é", "[]"), {}, 'kv/é" lacks these types in subscribe_event_types'),
+        (grant("kv/*", '["database/*"]'), {}, "lacks these types"),
+        (grant("kv/*", capabilities='"subscribe"'), {}, "lacks the capability list"),
+        (grant("kv/*", capabilities='"list"'), {}, "lacks the capability subscribe"),
+        (grant("kv/a/*"), {"prefix": "kv/b"}, "it needs"),
+        (grant("granted/app"), {}, "MOUNT/data/"),
+        (grant("sys/events/*"), {}, "it needs"),
+    ]:
+        stream = Stream(subscriber(root, "doubtful", rules), "kv*", **query)
+        header = stream.response.headers.get("X-Holdfast-Warning")
+        assert bool(header) == bool(expected), (rules, header)
+        if expected:
+            assert next(stream.messages)["warnings"] == [unquote(header)]
+            assert expected in unquote(header)
 
 
 def test_stream_follows_each_change_of_its_identity(cluster):

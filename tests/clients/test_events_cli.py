@@ -116,11 +116,19 @@ def test_exec_uses_no_shell_and_survives_a_failure(cluster, follow):
     assert absent.wait(60) == 1 and "run /absent" in absent.log.read_text()
 
 
-def test_watch_warns_of_a_missing_grant(cluster, cli):
-    token = subscriber(root_of(cluster), "watcher", grant("team/v2/data/own/*")).token
-    for name in ("own", "other"):
-        output = cli.run("kv", "watch", "-timeout=1ms", f"team/v2/{name}", BAO_TOKEN=token)
-        assert ("needs list and subscribe" in output) == (name == "other")
+def test_commands_warn_of_a_missing_grant(cluster, cli):
+    rules = grant("team/v2/data/own/*") + grant("team/v2/data/half", "[]") + grant("kv/own")
+    token = subscriber(root_of(cluster), "watcher", rules).token
+    for command, expected in [
+        ("kv watch team/v2/own", None),
+        ("kv watch team/v2/other", "it needs the capabilities list and subscribe"),
+        ("kv watch team/v2/half", "subscribe_event_types"),
+        ("kv watch kv/other", "needs list and subscribe on kv/other"),
+        ("events subscribe database/*", "subscribe_event_types"),
+    ]:
+        *words, argument = command.split()
+        output = cli.run(*words, "-timeout=1ms", argument, BAO_TOKEN=token)
+        assert output.count("warning") == bool(expected) and (expected or "") in output, command
 
 
 def test_revocation_ends_the_command(cli, follow):

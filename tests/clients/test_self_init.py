@@ -12,6 +12,8 @@ import pytest
 from databases import Relay
 from released import SEAL
 from servers import REPOSITORY, program_of
+from sessions import root_of
+from streams import Stream, subscriber
 from waiting import await_that
 
 database = outside.database
@@ -91,6 +93,8 @@ def test_same_stanzas_give_the_same_result_as_on_openbao(fresh_cluster, tmp_path
     for kind in ("openbao", "holdfast"):
         node = configure(
             fresh_cluster(1, formed=False, kind=kind).nodes[0],
+            # OpenBao has no events.
+            SEAL + re.sub(r', "subscribe"|subscribe_event_types.*', "", ADMIN),
             kv=write("/sys/mounts/kv", type="kv", description="first"),
             again=write("sys/mounts/kv", type="kv") | {"allow_failure": True},
             skipped=write("sys/mounts/no", type="kv") | {"when": source("env", env_var="UNSET")},
@@ -116,6 +120,18 @@ def test_same_stanzas_give_the_same_result_as_on_openbao(fresh_cluster, tmp_path
     body = {"secret_shares": 1, "secret_threshold": 1}
     assert node.request("PUT", "sys/rotate/recovery/init", admin, json=body).json()["data"]["keys"]
     assert "no way to log in" not in node.log.read_text()
+
+
+@pytest.mark.parametrize(
+    "file", ["docs/operating/self-init.md", "src/packaging/cluster/initialize.hcl"]
+)
+def test_shipped_administrator_can_subscribe(cluster, file):
+    policy = re.search(r"<<-END\n(.*?)END", (REPOSITORY / file).read_text(), re.DOTALL)[1]
+    root = root_of(cluster)
+    stream = Stream(subscriber(root, "shipped", policy))
+    assert "X-Holdfast-Warning" not in stream.response.headers
+    root.put("kv/a", a=1)
+    assert stream.paths(1) == ["kv/a"]
 
 
 def test_three_nodes_form_one_cluster_and_an_emptied_one_joins_it(three):

@@ -38,7 +38,7 @@ pub(super) const COMMANDS: &[Command] = &[
         flags: &[AFTER, TIMEOUT, SELECTION],
         run: |call| {
             let query = call.body(&[AFTER, SELECTION].concat());
-            follow(call, call.path(), query, async |event| {
+            follow(call, call.path(), (query, None), async |event| {
                 print(&event.to_string())
             })
         },
@@ -51,11 +51,12 @@ pub(super) const COMMANDS: &[Command] = &[
     },
 ];
 
-/// Handles one event at a time, until `-timeout` or an error.
+/// Handles one event at a time, until `-timeout` or an error. `doubt` is a warning for the case that
+/// the server gives none.
 fn follow(
     call: &Call,
     event_type: &str,
-    query: Value,
+    (query, doubt): (Value, Option<String>),
     handle: impl AsyncFn(Value) -> Outcome,
 ) -> Outcome {
     if call.output.field.is_some()
@@ -71,6 +72,9 @@ fn follow(
         u64::try_from(limit.nanoseconds).map_err(|_| Exit::local("-timeout is negative"))?;
     Handle::current().block_on(async {
         let mut subscription = Subscription::open(&call.client, event_type, query).await?;
+        if let Some(doubt) = doubt.filter(|_| !subscription.has_warned) {
+            eprintln!("warning: {doubt}");
+        }
         let mut end = std::pin::pin!(tokio::time::sleep(std::time::Duration::from_nanos(limit)));
         loop {
             tokio::select! {
@@ -85,14 +89,14 @@ fn follow(
 fn watch(call: &Call) -> Outcome {
     let command = call.text("exec").map(words).transpose()?;
     let key = Key::locate_in_kv(call)?;
-    warn_unless_allowed(call, &key.path("data"));
+    let doubt = missing_capabilities(call, &key.path("data"));
     let mut query = call.body(AFTER);
     // Version 1 watches the whole mount, because an upgrade would move the secret below `data/`.
     query["prefix"] = match key.is_versioned() {
         true => key.path("data").into(),
         false => format!("{}/", key.mount_path()).into(),
     };
-    follow(call, "kv*", query, async |event| {
+    follow(call, "kv*", (query, doubt), async |event| {
         let Some(change) = change(&key, &event) else {
             return Ok(());
         };
@@ -114,21 +118,22 @@ fn watch(call: &Call) -> Outcome {
     })
 }
 
-/// The server omits forbidden events, so a missing grant would look like a secret that never changes.
-fn warn_unless_allowed(call: &Call, path: &str) {
+/// The server warns only if the whole stream is forbidden, and in version 1 that covers the mount.
+fn missing_capabilities(call: &Call, path: &str) -> Option<String> {
     let paths = [path.to_owned(), format!("{}/*", path.trim_end_matches('/'))];
-    let Ok(response) = call.put("sys/capabilities-self", &json!({"paths": paths})) else {
-        return;
-    };
+    let response = call
+        .put("sys/capabilities-self", &json!({"paths": paths}))
+        .ok()?;
     let is_allowed = |path: &String| {
         let granted = response["data"][path].as_array();
         let has = |name: &str| granted.is_some_and(|it| it.contains(&name.into()));
         has("root") || has("list") && has("subscribe")
     };
-    if !paths.iter().any(is_allowed) {
-        let path = one_line(path);
-        eprintln!("warning: the token needs list and subscribe on {path} to see its changes");
-    }
+    let text = format!(
+        "the token needs list and subscribe on {} to see its changes",
+        one_line(path)
+    );
+    (!paths.iter().any(is_allowed)).then_some(text)
 }
 
 /// The event with its path as `kv get` takes it. `None` unless it concerns the data of `key`.

@@ -21,6 +21,8 @@ pub(super) struct Subscription<'a> {
     query: Value,
     body: Incoming,
     unread: Vec<u8>,
+    /// The server has said that the token can receive no event.
+    pub has_warned: bool,
 }
 
 /// The busiest node reports progress every 17 seconds.
@@ -37,13 +39,14 @@ impl<'a> Subscription<'a> {
         mut query: Value,
     ) -> anyhow::Result<Self> {
         let path = format!("sys/events/subscribe/{event_type}");
-        let body = connect(client, &path, &mut query).await?;
+        let (body, has_warned) = connect(client, &path, &mut query).await?;
         Ok(Self {
             client,
             path,
             query,
             body,
             unread: Vec::new(),
+            has_warned,
         })
     }
 
@@ -91,7 +94,7 @@ impl<'a> Subscription<'a> {
             pause = PAUSE_MAX.min(pause * 3 / 2);
             let reason = match connect(self.client, &self.path, &mut self.query).await {
                 Err(error) if !is_final(&error) => one_line(&format!("{error:#}")),
-                outcome => return outcome,
+                outcome => return Ok(outcome?.0),
             };
             if reason != reported {
                 eprintln!("warning: will retry: {reason}");
@@ -108,7 +111,12 @@ fn is_final(error: &anyhow::Error) -> bool {
 }
 
 /// Sets `after` to the stream's start, so that a connection without messages leaves no gap.
-async fn connect(client: &Client, path: &str, query: &mut Value) -> anyhow::Result<Incoming> {
+/// Also returns whether the server has warned.
+async fn connect(
+    client: &Client,
+    path: &str,
+    query: &mut Value,
+) -> anyhow::Result<(Incoming, bool)> {
     let request = async {
         let empty = Empty::new().map_err(|never| match never {}).boxed_unsync();
         let response = client
@@ -121,7 +129,10 @@ async fn connect(client: &Client, path: &str, query: &mut Value) -> anyhow::Resu
         };
         query["after"] = cursor.to_str()?.into();
         eprintln!("subscribed after {}", cell(&query["after"]));
-        Ok(response.into_body())
+        let warning = response.headers().get("x-holdfast-warning");
+        let warning = warning.map(|it| one_line(&String::from_utf8_lossy(it.as_bytes())));
+        let has_warned = warning.inspect(|it| eprintln!("warning: {it}")).is_some();
+        Ok((response.into_body(), has_warned))
     };
     let body = timeout(SILENCE_MAX, request)
         .await

@@ -7,7 +7,8 @@ initialize "admin" {
     data = {
       policy = <<-END
         path "*" {
-          capabilities = ["create", "read", "update", "patch", "delete", "list", "scan", "sudo"]
+          capabilities = ["create", "read", "update", "patch", "delete", "list", "scan", "sudo", "subscribe"]
+          subscribe_event_types = ["*"]
         }
       END
     }

@@ -227,6 +227,18 @@ impl Acl {
         patterns.chain(self.is_root.then(|| "*".to_owned()))
     }
 
+    /// The pattern of each rule that is meant for events, and what it lacks for these types.
+    pub(crate) fn event_rules(
+        &self,
+        types: &[&str],
+    ) -> impl Iterator<Item = (String, Vec<&'static str>)> {
+        let rules = self.rules().filter_map(|(path, end, rule)| {
+            let missing = rule.missing_for_events(types)?;
+            Some(([path, end].concat(), missing))
+        });
+        rules.chain(self.is_root.then(|| ("*".to_owned(), Vec::new())))
+    }
+
     /// The rules that can grant. Each pattern is in two parts.
     fn rules(&self) -> impl Iterator<Item = (&str, &str, &Permissions)> {
         let tables = [

@@ -113,6 +113,22 @@ impl Permissions {
             && (self.event_types.iter()).any(|it| glob::matches(it, event_type))
     }
 
+    /// What it lacks to allow an event of any of these types; `None` if it is not meant to.
+    pub(super) fn missing_for_events(&self, types: &[&str]) -> Option<Vec<&'static str>> {
+        let has = |capability| self.effective().has(capability);
+        let covers = |name: &&str| self.event_types.iter().any(|it| glob::matches(it, name));
+        let needs = [
+            (has(Capabilities::LIST), "the capability list"),
+            (has(Capabilities::SUBSCRIBE), "the capability subscribe"),
+            (
+                types.iter().any(covers),
+                "these types in subscribe_event_types",
+            ),
+        ];
+        let missing = needs.into_iter().filter(|it| !it.0).map(|it| it.1);
+        (has(Capabilities::SUBSCRIBE) || !self.event_types.is_empty()).then(|| missing.collect())
+    }
+
     fn allow_wrapping(&self, ttl: Option<Duration>) -> bool {
         let (min, max) = (self.wrap_ttl_min, self.wrap_ttl_max);
         match ttl {

@@ -37,6 +37,8 @@ pub enum Message {
     Events(String),
     /// The stream is complete up to this cursor.
     Progress(Cursor),
+    /// The same, as the first message of a stream that has this warning.
+    Warning(Cursor, String),
     /// The stream is complete up to this cursor, and ends for this reason.
     End(Cursor, &'static str),
 }
@@ -48,6 +50,11 @@ impl Message {
         match self {
             Self::Events(lines) => lines,
             Self::Progress(cursor) => format!("{}\n", envelope(cursor, "progress")),
+            Self::Warning(cursor, text) => {
+                let mut message = envelope(cursor, "progress");
+                message["warnings"] = json!([text]);
+                format!("{message}\n")
+            }
             Self::End(cursor, reason) => {
                 let mut message = envelope(cursor, "end");
                 message["reason"] = reason.into();

@@ -10,6 +10,7 @@
 
 mod audience;
 mod expression;
+mod grants;
 mod message;
 mod registry;
 mod scopes;

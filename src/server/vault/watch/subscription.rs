@@ -12,6 +12,7 @@ use zeroize::Zeroizing;
 
 use super::audience::{Filter, Interest};
 use super::expression::Expression;
+use super::grants::missing_grant;
 use super::message::{Cursor, Message};
 use super::{SEALED, Watch};
 use crate::logical::{bad, glob};
@@ -21,7 +22,7 @@ use crate::vault::mounts::note::event_types;
 use crate::vault::policies::store::now;
 use crate::vault::policies::{Acl, Ask, Operation};
 use crate::vault::storage::Session;
-use crate::vault::tokens::{TokenEntry, Tokens};
+use crate::vault::tokens::{Token, TokenEntry, Tokens};
 use crate::vault::{Result, VaultError, lock};
 
 /// Bounds what a connection buffers for a client that does not read.
@@ -98,7 +99,8 @@ pub struct Subscription {
     watcher: Arc<Watcher>,
     cursor: Cursor,
     /// Keeps its last ACL alive, because the shared cache holds fewer than there can be streams.
-    filter: Option<Filter>,
+    filter: Filter,
+    warning: Option<String>,
 }
 
 impl Watch {
@@ -116,7 +118,7 @@ impl Watch {
             Err(gone) => return Ok(Err(gone)),
         };
         // A token has several spellings, and only a service token has a name.
-        let name = self.tokens.presented(session, Some(token)).await?.name;
+        let Token { name, entry, .. } = self.tokens.presented(session, Some(token)).await?;
         let watcher = Arc::new(Watcher {
             interest: Arc::new(interest),
             token: token.to_owned().into(),
@@ -131,6 +133,8 @@ impl Watch {
                 .collect(),
             ..Watcher::default()
         });
+        let filter = watcher.filter(entry.engine_acl(session).await?);
+        let warning = missing_grant(&filter, &*MountTable::read(session).await?);
         let id = lock(&self.registry).add(&watcher, cursor.index)?;
         self.wanted.notify_one();
         Ok(Ok(Subscription {
@@ -138,7 +142,8 @@ impl Watch {
             id,
             watcher,
             cursor,
-            filter: None,
+            filter,
+            warning,
         }))
     }
 
@@ -210,8 +215,17 @@ impl Subscription {
         self.cursor
     }
 
+    /// Names the grant without which the token receives no event. The first message repeats it.
+    #[must_use]
+    pub fn warning(&self) -> Option<&str> {
+        self.warning.as_deref()
+    }
+
     /// Waits for the next message. Cancelling it can lose events, so drop the stream then.
     pub async fn next(&mut self) -> Message {
+        if let Some(text) = self.warning.take() {
+            return Message::Warning(self.cursor, text);
+        }
         loop {
             if let Some(reason) = self.watcher.end.get() {
                 return Message::End(self.cursor, reason);
@@ -248,8 +262,8 @@ impl Subscription {
             return Ok(Some(Message::Progress(self.cursor)));
         }
         let (_, acl) = self.watcher.authorize(&watch.tokens, &mut session).await?;
-        let filter = self.filter.insert(self.watcher.filter(acl));
-        let mounts = MountTable::read(&session).await?;
+        self.filter = self.watcher.filter(acl);
+        let (filter, mounts) = (&self.filter, MountTable::read(&session).await?);
         let allowed =
             (work.changes.iter()).filter(|it| filter.passes(it) && !it.is_superseded(&mounts));
         let (sent, mut cursor) = (Vec::from_iter(allowed.take(EVENTS_MAX)), work.cursor);
