@@ -10,6 +10,7 @@ from replicas import post, restart, restore, save
 from servers import Cluster, free_port, program_of
 from sessions import root_of
 from streams import grant, subscriber
+from table_files import SMALL
 from test_cli import Holdfast
 from waiting import await_that
 
@@ -102,6 +103,27 @@ def test_watch_prints_its_secrets_and_resets(cluster, follow):
     restore(cluster, archive)
     changes = [line.split(" ", 1)[1] for line in one.lines(3)]
     assert changes == ["kv-v1/write kv/app", "kv-v1/write kv/app/db", "reset kv/app"]
+
+
+def test_watch_resets_when_its_node_catches_up_from_a_snapshot(fresh_cluster, follow):
+    cluster = fresh_cluster(**SMALL)
+    cluster.mount_kv()
+    node = cluster.standbys()[0]
+    access = {"BAO_ADDR": node.address, "BAO_TOKEN": cluster.root_token}
+    watch = follow("kv", "watch", "-exec=/bin/echo ran", "kv/app", **access)
+    events = follow("events", "subscribe", "kv*", **access)
+    cursor = watch.log.read_text().split()[-1]
+    node.kill()
+    post(cluster, "kv/app", a=1)
+    for number in range(150):
+        post(cluster, "kv/pad", pad="x" * 400_000, number=number)
+    restart(node, cluster.keys[:3])
+    assert [it.split(" ", 1)[-1] for it in watch.lines(2)] == ["reset kv/app", "ran"]
+    assert json.loads(events.lines(1)[0])["data"]["event_type"] == "reset"
+    post(cluster, "kv/app", a=2)
+    assert watch.lines(4)[2].endswith("kv-v1/write kv/app")
+    late = Holdfast(node, cluster.root_token)
+    assert "reset kv/app" in late.run("kv", "watch", "-timeout=1s", f"-after={cursor}", "kv/app")
 
 
 def test_exec_uses_no_shell_and_survives_a_failure(cluster, follow):

@@ -71,7 +71,10 @@ fn follow(
     let limit =
         u64::try_from(limit.nanoseconds).map_err(|_| Exit::local("-timeout is negative"))?;
     Handle::current().block_on(async {
-        let mut subscription = Subscription::open(&call.client, event_type, query).await?;
+        // Only `kv watch` sets a prefix. Its command must run, whatever was missed.
+        let resets_if_gone = query.get("prefix").is_some();
+        let opening = Subscription::open(&call.client, event_type, query, resets_if_gone);
+        let mut subscription = opening.await?;
         if let Some(doubt) = doubt.filter(|_| !subscription.has_warned) {
             eprintln!("warning: {doubt}");
         }

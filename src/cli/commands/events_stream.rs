@@ -6,7 +6,7 @@ use anyhow::{Context, bail, ensure};
 use http::{Method, StatusCode};
 use http_body_util::{BodyExt, Empty};
 use hyper::body::Incoming;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
 use super::call::uri;
@@ -21,6 +21,8 @@ pub(super) struct Subscription<'a> {
     query: Value,
     body: Incoming,
     unread: Vec<u8>,
+    /// The cursor was refused, so the next message is a `reset`.
+    has_gap: bool,
     /// The server has said that the token can receive no event.
     pub has_warned: bool,
 }
@@ -32,20 +34,29 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 const LINE_BYTES_MAX: usize = 1 << 20;
 
 impl<'a> Subscription<'a> {
-    /// Does not retry, so that a wrong address fails at once.
+    /// Does not retry, so that a wrong address fails at once. With `resets_if_gone`, a cursor that
+    /// the node refuses is no error.
     pub async fn open(
         client: &'a Client,
         event_type: &str,
         mut query: Value,
+        resets_if_gone: bool,
     ) -> anyhow::Result<Self> {
-        let path = format!("sys/events/subscribe/{event_type}");
-        let (body, has_warned) = connect(client, &path, &mut query).await?;
+        let (path, mut has_gap) = (format!("sys/events/subscribe/{event_type}"), false);
+        let (body, has_warned) = match connect(client, &path, &mut query).await {
+            Err(error) if resets_if_gone && forget_cursor(&error, &mut query) => {
+                has_gap = true;
+                connect(client, &path, &mut query).await?
+            }
+            connected => connected?,
+        };
         Ok(Self {
             client,
             path,
             query,
             body,
             unread: Vec::new(),
+            has_gap,
             has_warned,
         })
     }
@@ -53,6 +64,10 @@ impl<'a> Subscription<'a> {
     /// The next change or `reset`. Fails only if the server refuses to resume.
     pub async fn next(&mut self) -> anyhow::Result<Value> {
         loop {
+            // The new stream is open, so a client that reads again now misses nothing.
+            if std::mem::take(&mut self.has_gap) {
+                return Ok(reset(&cell(&self.query["after"])));
+            }
             let reason = match self.message().await {
                 Ok(message) => match message["data"]["event_type"].as_str() {
                     Some("progress") => continue,
@@ -93,6 +108,10 @@ impl<'a> Subscription<'a> {
             sleep(pause).await;
             pause = PAUSE_MAX.min(pause * 3 / 2);
             let reason = match connect(self.client, &self.path, &mut self.query).await {
+                Err(error) if forget_cursor(&error, &mut self.query) => {
+                    self.has_gap = true;
+                    continue;
+                }
                 Err(error) if !is_final(&error) => one_line(&format!("{error:#}")),
                 outcome => return Ok(outcome?.0),
             };
@@ -102,6 +121,27 @@ impl<'a> Subscription<'a> {
             }
         }
     }
+}
+
+/// Removes `after` from `query` if the node lacks the events after it, and returns whether it did.
+fn forget_cursor(error: &anyhow::Error, query: &mut Value) -> bool {
+    let refused = error.downcast_ref::<Refused>();
+    let query = query.as_object_mut();
+    let is_forgotten = refused.is_some_and(|it| it.status == StatusCode::GONE)
+        && query.is_some_and(|it| it.remove("after").is_some());
+    if is_forgotten {
+        eprintln!("warning: the node cannot resume the stream; treating that as a reset");
+    }
+    is_forgotten
+}
+
+fn reset(cursor: &str) -> Value {
+    let index = cursor
+        .split('-')
+        .next()
+        .and_then(|it| it.parse::<u64>().ok());
+    let event = json!({"metadata": {"modified": "true", "operation": "reset"}});
+    json!({"index": index, "cursor": cursor, "data": {"event_type": "reset", "event": event}})
 }
 
 fn is_final(error: &anyhow::Error) -> bool {
