@@ -267,6 +267,7 @@ clients-collect: venv
 venv: $(VENV)/installed
 
 tools: system-tools $(VENV)/installed $(NODE_VAULT) $(OIDC_PROVIDER) $(AZURITE) $(VAULTRS) $(MARIADB_PLUGINS)
+tools: $(TOOLS)/nginx/found $(TOOLS)/haproxy/found
 
 # clippy runs within the build, so that the dependencies are compiled once.
 $(VAULTRS): $(wildcard tests/vaultrs/Cargo.* tests/vaultrs/src/*.rs)
@@ -640,6 +641,13 @@ $(TOOLS)/prometheus/usr/bin/promtool:
 # MariaDB's plugins are in the package that installs its service.
 $(MARIADB_PLUGINS): | system-tools
 	$(call unpack,mariadb-server)
+
+# A proxy that is not installed is unpacked, with the libraries that it lacks.
+$(TOOLS)/%/found: | system-tools
+	mkdir -p $(@D)
+	PATH=$$PATH:/usr/sbin command -v $* || ($(call unpack,$*,$$(apt-get install --simulate \
+	    --no-install-recommends $* | awk '/^Inst lib/ { print $$2 }')))
+	touch $@
 
 # The image's /bin/sh.
 $(TOOLS)/busybox/busybox:

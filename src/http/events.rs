@@ -132,7 +132,7 @@ fn lines(subscription: Subscription, sends_progress: bool) -> Reply {
         is_sent.then(|| Ok(Frame::data(message.into_lines().into())))
     });
     let body = StreamBody::new(frames).boxed_unsync();
-    reply::typed(StatusCode::OK, "application/x-ndjson", body)
+    reply::streamed("application/x-ndjson", body)
 }
 
 impl Streaming {

@@ -64,6 +64,13 @@ pub fn typed(status: StatusCode, content_type: &'static str, body: Body) -> Repl
     reply
 }
 
+/// A body that never ends. nginx would hold its lines back until a buffer is full.
+pub(super) fn streamed(content_type: &'static str, body: Body) -> Reply {
+    let mut reply = typed(StatusCode::OK, content_type, body);
+    (reply.headers_mut()).insert("x-accel-buffering", HeaderValue::from_static("no"));
+    reply
+}
+
 /// 307 to `location`. `page` adds the little page a browser shows: a cleaned
 /// path has it for GET, a redirect to the active node has not.
 #[must_use]

@@ -5,7 +5,9 @@ import signal
 import subprocess
 
 import pytest
+import requests
 from conftest import running
+from proxies import proxy
 from replicas import post, restart, restore, save
 from servers import Cluster, free_port, program_of
 from sessions import root_of
@@ -124,6 +126,18 @@ def test_watch_resets_when_its_node_catches_up_from_a_snapshot(fresh_cluster, fo
     assert watch.lines(4)[2].endswith("kv-v1/write kv/app")
     late = Holdfast(node, cluster.root_token)
     assert "reset kv/app" in late.run("kv", "watch", "-timeout=1s", f"-after={cursor}", "kv/app")
+
+
+@pytest.mark.parametrize("name", ["nginx", "haproxy"])
+def test_streams_pass_through_a_proxy(cluster, cli, follow, name, tmp_path):
+    with proxy(name, cli.node, tmp_path) as address:
+        watch = follow("kv", "watch", "kv/proxied", BAO_ADDR=address)
+        post(cluster, "kv/proxied", a=1)
+        assert watch.lines(1)[0].endswith("kv-v1/write kv/proxied")
+        options = {"headers": {"X-Vault-Token": cluster.root_token}, "stream": True, "timeout": 20}
+        with requests.get(f"{address}/v1/sys/monitor", **options) as log:
+            post(cluster, "sys/rotate")
+            assert next(log.iter_lines(None))
 
 
 def test_exec_uses_no_shell_and_survives_a_failure(cluster, follow):

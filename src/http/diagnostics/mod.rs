@@ -188,9 +188,5 @@ fn monitor(
         line.map(|line| line.map(|line| Ok(Frame::data(line))))
     });
     let body = StreamBody::new(frames).boxed_unsync();
-    Ok(reply::typed(
-        StatusCode::OK,
-        "text/plain; charset=utf-8",
-        body,
-    ))
+    Ok(reply::streamed("text/plain; charset=utf-8", body))
 }
