@@ -230,6 +230,17 @@ def test_expiry_ends_an_idle_stream(cluster, kind):
     assert Stream(reader).next()["reason"] == "permission denied"
 
 
+def test_subscription_does_not_spend_the_last_use_of_a_token(cluster):
+    root = root_of(cluster, cluster.living.index(cluster.await_active()))
+    reader = subscriber(root, "twice", grant("kv/*"), num_uses=2)
+    stream = Stream(reader)
+    status, body = refusal(reader, "*")
+    assert status == 403 and "one use left" in body["errors"][0]
+    root.put("kv/a", a=1)
+    assert stream.paths(1) == ["kv/a"]
+    assert root.put("auth/token/lookup", token=reader.token)["num_uses"] == 1
+
+
 def test_bad_requests_are_refused(cluster):
     root = root_of(cluster)
     for session in (Session(root.node, ""), root.holder({SUBSCRIBE + "kv-v1/write": ["read"]})):

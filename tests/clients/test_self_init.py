@@ -166,6 +166,7 @@ def test_clients_wait_for_all_expected_nodes_or_a_lower_setting(three):
         node.await_outage("serves no client")
         answer = node.request("PUT", "auth/userpass/login/admin", json={"password": PASSWORD})
         assert answer.status_code == 503
+        assert node.request("GET", "sys/events/subscribe/*", "any", stream=True).status_code == 503
     three.stop_all()
     for node in (first, second):
         file = node.directory / "config.hcl"

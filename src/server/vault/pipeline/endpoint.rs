@@ -18,6 +18,9 @@ use crate::vault::{Diagnostic, Endpoint, Method, Request, Response, VaultError, 
 const UNCOUNTABLE: &str =
     "permission denied: only the active node accepts a limited-use token for this path";
 
+const LAST_USE: &str = "permission denied: the token has one use left, so the subscription would \
+                        revoke it and end at once";
+
 /// Why a request never reached the pipeline.
 #[derive(Clone, Copy, Debug)]
 pub enum Refusal {
@@ -103,7 +106,10 @@ impl Pipeline {
             "" => paths[0],
             path => path,
         };
-        if self.owners.members.is_forming() && Endpoint::is_at(sent, Endpoint::is_streamed) {
+        let is_subscription = matches!(Diagnostic::find(sent), Some((Diagnostic::Subscribe, _)));
+        if self.owners.members.is_forming()
+            && (is_subscription || Endpoint::is_at(sent, Endpoint::is_streamed))
+        {
             self.owners.members.refuse_while_forming(sent).await?;
         }
         let paths = match paths.contains(&exchange.path.as_str()) {
@@ -131,7 +137,11 @@ impl Pipeline {
             trail
                 .admit(&self.owners.controls, context, session, &target, &request)
                 .await?;
-            let mut verdict = Err(VaultError::NotAllowed);
+            let is_spent = is_subscription && self.has_one_use(session, token).await;
+            let mut verdict = Err(match is_spent {
+                true => VaultError::Forbidden(LAST_USE),
+                false => VaultError::NotAllowed,
+            });
             for &path in paths {
                 if matches!(verdict, Err(VaultError::NotAllowed)) {
                     let asked = exchange.request(method, path, token);
@@ -156,6 +166,11 @@ impl Pipeline {
         let admitted = Box::pin(admitted).await;
         *lock(&exchange.endpoint) = Some(progress);
         admitted
+    }
+
+    async fn has_one_use(&self, session: &Session, token: Option<&str>) -> bool {
+        let token = self.owners.tokens.presented(session, token).await;
+        token.is_ok_and(|it| it.entry.has_one_use())
     }
 
     /// Fails on a node that lacks the audit device which the cluster requires.

@@ -239,6 +239,10 @@ impl TokenEntry {
         self.num_uses != 0
     }
 
+    pub(crate) fn has_one_use(&self) -> bool {
+        self.num_uses == 1
+    }
+
     /// Whether the token never expires, and so needs no lease.
     fn is_everlasting(&self) -> bool {
         self.ttl == 0 && self.policies.as_deref() == Some(&["root".to_owned()])
