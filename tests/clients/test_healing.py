@@ -11,6 +11,7 @@ import replicas
 import servers
 import snapshots
 from released import call
+from sessions import root_of
 from table_files import (
     SECRETS,
     SMALL,
@@ -134,6 +135,9 @@ def test_partial_snapshot_needs_consent_and_keeps_lost_entries_lost(fresh_cluste
     cluster = in_one_table(fresh_cluster, 1)
     node, root = cluster.nodes[0], cluster.root_token
     found = with_hole(cluster)
+    for capabilities, status in ((["read"], 403), (["read", "sudo"], 200)):
+        saver = root_of(cluster).holder({SNAPSHOT: capabilities})
+        assert saver.status("GET", SNAPSHOT + "?partial=true") == status
     archive = node.request("GET", SNAPSHOT + "?partial=true", root).content
     (tmp_path / "partial.snap").write_bytes(archive)
     assert "placeholders" in verify(tmp_path / "partial.snap").stdout

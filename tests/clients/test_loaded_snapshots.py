@@ -9,6 +9,7 @@ import pytest
 
 from clouds import S3
 from servers import Bao, program_of
+from sessions import root_of
 from waiting import await_that, relisting
 
 pytestmark = pytest.mark.beyond_openbao("has no loaded snapshots")
@@ -50,6 +51,30 @@ def spooled(node):
     """What the process holds in files without a name in its data directory."""
     files = pathlib.Path(f"/proc/{node.process.pid}/fd").iterdir()
     return [file.read_bytes() for file in files if "/uploads/" in os.readlink(file)]
+
+
+def test_denial_of_snapshot_reads_covers_every_spelling(cluster, tmp_path):
+    root, node = root_of(cluster), cluster.await_active()
+    root.put("kv/past/a", v="old")
+    snapshot = load(node, root.token, saved(node, root.token, tmp_path))
+    rules = """path "kv/copy" { capabilities = ["create", "update"] }
+    path "kv/past/*" {
+      capabilities = ["read", "list"]
+      denied_parameters = { read_snapshot_id = [] }
+    }"""
+    root.put("sys/policies/acl/present", policy=rules)
+    token = root.put("auth/token/create", policies=["present"])["client_token"]
+    assert node.read("kv/past/a", token) == {"v": "old"}
+    for method, target in [
+        ("GET", "kv/past/a?read_snapshot_id="),
+        ("GET", "kv/past/a?recover_snapshot_id="),
+        ("LIST", "kv/past?read_snapshot_id="),
+        ("PUT", "kv/copy?recover_source_path=kv/past/a&recover_snapshot_id="),
+    ]:
+        assert node.request(method, target + snapshot, token).status_code == 403, target
+    header = {"X-Vault-Recover-Snapshot-Id": snapshot}
+    assert node.request("GET", "kv/past/a", token, headers=header).status_code == 403
+    unload(node, root.token, snapshot)
 
 
 def test_one_secret_is_recovered_through_a_standby(cluster, tmp_path):

@@ -7,13 +7,14 @@ use serde_json::{Map, Value};
 
 use super::Pipeline;
 use super::host::storage_prefix;
+use super::recovery::{READ_FROM, snapshot_id};
 use super::routing::Target;
 use crate::logical::{Access, bad, is_scan};
 use crate::vault::policies::{Acl, Ask, Fold, Operation};
 use crate::vault::replication::Admission;
 use crate::vault::storage::Session;
 use crate::vault::tokens::{Token, Visitor};
-use crate::vault::{Method, Request, Result, VaultError, replication};
+use crate::vault::{Method, Request, Result, SnapshotVariant, VaultError, replication};
 
 const NEEDS_TOKEN: &str = "permission denied: this listener sets \
                            disable_unauthed_dr_operation_token_endpoints, so send a valid token";
@@ -171,6 +172,7 @@ fn check_request(acl: &Acl, target: &Target, request: &Request, write: Operation
     {
         // The client can read the copy afterwards.
         check(acl, &Ask::new(Operation::Read, source), Access::Token)?;
+        check_snapshot_read(acl, source, request)?;
     }
     let parameters = parameters(request);
     let check_in = |acl: &Acl, mut path: Cow<'_, str>, write: Operation| {
@@ -183,7 +185,10 @@ fn check_request(acl: &Acl, target: &Target, request: &Request, write: Operation
             parameters: Cow::Borrowed(&parameters),
             wrap_ttl: request.wrap_ttl,
         };
-        let page_max = check(acl, &ask, target.access(request.method))?;
+        let page_max = check(acl, &ask, access_of(target, request))?;
+        if matches!(request.method, Method::Read | Method::List) {
+            check_snapshot_read(acl, &path, request)?;
+        }
         if request.method == Method::Recover && !acl.allows_recovery(&path) {
             return Err(VaultError::Forbidden(NEEDS_RECOVER));
         }
@@ -229,6 +234,24 @@ fn check_request(acl: &Acl, target: &Target, request: &Request, write: Operation
     match matched.has_extra_slash {
         true => Err(VaultError::UnsupportedPath),
         false => Ok(page_max),
+    }
+}
+
+/// A partial snapshot names the lost entries, as `lost-keys` does, so it needs `sudo` too.
+fn access_of(target: &Target, request: &Request) -> Access {
+    let is_partial = || SnapshotVariant::parse(&request.query).is_ok_and(|it| it.is_partial);
+    match request.method {
+        Method::Read if request.path == "sys/storage/raft/snapshot" && is_partial() => Access::Sudo,
+        method => target.access(method),
+    }
+}
+
+/// A rule that denies `read_snapshot_id` covers every way to read `path` from a snapshot: under
+/// the other parameter's name, in a list, and as the source of a recovery.
+fn check_snapshot_read(acl: &Acl, path: &str, request: &Request) -> Result<()> {
+    match snapshot_id(request) {
+        Some(id) if acl.denies_parameter(path, READ_FROM, id) => Err(VaultError::NotAllowed),
+        _ => Ok(()),
     }
 }
 

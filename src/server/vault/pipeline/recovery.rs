@@ -11,7 +11,7 @@ use crate::vault::storage::Session;
 use crate::vault::{Method, Request, Response, Result};
 
 /// The snapshot id of a read or list.
-const READ_FROM: &str = "read_snapshot_id";
+pub(super) const READ_FROM: &str = "read_snapshot_id";
 /// The snapshot id of a recovery. `http` copies the client's header into this parameter.
 const RECOVER_FROM: &str = "recover_snapshot_id";
 /// The secret's path in the snapshot, if it differs.
@@ -23,7 +23,7 @@ pub(super) fn is_about_snapshot(request: &Request) -> bool {
 }
 
 /// Reads and lists also accept the recovery header.
-fn snapshot_id(request: &Request) -> Option<&str> {
+pub(super) fn snapshot_id(request: &Request) -> Option<&str> {
     let recovered_from = parameter(request, RECOVER_FROM);
     match request.method {
         Method::Recover => recovered_from,

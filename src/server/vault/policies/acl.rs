@@ -211,6 +211,12 @@ impl Acl {
                 && self.limits(path).all(Permissions::allow_recovery)
     }
 
+    /// Whether a rule for `path` names this parameter among the denied ones.
+    pub(crate) fn denies_parameter(&self, path: &str, name: &str, value: &str) -> bool {
+        let mut rules = self.limits(path).chain(self.deciding(path, true));
+        rules.any(|rule| rule.deny_parameter(name, &value.into()))
+    }
+
     /// Whether a subscriber may receive an event of this type about `path`.
     pub(crate) fn allows_event(&self, path: &str, event_type: &str) -> bool {
         let allows = |rule: &Permissions| rule.allow_event(event_type);

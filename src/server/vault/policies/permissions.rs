@@ -149,6 +149,11 @@ impl Permissions {
             }
     }
 
+    pub(super) fn deny_parameter(&self, name: &str, value: &Value) -> bool {
+        let values = self.denied.get(&name.to_lowercase());
+        values.is_some_and(|values| denies(values, value))
+    }
+
     fn allow_parameters(&self, given: &Map<String, Value>) -> bool {
         let is_there = |name: &String| given.contains_key(&name.to_lowercase());
         if !self.required.iter().all(is_there) {
@@ -157,10 +162,7 @@ impl Permissions {
         if given.is_empty() || self.allowed.is_empty() && self.denied.is_empty() {
             return true;
         }
-        let is_denied = |(name, value): (&String, &Value)| {
-            let values = self.denied.get(&name.to_lowercase());
-            values.is_some_and(|values| denies(values, value))
-        };
+        let is_denied = |(name, value): (&String, &Value)| self.deny_parameter(name, value);
         if self.denied.contains_key(ALL) || given.iter().any(is_denied) {
             return false;
         }
