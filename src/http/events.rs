@@ -13,7 +13,7 @@ use hyper::upgrade::Upgraded;
 use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use percent_encoding::{CONTROLS, utf8_percent_encode};
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::handshake::server::create_response_with_body;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
@@ -42,6 +42,7 @@ pub(super) struct Streaming(Arc<Mutex<Option<Socket>>>);
 pub(super) struct Socket {
     subscription: Subscription,
     sends_progress: bool,
+    is_cache: bool,
 }
 
 pub(super) async fn serve(router: &Router, types: &str, call: Call) -> Result<Reply, VaultError> {
@@ -75,6 +76,11 @@ pub(super) async fn serve(router: &Router, types: &str, call: Call) -> Result<Re
             return Ok(reply::bare(StatusCode::GONE, &body));
         }
     };
+    // Only `vault proxy` asks for this. It would take a silent stream for a current cache.
+    let is_cache = upgrade.is_some() && query.get("namespaces").is_some_and(|it| it == "*");
+    if let Some(warning) = subscription.warning().filter(|_| is_cache) {
+        return Ok(reply::errors(StatusCode::FORBIDDEN, &[warning.to_owned()]));
+    }
     slots::admit_stream()?;
     let start = subscription.cursor();
     let warning = subscription.warning().map(header_text);
@@ -84,6 +90,7 @@ pub(super) async fn serve(router: &Router, types: &str, call: Call) -> Result<Re
             Some(Socket {
                 subscription,
                 sends_progress,
+                is_cache,
             }),
         ),
         None => (lines(subscription, sends_progress), None),
@@ -156,7 +163,10 @@ impl Socket {
                 message = messages.next() => {
                     let Some(message) = message else { break };
                     for frame in frames(message, self.sends_progress) {
-                        socket.feed(frame).await?;
+                        let eviction = self.is_cache.then(|| eviction(&frame)).flatten();
+                        for frame in [frame].into_iter().chain(eviction) {
+                            socket.feed(frame).await?;
+                        }
                     }
                 }
                 received = socket.next() => if received.transpose()?.is_none() {
@@ -169,6 +179,23 @@ impl Socket {
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, closed).await;
         Ok(())
     }
+}
+
+/// `vault proxy` refreshes only the `path` of an event, so it would serve a secret whose metadata
+/// is deleted for ever. It gets that event again, with the path of the data.
+fn eviction(frame: &websocket::Message) -> Option<websocket::Message> {
+    let mut event: Value = serde_json::from_str(frame.to_text().ok()?).ok()?;
+    let data = event
+        .get_mut("data")
+        .filter(|it| it["event_type"] == "kv-v2/metadata-delete")?;
+    let mount = data["plugin_info"]["mount_path"].as_str()?.to_owned();
+    let path = data.pointer_mut("/event/metadata/path")?;
+    let name = path
+        .as_str()?
+        .strip_prefix(&mount)?
+        .strip_prefix("metadata/")?;
+    *path = format!("{mount}data/{name}").into();
+    Some(websocket::Message::text(format!("{event}\n")))
 }
 
 /// Vault's clients take every text message for an event, so control frames carry the cursor too.

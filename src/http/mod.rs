@@ -30,6 +30,7 @@ mod patience;
 mod pool;
 mod proxy;
 mod raft;
+mod repeats;
 mod reply;
 mod request;
 #[cfg(test)]

@@ -97,7 +97,7 @@ pub fn redirect(location: &str, page: bool) -> Reply {
     }
 }
 
-/// A logical reply in the envelope with its eight fields, or 204.
+/// A logical reply in the envelope, or 204.
 #[must_use]
 pub fn logical(response: vault::Response) -> Reply {
     leased(response, "", false)
@@ -146,20 +146,29 @@ pub(super) fn leased(response: vault::Response, lease_id: &str, renewable: bool)
         wrap_info: None,
         warnings: Some(response.warnings).filter(|warnings| !warnings.is_empty()),
         auth: response.auth,
+        mount_type: vault::Exchange::mount_type(),
     };
     bare(status, &envelope)
 }
 
 /// The same envelope around data that is already JSON.
 pub(super) fn encoded(response: &Encoded) -> Reply {
-    let mut text = Vec::with_capacity(response.data.len() + 192);
+    let mut text = Vec::with_capacity(response.data.len() + 224);
     text.extend_from_slice(br#"{"request_id":""#);
     text.extend_from_slice(vault::Exchange::request_id().as_bytes());
     text.extend_from_slice(br#"","lease_id":"","renewable":false,"lease_duration":"#);
     serde_json::to_writer(&mut text, &response.lease_duration).expect("numbers always encode");
     text.extend_from_slice(br#","data":"#);
     text.extend_from_slice(response.data.trim_ascii_end());
-    text.extend_from_slice(b",\"wrap_info\":null,\"warnings\":null,\"auth\":null}\n");
+    text.extend_from_slice(b",\"wrap_info\":null,\"warnings\":null,\"auth\":null");
+    if let Some(kind) = vault::Exchange::mount_type() {
+        text.extend(
+            [r#","mount_type":""#, kind, "\""]
+                .iter()
+                .flat_map(|it| it.bytes()),
+        );
+    }
+    text.extend_from_slice(b"}\n");
     typed(StatusCode::OK, "application/json", full(text))
 }
 
@@ -192,6 +201,8 @@ struct Envelope<'a> {
     wrap_info: Option<Value>,
     warnings: Option<Vec<String>>,
     auth: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mount_type: Option<&'static str>,
 }
 
 fn escape_html(text: &str) -> String {
@@ -249,7 +260,9 @@ mod tests {
             lease_duration: 7,
         };
         let both = async { [encoded(&response), logical(response.decode().unwrap())] };
-        let [one, other] = vault::Exchange::scope(Some(Default::default()), both).await;
+        let exchange = std::sync::Arc::<vault::Exchange>::default();
+        exchange.mount_type.get_or_init(|| "kv");
+        let [one, other] = vault::Exchange::scope(Some(exchange), both).await;
         assert_eq!(
             (one.status(), one.headers()),
             (other.status(), other.headers())

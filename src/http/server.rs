@@ -25,6 +25,7 @@ use super::entrance::Entrance;
 use super::metrics::MetricsAccess;
 use super::options::{ListenerOptions, Peer};
 use super::patience::{Activity, Impatient, Patience};
+use super::repeats::drop_repeats;
 use super::request::Arrival;
 use super::slots::{SLOT, Slot, Slots};
 use super::tls::ReloadableTls;
@@ -330,7 +331,7 @@ impl Endpoint {
             head,
             write: self.options.write_time_max.unwrap_or(WRITE_TIME_MAX),
         };
-        let stream = TokioIo::new(Impatient::new(stream, Arc::clone(&activity), patience));
+        let stream = Impatient::new(stream, Arc::clone(&activity), patience);
         let arrival = Arc::new(Arrival {
             forwarded: false,
             is_vouched_for: false,
@@ -359,13 +360,17 @@ impl Endpoint {
         });
         let connection = match protocol {
             Protocol::Http1 => {
+                let head = self
+                    .stop
+                    .run_until_cancelled(Box::pin(drop_repeats(stream)));
+                let Some(Ok(stream)) = head.await else { return };
                 let connection = http1::Builder::new()
                     .max_headers(HEADERS_MAX)
-                    .serve_connection(stream, service);
+                    .serve_connection(TokioIo::new(stream), service);
                 self.run(connection.with_upgrades(), |it| it.graceful_shutdown())
             }
             Protocol::Http2 => {
-                let connection = http2_builder().serve_connection(stream, service);
+                let connection = http2_builder().serve_connection(TokioIo::new(stream), service);
                 self.run(connection, |it| it.graceful_shutdown())
             }
         };

@@ -10,6 +10,7 @@ const ENVELOPE: &str = "
     lease_id        string!
     renewable       boolean!
     lease_duration  integer!  In seconds.
+    mount_type      string    kv, if event streams follow the secret.
     warnings        [string]?!
     wrap_info       object?!
     auth            object?!";

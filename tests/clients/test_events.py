@@ -6,10 +6,13 @@ import json
 import re
 import ssl
 import time
+from socket import create_connection
 from urllib.parse import unquote
 
 import pytest
 import replicas
+from conftest import running
+from released import SEAL, file_cluster
 from replicas import DR
 from sessions import Session, mount, restore, root_of
 from streams import SUBSCRIBE, Stream, grant, metadata, subscriber, summary, type_of
@@ -296,6 +299,31 @@ def test_websocket_over_tls_is_audited_and_ends_with_its_cursor(fresh_cluster, t
         assert summary(next(messages))[1] == "kv/b"
         node.process.terminate()
         assert next(messages)["reason"] == "the node is stopping"
+
+
+def test_subscription_of_vault_proxy_survives_a_day_of_attempts(cluster):
+    root = root_of(cluster)
+    tokens = "".join(f"X-Vault-Token: hvs.{n:0100}\r\n" for n in range(8640))
+    head = f"GET /v1/{SUBSCRIBE}kv*?json=true&namespaces=%2A HTTP/1.1\r\nHost: vault\r\n"
+    head += "X-Vault-Namespace: \r\n" * 8641 + f"{tokens}X-Vault-Token: {root.token}\r\n\r\n"
+    with create_connection(("127.0.0.1", root.node.port), timeout=30) as connection:
+        connection.sendall(head.encode())
+        assert connection.recv(4096).startswith(b"HTTP/1.1 200")
+    with pytest.raises(InvalidStatus, match="403") as refused:
+        websocket(subscriber(root, "blind", grant("kv/*", "[]")), "kv*?json=true&namespaces=*")
+    assert b"subscribe_event_types" in refused.value.response.body
+
+
+def test_only_secrets_that_events_follow_have_the_mount_type_kv(cluster, tmp_path):
+    root = root_of(cluster)
+    root.put("kv/typed", a=1)
+    assert root.send("GET", "kv/typed").json()["mount_type"] == "kv"
+    wrapped = root.node.request("GET", "kv/typed", root.token, headers={"X-Vault-Wrap-TTL": "60"})
+    assert "mount_type" not in wrapped.json()
+    with running(file_cluster(tmp_path)) as without_events:
+        root = root_of(replicas.form(without_events, SEAL))
+        root.put("kv/typed", a=1)
+        assert "mount_type" not in root.send("GET", "kv/typed").json()
 
 
 def test_streams_leave_descriptors_to_requests(fresh_cluster, tmp_path):

@@ -49,7 +49,7 @@ def follow(cli, tmp_path):
     started = []
 
     def start(*arguments, **environment):
-        it = Follower(arguments, cli.environment | environment, tmp_path / str(len(started)))
+        it = Follower(arguments, cli.environment | environment, tmp_path / f"f{len(started)}")
         started.append(it)
         assert await_that("the subscription", it.log.read_text).startswith("subscribed")
         return it

@@ -137,7 +137,7 @@ def test_reply_has_the_whole_envelope_and_is_not_cached(cluster):
     node, token = cluster.await_active(), cluster.root_token
     node.request("PUT", "kv/enveloped", token, json={"a": "1"})
     answer = node.request("GET", "kv/enveloped", token)
-    assert set(answer.json()) == {
+    assert set(answer.json()) - {"mount_type"} == {
         "request_id",
         "lease_id",
         "renewable",

@@ -26,6 +26,7 @@ def root(cluster):
 def stable(body):
     """Masks what differs between runs."""
     text = re.sub(r"\d{4}-\d\d-\d\dT[\d:.]+Z", "TIME", json.dumps(body))
+    text = text.replace(', "mount_type": "kv"', "")  # Only Vault sends it too.
     varying = r'"(request_id|accessor|uuid|running_plugin_version)": "[^"]+"'
     return json.loads(re.sub(varying, r'"\1": ""', text))
 

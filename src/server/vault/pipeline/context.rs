@@ -43,6 +43,8 @@ pub struct Exchange {
     /// Set once a quota has counted the request: the headers for its response.
     pub quota_headers: OnceLock<Vec<(&'static str, u64)>>,
     pub quota_error: OnceLock<String>,
+    /// The `mount_type` of the response.
+    pub mount_type: OnceLock<&'static str>,
     /// The body of a write to an endpoint, for the policy's parameter constraints and the audit.
     pub(crate) body: OnceLock<Map<String, Value>>,
     pub(super) endpoint: Mutex<Option<Box<Progress>>>,

@@ -208,6 +208,11 @@ impl Pipeline {
             suspended.take_if(|(on, then, _)| uuid_of(on) != uuid_of(&mount) || *then != epoch);
             let resumed = suspended.as_ref().map(|(.., handler)| Arc::clone(handler));
             let (tentative, remarks) = (session.tentative.clone(), target.remarks(request));
+            if let Some(exchange) = &context.exchange
+                && target.is_cacheable(&session, request)
+            {
+                exchange.mount_type.get_or_init(|| "kv");
+            }
             let mut reply = self
                 .attempt(session, target, request, &mut visitor, trail, resumed)
                 .await;

@@ -114,6 +114,15 @@ impl Target {
             && !self.prefix.starts_with("identity/")
     }
 
+    /// Whether its response has Vault's `mount_type` of `kv`. `vault proxy` caches such a response
+    /// until an event replaces it, so only present secrets in storage that has events qualify.
+    pub(super) fn is_cacheable(&self, session: &Session, request: &Request) -> bool {
+        (self.mount.as_ref()).is_some_and(|it| it.entry.kind() == "kv")
+            && session.reader.applied_term().is_some()
+            && request.wrap_ttl.is_none()
+            && !is_about_snapshot(request)
+    }
+
     pub(super) fn is_recoverable(&self) -> bool {
         self.matched
             .as_ref()

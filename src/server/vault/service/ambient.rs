@@ -62,6 +62,12 @@ impl Exchange {
         current().exchange
     }
 
+    /// The `mount_type` of the current request's response.
+    pub fn mount_type() -> Option<&'static str> {
+        let kind = CONTEXT.try_with(|context| context.exchange.as_ref()?.mount_type.get().copied());
+        kind.ok()?
+    }
+
     /// The id that the response and its audit records share.
     pub fn request_id() -> String {
         let id = CONTEXT.try_with(|context| Some(context.exchange.as_ref()?.id().to_owned()));

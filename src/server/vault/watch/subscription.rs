@@ -185,7 +185,8 @@ fn interest(types: &str, query: &BTreeMap<String, String>) -> Result<Interest> {
                 return bad("a parameter is longer than 2,048 bytes");
             }
             "after" | "filter" | "json" | "prefix" | "progress" => {}
-            "namespaces" if value.is_empty() => {}
+            // The patterns add child namespaces to the token's own, and there are none.
+            "namespaces" if value.is_empty() || value.contains('*') => {}
             _ => {
                 return bad(
                     "unsupported parameter: expected after, filter, json, prefix or progress",
