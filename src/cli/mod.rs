@@ -25,6 +25,7 @@ mod node_id;
 mod output;
 mod raft_join;
 mod recover;
+mod seal_config;
 mod server;
 mod signals;
 mod snapshot;

@@ -278,11 +278,77 @@ def test_storage_without_raft(node, database, kind):
     assert "userpass/" in node.read("sys/auth", token)
 
 
-def test_result_without_a_login_gets_a_warning(node):
-    report = diagnose(configure(node, SEAL, auth=write("sys/auth/userpass", type="userpass")))
-    assert report.returncode == 2 and "no way to log in" in report.stdout
-    node.start()
-    await_that("the warning", lambda: "no way to log in" in node.log.read_text())
+def root_by_seal(node, config=None):
+    command = [program_of("holdfast"), "operator", "generate-root", f"-address={node.address}"]
+    command.append(f"-seal-config={config or node.config}")
+    return subprocess.run(command, check=False, capture_output=True, text=True)
+
+
+@pytest.mark.parametrize(
+    ("stanzas", "password", "slip"),
+    [
+        (ADMIN[: ADMIN.index('  request "user" ')] + "}", PASSWORD, "no way to log in"),
+        (ADMIN.replace('["admin"]', '["admins"]'), PASSWORD, "admins.*, which does not exist"),
+        (ADMIN, PASSWORD + "\n", "admin.user.* ends with a newline"),
+    ],
+    ids=["no login", "policy name", "echo"],
+)
+def test_slip_that_locks_the_operator_out_is_named(node, stanzas, password, slip):
+    configure(node, SEAL + stanzas).environment["ADMIN_PASSWORD"] = password
+    report = diagnose(node)
+    assert report.returncode == 2 and re.search(slip, report.stdout)
+    node.start().await_warning("-seal-config")
+    health = node.request("GET", "sys/health").text
+    assert re.search(slip, health) and PASSWORD not in health + report.stdout
+    await_that("the log", lambda: re.search(slip, node.log.read_text()))
+    node.stop()
+    node.start().await_warning("-seal-config")
+    token = root_by_seal(node).stdout.strip()
+    assert node.read("auth/token/lookup-self", token)["policies"] == ["root"]
+    node.await_healthy()
+
+
+def test_warning_is_on_every_node_until_a_policy_is_written(three):
+    for node in three.nodes:
+        configure(node, other=write("auth/userpass/users/other", password="a\r\n")).start()
+    for node in three.nodes:
+        node.await_warning('"More.other" ends with a newline')
+    body = {"policy": 'path "a" { capabilities = ["read"] }'}
+    assert node.request("PUT", "sys/policies/acl/a", login(node), json=body).ok
+    for node in three.nodes:
+        node.await_healthy()
+
+
+def test_only_the_seal_yields_a_root_token_and_only_without_recovery_keys(three, tmp_path):
+    for node in three.nodes:
+        log = tmp_path / "audit.log"
+        configure(node, f'{SEAL}{ADMIN}audit "file" "a" {{ options {{ file_path = "{log}" }} }}')
+        node.start()
+    login(node)
+    (other := tmp_path / "other.hcl").write_text(SEAL.replace("5a", "6b"))
+    refused = root_by_seal(node, other)
+    assert refused.returncode == 1 and "failed to decrypt" in refused.stderr
+
+    def send(step, **body):
+        return node.request("PUT", f"sys/generate-root-token/seal/{step}", json=body)
+
+    challenge = send("challenge").json()["data"]["challenge"]
+    for answer in ("", challenge, "A" * 43):
+        assert send("answer", answer=answer).status_code == 400
+    assert send("challenge").json()["data"]["challenge"] == challenge
+
+    (own := tmp_path / "own.hcl").write_text(SEAL)
+    token = root_by_seal(node, own).stdout.strip()
+    assert send("challenge").json()["data"]["challenge"] != challenge
+    records = [json.loads(it) for it in log.read_text().splitlines()]
+    (record,) = [it for it in records if "encoded_token" in json.dumps(it.get("response"))]
+    assert record["request"]["path"] == "sys/generate-root-token/seal/answer"
+    assert record["response"]["data"]["encoded_token"].startswith("hmac-sha256:")
+
+    body = {"secret_shares": 1, "secret_threshold": 1}
+    assert node.request("PUT", "sys/rotate/recovery/init", token, json=body).ok
+    assert "has unseal or recovery keys" in root_by_seal(node).stderr
+    assert "has unseal or recovery keys" in send("answer", answer="").text
 
 
 JOIN = 'storage "raft" { path = "x"\nretry_join { leader_api_addr = "http://127.0.0.1:1" } }\n'

@@ -2,8 +2,10 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
+use holdfast_server::vault::self_init::ChallengeSecret;
 use http::StatusCode;
 use serde_json::{Value, json};
+use tokio::runtime::Handle;
 
 use super::call::has_status;
 use super::secret::{confirm, project};
@@ -12,6 +14,7 @@ use crate::cli::ending::Exit;
 use crate::cli::flag::Kind::{Switch, Text};
 use crate::cli::flag::{Flag, flag};
 use crate::cli::output::{Format, cell, table};
+use crate::cli::seal_config;
 
 /// The steps that this command and `rotate-keys` share.
 pub(super) const STEPS: &[Flag] = &[
@@ -41,6 +44,11 @@ const FLAGS: &[Flag] = &[
         Switch,
         "Generate a DR operation token on a secondary",
     ),
+    flag(
+        "seal-config",
+        Text,
+        "Without recovery keys: prove access to the auto seal of this server configuration",
+    ),
 ];
 
 pub(super) const COMMANDS: &[Command] = &[Command {
@@ -57,6 +65,9 @@ fn generate(call: &Call) -> Outcome {
             call.text("otp"),
         )?;
         return print_one(call, &json!({"token": token}), "token");
+    }
+    if let Some(path) = call.text("seal-config") {
+        return print_one(call, &json!({"token": prove_seal(call, path)?}), "token");
     }
     let (api, status) = locate(call)?;
     let attempt = format!("{api}/attempt");
@@ -82,6 +93,28 @@ fn generate(call: &Call) -> Outcome {
         unwrapped(call.put(&format!("{api}/update"), &share(call, &status)?)?)
     };
     show(call, &status)
+}
+
+/// Decrypts the server's challenge with the seal in the configuration at `path`.
+fn prove_seal(call: &Call, path: &str) -> anyhow::Result<String> {
+    const API: &str = "sys/generate-root-token/seal";
+    call.refuse_curl()?;
+    let mut others = [STEPS, OTP, FLAGS].into_iter().flatten().map(|it| it.name);
+    if call.argument(0).is_some() || others.any(|it| it != "seal-config" && call.is_set(it)) {
+        return Err(Exit::local(
+            "-seal-config takes no key and no flag of an attempt",
+        ));
+    }
+    let local = |error| Exit::local(format!("-seal-config: {error:#}"));
+    let (seal, _) = seal_config::read(&[path.into()]).map_err(local)?;
+    let response = unwrapped(call.put(&format!("{API}/challenge"), &json!({}))?);
+    let challenge = cell(&response["challenge"]);
+    let secret = Handle::current().block_on(ChallengeSecret::open(&seal, &challenge));
+    let secret = secret.map_err(|error| local(error.into()))?;
+    let answer = json!({"answer": secret.answer()});
+    let response = unwrapped(call.put(&format!("{API}/answer"), &answer)?);
+    let token = secret.token(&cell(&response["encoded_token"]));
+    token.ok_or_else(|| anyhow::anyhow!("the server's token does not decode"))
 }
 
 /// The API to use and its status. Without a valid token, tries the endpoint that a

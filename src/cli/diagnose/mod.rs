@@ -266,8 +266,11 @@ fn initialize(report: &mut Report, config: &Config, extras: &Extras) {
     for warning in warnings {
         report.warn(warning, "set it, and add require_present = true");
     }
-    if !self_init::allow_login(&requests) {
-        report.warn(self_init::NO_LOGIN, "add requests for one");
+    for warning in self_init::lockout_warnings(&requests) {
+        report.warn(
+            warning,
+            "correct the requests or their values before the first start",
+        );
     }
 }
 

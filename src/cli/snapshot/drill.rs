@@ -15,8 +15,8 @@ use super::{print_table, source};
 use crate::cli::ending::Ending;
 use crate::cli::server::Server;
 use crate::cli::signals::Signals;
-use crate::cli::{dev, logging, memory};
-use crate::config::{self, Extras, LogFormat};
+use crate::cli::{dev, logging, memory, seal_config};
+use crate::config::{Extras, LogFormat};
 use crate::vault::{Seals, UnsealRequest, Vault};
 
 /// Long enough for the retries of one call to a key service.
@@ -43,7 +43,7 @@ pub(super) async fn drill(flags: &Drill) -> anyhow::Result<Ending> {
     let input = source::input(&flags.file)?;
     let folder = tempfile::Builder::new().prefix("holdfast-drill-").tempdir();
     let folder = folder.context("create the node's directory in TMPDIR")?;
-    let server = start(folder.path(), seals(&flags.config, folder.path())?).await?;
+    let server = start(folder.path(), seals(&flags.config)?).await?;
     let proof = tokio::select! {
         proof = prove(&server.vault, input.path(), flags) => proof,
         _ = signals.exit() => Err(anyhow::anyhow!("interrupted")),
@@ -54,22 +54,13 @@ pub(super) async fn drill(flags: &Drill) -> anyhow::Result<Ending> {
 }
 
 /// Nothing else of a server's configuration applies to the temporary node.
-fn seals(paths: &[PathBuf], folder: &Path) -> anyhow::Result<Seals> {
-    const REQUIRED: &str = r#"storage "inmem" {}
-        listener "tcp" { address = "127.0.0.1:8200", tls_disable = true }"#;
+fn seals(paths: &[PathBuf]) -> anyhow::Result<Seals> {
     if paths.is_empty() {
         return Ok(Seals::default());
     }
-    let required = folder.join("required.hcl");
-    std::fs::write(&required, REQUIRED).context("write to the node's directory")?;
-    let environment = |name: &str| std::env::var(name).ok();
-    let loaded = config::load_with_extras(&[&[required], paths].concat(), &environment, None);
-    let (_, extras) = loaded.context("-config")?;
-    ensure!(
-        extras.seals.kind() != "shamir",
-        "-config has no seal stanza"
-    );
-    Ok(extras.seals)
+    let (current, disabled) = seal_config::read(paths).context("-config")?;
+    let current = Some(current);
+    Ok(Seals { current, disabled })
 }
 
 /// The node has no API listener, so no other process can use it.

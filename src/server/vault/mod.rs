@@ -215,6 +215,7 @@ impl Vault {
         self.watch.start(tasks);
         self.members.start(tasks);
         self.joiner.start(tasks);
+        self.joiner.watch_lockout(tasks);
         self.seal.start(tasks);
         self.replication.start(tasks);
         self.backups.start(tasks);

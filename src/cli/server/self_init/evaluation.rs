@@ -58,6 +58,7 @@ impl History {
         // OpenBao's names for these two.
         recorded["map"] = request["data"].clone();
         recorded["client_token"] = request["token"].clone();
+        request["name"] = step.name.as_str().into();
         Ok(request)
     }
 

@@ -10,8 +10,10 @@ use std::time::{Duration, Instant};
 
 use evaluation::Pipes;
 pub(crate) use evaluation::preview;
-use holdfast_server::vault::self_init::{adopt, begin, check_founder, mark_staging, report};
-pub(crate) use logins::{NO_LOGIN, allow_login};
+use holdfast_server::vault::self_init::{
+    adopt, begin, check_founder, mark_staging, report, warn_of_lockout,
+};
+pub(crate) use logins::lockout_warnings;
 pub(crate) use requests::send;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -26,6 +28,8 @@ use crate::vault::{InitRequest, Seals, Settings, Vault};
 const LOOK_PAUSE: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(2)];
 /// The same between two attempts. A request may depend on a service that starts later.
 const RETRY_PAUSE: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(120)];
+const WAY_IN: &str = "To get a root token, run `holdfast operator generate-root -seal-config=FILE` \
+     with access to the seal. That ends this warning, as does writing a policy";
 
 /// What a staging vault shares with the server, and the requests for it.
 pub(super) struct SelfInit {
@@ -130,14 +134,16 @@ impl SelfInit {
         let created = staging.init(without_keys).await;
         let created = created.map_err(Failure::of("the keys were not created"))?;
         let sent = requests::run(router, &self.steps, &self.pipes, &created.root_token).await?;
+        let warnings = lockout_warnings(&sent);
+        if !warnings.is_empty() {
+            let warning = format!("{}. {WAY_IN}", warnings.join("; "));
+            let stored = warn_of_lockout(staging, &warning).await;
+            stored.map_err(Failure::of("the result was not stored"))?;
+        }
         // The requests may have taken long.
         let is_founder = check_founder(vault).await.map_err(anyhow::Error::msg);
         is_founder.map_err(Failure::of("the other servers changed during the requests"))?;
-        (adopt(vault, staging).await).map_err(Failure::of("the result was not stored"))?;
-        if !allow_login(&sent) {
-            tracing::warn!("{NO_LOGIN}: add requests for one, and start again on empty volumes");
-        }
-        Ok(())
+        (adopt(vault, staging).await).map_err(Failure::of("the result was not stored"))
     }
 }
 

@@ -17,6 +17,7 @@
 mod advertised;
 mod answer;
 mod founder;
+mod lockout;
 mod neighbours;
 mod rediscovery;
 mod request;
@@ -58,6 +59,7 @@ pub(super) struct Joiner {
     stanzas: Mutex<Vec<JoinTarget>>,
     searches: Semaphore,
     self_init: Mutex<Option<founder::SelfInit>>,
+    lockout: Mutex<Option<String>>,
 }
 
 #[derive(Default)]
@@ -106,6 +108,7 @@ impl Joiner {
             stanzas: Mutex::default(),
             searches: Semaphore::new(JOINS_MAX),
             self_init: Mutex::default(),
+            lockout: Mutex::default(),
         })
     }
 

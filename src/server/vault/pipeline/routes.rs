@@ -9,7 +9,9 @@ use crate::physical::RaftRole;
 use crate::vault::backup::{auto_snapshots, loaded_snapshot};
 use crate::vault::members::{admission, autopilot_paths, member_paths, raft_paths};
 use crate::vault::seal::root_generation::Issuer;
-use crate::vault::seal::{emergency_unseal, key_rotation, new_shares, root_generation, root_key};
+use crate::vault::seal::{
+    emergency_unseal, key_rotation, new_shares, root_generation, root_key, seal_proof,
+};
 use crate::vault::system::{audit_check, mount_paths, remount, sys_paths, tools, usage, versions};
 use crate::vault::tokens::{Caller, capabilities, cubbyhole, lease_paths, quotas, wrapping};
 use crate::vault::{Result, VaultError, backup, controls, identity, policies, replication, tokens};
@@ -55,7 +57,12 @@ static SYSTEM: LazyLock<Vec<Route>> = LazyLock::new(|| {
         lend!(@ caller, audit_check::routes()),
         lend!(controls, controls::routes()),
         locked_users::routes(),
-        lend!(seal, key_rotation::routes(), root_key::routes()),
+        lend!(
+            seal,
+            key_rotation::routes(),
+            root_key::routes(),
+            seal_proof::routes()
+        ),
         lend!(seal, new_shares::routes(), emergency_unseal::routes()),
         lend!(@ issuers, root_generation::routes()),
         lend!(replication, replication::routes()),

@@ -4,6 +4,7 @@
 //! OpenBao 2.7 does. `pipeline` checks each request against the resulting ACL.
 
 mod acl;
+pub(super) mod administration;
 mod capabilities;
 pub(super) mod memo;
 pub(super) mod passwords;

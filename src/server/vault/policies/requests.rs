@@ -9,7 +9,7 @@ use super::store::{DEFAULT, POLICIES, RESPONSE_WRAPPING, ROOT, StoredPolicy, fin
 use super::{Call, Route};
 use crate::logical::{Fields, Name, Schema, bad, data, data_twice};
 use crate::membership::timestamp::Timestamp;
-use crate::vault::storage::keys_below;
+use crate::vault::storage::{LOCKOUT, keys_below};
 use crate::vault::{Method, Response, Result, VaultError, object};
 
 /// Which of the two policy APIs the request uses.
@@ -124,6 +124,9 @@ async fn write(call: Call, generation: Generation) -> Result<Option<Response>> {
     let mut batch = session.batch();
     batch.expect(&path, stored.as_deref());
     batch.put(&path, &next.to_json());
+    if session.stored(LOCKOUT).await?.is_some() {
+        batch.delete(LOCKOUT);
+    }
     warnings.extend(batch.warnings(call.storage.entry_bytes_max()));
     let response = Response {
         warnings,
@@ -216,10 +219,14 @@ fn text_of(
     if text.is_empty() {
         return bad("'policy' parameter not supplied or empty");
     }
-    // Some clients send the policy in base64 without saying so.
+    Ok(from_base64_or_text(text))
+}
+
+/// Some clients send the policy in base64 without saying so.
+pub(super) fn from_base64_or_text(text: String) -> String {
     let decoded = BASE64.decode(&text).ok();
     let decoded = decoded.and_then(|bytes| String::from_utf8(bytes).ok());
-    Ok(decoded.unwrap_or(text))
+    decoded.unwrap_or(text)
 }
 
 /// `cas`: the version that is replaced, or -1 for none.

@@ -8,6 +8,7 @@ use zeroize::Zeroizing;
 use super::Seal;
 use super::new_shares::Rotation;
 use super::root_generation::RootGeneration;
+use super::seal_proof::SealChallenge;
 use super::unseal::{check_length, decode_share};
 use crate::barrier::{STORED_ROOT_KEY_PATH, UnsealKey};
 use crate::logical::{Fields, bad};
@@ -23,6 +24,7 @@ pub(crate) const WRONG_RECOVERY_KEY: &str = "recovery key does not match submitt
 pub(crate) struct Consents {
     pub(crate) rotation: Option<Rotation>,
     pub(crate) root_generation: Option<RootGeneration>,
+    pub(crate) seal_challenge: Option<SealChallenge>,
     /// The shares for a forced bootstrap, on a node that is in no cluster.
     pub(crate) takeover: Option<Progress>,
 }

@@ -17,6 +17,7 @@ pub(super) mod new_shares;
 mod opening;
 pub(super) mod root_generation;
 pub(super) mod root_key;
+pub(super) mod seal_proof;
 mod self_init;
 mod status;
 pub(super) mod successor;

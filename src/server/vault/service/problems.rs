@@ -34,6 +34,7 @@ pub fn problems(vault: &Vault) -> Vec<Problem> {
     problems.extend(membership(&vault.storage, &problems));
     problems.extend(vault.members.forming_problem());
     problems.extend(vault.joiner.self_init_problem());
+    problems.extend(vault.joiner.lockout_problem());
     problems.extend(vault.storage.drill_problem());
     problems.extend(vault.storage.clock_problem());
     problems.extend(vault.seal.problems());

@@ -1,5 +1,8 @@
 //! The steps of self-initialization that need the vault's state. The server drives them.
 
+pub use crate::vault::policies::administration::can_write_policies;
+pub use crate::vault::seal::seal_proof::ChallengeSecret;
+use crate::vault::storage::LOCKOUT;
 use crate::vault::{Vault, VaultError};
 
 /// Makes the node refuse other ways to create a cluster. Call it after `start_retry_join`.
@@ -20,6 +23,15 @@ pub async fn check_founder(vault: &Vault) -> Result<(), String> {
 /// Keeps a vault that may be discarded from changing other systems.
 pub fn mark_staging(vault: &Vault) {
     vault.storage.mark_staging();
+}
+
+/// Leaves `warning` in `staging`, for `sys/health` of every member.
+pub async fn warn_of_lockout(staging: &Vault, warning: &str) -> Result<(), VaultError> {
+    let session = staging.storage.session().await?;
+    let mut batch = session.batch();
+    batch.put(LOCKOUT, warning.as_bytes());
+    staging.storage.commit(batch).await?;
+    Ok(())
 }
 
 /// Bootstraps a cluster with the state of `staging`, which has the same seal.

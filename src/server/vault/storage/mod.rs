@@ -58,6 +58,8 @@ pub(crate) const LOCAL_AUDIT: &str = "core/local-audit";
 pub(crate) const INDEX_HEADER_KEY: &str = "core/index-header-hmac-key";
 /// The salt of token ids and of audit keys.
 pub(crate) const TOKEN_SALT: &str = "sys/token/salt";
+/// The warning that self-initialization may have left no way in.
+pub(crate) const LOCKOUT: &str = "core/self-init-lockout";
 
 pub(crate) struct Storage {
     backend: Arc<dyn Backend>,
