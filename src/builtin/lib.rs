@@ -2,6 +2,8 @@
 
 mod auth;
 mod crypto;
+#[doc(hidden)]
+pub mod go_template;
 pub mod password_policy;
 mod secrets {
     pub mod database;

@@ -27,6 +27,8 @@ pub(crate) enum Source {
     File(PathBuf),
     /// A JSON pointer into the earlier requests and responses: `/STEP/response/data/id`.
     History(String),
+    /// A Go template, and its own fields.
+    Template(String, Box<Expression>),
 }
 
 /// An `eval_type`.
@@ -133,13 +135,17 @@ impl Parser<'_> {
             "file" => Source::File(required(section, "path")?.into()),
             "request" => self.history(section, "request", "request_name")?,
             "response" => self.history(section, "response", "response_name")?,
+            "template" => {
+                let fields = Expression::read(section, "data", self.earlier)?;
+                let fields = fields.unwrap_or(Expression::Map(BTreeMap::new()));
+                Source::Template(required(section, "template")?, fields.into())
+            }
             other => {
                 let reason = match other {
                     "cel" => ": CEL expressions are not supported",
-                    "template" => ": templates are not supported",
                     _ => "",
                 };
-                let expected = format!("env, file, request or response{reason}");
+                let expected = format!("env, file, request, response or template{reason}");
                 return Err(section.invalid("eval_source", &expected));
             }
         };

@@ -11,6 +11,7 @@ use super::connection::Connection;
 use super::roles::Role;
 use super::rotation::Pending;
 use super::{mysql, postgresql, statements, username};
+use crate::go_template::random_text;
 use crate::logical::{
     Context, Fields, Reply, Response, Storage, VaultError, bad, data, glob, is_generic_name, object,
 };
@@ -211,7 +212,7 @@ impl Config {
         let name = name.unwrap_or(&self.password_policy);
         if name.is_empty() {
             // The prefix meets the usual rules for complexity.
-            return Ok(format!("Aa1-{}", *Zeroizing::new(username::random_text(20))).into());
+            return Ok(format!("Aa1-{}", *Zeroizing::new(random_text(20))).into());
         }
         let Some(stored) = StoredPasswordPolicy::find(storage, name).await? else {
             return bad(format!("no password policy is named {name:?}"));

@@ -16,7 +16,7 @@ use super::connection::{Connection, Failure, FailureKind, is_reachable, is_rotat
 use super::roles::{Role, STATIC};
 use super::statements::listed;
 use super::undropped::{self, UNDROPPED};
-use super::username::random_text;
+use crate::go_template::random_text;
 use crate::logical::{
     Context, Event, EventType, Gauge, Page, Periodic, Permit, Reply, Step, Storage, VaultError, bad,
 };

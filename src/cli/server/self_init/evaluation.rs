@@ -5,14 +5,19 @@ use std::env::VarError;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::SystemTime;
 
 use holdfast_formats::text;
+use holdfast_server::vault::self_init::Template;
 use serde_json::{Map, Value, json};
 
 use crate::config::initialize::{Expression, Kind, Source, Step};
 use crate::http::boolean_word;
 
 const REDACTED: &str = "[redacted]";
+const TEMPLATE_BYTES_MAX: usize = 1 << 20;
+/// Stands for a response's field in the preview of a template. It is valid Base64 and hex.
+const UNKNOWN: &str = "00000000000000000000000000000000";
 
 /// The contents of the files that cannot be read twice, for later attempts.
 pub(super) type Pipes = Arc<Mutex<BTreeMap<PathBuf, Value>>>;
@@ -113,6 +118,31 @@ impl History {
                 None if self.is_preview => Ok(Value::Null),
                 None => Err(format!("there is no {}", &pointer[1..])),
             },
+            Source::Template(template, fields) => {
+                let fields = self.value(fields)?;
+                self.render(
+                    template,
+                    convert(fields, Kind::Map).ok_or("data is not a map")?,
+                )
+            }
+        }
+    }
+
+    fn render(&self, template: &str, mut fields: Value) -> Result<Value, String> {
+        for (key, part) in [("requests", "request"), ("responses", "response")] {
+            fields[key] = json!({});
+            for (name, step) in self.steps.as_object().into_iter().flatten() {
+                if let Some(((block, request), value)) = name.split_once('.').zip(step.get(part)) {
+                    fields[key][block][request] = value.clone();
+                }
+            }
+        }
+        let mut rendering = Template::new(&fields, SystemTime::now(), TEMPLATE_BYTES_MAX);
+        rendering.placeholder = self.is_preview.then_some(UNKNOWN);
+        match rendering.render(template) {
+            Ok(text) if self.is_preview && text.contains(UNKNOWN) => Ok(Value::Null),
+            Ok(text) => Ok(text.into()),
+            Err(reason) => Err(format!("template: {reason}")),
         }
     }
 

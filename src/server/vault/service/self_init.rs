@@ -1,5 +1,6 @@
 //! The steps of self-initialization that need the vault's state. The server drives them.
 
+pub use crate::builtin::go_template::Template;
 pub use crate::vault::policies::administration::can_write_policies;
 pub use crate::vault::seal::seal_proof::ChallengeSecret;
 use crate::vault::storage::LOCKOUT;
