@@ -25,6 +25,8 @@ pub struct StoredPasswordPolicy {
 pub struct PasswordPolicy {
     length: usize,
     rules: Vec<Rule>,
+    /// One for each key that has no effect.
+    warnings: Vec<String>,
 }
 
 #[derive(Debug, Default)]
@@ -45,6 +47,15 @@ impl StoredPasswordPolicy {
 impl PasswordPolicy {
     /// Refuses a key that it does not know, which may be a mistyped requirement.
     pub fn parse(text: &str) -> Result<Self, VaultError> {
+        let policy = Self::parse_stored(text)?;
+        match policy.warnings.first() {
+            Some(warning) => bad(format!("invalid password policy: {warning}")),
+            None => Ok(policy),
+        }
+    }
+
+    /// Skips a key that it does not know, as OpenBao did when it accepted the policy.
+    pub fn parse_stored(text: &str) -> Result<Self, VaultError> {
         let parsed = Self::read(text);
         let policy = parsed.or_else(|it| bad(format!("invalid password policy: {it}")))?;
         let least = (policy.rules.iter()).fold(0, |sum, it| it.least.saturating_add(sum));
@@ -71,26 +82,36 @@ impl PasswordPolicy {
         bad(format!("invalid password policy: {reason}"))
     }
 
+    /// The keys that [`Self::parse_stored`] has skipped.
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
+    }
+
     fn read(text: &str) -> Result<Self, String> {
         if TEXT_BYTES_MAX < text.len() {
             return Err("it is longer than 64 KiB".to_owned());
         }
         let entries = hcl::parse(text).map_err(|it| format!("line {}: {}", it.line, it.reason))?;
-        let (mut length, mut rules) = (0, Vec::new());
+        let (mut length, mut rules, mut warnings) = (0, Vec::new(), Vec::new());
         for entry in &entries {
-            match (entry.key.as_str(), &entry.labels[..]) {
+            match (entry.key.to_lowercase().as_str(), &entry.labels[..]) {
                 ("length", []) => length = count(entry)?,
-                ("rule", [kind]) => rules.extend(read_rules(kind, &entry.node)?),
+                ("rule", [kind]) => rules.extend(read_rules(kind, &entry.node, &mut warnings)?),
                 // JSON nests what HCL writes as a label.
                 ("rule", []) => {
                     for kind in bodies(&entry.node)?.into_iter().flatten() {
-                        rules.extend(read_rules(&kind.key, &kind.node)?);
+                        rules.extend(read_rules(&kind.key, &kind.node, &mut warnings)?);
                     }
                 }
-                _ => return Err(unexpected(entry)),
+                ("length" | "rule", _) => return Err(unexpected(entry)),
+                _ => warnings.push(unexpected(entry)),
             }
         }
-        Ok(Self { length, rules })
+        Ok(Self {
+            length,
+            rules,
+            warnings,
+        })
     }
 
     fn characters(&self) -> BTreeSet<char> {
@@ -131,17 +152,18 @@ fn random_below(bound: usize) -> usize {
     }
 }
 
-fn read_rules(kind: &str, node: &Node) -> Result<Vec<Rule>, String> {
+fn read_rules(kind: &str, node: &Node, warnings: &mut Vec<String>) -> Result<Vec<Rule>, String> {
     if kind != "charset" {
         return Err(format!("line {}: the only rule is \"charset\"", node.line));
     }
     let read = |body: &[Entry]| {
         let mut rule = Rule::default();
         for entry in body {
-            match (entry.key.as_str(), &entry.node.data) {
+            match (entry.key.to_lowercase().as_str(), &entry.node.data) {
                 ("charset", Data::Text(text)) => rule.characters = text.chars().collect(),
                 ("min-chars", _) => rule.least = count(entry)?,
-                _ => return Err(unexpected(entry)),
+                ("charset", _) => return Err(unexpected(entry)),
+                _ => warnings.push(unexpected(entry)),
             }
         }
         Ok(rule)

@@ -146,3 +146,16 @@ def test_each_side_uses_what_the_other_stored(fresh_cluster, postgres, tmp_path)
     ours.check(root)
     assert root.get("auth/cert/certs/ours") == shown | {"display_name": "ours"}
     Work(root, "again", *shared, ["ours"])
+
+
+def test_password_policy_with_an_unknown_key_generates(fresh_cluster):
+    source, target = fresh_cluster(1, kind=SOURCE), fresh_cluster(1)
+    policy = 'Length = 9\nrule "charset" {\ncharset = "ab"\nmin_chars = 1\n}'
+    root_of(source).put("sys/policies/password/old", policy=policy)
+    root_of(source).put("sys/mounts/transit", type="transit")
+    root_of(source).put("transit/keys/awaited")
+    move(source, target)
+    root = root_of(target)
+    response = root.send("GET", "sys/policies/password/old/generate").json()
+    assert len(response["data"]["password"]) == 9 and "min_chars" in response["warnings"][0]
+    assert root.status("PUT", "sys/policies/password/new", {"policy": policy}) == 400

@@ -220,7 +220,7 @@ impl Config {
         let is_unescaped = role.is_none() && self.flag("disable_escaping");
         let breaks_url =
             |it: char| is_unescaped && !it.is_ascii_alphanumeric() && !"-._~".contains(it);
-        let policy = PasswordPolicy::parse(&stored.policy)?;
+        let policy = PasswordPolicy::parse_stored(&stored.policy)?;
         let password = policy.generate(|it| statements::is_quoting(it) || breaks_url(it));
         match password.contains(breaks_url) {
             true => bad("the password policy needs characters that disable_escaping rules out"),

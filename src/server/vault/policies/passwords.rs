@@ -35,8 +35,13 @@ pub(crate) fn routes() -> Vec<Route> {
             )
             .returns(PASSWORD)
             .run(async |call: Call| {
-                let password = PasswordPolicy::parse(&text(&call).await?)?.generate(|_| false);
-                Ok(data(object(json!({"password": password}))))
+                let policy = PasswordPolicy::parse_stored(&text(&call).await?)?;
+                let mut response = data(object(json!({"password": policy.generate(|_| false)})));
+                let skipped = |it| format!("a part of the password policy has no effect: {it}");
+                response
+                    .warnings
+                    .extend(policy.warnings().iter().map(skipped));
+                Ok(response)
             }),
         Route::new("policies/password/{*name}")
             .name(Name::PATH)
