@@ -1,44 +1,34 @@
 //! `holdfast server -dev`: one server in memory, initialised and unsealed.
 
+use std::path::Path;
+
 use anyhow::Context;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
+use super::ServerFlags;
 use super::client::{one_line, variable};
-use super::server::Server;
-use super::server::self_init::send;
+use super::dev_tls::DevTls;
+use super::server::self_init::{configure, send};
+use super::server::{Server, load, protect_memory, start_logging};
 use super::signals::{Signals, Wish};
-use super::{ServerFlags, logging};
-use crate::config::{
-    Config, Extras, HostPort, ListenerConfig, LogFormat, StorageConfig, log_level,
-};
+use crate::config::{Config, HostPort, ListenerConfig, LogFormat, StorageConfig};
 use crate::http::boolean_word;
 use crate::vault::{InitRequest, UnsealRequest};
 
 pub(super) async fn run(flags: &ServerFlags) -> anyhow::Result<()> {
     let mut signals = Signals::listen(false)?;
-    let level = flags.log_level.as_deref().unwrap_or("info");
-    let level =
-        log_level(level).context("-log-level: expected trace, debug, info, warn or error")?;
-    let logs = logging::start(level, LogFormat::Standard)?;
-    if !flags.config.is_empty() {
-        tracing::warn!("a development server does not apply the files of -config");
-    }
-    let listen = flags
-        .dev_listen_address
-        .clone()
-        .or_else(|| variable("DEV_LISTEN_ADDRESS"));
-    let config = config(listen.as_deref().unwrap_or("127.0.0.1:8200"), level)?;
-    let address = config.api_addr.clone();
-    let mut extras = Extras::default();
-    extras
-        .listeners
-        .extend(config.listeners.iter().cloned().map(Into::into));
-    for listener in &mut extras.listeners {
-        listener.options.serves_ui = true;
-    }
+    let (mut config, mut extras) = load(flags)?;
+    let logs = start_logging(&config, &extras)?;
+    protect_memory(&config, &extras)?;
+    let hosts = [&flags.dev_tls_san, &[config.cluster_addr.host.clone()][..]].concat();
+    let create = || DevTls::create(flags.dev_tls_cert_dir.as_deref(), &hosts);
+    let tls = flags.dev_tls.then(create).transpose().context("-dev-tls")?;
+    config.listeners[0].tls = tls.as_ref().map(DevTls::files);
+    extras.listeners[0].base.tls = tls.as_ref().map(DevTls::files);
+    let stanzas = std::mem::take(&mut extras.initialize);
     let server = Server::prepare(config, extras, logs).await?;
     let (unseal_key, mut root_token) = initialise(&server).await?;
     // Command lines that worked before version 2 existed keep version 1.
@@ -66,10 +56,17 @@ pub(super) async fn run(flags: &ServerFlags) -> anyhow::Result<()> {
         write(&server, "auth/token/revoke-self", &root_token, json!({})).await?;
         root_token = Zeroizing::new(id);
     }
+    configure(&server.router, stanzas, &root_token).await?;
     // Test frameworks use the token as soon as sys/health succeeds.
     server.open();
-    print_welcome(&address, &unseal_key, &root_token, is_versioned);
-    while signals.next().await == Wish::Reload {}
+    let (address, authority) = (
+        defaults(flags)?.api_addr,
+        tls.as_ref().map(DevTls::authority),
+    );
+    print_welcome(&address, authority, &unseal_key, &root_token, is_versioned);
+    while signals.next().await == Wish::Reload {
+        server.reload(flags);
+    }
     server.stop().await;
     Ok(())
 }
@@ -80,6 +77,16 @@ async fn write(server: &Server, path: &str, token: &str, data: Value) -> anyhow:
     let reason = response["errors"][0].as_str().unwrap_or_default();
     anyhow::ensure!(status.is_success(), "{path}: {}", one_line(reason));
     Ok(())
+}
+
+/// The configuration before any file applies.
+pub(super) fn defaults(flags: &ServerFlags) -> anyhow::Result<Config> {
+    let listen = (flags.dev_listen_address.clone()).or_else(|| variable("DEV_LISTEN_ADDRESS"));
+    let mut config = config(listen.as_deref().unwrap_or("127.0.0.1:8200"), "info")?;
+    if flags.dev_tls {
+        config.api_addr = config.api_addr.replacen("http", "https", 1);
+    }
+    Ok(config)
 }
 
 pub(super) fn config(listen: &str, log_level: &'static str) -> anyhow::Result<Config> {
@@ -145,19 +152,36 @@ async fn initialise(server: &Server) -> anyhow::Result<(Zeroizing<String>, Zeroi
     Ok((key, initialised.root_token))
 }
 
-fn print_welcome(address: &str, unseal_key: &str, root_token: &str, is_versioned: bool) {
+fn print_welcome(
+    address: &str,
+    authority: Option<&Path>,
+    unseal_key: &str,
+    root_token: &str,
+    is_versioned: bool,
+) {
     let (version, path, body) = match is_versioned {
-        true => (2, "data/first", json!({"data": {"message": "hello"}})),
-        false => (1, "first", json!({"message": "hello"})),
+        true => ("2", "data/first", json!({"data": {"message": "hello"}})),
+        false => (
+            "1; start with -dev-kv-v2 for version 2",
+            "first",
+            json!({"message": "hello"}),
+        ),
+    };
+    let (export, curl) = match authority.map(Path::display) {
+        Some(file) => (
+            format!("\n    export BAO_CACERT='{file}'"),
+            format!("curl --cacert '{file}'"),
+        ),
+        None => (String::new(), "curl".to_owned()),
     };
     println!(
         "\nWARNING! dev mode is enabled! Everything is in memory, unsealed, and lost when this\n\
          server exits. Never run a dev mode server in production!\n\n\
          Set the address for the command line:\n\n    \
-         export BAO_ADDR='{address}'\n\n\
+         export BAO_ADDR='{address}'{export}\n\n\
          Unseal Key: {unseal_key}\nRoot Token: {root_token}\n\n\
          secret/ is KV version {version}. Try:\n\n    \
-         curl -H 'X-Vault-Token: {root_token}' -X PUT -d '{body}' {address}/v1/secret/{path}\n    \
-         curl -H 'X-Vault-Token: {root_token}' {address}/v1/secret/{path}\n"
+         {curl} -H 'X-Vault-Token: {root_token}' -X PUT -d '{body}' {address}/v1/secret/{path}\n    \
+         {curl} -H 'X-Vault-Token: {root_token}' {address}/v1/secret/{path}\n"
     );
 }

@@ -10,6 +10,7 @@ mod completions;
 mod connect;
 mod descriptors;
 mod dev;
+mod dev_tls;
 mod diagnose;
 mod ending;
 mod flag;
@@ -76,9 +77,7 @@ async fn dispatch(arguments: Vec<OsString>) -> anyhow::Result<ExitCode> {
         descriptors::raise_limit();
     }
     match command {
-        Command::Server(flags) if flags.dev || flags.dev_kv_v1 || flags.dev_kv_v2 => {
-            dev::run(&flags).await?
-        }
+        Command::Server(flags) if flags.is_dev() => dev::run(&flags).await?,
         Command::Server(flags) => server::run(&flags).await?,
         Command::Dev { dr } => cluster::run(dr).await?,
         Command::Version => println!("{}", version()),
@@ -217,10 +216,10 @@ struct ServerFlags {
     #[arg(long, value_name = "LEVEL")]
     log_level: Option<String>,
     /// Log format: standard or json.
-    #[arg(long, value_name = "FORMAT", value_parser = ["standard", "json"], conflicts_with = "dev")]
+    #[arg(long, value_name = "FORMAT", value_parser = ["standard", "json"])]
     log_format: Option<String>,
     /// Also write the log to this file.
-    #[arg(long, value_name = "PATH", conflicts_with = "dev")]
+    #[arg(long, value_name = "PATH")]
     log_file: Option<PathBuf>,
     /// Start an initialized, unsealed in-memory server. Do not use it for real secrets.
     #[arg(long)]
@@ -238,12 +237,27 @@ struct ServerFlags {
     /// Start a development server with KV version 2 at secret/.
     #[arg(long)]
     dev_kv_v2: bool,
+    /// Start a development server with TLS, and a certificate for this run.
+    #[arg(long)]
+    dev_tls: bool,
+    /// Existing directory for that certificate [default: a temporary one].
+    #[arg(long, value_name = "PATH", requires = "dev_tls")]
+    dev_tls_cert_dir: Option<PathBuf>,
+    /// Further host name or address for that certificate; may be repeated.
+    #[arg(long, value_name = "HOST", requires = "dev_tls")]
+    dev_tls_san: Vec<String>,
     /// Accepted for compatibility; the token is never stored in a file.
     #[arg(long, hide = true)]
     dev_no_store_token: bool,
     /// Exit when standard input closes, and remove this development cluster directory.
     #[arg(long, value_name = "FOLDER", hide = true)]
     exit_with_parent: Option<PathBuf>,
+}
+
+impl ServerFlags {
+    fn is_dev(&self) -> bool {
+        self.dev || self.dev_kv_v1 || self.dev_kv_v2 || self.dev_tls
+    }
 }
 
 /// Go's flags as clap's: `-config` is `--config`, `-v` is `version`.

@@ -23,7 +23,7 @@ use super::connect::{DiscoveredLeader, NodeDial};
 use super::descriptors::client_descriptors;
 use super::signals::{Signals, Wish};
 use super::storage::Opened;
-use super::{ServerFlags, foreign, logging, memory, node_headers, storage, version};
+use super::{ServerFlags, dev, foreign, logging, memory, node_headers, storage, version};
 use crate::config::{self, Config, Extras, FullListener, LogFormat, RetryJoin, StorageConfig};
 use crate::discovery::AskedBy;
 use crate::http::diagnostics::{Logs, Process};
@@ -53,19 +53,8 @@ const SHUTDOWN_TIME_MAX: Duration = Duration::from_secs(10);
 pub(super) async fn run(flags: &ServerFlags) -> anyhow::Result<()> {
     let mut signals = Signals::listen(flags.exit_with_parent.is_some())?;
     let (config, extras) = load(flags)?;
-    let logs = logging::start_with_file(config.log_level, config.log_format, &extras.log_file)?;
-    tracing::info!(version = version(), "starting");
-    for warning in &config.warnings {
-        tracing::warn!("configuration: {warning}");
-    }
-    if config.disable_mlock {
-        tracing::debug!("memory is not locked, as configured");
-    } else {
-        memory::lock();
-    }
-    if extras.disable_core_dumps {
-        memory::disable_core_dumps().context("disable_core_dumps")?;
-    }
+    let logs = start_logging(&config, &extras)?;
+    protect_memory(&config, &extras)?;
     // Opening storage can wait indefinitely, and is safe to interrupt as in a crash.
     let server = tokio::select! {
         started = Server::start(config, extras, logs) => started?,
@@ -98,10 +87,31 @@ pub(super) async fn run(flags: &ServerFlags) -> anyhow::Result<()> {
     }
 }
 
-fn load(flags: &ServerFlags) -> Result<(Config, Extras), config::ConfigError> {
+pub(super) fn start_logging(config: &Config, extras: &Extras) -> anyhow::Result<Arc<Logs>> {
+    let logs = logging::start_with_file(config.log_level, config.log_format, &extras.log_file)?;
+    tracing::info!(version = version(), "starting");
+    for warning in &config.warnings {
+        tracing::warn!("configuration: {warning}");
+    }
+    Ok(logs)
+}
+
+pub(super) fn protect_memory(config: &Config, extras: &Extras) -> anyhow::Result<()> {
+    if config.disable_mlock {
+        tracing::debug!("memory is not locked, as configured");
+    } else {
+        memory::lock();
+    }
+    if extras.disable_core_dumps {
+        memory::disable_core_dumps().context("disable_core_dumps")?;
+    }
+    Ok(())
+}
+
+pub(super) fn load(flags: &ServerFlags) -> anyhow::Result<(Config, Extras)> {
     let environment = |name: &str| std::env::var(name).ok();
     let mut paths = flags.config.clone();
-    if paths.is_empty() {
+    if paths.is_empty() && !flags.is_dev() {
         let set =
             |prefix| environment(&format!("{prefix}_CONFIG_PATH")).filter(|path| !path.is_empty());
         paths.extend(
@@ -111,8 +121,11 @@ fn load(flags: &ServerFlags) -> Result<(Config, Extras), config::ConfigError> {
                 .map(PathBuf::from),
         );
     }
-    let (mut config, mut extras) =
-        config::load_with_extras(&paths, &environment, flags.log_level.as_deref())?;
+    let level = flags.log_level.as_deref();
+    let (mut config, mut extras) = match flags.is_dev() {
+        true => config::load_for_dev(dev::defaults(flags)?, &paths, &environment, level)?,
+        false => config::load_with_extras(&paths, &environment, level)?,
+    };
     config.log_format = match flags.log_format.as_deref() {
         Some("json") => LogFormat::Json,
         Some(_) => LogFormat::Standard,
@@ -234,7 +247,7 @@ impl Server {
 
     /// Reads certificates, audit devices, seal credentials and the log level again; what cannot
     /// be read leaves things as they are.
-    fn reload(&self, flags: &ServerFlags) {
+    pub fn reload(&self, flags: &ServerFlags) {
         systemd::reloading();
         for tls in &self.tls {
             match tls.reload() {

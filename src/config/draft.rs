@@ -51,7 +51,7 @@ impl Draft {
                 self.add_storage(&top, kind, block)?;
             }
         }
-        for block in top.labelled_blocks("listener")? {
+        for block in top.typed_blocks("listener", &["tcp", "unix"])? {
             let listener = FullListener::read(&top, &block, &mut self.warnings)?;
             if listener.socket.is_none() {
                 self.listeners.push(listener.base.clone());
@@ -189,14 +189,7 @@ impl Draft {
         let cluster_listen =
             cluster_listen(&self.listeners, &cluster_addr, |at| at.host.parse().ok())
                 .unwrap_or_else(|| cluster_addr.clone());
-        let level = match flag_level {
-            Some(flag) => Some(log_level(flag).ok_or_else(|| ConfigError::Variable {
-                name: "-log-level".into(),
-                expected: LOG_LEVEL_EXPECTED.into(),
-            })?),
-            None => environment.parsed("LOG_LEVEL", LOG_LEVEL_EXPECTED, log_level)?,
-        };
-        let format = environment.parsed("LOG_FORMAT", LOG_FORMAT_EXPECTED, log_format)?;
+        let (level, format) = environment.logging(flag_level)?;
         let mut config = Config {
             storage: kept.raft,
             shared: kept.shared,
@@ -215,6 +208,60 @@ impl Draft {
             warnings: [self.notes, self.warnings, environment.warnings()].concat(),
         };
         super::initialize::check(&mut config, &self.extras)?;
+        Ok((config, self.extras))
+    }
+
+    /// Begins with the listener of a development server.
+    pub(super) fn for_dev(defaults: &Config) -> Self {
+        let mut draft = Self::default();
+        draft.extras.serves_ui = true;
+        (draft.extras.listeners).extend(defaults.listeners.iter().cloned().map(Into::into));
+        draft
+    }
+
+    /// As [`Self::resolve`], but keeps the storage and the cluster address of `defaults`.
+    pub(super) fn resolve_for_dev(
+        mut self,
+        defaults: Config,
+        environment: &dyn Fn(&str) -> Option<String>,
+        flag_level: Option<&str>,
+    ) -> Result<(Config, Extras), ConfigError> {
+        let environment = Environment(environment);
+        self.extras.resolve(&environment)?;
+        let own = &defaults.listeners[0].address;
+        let is_taken = |it: &mut FullListener| {
+            let at = &it.base.address;
+            let overlaps = at.host == own.host || at.is_unspecified() || own.is_unspecified();
+            it.socket.is_none() && overlaps && [own.port, own.port + 1].contains(&at.port)
+        };
+        for listener in self.extras.listeners.extract_if(1.., is_taken) {
+            self.warnings.push(format!(
+                "the listener on {} has no effect, because the development server uses that port",
+                listener.base.address
+            ));
+        }
+        let tcp = self
+            .extras
+            .listeners
+            .iter()
+            .filter(|it| it.socket.is_none());
+        let api_addr = self.api_addr.or(Some(defaults.api_addr));
+        let api = Advertised::api("api_addr", api_addr, defaults.listeners.first(), true)?;
+        let (level, format) = environment.logging(flag_level)?;
+        let own_warnings = std::mem::take(&mut self.extras.warnings);
+        let config = Config {
+            api_addr: api.url,
+            cluster_name: self.cluster_name.filter(|name| !name.is_empty()),
+            disable_mlock: self.disable_mlock.unwrap_or(true),
+            log_level: level.or(self.log_level).unwrap_or("info"),
+            log_format: format.or(self.log_format).unwrap_or_default(),
+            response_header_node_id: self.response_header_node_id.unwrap_or(false),
+            response_header_hostname: self.response_header_hostname.unwrap_or(false),
+            pid_file: self.pid_file,
+            listeners: tcp.map(|it| it.base.clone()).collect(),
+            warnings: [self.notes, defaults.warnings, self.warnings, own_warnings].concat(),
+            ..defaults
+        };
         Ok((config, self.extras))
     }
 }
@@ -382,6 +429,24 @@ pub(super) struct Environment<'a>(pub(super) &'a dyn Fn(&str) -> Option<String>)
 const PREFIXES: [&str; 3] = ["HOLDFAST_", "BAO_", "VAULT_"];
 
 impl Environment<'_> {
+    /// The log level and format that override those of the files.
+    fn logging(
+        &self,
+        flag_level: Option<&str>,
+    ) -> Result<(Option<&'static str>, Option<LogFormat>), ConfigError> {
+        let level = match flag_level {
+            Some(flag) => Some(log_level(flag).ok_or_else(|| ConfigError::Variable {
+                name: "-log-level".into(),
+                expected: LOG_LEVEL_EXPECTED.into(),
+            })?),
+            None => self.parsed("LOG_LEVEL", LOG_LEVEL_EXPECTED, log_level)?,
+        };
+        Ok((
+            level,
+            self.parsed("LOG_FORMAT", LOG_FORMAT_EXPECTED, log_format)?,
+        ))
+    }
+
     /// The full name and value of the first variable that is set and not empty.
     pub(super) fn find(&self, name: &str) -> Option<(String, String)> {
         PREFIXES.iter().find_map(|prefix| {

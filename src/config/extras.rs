@@ -38,7 +38,7 @@ pub(crate) struct Extras {
     registration: Option<registration::Stanza>,
     seal_stanzas: Vec<SealStanza>,
     request_time_max: Option<Duration>,
-    serves_ui: bool,
+    pub(super) serves_ui: bool,
 }
 
 /// A listener with all of its settings.
@@ -142,12 +142,10 @@ impl Extras {
     }
 
     fn add_lockouts(&mut self, top: &mut Section<'_>) -> Result<(), ConfigError> {
-        for block in top.labelled_blocks("user_lockout")? {
+        const KINDS: [&str; 4] = ["all", "userpass", "approle", "ldap"];
+        for block in top.typed_blocks("user_lockout", &KINDS)? {
             let place = format!("user_lockout {:?}", block.label);
-            if !matches!(
-                block.label.as_str(),
-                "all" | "userpass" | "approle" | "ldap"
-            ) {
+            if !KINDS.contains(&block.label.as_str()) {
                 let expected = "\"all\", \"userpass\", \"approle\" or \"ldap\"";
                 return Err(top.error(
                     block.line,

@@ -61,6 +61,38 @@ pub(crate) fn load_with_extras(
         })
 }
 
+/// Applies the files at `paths`, if there are any, to the `defaults` of a development server.
+pub(crate) fn load_for_dev(
+    mut defaults: Config,
+    paths: &[PathBuf],
+    environment: &dyn Fn(&str) -> Option<String>,
+    flag_level: Option<&str>,
+) -> Result<(Config, Extras), ConfigError> {
+    // A development server prints its keys, so it must never open a real node's data or seal.
+    const OWN: [&str; 7] = [
+        "backend",
+        "cluster_addr",
+        "ha_backend",
+        "ha_storage",
+        "seal",
+        "service_registration",
+        "storage",
+    ];
+    let mut draft = Draft::for_dev(&defaults);
+    for path in paths {
+        for file in expand(path)? {
+            let mut entries = entries(&file)?;
+            let is_own = |it: &mut Entry| OWN.contains(&it.key.to_ascii_lowercase().as_str());
+            for Entry { key, .. } in entries.extract_if(.., is_own) {
+                (defaults.warnings).push(format!("{key} has no effect on a development server"));
+            }
+            draft.add(&file, &entries)?;
+        }
+    }
+    let environment = |name: &str| environment(name).filter(|_| !name.contains("SEAL"));
+    draft.resolve_for_dev(defaults, &environment, flag_level)
+}
+
 /// What one file says.
 pub(super) fn entries(file: &Path) -> Result<Vec<Entry>, ConfigError> {
     parse(&read(file)?).map_err(|SyntaxError { line, reason }| ConfigError::Syntax {

@@ -24,7 +24,7 @@ use std::path::PathBuf;
 pub use address::HostPort;
 pub(crate) use extras::{Extras, FullListener, LogFileConfig, Pod};
 pub use files::load;
-pub(crate) use files::load_with_extras;
+pub(crate) use files::{load_for_dev, load_with_extras};
 pub use listener::ListenerConfig;
 pub(crate) use listener::{REQUEST_BYTES_CEILING, cluster_listen};
 pub(crate) use migration::load_migration_with_limits;

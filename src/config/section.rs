@@ -297,6 +297,22 @@ impl<'a> Section<'a> {
         Ok(blocks)
     }
 
+    /// As [`Self::labelled_blocks`], but a `type` among `kinds` makes the label a mere name.
+    pub(super) fn typed_blocks(
+        &mut self,
+        key: &'static str,
+        kinds: &[&str],
+    ) -> Result<Vec<Block<'a>>, ConfigError> {
+        let mut blocks = self.labelled_blocks(key)?;
+        for block in &mut blocks {
+            let kind = self.nested(key, block).text("type").ok().flatten();
+            if let Some(kind) = kind.filter(|it| kinds.contains(&it.to_lowercase().as_str())) {
+                block.label = kind.to_lowercase();
+            }
+        }
+        Ok(blocks)
+    }
+
     /// All blocks of this name, with what label they have.
     ///
     /// # Errors

@@ -144,20 +144,18 @@ def test_second_process_on_the_same_data_is_refused(tmp_path):
         first.kill()
 
 
-def test_json_configuration_works(tmp_path):
+@pytest.mark.parametrize("is_named", [False, True], ids=["by type", "as NixOS writes it"])
+def test_json_configuration_works(tmp_path, is_named):
     node = Node("n1", tmp_path)
     node.config = node.config.with_suffix(".json")
+    tcp = {
+        "address": f"127.0.0.1:{node.port}",
+        "cluster_address": node.cluster_address,
+        "tls_disable": True,
+    }
     configuration = {
         "storage": {"raft": {"path": str(node.data), "node_id": "n1"}},
-        "listener": [
-            {
-                "tcp": {
-                    "address": f"127.0.0.1:{node.port}",
-                    "cluster_address": node.cluster_address,
-                    "tls_disable": True,
-                }
-            }
-        ],
+        "listener": {"default": tcp | {"type": "tcp"}} if is_named else [{"tcp": tcp}],
         "api_addr": node.address,
         "cluster_addr": f"https://{node.cluster_address}",
         "disable_mlock": True,

@@ -105,26 +105,34 @@ pub(crate) fn method_of(operation: &Value) -> Option<Method> {
     }
 }
 
-/// Refuses a configuration that could not unseal itself, or could create two clusters.
+/// Why a node with `ha_storage` creates no cluster. It may have one already, so it starts.
+pub(crate) const WITH_HA_STORAGE: &str =
+    "initialize is not supported with ha_storage: remove it, and run `operator init`";
+
+/// Refuses a configuration that could not unseal itself, and warns of one that could create two
+/// clusters.
 pub(super) fn check(config: &mut Config, extras: &Extras) -> Result<(), ConfigError> {
-    let (stanzas, expected) = (&config.storage.retry_join, config.storage.bootstrap_expect);
-    let reason = if extras.initialize.is_empty() {
+    if extras.initialize.is_empty() {
         return Ok(());
     } else if extras.seals.current.is_none() {
-        "initialize requires an auto seal, because it returns no unseal keys: add a seal stanza, \
-         or remove the initialize stanzas if the cluster exists"
-    } else if config.shared.is_some() && config.has_raft {
-        "initialize is not supported with ha_storage: remove it, and run `operator init`"
-    } else if !stanzas.is_empty() && expected == 0 {
-        "with retry_join or auto_join, initialize requires bootstrap_expect, or each node would \
-         create its own cluster: set it to the number of nodes in the storage stanza"
-    } else {
-        if expected == 1 && !stanzas.is_empty() {
-            let warning = "with bootstrap_expect = 1, a node that finds no other cluster initializes \
-                           its own: raise the setting before you add a node";
-            config.warnings.push(warning.to_owned());
+        let reason = "initialize requires an auto seal, because it returns no unseal keys: add a \
+                      seal stanza, or remove the initialize stanzas if the cluster exists";
+        return Err(ConfigError::Incomplete(reason.to_owned()));
+    }
+    let warning = match config.storage.bootstrap_expect {
+        _ if config.shared.is_some() && config.has_raft => WITH_HA_STORAGE,
+        _ if config.storage.retry_join.is_empty() => return Ok(()),
+        0 => {
+            "without bootstrap_expect, this node creates a new cluster whenever its volume is \
+             empty and retry_join leads to no member: make retry_join lead to all members, and set \
+             bootstrap_expect or remove the initialize stanzas once the cluster exists"
         }
-        return Ok(());
+        1 => {
+            "with bootstrap_expect = 1, a node that finds no other cluster initializes its own: \
+             raise the setting before you add a node"
+        }
+        _ => return Ok(()),
     };
-    Err(ConfigError::Incomplete(reason.to_owned()))
+    config.warnings.push(warning.to_owned());
+    Ok(())
 }

@@ -61,7 +61,7 @@ for argument; do
     case $previous in -config | --config) note_config "$argument" ;; esac
     case $argument in
         -config=* | --config=*) note_config "${argument#*=}" ;;
-        -dev | --dev | -dev=true | --dev=true | -dev-kv-v? | --dev-kv-v?) is_dev=yes ;;
+        -dev | --dev | -dev=true | --dev=true | -dev-kv-v? | --dev-kv-v? | -dev-tls | --dev-tls) is_dev=yes ;;
     esac
     previous=$argument
 done

@@ -19,7 +19,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{host, open_router, open_vault};
 use crate::cli::storage;
-use crate::config::initialize::Step;
+use crate::config::initialize::{Initialize, Step, WITH_HA_STORAGE};
 use crate::config::{Config, Extras, HostPort, SharedStorageConfig};
 use crate::http::{Router, Spool};
 use crate::vault::{InitRequest, Seals, Settings, Vault};
@@ -91,6 +91,8 @@ impl SelfInit {
         while vault.health().await.sealed {
             if vault.initialized().await {
                 report(&vault, None);
+            } else if self.config.shared.is_some() && self.config.has_raft {
+                report(&vault, Some(WITH_HA_STORAGE.to_owned()));
             } else if let Err(reason) = check_founder(&vault).await {
                 report(
                     &vault,
@@ -134,6 +136,7 @@ impl SelfInit {
         let created = staging.init(without_keys).await;
         let created = created.map_err(Failure::of("the keys were not created"))?;
         let sent = requests::run(router, &self.steps, &self.pipes, &created.root_token).await?;
+        requests::revoke(router, &created.root_token).await?;
         let warnings = lockout_warnings(&sent);
         if !warnings.is_empty() {
             let warning = format!("{}. {WAY_IN}", warnings.join("; "));
@@ -145,6 +148,18 @@ impl SelfInit {
         is_founder.map_err(Failure::of("the other servers changed during the requests"))?;
         (adopt(vault, staging).await).map_err(Failure::of("the result was not stored"))
     }
+}
+
+/// Runs the requests on a development server, which keeps its root token.
+pub(crate) async fn configure(
+    router: &Router,
+    stanzas: Initialize,
+    root_token: &str,
+) -> anyhow::Result<()> {
+    let steps = Vec::from_iter(stanzas.steps.into_iter().map(Arc::new));
+    let sent = requests::run(router, &steps, &Pipes::default(), root_token).await;
+    sent.map(drop)
+        .map_err(|it| anyhow::anyhow!("initialize: {}: {}", it.summary, it.detail))
 }
 
 /// Returns the warning for `sys/health`.

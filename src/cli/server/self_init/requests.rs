@@ -22,7 +22,7 @@ use crate::vault::with_client_address;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
 const RESPONSE_BYTES_MAX: usize = 32 << 20;
 
-/// Runs all steps, revokes the root token, and returns the requests that succeeded.
+/// Runs all steps, and returns the requests that succeeded.
 pub(super) async fn run(
     router: &Router,
     steps: &[Arc<Step>],
@@ -67,10 +67,14 @@ pub(super) async fn run(
             tracing::warn!(request = name, warning, "self-initialization");
         }
     }
+    Ok(succeeded)
+}
+
+pub(super) async fn revoke(router: &Router, root_token: &str) -> Result<(), Failure> {
     let revoke = json!({"operation": "update", "path": "auth/token/revoke-self"});
     match send(router, &revoke, root_token).await {
         // One of the requests may have revoked it.
-        Ok((StatusCode::NO_CONTENT | StatusCode::FORBIDDEN, _)) => Ok(succeeded),
+        Ok((StatusCode::NO_CONTENT | StatusCode::FORBIDDEN, _)) => Ok(()),
         Ok((status, response)) => Err(anyhow!("{status}: {}", response["errors"])),
         Err(error) => Err(error),
     }

@@ -2,6 +2,7 @@
 //!
 //! Each node publishes its *view*: the names of all servers that its stanzas lead to, if every one
 //! responds and none has a cluster. The first voter by name is the founder, once all publish its view.
+//! A server without `initialize` stanzas only joins: it is no candidate, and publishes no view.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +24,7 @@ use crate::vault::{JoinTarget, lock, uuid};
 /// The state of a node that has `initialize` stanzas, as its join status shows it.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct SelfInit {
-    /// Tells two servers with one name apart.
+    /// Tells two servers with one name apart. Empty for a server without the stanzas.
     process: String,
     /// As configured: an unauthenticated request to join must not change the founder.
     non_voter: bool,
@@ -131,19 +132,22 @@ fn decide(own: &str, expected: usize, seen: &Seen) -> Result<(), String> {
             "bootstrap_expect is {expected}, but retry_join leads only to {names}"
         ));
     }
-    let founder = seen.iter().find(|(_, it)| !it.non_voter);
-    let (founder, _) = founder.ok_or("every node is a non-voter")?;
+    let mut candidates = seen.iter().filter(|(_, it)| !it.process.is_empty());
+    let founder = candidates.find(|(_, it)| !it.non_voter);
+    let (founder, _) = founder.ok_or("every node with initialize stanzas is a non-voter")?;
     if founder != own {
         let founder = printable(founder);
         return Err(format!(
             "{founder} initializes the cluster, and reports any failure in its sys/health"
         ));
     }
-    let mut others = seen.iter().filter(|(name, _)| *name != own);
+    let mut others = seen
+        .iter()
+        .filter(|(name, it)| *name != own && !it.process.is_empty());
     match others.find(|(_, it)| it.view != view) {
         Some((other, _)) => Err(format!(
-            "{} does not see exactly {names} yet. All nodes need the same retry_join and \
-             initialize stanzas",
+            "{} does not see exactly {names} yet. All nodes with initialize stanzas need the \
+             same retry_join stanzas",
             printable(other)
         )),
         None => Ok(()),
@@ -158,6 +162,7 @@ mod tests {
     fn founders(views: [u32; 4], non_voters: u32) -> Vec<usize> {
         let members = |node: usize| (0..4).filter(move |it| views[node] >> it & 1 == 1);
         let newcomer = |node: usize| SelfInit {
+            process: node.to_string(),
             non_voter: non_voters >> node & 1 == 1,
             view: members(node).map(|it| it.to_string()).collect(),
             ..SelfInit::default()
