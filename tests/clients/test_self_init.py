@@ -146,6 +146,8 @@ def test_three_nodes_form_one_cluster_and_an_emptied_one_joins_it(three):
     assert [it["voter"] for it in three.servers().values()] == [True] * 3
     for node in three.nodes:
         node.await_healthy()
+        timeline = str(node.read("sys/storage/raft/events", three.root_token))
+        assert "restore" not in timeline and ("initialized itself" in timeline) == (node is first)
 
     three.stop_all()
     shutil.rmtree(first.data)
@@ -351,25 +353,72 @@ def test_only_the_seal_yields_a_root_token_and_only_without_recovery_keys(three,
     assert "has unseal or recovery keys" in send("answer", answer="").text
 
 
-JOIN = 'storage "raft" { path = "x"\nretry_join { leader_api_addr = "http://127.0.0.1:1" } }\n'
-HA_ONLY = 'storage "postgresql" { connection_url = "postgres://127.0.0.1:1/x" }\n'
+def test_stanzas_on_the_first_node_give_one_cluster_that_survives_its_volume(fresh_cluster):
+    cluster = fresh_cluster(formed=False)
+    first, *others = cluster.nodes
+    for node in cluster.nodes:
+        for other in cluster.nodes:
+            node.retry_join(leader_api_addr=other.address)
+        configure(node, SEAL + ADMIN if node is first else SEAL)
+    report = diagnose(first)
+    assert report.returncode == 2 and "whenever its volume is empty" in report.stdout
+    for node in cluster.nodes:
+        node.start()
+    cluster.root_token = login(first)
+    await_that("voters", lambda: [it["voter"] for it in cluster.servers().values()] == [True] * 3)
+    first.stop()
+    first.start().await_healthy()
+
+    cluster.stop_all()
+    shutil.rmtree(first.data)
+    first.start().await_warning("does not respond")
+    for node in others:
+        node.start()
+    await_that("the old token", lambda: first.request("GET", "sys/auth", cluster.root_token).ok)
+
+
+def test_node_with_ha_storage_starts_but_creates_no_cluster(node, database):
+    storage = f'storage "postgresql" {{ connection_url = "{database.url}" }}\nha_storage "raft"'
+    node.config.write_text(node.config.read_text().replace('storage "raft"', storage))
+    configure(node).start().await_warning("not supported with ha_storage")
+    assert node.health() == 501
+
+
+@pytest.mark.parametrize("kind", ["openbao", "holdfast"])
+def test_template_puts_an_accessor_into_a_policy(fresh_cluster, kind):
+    text = """{{/* a comment */}}{{ $up := index .responses.More.auth.data "people/" -}}
+        path "{{ .mount }}/{{ "{{" }}identity.entity.aliases.{{ $up.accessor }}.name{{ `}}` }}" {
+        {{- printf "\\ncapabilities = [\\"%s\\"]" (index .requests.More "auth").operation }} }"""
+    policy = source("template", template=text, data={"mount": "kv"})
+    node = configure(
+        fresh_cluster(1, formed=False, kind=kind).nodes[0],
+        SEAL + re.sub(r', "subscribe"|subscribe_event_types.*', "", ADMIN),
+        mount=write("sys/auth/people", type="userpass"),
+        auth={"operation": "read", "path": "sys/auth"},
+        policy=write("sys/policies/acl/own", policy=policy),
+    )
+    assert "6 requests have their values" in diagnose(node).stdout
+    admin = login(node.start())
+    await_that("the last request", lambda: node.read("sys/policies/acl/own", admin) != 404)
+    accessor = node.read("sys/auth", admin)["people/"]["accessor"]
+    path = "kv/{{identity.entity.aliases." + accessor + ".name}}"
+    expected = f'path "{path}" {{\ncapabilities = ["read"] }}'
+    assert node.read("sys/policies/acl/own", admin)["policy"] == expected
 
 
 @pytest.mark.parametrize(
     ("stanzas", "request_", "expected"),
     [
         ("", write("a"), "requires an auto seal"),
-        (SEAL + JOIN, write("a"), "requires bootstrap_expect"),
-        (SEAL + HA_ONLY + 'ha_storage "raft" { path = "x" }', write("a"), "with ha_storage"),
         (SEAL, write("a", b=source("cel", expression="1")), "CEL expressions are not supported"),
-        (SEAL, write("a", b=source("template", template="1")), "templates are not supported"),
+        (SEAL, write("a", b=source("template", template="{{if 1}}")), "if is not supported"),
         (SEAL, write("a", b=earlier("response", "one", "data")), "an earlier request"),
         (SEAL, write("a", b={"eval_source": "env", "env_var": "A"}), "eval_type"),
         (SEAL, {"operation": "write", "path": "a"}, "expected create, update"),
         (SEAL, {"operation": "read"}, '"path" in request "More.one"'),
         (SEAL + 'initialize "More" {}', write("a"), "a unique name"),
     ],
-    ids=range(10),
+    ids=range(8),
 )
 def test_invalid_configuration_is_refused(node, stanzas, request_, expected):
     report = diagnose(configure(node, stanzas, one=request_))

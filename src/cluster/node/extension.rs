@@ -128,7 +128,8 @@ impl Extension<StoreMachine> for StoreExtension {
 
     fn retire(&self, old: Arc<View>, machine: &StoreMachine, is_rebuilt: bool) {
         let is_restored = old.restore_epoch() != machine.store.restore_epoch();
-        if is_restored {
+        // A new cluster or member has nothing to replace.
+        if is_restored && old.bytes() != 0 {
             let index = machine.store.applied_index().0;
             let message =
                 format!("the stored data was replaced by a restore; the log is at index {index}");

@@ -453,6 +453,10 @@ pub trait Backend: Physical {
         Vec::new()
     }
 
+    /// Records an event whose cause only the caller knows.
+    #[doc(hidden)]
+    fn add_to_timeline(&self, _kind: timeline::EventKind, _message: &str) {}
+
     /// Why this node's storage cannot serve some or all requests. Does no I/O.
     #[doc(hidden)]
     fn problems(&self) -> Vec<Problem> {

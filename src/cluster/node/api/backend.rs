@@ -289,6 +289,13 @@ impl Backend for RaftNode {
         self.instance().store.autopilot.config.store(config.into());
     }
 
+    fn add_to_timeline(&self, kind: crate::physical::timeline::EventKind, message: &str) {
+        self.instance()
+            .monitor
+            .timeline
+            .record(kind, message.to_owned());
+    }
+
     fn timeline(&self) -> Vec<crate::physical::timeline::Event> {
         self.instance().monitor.timeline.events()
     }

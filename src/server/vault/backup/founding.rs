@@ -14,6 +14,7 @@ use super::restore::{AcceptedSnapshot, Plan, accepted, check_seal, examined, ver
 use crate::barrier::{UnsealKey, random_bytes};
 use crate::logical::bad;
 use crate::physical::RestoreEntries;
+use crate::physical::timeline::EventKind;
 use crate::vault::seal::open_keyring;
 use crate::vault::storage::Unsealed;
 use crate::vault::storage::restore_status::{Progress, RestoreOptions, RestoreTurn, Restoring};
@@ -117,6 +118,8 @@ impl Backups {
         self.seal.may_found().await?;
         let _guard = self.seal.lock_without_cluster().await?;
         self.backend.found(*random_bytes(), entries).await?;
+        let message = "a restore created the cluster on this node";
+        self.backend.add_to_timeline(EventKind::Restore, message);
         tracing::info!(
             "bootstrapped a cluster from a snapshot: unseal it with the snapshot's keys"
         );

@@ -3,6 +3,7 @@
 use super::Seal;
 use crate::barrier::{KEYRING_PATH, random_bytes};
 use crate::physical::RaftRole;
+use crate::physical::timeline::EventKind;
 use crate::vault::Result;
 use crate::vault::members::forming::FORMING;
 use crate::vault::members::lineage::LINEAGE;
@@ -36,6 +37,9 @@ impl Seal {
         }
         entries.sort();
         let entries = Box::new(entries.into_iter().map(Ok));
-        Ok(self.backend.found(*random_bytes(), entries).await?)
+        self.backend.found(*random_bytes(), entries).await?;
+        let message = "the cluster initialized itself on this node";
+        self.backend.add_to_timeline(EventKind::Membership, message);
+        Ok(())
     }
 }
