@@ -8,6 +8,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use holdfast_formats::text;
 use holdfast_server::vault::ClientChain;
+use holdfast_tls::client_auth::AnyUsageVerifier;
 use holdfast_tls::{OptionalCertificate, Verifier, legacy, pem};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::server::WebPkiClientVerifier;
@@ -203,16 +204,18 @@ fn configuration(files: &TlsFiles, options: &TlsOptions) -> Result<ServerConfig,
                     .add(certificate)
                     .map_err(|error| refused(format!("{}: {error}", path.display())))?;
             }
-            let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
+            let roots = Arc::new(roots);
+            let verifier =
+                WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider);
             let verifier = if files.client_certificate_required {
                 verifier
             } else {
                 verifier.allow_unauthenticated()
             };
-            let verifier = verifier
+            let strict = verifier
                 .build()
                 .map_err(|error| refused(error.to_string()))?;
-            builder.with_client_cert_verifier(verifier)
+            builder.with_client_cert_verifier(Arc::new(AnyUsageVerifier { strict, roots }))
         }
     };
     let mut configuration = builder

@@ -1,6 +1,7 @@
 //! Custom certificate verifiers for rustls. A [`Policy`] decides which certificates to accept,
 //! and [`Verifier`] checks that the other side holds the certificate's private key.
 
+pub mod client_auth;
 pub mod legacy;
 pub mod pem;
 

@@ -1,5 +1,6 @@
 """Logins with TLS client certificates, through a standby."""
 
+import contextlib
 import datetime
 import ssl
 import subprocess
@@ -13,7 +14,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import rsa
 from runbooks import holdfast
-from servers import Cluster
+from servers import Cluster, Node, free_port
+
+SERVER_AUTH = "1.3.6.1.5.5.7.3.1"
 
 
 @pytest.fixture(scope="module")
@@ -101,6 +104,31 @@ def test_intermediate_must_be_an_unrevoked_authority(method, ca, tmp_path):
         assert method.login(client).status_code == 400
     method.revoke(Certificate(tmp_path / "unrelated", ca))
     assert method.login(client).ok
+
+
+@pytest.mark.parametrize(("usage", "is_allowed"), [("2.5.29.37.0", True), (SERVER_AUTH, False)])
+def test_any_usage_includes_clients(method, ca, tmp_path, tls, usage, is_allowed):
+    more = [(x509.ExtendedKeyUsage([x509.ObjectIdentifier(usage)]), False)]
+    middle = Certificate(tmp_path / "middle", ca, is_ca=True, more=more)
+    client = Certificate(tmp_path / "app", middle)
+    client.certificate.write_text(client.certificate.read_text() + middle.certificate.read_text())
+    method.trust(ca)
+    assert method.login(client).ok == is_allowed
+
+    node, port = Node("strict", tmp_path, tls=tls), free_port()
+    with node.config.open("a") as config:
+        config.write(
+            f"""listener "tcp" {{ address = "127.0.0.1:{port}"
+            tls_cert_file = "{tls.certificate}", tls_key_file = "{tls.key}"
+            tls_client_ca_file = "{ca.certificate}", tls_require_and_verify_client_cert = true }}"""
+        )
+    options = {"cert": (client.certificate, client.key), "verify": tls.certificate, "timeout": 30}
+    try:
+        node.start()
+        with contextlib.nullcontext() if is_allowed else pytest.raises(requests.ConnectionError):
+            assert requests.get(f"https://127.0.0.1:{port}/v1/sys/init", **options).ok
+    finally:
+        node.kill()
 
 
 def test_each_candidate_for_a_link_is_tried(method, ca, tmp_path):

@@ -3,9 +3,10 @@
 use std::cell::Cell;
 use std::time::{Duration, SystemTime};
 
+use holdfast_tls::client_auth::ClientUsage;
 use holdfast_tls::{algorithms, legacy};
 use rustls_pki_types::{CertificateDer, UnixTime};
-use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
+use webpki::{EndEntityCert, VerifiedPath};
 use x509_parser::asn1_rs::{Any, Tag};
 use x509_parser::num_bigint::BigInt;
 use x509_parser::prelude::{
@@ -199,7 +200,7 @@ impl<'a> Client<'a> {
             true => Ok(()),
             false => Err(webpki::Error::CertRevoked),
         };
-        let (anchors, usage) = ([anchor], KeyUsage::client_auth());
+        let (anchors, usage) = ([anchor], ClientUsage);
         leaf.verify_for_usage(
             algorithms().all,
             &anchors,
