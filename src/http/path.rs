@@ -3,6 +3,8 @@
 //! Cleaning works on the path as sent, as Go's multiplexer does, so that
 //! `a%2F%2Fb` stays one name; decoding comes after.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
 use percent_encoding::percent_decode_str;
 
 /// What to do with a path.
@@ -47,6 +49,9 @@ fn decoded_target(encoded: &str) -> Target {
     if decoded.chars().any(char::is_control) {
         return Target::Unprintable;
     }
+    if let Some(path) = ocsp_path(encoded) {
+        return Target::Api(path);
+    }
     let cleaned = clean(encoded);
     if decoded != encoded && cleaned == encoded && decoded.split('/').any(|part| part == "..") {
         return Target::Malformed("relative paths not supported");
@@ -63,6 +68,23 @@ fn decoded_target(encoded: &str) -> Target {
             None => Target::Unknown,
         },
     }
+}
+
+/// OCSP clients append Base64 to the responder's URL, often without escaping its slashes, and
+/// cleaning would corrupt it. No other name is exactly one DER sequence in Base64.
+fn ocsp_path(encoded: &str) -> Option<String> {
+    let (mount, request) = encoded.strip_prefix("/v1/")?.split_once("/ocsp/")?;
+    let request = percent_decode(request.trim_start_matches('/'), Plus::IsItself).ok()?;
+    let der = STANDARD_NO_PAD.decode(request.trim_end_matches('=')).ok()?;
+    let (length, content) = match der[..] {
+        [0x30, 0x82, high, low, ref content @ ..] => (u16::from_be_bytes([high, low]), content),
+        [0x30, 0x81, length, ref content @ ..] | [0x30, length, ref content @ ..] => {
+            (length.into(), content)
+        }
+        _ => return None,
+    };
+    let is_request = usize::from(length) == content.len() && content.starts_with(&[0x30]);
+    (is_request && is_plain(&format!("{mount}/ocsp"))).then(|| format!("{mount}/ocsp/{request}"))
 }
 
 /// Resolves `.`, `..` and empty segments; a trailing slash stays.

@@ -1,5 +1,6 @@
 """The PKI engine, checked by OpenSSL and compared with OpenBao."""
 
+import base64
 import datetime
 import os
 import random
@@ -13,6 +14,7 @@ from certificates import Certificate
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509 import ocsp
 from sessions import Session, mount, root_of
 from waiting import await_that
 
@@ -410,3 +412,19 @@ def test_issuer_that_a_restore_removes_during_signing_stores_nothing(fresh_clust
         await_that("a certificate", lambda: any(each.done() for each in issued))
         assert root.node.request("POST", "sys/storage/raft/snapshot", root.token, data=empty).ok
     assert root.status("LIST", f"{path}/certs") == 404
+
+
+@pytest.mark.beyond_openbao("redirects to a path without the second slash")
+@pytest.mark.parametrize("separator", ["/", "//"])
+def test_ocsp_request_in_the_path_may_have_unescaped_slashes(cluster, separator):
+    root = root_of(cluster)
+    path, pem = authority(root)
+    issuer = x509.load_pem_x509_certificate(pem.encode())
+    builder = ocsp.OCSPRequestBuilder().add_certificate(issuer, issuer, hashes.SHA256())
+    request = builder.add_extension(x509.OCSPNonce(b"\xff" * 16), False).build()
+    text = base64.b64encode(request.public_bytes(serialization.Encoding.DER)).decode()
+    assert "//" in text
+    for node in cluster.nodes:
+        response = node.request("GET", f"{path}/ocsp{separator}{text}")
+        status = ocsp.load_der_ocsp_response(response.content).certificate_status
+        assert status == ocsp.OCSPCertStatus.GOOD
