@@ -73,6 +73,9 @@ pub(super) async fn write(cx: Context, is_patch: bool) -> Result<Response, Vault
             ));
         }
     }
+    response
+        .warnings
+        .extend(overridden(&cx, &settings, &config));
     let (metadata, now) = (&mut secret.metadata, Time::from(cx.now()));
     metadata.set(&settings);
     metadata.current_metadata_version = metadata.current_metadata_version.saturating_add(1);
@@ -85,6 +88,22 @@ pub(super) async fn write(cx: Context, is_patch: bool) -> Result<Response, Vault
     };
     cx.publish(kind, cx.param("path"), "");
     Ok(response)
+}
+
+/// A warning for each limit of the request that the mount's `config` overrides.
+fn overridden(cx: &Context, own: &Config, config: &Config) -> Vec<String> {
+    let seconds = |it: &Config| it.delete_version_after.unwrap_or_default().seconds;
+    let is_shorter = seconds(config) != 0 && seconds(own) != 0 && seconds(config) < seconds(own);
+    let is_larger = (1..config.max_versions).contains(&own.max_versions);
+    let limits = [("max_versions", is_larger), (DELETE_AFTER, is_shorter)];
+    let limits = limits
+        .into_iter()
+        .filter(|(name, it)| *it && cx.fields().has(name));
+    let warning = |(name, _)| {
+        let value = &config.to_json()[name];
+        format!("the mount's {name} of {value} applies to this secret instead of its own")
+    };
+    limits.map(warning).collect()
 }
 
 fn check_cas(cx: &Context, config: &Config, secret: &Secret) -> Result<(), VaultError> {
