@@ -2,12 +2,13 @@
 
 import base64
 import json
+import re
 
 import pytest
 import replicas
 from conftest import running
 from key_services import stanza
-from servers import Cluster
+from servers import REPOSITORY, Cluster
 from sessions import Session, mount, root_of
 from waiting import await_that
 
@@ -229,3 +230,15 @@ def test_archive_that_is_ahead_of_its_key_loses_no_version(cluster):
     for version in (3, 1):
         root.put(f"{path}/keys/r/config", min_decryption_version=version)
     assert root.put(f"{path}/decrypt/r", **sealed)["plaintext"] == TEXT
+
+
+def test_batch_of_the_stated_size_is_served(cluster):
+    root = root_of(cluster)
+    path = mount(root, "transit")
+    root.put(f"{path}/keys/a", derived=True)
+    page = (REPOSITORY / "docs/secrets/transit.md").read_text()
+    counts = re.findall(r"\d+,000", re.search(r"`batch_input` takes [^.]*", page)[0])
+    item = {"input": TEXT, "reference": "a", "context": CONTEXT, "a": "", "b": ""}
+    for count, fields in zip(counts, (1, 2, 5), strict=False):
+        batch = [dict(list(item.items())[:fields])] * int(count.replace(",", ""))
+        assert len(root.put(f"{path}/hmac/a", batch_input=batch)["batch_results"]) == len(batch)
