@@ -7,6 +7,7 @@
 //! as the prefixes that they begin with. Memory: one entry and the prefixes.
 
 mod drill;
+mod key_file;
 mod load;
 mod meter;
 mod mount_names;

@@ -2,6 +2,7 @@
 
 import os
 import pty
+import re
 import subprocess
 import time
 
@@ -258,6 +259,22 @@ def test_drill_command_proves_a_backup_and_touches_nothing(world, tmp_path):
     assert "needs 1 different keys" in drill(tmp_path, snapshot, code=1)
     assert "do not open" in drill(tmp_path, snapshot, keys=["ab" * 32], code=1)
     assert "restore the snapshot" in drill(tmp_path, snapshot[:-200], keys=keys, code=1)
+
+
+@pytest.mark.parametrize("form", ["table", "json", "yaml"])
+def test_drill_command_reads_what_init_printed(fresh_cluster, tmp_path, form):
+    cluster = fresh_cluster(1, formed=False)
+    node = cluster.nodes[0].start()
+    printed = holdfast("operator", "init", f"-format={form}", node=node)
+    keys = list(dict.fromkeys(re.findall(r"(?<![\w+/])[\w+/]{44}(?![\w+/])", printed)))
+    cluster.root_token = re.search(r"\bs\.\w{24}", printed)[0]
+    for key in keys[:3]:
+        holdfast("operator", "unseal", key, node=node)
+    snapshot = save(cluster)
+    assert "usable:" in drill(tmp_path, snapshot, keys=[printed])
+    assert "usable:" in drill(tmp_path, snapshot, "-unseal-key-file=-", stdin=printed)
+    assert "usable:" in drill(tmp_path, snapshot, stdin="\n".join(keys[2:]))
+    assert "name a file" in holdfast(*CLI, "drill", "-unseal-key-file=-", "-", code=1)
 
 
 def test_drill_command_finds_an_entry_that_does_not_decrypt(fresh_cluster, tmp_path):

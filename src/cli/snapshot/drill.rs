@@ -11,7 +11,7 @@ use holdfast_server::vault::{Proof, RestoreOptions, emergency_unseal, snapshots}
 use zeroize::Zeroizing;
 
 use super::transfer::lines;
-use super::{print_table, source};
+use super::{key_file, print_table, source};
 use crate::cli::ending::Ending;
 use crate::cli::server::Server;
 use crate::cli::signals::Signals;
@@ -29,7 +29,8 @@ pub struct Drill {
     /// A snapshot archive, or - for standard input.
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// A file with unseal keys, one on each line; repeatable. Default: prompt for them.
+    /// A file with unseal keys or the output of `operator init`, or - for standard input;
+    /// repeatable. Default: read a pipe, or prompt for them.
     #[arg(long, value_name = "FILE")]
     unseal_key_file: Vec<PathBuf>,
     /// For an auto seal: a server configuration, or a file with only its seal stanza.
@@ -40,6 +41,11 @@ pub struct Drill {
 pub(super) async fn drill(flags: &Drill) -> anyhow::Result<Ending> {
     let mut signals = Signals::listen(false)?;
     memory::disable_core_dumps().context("disable core dumps")?;
+    let inputs = flags.unseal_key_file.iter().chain([&flags.file]);
+    ensure!(
+        inputs.filter(|it| *it == Path::new("-")).count() <= 1,
+        "standard input can give either the snapshot or its keys: name a file for the other"
+    );
     let input = source::input(&flags.file)?;
     let folder = tempfile::Builder::new().prefix("holdfast-drill-").tempdir();
     let folder = folder.context("create the node's directory in TMPDIR")?;
@@ -101,7 +107,7 @@ async fn prove(vault: &Vault, path: &Path, flags: &Drill) -> anyhow::Result<Proo
     restoring(open()?).await.context("restore the snapshot")?;
     match is_auto && !flags.config.is_empty() {
         true => auto_unseal(vault).await?,
-        false => unseal(vault, &flags.unseal_key_file, is_auto).await?,
+        false => unseal(vault, flags, is_auto).await?,
     }
     Ok(snapshots::prove(vault, open()?).await?)
 }
@@ -122,15 +128,12 @@ async fn auto_unseal(vault: &Vault) -> anyhow::Result<()> {
 }
 
 /// Recovery keys open a snapshot that was saved with emergency unseal.
-async fn unseal(vault: &Vault, files: &[PathBuf], is_emergency: bool) -> anyhow::Result<()> {
-    let mut shares = Vec::new();
-    for path in files {
-        let text = holdfast_formats::text::read(path);
-        let text = text.with_context(|| format!("read {}", path.display()))?;
-        shares.extend(
-            text.split_whitespace()
-                .map(|it| Zeroizing::new(it.to_owned())),
-        );
+async fn unseal(vault: &Vault, flags: &Drill, is_emergency: bool) -> anyhow::Result<()> {
+    let (files, mut shares) = (flags.unseal_key_file.clone(), Vec::new());
+    let is_piped = files.is_empty() && flags.file != Path::new("-") && !io::stdin().is_terminal();
+    for path in files.iter().cloned().chain(is_piped.then(|| "-".into())) {
+        // A pipe may block, and a signal must still end the drill.
+        shares.extend(tokio::task::spawn_blocking(move || key_file::read(&path)).await??);
     }
     let (mut shares, mut status) = (shares.into_iter(), vault.seal_status().await);
     while status.sealed {
@@ -160,7 +163,9 @@ async fn unseal(vault: &Vault, files: &[PathBuf], is_emergency: bool) -> anyhow:
             true => emergency_unseal(vault, request).await,
             false => vault.unseal(request).await,
         };
-        status = unsealed.context("the keys do not open the snapshot: give only keys, and those of the time when it was saved")?;
+        status = unsealed.context(
+            "the keys do not open the snapshot: give those of the time when it was saved",
+        )?;
     }
     Ok(())
 }
