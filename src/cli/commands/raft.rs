@@ -80,13 +80,14 @@ pub(super) const COMMANDS: &[Command] = &[
         flags: &[DR_TOKEN, PURGE],
         run: |call| {
             let response = request(call, Method::PUT, "purge", &call.body(PURGE))?;
-            match call.output.is_table() {
-                true => print(&format!(
-                    "Success! No member's files hold a value that was deleted up to log index {}",
-                    response["data"]["index"]
-                )),
-                false => show(&call.output, &response),
+            if !call.output.is_table() {
+                return show(&call.output, &response);
             }
+            super::secret::warn(&call.output, &response);
+            print(&format!(
+                "Success! No member's files hold a value that was deleted up to log index {}",
+                response["data"]["index"]
+            ))
         },
     },
     Command {

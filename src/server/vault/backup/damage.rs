@@ -129,6 +129,14 @@ async fn purge(call: Call) -> Result<Response> {
         index if index <= applied => index,
         _ => return bad("index is beyond the end of the log"),
     };
+    // A loaded snapshot is a file on this node, and serves the values that are deleted since.
+    let unloaded = match index == applied {
+        true => call.owner.loaded_snapshot.remove_all(),
+        false => Vec::new(),
+    };
+    let warning = |id| format!("the purge has unloaded the snapshot {id}, which held old values");
+    let warnings = Vec::from_iter(unloaded.into_iter().map(warning));
+    warnings.iter().for_each(|it| tracing::info!("{it}"));
     // A view keeps the tables that it reads from being removed.
     let backend = Arc::clone(backend);
     drop(call);
@@ -136,7 +144,11 @@ async fn purge(call: Call) -> Result<Response> {
     loop {
         let waiting = backend.purge(index)?;
         if waiting.is_empty() {
-            return Ok(data(object(json!({"index": index}))));
+            let response = data(object(json!({"index": index})));
+            return Ok(Response {
+                warnings,
+                ..response
+            });
         }
         if deadline < Instant::now() {
             // A 503 would have the router and the clients begin another purge.

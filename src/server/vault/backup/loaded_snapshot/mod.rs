@@ -216,6 +216,13 @@ impl SnapshotSlot {
         }
     }
 
+    /// Unloads everything, and returns the ids that clients knew.
+    pub(super) fn remove_all(&self) -> Vec<String> {
+        let held = std::mem::take(&mut *lock(&self.held));
+        let listed = held.present.iter().chain(&held.earlier);
+        listed.map(|it| it.id.clone()).collect()
+    }
+
     pub(super) fn ready(&self, id: &str) -> Result<Arc<Session>> {
         let Some(present) = self.find(id) else {
             return bad(
