@@ -7,6 +7,7 @@ import time
 from datetime import UTC, datetime, timedelta, timezone
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from subprocess import PIPE, Popen
+from urllib.parse import unquote
 
 import pytest
 from conftest import running
@@ -107,6 +108,25 @@ def test_folder_gets_new_versions_and_loses_nothing(cluster, cli):
         assert read(cluster, f"v2/data/{name}")["data"]["password"] == "hunter3"
     again = results(recover(cli, at, "-recursive", "v2/app/"))
     assert again == dict.fromkeys(lost, "unchanged") | rest
+
+
+def test_names_with_empty_or_dot_segments_are_recovered(cluster, cli):
+    names = ["https:/%2Fexample.com", "a/%2F%2Fb", "%2Ffirst", "x%2F.%2Fdot", "plain"]
+    for name in names:
+        post(cluster, f"secret/odd/{name}", value="then")
+    at = f"-at={now()}"
+    for name in names:
+        post(cluster, f"secret/odd/{name}", value="now")
+    rows = recover(cli, at, "-recursive", "secret/odd")
+    assert results(rows) == {unquote(name): "recovered" for name in names}
+    assert read(cluster, f"secret/odd/{names[0]}") == {"value": "then"}
+
+
+def test_purge_unloads_earlier_states_and_names_them(cluster, cli):
+    post(cluster, "secret/purged", a=1)
+    state = load(cluster, at=now())["snapshot_id"]
+    cli.run("kv", "delete", "secret/purged")
+    assert state in cli.run("operator", "raft", "purge")
 
 
 def test_page_works_beside_another_loaded_snapshot(cluster, cli, tmp_path):

@@ -39,6 +39,8 @@ pub(super) struct Client {
     follows_redirects: bool,
     /// If set, no request is sent: each fails with its [`CurlCommand`].
     curl: Option<curl::Curl>,
+    /// Paths come from the server's lists, so it must not clean their empty and `.` segments.
+    pub has_exact_paths: bool,
 }
 
 /// A complete response of any status.
@@ -62,6 +64,7 @@ impl Client {
             timeout: TIMEOUT_DEFAULT,
             follows_redirects: true,
             curl: None,
+            has_exact_paths: false,
         })
     }
 
@@ -77,6 +80,7 @@ impl Client {
     pub fn preflight(&self) -> Self {
         Self {
             curl: None,
+            has_exact_paths: false,
             ..self.clone()
         }
     }

@@ -199,10 +199,14 @@ pub(super) fn exchange(
     path: &str,
     fields: &Value,
 ) -> anyhow::Result<Reply> {
-    let (uri, body) = match method.as_str() {
+    let (mut uri, body) = match method.as_str() {
         "GET" | "DELETE" | "RECOVER" => (uri(path, fields), &Value::Null),
         _ => (uri(path, &Value::Null), fields),
     };
+    if client.has_exact_paths {
+        let (path, query) = uri.split_at(uri.find('?').unwrap_or(uri.len()));
+        uri = path.replace("//", "/%2F").replace("/.", "/%2E") + query;
+    }
     let reply = Handle::current().block_on(client.exchange(method.clone(), &uri, body));
     reply.with_context(|| Attempt::new(client, &method, path, fields))
 }

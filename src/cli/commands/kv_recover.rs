@@ -18,7 +18,7 @@ use super::call::{find, has_status, send};
 use super::kv::{Key, MOUNT};
 use super::logical::{SNAPSHOT, recover_method};
 use super::{Call, Command, Outcome};
-use crate::cli::client::{Refused, one_line};
+use crate::cli::client::{Client, Refused, one_line};
 use crate::cli::ending::Exit;
 use crate::cli::flag::Kind::{Name, Switch};
 use crate::cli::flag::{Flag, flag};
@@ -133,6 +133,7 @@ fn says(error: &anyhow::Error, text: &str) -> bool {
 
 struct Recovery<'a> {
     call: &'a Call,
+    client: Client,
     key: &'a Key,
     snapshot_id: &'a str,
     rows: Vec<Row>,
@@ -169,8 +170,11 @@ impl<'a> Recovery<'a> {
         (snapshot_id, at): (&'a str, &Value),
         stop: &CancellationToken,
     ) -> Outcome {
+        let mut client = call.client.clone();
+        client.has_exact_paths = call.is_set("recursive");
         let mut recovery = Self {
             call,
+            client,
             key,
             snapshot_id,
             rows: Vec::new(),
@@ -241,7 +245,10 @@ impl<'a> Recovery<'a> {
                     }
                     format!("permission denied: {error}")
                 }
-                Err(error) if has_status(&error, StatusCode::INTERNAL_SERVER_ERROR) => {
+                Err(error)
+                    if has_status(&error, StatusCode::INTERNAL_SERVER_ERROR)
+                        || says(&error, "relative paths not supported") =>
+                {
                     format!("{error:#}")
                 }
                 Err(error) => return Err(error),
@@ -267,11 +274,12 @@ impl<'a> Recovery<'a> {
         for mut query in [self.then(), json!({})] {
             query["list"] = true.into();
             // A policy's `pagination_limit` shortens a list without notice.
-            while let Some(page) = find(&self.call.client, &path, &query)?
+            while let Some(page) = find(&self.client, &path, &query)?
                 && let Some(names) = page["data"]["keys"].as_array()
                 && let Some(last) = names.last().filter(|last| **last != query["after"])
             {
-                paths.extend(names.iter().map(|name| format!("{folder}{}", cell(name))));
+                let names = names.iter().filter(|it| *it != "");
+                paths.extend(names.map(|name| format!("{folder}{}", cell(name))));
                 query["after"] = last.clone();
             }
         }
@@ -280,7 +288,7 @@ impl<'a> Recovery<'a> {
 
     fn read(&self, secret: &str, query: &Value) -> anyhow::Result<Version> {
         let path = self.key.path_of(secret, "data");
-        let body = &find(&self.call.client, &path, query)?.unwrap_or_default()["data"];
+        let body = &find(&self.client, &path, query)?.unwrap_or_default()["data"];
         let (data, number) = match self.key.is_versioned() {
             true => (&body["data"], body["metadata"]["version"].as_u64()),
             false => (body, None),
@@ -331,7 +339,7 @@ impl<'a> Recovery<'a> {
             query["cas"] = current.into();
         }
         let path = self.key.path_of(secret, "data");
-        Ok(send(&self.call.client, recover_method(), &path, &query)?["data"]["version"].as_u64())
+        Ok(send(&self.client, recover_method(), &path, &query)?["data"]["version"].as_u64())
     }
 }
 
