@@ -128,7 +128,7 @@ fn flattened(error: anyhow::Error) -> anyhow::Error {
     anyhow::Error::msg(client::one_line(&format!("{error:#}")))
 }
 
-/// `Holdfast v0.3.0 (API of OpenBao 2.7.2)`.
+/// `Holdfast v0.4.0 (API of OpenBao 2.7.2)`.
 fn version() -> String {
     format!(
         "Holdfast v{} (API of OpenBao {})",
