@@ -53,7 +53,7 @@ class Double:
                 if not isinstance(body, bytes):
                     body = json.dumps(body).encode()
                 self.send_response(status)
-                for name, value in {**(more[0] if more else {}), "Content-Length": len(body)}.items():
+                for name, value in {"Content-Length": len(body), **(more[0] if more else {})}.items():
                     self.send_header(name, str(value))
                 self.end_headers()
                 self.wfile.write(body)

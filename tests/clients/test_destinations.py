@@ -8,6 +8,7 @@ import time
 from datetime import datetime
 from pathlib import Path
 
+import boto3
 import pytest
 import replicas
 import requests
@@ -347,6 +348,7 @@ def bucket(tmp_path):
     cloud = S3(tmp_path / "cloud").start()
     try:
         with Gateway(cloud) as gateway:
+            gateway.cloud = cloud
             gateway.place = cloud.place() | {"aws_s3_endpoint": gateway.host}
             yield gateway
     finally:
@@ -459,6 +461,54 @@ def test_bucket_that_only_takes_writes_gets_one_stream(single, bucket, tmp_path)
     assert "unverified" in found["continuous"]["error"] and len(folders(bucket)) == 1
     bucket.intercept = lambda _: None
     assert rebuilt_value(single, tmp_path, bucket.place) == "after"
+
+
+def test_unverified_snapshots_displace_no_verified_one(single, bucket):
+    await_several(single, bucket, continuous=False)
+    verified = set(sorted(listed(single))[-2:])
+    bucket.intercept = lambda it: is_read(it) and DENIED
+    post(single, CONFIG, interval="1s", retain=2, **bucket.place)
+    is_delete = lambda it: it.method == "DELETE" or "delete" in it.query
+    bucket.asked.clear()
+    await_that("retention", lambda: 4 <= sum(map(is_delete, bucket.asked)))
+    assert verified <= listed(single)
+
+
+def test_snapshot_whose_download_breaks_off_is_kept(single, bucket):
+    def cut(asked):
+        if asked.method == "GET" and asked.path.endswith(".snap"):
+            code, body, headers = bucket.forward(bucket.cloud, asked)
+            return code, body[:100], headers | {"Content-Length": len(body), "Connection": "close"}
+
+    bucket.intercept = cut
+    post(single, CONFIG, interval="1h", **bucket.place)
+    await_that("an attempt", lambda: read(single, STATUS)["last_snapshot_error"])
+    assert "not verified" in read(single, STATUS)["last_snapshot_error"] and listed(single)
+
+
+def test_second_writer_is_noticed_in_a_bucket_that_refuses_reads(single, bucket):
+    bucket.intercept = lambda it: is_read(it) and DENIED
+    post(single, CONFIG, interval="1h", continuous=True, **bucket.place)
+    stream = await_that("the stream", lambda: status(single)["stream"])
+    keys = {it: bucket.place[it] for it in ("aws_access_key_id", "aws_secret_access_key")}
+    client = boto3.client("s3", "us-east-1", endpoint_url=bucket.cloud.address, **keys)
+    key = f"of/holdfast/{stream}/writer-00000001-0-other"
+    client.put_object(Bucket=bucket.cloud.bucket, Key=key, Body=b"")
+    write(single, "later")
+    await_that("another stream", lambda: 1 < len(folders(bucket)))
+
+
+def test_no_batch_is_written_while_the_writers_mark_gives_an_error(single, bucket):
+    archive(single, bucket.place)
+    await_archived(single)
+    bucket.intercept = lambda it: is_read(it) and it.path.endswith("writer") and (400, b"")
+    await_that("the error", lambda: write(single, "first") and status(single)["error"], 20)
+    bucket.asked.clear()
+    write(single, "second")
+    await_that("retries", lambda: 4 <= sum(it.path.endswith("writer") for it in bucket.asked))
+    assert not any(it.method == "PUT" for it in bucket.asked)
+    bucket.intercept = lambda _: None
+    await_archived(single)
 
 
 def test_stream_that_fails_to_open_keeps_its_folder(single, bucket):

@@ -26,6 +26,7 @@ pub struct Bucket {
 /// Amazon takes parts from 5 MiB, and 10,000 of them.
 const PART_BYTES_MIN: u64 = 8 << 20;
 const PARTS_MAX: u64 = 9_000;
+const INTERRUPTED: &str = "the download was interrupted";
 /// Parts on their way at one time, beside the one that is being filled.
 const PARTS_IN_FLIGHT: usize = 2;
 const PIECE_BYTES: usize = 256 << 10;
@@ -147,11 +148,16 @@ impl Bucket {
             }
             Err(error) => return Ok(Err(self.failed("read back", name, &error))),
         };
-        let verified = consume(found, verify, stop).await?;
-        verified.map(Ok).map_err(|reason| DepotError::Damaged {
-            url: self.url(name),
-            reason,
-        })
+        let url = self.url(name);
+        match consume(found, verify, stop).await? {
+            (Ok(()), _) => Ok(Ok(())),
+            (Err(reason), false) => Err(DepotError::Damaged { url, reason }),
+            (Err(_), true) => Ok(Err(DepotError::Cloud {
+                action: "read back",
+                url,
+                reason: INTERRUPTED.to_owned(),
+            })),
+        }
     }
 
     pub(super) async fn fetch<T: Send + 'static>(
@@ -162,7 +168,7 @@ impl Bucket {
     ) -> Result<T, DepotError> {
         let found = self.store.get(&self.path(name)).await;
         let found = found.map_err(|error| self.failed("read back", name, &error))?;
-        let taken = consume(found, take, stop).await?;
+        let (taken, _) = consume(found, take, stop).await?;
         taken.map_err(|reason| DepotError::Cloud {
             action: "fetch",
             url: self.url(name),
@@ -196,21 +202,25 @@ impl Bucket {
 }
 
 /// Gives what was stored to `take`; the inner error is what that says.
+/// Also returns whether the download broke off.
 async fn consume<T: Send + 'static>(
     found: GetResult,
     take: impl FnOnce(&mut dyn io::Read) -> Result<T, String> + Send + 'static,
     stop: &CancellationToken,
-) -> Result<Result<T, String>, DepotError> {
+) -> Result<(Result<T, String>, bool), DepotError> {
+    let broken = CancellationToken::new();
+    let breaking = broken.clone();
     // The words of an error may repeat a request.
-    let content = found
-        .into_stream()
-        .map_err(|_| io::Error::other("the download was interrupted"));
+    let content = found.into_stream().map_err(move |_| {
+        breaking.cancel();
+        io::Error::other(INTERRUPTED)
+    });
     let mut input = Stoppable {
         inner: SyncIoBridge::new(StreamReader::new(content)),
         stop: stop.clone(),
     };
     match tokio::task::spawn_blocking(move || take(&mut input)).await {
-        Ok(taken) if !stop.is_cancelled() => Ok(taken),
+        Ok(taken) if !stop.is_cancelled() => Ok((taken, broken.is_cancelled())),
         _ => Err(DepotError::Interrupted),
     }
 }

@@ -165,19 +165,9 @@ impl Backups {
         let streams = record.streams(&place);
         let mut own = streams.iter().filter(|it| !it.is_inherited);
         let stream = own.find(|it| it.folder == folder);
-        let base = match (base, stream) {
-            (Ok(base), Some(stream)) => add_base(&objects, (stream, streams), &base)
-                .await
-                .map(|()| base),
-            (base, _) => base,
-        };
-        self.end_attempt(
-            (name, &config),
-            &objects,
-            (&file, unverified),
-            (base, stream),
-        )
-        .await
+        let outcome = (with_base(&objects, base, stream, streams).await, stream);
+        self.end_attempt((name, &config), &objects, (&file, unverified), outcome)
+            .await
     }
 
     /// Records the outcome of storing `file`, as a base of `stream` if there is one.
@@ -326,6 +316,20 @@ impl Backups {
         let text = "the schedule changed too often";
         internal(text)
     }
+}
+
+/// Makes a stored snapshot a base of `stream`, if there is one.
+async fn with_base(
+    objects: &Objects,
+    base: Result<Base, DepotError>,
+    stream: Option<&Stream>,
+    history: &[Stream],
+) -> Result<Base, DepotError> {
+    let base = base?;
+    if let Some(stream) = stream {
+        add_base(objects, (stream, history), &base).await?;
+    }
+    Ok(base)
 }
 
 /// Returns the file's SHA-256, and why it could not be verified.

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use super::format::{self, Batch, Change, Write, batch_name, last_batch};
 use super::listing::Listing;
 use super::stream::{CLOCK_WENT_AHEAD, End, Position, Stream};
-use super::writer::{WRITER, new_mark, put_mark, read_mark};
+use super::writer::{new_mark, put_mark, read_mark, remove_marks};
 use super::{Progress, continuous_name, failed, microseconds, now, open};
 use crate::clock;
 use crate::codec::decode_command;
@@ -28,6 +28,8 @@ use crate::vault::{Result, blocking, lock};
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The time between checks of the writer's mark on an idle cluster.
 const MARK_INTERVAL: Duration = Duration::from_secs(10);
+/// A listing that keeps failing must not keep a stream from opening.
+const LISTING_RETRIES: u8 = 3;
 /// A batch ends with the transaction that takes it past this size.
 const BATCH_BYTES: usize = 4 << 20;
 /// How far the clock may go back within a stream, in microseconds.
@@ -53,6 +55,7 @@ pub(crate) struct Archiver {
     /// A stream that failed to open. The next attempt uses it again, because the destination may
     /// have kept its files.
     opening: Option<Head>,
+    failed_listings: u8,
     last_attempt: Option<Instant>,
 }
 
@@ -170,6 +173,7 @@ impl Backups {
                 objects: open(&config)?,
                 head: None,
                 opening: None,
+                failed_listings: 0,
                 last_attempt: None,
             }),
         };
@@ -272,13 +276,8 @@ impl Backups {
             return Ok(true);
         }
         let (name, place) = (&round.name, (&round.objects, &head.stream));
-        // The status warns of a destination that cannot be read.
-        let Ok(Some(found)) = read_mark(place.0, place.1).await else {
-            if let Some((_, checked)) = &mut head.claim {
-                *checked = Instant::now();
-            }
-            return Ok(true);
-        };
+        // Going on without this check could overwrite another cluster's batches.
+        let found = read_mark(place.0, place.1).await?;
         let is_own = claim.is_some_and(|(mark, _)| *mark == found);
         if !is_own && self.yields_to(name, place, found.as_ref()).await? {
             return Ok(false);
@@ -314,12 +313,20 @@ impl Backups {
     }
 
     /// An old image of the cluster may no longer find the stream that would show it to be one.
-    async fn branch_if_outdated(&self, round: &Round) -> Result<()> {
+    async fn branch_if_outdated(&self, archiver: &mut Archiver, round: &Round) -> Result<()> {
         let prefix = &round.config.destination.file_prefix;
-        let names = round.objects.top_level(prefix).await.unwrap_or_else(|error| {
-            tracing::warn!(%error, "failed to check the destination for newer streams of changes");
-            Vec::new()
-        });
+        let names = match round.objects.top_level(prefix).await {
+            Ok(names) => names,
+            Err(error) if archiver.failed_listings < LISTING_RETRIES => {
+                archiver.failed_listings += 1;
+                return Err(failed(error));
+            }
+            Err(error) => {
+                tracing::warn!(%error, "failed to check the destination for newer streams of changes");
+                return Ok(());
+            }
+        };
+        archiver.failed_listings = 0;
         let session = self.storage.session().await?;
         let (branch, index) = (self.branch(&session).await?, session.reader.applied_index());
         let mut streams = names
@@ -333,7 +340,7 @@ impl Backups {
 
     /// Begins a stream with an empty batch, so that the next leader finds its position.
     async fn open_stream(&self, archiver: &mut Archiver, round: &Round) -> Result<()> {
-        self.branch_if_outdated(round).await?;
+        self.branch_if_outdated(archiver, round).await?;
         let branch = self.branch(&self.storage.session().await?).await?;
         let (prefix, objects) = (&*round.config.destination.file_prefix, &round.objects);
         let is_current = |head: &Head| {
@@ -384,7 +391,7 @@ impl Backups {
             }
             Err(error) => {
                 let is_removed = objects.remove(path).await.is_ok();
-                let _ = objects.remove((&stream.folder, WRITER)).await;
+                let _ = remove_marks(objects, &stream.folder).await;
                 objects.remove_folder(&stream.folder).await;
                 archiver.opening.take_if(|_| is_removed);
                 Err(error)

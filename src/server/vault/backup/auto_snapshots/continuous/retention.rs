@@ -5,7 +5,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use super::format::{self, base_name, name_before};
 use super::listing::Listing;
 use super::stream::{Base, Stream};
-use super::writer::WRITER;
+use super::writer::remove_marks;
 use crate::depot::{DepotError, Objects};
 
 const DELETIONS_MAX: usize = 16;
@@ -78,7 +78,7 @@ pub(crate) async fn prune(
     // A local folder may be on another node's disk.
     let is_gone = first.is_none() && (last.is_some() || stream.node_id == node_id);
     if is_gone {
-        objects.remove((folder, WRITER)).await?;
+        remove_marks(objects, folder).await?;
         objects.remove_folder(folder).await;
     }
     Ok(is_gone)

@@ -2,19 +2,23 @@
 //!
 //! Each leader commits a random mark, and then stores it in the stream's folder. A mark that the
 //! log lacks is therefore another cluster's, unless a restore has taken the record back since.
+//!
+//! If the bucket refuses reads, the mark is also stored as a name, `writer-NUMBER-MARK`, and the last
+//! such name counts.
 
 use super::failed;
 use super::stream::Stream;
 use crate::barrier::random_bytes;
-use crate::depot::{Found, Objects};
+use crate::depot::{DepotError, Found, Objects};
 use crate::vault::Result;
 use crate::vault::backup::Backups;
 use crate::vault::backup::auto_snapshots::branch::Branch;
 
-pub(super) const WRITER: &str = "writer";
+const WRITER: &str = "writer";
 const MARK_BYTES_MAX: u64 = 64;
 /// A deposed leader's mark can arrive after those of its successors.
 const MARKS_MAX: usize = 16;
+const NAMES_MAX: usize = 1 << 16;
 
 pub(super) fn new_mark(branch: &Branch) -> String {
     format!("{}-{}", branch.restores, hex::encode(*random_bytes::<8>()))
@@ -23,20 +27,47 @@ pub(super) fn new_mark(branch: &Branch) -> String {
 /// Returns whether it is stored. Archiving goes on without it in a bucket that forbids overwriting.
 pub(super) async fn put_mark(objects: &Objects, stream: &Stream, mark: &str) -> bool {
     let stored = objects.put((&stream.folder, WRITER), mark.into(), 0).await;
-    stored.is_ok()
+    if stored.is_err() || objects.unverified().await.is_none() {
+        return stored.is_ok();
+    }
+    let Ok(earlier) = named_marks(objects, &stream.folder).await else {
+        return false;
+    };
+    let name = format!("{WRITER}-{:08}-{mark}", earlier.len());
+    (objects.put((&stream.folder, &name), mark.into(), 0).await).is_ok()
 }
 
-/// The outer `None` means that the destination refuses to give it.
-pub(super) async fn read_mark(
-    objects: &Objects,
-    stream: &Stream,
-) -> Result<Option<Option<String>>> {
+pub(super) async fn read_mark(objects: &Objects, stream: &Stream) -> Result<Option<String>> {
     let found = objects.find((&stream.folder, WRITER), MARK_BYTES_MAX).await;
     Ok(match found.map_err(failed)? {
-        Found::Content(mark) => Some(Some(String::from_utf8_lossy(&mark).into_owned())),
-        Found::Missing => Some(None),
-        Found::Refused => None,
+        Found::Content(mark) => Some(String::from_utf8_lossy(&mark).into_owned()),
+        Found::Missing => None,
+        Found::Refused => {
+            let names = named_marks(objects, &stream.folder).await.map_err(failed)?;
+            let last = names.into_iter().max();
+            last.and_then(|name| Some(name.splitn(3, '-').nth(2)?.to_owned()))
+        }
     })
+}
+
+async fn named_marks(objects: &Objects, folder: &str) -> Result<Vec<String>, DepotError> {
+    let add = |names: &mut Vec<String>, name: &str| {
+        if name
+            .strip_prefix(WRITER)
+            .is_some_and(|it| it.starts_with('-'))
+            && names.len() < NAMES_MAX
+        {
+            names.push(name.to_owned());
+        }
+    };
+    objects.scan((folder, WRITER), Vec::new(), add).await
+}
+
+pub(super) async fn remove_marks(objects: &Objects, folder: &str) -> Result<(), DepotError> {
+    for name in named_marks(objects, folder).await? {
+        objects.remove((folder, &name)).await?;
+    }
+    objects.remove((folder, WRITER)).await
 }
 
 impl Backups {
@@ -110,7 +141,7 @@ impl Backups {
             .filter(|it| !it.is_inherited && !it.writers.is_empty())
         {
             // A mark in cold storage is old, so no other cluster has written it lately.
-            let found = read_mark(objects, stream).await?.flatten();
+            let found = read_mark(objects, stream).await?;
             if self
                 .yields_to(name, (objects, stream), found.as_ref())
                 .await?

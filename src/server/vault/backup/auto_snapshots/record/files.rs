@@ -153,10 +153,11 @@ impl Snapshot {
 /// good, so that a failing check never costs the last good backup.
 fn kept<'a>(snapshots: &[&'a Snapshot], retain: usize) -> impl Iterator<Item = &'a Snapshot> {
     let all = snapshots.iter().copied();
-    let good = all
+    let verified = all
         .clone()
-        .filter(|it| it.is_counted() && !it.is_unverified && !it.is_unconfirmed);
-    newest(all, retain).chain(newest(good, retain))
+        .filter(|it| it.is_counted() && !it.is_unverified);
+    let good = verified.clone().filter(|it| !it.is_unconfirmed);
+    (newest(all, retain).chain(newest(verified, retain))).chain(newest(good, retain))
 }
 
 /// The newest snapshots, up to the last of `retain` that count.
