@@ -343,6 +343,17 @@ def test_mysql_administrator_of_a_managed_server_revokes(cluster, root, mariadb,
     assert root.status("PUT", "sys/leases/lookup", {"lease_id": lease}) == 400
 
 
+def test_passing_mysql_error_keeps_the_lease(root, mariadb):
+    lease, made = create(root, connect(root, mariadb))
+    with mariadb.session(made["username"], made["password"]) as session:
+        assert ask(session, "SELECT 1") == "1"
+        mariadb.query("SET GLOBAL max_prepared_stmt_count = 0")
+        answer = revoke(root, lease)
+        mariadb.query("SET GLOBAL max_prepared_stmt_count = DEFAULT")
+        assert answer.status_code == 500 and revoke(root, lease).ok
+        assert ask(session, "SELECT 1") != "1"
+
+
 def test_mysql_takes_an_address_without_a_protocol_and_skips_empty_statements(root, mariadb):
     path = connect(root, mariadb, connection_url=f"{LOGIN}(127.0.0.1:{mariadb.port})/")
     creation = "; " + engine.CREATION[MariaDb].replace(";", ";;")

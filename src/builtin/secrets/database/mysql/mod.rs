@@ -17,6 +17,18 @@ use address::{Address, Place, Tls};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const NO_SUCH_THREAD: u16 = 1094;
 const RIGHT_MISSING: u16 = 1227;
+/// A right is missing, a procedure does not exist (1305), or it refuses by itself (1644).
+const DENIALS: [u16; 9] = [
+    1044,
+    1045,
+    1095,
+    1142,
+    1143,
+    RIGHT_MISSING,
+    1305,
+    1370,
+    1644,
+];
 /// Amazon RDS and Azure let their administrators end sessions only through these procedures.
 const KILL_PROCEDURES: [&str; 2] = ["mysql.rds_kill", "mysql.az_kill"];
 
@@ -154,6 +166,14 @@ fn failure(error: Error) -> Failure {
     }
 }
 
+/// The server's reason if a later attempt would be denied too. Any other error may pass.
+fn denial(error: Error) -> Result<String, Failure> {
+    match error {
+        Error::Server(error) if DENIALS.contains(&error.code) => Ok(error.message),
+        other => Err(failure(other)),
+    }
+}
+
 impl Session {
     /// Best effort: old servers cannot lock an account.
     async fn lock(&mut self, name: &str) {
@@ -176,7 +196,7 @@ impl Session {
             WHERE CAST(USER AS BINARY) = ? AND ID <> CONNECTION_ID()";
         let sessions = match self.0.exec::<mysql_async::Row, _, _>(query, (name,)).await {
             Ok(sessions) => sessions,
-            Err(error) => return failure(error).into_refusal().map(Some),
+            Err(error) => return denial(error).map(Some),
         };
         let mut refusal = None;
         for id in sessions
@@ -194,7 +214,7 @@ impl Session {
         for statement in [format!("KILL {id}")].into_iter().chain(calls) {
             match self.0.query_drop(statement).await {
                 Err(Error::Server(error)) if error.code == NO_SUCH_THREAD => return Ok(None),
-                Err(error) => refusal = refusal.or(Some(failure(error).into_refusal()?)),
+                Err(error) => refusal = refusal.or(Some(denial(error)?)),
                 Ok(()) => return Ok(None),
             }
         }

@@ -10,7 +10,7 @@ use tokio_postgres::error::{Severity, SqlState};
 use zeroize::Zeroizing;
 
 use super::config::Config;
-use super::connection::{Driver, Failure, FailureKind, IDLE_SECONDS, Remains, TIMEOUT};
+use super::connection::{Driver, Failure, FailureKind, IDLE_SECONDS, Remains, TIMEOUT, Undropped};
 
 /// Two transactions that change the grants of one table would fail each other. Any account can hold
 /// this lock, so the wait for it is short.

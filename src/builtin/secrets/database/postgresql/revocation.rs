@@ -9,8 +9,9 @@ use std::time::Duration;
 use tokio_postgres::SimpleQueryMessage;
 use zeroize::Zeroizing;
 
-use super::{Driver as _, Failure, FailureKind, ONE_AT_A_TIME, Remains, Role, Session, failure};
-use crate::secrets::database::connection::Undropped;
+use super::{
+    Driver as _, Failure, FailureKind, ONE_AT_A_TIME, Remains, Role, Session, Undropped, failure,
+};
 
 /// No account's function may shadow a built-in one. A wait for a lock ends long before PostgreSQL
 /// looks for a deadlock, which it could resolve by aborting the other transaction.
