@@ -323,8 +323,8 @@ def test_tables_go_both_ways(release, tmp_path, use):
 
 
 @pytest.mark.parametrize("release", [THIRD])
-@pytest.mark.parametrize("has_mirror", [True, False])
-def test_upgraded_standby_heals_among_old_members(release, has_mirror, tmp_path, use):
+@pytest.mark.parametrize(("has_mirror", "is_blocked"), [(1, 0), (0, 0), (0, 1)])
+def test_upgraded_standby_heals_among_old_members(release, has_mirror, is_blocked, tmp_path, use):
     with running(Cluster(tmp_path, **SMALL)) as cluster:
         use("old")
         with_tables(cluster.form(1, 1))
@@ -341,6 +341,9 @@ def test_upgraded_standby_heals_among_old_members(release, has_mirror, tmp_path,
         damaged = [corrupt(node, range(20, 36), table) for table in tables(node)]
         for table in [] if has_mirror else damaged:
             table.with_suffix(".keys").unlink()
+        # The node cannot apply a write to a key that it has lost.
+        for path, secret in list(SECRETS.items())[::3] if is_blocked else []:
+            call(cluster.await_active(), cluster.root_token, "PUT", path, **secret)
         replicas.restart(node, cluster.keys)
         await_secrets(cluster, node)
         node.await_healthy()

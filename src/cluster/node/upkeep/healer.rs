@@ -147,9 +147,13 @@ impl TableHealer {
         if let Some(base) = self.received_replacement(view) {
             return Need::Reload(base);
         }
-        // A blocked node has its own request, and a checkpoint may be applying a patch.
-        if !self.contacts.board.is_blocked() && !self.contacts.snapshots.is_writing() {
-            episode.last_resort.step(now, view, &self.contacts);
+        // A blocked node asks for a newer snapshot, which members of 0.2.0 do not write for it.
+        let contacts = &self.contacts;
+        let has_own_request = contacts.board.is_blocked()
+            && contacts.others().iter().any(|id| contacts.can_heal(*id));
+        // A checkpoint may be applying a patch.
+        if !has_own_request && !contacts.snapshots.is_writing() {
+            episode.last_resort.step(now, view, contacts);
         }
         let stripes = self.contacts.snapshots.files.lost_stripes();
         if episode.search.is_none() && (episode.due <= now || episode.stripes != stripes) {
