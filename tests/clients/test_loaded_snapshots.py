@@ -53,15 +53,23 @@ def spooled(node):
     return [file.read_bytes() for file in files if "/uploads/" in os.readlink(file)]
 
 
-def test_denial_of_snapshot_reads_covers_every_spelling(cluster, tmp_path):
+@pytest.mark.parametrize(
+    "limit",
+    [
+        "denied_parameters = { read_snapshot_id = [] }",
+        'denied_parameters = { "*" = [] }',
+        "allowed_parameters = { version = [] }",
+    ],
+)
+def test_denial_of_snapshot_reads_covers_every_spelling(cluster, tmp_path, limit):
     root, node = root_of(cluster), cluster.await_active()
     root.put("kv/past/a", v="old")
     snapshot = load(node, root.token, saved(node, root.token, tmp_path))
     rules = """path "kv/copy" { capabilities = ["create", "update"] }
     path "kv/past/*" {
       capabilities = ["read", "list"]
-      denied_parameters = { read_snapshot_id = [] }
-    }"""
+      LIMIT
+    }""".replace("LIMIT", limit)
     root.put("sys/policies/acl/present", policy=rules)
     token = root.put("auth/token/create", policies=["present"])["client_token"]
     assert node.read("kv/past/a", token) == {"v": "old"}

@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 
 use super::Pipeline;
 use super::host::storage_prefix;
-use super::recovery::{READ_FROM, snapshot_id};
+use super::recovery::{READ_FROM, RECOVER_FROM, snapshot_id};
 use super::routing::Target;
 use crate::logical::{Access, bad, is_scan};
 use crate::vault::policies::{Acl, Ask, Fold, Operation};
@@ -167,13 +167,7 @@ fn check_request(acl: &Acl, target: &Target, request: &Request, write: Operation
     if matches!(request.method, Method::Update | Method::Patch) && path.ends_with('/') {
         return bad("cannot write to a path ending in '/'");
     }
-    if request.method == Method::Recover
-        && let Some(source) = request.query.get("recover_source_path")
-    {
-        // The client can read the copy afterwards.
-        check(acl, &Ask::new(Operation::Read, source), Access::Token)?;
-        check_snapshot_read(acl, source, request)?;
-    }
+    check_source(acl, request)?;
     let parameters = parameters(request);
     let check_in = |acl: &Acl, mut path: Cow<'_, str>, write: Operation| {
         if request.method == Method::List && !path.ends_with('/') {
@@ -237,6 +231,17 @@ fn check_request(acl: &Acl, target: &Target, request: &Request, write: Operation
     }
 }
 
+/// The client can read a recovered copy afterwards, so it must be able to read the source.
+fn check_source(acl: &Acl, request: &Request) -> Result<()> {
+    match request.query.get("recover_source_path") {
+        Some(source) if request.method == Method::Recover => {
+            check(acl, &Ask::new(Operation::Read, source), Access::Token)?;
+            check_snapshot_read(acl, source, request)
+        }
+        _ => Ok(()),
+    }
+}
+
 /// A partial snapshot names the lost entries, as `lost-keys` does, so it needs `sudo` too.
 fn access_of(target: &Target, request: &Request) -> Access {
     let is_partial = || SnapshotVariant::parse(&request.query).is_ok_and(|it| it.is_partial);
@@ -250,7 +255,9 @@ fn access_of(target: &Target, request: &Request) -> Access {
 /// the other parameter's name, in a list, and as the source of a recovery.
 fn check_snapshot_read(acl: &Acl, path: &str, request: &Request) -> Result<()> {
     match snapshot_id(request) {
-        Some(id) if acl.denies_parameter(path, READ_FROM, id) => Err(VaultError::NotAllowed),
+        Some(id) if acl.denies_parameter(path, [READ_FROM, RECOVER_FROM], id) => {
+            Err(VaultError::NotAllowed)
+        }
         _ => Ok(()),
     }
 }

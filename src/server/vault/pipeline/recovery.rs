@@ -13,7 +13,7 @@ use crate::vault::{Method, Request, Response, Result};
 /// The snapshot id of a read or list.
 pub(super) const READ_FROM: &str = "read_snapshot_id";
 /// The snapshot id of a recovery. `http` copies the client's header into this parameter.
-const RECOVER_FROM: &str = "recover_snapshot_id";
+pub(super) const RECOVER_FROM: &str = "recover_snapshot_id";
 /// The secret's path in the snapshot, if it differs.
 const SOURCE: &str = "recover_source_path";
 

@@ -211,10 +211,15 @@ impl Acl {
                 && self.limits(path).all(Permissions::allow_recovery)
     }
 
-    /// Whether a rule for `path` names this parameter among the denied ones.
-    pub(crate) fn denies_parameter(&self, path: &str, name: &str, value: &str) -> bool {
-        let mut rules = self.limits(path).chain(self.deciding(path, true));
-        rules.any(|rule| rule.deny_parameter(name, &value.into()))
+    /// Whether a rule for `path` denies the parameter `names[0]`, or allows none of its `names`.
+    pub(crate) fn denies_parameter(&self, path: &str, names: [&str; 2], value: &str) -> bool {
+        let given = names.map(|name| Map::from_iter([(name.to_owned(), value.into())]));
+        self.limits(path)
+            .chain(self.deciding(path, true))
+            .any(|rule| {
+                rule.deny_parameter(names[0], &value.into())
+                    || !given.iter().any(|it| rule.allow_given(it))
+            })
     }
 
     /// Whether a subscriber may receive an event of this type about `path`.

@@ -156,9 +156,11 @@ impl Permissions {
 
     fn allow_parameters(&self, given: &Map<String, Value>) -> bool {
         let is_there = |name: &String| given.contains_key(&name.to_lowercase());
-        if !self.required.iter().all(is_there) {
-            return false;
-        }
+        self.required.iter().all(is_there) && self.allow_given(given)
+    }
+
+    /// As [`Self::allow_parameters`], without the required ones.
+    pub(super) fn allow_given(&self, given: &Map<String, Value>) -> bool {
         if given.is_empty() || self.allowed.is_empty() && self.denied.is_empty() {
             return true;
         }

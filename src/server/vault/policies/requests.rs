@@ -124,10 +124,10 @@ async fn write(call: Call, generation: Generation) -> Result<Option<Response>> {
     let mut batch = session.batch();
     batch.expect(&path, stored.as_deref());
     batch.put(&path, &next.to_json());
+    warnings.extend(batch.warnings(call.storage.entry_bytes_max()));
     if session.stored(LOCKOUT).await?.is_some() {
         batch.delete(LOCKOUT);
     }
-    warnings.extend(batch.warnings(call.storage.entry_bytes_max()));
     let response = Response {
         warnings,
         ..Response::default()
