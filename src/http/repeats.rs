@@ -8,6 +8,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::{Buf, Bytes};
+use hyper::Request;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, BufReader, ReadBuf};
 
 const SUBSCRIPTION: &[u8] = b"GET /v1/sys/events/subscribe/";
@@ -35,6 +36,15 @@ pub(super) async fn drop_repeats<S: AsyncRead + Unpin>(mut stream: S) -> io::Res
     }
     let first = first.into();
     Ok(Replayed { first, stream })
+}
+
+/// Whether a refusal of `request` must close its connection, so that the next attempt comes first.
+pub(super) fn is_subscription<B>(request: &Request<B>) -> bool {
+    request
+        .uri()
+        .path()
+        .as_bytes()
+        .starts_with(&SUBSCRIPTION[b"GET ".len()..])
 }
 
 /// The head that begins with `first`, followed by whatever was read beyond it.

@@ -25,7 +25,7 @@ use super::entrance::Entrance;
 use super::metrics::MetricsAccess;
 use super::options::{ListenerOptions, Peer};
 use super::patience::{Activity, Impatient, Patience};
-use super::repeats::drop_repeats;
+use super::repeats::{drop_repeats, is_subscription};
 use super::request::Arrival;
 use super::slots::{SLOT, Slot, Slots};
 use super::tls::ReloadableTls;
@@ -320,18 +320,7 @@ impl Endpoint {
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
         let activity = Arc::new(Activity::default());
-        let head = match protocol {
-            Protocol::Http1 => self.limits.head_time_max,
-            // HTTP/2 interleaves heads with other frames; a head alone
-            // cannot be timed, an unused connection can.
-            Protocol::Http2 => self.limits.idle_time_max,
-        };
-        let patience = Patience {
-            idle: self.limits.idle_time_max,
-            head,
-            write: self.options.write_time_max.unwrap_or(WRITE_TIME_MAX),
-        };
-        let stream = Impatient::new(stream, Arc::clone(&activity), patience);
+        let stream = Impatient::new(stream, Arc::clone(&activity), self.patience(protocol));
         let arrival = Arc::new(Arrival {
             forwarded: false,
             is_vouched_for: false,
@@ -344,14 +333,14 @@ impl Endpoint {
         let service = service_fn(|mut request: Request<Incoming>| {
             let (options, entrance) = (Arc::clone(&self.options), Arc::clone(&self.entrance));
             let (arrival, peer, slot) = (Arc::clone(&arrival), peer.clone(), Arc::clone(&slot));
-            let upgrade = request.extensions_mut().remove();
+            let (upgrade, is_last) = (request.extensions_mut().remove(), is_subscription(&request));
             let in_flight = activity.begin();
             let request = received(request, activity.begin());
             async move {
                 let served = pin!(options.serve(&entrance, request, &arrival, peer));
                 let mut reply = SLOT.scope(Arc::clone(&slot), served).await;
                 if protocol == Protocol::Http1 {
-                    slot.hand_over(&mut reply, upgrade);
+                    slot.hand_over(&mut reply, upgrade, is_last);
                 }
                 // The guard lives as long as the reply's body.
                 let reply: Response<_> = reply.map(|body| Guarded { body, in_flight });
@@ -380,6 +369,20 @@ impl Endpoint {
         // A WebSocket is never idle, however long its client is silent.
         let _in_flight = activity.begin();
         slot.serve_upgrade().await;
+    }
+
+    fn patience(&self, protocol: Protocol) -> Patience {
+        let head = match protocol {
+            Protocol::Http1 => self.limits.head_time_max,
+            // HTTP/2 interleaves heads with other frames; a head alone
+            // cannot be timed, an unused connection can.
+            Protocol::Http2 => self.limits.idle_time_max,
+        };
+        Patience {
+            idle: self.limits.idle_time_max,
+            head,
+            write: self.options.write_time_max.unwrap_or(WRITE_TIME_MAX),
+        }
     }
 
     /// Runs a connection to its end, and calls `shut_down` when the listener stops.

@@ -71,15 +71,20 @@ pub(super) fn admit_stream() -> Result<(), VaultError> {
 
 impl Slot {
     /// If `reply` begins an event stream, that is the last request of this HTTP/1 connection, so
-    /// the slot returns the descriptor that it kept for forwarding.
-    pub(super) fn hand_over(&self, reply: &mut Reply, upgrade: Option<OnUpgrade>) {
-        let Some(streaming) = reply.extensions_mut().remove::<Streaming>() else {
-            return;
-        };
-        let (permit, socket) = &mut *self.held.lock().unwrap_or_else(PoisonError::into_inner);
-        drop(permit.split(permit.num_permits() - 1));
-        *socket = upgrade.zip(streaming.into_socket());
-        if socket.is_none() {
+    /// the slot returns the descriptor that it kept for forwarding. Any other reply is the last if it `closes`.
+    pub(super) fn hand_over(
+        &self,
+        reply: &mut Reply,
+        upgrade: Option<OnUpgrade>,
+        mut closes: bool,
+    ) {
+        if let Some(streaming) = reply.extensions_mut().remove::<Streaming>() {
+            let (permit, socket) = &mut *self.held.lock().unwrap_or_else(PoisonError::into_inner);
+            drop(permit.split(permit.num_permits() - 1));
+            *socket = upgrade.zip(streaming.into_socket());
+            closes = socket.is_none();
+        }
+        if closes {
             reply
                 .headers_mut()
                 .insert(CONNECTION, HeaderValue::from_static("close"));

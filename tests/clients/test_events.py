@@ -312,12 +312,21 @@ def test_subscription_of_vault_proxy_survives_a_day_of_attempts(cluster):
     with pytest.raises(InvalidStatus, match="403") as refused:
         websocket(subscriber(root, "blind", grant("kv/*", "[]")), "kv*?json=true&namespaces=*")
     assert b"subscribe_event_types" in refused.value.response.body
+    # Only the first request of a connection may repeat its token.
+    assert refused.value.response.headers["Connection"] == "close"
 
 
 def test_only_secrets_that_events_follow_have_the_mount_type_kv(cluster, tmp_path):
     root = root_of(cluster)
     root.put("kv/typed", a=1)
     assert root.send("GET", "kv/typed").json()["mount_type"] == "kv"
+    root.mount_versioned("typed")
+    root.put("typed/metadata/expiring", delete_version_after="1h")
+    for name in ("lasting", "expiring"):
+        root.put(f"typed/data/{name}", data={"a": 1})
+    assert root.send("GET", "typed/data/lasting").json()["mount_type"] == "kv"
+    for path in ("data/expiring", "metadata/lasting", "subkeys/lasting", "metadata?list=true"):
+        assert set(root.send("GET", f"typed/{path}").json()) & {"data", "mount_type"} == {"data"}
     wrapped = root.node.request("GET", "kv/typed", root.token, headers={"X-Vault-Wrap-TTL": "60"})
     assert "mount_type" not in wrapped.json()
     with running(file_cluster(tmp_path)) as without_events:

@@ -81,6 +81,10 @@ impl Exchange {
 
 /// The target at `path`, which always needs a token: the bootstrap route is
 /// unauthenticated, but its handler asks for authorization when it is forced.
+fn is_subscription(path: &str) -> bool {
+    matches!(Diagnostic::find(path), Some((Diagnostic::Subscribe, _)))
+}
+
 fn target_of(path: &str) -> Result<Target, VaultError> {
     let mut target = Target::system(path).ok_or(VaultError::UnsupportedPath)?;
     target
@@ -106,12 +110,7 @@ impl Pipeline {
             "" => paths[0],
             path => path,
         };
-        let is_subscription = matches!(Diagnostic::find(sent), Some((Diagnostic::Subscribe, _)));
-        if self.owners.members.is_forming()
-            && (is_subscription || Endpoint::is_at(sent, Endpoint::is_streamed))
-        {
-            self.owners.members.refuse_while_forming(sent).await?;
-        }
+        self.refuse_stream_while_forming(sent).await?;
         let paths = match paths.contains(&exchange.path.as_str()) {
             true => std::slice::from_ref(&sent),
             false => paths,
@@ -137,7 +136,7 @@ impl Pipeline {
             trail
                 .admit(&self.owners.controls, context, session, &target, &request)
                 .await?;
-            let is_spent = is_subscription && self.has_one_use(session, token).await;
+            let is_spent = is_subscription(sent) && self.has_one_use(session, token).await;
             let mut verdict = Err(match is_spent {
                 true => VaultError::Forbidden(LAST_USE),
                 false => VaultError::NotAllowed,
@@ -166,6 +165,14 @@ impl Pipeline {
         let admitted = Box::pin(admitted).await;
         *lock(&exchange.endpoint) = Some(progress);
         admitted
+    }
+
+    async fn refuse_stream_while_forming(&self, path: &str) -> Result<(), VaultError> {
+        let is_stream = || is_subscription(path) || Endpoint::is_at(path, Endpoint::is_streamed);
+        match self.owners.members.is_forming() && is_stream() {
+            true => self.owners.members.refuse_while_forming(path).await,
+            false => Ok(()),
+        }
     }
 
     async fn has_one_use(&self, session: &Session, token: Option<&str>) -> bool {

@@ -208,11 +208,7 @@ impl Pipeline {
             suspended.take_if(|(on, then, _)| uuid_of(on) != uuid_of(&mount) || *then != epoch);
             let resumed = suspended.as_ref().map(|(.., handler)| Arc::clone(handler));
             let (tentative, remarks) = (session.tentative.clone(), target.remarks(request));
-            if let Some(exchange) = &context.exchange
-                && target.is_cacheable(&session, request)
-            {
-                exchange.mount_type.get_or_init(|| "kv");
-            }
+            let is_cacheable = target.is_cacheable(&session, request);
             let mut reply = self
                 .attempt(session, target, request, &mut visitor, trail, resumed)
                 .await;
@@ -222,15 +218,12 @@ impl Pipeline {
             if reply.as_ref().is_err_and(is_counting) {
                 login_turn = None;
                 leave_turn();
-                // The mount's own leases may be enough. A global quota needs all of them.
-                let path = mount.as_ref().filter(|_| !replace(&mut has_waited, true));
-                let path = path.map(|mount| mount.entry.api_path()).unwrap_or_default();
-                let counted = Box::pin(self.owners.tokens.await_count(&path)).await;
-                reply = counted.map(|()| Reply::Retry);
+                reply = self.await_count(&mount, &mut has_waited).await;
             }
             let output = match reply.map_err(|error| visitor.failure(error))? {
                 Reply::Response(response) => Output::Decoded(response),
                 Reply::Encoded(encoded) if request.wrap_ttl.is_none() => {
+                    mark_cacheable(context, is_cacheable, &encoded);
                     return remarks.add_to(Output::Encoded(encoded));
                 }
                 Reply::Encoded(encoded) => Output::Encoded(encoded),
@@ -250,6 +243,18 @@ impl Pipeline {
             return self.page_and_wrap(request, access, &visitor, output).await;
         }
         Err(PhysicalError::Busy.into())
+    }
+
+    async fn await_count(
+        &self,
+        mount: &Option<Arc<StoredMount>>,
+        has_waited: &mut bool,
+    ) -> Result<Reply> {
+        // The mount's own leases may be enough. A global quota needs all of them.
+        let path = mount.as_ref().filter(|_| !replace(has_waited, true));
+        let path = path.map(|mount| mount.entry.api_path()).unwrap_or_default();
+        let counted = Box::pin(self.owners.tokens.await_count(&path)).await;
+        counted.map(|()| Reply::Retry)
     }
 
     async fn page_and_wrap(
@@ -325,6 +330,17 @@ impl Pipeline {
             true => Box::pin(serve_from_snapshot(call, route)).await,
             false => route.handler(request.method)?(call).await,
         }
+    }
+}
+
+/// No event tells a cache that a version has expired. Its metadata ends the data of `secret`.
+fn mark_cacheable(context: &RequestContext, is_cacheable: bool, secret: &crate::logical::Encoded) {
+    const EXPIRES: &[u8] = br#""deletion_time":"2"#;
+    let end = &secret.data[secret.data.len().saturating_sub(128)..];
+    if let Some(exchange) = context.exchange.as_ref().filter(|_| is_cacheable)
+        && !end.windows(EXPIRES.len()).any(|it| it == EXPIRES)
+    {
+        exchange.mount_type.get_or_init(|| "kv");
     }
 }
 

@@ -119,7 +119,8 @@ impl Target {
     pub(super) fn is_cacheable(&self, session: &Session, request: &Request) -> bool {
         (self.mount.as_ref()).is_some_and(|it| it.entry.kind() == "kv")
             && session.reader.applied_term().is_some()
-            && request.wrap_ttl.is_none()
+            && request.method == Method::Read
+            && self.is_recoverable()
             && !is_about_snapshot(request)
     }
 

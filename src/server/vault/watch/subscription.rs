@@ -52,11 +52,7 @@ impl Watcher {
     }
 
     /// The token, if it is valid in `session`.
-    async fn authenticate(
-        &self,
-        tokens: &Tokens,
-        session: &mut Session,
-    ) -> Result<Arc<TokenEntry>> {
+    async fn valid_token(&self, tokens: &Tokens, session: &mut Session) -> Result<Arc<TokenEntry>> {
         if session.unsealed.dr_role.is_secondary() {
             return Err(VaultError::UnsupportedPath);
         }
@@ -70,7 +66,7 @@ impl Watcher {
         tokens: &Tokens,
         session: &mut Session,
     ) -> Result<(Arc<TokenEntry>, Arc<Acl>)> {
-        let token = self.authenticate(tokens, session).await?;
+        let token = self.valid_token(tokens, session).await?;
         let acl = token.engine_acl(session).await?;
         let path = ["sys/events/subscribe/", &self.interest.types].concat();
         let ask = Ask {
@@ -258,7 +254,7 @@ impl Subscription {
         let mut session = watch.session().await?;
         let is_current = |until: Option<_>| until.is_none_or(|it| now() < it);
         if work.changes.is_empty() && work.scoped.is_some_and(is_current) {
-            (self.watcher.authenticate(&watch.tokens, &mut session)).await?;
+            (self.watcher.valid_token(&watch.tokens, &mut session)).await?;
             self.cursor = self.cursor.max(work.cursor);
             return Ok(Some(Message::Progress(self.cursor)));
         }
