@@ -1,6 +1,7 @@
 //! The part of Go's template language that Vault's documentation uses: fields, `index`,
 //! variables, pipes and Vault's functions. It has no control structures.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
@@ -10,6 +11,7 @@ use serde_json::Value;
 use crate::crypto::{Hash, from_base64, random, to_base64};
 
 const DEPTH_MAX: usize = 8;
+const ARGUMENTS_MAX: usize = 64;
 
 /// An error is a reason that quotes no value.
 type Result<T> = std::result::Result<T, String>;
@@ -20,8 +22,8 @@ pub struct Template<'a> {
     now: SystemTime,
     bytes_max: usize,
     variables: BTreeMap<String, Value>,
-    /// Takes the place of a missing field, which is otherwise an error.
-    pub placeholder: Option<&'a str>,
+    /// Whether the error is that a field is missing or null.
+    pub lacks_field: Cell<bool>,
 }
 
 /// Letters and digits.
@@ -41,7 +43,7 @@ impl<'a> Template<'a> {
             now,
             bytes_max,
             variables: BTreeMap::new(),
-            placeholder: None,
+            lacks_field: Cell::default(),
         }
     }
 
@@ -102,12 +104,17 @@ impl<'a> Template<'a> {
             }
             let mut arguments = Vec::new();
             while let Some(argument) = self.operand(rest, depth)? {
+                if arguments.len() == ARGUMENTS_MAX {
+                    return Err("a function has too many arguments".into());
+                }
                 arguments.push(argument);
             }
             arguments.extend(piped);
             let texts = |values: &[Value]| values.iter().map(text).collect::<Result<Vec<_>>>();
             let value = match (function, &arguments[..]) {
-                (Some("index"), [value, keys @ ..]) => self.select(value, &texts(keys)?)?,
+                (Some("index"), [value, keys @ ..]) => {
+                    (self.select(value, &texts(keys)?)).ok_or("index finds no value")?
+                }
                 (Some(function), _) => self.call(function, &texts(&arguments)?)?.into(),
                 (None, [only]) => only.clone(),
                 (None, _) => return Err("a command needs a function".into()),
@@ -162,19 +169,17 @@ impl<'a> Template<'a> {
     /// `path` is empty, or like `.a.b`.
     fn field(&self, value: &Value, path: &str) -> Result<Value> {
         let keys = path.split('.').filter(|it| !it.is_empty());
-        self.select(value, &Vec::from_iter(keys.map(str::to_owned)))
+        let found = self.select(value, &Vec::from_iter(keys.map(str::to_owned)));
+        found.ok_or_else(|| format!("there is no field {path}"))
     }
 
-    fn select(&self, mut value: &Value, keys: &[String]) -> Result<Value> {
-        for key in keys {
-            let found = (value.get(key)).or_else(|| value.get(key.parse::<usize>().ok()?));
-            value = match (found.filter(|it| !it.is_null()), self.placeholder) {
-                (Some(found), _) => found,
-                (None, Some(placeholder)) => return Ok(placeholder.into()),
-                (None, None) => return Err(format!("there is no field {key:?}")),
-            };
-        }
-        Ok(value.clone())
+    fn select(&self, value: &Value, keys: &[String]) -> Option<Value> {
+        let found = keys.iter().try_fold(value, |value, key| {
+            (value.get(key)).or_else(|| value.get(key.parse::<usize>().ok()?))
+        });
+        let found = found.filter(|it| !it.is_null());
+        self.lacks_field.set(found.is_none());
+        found.cloned()
     }
 
     fn call(&self, function: &str, arguments: &[String]) -> Result<String> {

@@ -377,8 +377,15 @@ def test_stanzas_on_the_first_node_give_one_cluster_that_survives_its_volume(fre
     await_that("the old token", lambda: first.request("GET", "sys/auth", cluster.root_token).ok)
 
 
-def test_node_with_ha_storage_starts_but_creates_no_cluster(node, database):
-    storage = f'storage "postgresql" {{ connection_url = "{database.url}" }}\nha_storage "raft"'
+def test_template_error_quotes_no_value(node):
+    fields = {"known": {"a": 1}, "key": source("env", env_var="ADMIN_PASSWORD")}
+    value = source("template", template="{{ index .known .key }}", data=fields)
+    configure(node, bad=write("sys/mounts/kv", type=value)).start().await_warning('"More.bad"')
+    assert "finds no value" in node.log.read_text() and PASSWORD not in node.log.read_text()
+
+
+def test_node_with_ha_storage_starts_but_creates_no_cluster(node, tmp_path):
+    storage = f'storage "file" {{ path = "{tmp_path}/entries" }}\nha_storage "raft"'
     node.config.write_text(node.config.read_text().replace('storage "raft"', storage))
     configure(node).start().await_warning("not supported with ha_storage")
     assert node.health() == 501

@@ -59,6 +59,7 @@ const TABLE: &[(&str, &[&str])] = &[
             "crypto",
             "stored",
             "password_policy",
+            "go_template",
             "hcl",
             "unsupported",
             "outbound",

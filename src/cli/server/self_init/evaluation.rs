@@ -16,8 +16,6 @@ use crate::http::boolean_word;
 
 const REDACTED: &str = "[redacted]";
 const TEMPLATE_BYTES_MAX: usize = 1 << 20;
-/// Stands for a response's field in the preview of a template. It is valid Base64 and hex.
-const UNKNOWN: &str = "00000000000000000000000000000000";
 
 /// The contents of the files that cannot be read twice, for later attempts.
 pub(super) type Pipes = Arc<Mutex<BTreeMap<PathBuf, Value>>>;
@@ -138,9 +136,8 @@ impl History {
             }
         }
         let mut rendering = Template::new(&fields, SystemTime::now(), TEMPLATE_BYTES_MAX);
-        rendering.placeholder = self.is_preview.then_some(UNKNOWN);
         match rendering.render(template) {
-            Ok(text) if self.is_preview && text.contains(UNKNOWN) => Ok(Value::Null),
+            Err(_) if self.is_preview && rendering.lacks_field.get() => Ok(Value::Null),
             Ok(text) => Ok(text.into()),
             Err(reason) => Err(format!("template: {reason}")),
         }
