@@ -78,16 +78,32 @@ pub(crate) fn load_for_dev(
         "service_registration",
         "storage",
     ];
-    let mut draft = Draft::for_dev(&defaults);
+    // The configuration of a real node also names its ports, its files and its backups.
+    const OUTSIDE: [&str; 5] = ["audit", "initialize", "listener", "log_file", "pid_file"];
+    let mut files = Vec::new();
     for path in paths {
         for file in expand(path)? {
-            let mut entries = entries(&file)?;
-            let is_own = |it: &mut Entry| OWN.contains(&it.key.to_ascii_lowercase().as_str());
-            for Entry { key, .. } in entries.extract_if(.., is_own) {
-                (defaults.warnings).push(format!("{key} has no effect on a development server"));
-            }
-            draft.add(&file, &entries)?;
+            files.push((entries(&file)?, file));
         }
+    }
+    let is_among = |keys: &[&str], it: &Entry| keys.contains(&it.key.to_ascii_lowercase().as_str());
+    let is_real = (files.iter().flat_map(|it| &it.0))
+        .any(|it| is_among(&["backend", "storage"], it) && it.labels != ["inmem"]);
+    let (mut draft, reason) = (
+        Draft::for_dev(&defaults),
+        " whose configuration has storage",
+    );
+    for (mut entries, file) in files {
+        for (keys, reason) in [
+            (&OWN[..], ""),
+            (if is_real { &OUTSIDE } else { &[] }, reason),
+        ] {
+            for Entry { key, .. } in entries.extract_if(.., |it| is_among(keys, it)) {
+                let warning = format!("{key} has no effect on a development server{reason}");
+                defaults.warnings.push(warning);
+            }
+        }
+        draft.add(&file, &entries)?;
     }
     let environment = |name: &str| environment(name).filter(|_| !name.contains("SEAL"));
     draft.resolve_for_dev(defaults, &environment, flag_level)

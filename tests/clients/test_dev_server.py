@@ -37,11 +37,10 @@ def running(tmp_path, port, *flags):
             server.terminate()
 
 
-def test_configuration_applies_except_for_its_storage(tmp_path):
+def test_configuration_applies(tmp_path):
     port, other, file = free_port(), free_port(), tmp_path / "dev.hcl"
     file.write_text(
         f"""default_lease_ttl = "7m"
-        storage "raft" {{ path = "{tmp_path}/data" }}
         listener "tcp" {{ address = "{HOST}:{port}", tls_disable = true }}
         listener "tcp" {{ address = "127.0.0.1:{other}", tls_disable = true }}
         {MOUNT.replace("TYPE", "kv")}"""
@@ -50,8 +49,21 @@ def test_configuration_applies_except_for_its_storage(tmp_path):
         tuning = requests.get(f"http://127.0.0.1:{other}/v1/sys/mounts/more/tune", headers=ROOT)
         assert tuning.json()["default_lease_ttl"] == 420
     lines = [json.loads(it) for it in log.splitlines() if it.startswith("{")]
-    assert "storage has no effect" in str(lines) and "uses that port" in str(lines)
-    assert "-dev-kv-v2 for version 2" in log and not (tmp_path / "data").exists()
+    assert "uses that port" in str(lines) and "-dev-kv-v2 for version 2" in log
+
+
+def test_configuration_of_a_real_node_touches_none_of_its_files(tmp_path):
+    (real := tmp_path / "real").mkdir()
+    (file := tmp_path / "real.hcl").write_text(
+        f"""storage "raft" {{ path = "{real}" }}
+        pid_file = "{real}/pid"
+        log_file = "{real}/log"
+        listener "unix" {{ address = "{real}/socket" }}
+        audit "file" "a" {{ options {{ file_path = "{real}/audit" }} }}
+        {MOUNT}"""
+    )
+    with running(tmp_path, free_port(), "-dev", f"-config={file}") as log:
+        assert not list(real.iterdir()) and log.count("has no effect") == 6
 
 
 def test_failed_request_ends_the_server(tmp_path):

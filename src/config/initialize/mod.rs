@@ -124,7 +124,7 @@ pub(super) fn check(config: &mut Config, extras: &Extras) -> Result<(), ConfigEr
         _ if config.storage.retry_join.is_empty() => return Ok(()),
         0 => {
             "without bootstrap_expect, this node creates a new cluster whenever its volume is \
-             empty and retry_join leads to no member: make retry_join lead to all members, and set \
+             empty and retry_join leads to no other node: make retry_join lead to all members, and set \
              bootstrap_expect or remove the initialize stanzas once the cluster exists"
         }
         1 => {
