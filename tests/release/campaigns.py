@@ -61,14 +61,15 @@ def on_processes(name: str, uses: tuple[str, ...] = (), omits: tuple[str, ...] =
 def fuzzing(name: str, crates: tuple[str, ...]) -> Campaign:
     uses = ("fuzz/", "src/lib.rs", "src/released/", "src/consensus/tests/raft/")
     targets = f"fuzz FUZZ_TARGETS=$({name.upper().replace('-', '_')})"
-    # The workspace's own lock file repeats the server's, whose crates are in the key.
-    return Campaign(name, crates, uses, ("fuzz/Cargo.lock",), make=targets)
+    return Campaign(name, crates, uses, make=targets)
 
 
 PACKAGING = "src/packaging/"
 # The client tests run the commands in these pages.
 RUNBOOKS = ("README.md", "src/node/README.md", "docs/first-application.md")
 RUNBOOKS += tuple(f"docs/{it}/" for it in ("auth", "operating", "reference", "secrets"))
+# The harness checks its catalogue of mutants against this page.
+PAGES = (*RUNBOOKS, "jepsen/mutants/README.md")
 
 # The shortest come first, so that a failure shows early.
 CAMPAIGNS = (
@@ -87,7 +88,9 @@ CAMPAIGNS = (
         "container-test",
         uses=(PACKAGING, "tests/compat/run.sh", *clients("deployment/containers/")),
     ),
-    Campaign("compat", uses=("tests/compat/", *clients()), omits=("tests/compat/record",)),
+    Campaign(
+        "compat", uses=("tests/compat/", "src/sim/", *clients()), omits=("tests/compat/record",)
+    ),
     Campaign("floods", uses=clients()),
     on_processes("self-init", omits=OPERATOR),
     Campaign("sim", ("holdfast-sim",), HARNESS, BENCHMARKS + MODEL + MUTANTS + PROCESSES),
@@ -102,8 +105,9 @@ CAMPAIGNS = (
     Campaign(
         "clients-release",
         uses=("tests/clients/", "tests/compat/testdata/", "tests/node-vault/", "tests/vaultrs/")
-        + (PACKAGING, "src/node/examples/", *RUNBOOKS),
-        omits=("tests/clients/deployment/", "tests/clients/provisioning/", "tests/clients/slow"),
+        + (PACKAGING, "src/node/examples/", *HARNESS, *RUNBOOKS),
+        omits=("tests/clients/deployment/", "tests/clients/provisioning/", "tests/clients/slow")
+        + (BENCHMARKS + SIMULATOR + MODEL + MUTANTS + OPERATOR + SELF_INIT),
     ),
     on_processes("faults", omits=OPERATOR + SELF_INIT),
     Campaign("differential", uses=clients()),
@@ -117,7 +121,8 @@ CAMPAIGNS = (
 # A variable could shorten a campaign, so none of these reaches `make`.
 SIZES = """SEEDS SEED MODEL_SECONDS JEPSEN_SECONDS FUZZ_SECONDS FUZZ_TARGETS FUZZ_SANITIZER
     OPERATOR_SECONDS DIFFERENTIAL_SEEDS FLOOD_SECONDS OPENAPI_EXAMPLES MUTANTS OPERATOR DR BINARY
-    TESTS OLD_SERVER MAKEFLAGS MAKELEVEL"""
+    TESTS OLD_SERVER MAKEFLAGS MAKELEVEL HOLDFAST_PROGRAM HOLDFAST_SERVER HOLDFAST_RELEASED
+    PYTEST_ADDOPTS"""
 TEST_FILE = re.compile(r"/(tests|testdata|examples|proptest-regressions)/|[/_]tests\.rs$")
 
 
@@ -149,7 +154,7 @@ class Tree:
         manifest = (self.root / "Cargo.toml").read_text()
         settings = re.findall(r"(?ms)^\[(?:profile\.|workspace\.package).*?(?=^\[|\Z)", manifest)
         texts = [self.commands(campaign), *settings]
-        texts += [self.dependencies(crate) for crate in campaign.crates]
+        texts += [self.dependencies(crate, campaign.runs_crate_tests) for crate in campaign.crates]
         texts += [time.strftime("%F", time.gmtime())] * campaign.is_daily
         key = hashlib.sha256("\0".join(texts).encode())
         for path in sorted(self.files(campaign)):
@@ -163,9 +168,10 @@ class Tree:
         # A recipe may pass PATH on.
         return text.replace(environment()["PATH"], "$PATH")
 
-    def _dependencies(self, crate: str) -> str:
+    def _dependencies(self, crate: str, has_tests: bool = False) -> str:
         """A line for each package, with its version, features and, if it is ours, its folder."""
-        tree = ("cargo", "tree", "--locked", "--edges=normal,build", "--prefix=none")
+        edges = "--edges=normal,build" + ",dev" * has_tests
+        tree = ("cargo", "tree", "--locked", edges, "--prefix=none")
         # The harness links the simulator, but only its own commands run it.
         pruned = ("--prune=holdfast-sim",) * (crate == "jepsen")
         text = self.output(*tree, "--quiet", "--format={p} {f}", f"--package={crate}", *pruned)
@@ -179,7 +185,7 @@ class Tree:
         used = {it for it in self.paths if it.startswith((*campaign.uses, *named))}
         used = {it for it in used if not it.startswith(campaign.omits)}
         # Only a campaign that names a page runs its commands.
-        used = {it for it in used if not it.endswith(".md") or it.startswith(RUNBOOKS)}
+        used = {it for it in used if not it.endswith(".md") or it.startswith(PAGES)}
         sources = (it for it in self.paths if self.folder_of(it) in folders)
         used.update(it for it in sources if campaign.runs_crate_tests or not TEST_FILE.search(it))
         return self.with_imports(used)
