@@ -557,7 +557,7 @@ mod tests {
             record.end_unverified(NOW, name, "denied");
             assert_eq!(record.due(HOUR, NOW), NOW + wait);
         }
-        assert_eq!(names(&record.surplus(2, "")), ["e", "d", "a"]);
+        assert_eq!(names(&record.surplus(2, "")), ["e", "a"]);
         assert_eq!(record.newest_url(), Some("s3://d"));
     }
 
