@@ -281,13 +281,17 @@ impl Server {
         self.logs.close();
         holdfast_server::vault::streams::close(&self.vault);
         self.stop.cancel();
-        while self.listeners.join_next().await.is_some() {}
+        let direct = async { while self.listeners.join_next().await.is_some() {} };
+        let forwarded = &self.router.forwarded;
+        tokio::join!(direct, forwarded.await_present(DRAIN_TIME_MAX));
+        forwarded.close().await;
         if tokio::time::timeout(SHUTDOWN_TIME_MAX, self.vault.shutdown())
             .await
             .is_err()
         {
             tracing::warn!("timed out sealing the vault");
         }
+        forwarded.flush().await;
         if let Some(deregistration) = deregistration {
             let _ = deregistration.await;
         }

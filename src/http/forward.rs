@@ -7,6 +7,7 @@
 
 use std::convert::Infallible;
 use std::net::IpAddr;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,13 +26,15 @@ use hyper::{Method, Request, Response, Uri};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Mutex;
+use tokio_util::sync::CancellationToken;
 
 use super::body::Body;
+use super::errors::{self, Spelling};
 use super::request::{Arrival, WORDS};
-use super::router::Router;
+use super::router::{Router, not_done};
 use super::watched::{Watched, Watcher};
 use crate::physical::BoxFuture;
-use crate::vault::client_address;
+use crate::vault::{VaultError, client_address};
 
 /// Set by the forwarding node: the client's IP address or `-`, and then its certificates in base64.
 /// They share one header because every release from `AUTHORITY` on removes it from a client's request.
@@ -110,6 +113,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(2);
 const PING_TIME_MAX: Duration = Duration::from_secs(28);
 /// After this time it gets no new request, and is given up once it is no longer the active node.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
+const CLOSING_TIME_MAX: Duration = Duration::from_secs(5);
 /// What is on its way for one request.
 const WINDOW_BYTES: u32 = 1 << 20;
 /// And for all of them: who does not read an answer must not hold up the others'.
@@ -213,8 +217,9 @@ impl<D: Dial> Forwarder for Client<D> {
                 Ok(response) => Ok(received(response)),
                 Err(mut error) => {
                     let returned = error.take_message().is_some();
-                    let reason = error.into_error().to_string();
-                    Err(if returned {
+                    let error = error.into_error();
+                    let reason = error.to_string();
+                    Err(if returned || is_unprocessed(&error) {
                         ForwardError::NotSent { reason }
                     } else {
                         ForwardError::Lost { reason }
@@ -223,6 +228,14 @@ impl<D: Dial> Forwarder for Client<D> {
             }
         })
     }
+}
+
+/// Whether a closing peer has said that it never began the request (RFC 9113, section 8.7).
+fn is_unprocessed(error: &hyper::Error) -> bool {
+    let cause = std::error::Error::source(error).and_then(|it| it.downcast_ref::<h2::Error>());
+    cause.is_some_and(|it| {
+        it.is_go_away() && it.is_remote() && it.reason() == Some(h2::Reason::NO_ERROR)
+    })
 }
 
 fn received(response: Response<Incoming>) -> Response<Body> {
@@ -312,19 +325,45 @@ fn end_to_end(headers: &HeaderMap) -> HeaderMap {
     kept
 }
 
-/// Answers what other nodes forward over `stream`, until they close it.
+/// Answers what other nodes forward over `stream`, until they close it. If the caller gives up, as
+/// when the node seals, the requests that have begun still get their responses.
 pub async fn serve(stream: impl Stream, router: Arc<Router>, arrival: Arrival) {
-    let arrival = Arc::new(arrival);
+    let (closing, connections) = (
+        CancellationToken::new(),
+        router.forwarded.connections.clone(),
+    );
+    let _close = closing.clone().drop_guard();
+    let _ = connections
+        .spawn(serve_until(stream, router, arrival, closing))
+        .await;
+}
+
+/// Keeps `guard` until the body is sent.
+fn holding(body: Body, guard: impl Send + 'static) -> Body {
+    body.map_err(move |error| (error, &guard).0).boxed_unsync()
+}
+
+async fn serve_until(
+    stream: impl Stream,
+    router: Arc<Router>,
+    arrival: Arrival,
+    closing: CancellationToken,
+) {
+    let (arrival, gate) = (Arc::new(arrival), closing.clone());
     let service = service_fn(move |request: Request<Incoming>| {
-        let router = Arc::clone(&router);
-        let arrival = Arc::clone(&arrival);
+        let (router, arrival) = (Arc::clone(&router), Arc::clone(&arrival));
+        let admitted = router.forwarded.admit().filter(|_| !gate.is_cancelled());
         async move {
             let request = request.map(|body| body.map_err(Into::into).boxed_unsync());
             let (client, chain) = (original_client(&request), original_chain(&request));
-            Ok::<_, Infallible>(with_client(client, chain, router.route(request, &arrival)).await)
+            let reply = match admitted {
+                Some(_) => with_client(client, chain, router.route(request, &arrival)).await,
+                None => not_done(errors::reply(&VaultError::NoActiveNode, Spelling::Logical)),
+            };
+            Ok::<_, Infallible>(reply.map(|body| holding(body, admitted)))
         }
     });
-    let served = hyper::server::conn::http2::Builder::new(TokioExecutor::new())
+    let connection = hyper::server::conn::http2::Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())
         .keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_TIME_MAX)
@@ -332,11 +371,31 @@ pub async fn serve(stream: impl Stream, router: Arc<Router>, arrival: Arrival) {
         .initial_connection_window_size(WINDOWS_BYTES)
         .max_concurrent_streams(STREAMS_MAX)
         .max_header_list_size(HEADER_LIST_BYTES_MAX)
-        .serve_connection(TokioIo::new(stream), service)
-        .await;
+        .serve_connection(TokioIo::new(stream), service);
+    let served = run_until(connection, closing, |it| it.graceful_shutdown()).await;
     if let Err(error) = served {
         tracing::debug!(%error, "forwarded requests ended");
     }
+}
+
+/// Runs a connection to its end, or until it has had time to close.
+fn run_until<C>(
+    connection: C,
+    closing: CancellationToken,
+    close: fn(Pin<&mut C>),
+) -> BoxFuture<'static, C::Output>
+where
+    C: Future<Output = hyper::Result<()>> + Send + 'static,
+{
+    let mut connection = Box::pin(connection);
+    Box::pin(async move {
+        if let Some(ended) = closing.run_until_cancelled(connection.as_mut()).await {
+            return ended;
+        }
+        close(connection.as_mut());
+        let ended = tokio::time::timeout(CLOSING_TIME_MAX, connection);
+        ended.await.unwrap_or(Ok(()))
+    })
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ mod budget;
 mod complexity;
 mod controls;
 pub(crate) mod diagnostics;
+mod drain;
 mod entrance;
 mod errors;
 mod events;

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use super::admission::{self, Admission, CHECK_TOKEN, Charge, Memory};
 use super::body::{Body, empty, full, within};
 use super::complexity::JsonLimits;
+use super::drain::Drain;
 use super::errors::Spelling;
 use super::forward::{ForwardError, Forwarder};
 use super::path::{Target, target};
@@ -58,6 +59,7 @@ pub struct Router {
     /// time, lest strangers fill its disk.
     pub(super) founding: Arc<Semaphore>,
     pub(super) requests: diagnostics::Requests,
+    pub(crate) forwarded: Drain,
     pub(crate) process: OnceLock<diagnostics::Process>,
     hold_time_max: Duration,
 }
@@ -82,6 +84,7 @@ impl Router {
             memory: Memory::default(),
             founding: Arc::new(Semaphore::new(1)),
             requests: diagnostics::Requests::default(),
+            forwarded: Drain::default(),
             process: OnceLock::new(),
             hold_time_max,
         })
@@ -244,12 +247,14 @@ impl Router {
                 Ok(reply) => return reply,
                 Err(error) => error,
             };
-            let Some(doer) = other_doer(&error) else {
-                return errors::reply(&error, spelling);
-            };
-            if arrival.forwarded {
+            let doer = other_doer(&error);
+            // When this node seals, the standby that has asked it can ask the next leader.
+            if arrival.forwarded && (doer.is_some() || matches!(error, VaultError::Sealed)) {
                 return not_done(errors::reply(&error, spelling));
             }
+            let Some(doer) = doer else {
+                return errors::reply(&error, spelling);
+            };
             if doer == Doer::ActiveNode {
                 if flag(&call.headers, "x-vault-no-request-forwarding") {
                     return Box::pin(self.redirect_to_active(&call.uri)).await;
