@@ -84,9 +84,10 @@ fn rotate(call: &Call) -> Outcome {
 fn show(call: &Call, response: Value, is_verifying: bool) -> Outcome {
     // A warning that the outcome is unknown matters in every format.
     warn(&Output::new(Format::Table, None), &response);
+    let has_warned = response["warnings"][0].is_string();
     let data = unwrapped(response);
     let has_keys = data["keys"].is_array();
-    if has_keys && data["verification_required"] == true && call.output.is_table() {
+    if has_keys && data["verification_required"] == true && call.output.is_table() && !has_warned {
         eprintln!(
             "warning: the new keys are inactive until you enter them with -verify; keep the old \
              keys until then"

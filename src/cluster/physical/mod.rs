@@ -296,6 +296,13 @@ pub trait Backend: Physical {
         Box::pin(async { Ok(false) })
     }
 
+    /// The transactions that put `key`, among the entries that a stopped node has in its log but
+    /// has not applied. Each may or may not be committed.
+    #[doc(hidden)]
+    fn unapplied_writes<'a>(&'a self, _key: &'a str) -> BoxFuture<'a, Vec<Transaction>> {
+        Box::pin(async { Vec::new() })
+    }
+
     /// Whether this node has switched to tables, for which every member had the feature level.
     #[doc(hidden)]
     fn has_enabled_tables(&self) -> bool {

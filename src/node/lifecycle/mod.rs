@@ -40,7 +40,7 @@ use crate::snapshot::TableCare;
 use crate::sync::queue::{self, Receiver, Sender};
 use crate::threads::{Parts, Start, Threads, spawn};
 use crate::transport::DurableEnd;
-use crate::types::{ClusterId, LogIndex, Member, Membership, Millis, NodeId};
+use crate::types::{ClusterId, Entry, EntryPayload, LogIndex, Member, Membership, Millis, NodeId};
 use crate::upkeep;
 use crate::wal::Damage;
 
@@ -73,6 +73,15 @@ enum Phase<M: StateMachine> {
     /// The node was closed, or has reported a failure.
     #[default]
     Ended,
+}
+
+impl<M: StateMachine> Phase<M> {
+    fn stopped(state: Box<State<M>>, log: Log<M>) -> Self {
+        match log {
+            Log::Valid(recovery) => Self::Stopped(state, Some(recovery)),
+            Log::Corrupt(_) | Log::Missing => Self::Stopped(state, None),
+        }
+    }
 }
 
 struct Repairing<M: StateMachine> {
@@ -244,6 +253,27 @@ impl<M: StateMachine> Lifecycle<M> {
         self.lock.locked().take()
     }
 
+    /// The commands in the log of a stopped node that it does not know to be committed.
+    pub async fn unapplied_commands(&self) -> Vec<Arc<[u8]>> {
+        let mut phase = self.phase.lock().await;
+        if matches!(*phase, Phase::Stopped(_, None))
+            && self.has_entries()
+            && let Ok((state, log)) = self.take_stopped(&mut phase).await
+        {
+            *phase = Phase::stopped(state, log);
+        }
+        let Phase::Stopped(state, Some(log)) = &*phase else {
+            return Vec::new();
+        };
+        let entries = &log.recovered.entries;
+        let tail = &entries[entries.partition_point(|it| it.index <= state.meta.index)..];
+        let command = |entry: &Entry| match &entry.payload {
+            EntryPayload::Command(command) => Some(Arc::clone(command)),
+            _ => None,
+        };
+        tail.iter().filter_map(command).collect()
+    }
+
     /// Runs file I/O off the asynchronous threads.
     pub async fn blocking<T: Send + 'static>(
         &self,
@@ -293,10 +323,7 @@ impl<M: StateMachine> Lifecycle<M> {
             }
             (Ok(network), Log::Corrupt(it)) => self.repair(state, *it, events, network),
             (network, log) => {
-                *phase = match log {
-                    Log::Valid(recovery) => Phase::Stopped(state, Some(recovery)),
-                    Log::Corrupt(_) | Log::Missing => Phase::Stopped(state, None),
-                };
+                *phase = Phase::stopped(state, log);
                 return network.map(drop);
             }
         };

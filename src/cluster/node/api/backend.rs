@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use super::handle::RaftNode;
 use super::problems::problems;
 use super::reports::{self, servers_of};
+use crate::codec::decode_command;
 use crate::membership::forecast::forecast;
 use crate::membership::picture::picture;
 use crate::membership::{
@@ -31,7 +32,8 @@ use crate::physical::{
 };
 use crate::snapshot::TableCare;
 use crate::types::{
-    ClusterId, Incarnation, LogIndex, Member, MembershipChange, Outcome, Term, Transaction,
+    ClusterId, Command, Incarnation, LogIndex, Member, MembershipChange, Operation, Outcome, Term,
+    Transaction,
 };
 
 type Pending<'a, T> = BoxFuture<'a, Result<T, PhysicalError>>;
@@ -73,6 +75,26 @@ impl Backend for RaftNode {
 
     fn take_bootstrap_permit(&self) -> Pending<'_, bool> {
         Box::pin(async { self.instance().take_bootstrap_permit().await })
+    }
+
+    fn unapplied_writes<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Vec<Transaction>> {
+        let puts =
+            move |it: &Operation| matches!(it, Operation::Put { key: put, .. } if put == key);
+        let write = move |command: Arc<[u8]>| match decode_command(&command) {
+            Ok(Command::Transaction(it)) if it.operations.iter().any(puts) => Some(it),
+            _ => None,
+        };
+        let it = self.instance();
+        // In a task, because a cancelled call could leave the node without its state.
+        let commands = tokio::spawn(async move { it.node.unapplied_commands().await });
+        Box::pin(async move {
+            commands
+                .await
+                .into_iter()
+                .flatten()
+                .filter_map(write)
+                .collect()
+        })
     }
 
     fn note_storage_term(&self, term: u64) {

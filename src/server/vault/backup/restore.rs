@@ -68,7 +68,8 @@ impl Backups {
         let AcceptedSnapshot { entries, turn } = accepted;
         tracing::info!("restoring a snapshot");
         turn.replace();
-        let restored = match turn.founds {
+        let founds = turn.founds;
+        let restored = match founds {
             true => self.found(without_dr_state(entries)).await,
             false => self
                 .backend
@@ -81,6 +82,11 @@ impl Backups {
         tracing::info!("snapshot restored");
         // Follow a changed keyring and cluster name now, rather than in the next request.
         match self.seal.follow_storage().await {
+            // Until the members record the restore, the snapshot's keys unseal none of them.
+            Err(VaultError::Sealed) if !founds => match self.storage.make_known().await.pop() {
+                Some(warning) => Err(VaultError::Internal(warning)),
+                None => Ok(()),
+            },
             Ok(_) | Err(VaultError::Sealed) => Ok(()),
             Err(error) => Err(error),
         }

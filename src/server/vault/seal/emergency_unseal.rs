@@ -88,12 +88,12 @@ async fn configure(call: Call) -> Result<Option<Response>> {
         warnings,
         ..Response::default()
     };
-    let committed = call
+    let mut committed = call
         .storage
         .finish(batch.queued_with(session), response)
         .await?;
-    if committed.is_some() {
-        call.storage.make_known().await;
+    if let Some(response) = &mut committed {
+        response.warnings.extend(call.storage.make_known().await);
         tracing::warn!(enabled, "emergency unseal was configured");
     }
     Ok(committed)

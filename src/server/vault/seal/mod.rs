@@ -15,6 +15,7 @@ pub(super) mod key_rotation;
 mod migration;
 pub(super) mod new_shares;
 mod opening;
+mod pending_rekey;
 pub(super) mod root_generation;
 pub(super) mod root_key;
 pub(super) mod seal_proof;

@@ -19,16 +19,16 @@ use crate::logical::{Body, Fields, Handler, Reply, Schema, bad, data, for_older_
 use crate::physical::PhysicalError;
 use crate::vault::storage::seal_config::{SealConfig, read_seal_config};
 use crate::vault::storage::{Batch, Committed, SUCCESSION, Session};
-use crate::vault::{InitRequest, Response, Result, lock, object};
+use crate::vault::{InitRequest, Response, Result, lock, object, uuid};
 
 /// For a rekey whose outcome is unknown.
 const UNKNOWN: &str = "the new keys may or may not be in effect: keep both the new and the old \
-     keys, and test which set unseals a node";
+     keys until another rotation has completed, which accepts only the valid set";
 
 /// Also reaches a client that repeats the last share because it lost the first response.
 const NOT_IN_PROGRESS: &str = "no rotation in progress: if enough new keys were submitted for \
-     verification, they may be in effect; keep both the new and the old keys, and test which set \
-     unseals a node";
+     verification, they may be in effect; keep both the new and the old keys until another \
+     rotation has completed, which accepts only the valid set";
 
 /// A wrapped response is stored behind the barrier, which only the shares in it would open.
 const NOT_WRAPPED: &str = "new unseal keys are wrapped only with require_verification: if the \
@@ -265,20 +265,18 @@ impl Seal {
         let unseal_key = UnsealKey::generate();
         let shares = split(&unseal_key, config)?;
         let batch = self.with_shares(session, &unseal_key, config).await?;
-        let warnings = match self.storage.commit(batch).await {
-            Ok(Committed::Applied) => {
-                self.storage.make_known().await;
-                Vec::new()
-            }
+        let (warnings, verification_nonce) = match self.storage.commit(batch).await {
+            Ok(Committed::Applied) => (self.storage.make_known().await, String::new()),
             Ok(Committed::Conflict) => return bad(KEYRING_CHANGED),
-            // The new shares may be the only valid ones, so return them.
-            Err(PhysicalError::OutcomeUnknown { .. }) => vec![UNKNOWN.to_owned()],
+            // The new shares may be the only valid ones, and clients print them only with
+            // `complete`. A pending verification tells those clients to keep the old ones too.
+            Err(PhysicalError::OutcomeUnknown { .. }) => (vec![UNKNOWN.to_owned()], uuid()),
             Err(error) => return Err(error.into()),
         };
         self.replaced_shares();
         Ok(Response {
             warnings,
-            ..new_shares(nonce, &shares, "")
+            ..new_shares(nonce, &shares, &verification_nonce)
         })
     }
 
@@ -376,10 +374,10 @@ impl Seal {
         };
         let told = match self.storage.commit(batch).await {
             Ok(Committed::Applied) => {
-                self.storage.make_known().await;
+                let warnings = self.storage.make_known().await;
                 self.replaced_shares();
-                let done = json!({"complete": true, "nonce": given.nonce});
-                Ok(data(object(done)))
+                let done = data(object(json!({"complete": true, "nonce": given.nonce})));
+                Ok(Response { warnings, ..done })
             }
             Ok(Committed::Conflict) => bad(KEYRING_CHANGED),
             Err(PhysicalError::OutcomeUnknown { .. }) => bad(UNKNOWN),

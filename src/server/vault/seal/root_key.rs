@@ -38,13 +38,13 @@ impl Seal {
         let config = read_seal_config(session).await?;
         let seal = self.seal_in_use(session).await?;
         let batch = rotated(session, seal.as_ref(), &held.unseal_key, &config).await?;
-        let response = self
+        let mut response = self
             .storage
             .finish(batch.queued_with(session), Response::default())
             .await?;
-        if seal.is_some() {
+        if let Some(response) = response.as_mut().filter(|_| seal.is_some()) {
             // The operator may retire the old wrapping key next.
-            self.storage.make_known().await;
+            response.warnings = self.storage.make_known().await;
         }
         Ok(response)
     }

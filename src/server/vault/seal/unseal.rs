@@ -8,7 +8,7 @@ use super::absence::Opens;
 use super::consent::WRONG_RECOVERY_KEY;
 use super::migration::refuse_migrating;
 use super::opening::{OpenError, open_keyring};
-use super::{Seal, absence};
+use super::{Seal, absence, pending_rekey};
 use crate::barrier::{
     BarrierError, KEY_BYTES, KEYRING_PATH, RootKey, STORED_ROOT_KEY_PATH, UnsealKey,
 };
@@ -133,7 +133,8 @@ impl Seal {
                 return bad(format!("invalid key: {WRONG_RECOVERY_KEY}"));
             }
             lock(&self.auto_seal).may_migrate = migrate;
-            self.open(unseal_key).await?;
+            let former = pending_rekey::former_key(self, &unseal_key).await;
+            self.open(former.unwrap_or(unseal_key)).await?;
         }
         Ok(true)
     }
@@ -145,13 +146,18 @@ impl Seal {
             let text = "no usable seal configuration in storage";
             return Err(VaultError::Internal(text.to_owned()));
         };
-        // A member that was away takes its own shares or the current ones, whose thresholds differ.
+        // A member takes its own shares or newer ones, whose thresholds may differ.
         let current = lock(&self.state).absence.seal().cloned();
         let mut configs = Vec::from_iter(current.into_iter().chain([config]));
+        configs.extend(pending_rekey::configs(self).await);
         configs.sort_by_key(|config| config.secret_threshold);
         let higher = configs.pop().expect("the node's own configuration");
         let threshold = usize::from(higher.require_shares()?.secret_threshold);
-        let lower = configs.pop().map(|it| usize::from(it.secret_threshold));
+        let is_lower = |count| {
+            configs
+                .iter()
+                .any(|it| usize::from(it.secret_threshold) == count)
+        };
         let early = {
             let mut state = lock(&self.state);
             let progress = state
@@ -159,7 +165,7 @@ impl Seal {
                 .get_or_insert_with(|| Progress::new(threshold));
             progress.set_threshold(threshold);
             match progress.provide(share, uuid) {
-                Ok(Provided::Pending) if Some(progress.count()) == lower => progress.combined(),
+                Ok(Provided::Pending) if is_lower(progress.count()) => progress.combined(),
                 Ok(Provided::Pending) => None,
                 Ok(Provided::Complete(combined)) => return Ok(Some(combined)),
                 Err(error) => {
@@ -172,7 +178,9 @@ impl Seal {
         let Some(key) = early.as_ref().and_then(|it| UnsealKey::from_slice(it).ok()) else {
             return Ok(None);
         };
-        if matches!(absence::opens(self, &key).await, Opens::Neither) {
+        if matches!(absence::opens(self, &key).await, Opens::Neither)
+            && pending_rekey::former_key(self, &key).await.is_none()
+        {
             return Ok(None);
         }
         lock(&self.state).progress = None;

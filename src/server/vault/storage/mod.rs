@@ -279,14 +279,18 @@ impl Storage {
 
     /// Persists the commit index by committing an empty transaction. A sealed node applies only
     /// what it knows to be committed, so this must follow every change of the unseal keys.
-    pub(crate) async fn make_known(&self) {
-        if self.backend.raft_role() != RaftRole::Storage {
-            return;
+    /// Returns a warning for the operator if that fails.
+    pub(crate) async fn make_known(&self) -> Vec<String> {
+        const WARNING: &str = "the change is in effect, but not every member has recorded that: \
+            keep the previous keys until the cluster has taken another write, because a node that \
+            restarts before then may need them";
+        if self.backend.raft_role() == RaftRole::Storage
+            && let Err(error) = self.backend.commit(Transaction::default()).await
+        {
+            tracing::warn!(%error, "{WARNING}");
+            return vec![WARNING.to_owned()];
         }
-        if let Err(error) = self.backend.commit(Transaction::default()).await {
-            tracing::warn!(%error, "failed to persist the commit index; until the next write, a \
-                 restarted node may require the old unseal keys");
-        }
+        Vec::new()
     }
 }
 

@@ -227,6 +227,7 @@ async fn new_shares_that_may_be_in_force_are_told_with_a_warning() {
     let (last, ()) = tokio::join!(last, meanwhile);
     let last = last.unwrap();
     assert!(last.warnings[0].starts_with("the new keys may or may not be in effect"));
+    assert_eq!(last.data.as_ref().unwrap()["verification_required"], true);
 
     node.vault.seal(Some(&node.root_token)).await.unwrap();
     let new = &last.data.unwrap()["keys_base64"][0];
