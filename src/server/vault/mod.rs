@@ -210,6 +210,7 @@ impl Vault {
             Box::pin(async { Ok(()) })
         });
         mounts::upgrade::start(&self.storage, tasks);
+        system::unmount::start(&self.storage, &self.tokens, tasks);
         self.controls.start(tasks);
         self.tokens.start(tasks);
         self.watch.start(tasks);

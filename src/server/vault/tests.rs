@@ -22,6 +22,7 @@ mod root_generation;
 mod rotation;
 mod successor;
 mod tokens;
+mod unmount;
 mod userpass;
 mod wrapping;
 

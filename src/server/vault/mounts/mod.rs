@@ -239,6 +239,10 @@ impl MountEntry {
     }
 
     /// Being removed: nothing may be read or written there.
+    pub(crate) fn has_flag(&self, name: &str) -> bool {
+        self.fields.get(name) == Some(&Value::Bool(true))
+    }
+
     pub(crate) fn is_tainted(&self) -> bool {
         self.summary.is_tainted
     }

@@ -5,6 +5,7 @@ pub(super) mod mount_paths;
 pub(super) mod remount;
 pub(super) mod sys_paths;
 pub(super) mod tools;
+pub(super) mod unmount;
 pub(super) mod unsupported;
 pub(super) mod usage;
 pub(super) mod versions;

@@ -5,12 +5,10 @@ use std::sync::Arc;
 use serde_json::{Map, Value, json};
 
 use crate::logical::{Access, Fields, Name, Schema, bad, data, data_twice};
-use crate::vault::controls::quotas;
 use crate::vault::mounts::legacy_tables::convert_legacy_tables;
 use crate::vault::mounts::unserved::{self, described};
 use crate::vault::mounts::upgrade::{check_upgrade, run_upgrade_hook, start_upgrade};
-use crate::vault::mounts::{MountEntry, MountTable, StoredMount, Table, find_backend, note};
-use crate::vault::storage::{bounded_count, keys_below};
+use crate::vault::mounts::{MountEntry, MountTable, Table, find_backend, note};
 use crate::vault::tokens::{Call, Route};
 use crate::vault::{Response, Result, object, text_field, uuid};
 
@@ -161,68 +159,17 @@ async fn enable(call: &Call, table: &MountTable, path: &str) -> Result<Option<Re
     storage.finish(batch, Response::default()).await
 }
 
-// Taints the entry first, which blocks writes below the mount, so deleted data stays deleted. After
-// a crash the taint remains, and disabling again resumes the deletion.
 async fn disable(call: &Call, table: &MountTable, path: &str) -> Result<Option<Response>> {
-    let (storage, session) = (&call.storage, &call.session);
     if path == "auth/token/" {
         return bad("token credential backend cannot be disabled");
     }
     if !path.starts_with(AUTH) && PROTECTED.iter().any(|taken| path.starts_with(taken)) {
         return bad(format!("cannot unmount \"{path}\""));
     }
-    let Some(mount) = table.at(path) else {
-        return Ok(Some(Response::default()));
-    };
-    if !mount.entry.is_tainted() {
-        if !path.starts_with(AUTH) {
-            // Fails, with the mount intact, if a secret cannot be revoked.
-            call.tokens().revoke_leases_below(session, path).await?;
-            // A lease that was issued during a move has the former path.
-            for former in super::remount::former_paths(session, path).await? {
-                call.tokens()
-                    .revoke_leases_of_moved(session, &former, mount.entry.uuid())
-                    .await?;
-            }
-        }
-        let mut batch = session.batch();
-        table.fence(session, &mut batch, &mount.storage_path)?;
-        let marked = mount.entry.clone().with("tainted", json!(true));
-        batch.expect(&mount.storage_path, Some(&mount.stored));
-        batch.put(&mount.storage_path, &marked.to_json());
-        // No request reaches a tainted mount.
-        note::reset(session, &mut batch, &mount.entry, None);
-        batch.begin_removal();
-        storage.commit_queued(batch).await?;
-        return Ok(None);
+    match table.at(path) {
+        Some(mount) => super::unmount::disable(call, table, mount).await,
+        None => Ok(Some(Response::default())),
     }
-    call.tokens().revoke_leases_below(session, path).await?;
-    delete_data(call, mount).await?;
-    let mut batch = session.batch();
-    table.fence(session, &mut batch, &mount.storage_path)?;
-    batch.expect(&mount.storage_path, Some(&mount.stored));
-    batch.delete(&mount.storage_path);
-    quotas::follow_mount(session, &mut batch, path, None).await?;
-    storage.finish(batch, Response::default()).await
-}
-
-async fn delete_data(call: &Call, mount: &StoredMount) -> Result<()> {
-    let (storage, session) = (&call.storage, &call.session);
-    let mut keys = keys_below(session, mount.entry.data_prefix()).await?;
-    let [lockouts, _] = mount.entry.lockout_folders();
-    keys.append(&mut keys_below(session, lockouts).await?);
-    let mut rest = keys.as_slice();
-    while !rest.is_empty() {
-        let (some, later) = rest.split_at(bounded_count(rest));
-        rest = later;
-        let mut batch = session.batch();
-        batch.expect(&mount.storage_path, Some(&mount.stored));
-        some.iter().for_each(|key| batch.delete(key));
-        batch.begin_removal();
-        // A conflict means a concurrent deletion or a restore; the final commit detects both.
-        storage.commit(batch).await?;
-    }
-    Ok(())
 }
 
 /// The mount tables, and the path of the mount that a call names below `root`.
