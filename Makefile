@@ -8,7 +8,7 @@
 #   make dist       a stripped tarball and a .deb in target/dist
 #   make release-check   the long campaigns that the changes since their last pass can affect
 #
-# Longer runs: jepsen, sim, model, mutants, cargo-mutants, loom, kills, faults, archive, bench,
+# Longer runs: replay, jepsen, sim, model, mutants, cargo-mutants, loom, kills, faults, archive, bench,
 # scale, soak, merging, fuzz, openapi, differential, kubernetes, compat, histories, unsafe,
 # dist-test, container-test, chart, monitoring, vault. Each is described below.
 
@@ -328,6 +328,23 @@ dr-bench: server harness
 .PHONY: operator
 operator: server harness
 	$(JEPSEN) run --workload operator --seed $(SEED) --time-limit $(or $(OPERATOR_SECONDS),3600) $(OPERATOR)
+
+## Real servers in virtual time: REPLAY_SEEDS random plans, some with release 0.3.0, and then the
+## sweep of every command that changes keys, seals or membership. REPLAY passes options.
+.PHONY: replay replay-sweep replay-short
+replay: server harness
+	tests/compat/run.sh replay
+	$(JEPSEN) replay --seeds $(or $(REPLAY_SEEDS),0..5000) --keep-going \
+	    --old-server target/compat/holdfast-0.3.0 $(REPLAY)
+
+replay-sweep: server harness
+	$(JEPSEN) replay --sweep --keep-going $(REPLAY)
+
+## A few seeds twice, whose hashes must be equal, then the stored plans and two short sweeps.
+replay-short: unit-build
+	$(CHECKED_JEPSEN) replay --jobs 1 --seeds 0..3 --twice
+	$(CHECKED_JEPSEN) replay --jobs 1 jepsen/plans/*.plan
+	$(CHECKED_JEPSEN) replay --jobs 1 --sweep jepsen/plans/*.sweep
 
 ## 500 start-ups of self-initializing nodes under kills, partitions and lost volumes.
 .PHONY: self-init

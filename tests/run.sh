@@ -42,7 +42,7 @@ case ${1:-} in
 test)
     prepare() { stages 0 venv; }
     timed() { stages 0 unit clients-bao jepsen-short archive-short; }
-    untimed() { stages 19 sim-short ${BESIDE:-} loom; }
+    untimed() { stages 19 sim-short replay-short ${BESIDE:-} loom; }
     ;;
 test-rest)
     prepare() { stages 0 tools clients-collect; }

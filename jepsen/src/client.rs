@@ -34,6 +34,11 @@ pub struct Reply {
 }
 
 impl Reply {
+    /// Whether Holdfast promises that the request has had no effect.
+    pub fn is_refusal(&self) -> bool {
+        matches!(self.status, 300..500 | 503 | 507) || self.says("[\"local node not active")
+    }
+
     /// Whether the status is 2xx.
     pub fn is_success(&self) -> bool {
         (200..300).contains(&self.status)

@@ -18,6 +18,7 @@ mod mutants;
 mod process;
 mod run;
 mod scenario;
+mod scheduler;
 mod sim;
 mod statistics;
 mod storage;
@@ -41,6 +42,11 @@ enum Verdict {
 enum Command {
     /// Run workloads against a real cluster under faults, and check the history.
     Run(Box<run::Options>),
+    /// Run real clusters in virtual time, with faults at any effect, and replay any failure.
+    Replay(run::replay::Arguments),
+    /// The process that `replay` starts under the scheduler.
+    #[command(hide = true)]
+    Drive,
     /// Check a stored run again and rewrite its results and report.
     Analyze {
         /// The run's directory.
@@ -97,9 +103,18 @@ impl Experiment {
     }
 }
 
+fn main() -> ExitCode {
+    match parse() {
+        Command::Replay(arguments) => run::exit_code(run::replay::run(arguments)),
+        Command::Drive => run::exit_code(run::replay::drive().map(|()| Default::default())),
+        command => in_real_time(command),
+    }
+}
+
 #[tokio::main]
-async fn main() -> ExitCode {
-    let experiment = match parse() {
+async fn in_real_time(command: Command) -> ExitCode {
+    let experiment = match command {
+        Command::Replay(_) | Command::Drive => unreachable!("they have no such runtime"),
         Command::Run(options) => return run::exit_code(run::run(*options).await),
         Command::Analyze { directory } => return run::exit_code(run::analyze(&directory)),
         Command::Preset(preset) => return run::exit_code(preset.run().await),
@@ -130,7 +145,11 @@ async fn main() -> ExitCode {
 fn parse() -> Command {
     Command::try_parse().unwrap_or_else(|error| {
         let subcommand = std::env::args_os().nth(1).unwrap_or_default();
-        if error.use_stderr() && (subcommand == "run" || subcommand == "analyze") {
+        if error.use_stderr()
+            && ["run", "replay", "analyze"]
+                .iter()
+                .any(|it| subcommand == *it)
+        {
             let _ = error.print();
             std::process::exit(255);
         }

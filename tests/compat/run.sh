@@ -4,6 +4,7 @@
 #   build    build the released server from git
 #   callers  compile the jepsen and fuzz crates of 0.1.0 against this tree's library
 #   upgrade  upgrade running clusters from the released server, and downgrade them again
+#   replay   only when named: build 0.3.0 for `jepsen replay`, as holdfast-0.3.0 in COMPAT_DIR
 #
 # HOLDFAST_RELEASED_<commit>  that release's binary, to use instead of building one
 # HOLDFAST_RELEASED           the same as HOLDFAST_RELEASED_95290b9
@@ -40,8 +41,8 @@ scratch_cargo() { # directory argument...
     # This tree's profile, so that they are reused. The released server need not be fast.
     sed -n '/^\[profile.release/,/^$/p' Cargo.toml | sed 's/^\[profile.release\]$/&\ndebug = false/' \
         > "$scratch/profile.toml"
-    sed -n 's/^name = "\(holdfast.*\)"/profile.release.package.\1.opt-level = 0/p' "$1/Cargo.lock" \
-        > "$scratch/unoptimized.toml"
+    sed -n "s/^name = \"\(holdfast.*\)\"/profile.release.package.\1.opt-level = ${level:-0}/p" \
+        "$1/Cargo.lock" > "$scratch/unoptimized.toml"
     (cd "$1" && cargo "${@:2}" --release --config "$scratch/profile.toml" \
         --config "$scratch/unoptimized.toml" --target-dir "$scratch/target")
 }
@@ -52,6 +53,14 @@ build() {
     extract "$scratch/$release"
     scratch_cargo "$scratch/$release" build --locked --features postgresql --bin holdfast
     cp "$scratch/target/release/holdfast" "$scratch/$release"
+}
+
+# The scheduler sees only the system calls that pass through libc.
+replay() {
+    [[ $release = cd6b7ffa && ! -x $scratch/holdfast-0.3.0 ]] || return 0
+    extract "$scratch/$release"
+    level=1 scratch_cargo "$scratch/$release" build --locked --features rustix/use-libc --bin holdfast
+    cp "$scratch/target/release/holdfast" "$scratch/holdfast-0.3.0"
 }
 
 callers() {
@@ -82,8 +91,8 @@ upgrade() {
 
 (($#)) || set -- build callers upgrade
 for step; do
-    [[ $step =~ ^(build|callers|upgrade)$ ]] ||
-        { echo "unknown step $step: expected build, callers or upgrade" >&2; exit 2; }
+    [[ $step =~ ^(build|callers|upgrade|replay)$ ]] ||
+        { echo "unknown step $step: expected build, callers, upgrade or replay" >&2; exit 2; }
     for pinned in "${releases[@]}"; do
         release=${pinned%:*} commit=${pinned#*:}
         echo "=== compat: $step $release"

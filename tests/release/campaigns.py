@@ -50,6 +50,7 @@ BENCHMARKS = harness("bench.rs", "dr_bench.rs", "load.rs", "storage")
 SIMULATOR = harness("sim.rs", "simulation/")
 MODEL, MUTANTS = harness("model.rs"), harness("mutants/")
 OPERATOR, SELF_INIT = harness("run/operator/"), harness("run/self_init/")
+REPLAY = ("jepsen/scheduler/", "jepsen/plans/sweep.txt")
 PROCESSES = harness("run/", "scenario", "report/", "store/", "client.rs", "process.rs")
 
 
@@ -112,9 +113,11 @@ CAMPAIGNS = (
     on_processes("faults", omits=OPERATOR + SELF_INIT),
     Campaign("differential", uses=clients()),
     Campaign("openapi", uses=clients()),
-    on_processes("server-mutants", ("jepsen/server-mutants/",), OPERATOR),
+    on_processes("server-mutants", ("jepsen/server-mutants/", *REPLAY)),
+    on_processes("replay-sweep", REPLAY, SELF_INIT),
+    on_processes("replay", (*REPLAY, "tests/compat/run.sh"), SELF_INIT),
     fuzzing("fuzz-storage", ("holdfast-storage",)),
-    on_processes("operator", omits=SELF_INIT),
+    on_processes("operator", omits=SELF_INIT + harness("run/operator/replay/")),
     fuzzing("fuzz-server", ("holdfast",)),
 )
 
@@ -122,7 +125,7 @@ CAMPAIGNS = (
 SIZES = """SEEDS SEED MODEL_SECONDS JEPSEN_SECONDS FUZZ_SECONDS FUZZ_TARGETS FUZZ_SANITIZER
     OPERATOR_SECONDS DIFFERENTIAL_SEEDS FLOOD_SECONDS OPENAPI_EXAMPLES MUTANTS OPERATOR DR BINARY
     TESTS OLD_SERVER MAKEFLAGS MAKELEVEL HOLDFAST_PROGRAM HOLDFAST_SERVER HOLDFAST_RELEASED
-    PYTEST_ADDOPTS"""
+    PYTEST_ADDOPTS REPLAY REPLAY_SEEDS"""
 TEST_FILE = re.compile(r"/(tests|testdata|examples|proptest-regressions)/|[/_]tests\.rs$")
 
 

@@ -36,6 +36,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
 
 use nemesis::Schedule;
+pub use operator::replay;
 pub use options::Options;
 pub use preset::Preset;
 use recorder::Recorder;
@@ -185,6 +186,7 @@ impl Run {
         eprintln!("{server}; seed {seed}; workloads [{workloads}]; nemeses [{nemeses}]");
         self.bed.form().await.context("form the cluster")?;
         self.workloads.set_up(&self.bed).await?;
+        self.bed.converge().await?;
         for node in self.bed.all() {
             self.services
                 .spawn(observer::observe(Arc::clone(&self.bed), node));
@@ -316,13 +318,14 @@ fn judge(recording: &Recording, store: &Path) -> anyhow::Result<Verdict> {
 
 /// Prints the operations that prove a violation.
 pub fn print_witness(witness: &[Op]) {
-    for op in witness {
-        let (start, end) = (op.start as f64 / 1e6, op.end as f64 / 1e6);
-        let error = op.error.as_deref().unwrap_or_default();
-        let request = format!("{} {} {} {}", op.node, op.f, op.key, op.value);
-        println!(
-            "    {start:.6}..{end:.6} {request}: {:?} {error}",
-            op.outcome
-        );
-    }
+    witness
+        .iter()
+        .for_each(|op| println!("    {}", describe(op)));
+}
+
+fn describe(op: &Op) -> String {
+    let (start, end) = (op.start as f64 / 1e6, op.end as f64 / 1e6);
+    let error = op.error.as_deref().unwrap_or_default();
+    let request = format!("{} {} {} {}", op.node, op.f, op.key, op.value);
+    format!("{start:.6}..{end:.6} {request}: {:?} {error}", op.outcome)
 }

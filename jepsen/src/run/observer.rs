@@ -35,6 +35,14 @@ pub async fn observe(bed: Arc<Testbed>, node: usize) -> anyhow::Result<()> {
     }
 }
 
+/// Only keeps the node's role current, for clients that aim at the leader.
+pub async fn follow_role(bed: Arc<Testbed>, node: usize) -> anyhow::Result<()> {
+    loop {
+        bed.nodes[node].set_role(leadership(&bed, node).await.role);
+        tokio::time::sleep(3 * POLL_PERIOD).await;
+    }
+}
+
 async fn leadership(bed: &Testbed, node: usize) -> Sample {
     let response = bed.send(node, Request::get("sys/leader")).await;
     let body = response

@@ -219,8 +219,7 @@ fn outcome(response: &Result<Reply, Failure>, is_holdfast: bool) -> Outcome {
             200..300 => Outcome::Ok,
             400 if reply.says("check-and-set") => Outcome::Fail,
             _ if !is_holdfast => Outcome::Info,
-            300..500 | 503 | 507 => Outcome::Fail,
-            500 if reply.says("[\"local node not active") => Outcome::Fail,
+            _ if reply.is_refusal() => Outcome::Fail,
             _ => Outcome::Info,
         },
     }

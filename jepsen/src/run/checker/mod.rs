@@ -63,8 +63,17 @@ const CHECKERS: [(&str, &dyn Checker); 19] = [
 
 /// Runs every checker.
 pub fn check(recording: &Recording) -> Results {
+    check_except(recording, &[])
+}
+
+/// Runs the checkers that need only the clients' operations.
+pub fn check_clients(recording: &Recording) -> Results {
+    check_except(recording, &["membership", "coverage"])
+}
+
+fn check_except(recording: &Recording, skipped: &[&str]) -> Results {
     let mut results = Results::default();
-    for (name, checker) in CHECKERS {
+    for (name, checker) in CHECKERS.into_iter().filter(|it| !skipped.contains(&it.0)) {
         let finding = match checker.check(recording) {
             Ok(None) => continue,
             Ok(Some(summary)) => finding(Verdict::Valid, summary),

@@ -9,12 +9,15 @@
 //! Its checks steer the walk, so it records no history for `jepsen analyze`.
 
 mod checks;
+mod clients;
 mod coverage;
+mod fault;
 mod finding;
 mod machine;
 mod model;
 mod moment;
 mod planner;
+pub mod replay;
 mod report;
 mod runbook;
 mod shrink;

@@ -53,6 +53,27 @@ impl Planner {
         }
     }
 
+    /// A step that a second operator may take during `action`.
+    pub fn companion(&mut self, model: &Model, action: &Action) -> Option<Action> {
+        let steps = Vec::from_iter(Step::paired().filter(|it| it.is_one_command()));
+        (0..30).find_map(|_| {
+            let (step, other) = (
+                *self.rng.choice(&steps)?,
+                self.rng.usize(..self.cluster_count),
+            );
+            let cluster = if self.rng.bool() {
+                action.cluster
+            } else {
+                other
+            };
+            let companion = Action {
+                kills: false,
+                ..self.variant(model, (step, cluster))
+            };
+            model.allows_beside(action, &companion).then_some(companion)
+        })
+    }
+
     /// Gives up the present goal, because the server refused a step towards it.
     pub fn give_up(&mut self) {
         self.goal = None;

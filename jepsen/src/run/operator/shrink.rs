@@ -3,8 +3,7 @@
 use super::model::{Model, Response};
 use super::step::{Action, CLUSTERS};
 
-/// Including `+kill`.
-const PARAMETERS_MAX: usize = 5;
+const PARAMETERS_MAX: usize = 6;
 
 /// Removes steps and simplifies arguments while the sequence still fails.
 ///
@@ -71,14 +70,20 @@ impl<F: AsyncFnMut(Vec<Action>) -> Option<Vec<Action>>> Shrinker<F> {
 
     async fn simplify_arguments(&mut self) {
         for position in 0..self.best.len() {
-            for parameter in 0..PARAMETERS_MAX {
+            for parameter in (0..PARAMETERS_MAX + 4).rev() {
                 let mut candidate = self.best.clone();
                 let Some(action) = candidate.get_mut(position) else {
                     return;
                 };
                 match action.step.parameters().get(parameter) {
                     Some(choices) => action.words[parameter] = choices[0],
-                    None => action.kills = false,
+                    None => match parameter.checked_sub(PARAMETERS_MAX) {
+                        Some(0) => action.kills = false,
+                        Some(1) => action.uses_standby = false,
+                        Some(2) => drop(action.faults.pop()),
+                        Some(_) => drop(action.faults.drain(..action.faults.len().min(1))),
+                        None => continue,
+                    },
                 }
                 // The simpler argument may take the place of a later step, such as a migration.
                 let without =

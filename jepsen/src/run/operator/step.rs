@@ -6,10 +6,12 @@ use std::str::FromStr;
 use anyhow::{Context, anyhow, ensure};
 use clap::ValueEnum;
 
+use super::fault::Fault;
+
 /// The names of the clusters.
 pub const CLUSTERS: [&str; 3] = ["A", "B", "C"];
 /// The numbers of a cluster's nodes.
-pub const NODES: [&str; 3] = ["1", "2", "3"];
+pub const NODES: [&str; 5] = ["1", "2", "3", "4", "5"];
 /// The names of the snapshot files.
 pub const SNAPSHOTS: [&str; 2] = ["s1", "s2"];
 const SEALS: [&str; 6] = [
@@ -21,6 +23,7 @@ const SEALS: [&str; 6] = [
     "azurekeyvault",
 ];
 const KILL: &str = "+kill";
+const STANDBY: &str = "+standby";
 
 /// A procedure from the runbooks, or an event that an operator must cope with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -69,6 +72,11 @@ pub enum Step {
     Lose,
     FillDisk,
     FreeDisk,
+    Mount,
+    Purge,
+    Restart,
+    SwitchVersion,
+    Pass,
     DrToken,
     DrEnable,
     DrAdd,
@@ -97,6 +105,35 @@ impl Step {
         matches!(self, Self::Init | Self::Rebuild | Self::CopyVolumes)
     }
 
+    /// Whether one request has all of its effect, so that a refusal changes nothing. A second
+    /// operator can take such a step during another.
+    pub fn is_one_command(self) -> bool {
+        use Step::*;
+        let keys = [
+            Rekey,
+            RotateKey,
+            RotateRoot,
+            RotatePeerKey,
+            ConfigureEmergency,
+        ];
+        let others = [Restore, ForceRestore, ChangeAccess, UseKeys, Mount, Remove];
+        keys.contains(&self) || others.contains(&self) || DrToken <= self
+    }
+
+    /// Whether it is one command that the active node acknowledges.
+    pub fn is_killable(self) -> bool {
+        let others = [Self::RevokeRoot, Self::UseDatabase];
+        others.contains(&self)
+            || self.is_one_command() && !matches!(self, Self::Mount | Self::Remove)
+    }
+
+    /// Whether an operator who does not know its outcome simply takes it again.
+    pub fn is_repeatable(self) -> bool {
+        use Step::*;
+        let once = [Rekey, Restore, ForceRestore, ChangeAccess, Mount, Remove];
+        !once.contains(&self) && (self < DrEnable || matches!(self, DrRevoke | DrReindex))
+    }
+
     /// The words that each parameter can take, the simplest first.
     pub fn parameters(self) -> &'static [&'static [&'static str]] {
         match self {
@@ -104,7 +141,9 @@ impl Step {
                 &SEALS,
                 &["shares", "no-shares"],
                 &["raft", "postgresql"],
-                &["one-node", "three-nodes"],
+                &["one-node", "three-nodes", "five-nodes"],
+                &["by-hand", "self-init", "mixed"],
+                &["short-periods", "default-periods"],
             ],
             Self::Save => &[&SNAPSHOTS, &["file", "stdout"]],
             Self::SavePoint => &[&SNAPSHOTS, &["server", "offline"]],
@@ -125,9 +164,12 @@ impl Step {
             Self::Rekey => &[&["direct", "verify"], &["1-of-1", "2-of-3"]],
             Self::MigrateSeal | Self::LoseSealKey => &[&SEALS],
             Self::ChangeAccess => &[&["grant", "withdraw", "disable", "enable"]],
-            Self::Kill => &[&["all", "1", "2", "3"]],
-            Self::Stop | Self::Start | Self::Join | Self::Remove | Self::Rejoin => &[&NODES],
-            Self::Prioritize => &[&NODES],
+            Self::Kill => &[&["all", "1", "2", "3", "4", "5"]],
+            Self::Join => &[&NODES, &["voter", "non-voter"]],
+            Self::Stop | Self::Start | Self::Remove | Self::Rejoin => &[&NODES],
+            Self::Prioritize | Self::SwitchVersion => &[&NODES],
+            Self::Mount => &[&["enable", "disable", "move"]],
+            Self::Pass => &[&["10s", "100s", "1d", "3d", "10d", "100d"]],
             Self::Replace => &[
                 &NODES,
                 &["remove-first", "in-place"],
@@ -154,8 +196,11 @@ pub struct Action {
     pub cluster: usize,
     /// One word for each of [`Step::parameters`].
     pub words: Vec<&'static str>,
-    /// Whether the active node is killed as soon as the command returns.
+    /// Whether the active node is killed as soon as the command returns. With faults, all are.
     pub kills: bool,
+    /// Whether the operator sends commands through a standby.
+    pub uses_standby: bool,
+    pub faults: Vec<Fault>,
 }
 
 impl Action {
@@ -166,6 +211,16 @@ impl Action {
             cluster,
             words: step.parameters().iter().map(|words| words[0]).collect(),
             kills: false,
+            uses_standby: false,
+            faults: Vec::new(),
+        }
+    }
+
+    /// The same without its faults.
+    pub fn alone(&self) -> Self {
+        Self {
+            faults: Vec::new(),
+            ..self.clone()
         }
     }
 
@@ -196,8 +251,15 @@ impl Action {
 impl fmt::Display for Action {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{} {}", self.step, CLUSTERS[self.cluster])?;
-        let mut words = self.words.iter().chain(self.kills.then_some(&KILL));
-        words.try_for_each(|word| write!(formatter, " {word}"))
+        let flags = [
+            self.kills.then_some(&KILL),
+            self.uses_standby.then_some(&STANDBY),
+        ];
+        let mut words = self.words.iter().chain(flags.into_iter().flatten());
+        words.try_for_each(|word| write!(formatter, " {word}"))?;
+        self.faults
+            .iter()
+            .try_for_each(|fault| write!(formatter, " ! {fault}"))
     }
 }
 
@@ -206,7 +268,8 @@ impl FromStr for Action {
 
     /// Arguments may come in any order. An omitted one takes its simplest value.
     fn from_str(text: &str) -> anyhow::Result<Self> {
-        let mut words = text.split_whitespace();
+        let mut parts = text.split('!');
+        let mut words = parts.next().unwrap_or_default().split_whitespace();
         let name = words.next().unwrap_or_default();
         let step = Step::from_str(name, false).map_err(|_| anyhow!("unknown step {name:?}"))?;
         let cluster = words.next();
@@ -215,15 +278,17 @@ impl FromStr for Action {
         let mut action = Self::new(step, cluster);
         for word in words {
             action.kills |= word == KILL;
+            action.uses_standby |= word == STANDBY;
             for (chosen, choices) in action.words.iter_mut().zip(step.parameters()) {
                 *chosen = choices.iter().find(|it| **it == word).unwrap_or(chosen);
             }
             ensure!(
-                word == KILL || action.has(word),
+                [KILL, STANDBY].contains(&word) || action.has(word),
                 "invalid argument {word:?}: {name} takes {:?}",
                 step.parameters()
             );
         }
+        action.faults = parts.map(str::parse).collect::<Result<_, _>>()?;
         Ok(action)
     }
 }
@@ -246,7 +311,7 @@ mod tests {
     #[test]
     fn notation_fills_in_defaults_and_reads_what_it_prints() {
         let actions = parse("init B three-nodes transit\ndr-add A C +kill;").unwrap();
-        let text = "init B transit shares raft three-nodes; dr-add A C +kill";
+        let text = "init B transit shares raft three-nodes by-hand short-periods; dr-add A C +kill";
         assert_eq!(print(&actions), text);
         assert_eq!(parse(text).unwrap(), actions);
         assert_eq!((actions[1].cluster, actions[1].other()), (0, 2));
@@ -254,7 +319,7 @@ mod tests {
 
     #[test]
     fn invalid_notation_is_refused() {
-        for text in ["reboot A", "rekey", "rekey D", "stop A 4"] {
+        for text in ["reboot A", "rekey", "rekey D", "stop A 6"] {
             assert!(parse(text).is_err(), "{text}");
         }
     }

@@ -23,6 +23,12 @@ pub enum Invariant {
     Windows,
     /// No cluster deletes or displaces another's backups.
     Backups,
+    /// A command takes effect wholly or not at all, and a refused one not at all.
+    Atomicity,
+    /// The clients' operations are linearizable.
+    Clients,
+    /// A stream has every event that its token may see, and no other.
+    Events,
 }
 
 #[derive(Clone, Debug, thiserror::Error)]

@@ -51,6 +51,8 @@ pub struct Testbed {
     /// Voters, then non-voters, then the spare if there is one.
     pub nodes: Vec<Node>,
     pub network: Network,
+    /// Keeps the workloads off the keys that earlier ones have used in the same cluster.
+    pub key_suffix: String,
     wiring: Wiring,
     // Declared after the nodes, so their processes end first.
     pub namespaces: Option<Namespaces>,
@@ -171,6 +173,7 @@ impl Testbed {
             recorder,
             nodes,
             network,
+            key_suffix: String::new(),
             wiring,
             namespaces,
             credentials: OnceLock::new(),
@@ -179,6 +182,39 @@ impl Testbed {
         };
         bed.all().try_for_each(|node| bed.assign_address(node))?;
         Ok(Arc::new(bed))
+    }
+
+    /// A testbed for clients alone, of servers that run elsewhere. It takes names and API addresses.
+    pub fn attach(
+        nodes: &[(String, SocketAddr)],
+        root_token: &str,
+        options: Options,
+        recorder: Arc<Recorder>,
+    ) -> anyhow::Result<Arc<Self>> {
+        let (directory, program) = (Directory::create(false)?, PathBuf::new());
+        let node = |(name, address): &(String, SocketAddr)| {
+            let mut node = Node::new(name.clone(), &program, directory.path(), None, None)?;
+            node.address = *address;
+            anyhow::Ok(node)
+        };
+        let (shares, root_token) = (Vec::new(), root_token.to_owned());
+        Ok(Arc::new(Self {
+            nodes: nodes.iter().map(node).collect::<Result<_, _>>()?,
+            key_suffix: format!("-{}", options.seed),
+            server: Server {
+                program,
+                version: "Holdfast".to_owned(),
+            },
+            options,
+            recorder,
+            network: Network::default(),
+            wiring: Wiring::Direct,
+            namespaces: None,
+            database: None,
+            credentials: Credentials { shares, root_token }.into(),
+            voters: tokio::sync::Mutex::default(),
+            directory,
+        }))
     }
 
     /// The root token and key shares from initialization.

@@ -221,7 +221,7 @@ impl Workloads {
             };
             try_join_all(bed.all().take(SOLO_CLIENTS).map(writer).map(solo)).await?;
         }
-        bed.converge().await
+        Ok(())
     }
 
     /// Spawns the clients.
@@ -355,7 +355,7 @@ impl Client {
 
     /// The key of an object of this workload.
     fn key(&self, object: u64) -> String {
-        format!("{}-{object}", self.workload)
+        format!("{}{}-{object}", self.workload, self.bed.key_suffix)
     }
 }
 

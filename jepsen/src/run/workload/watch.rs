@@ -95,7 +95,7 @@ impl Workload for Watch {
             }
             return Some(());
         }
-        let last = format!("watch-last-{}", self.writes.next());
+        let last = format!("{}-last", client.key(self.writes.next()));
         self.put(client, client.home, &last, None).await?;
         let mut subscriber = self.subscribers[client.home].lock().await;
         subscriber.follow(client, LONG_STAY, Some(&last)).await

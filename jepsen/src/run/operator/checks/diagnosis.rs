@@ -29,6 +29,22 @@ pub async fn check(operator: &Operator<'_>, at: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// A healed cluster that is left alone stops warning.
+pub async fn check_no_warning(operator: &Operator<'_>, at: usize) -> anyhow::Result<()> {
+    for host in operator.hosts(at, State::Up) {
+        let attempt = async || {
+            let health = host.status("sys/health").await?;
+            let mut warnings = health["warnings"].as_array().into_iter().flatten();
+            warnings
+                .next()
+                .map_or(Ok(()), |it| Err(anyhow::anyhow!("{}: {it}", host.name)))
+        };
+        let (claim, timeout) = ("a healed cluster has a warning", operator.machine.timeout);
+        Invariant::Diagnosis.within(timeout, claim, attempt).await?;
+    }
+    Ok(())
+}
+
 /// No node has panicked or diverged.
 pub fn check_logs(operator: &Operator<'_>) -> anyhow::Result<()> {
     for host in operator.site.hosts.iter().flatten() {

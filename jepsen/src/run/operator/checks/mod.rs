@@ -5,6 +5,8 @@ mod access;
 mod backups;
 mod database;
 mod diagnosis;
+mod events;
+mod mounts;
 mod receipts;
 mod replication;
 mod snapshots;
@@ -23,7 +25,8 @@ use super::step::CLUSTERS;
 use super::violation::Invariant;
 use crate::run::request::Request;
 pub use backups::Backups;
-pub use diagnosis::check_logs;
+pub use diagnosis::{check_logs, check_no_warning};
+pub use events::Cursors;
 pub use replication::reported_role;
 
 /// Checks invariants 1 to 5. `write` is a number that no write has used.
@@ -45,6 +48,9 @@ pub async fn check(operator: &mut Operator<'_>, write: u64) -> anyhow::Result<()
         access::check_shares(operator, at, is_current).await?;
         await_nodes(operator, at).await?;
         access::check_tokens(operator, at).await?;
+        if operator.checks_mounts_and_events(at) {
+            mounts::check(operator, at).await?;
+        }
         operator.model.clusters[at].confirm();
     }
     for at in all {

@@ -4,6 +4,11 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::rc::Rc;
+use std::time::Instant;
+
+use crate::scheduler;
+use tokio::sync::Notify;
 
 use anyhow::{Context, bail, ensure};
 use rustix::process::Signal;
@@ -17,15 +22,35 @@ use crate::run::operator::violation::{Invariant, Undecided};
 use crate::run::request::Request;
 use crate::run::testbed::clock::Clock;
 
+/// The error of a request or command that the fault `hang-up` has ended.
+pub const HUNG_UP: &str = "the client hung up";
+
 pub struct Host {
     pub name: String,
+    /// What the scheduler calls it.
+    pub number: usize,
     pub node_id: RefCell<String>,
     pub cluster_address: SocketAddr,
     /// Whether it has yet to join its cluster.
     pub is_joining: Cell<bool>,
     pub leader_priority: Cell<u32>,
-    /// `None` without a C compiler.
-    pub clock: Option<Clock>,
+    /// Whether it runs release 0.3.0 from its next start on.
+    pub is_old: Cell<bool>,
+    pub has_default_periods: Cell<bool>,
+    /// Further lines for its Raft stanza, and for the top level.
+    pub settings: RefCell<[String; 2]>,
+    /// A fault keeps it from starting.
+    pub is_held_down: Cell<bool>,
+    /// A fault may end the present process.
+    pub may_exit: Cell<bool>,
+    is_disk_failing: Cell<bool>,
+    /// When it last said that it is active.
+    pub led_at: Cell<Option<Instant>>,
+    /// `None` without a C compiler, and under the scheduler.
+    clock: Option<Clock>,
+    /// The present release, and 0.3.0.
+    programs: [PathBuf; 2],
+    hang_up: Rc<Notify>,
     idle_connections: RefCell<Vec<Client>>,
     // Declared before the volume, so it dies before the unmount.
     process: RefCell<Process>,
@@ -38,7 +63,7 @@ pub struct Host {
 
 impl Host {
     pub fn new(
-        name: String,
+        (name, number): (String, usize),
         machine: &Machine,
         site: &Site,
         key_service: &KeyService,
@@ -53,6 +78,11 @@ impl Host {
         for (variable, value) in key_service.environment() {
             process.set_variable(variable, value.into());
         }
+        if scheduler::is_active() {
+            process.set_variable("SCHEDULER_NODE", number.to_string().into());
+            process.set_variable("SCHEDULER_VOLUME", root.clone());
+        }
+        let old_program = machine.old_program.clone().unwrap_or_default();
         let attach = |_| Clock::attach(&parent.join(CLOCK_LIBRARY), &mut process);
         Ok(Self {
             clock: machine.clock_library.as_ref().map(attach).transpose()?,
@@ -60,6 +90,16 @@ impl Host {
             cluster_address: free_address()?,
             is_joining: Cell::new(false),
             leader_priority: Cell::new(1),
+            is_old: Cell::new(false),
+            has_default_periods: Cell::new(false),
+            settings: RefCell::default(),
+            is_held_down: Cell::new(false),
+            may_exit: Cell::new(false),
+            is_disk_failing: Cell::new(false),
+            led_at: Cell::new(None),
+            programs: [machine.program.clone(), old_program],
+            hang_up: Rc::clone(&site.hang_up),
+            number,
             idle_connections: RefCell::default(),
             process: RefCell::new(process),
             volume: OnceCell::new(),
@@ -70,7 +110,39 @@ impl Host {
     }
 
     pub fn url(&self) -> String {
-        format!("http://{}", self.process.borrow().address())
+        format!("http://{}", self.address())
+    }
+
+    pub fn address(&self) -> SocketAddr {
+        self.process.borrow().address()
+    }
+
+    pub fn pid(&self) -> Option<u32> {
+        self.process.borrow().pid()
+    }
+
+    pub fn signal(&self, signal: Signal) {
+        self.process.borrow().signal(signal);
+    }
+
+    /// Sets its wall clock ahead of the true one.
+    pub fn set_clock(&self, seconds: i64) -> anyhow::Result<()> {
+        if scheduler::is_active() {
+            scheduler::command(format!("clock {} {}", self.number, seconds * 1_000_000_000));
+            return Ok(());
+        }
+        Ok(self
+            .clock
+            .as_ref()
+            .context("no clock")?
+            .set_offset(seconds)?)
+    }
+
+    /// Makes every change to its files fail, or work again.
+    pub fn fail_disk(&self, fails: bool) {
+        scheduler::command(format!("fail-disk {} {}", self.number, u8::from(fails)));
+        self.is_disk_failing.set(fails);
+        self.may_exit.set(self.may_exit.get() || fails);
     }
 
     pub fn data(&self) -> PathBuf {
@@ -79,7 +151,10 @@ impl Host {
 
     pub fn volume(&self) -> anyhow::Result<Option<&Volume>> {
         if self.volume.get().is_none() {
-            let volume = self.has_volume.then(|| Volume::mount(&self.root));
+            let volume = self.has_volume.then(|| match scheduler::is_active() {
+                true => Ok(Volume::scheduled(&self.root, self.number)),
+                false => Volume::mount(&self.root),
+            });
             let _ = self.volume.set(volume.transpose()?);
             fs::create_dir_all(self.data())?;
         }
@@ -94,7 +169,7 @@ impl Host {
     /// Fails if the server has exited by itself.
     pub fn is_running(&self) -> anyhow::Result<bool> {
         let mut process = self.process.borrow_mut();
-        if let Some(status) = process.collect_exit() {
+        if let Some(status) = process.collect_exit().filter(|_| !self.may_exit.get()) {
             let detail = format!("{} ({status}): {}", self.name, process.log_tail(2));
             // Another program took the port while the node was down.
             ensure!(!detail.contains("already in use"), Undecided(detail));
@@ -105,8 +180,24 @@ impl Host {
 
     /// Starts the server. `preamble` ends with the keyword of the Raft stanza.
     pub fn start(&self, preamble: &str, is_drill: bool) -> anyhow::Result<()> {
+        ensure!(!self.is_held_down.get(), "{} is down", self.name);
         self.volume()?;
+        self.may_exit.set(self.is_disk_failing.get());
+        self.idle_connections.take();
         let mut process = self.process.borrow_mut();
+        process.set_program(&self.programs[usize::from(self.is_old.get())]);
+        let [raft, top] = &*self.settings.borrow();
+        let period = if self.has_default_periods.get() {
+            ""
+        } else {
+            r#"keyring_rotation_period = "4s""#
+        };
+        // With one upgrade version, autopilot replaces no node of a mixed cluster.
+        let version = if scheduler::is_active() {
+            r#"autopilot_upgrade_version = "1.0.0""#
+        } else {
+            ""
+        };
         let (api, cluster, data) = (process.address(), self.cluster_address, self.data());
         // Older servers refuse these settings.
         let drill = if is_drill { "drill = true" } else { "" };
@@ -123,7 +214,9 @@ impl Host {
   wal_io = "cached"
   snapshot_threshold = 200
   trailing_logs = 100
-  keyring_rotation_period = "4s"
+  {period}
+  {version}
+  {raft}
   autopilot {{ server_stabilization_time = "100ms" }}
 }}
 listener "tcp" {{
@@ -135,6 +228,7 @@ listener "tcp" {{
 api_addr = "http://{api}"
 cluster_addr = "https://{cluster}"
 disable_mlock = true
+{top}
 "#,
             self.node_id.borrow()
         ))?;
@@ -177,7 +271,10 @@ disable_mlock = true
             message = message.header("x-vault-token", token);
         }
         let reply = client.exchange(message.body(request.body.into())?, request.timeout);
-        let reply = reply.await.with_context(|| self.name.clone())?;
+        let reply = tokio::select! {
+            reply = reply => reply.with_context(|| self.name.clone())?,
+            () = self.hang_up.notified() => bail!("{HUNG_UP} on {}", self.name),
+        };
         self.idle_connections.borrow_mut().push(client);
         Ok(reply)
     }

@@ -7,7 +7,11 @@ mod volume;
 
 use std::cell::Cell;
 use std::path::PathBuf;
+use std::rc::Rc;
 use std::time::Duration;
+
+use crate::scheduler;
+use tokio::sync::Notify;
 
 use anyhow::Context;
 
@@ -17,7 +21,7 @@ use crate::directory::Directory;
 use crate::loop_disk::run;
 use crate::run::testbed::{Database, clock};
 pub use destination::{Destination, File};
-pub use host::Host;
+pub use host::{HUNG_UP, Host};
 pub use key_service::KeyService;
 use volume::Volume;
 
@@ -27,6 +31,8 @@ const CLOCK_LIBRARY: &str = "clock.so";
 /// What all walks of a campaign share.
 pub struct Machine {
     pub program: PathBuf,
+    /// Release 0.3.0.
+    pub old_program: Option<PathBuf>,
     /// How long a cluster may take for what it must eventually do.
     pub timeout: Duration,
     database: Option<Database>,
@@ -44,6 +50,8 @@ pub struct Site {
     pub hosts: Vec<Vec<Host>>,
     pub key_services: Vec<KeyService>,
     pub destination: Destination,
+    /// Makes the operator's clients close their connections.
+    pub hang_up: Rc<Notify>,
     number: u32,
     // Declared last, so it is removed after the processes and mounts in it.
     pub directory: Directory,
@@ -76,8 +84,24 @@ impl Machine {
             has_volumes: volume.inspect_err(report("full disks")).is_ok(),
             site_count: Cell::new(0),
             program,
+            old_program: None,
             timeout,
             keeps_data,
+        }
+    }
+
+    /// The scheduler provides the clocks and volumes, and runs no database.
+    pub fn scheduled(program: PathBuf, old_program: Option<PathBuf>, timeout: Duration) -> Self {
+        Self {
+            program,
+            old_program,
+            timeout,
+            database: None,
+            clock_library: None,
+            has_volumes: true,
+            has_drills: true,
+            keeps_data: false,
+            site_count: Cell::new(0),
         }
     }
 
@@ -86,7 +110,9 @@ impl Machine {
         Model {
             lacks_volumes: !self.has_volumes,
             lacks_postgresql: self.database.is_none(),
-            lacks_clocks: self.clock_library.is_none(),
+            lacks_clocks: self.clock_library.is_none() && !scheduler::is_active(),
+            lacks_scheduler: !scheduler::is_active(),
+            lacks_old_server: self.old_program.is_none(),
             lacks_drills: !self.has_drills,
             ..Model::default()
         }
@@ -104,6 +130,7 @@ impl Machine {
         }
         let mut site = Site {
             destination: Destination::create(directory.path())?,
+            hang_up: Rc::default(),
             hosts: Vec::new(),
             key_services: Vec::new(),
             number: self.site_count.replace(self.site_count.get() + 1),
@@ -111,8 +138,15 @@ impl Machine {
         };
         for cluster in CLUSTERS {
             let service = KeyService::start()?;
-            let host = |node| Host::new(format!("{cluster}{node}"), self, &site, &service);
-            let hosts = NODES.iter().map(host).collect::<Result<_, _>>()?;
+            let numbers = 1 + site.hosts.len() * NODES.len()..;
+            let host = |(node, number)| {
+                Host::new((format!("{cluster}{node}"), number), self, &site, &service)
+            };
+            let hosts = NODES
+                .iter()
+                .zip(numbers)
+                .map(host)
+                .collect::<Result<_, _>>()?;
             site.hosts.push(hosts);
             site.key_services.push(service);
         }

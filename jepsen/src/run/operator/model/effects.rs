@@ -9,6 +9,9 @@ use super::{
 use crate::run::operator::step::{Action, CLUSTERS, Step};
 use crate::run::operator::violation::{Invariant, Violation};
 
+/// Where `mount` puts its engine, and where it moves it.
+pub const MOUNTS: [&str; 2] = ["extra", "moved"];
+
 /// What the server said about a step that it accepted.
 #[derive(Clone, Default)]
 pub struct Response {
@@ -85,6 +88,11 @@ impl Model {
             Step::TakeOver => cluster.start_over(),
             Step::FillDisk => cluster.is_disk_full = true,
             Step::FreeDisk => cluster.is_disk_full = false,
+            Step::SwitchVersion => cluster.is_mixed = true,
+            Step::Mount => {
+                let position = ["enable", "move"].iter().position(|it| action.has(it));
+                cluster.stored.data.mount = Some(position.map(|it| MOUNTS[it]));
+            }
             _ => {}
         }
         let replaces_keys = [
@@ -152,7 +160,13 @@ impl Model {
                 cluster.leave(node, State::Removed);
             }
             Step::Remove => cluster.members[node] = Member::default(),
-            Step::Join | Step::Rejoin | Step::Replace => cluster.members[node] = Member::up(),
+            Step::Join | Step::Rejoin | Step::Replace => {
+                let is_non_voter = action.has("non-voter");
+                cluster.members[node] = Member {
+                    is_non_voter,
+                    ..Member::up()
+                };
+            }
             Step::Recover => self.recover(action.cluster, node),
             Step::Lose => cluster.members = Default::default(),
             _ => {}
@@ -262,14 +276,22 @@ impl Model {
 impl Cluster {
     fn initialized(action: &Action, now: super::Id) -> Self {
         let mut cluster = Self::default();
-        let size = if action.has("three-nodes") { 3 } else { 1 };
+        let size = 1
+            + 2 * usize::from(action.has("three-nodes"))
+            + 4 * usize::from(action.has("five-nodes"));
+        cluster.is_mixed = action.has("mixed");
         cluster.members[..size].fill(Member::up());
         cluster.table = action.has("postgresql").then_some(now);
         cluster.stored.seal = Seal::new(action.words[0], now);
         cluster.stored.data = Data {
             origin: Some(now),
             world: now,
-            shares: vec![if action.has("shares") { now } else { NO_SHARES }],
+            shares: vec![if action.has("shares") && !action.has("self-init") {
+                now
+            } else {
+                NO_SHARES
+            }],
+            mount: Some(None),
             is_granted: Some(false),
             is_enabled: Some(true),
             has_emergency_unseal: Some(false),
@@ -316,7 +338,8 @@ impl Cluster {
 
     /// Continues with the same data on one new node.
     fn start_over(&mut self) {
-        self.members = [Member::up(), Member::default(), Member::default()];
+        self.members = Default::default();
+        self.members[0] = Member::up();
         self.database_backup = None;
     }
 

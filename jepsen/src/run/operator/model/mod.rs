@@ -12,8 +12,9 @@ mod tests;
 
 use std::collections::BTreeSet;
 
+use super::step::{Action, Step};
 use super::violation::{Invariant, Violation};
-pub use effects::Response;
+pub use effects::{MOUNTS, Response};
 pub use outside::{AUTOMATIC_ROLE, Proof, Receipt};
 
 /// Names keys, tokens, tables and links by the number of the step that created them.
@@ -33,6 +34,9 @@ pub struct Model {
     pub lacks_volumes: bool,
     pub lacks_postgresql: bool,
     pub lacks_clocks: bool,
+    /// The servers run in real time.
+    pub lacks_scheduler: bool,
+    pub lacks_old_server: bool,
     /// The server predates drill mode, `-preserve-external` and branches.
     pub lacks_drills: bool,
 }
@@ -42,7 +46,7 @@ pub struct Cluster {
     /// The step that created it.
     pub incarnation: Id,
     pub stored: Stored,
-    pub members: [Member; 3],
+    pub members: [Member; 5],
     /// Its table in HA-only mode.
     pub table: Option<Id>,
     pub database_backup: Option<Stored>,
@@ -53,6 +57,8 @@ pub struct Cluster {
     /// Writes that it has just claimed to hold, by reporting a lossless promotion.
     pub promised: BTreeSet<u64>,
     pub has_drill_stanza: bool,
+    /// Some of its nodes have run release 0.3.0.
+    pub is_mixed: bool,
     /// Its point belongs to its own history.
     owns_point: bool,
     /// The passwords and leases that a restore has named since the last check. `None` if the
@@ -63,6 +69,7 @@ pub struct Cluster {
 #[derive(Clone, Default)]
 pub struct Member {
     pub state: State,
+    pub is_non_voter: bool,
     /// The key shares that were valid when it was last up to date.
     pub shares: Vec<Id>,
     /// While it is away: what its disk holds.
@@ -125,6 +132,8 @@ pub struct Data {
     pub is_enabled: Option<bool>,
     /// Whether emergency unseal is enabled, if that is known.
     pub has_emergency_unseal: Option<bool>,
+    /// The path of the engine that `mount` changes, if that is known.
+    pub mount: Option<Option<&'static str>>,
 }
 
 #[derive(Clone, Default)]
@@ -191,6 +200,16 @@ impl Model {
         })
     }
 
+    /// An operator who is told that a rekey is complete destroys the old shares.
+    pub fn discard_shares(&mut self, action: &Action) {
+        let cluster = &mut self.clusters[action.cluster];
+        for member in cluster.members.iter_mut().filter(|it| it.past.is_none()) {
+            if action.step == Step::Rekey {
+                member.shares.clone_from(&cluster.stored.data.shares);
+            }
+        }
+    }
+
     /// Notes that a secondary may receive its source's data at any moment.
     pub fn expect_replication(&mut self, secondary: usize) {
         let Some(primary) = self.source(secondary) else {
@@ -203,6 +222,7 @@ impl Model {
         data.is_granted.take_if(|it| Some(*it) != theirs.is_granted);
         data.is_enabled.take_if(|it| Some(*it) != theirs.is_enabled);
         (data.has_emergency_unseal).take_if(|it| Some(*it) != theirs.has_emergency_unseal);
+        data.mount.take_if(|it| Some(*it) != theirs.mount);
         data.revoked_roots = &data.revoked_roots & &theirs.revoked_roots;
         if dr.upstream.is_some_and(|link| link.may_discard) {
             data.writes = &data.writes & &theirs.writes;
@@ -246,7 +266,19 @@ impl Cluster {
     }
 
     pub fn has_quorum(&self) -> bool {
-        self.member_count() < 2 * self.nodes(State::Up).count()
+        self.voter_count() < 2 * self.voters_up().count()
+    }
+
+    pub fn voter_count(&self) -> usize {
+        self.members
+            .iter()
+            .filter(|it| it.is_member() && !it.is_non_voter)
+            .count()
+    }
+
+    pub fn voters_up(&self) -> impl Iterator<Item = usize> + '_ {
+        self.nodes(State::Up)
+            .filter(|&node| !self.members[node].is_non_voter)
     }
 
     pub fn is_secondary(&self) -> bool {
@@ -297,7 +329,10 @@ impl Cluster {
     /// Notes that every running member is up to date.
     pub fn confirm(&mut self) {
         for member in self.members.iter_mut().filter(|it| it.state == State::Up) {
-            *member = Member::up();
+            *member = Member {
+                is_non_voter: member.is_non_voter,
+                ..Member::up()
+            };
             member.shares.clone_from(&self.stored.data.shares);
         }
         self.former_seal = None;

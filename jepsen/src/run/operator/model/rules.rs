@@ -1,6 +1,7 @@
 //! When the runbooks allow a step. The server may still refuse an allowed step.
 
-use super::{Model, Role, State};
+use super::{Model, Response, Role, State};
+use crate::run::operator::fault::Fault;
 use crate::run::operator::step::{Action, Step};
 
 /// A precondition that does not hold.
@@ -86,6 +87,9 @@ fn needs(step: Step) -> &'static [Need] {
         Step::TakeOver => &[HaOnly, KeyService],
         Step::FillDisk => &[Raft, Space, Quorum],
         Step::FreeDisk => &[FullDisk],
+        Step::Mount | Step::Purge => &[Raft, Clients, Space, Quorum],
+        Step::Restart | Step::SwitchVersion => &[KeyService, Space, Quorum],
+        Step::Pass => &[],
         Step::DrEnable | Step::DrAdd => &[NoDrill, NoRole, Raft, Quorum],
         Step::DrDemote | Step::DrRevoke => &[NoDrill, Primary, Quorum],
         Step::DrPromote | Step::DrForcePromote | Step::DrRepoint | Step::DrReindex => {
@@ -115,10 +119,62 @@ impl Model {
         if action.kills {
             let cluster = &self.clusters[at];
             let is_lethal = cluster.lacks_key_service() || !cluster.has_quorum();
-            forbid(is_lethal || !is_killable(step), "an active node to kill")?;
+            forbid(is_lethal || !step.is_killable(), "an active node to kill")?;
         }
+        let is_large = ["five-nodes", "4", "5"].iter().any(|it| action.has(it));
+        forbid(
+            self.lacks_scheduler && (is_large || !action.faults.is_empty()),
+            "the scheduler",
+        )?;
+        let is_outage =
+            step == Step::KeyServiceDown || self.clusters.iter().any(|it| it.lacks_key_service());
+        forbid(
+            is_outage && action.faults.iter().any(Fault::seals),
+            "nodes that can unseal",
+        )?;
+        // A node that starts with a wrong clock must believe it.
+        forbid(
+            step == Step::JumpClock && action.faults.iter().any(Fault::seals),
+            "running nodes",
+        )?;
+        let mut companions = action.faults.iter().filter_map(Fault::companion);
+        forbid(
+            companions.any(|it| !self.allows_beside(&action.alone(), it)),
+            "steps that commute",
+        )?;
         self.allows_node(action)?;
         self.allows_arguments(action)
+    }
+
+    /// Whether a second operator may take `companion` at any moment of `action`.
+    pub fn allows_beside(&self, action: &Action, companion: &Action) -> bool {
+        let allows_after = |first: &Action, second: &Action| {
+            let mut model = self.clone();
+            model.now += 1;
+            self.allows(first).is_ok()
+                && model.apply(first, &Response::default()).is_ok()
+                && model.allows(second).is_ok()
+        };
+        // The model could not tell which state such a step has seen.
+        let copies = action.step.saves()
+            || matches!(
+                action.step,
+                Step::Schedule | Step::CopyVolumes | Step::Import
+            );
+        let is_invisible = matches!(companion.step, Step::RotateKey | Step::RotatePeerKey);
+        // Procedures of several commands rely on the keys and members that they began with.
+        let is_apart = ![action.cluster, action.other()].contains(&companion.cluster)
+            && self.source(action.cluster).is_none();
+        let commutes = is_invisible || !copies && (is_apart || action.step.is_one_command());
+        // A dry run cannot name what a client receives after it.
+        let has = |step| [action.step, companion.step].contains(&step);
+        let is_unnamed = has(Step::UseKeys) && (has(Step::Restore) || has(Step::ForceRestore));
+        companion.step.is_one_command()
+            && !is_unnamed
+            && (companion.step, companion.cluster) != (action.step, action.cluster)
+            && commutes
+            && allows_after(action, companion)
+            && allows_after(companion, action)
     }
 
     /// What this machine lacks for a step.
@@ -134,6 +190,10 @@ impl Model {
             {
                 Some("PostgreSQL")
             }
+            Step::Mount | Step::Purge | Step::Restart | Step::Pass if self.lacks_scheduler => {
+                Some("the scheduler")
+            }
+            Step::SwitchVersion if self.lacks_old_server => Some("release 0.3.0"),
             Step::JumpClock if self.lacks_clocks => Some("a C compiler"),
             Step::EndDrill | Step::Adopt if self.lacks_drills => Some("a server with drill mode"),
             _ => None,
@@ -196,7 +256,8 @@ impl Model {
         let cluster = &self.clusters[at];
         let member = &cluster.members[node];
         let is = |state| member.state == state;
-        let others_up = cluster.nodes(State::Up).filter(|&it| it != node).count();
+        let voters = cluster.voter_count();
+        let others_up = cluster.voters_up().filter(|&it| it != node).count();
         // The members that are left must be able to elect a leader without this node.
         let leaves_quorum = |members: usize| {
             let need = "a quorum without that node";
@@ -207,14 +268,17 @@ impl Model {
             require(members < 2 * others_up, need, setup, at)
         };
         match action.step {
-            Step::Kill if action.has("all") => forbid(!is(State::Up) && others_up == 0, "a node"),
-            Step::Kill | Step::Stop | Step::Prioritize => {
+            Step::Kill if action.has("all") => {
+                forbid(cluster.nodes(State::Up).next().is_none(), "a node")
+            }
+            Step::Prioritize if member.is_non_voter => forbid(true, "a voter"),
+            Step::Kill | Step::Stop | Step::Prioritize | Step::SwitchVersion => {
                 require(is(State::Up), "a running node", Step::Start, at)
             }
             Step::Start if is(State::Stopped) && cluster.must_wipe(node) => {
                 self.require(at, Need::KeyService)?;
                 self.require(at, Need::Space)?;
-                leaves_quorum(cluster.member_count())
+                leaves_quorum(voters)
             }
             Step::Start if is(State::Stopped) && cluster.has_old_seal(node) => {
                 self.require(at, Need::KeyService)?;
@@ -229,8 +293,10 @@ impl Model {
             Step::Remove | Step::Replace | Step::Recover if !member.is_member() => {
                 forbid(true, "a member")
             }
-            Step::Replace if action.has("in-place") => leaves_quorum(cluster.member_count()),
-            Step::Remove | Step::Replace => leaves_quorum(cluster.member_count() - 1),
+            Step::Replace if action.has("in-place") => leaves_quorum(voters),
+            Step::Remove | Step::Replace => {
+                leaves_quorum(voters - usize::from(!member.is_non_voter))
+            }
             _ => Ok(()),
         }
     }
@@ -243,7 +309,24 @@ impl Model {
                 let is_shamir = action.has("shamir");
                 forbid(is_shamir && action.has("no-shares"), "unseal keys")?;
                 let is_ha_only = action.has("postgresql");
+                forbid(
+                    action.has("self-init") && (is_shamir || is_ha_only),
+                    "an auto seal on Raft",
+                )?;
+                forbid(
+                    action.has("mixed") && self.lacks_old_server,
+                    "release 0.3.0",
+                )?;
                 forbid(is_ha_only && self.lacks_postgresql, "PostgreSQL")
+            }
+            Step::Mount => {
+                let fits = match stored.data.mount {
+                    Some(Some(path)) => {
+                        action.has("disable") || action.has("move") && path == super::MOUNTS[0]
+                    }
+                    known => known.is_some() && action.has("enable"),
+                };
+                forbid(!fits, "another state of the mount")
             }
             Step::MigrateSeal => {
                 let kind = stored.seal.kind.unwrap_or("shamir");
@@ -288,24 +371,6 @@ impl Model {
             _ => Ok(()),
         }
     }
-}
-
-/// Whether the step is one command that the active node acknowledges.
-fn is_killable(step: Step) -> bool {
-    let commands = [
-        Step::Restore,
-        Step::ForceRestore,
-        Step::Rekey,
-        Step::RotateKey,
-        Step::RotateRoot,
-        Step::RotatePeerKey,
-        Step::ConfigureEmergency,
-        Step::RevokeRoot,
-        Step::ChangeAccess,
-        Step::UseKeys,
-        Step::UseDatabase,
-    ];
-    commands.contains(&step) || Step::DrToken <= step
 }
 
 fn require(holds: bool, need: &'static str, setup: Step, at: usize) -> Result<(), Unmet> {

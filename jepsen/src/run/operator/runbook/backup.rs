@@ -11,7 +11,7 @@ use super::Operator;
 use crate::run::operator::machine::Host;
 use crate::run::operator::model::{Response, State, Stored};
 use crate::run::operator::step::{Action, Step};
-use crate::run::operator::violation::Invariant;
+use crate::run::operator::violation::{Invariant, Refused};
 use crate::run::request::Request;
 
 const BOOTSTRAP: &str = "sys/storage/raft/bootstrap";
@@ -43,19 +43,12 @@ impl Operator<'_> {
 
     pub(super) async fn restore(&self, action: &Action) -> anyhow::Result<Response> {
         let at = action.cluster;
-        let (host, token) = (self.active(at).await?, self.token(at).await?);
-        let forecast = self.send_snapshot(action, host, Some(&token)).await?;
-        let seals = forecast["seals"] == true;
-        if seals {
+        let (host, token) = (self.entry(at).await?, self.token(at).await?);
+        let response = response_of(&self.send_snapshot(action, host, Some(&token)).await?);
+        if response.seals {
             self.await_sealing(action).await?;
         }
-        let external = forecast["external"].as_array().into_iter().flatten();
-        let names = external.filter_map(|item| item["name"].as_str());
-        Ok(Response {
-            seals,
-            undone: names.map(str::to_owned).collect(),
-            ..Response::default()
-        })
+        Ok(response)
     }
 
     /// Restores a snapshot after a dry run, and returns the dry run's report.
@@ -86,6 +79,12 @@ impl Operator<'_> {
         };
         let forecast = host.send(request(true)).await?.json()["data"].take();
         self.note(format!("# the dry run lists {}", forecast["external"]));
+        // An operator goes on only after a dry run that was answered.
+        ensure!(
+            !forecast.is_null() || !self.doubt.borrow().is_present,
+            Refused("the dry run failed".into())
+        );
+        self.doubt.borrow_mut().forecast = response_of(&forecast);
         self.command(host, request(false)).await?;
         ensure!(!forecast.is_null(), "only the dry run failed");
         self.check_warning(action, &forecast["external"])?;
@@ -123,6 +122,9 @@ impl Operator<'_> {
         let at = action.cluster;
         for host in self.hosts(at, State::Up) {
             self.eventually("a node does not seal after a restore", async || {
+                if !host.is_running()? {
+                    return Ok(());
+                }
                 let status = host.status("sys/seal-status").await?;
                 (status["sealed"] == true)
                     .then_some(())
@@ -262,5 +264,16 @@ impl Operator<'_> {
             self.command(host, request(json!({"key": key}))).await?;
         }
         Ok(())
+    }
+}
+
+/// What a restore does, by the report of its dry run.
+fn response_of(forecast: &Value) -> Response {
+    let external = forecast["external"].as_array().into_iter().flatten();
+    let names = external.filter_map(|item| item["name"].as_str());
+    Response {
+        seals: forecast["seals"] == true,
+        undone: names.map(str::to_owned).collect(),
+        ..Response::default()
     }
 }

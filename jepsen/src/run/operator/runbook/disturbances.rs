@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::bail;
 use futures_util::TryFutureExt as _;
 use serde_json::json;
 use tokio::time::sleep;
@@ -33,12 +33,7 @@ impl Operator<'_> {
                     "# set the clock of {} {seconds} s ahead",
                     host.name
                 ));
-                anyhow::Ok(
-                    host.clock
-                        .as_ref()
-                        .context("no clock")?
-                        .set_offset(seconds)?,
-                )
+                host.set_clock(seconds)
             })
         };
         let end = sleep(Duration::from_secs(

@@ -7,9 +7,10 @@ use serde_json::{Value, json};
 
 use super::Operator;
 use super::members::list_members;
+use crate::run::operator::machine::Host;
 use crate::run::operator::model::{Id, State};
 use crate::run::operator::step::{Action, CLUSTERS};
-use crate::run::operator::violation::Refused;
+use crate::run::operator::violation::{Invariant, Refused};
 use crate::run::request::Request;
 
 impl Operator<'_> {
@@ -23,6 +24,28 @@ impl Operator<'_> {
         let keys = lists.into_iter().flatten().flatten().take(threshold);
         let keys = keys.filter_map(Value::as_str).map(str::to_owned).collect();
         self.shares.borrow_mut().insert(self.model.now, keys);
+    }
+
+    pub fn begin_doubt(&self) {
+        self.doubt.take();
+        self.doubt.borrow_mut().is_present = true;
+    }
+
+    /// An operator destroys shares that have unsealed no node, once the others have led to `active`.
+    pub(super) fn judge_shares(&self, active: &Host) {
+        for trial in self.doubt.borrow_mut().shares.values_mut() {
+            trial.is_discarded |= !trial.has_unsealed && trial.refusers.contains(&active.number);
+        }
+    }
+
+    pub fn end_doubt(&self, at: usize) -> anyhow::Result<()> {
+        for (id, trial) in self.doubt.take().shares {
+            if trial.is_discarded && self.cluster(at).stored.data.shares == [id] {
+                let claim = "shares that unsealed no node become the only valid ones";
+                bail!(Invariant::Keys.broken(claim, format!("those of step {id}")));
+            }
+        }
+        Ok(())
     }
 
     pub fn keep_token(&self, token: &Value) -> anyhow::Result<()> {
@@ -69,7 +92,7 @@ impl Operator<'_> {
             false => Request::get("sys/mounts"),
         };
         self.eventually("a cluster does not check a token", async || {
-            let host = self.find_active(at).await?;
+            let host = self.reach_active(at).await?;
             let reply = host.send(probe.clone().with_token(token)).await?;
             ensure!(reply.status < 500, "{reply}");
             Ok(reply.is_success())
@@ -83,7 +106,7 @@ impl Operator<'_> {
             true => "sys/replication/dr/secondary/generate-operation-token",
             false => "sys/generate-root",
         };
-        let (host, attempt) = (self.find_active(at).await?, format!("{path}/attempt"));
+        let (host, attempt) = (self.reach_active(at).await?, format!("{path}/attempt"));
         host.send(Request::delete(&attempt)).await?;
         let begun = host.send(Request::put(&attempt, json!({}))).await?;
         ensure!(begun.status < 500, "{begun}");
@@ -134,10 +157,12 @@ impl Operator<'_> {
             Some(_) => "sys/rotate/recovery",
             None => "sys/rotate/root",
         };
-        let (host, token) = (self.active(at).await?, self.token(at).await?);
+        let (host, token) = (self.entry(at).await?, self.token(at).await?);
         let write = async |name, body| {
             let request = Request::put(format!("{path}/{name}"), body).with_token(&token);
-            anyhow::Ok(self.command(host, request).await?["data"].take())
+            let mut response = self.command(host, request).await?;
+            response["data"]["warnings"] = response["warnings"].take();
+            anyhow::Ok(response["data"].take())
         };
         // A refused attempt stays in progress.
         let cancel = Request::delete(format!("{path}/init")).with_token(&token);
@@ -157,6 +182,11 @@ impl Operator<'_> {
         }
         ensure!(progress["complete"] == true, Refused(progress.to_string()));
         self.keep_shares(&progress, threshold);
+        if self.doubt.borrow().is_present {
+            (self.doubt.borrow_mut().shares).insert(self.model.now, Default::default());
+        }
+        let is_pending = progress["verification_required"] == true;
+        ensure!(verifies || !is_pending, "{}", progress["warnings"]);
         for key in self.shares(self.model.now).iter().filter(|_| verifies) {
             let body = json!({"key": key, "nonce": progress["verification_nonce"]});
             write("verify", body).await?;
@@ -168,15 +198,22 @@ impl Operator<'_> {
     pub(super) async fn rotate_peer_key(&self, at: usize) -> anyhow::Result<()> {
         let request = Request::get("sys/storage/raft/keyring").with_token(&self.token(at).await?);
         let key = async || {
-            let mut status = self.find_active(at).await?.call(request.clone()).await?;
+            let mut status = self.reach_active(at).await?.call(request.clone()).await?;
             Ok(status["data"]["active_key_id"].take())
         };
         let former = self
             .eventually("the peer keyring is unreadable", key)
             .await?;
         self.trigger(at, "sys/storage/raft/keyring/rotate").await?;
+        // The leader waits half a period for members that are away.
+        let (cluster, is_slow) = (
+            self.cluster(at),
+            self.site.hosts[at][0].has_default_periods.get(),
+        );
+        let is_whole = cluster.nodes(State::Up).count() == cluster.member_count();
+        let is_put_off = cluster.is_disk_full || is_slow && !is_whole;
         self.eventually("the peer key does not rotate", async || {
-            let is_done = self.cluster(at).is_disk_full || key().await? != former;
+            let is_done = is_put_off || key().await? != former;
             is_done.then_some(()).context("the old key is in use")
         })
         .await
@@ -222,7 +259,7 @@ impl Operator<'_> {
 
     /// A snapshot from before a migration from Shamir brings that seal back, with a pending
     /// migration.
-    pub(super) async fn migrate_restored_seal(&self, at: usize) -> anyhow::Result<()> {
+    pub async fn migrate_restored_seal(&self, at: usize) -> anyhow::Result<()> {
         let cluster = self.cluster(at);
         if cluster.lacks_key_service() || !cluster.has_quorum() {
             return Ok(());

@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::{Context, ensure};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::Operator;
 use crate::run::operator::model::State;
@@ -26,8 +26,12 @@ pub(super) fn list_members() -> Request {
 
 impl Operator<'_> {
     /// Leaves a cluster's hosts empty and healthy.
-    pub(super) fn clear(&self, at: usize) -> anyhow::Result<()> {
+    pub fn clear(&self, at: usize) -> anyhow::Result<()> {
         self.site.key_services[at].set_down(false);
+        for host in &self.site.hosts[at] {
+            host.is_old.set(false);
+            host.settings.take();
+        }
         self.site.hosts[at]
             .iter()
             .try_for_each(|it| self.wipe(it))?;
@@ -45,6 +49,19 @@ impl Operator<'_> {
         let body = json!({"server_id": id});
         let path = "sys/storage/raft/remove-peer";
         self.write(action.cluster, path, body).await.map(drop)
+    }
+
+    /// Empties each removed node that a fault has stopped or sealed before it knew of its removal.
+    pub async fn discard_removed(&mut self, at: usize) -> anyhow::Result<()> {
+        for node in Vec::from_iter(self.cluster(at).nodes(State::Removed)) {
+            let host = &self.site.hosts[at][node];
+            let status = host.status("sys/seal-status").await.unwrap_or_default();
+            if status["sealed"] != false && status["removed_from_cluster"] != true {
+                self.wipe(host)?;
+                self.model.clusters[at].members[node] = Default::default();
+            }
+        }
+        Ok(())
     }
 
     /// Makes a host ready to join, in the place of a member if the step replaces one.
@@ -68,7 +85,7 @@ impl Operator<'_> {
     }
 
     /// Waits until the voters are exactly the model's members.
-    pub(super) async fn await_voters(&self, at: usize) -> anyhow::Result<()> {
+    pub async fn await_voters(&self, at: usize) -> anyhow::Result<()> {
         let cluster = self.cluster(at);
         if cluster.member_count() == 1 || !cluster.has_quorum() {
             return Ok(());
@@ -83,11 +100,14 @@ impl Operator<'_> {
             let host = self.find_active(at).await?;
             let config = host.call(request.with_token(&token)).await?["data"]["config"].take();
             let servers = config["servers"].as_array().context("no servers")?;
-            let votes = |server: &Value| server["voter"] == true;
+            let voters = servers
+                .iter()
+                .filter(|server| server["voter"] == true)
+                .count();
             let is_listed = |id: &str| servers.iter().any(|server| server["node_id"] == id);
             let are_listed = (self.hosts(at, State::Up)).all(|it| is_listed(&it.node_id.borrow()));
             let is_whole = are_listed && servers.len() == cluster.member_count();
-            ensure!(is_whole && servers.iter().all(votes), "{config}");
+            ensure!(is_whole && voters == cluster.voter_count(), "{config}");
             Ok(())
         })
         .await

@@ -8,6 +8,7 @@ mod copies;
 mod database;
 mod disturbances;
 mod emergency;
+mod faults;
 mod keys;
 mod members;
 mod nodes;
@@ -16,9 +17,12 @@ mod receipts;
 mod replication;
 mod schedules;
 mod shell;
+mod upkeep;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::rc::Rc;
 use std::time::SystemTime;
 
 use serde_json::json;
@@ -28,6 +32,7 @@ use super::model::{Cluster, Id, Model, Response, State};
 use super::step::{Action, Step};
 use crate::run::request::Request;
 pub use database::{CONNECTION, Lease, MANUAL_ROLE};
+pub use faults::Struck;
 pub use point_in_time::writes_in;
 pub use schedules::{ARCHIVE, PLAIN, RETAIN, Schedule};
 
@@ -38,44 +43,82 @@ pub const ENTITY: &str = "entity";
 /// A secret of every cluster that names the `init` which its data comes from.
 pub const WORLD: &str = "kv/world";
 
+/// A root token of every cluster, which the operator does not have.
+pub const ROOT: &str = "clients";
+/// A token of every cluster that gets the events of `kv/`, except for names that begin with [`HIDDEN`].
+pub const WATCHER: &str = "subscriber";
+pub const HIDDEN: [char; 2] = ['1', '4'];
+
+/// What the operator has seen during a step with faults.
+#[derive(Default)]
+pub struct Doubt {
+    is_present: bool,
+    /// What a restore would do, by its dry run.
+    pub forecast: Response,
+    /// Key shares that may or may not be valid.
+    shares: BTreeMap<Id, Trial>,
+}
+
+/// How the nodes have responded to some key shares.
+#[derive(Default)]
+struct Trial {
+    /// The numbers of the hosts that have refused them.
+    refusers: BTreeSet<usize>,
+    has_unsealed: bool,
+    is_discarded: bool,
+}
+
+/// A clone is a second operator, with the same keys and tokens.
+#[derive(Clone)]
 pub struct Operator<'a> {
     pub machine: &'a Machine,
-    pub site: Site,
+    pub site: Rc<Site>,
+    /// Whether commands go through a standby.
+    pub prefers_standby: bool,
+    pub doubt: Rc<RefCell<Doubt>>,
     pub model: Model,
     /// The commands so far, as a person would type them.
-    pub transcript: RefCell<Vec<String>>,
+    pub transcript: Rc<RefCell<Vec<String>>>,
     /// A threshold of each set of key shares.
-    shares: RefCell<BTreeMap<Id, Vec<String>>>,
+    shares: Rc<RefCell<BTreeMap<Id, Vec<String>>>>,
     /// Root and DR operation tokens, the latest last.
-    tokens: RefCell<Vec<String>>,
+    tokens: Rc<RefCell<Vec<String>>>,
     /// The stream and time of each of the model's points.
-    points: RefCell<[(String, String); 3]>,
+    points: Rc<RefCell<[(String, String); 3]>>,
     /// A root token that each `revoke-root` step revoked.
-    pub revoked_roots: RefCell<BTreeMap<Id, String>>,
+    pub revoked_roots: Rc<RefCell<BTreeMap<Id, String>>>,
     /// The step and time at which each write was acknowledged.
-    pub acknowledgements: RefCell<BTreeMap<u64, (Id, SystemTime)>>,
+    pub acknowledgements: Rc<RefCell<BTreeMap<u64, (Id, SystemTime)>>>,
     /// The database accounts that the client holds, until it has seen them end.
-    pub leases: RefCell<Vec<Lease>>,
+    pub leases: Rc<RefCell<Vec<Lease>>>,
 }
 
 impl<'a> Operator<'a> {
     pub fn new(machine: &'a Machine) -> anyhow::Result<Self> {
         Ok(Self {
             machine,
-            site: machine.site()?,
+            site: machine.site()?.into(),
+            prefers_standby: false,
+            doubt: Rc::default(),
             model: machine.model(),
-            transcript: RefCell::default(),
-            shares: RefCell::default(),
-            tokens: RefCell::default(),
-            points: RefCell::default(),
-            revoked_roots: RefCell::default(),
-            acknowledgements: RefCell::default(),
-            leases: RefCell::default(),
+            transcript: Rc::default(),
+            shares: Rc::default(),
+            tokens: Rc::default(),
+            points: Rc::default(),
+            revoked_roots: Rc::default(),
+            acknowledgements: Rc::default(),
+            leases: Rc::default(),
         })
     }
 
     pub fn cluster(&self, at: usize) -> &Cluster {
         &self.model.clusters[at]
+    }
+
+    /// Those checks write, and need the tokens that a cluster gets under the scheduler.
+    pub fn checks_mounts_and_events(&self, at: usize) -> bool {
+        let cluster = self.cluster(at);
+        cluster.serves_clients() && !cluster.is_disk_full && !self.model.lacks_scheduler
     }
 
     /// The hosts of a cluster's nodes that are in one state.
@@ -132,6 +175,11 @@ impl<'a> Operator<'a> {
                 .try_for_each(|it| self.wipe(it))?,
             Step::FillDisk => self.fill_disk(action).await?,
             Step::FreeDisk => self.free_disk(at).await?,
+            Step::Mount => self.change_mount(action).await?,
+            Step::Purge => self.purge(at).await?,
+            Step::Restart => self.restart_gracefully(action).await?,
+            Step::SwitchVersion => self.switch_version(action),
+            Step::Pass => self.pass_time(action).await?,
             Step::DrToken => self.create_operation_token(at).await?,
             Step::DrEnable => self.trigger_dr(at, "primary/enable").await?,
             Step::DrDemote => self.trigger_dr(at, "primary/demote").await?,
@@ -172,8 +220,40 @@ impl<'a> Operator<'a> {
         }
     }
 
+    /// Starts all nodes with `initialize` stanzas, which give the operator a root token.
+    async fn self_initialize(&self, at: usize) -> anyhow::Result<()> {
+        let join = |host: &Host| format!("retry_join {{ leader_api_addr = {:?} }}\n", host.url());
+        let (joins, token) = (
+            String::from_iter(self.hosts(at, State::Up).map(join)),
+            format!("root-{}", self.model.now),
+        );
+        let raft = format!(
+            "{joins}bootstrap_expect = {}",
+            self.cluster(at).member_count()
+        );
+        let request = format!(
+            r#"operation = "update", path = "auth/token/create-orphan", data = {{ id = "{token}" }}"#
+        );
+        let top = format!(r#"initialize "a" {{ request "b" {{ {request} }} }}"#);
+        self.hosts(at, State::Up)
+            .for_each(|it| drop(it.settings.replace([raft.clone(), top.clone()])));
+        self.keep_token(&json!(token))?;
+        self.open(at).await?;
+        self.provision(at).await?;
+        self.hosts(at, State::Up)
+            .for_each(|it| drop(it.settings.take()));
+        Ok(())
+    }
+
     async fn initialize(&self, action: &Action) -> anyhow::Result<()> {
         let (at, host) = (action.cluster, &self.site.hosts[action.cluster][0]);
+        for (node, host) in self.site.hosts[at].iter().enumerate() {
+            host.is_old.set(action.has("mixed") && node % 2 == 0);
+            host.has_default_periods.set(action.has("default-periods"));
+        }
+        if action.has("self-init") {
+            return self.self_initialize(at).await;
+        }
         let (shares, threshold) = if action.has("shares") { (3, 2) } else { (0, 0) };
         let body = match self.cluster(at).stored.seal.kind {
             None => json!({"secret_shares": shares, "secret_threshold": threshold}),
@@ -213,6 +293,32 @@ impl<'a> Operator<'a> {
         let (host, token) = (self.active(at).await?, self.token(at).await?);
         let write = |path: &str, body| host.call(Request::put(path, body).with_token(&token));
         write("sys/mounts/kv", json!({"type": "kv"})).await?;
+        if !self.model.lacks_scheduler {
+            let denials = HIDDEN
+                .map(|it| format!(r#"path "kv/{it}*" {{ capabilities = ["deny"] }}"#))
+                .join("\n");
+            // The tokens must outlast `pass`.
+            write(
+                "sys/auth/token/tune",
+                json!({"default_lease_ttl": "9000d", "max_lease_ttl": "9000d"}),
+            )
+            .await?;
+            write(
+                "sys/policy/subscriber",
+                json!({"policy": format!("{SUBSCRIBER}\n{denials}")}),
+            )
+            .await?;
+            write(
+                "auth/token/create-orphan",
+                json!({"id": WATCHER, "policies": [WATCHER]}),
+            )
+            .await?;
+            write(
+                "auth/token/create-orphan",
+                json!({"id": ROOT, "policies": ["root"]}),
+            )
+            .await?;
+        }
         write("sys/policy/kv", policy(&["kv/*"])).await?;
         write("sys/policy/outside", policy(&outside)).await?;
         write("sys/policy/dr-operator", policy(&dr)).await?;
@@ -244,3 +350,5 @@ impl<'a> Operator<'a> {
 }
 
 const CAPABILITIES: &str = r#""create", "read", "update", "delete", "list", "sudo""#;
+const SUBSCRIBER: &str = r#"path "sys/events/subscribe/*" { capabilities = ["read"] }
+path "kv/*" { capabilities = ["list", "subscribe"], subscribe_event_types = ["*"] }"#;

@@ -17,7 +17,8 @@ impl Operator<'_> {
     /// Waits until every node that should be up is running and unsealed.
     pub async fn open(&self, at: usize) -> anyhow::Result<()> {
         for node in self.cluster(at).nodes(State::Waiting) {
-            self.start(at, node).await?;
+            self.eventually("a node does not start", async || self.start(at, node).await)
+                .await?;
         }
         self.eventually("a node stays sealed", async || self.try_open(at).await)
             .await
@@ -58,13 +59,17 @@ impl Operator<'_> {
                 "holdfast server -config={name}/config.hcl &  # {seal}"
             ));
         }
-        self.eventually("a node does not start", async || {
-            host.is_running()?;
+        let status = self.eventually("a node does not start", async || {
+            if !host.is_running()? {
+                return Ok(None);
+            }
             let status = host.call(Request::get("sys/seal-status")).await?;
             ensure!(status["opening"].is_null(), "{} is opening", host.name);
-            Ok(status)
-        })
-        .await
+            Ok(Some(status))
+        });
+        status
+            .await?
+            .with_context(|| format!("{} has stopped", host.name))
     }
 
     /// Restarts a node with a higher `leader_priority` than any before.
@@ -79,7 +84,7 @@ impl Operator<'_> {
         self.eventually(
             "the node with the highest priority does not lead",
             async || {
-                let active = &self.find_active(action.cluster).await?.name;
+                let active = &self.reach_active(action.cluster).await?.name;
                 ensure!(*active == host.name, "{active} leads");
                 Ok(())
             },
@@ -99,9 +104,12 @@ impl Operator<'_> {
         let status = self.start(at, node).await?;
         let is_sealed = status["sealed"] != false;
         let is_removed = status["removed_from_cluster"] == true;
-        let is_auto = cluster.stored.seal.kind.is_some();
+        let (is_auto, non_voter) = (
+            cluster.stored.seal.kind.is_some(),
+            cluster.members[node].is_non_voter,
+        );
         if host.is_joining.get() && cluster.table.is_none() && is_sealed {
-            let body = json!({"leader_api_addr": self.find_active(at).await?.url()});
+            let body = json!({"leader_api_addr": self.find_active(at).await?.url(), "non_voter": non_voter});
             self.command(host, Request::put(JOIN, body)).await?;
         }
         let migrates = status["migration"] == true;
@@ -111,7 +119,8 @@ impl Operator<'_> {
         ensure!(!is_sealed, "{} reports {}", host.name, summary(&status));
         if host.is_joining.get() && cluster.table.is_some() {
             // In HA-only mode the leader's address is behind the barrier.
-            self.command(host, Request::put(JOIN, json!({}))).await?;
+            self.command(host, Request::put(JOIN, json!({"non_voter": non_voter})))
+                .await?;
         }
         host.is_joining.set(false);
         Ok(())
@@ -121,7 +130,9 @@ impl Operator<'_> {
     async fn unseal(&self, at: usize, node: usize, migrates: bool) -> anyhow::Result<()> {
         let (cluster, host) = (self.cluster(at), &self.site.hosts[at][node]);
         let (data, member) = (&cluster.stored.data, &cluster.members[node]);
-        let is_current = member.shares == data.shares && member.past.is_none();
+        let is_current = member.shares == data.shares
+            && member.past.is_none()
+            && !self.doubt.borrow().is_present;
         if let Some(retired) = data.last_retired().filter(|_| is_current)
             && self.enter_shares(host, retired, migrates).await.is_ok()
         {
@@ -140,8 +151,16 @@ impl Operator<'_> {
             return Invariant::Keys.within(timeout, claim, has_migrated).await;
         }
         let mut outcome = Ok(());
-        for id in cluster.shares_for(node) {
+        let doubtful = Vec::from_iter(self.doubt.borrow().shares.keys().copied());
+        for id in doubtful.into_iter().chain(cluster.shares_for(node)) {
             outcome = self.enter_shares(host, id, migrates).await;
+            if let Some(trial) = self.doubt.borrow_mut().shares.get_mut(&id) {
+                let is_refused = outcome
+                    .as_ref()
+                    .is_err_and(|it| it.to_string().contains("status 400"));
+                trial.refusers.extend(is_refused.then_some(host.number));
+                trial.has_unsealed |= outcome.is_ok();
+            }
             if outcome.is_ok() {
                 let flag = if migrates { " -migrate" } else { "" };
                 let name = &host.name;

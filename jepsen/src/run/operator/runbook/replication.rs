@@ -6,6 +6,7 @@ use serde_json::json;
 use super::Operator;
 use crate::run::operator::model::Response;
 use crate::run::operator::step::{Action, Step};
+use crate::run::operator::violation::Refused;
 
 const DR: &str = "sys/replication/dr";
 
@@ -27,7 +28,7 @@ impl Operator<'_> {
         };
         let body = json!({"token": issued["wrap_info"]["token"]});
         let outcome = self.write(action.cluster, &path, body).await;
-        if outcome.is_err() {
+        if outcome.as_ref().is_err_and(|it| it.is::<Refused>()) {
             let path = format!("{DR}/primary/revoke-secondary");
             self.write(primary, &path, id).await?;
         }

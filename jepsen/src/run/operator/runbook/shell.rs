@@ -9,23 +9,44 @@ use tokio::process::Command;
 
 use super::{CLIENT, Operator};
 use crate::client::Reply;
-use crate::run::operator::machine::{Host, KeyService};
+use crate::run::operator::machine::{HUNG_UP, Host, KeyService};
 use crate::run::operator::model::State;
 use crate::run::operator::violation::{Invariant, Refused};
 use crate::run::request::Request;
+use crate::scheduler;
 
 /// Fields whose values the transcript replaces by variables.
 const SECRETS: [&str; 5] = ["key", "password", "nonce", "token", "dr_operation_token"];
 /// How the server says that a failed request may have taken effect.
-const UNKNOWN: [&str; 3] = ["outcome unknown", "may or may not", "forward"];
+const UNKNOWN: [&str; 4] = [
+    "outcome unknown",
+    "may or may not",
+    "may be in effect",
+    "forward",
+];
 
 impl Operator<'_> {
     /// Adds a line to the transcript, unless it only repeats the last.
     pub fn note(&self, line: impl Into<String>) {
         let directory = format!("{}/", self.site.directory.path().display());
-        let mut transcript = self.transcript.borrow_mut();
-        transcript.push(line.into().replace(&directory, ""));
-        transcript.dedup();
+        let (mut transcript, line) = (
+            self.transcript.borrow_mut(),
+            line.into().replace(&directory, ""),
+        );
+        if transcript.last() != Some(&line) {
+            scheduler::note(&line);
+            transcript.push(line);
+        }
+    }
+
+    /// The transcript's last line that is no command.
+    pub fn last_comment(&self) -> String {
+        let transcript = self.transcript.borrow();
+        transcript
+            .iter()
+            .rfind(|it| it.starts_with("# "))
+            .cloned()
+            .unwrap_or_default()
     }
 
     /// Waits for something that a documented procedure must achieve.
@@ -40,25 +61,47 @@ impl Operator<'_> {
 
     pub async fn active(&self, at: usize) -> anyhow::Result<&Host> {
         self.eventually("a cluster has no active node", async || {
-            self.find_active(at).await
+            self.reach_active(at).await
         })
         .await
+    }
+
+    /// As [`Operator::find_active`]. During faults, the operator first repairs what nodes it can.
+    pub async fn reach_active(&self, at: usize) -> anyhow::Result<&Host> {
+        if self.doubt.borrow().is_present {
+            let _ = self.try_open(at).await;
+        }
+        self.find_active(at).await
     }
 
     pub async fn find_active(&self, at: usize) -> anyhow::Result<&Host> {
         for host in self.hosts(at, State::Up) {
             let leader = host.status("sys/leader").await;
             if leader.is_ok_and(|leader| leader["is_self"] == true) {
+                host.led_at.set(Some(std::time::Instant::now()));
+                self.judge_shares(host);
                 return Ok(host);
             }
         }
         bail!("no node is active")
     }
 
+    /// The node to which the operator sends commands.
+    pub async fn entry(&self, at: usize) -> anyhow::Result<&Host> {
+        let active = self.active(at).await?;
+        let mut standbys = self
+            .hosts(at, State::Up)
+            .filter(|it| it.number != active.number && it.pid().is_some());
+        Ok(standbys
+            .next()
+            .filter(|_| self.prefers_standby)
+            .unwrap_or(active))
+    }
+
     /// Sends a write to the active node, with a root or DR operation token.
     pub async fn write(&self, at: usize, path: &str, body: Value) -> anyhow::Result<Value> {
         let request = Request::put(path, body).with_token(&self.token(at).await?);
-        self.command(self.active(at).await?, request).await
+        self.command(self.entry(at).await?, request).await
     }
 
     /// As [`Operator::write`], without arguments or a result.
@@ -69,14 +112,14 @@ impl Operator<'_> {
     /// As [`Operator::write`], with the client's token.
     pub async fn request(&self, at: usize, path: &str, body: Value) -> anyhow::Result<Value> {
         let request = Request::put(path, body).with_token(CLIENT);
-        Ok(self.command(self.active(at).await?, request).await?["data"].take())
+        Ok(self.command(self.entry(at).await?, request).await?["data"].take())
     }
 
     /// Sends a request with the client's token, until the active node accepts or refuses it.
     pub async fn ask(&self, at: usize, request: Request) -> anyhow::Result<Reply> {
         let request = request.with_token(CLIENT);
         self.eventually("a cluster does not serve", async || {
-            let reply = self.find_active(at).await?.send(request.clone()).await?;
+            let reply = self.reach_active(at).await?.send(request.clone()).await?;
             ensure!(reply.status < 500, "{}: {reply}", request.path);
             Ok(reply)
         })
@@ -91,7 +134,12 @@ impl Operator<'_> {
     /// Sends a write to one node and records it. Fails with [`Refused`] if the node declines.
     pub async fn command(&self, host: &Host, request: Request) -> anyhow::Result<Value> {
         self.note(format!(
-            "holdfast write -address=${} {} {}",
+            "holdfast {} -address=${} {} {}",
+            if request.method == http::Method::DELETE {
+                "delete"
+            } else {
+                "write"
+            },
             host.name,
             request.path,
             arguments(&request.body)
@@ -99,7 +147,10 @@ impl Operator<'_> {
         let path = request.path.clone();
         let reply = host.send(request).await?;
         let text = format!("{path} on {}: {reply}", host.name);
-        let is_unknown = UNKNOWN.iter().any(|words| reply.says(words));
+        // Under faults, only the statuses that the manual names mean that nothing has changed.
+        let is_unclear =
+            self.doubt.borrow().is_present && !reply.is_refusal() && !reply.is_success();
+        let is_unknown = is_unclear || UNKNOWN.iter().any(|words| reply.says(words));
         ensure!(!is_unknown, "{text}");
         ensure!(reply.is_success(), Refused(text));
         Ok(reply.json())
@@ -143,13 +194,17 @@ impl Operator<'_> {
             .args(arguments)
             .current_dir(directory)
             .env("HOLDFAST_TOKEN", token)
+            .env("SCHEDULER_NODE", scheduler::CLI_NODE.to_string())
             .envs(self.key_service().environment())
             .stdin(stdin)
             .stdout(stdout)
             .stderr(Stdio::piped())
             .kill_on_drop(true)
             .spawn();
-        let output = child.context("run holdfast")?.wait_with_output().await?;
+        let output = tokio::select! {
+            output = child.context("run holdfast")?.wait_with_output() => output?,
+            () = self.site.hang_up.notified() => bail!(HUNG_UP),
+        };
         let errors = String::from_utf8_lossy(&output.stderr);
         let reason = format!(
             "{}: {}",
@@ -188,7 +243,7 @@ impl Operator<'_> {
 /// A request body as arguments of `holdfast write`.
 fn arguments(body: &[u8]) -> String {
     let Ok(Value::Object(fields)) = serde_json::from_slice(body) else {
-        return "@SNAPSHOT".to_owned();
+        return if body.is_empty() { "" } else { "@SNAPSHOT" }.to_owned();
     };
     let argument = |(name, value): (&String, &Value)| match value {
         _ if SECRETS.contains(&name.as_str()) => format!("{name}=${}", name.to_uppercase()),

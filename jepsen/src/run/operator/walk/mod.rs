@@ -1,17 +1,22 @@
 //! One walk: takes steps amid writes, checks after each, and heals the clusters at the end.
 
+mod interrupted;
+
 use std::cell::Cell;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::bail;
 
-use super::checks::{self, Backups};
+use super::checks::{self, Backups, Cursors};
+use super::clients::Clients;
+use super::fault::Kind;
 use super::machine::Machine;
 use super::model::{Model, State};
 use super::runbook::Operator;
 use super::step::{Action, CLUSTERS, NODES, Step};
 use super::violation::{Invariant, Refused};
+use crate::scheduler;
 
 const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -34,6 +39,18 @@ pub struct Walk<'a> {
     pub is_healing: bool,
     write_count: Cell<u64>,
     backups: Backups,
+    cursors: Cursors,
+    /// Whether a client writes through every node during each step.
+    pub has_writer: bool,
+    /// The workloads of `jepsen run` that use cluster A, separated by commas.
+    pub workloads: String,
+    clients: Option<Clients>,
+    /// The cluster and number of each write that was acknowledged during a step with faults.
+    doubtful_writes: Vec<(usize, u64)>,
+    /// How many faults have met their effect.
+    pub fault_count: usize,
+    /// The effects of the last step with faults.
+    pub effect_count: u64,
 }
 
 impl<'a> Walk<'a> {
@@ -44,6 +61,13 @@ impl<'a> Walk<'a> {
             is_healing: false,
             write_count: Cell::new(0),
             backups: Backups::default(),
+            cursors: Cursors::default(),
+            has_writer: true,
+            workloads: String::new(),
+            clients: None,
+            doubtful_writes: Vec::new(),
+            fault_count: 0,
+            effect_count: 0,
         })
     }
 
@@ -66,12 +90,43 @@ impl<'a> Walk<'a> {
 
     /// Takes one step and checks the invariants. Returns the server's reason if it refused.
     pub async fn take(&mut self, action: &Action) -> anyhow::Result<Option<Refused>> {
+        self.direct_clients(!ends_history(action)).await?;
         self.actions.push(action.clone());
         self.operator.model.now += 1;
+        self.operator.prefers_standby = action.uses_standby;
         (self.operator).note(format!("\n# {}. {action}", self.model().now));
-        // An operator holds the clients of a cluster that is being imported.
-        let held = (action.step == Step::Import).then(|| action.other());
-        let (outcome, mut writes) = self.amid_writes(held, self.operator.begin(action)).await;
+        let refusal = match action.faults.is_empty() {
+            true => self.take_undisturbed(action).await?,
+            false => self.take_under_faults(action).await?,
+        };
+        checks::check_outside(&mut self.operator, &mut self.backups).await?;
+        for at in (0..CLUSTERS.len()).filter(|&at| self.operator.checks_mounts_and_events(at)) {
+            self.cursors.check(&self.operator, at).await?;
+        }
+        Ok(refusal)
+    }
+
+    /// Checks the clients' history if it must end, and starts them if they are `wanted` and can work.
+    async fn direct_clients(&mut self, wanted: bool) -> anyhow::Result<()> {
+        let operator = &self.operator;
+        let wanted = wanted && !self.is_healing && !self.workloads.is_empty();
+        if let Some(clients) = self
+            .clients
+            .take_if(|it| !wanted || it.is_outdated(operator))
+        {
+            operator.note("# checking the clients' history");
+            clients.finish(operator).await?;
+        }
+        if wanted && self.clients.is_none() && operator.checks_mounts_and_events(0) {
+            self.clients = Some(Clients::start(operator, &self.workloads).await?);
+        }
+        Ok(())
+    }
+
+    async fn take_undisturbed(&mut self, action: &Action) -> anyhow::Result<Option<Refused>> {
+        let (outcome, mut writes) = self
+            .amid_writes(held(action), self.operator.begin(action))
+            .await;
         if DISCARDING.contains(&action.step) {
             writes.retain(|(at, _)| *at != action.cluster);
         }
@@ -102,16 +157,19 @@ impl<'a> Walk<'a> {
             let role = checks::reported_role(&self.operator, action.cluster).await?;
             self.operator.model.clusters[action.cluster].stored.dr.role = role;
         }
+        self.check().await.map(|()| refusal)
+    }
+
+    async fn check(&mut self) -> anyhow::Result<()> {
         let write = self.write_count.get();
         self.write_count.set(write + CLUSTERS.len() as u64);
-        checks::check(&mut self.operator, write).await?;
-        checks::check_outside(&mut self.operator, &mut self.backups).await?;
-        Ok(refusal)
+        checks::check(&mut self.operator, write).await
     }
 
     /// Follows the runbooks until every cluster serves clients, and restarts all nodes.
     pub async fn heal(&mut self) -> anyhow::Result<()> {
         self.is_healing = true;
+        self.direct_clients(false).await?;
         for at in 0..CLUSTERS.len() {
             let start = |node| Action {
                 words: vec![node],
@@ -155,7 +213,27 @@ impl<'a> Walk<'a> {
             }
             self.take(&Action::new(Step::Kill, at)).await?;
         }
+        for at in (0..CLUSTERS.len()).filter(|_| scheduler::is_active()) {
+            // That is the advice for a primary whose secondary has taken over.
+            for other in CLUSTERS {
+                let revocation: Action = format!("dr-revoke {} {other}", CLUSTERS[at]).parse()?;
+                if self.model().allows(&revocation).is_ok() {
+                    self.take(&revocation)
+                        .await?
+                        .map_or(Ok(()), fail_procedure)?;
+                }
+            }
+            checks::check_no_warning(&self.operator, at).await?;
+        }
         checks::check_logs(&self.operator)
+    }
+
+    /// A line for each server, with its process id.
+    pub fn processes(&self) -> String {
+        let hosts = self.operator.site.hosts.iter().flatten();
+        hosts
+            .filter_map(|host| Some(format!("{}: gdb -p {}\n", host.name, host.pid()?)))
+            .collect()
     }
 
     /// The commands so far.
@@ -181,8 +259,9 @@ impl<'a> Walk<'a> {
         work: impl Future<Output = T>,
     ) -> (T, Vec<(usize, u64)>) {
         let (operator, mut acknowledged) = (&self.operator, Vec::new());
-        let serving = (0..CLUSTERS.len())
-            .filter(|&at| Some(at) != held && operator.cluster(at).serves_clients());
+        let serving = (0..CLUSTERS.len()).filter(|&at| {
+            self.has_writer && Some(at) != held && operator.cluster(at).serves_clients()
+        });
         let hosts = |at| operator.hosts(at, State::Up).map(move |host| (at, host));
         let targets = Vec::from_iter(serving.flat_map(hosts));
         let client = async {
@@ -208,6 +287,24 @@ impl<'a> Walk<'a> {
             data.writes.insert(number);
         }
     }
+}
+
+/// An operator holds the clients of a cluster that is being imported.
+fn held(action: &Action) -> Option<usize> {
+    (action.step == Step::Import).then(|| action.other())
+}
+
+/// Whether the workloads' models do not describe what cluster A does during the action.
+fn ends_history(action: &Action) -> bool {
+    let moves_clocks = |it: &super::fault::Fault| it.kind() == Some(Kind::JumpClock);
+    let others = [Step::FillDisk, Step::JumpClock, Step::DrDemote];
+    let concerns_a = action.cluster == 0 || held(action) == Some(0);
+    concerns_a && (DISCARDING.contains(&action.step) || others.contains(&action.step))
+        || action.step == Step::Pass && action.words[0].ends_with('d')
+        || action
+            .faults
+            .iter()
+            .any(|it| moves_clocks(it) || it.companion().is_some_and(ends_history))
 }
 
 /// The server refused a command that the operator cannot do without.
