@@ -8,6 +8,7 @@ mod restart;
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -58,6 +59,8 @@ pub struct Lifecycle<M: StateMachine> {
     repaired: Mutex<BTreeSet<u64>>,
     /// Each closes when its thread ends. A stop does not wait, as a step may read a whole snapshot.
     upkeep: Mutex<Vec<Receiver<()>>>,
+    /// Since the last start. A corrupt log is not kept, and is too costly to read for each caller.
+    has_read_tail: AtomicBool,
     /// `None` after [`Self::close`].
     lock: Mutex<Option<DirectoryLock>>,
 }
@@ -117,6 +120,7 @@ impl<M: StateMachine> Lifecycle<M> {
             runtime: PeerRuntime::default(),
             repaired: Mutex::default(),
             upkeep: Mutex::default(),
+            has_read_tail: AtomicBool::new(false),
             lock: Mutex::new(Some(lock)),
         })
     }
@@ -258,6 +262,7 @@ impl<M: StateMachine> Lifecycle<M> {
         let mut phase = self.phase.lock().await;
         if matches!(*phase, Phase::Stopped(_, None))
             && self.has_entries()
+            && !self.has_read_tail.swap(true, Ordering::Relaxed)
             && let Ok((state, log)) = self.take_stopped(&mut phase).await
         {
             *phase = Phase::stopped(state, log);
@@ -307,6 +312,7 @@ impl<M: StateMachine> Lifecycle<M> {
         endpoint: Endpoint,
         peers: &[(NodeId, String)],
     ) -> Result<(), Error> {
+        self.has_read_tail.store(false, Ordering::Relaxed);
         let (state, mut log) = self.take_stopped(phase).await?;
         let events = Events::new();
         let network = self.open_port(endpoint, &events.0, &state, &mut log);
