@@ -238,11 +238,11 @@ impl MountEntry {
         ["", "root"].contains(&text_field(&self.fields, "namespace_id"))
     }
 
-    /// Being removed: nothing may be read or written there.
     pub(crate) fn has_flag(&self, name: &str) -> bool {
         self.fields.get(name) == Some(&Value::Bool(true))
     }
 
+    /// Being removed: nothing may be read or written there.
     pub(crate) fn is_tainted(&self) -> bool {
         self.summary.is_tainted
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
 
-use crate::logical::{Access, Fields, Name, Schema, bad, data, data_twice};
+use crate::logical::{Access, Fields, Name, Reply, Schema, bad, data, data_twice};
 use crate::vault::mounts::legacy_tables::convert_legacy_tables;
 use crate::vault::mounts::unserved::{self, described};
 use crate::vault::mounts::upgrade::{check_upgrade, run_upgrade_hook, start_upgrade};
@@ -159,7 +159,7 @@ async fn enable(call: &Call, table: &MountTable, path: &str) -> Result<Option<Re
     storage.finish(batch, Response::default()).await
 }
 
-async fn disable(call: &Call, table: &MountTable, path: &str) -> Result<Option<Response>> {
+async fn disable(call: &Call, table: &MountTable, path: &str) -> Result<Reply> {
     if path == "auth/token/" {
         return bad("token credential backend cannot be disabled");
     }
@@ -168,7 +168,7 @@ async fn disable(call: &Call, table: &MountTable, path: &str) -> Result<Option<R
     }
     match table.at(path) {
         Some(mount) => super::unmount::disable(call, table, mount).await,
-        None => Ok(Some(Response::default())),
+        None => Ok(().into()),
     }
 }
 
@@ -229,18 +229,20 @@ enum Change {
     Tune,
 }
 
-async fn change(call: Call, root: &str, change: Change) -> Result<Option<Response>> {
+async fn change(call: Call, root: &str, change: Change) -> Result<Reply> {
     let (table, path) = located(&call, root).await?;
     let (storage, session) = (&call.storage, &call.session);
     // Enabling or disabling an auth method needs the sudo capability of `sys/auth`.
     let is_misplaced = root != AUTH && path.starts_with(AUTH);
     match change {
-        _ if table.is_legacy => convert_legacy_tables(storage, session).await.map(|()| None),
+        _ if table.is_legacy => convert_legacy_tables(storage, session)
+            .await
+            .map(|()| Reply::Retry),
         Change::Enable if is_misplaced => bad(format!("cannot mount {path:?}")),
         Change::Disable if is_misplaced => bad(format!("cannot unmount {path:?}")),
-        Change::Enable => enable(&call, &table, &path).await,
+        Change::Enable => enable(&call, &table, &path).await.map(Reply::from),
         Change::Disable => disable(&call, &table, &path).await,
-        Change::Tune => tune(&call, &table, &path).await,
+        Change::Tune => tune(&call, &table, &path).await.map(Reply::from),
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
+use crate::logical::Reply;
 use crate::vault::controls::quotas;
 use crate::vault::mounts::{MountTable, StoredMount, note};
 use crate::vault::storage::{
@@ -15,31 +16,30 @@ use crate::vault::storage::{
 };
 use crate::vault::tasks::{Backoff, Tasks, Wake, When};
 use crate::vault::tokens::{Call, Tokens};
-use crate::vault::{Response, Result, VaultError, internal, is_for_others};
+use crate::vault::{Response, Result, VaultError, internal, invites_retry};
 
 /// Marks the entry beside `tainted`. Vault also taints a mount that it moves, whose data must stay.
 const REMOVAL: &str = "holdfast_removal";
 /// A request has this long to complete its own removal.
 const RESUMED_AFTER: Duration = Duration::from_secs(2);
 
-/// `None` asks for another attempt, and means that the mount is intact.
 pub(super) async fn disable(
     call: &Call,
     table: &MountTable,
-    mount: &StoredMount,
-) -> Result<Option<Response>> {
+    mount: &Arc<StoredMount>,
+) -> Result<Reply> {
     let (storage, session, path) = (&call.storage, &call.session, mount.entry.api_path());
-    if !mount.entry.is_tainted() {
-        if !path.starts_with("auth/") {
-            // Fails, with the mount intact, if a secret cannot be revoked.
-            call.tokens().revoke_leases_below(session, &path).await?;
-            // A lease that was issued during a move has the former path.
-            for former in super::remount::former_paths(session, &path).await? {
-                call.tokens()
-                    .revoke_leases_of_moved(session, &former, mount.entry.uuid())
-                    .await?;
-            }
+    if !mount.entry.is_tainted() && !path.starts_with("auth/") {
+        // Fails, with the mount intact, if a secret cannot be revoked.
+        call.tokens().revoke_leases_below(session, &path).await?;
+        // A lease that was issued during a move has the former path.
+        for former in super::remount::former_paths(session, &path).await? {
+            call.tokens()
+                .revoke_leases_of_moved(session, &former, mount.entry.uuid())
+                .await?;
         }
+    }
+    if !is_being_removed(mount) {
         let mut batch = session.batch();
         table.fence(session, &mut batch, &mount.storage_path)?;
         let marked = mount
@@ -53,19 +53,25 @@ pub(super) async fn disable(
         note::reset(session, &mut batch, &mount.entry, None);
         batch.begin_removal();
         if storage.commit_queued(batch).await? == Committed::Conflict {
-            return Ok(None);
+            return Ok(Reply::Retry);
         }
     }
-    match remove(storage, call.tokens(), &session.client, mount).await {
-        Ok(()) => Ok(Some(Response::default())),
-        // These would claim that nothing has changed, and a repetition could hit a newer mount.
-        Err(error) if is_for_others(&error) || matches!(error, VaultError::Sealed) => {
-            internal(&format!(
-                "the mount is disabled, but deleting its data was interrupted: {error}; the active node will complete that"
-            ))
+    let (storage, tokens) = (Arc::clone(storage), Arc::clone(call.tokens()));
+    let (client, mount) = (session.client.clone(), Arc::clone(mount));
+    Ok(Reply::defer(async move {
+        match remove(&storage, &tokens, &client, &mount).await {
+            // A repetition could also hit a newer mount at this path.
+            Err(error) if invites_retry(&error) => internal(&format!(
+                "the mount is disabled, but deleting its data was interrupted: {error}; the \
+                 active node will complete that"
+            )),
+            removed => removed.map(|()| Response::default()),
         }
-        Err(error) => Err(error),
-    }
+    }))
+}
+
+fn is_being_removed(mount: &StoredMount) -> bool {
+    mount.entry.is_tainted() && mount.entry.has_flag(REMOVAL)
 }
 
 /// Removes `mount` with its data and tokens, if it is tainted.
@@ -125,7 +131,7 @@ async fn delete_data(storage: &Storage, session: &Session, mount: &StoredMount) 
 struct Removals {
     /// The last table without any.
     clean: Option<Arc<MountTable>>,
-    /// Those of the last look.
+    /// The removals that the previous step found.
     seen: Vec<Arc<StoredMount>>,
     backoff: Backoff,
 }
@@ -158,7 +164,7 @@ async fn resume(storage: &Storage, tokens: &Tokens, removals: &mut Removals) -> 
     {
         return Ok(());
     }
-    let is_begun = |it: &&Arc<StoredMount>| it.entry.is_tainted() && it.entry.has_flag(REMOVAL);
+    let is_begun = |it: &&Arc<StoredMount>| is_being_removed(it);
     let earlier = std::mem::replace(
         &mut removals.seen,
         table.all().filter(is_begun).cloned().collect(),
