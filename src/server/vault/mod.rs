@@ -305,6 +305,17 @@ fn is_for_others(error: &VaultError) -> bool {
     )
 }
 
+/// Whether the response to `error` would say that nothing has changed, so that a standby or the
+/// client may repeat the request. A request that has committed something must not return it.
+fn invites_retry(error: &VaultError) -> bool {
+    use PhysicalError::{Busy, NotRunning};
+    is_for_others(error)
+        || matches!(
+            error,
+            VaultError::Sealed | VaultError::Physical(Busy | NotRunning)
+        )
+}
+
 fn as_url(cluster_address: &str) -> String {
     if cluster_address.is_empty() {
         return String::new();

@@ -10,7 +10,7 @@ use super::{MountStorage, StoredMount};
 use crate::clock;
 use crate::logical::{NextSteps, Step};
 use crate::vault::storage::{Committed, Storage};
-use crate::vault::{Result, VaultError, internal, is_for_others};
+use crate::vault::{Result, VaultError, internal, invites_retry};
 
 const OUTSIDE_MAX: usize = 16;
 
@@ -47,7 +47,7 @@ impl<'a> Steps<'a> {
         match self.run(first).await {
             Ok(Committed::Applied) => Ok(self.warnings),
             Ok(Committed::Conflict) => internal("storage changed meanwhile: try again"),
-            Err(error) if is_for_others(&error) => internal(&format!("interrupted: {error}")),
+            Err(error) if invites_retry(&error) => internal(&format!("interrupted: {error}")),
             Err(error) => Err(error),
         }
     }

@@ -43,7 +43,7 @@ use crate::vault::system::audit_check;
 use crate::vault::tasks::{TICK, Tasks, Wake, When};
 use crate::vault::tokens::quotas::{EXCEEDED, is_counting};
 use crate::vault::tokens::{Tokens, Visitor};
-use crate::vault::{Method, Request, Response, Result, VaultError, is_for_others};
+use crate::vault::{Method, Request, Response, Result, VaultError, invites_retry};
 use authorization::Permit;
 pub use authorization::REQUIRES_TOKEN;
 pub use context::{Exchange, RequestContext};
@@ -352,7 +352,7 @@ fn uuid_of(mount: &Option<Arc<StoredMount>>) -> Option<&str> {
 /// this must not try it again as if nothing had happened.
 fn reply_lost(request: &Request, error: VaultError) -> VaultError {
     let is_read = [Method::Read, Method::List].contains(&request.method);
-    match !is_read && is_for_others(&error) {
+    match !is_read && invites_retry(&error) {
         true => VaultError::Internal(format!(
             "the operation succeeded, but its response was lost: {error}"
         )),

@@ -160,6 +160,13 @@ async fn what_wraps_nothing_is_refused_as_real_servers_do() {
 /// Whoever heard that it should be tried elsewhere would make a second token.
 #[tokio::test]
 async fn change_whose_reply_is_lost_is_not_called_undone() {
+    use PhysicalError::{Busy, NotLeader, NotRunning};
+    for error in [NotLeader, NotRunning, Busy] {
+        lose_reply(error).await;
+    }
+}
+
+async fn lose_reply(error: PhysicalError) {
     let node = unsealed().await;
     let request = Request {
         wrap_ttl: Some(Duration::from_secs(60)),
@@ -174,7 +181,7 @@ async fn change_whose_reply_is_lost_is_not_called_undone() {
     let no_leader = async {
         // The token's own commit comes first, then this, then that of the reply.
         drop(first);
-        *node.backend.next_commit().await = Some(PhysicalError::NotLeader);
+        *node.backend.next_commit().await = Some(error);
     };
     let (created, ()) = tokio::join!(node.vault.handle(request), no_leader);
     let error = created.unwrap_err();

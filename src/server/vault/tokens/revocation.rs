@@ -23,7 +23,7 @@ use super::{
 use crate::clock;
 use crate::logical::{Body, Response, Schema, bad};
 use crate::vault::storage::{Committed, bounded_count, keys_below};
-use crate::vault::{Result, internal, is_for_others};
+use crate::vault::{Result, internal, invites_retry};
 
 /// How many tokens change in one transaction, if they are small.
 const TOGETHER: usize = 256;
@@ -82,7 +82,7 @@ impl Tokens {
         let marked = self.mark_all(&names, Cause::Request).await?;
         match self.end_marked(marked).await {
             // A retry on another node would be denied, because the caller's token is revoked.
-            Err(error) if is_own && is_for_others(&error) => Err(VaultError::Internal(format!(
+            Err(error) if is_own && invites_retry(&error) => Err(VaultError::Internal(format!(
                 "the token is revoked; the next active node will revoke its child tokens: {error}"
             ))),
             ended => ended.map(|()| Response::default()),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::expiry::Claim;
 use super::{REVOKED, Token, TokenEntry, Tokens, find_named, lease};
 use crate::vault::storage::{Committed, Session};
-use crate::vault::{Request, Result, VaultError, internal, is_for_others};
+use crate::vault::{Request, Result, VaultError, internal, invites_retry};
 
 /// Serializes the uses of a token, so that their commits do not conflict.
 #[derive(Default)]
@@ -46,7 +46,7 @@ impl Visitor {
     /// The error to return. Once a use is spent, the request must not be retried on another node,
     /// which would deny it with a misleading error.
     pub(crate) fn failure(&self, error: VaultError) -> VaultError {
-        match self.is_counted && is_for_others(&error) {
+        match self.is_counted && invites_retry(&error) {
             true => VaultError::Internal(format!(
                 "a token use was consumed, but the request was not executed: {error}"
             )),
