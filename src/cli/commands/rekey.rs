@@ -72,7 +72,10 @@ fn rotate(call: &Call) -> Outcome {
             return secret::show(&call.output, &response);
         }
         match (response["data"]["complete"] == true, is_verifying) {
-            (true, true) => return print("Success! The new keys are verified and active."),
+            (true, true) => {
+                warn(&Output::new(Format::Table, None), &response);
+                return print("Success! The new keys are verified and active.");
+            }
             (true, false) => return show(call, response, false),
             (false, _) => {}
         }
