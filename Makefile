@@ -334,6 +334,7 @@ operator: server harness
 .PHONY: replay replay-sweep replay-short
 replay: server harness
 	tests/compat/run.sh replay
+	$(JEPSEN) replay --seeds 0..5 jepsen/plans/*.plan jepsen/plans/long/*.plan
 	$(JEPSEN) replay --seeds $(or $(REPLAY_SEEDS),0..5000) --keep-going \
 	    --old-server target/compat/holdfast-0.3.0 $(REPLAY)
 

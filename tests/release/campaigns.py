@@ -50,7 +50,7 @@ BENCHMARKS = harness("bench.rs", "dr_bench.rs", "load.rs", "storage")
 SIMULATOR = harness("sim.rs", "simulation/")
 MODEL, MUTANTS = harness("model.rs"), harness("mutants/")
 OPERATOR, SELF_INIT = harness("run/operator/"), harness("run/self_init/")
-REPLAY = ("jepsen/scheduler/", "jepsen/plans/sweep.txt")
+REPLAY = ("jepsen/scheduler/", "jepsen/plans/")
 PROCESSES = harness("run/", "scenario", "report/", "store/", "client.rs", "process.rs")
 
 

@@ -1,7 +1,7 @@
 //! When the runbooks allow a step. The server may still refuse an allowed step.
 
 use super::{Model, Response, Role, State};
-use crate::run::operator::fault::Fault;
+use crate::run::operator::fault::{Fault, Kind};
 use crate::run::operator::step::{Action, Step};
 
 /// A precondition that does not hold.
@@ -133,9 +133,19 @@ impl Model {
             "nodes that can unseal",
         )?;
         // A node that starts with a wrong clock must believe it.
+        let jumps = action
+            .faults
+            .iter()
+            .any(|it| it.kind() == Some(Kind::JumpClock));
+        let restarts = action.kills || action.faults.iter().any(Fault::seals);
+        let is_calm = step.is_killable()
+            || matches!(
+                step,
+                Step::Mount | Step::Purge | Step::Save | Step::Pass | Step::Schedule
+            );
         forbid(
-            step == Step::JumpClock && action.faults.iter().any(Fault::seals),
-            "running nodes",
+            (jumps || step == Step::JumpClock) && restarts || jumps && !is_calm,
+            "nodes that keep running",
         )?;
         let mut companions = action.faults.iter().filter_map(Fault::companion);
         forbid(
@@ -171,6 +181,7 @@ impl Model {
         let is_unnamed = has(Step::UseKeys) && (has(Step::Restore) || has(Step::ForceRestore));
         companion.step.is_one_command()
             && !is_unnamed
+            && !has(Step::FillDisk)
             && (companion.step, companion.cluster) != (action.step, action.cluster)
             && commutes
             && allows_after(action, companion)

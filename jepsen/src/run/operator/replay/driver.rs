@@ -30,7 +30,7 @@ pub struct Task {
     pub old_server: Option<PathBuf>,
     pub is_tracing: bool,
     /// Waits for a debugger before this step.
-    pub pause: Option<usize>,
+    pub pause: Option<u32>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -122,7 +122,7 @@ async fn follow(
         });
         taken += &format!("{action}\n");
         std::fs::write(PROGRESS, &taken)?;
-        if task.pause == Some(position + 1) {
+        if task.pause == Some(model.now + 1) {
             eprintln!(
                 "paused before {action}: attach a debugger, and press Enter\n{}",
                 walk.processes()

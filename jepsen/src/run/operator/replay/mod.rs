@@ -66,9 +66,9 @@ pub struct Arguments {
     /// Add every effect to the timeline, and store that even for a valid run.
     #[arg(long)]
     trace: bool,
-    /// Wait for a debugger before this step, and turn off the watchdog.
+    /// Wait for a debugger before the step with this number in the timeline, and turn off the watchdog.
     #[arg(long, value_name = "STEP", requires = "plans")]
-    debug: Option<usize>,
+    debug: Option<u32>,
     /// Runs at once. Default: one for each CPU.
     #[arg(long)]
     jobs: Option<usize>,

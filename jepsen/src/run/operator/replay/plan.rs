@@ -65,12 +65,6 @@ pub fn disturb(mut action: Action, model: &Model, planner: &mut Planner, rng: &m
             .iter()
             .chain(&[Kind::Kill, Kind::Kill, Kind::Term]);
         let kind = *rng.choice(Vec::from_iter(kinds)).unwrap_or(&Kind::Kill);
-        // A new cluster has no means to doubt its clocks.
-        let kind = if kind == Kind::JumpClock && action.step.creates() {
-            Kind::Kill
-        } else {
-            kind
-        };
         let target = match kind {
             Kind::Stall | Kind::HangUp | Kind::Reset => Target::It,
             _ => *rng.choice(Target::value_variants()).unwrap_or(&Target::It),

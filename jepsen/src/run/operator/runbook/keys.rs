@@ -197,14 +197,15 @@ impl Operator<'_> {
     /// Starts a rotation and waits until the new key is in use.
     pub(super) async fn rotate_peer_key(&self, at: usize) -> anyhow::Result<()> {
         let request = Request::get("sys/storage/raft/keyring").with_token(&self.token(at).await?);
-        let key = async || {
+        let status = async || {
             let mut status = self.reach_active(at).await?.call(request.clone()).await?;
-            Ok(status["data"]["active_key_id"].take())
+            Ok(status["data"].take())
         };
         let former = self
-            .eventually("the peer keyring is unreadable", key)
+            .eventually("the peer keyring is unreadable", status)
             .await?;
-        self.trigger(at, "sys/storage/raft/keyring/rotate").await?;
+        let rotate = async || self.trigger(at, "sys/storage/raft/keyring/rotate").await;
+        rotate().await?;
         // The leader waits half a period for members that are away.
         let (cluster, is_slow) = (
             self.cluster(at),
@@ -213,7 +214,12 @@ impl Operator<'_> {
         let is_whole = cluster.nodes(State::Up).count() == cluster.member_count();
         let is_put_off = cluster.is_disk_full || is_slow && !is_whole;
         self.eventually("the peer key does not rotate", async || {
-            let is_done = is_put_off || key().await? != former;
+            let present = status().await?;
+            let is_done = is_put_off || present["active_key_id"] != former["active_key_id"];
+            // A request during a rotation starts no other.
+            if !is_done && former["phase"] != "settled" {
+                rotate().await?;
+            }
             is_done.then_some(()).context("the old key is in use")
         })
         .await

@@ -108,7 +108,10 @@ impl Operator<'_> {
             cluster.stored.seal.kind.is_some(),
             cluster.members[node].is_non_voter,
         );
-        if host.is_joining.get() && cluster.table.is_none() && is_sealed {
+        // A fault may have hidden that it has joined, and the quorum may now depend on it.
+        let is_needed =
+            async || status["initialized"] == true && self.find_active(at).await.is_err();
+        if host.is_joining.get() && cluster.table.is_none() && is_sealed && !is_needed().await {
             let body = json!({"leader_api_addr": self.find_active(at).await?.url(), "non_voter": non_voter});
             self.command(host, Request::put(JOIN, body)).await?;
         }

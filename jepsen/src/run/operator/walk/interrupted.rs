@@ -82,7 +82,9 @@ impl Walk<'_> {
             }
         }
         let loses_keys = |(number, action, outcome): &(u32, Action, Outcome)| {
+            let has_shares = before.clusters[action.cluster].stored.data.has_shares();
             action.step == Step::Rekey
+                && !(action.has("verify") && has_shares)
                 && matches!(outcome, Outcome::Unknown(_))
                 && self.operator.shares(*number).is_empty()
         };
@@ -228,7 +230,9 @@ impl Walk<'_> {
             self.backups.excuse(model, action);
             writes.retain(|it| it.0 != action.cluster || !DISCARDING.contains(&action.step));
         }
-        model.now = before.now + 1;
+        let has_companion = faults.iter().any(|it| it.companion().is_some());
+        model.now = before.now + u32::from(has_companion);
+        (0..model.clusters.len()).for_each(|at| model.expect_replication(at));
         if faults.iter().any(|it| it.kind() == Some(Kind::JumpClock)) {
             (0..model.clusters.len()).for_each(|at| {
                 self.backups

@@ -16,6 +16,7 @@ use super::model::{Model, State};
 use super::runbook::Operator;
 use super::step::{Action, CLUSTERS, NODES, Step};
 use super::violation::{Invariant, Refused};
+use crate::run::request::Request;
 use crate::scheduler;
 
 const WRITE_INTERVAL: Duration = Duration::from_millis(50);
@@ -214,18 +215,31 @@ impl<'a> Walk<'a> {
             self.take(&Action::new(Step::Kill, at)).await?;
         }
         for at in (0..CLUSTERS.len()).filter(|_| scheduler::is_active()) {
-            // That is the advice for a primary whose secondary has taken over.
-            for other in CLUSTERS {
-                let revocation: Action = format!("dr-revoke {} {other}", CLUSTERS[at]).parse()?;
-                if self.model().allows(&revocation).is_ok() {
-                    self.take(&revocation)
-                        .await?
-                        .map_or(Ok(()), fail_procedure)?;
-                }
-            }
+            self.follow_warnings(at).await?;
             checks::check_no_warning(&self.operator, at).await?;
         }
         checks::check_logs(&self.operator)
+    }
+
+    /// Does what the warnings advise that outlast a failover or a recovery.
+    async fn follow_warnings(&mut self, at: usize) -> anyhow::Result<()> {
+        for other in CLUSTERS {
+            let revocation: Action = format!("dr-revoke {} {other}", CLUSTERS[at]).parse()?;
+            if self.model().allows(&revocation).is_ok() {
+                self.take(&revocation)
+                    .await?
+                    .map_or(Ok(()), fail_procedure)?;
+            }
+        }
+        if self.operator.cluster(at).serves_clients() {
+            let health = self.operator.ask(at, Request::get("sys/health")).await?;
+            if health.says("snapshot-auto/adopt") {
+                self.operator
+                    .begin(&format!("adopt {} force", CLUSTERS[at]).parse()?)
+                    .await?;
+            }
+        }
+        Ok(())
     }
 
     /// A line for each server, with its process id.
