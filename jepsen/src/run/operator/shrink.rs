@@ -129,7 +129,7 @@ mod tests {
         };
         assert_eq!(
             print(&shrink(parse(text).unwrap(), fails).await),
-            "init A transit shares raft one-node; rekey A verify 1-of-1; rotate-root A"
+            "init A transit shares raft one-node by-hand short-periods; rekey A verify 1-of-1; rotate-root A"
         );
     }
 
@@ -139,7 +139,7 @@ mod tests {
         let fails = async |actions: Vec<Action>| actions.last()?.has("stdout").then_some(actions);
         assert_eq!(
             print(&shrink(actions, fails).await),
-            "init A shamir shares raft one-node; save A s1 stdout"
+            "init A shamir shares raft one-node by-hand short-periods; save A s1 stdout"
         );
     }
 

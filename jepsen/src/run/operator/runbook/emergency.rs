@@ -14,7 +14,10 @@ const CONFIG: &str = "sys/config/emergency-unseal";
 
 impl Operator<'_> {
     pub(super) async fn configure_emergency(&self, action: &Action) -> anyhow::Result<()> {
-        self.check_emergency_setting(action.cluster).await?;
+        // Under faults, an earlier attempt may have changed it.
+        if !self.doubt.borrow().is_present {
+            self.check_emergency_setting(action.cluster).await?;
+        }
         let body = json!({"enabled": action.has("enable")});
         self.write(action.cluster, CONFIG, body).await.map(drop)
     }

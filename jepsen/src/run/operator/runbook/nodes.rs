@@ -113,7 +113,14 @@ impl Operator<'_> {
             async || status["initialized"] == true && self.find_active(at).await.is_err();
         if host.is_joining.get() && cluster.table.is_none() && is_sealed && !is_needed().await {
             let body = json!({"leader_api_addr": self.find_active(at).await?.url(), "non_voter": non_voter});
-            self.command(host, Request::put(JOIN, body)).await?;
+            match self.command(host, Request::put(JOIN, body)).await {
+                // The error advises the unseal keys, or else a restart.
+                Err(error) if error.to_string().contains("already holds a challenge") => {
+                    let outcome = self.unseal(at, node, false).await;
+                    return outcome.inspect_err(|_| self.kill(host)).and(Err(error));
+                }
+                outcome => outcome?,
+            };
         }
         let migrates = status["migration"] == true;
         if is_sealed && (!is_auto || migrates || is_removed) {

@@ -81,6 +81,17 @@ impl Walk<'_> {
                 Err(violation) => failures.push((describe(history), violation?)),
             }
         }
+        self.explain(&before, &commands, &struck.faults, &failures)
+    }
+
+    /// Fails with the verdict on clusters that match no history. `failures` says why for each.
+    fn explain(
+        &self,
+        before: &Model,
+        commands: &[(u32, Action, Outcome)],
+        faults: &[Fault],
+        failures: &[(String, Violation)],
+    ) -> anyhow::Result<Option<Refused>> {
         let loses_keys = |(number, action, outcome): &(u32, Action, Outcome)| {
             let has_shares = before.clusters[action.cluster].stored.data.has_shares();
             action.step == Step::Rekey
@@ -89,16 +100,16 @@ impl Walk<'_> {
                 && self.operator.shares(*number).is_empty()
         };
         if commands.iter().any(loses_keys) {
-            if struck.faults.iter().any(Fault::may_lose_responses) {
+            if faults.iter().any(Fault::may_lose_responses) {
                 bail!(Undecided(
                     "the only response with the new keys was lost".into()
                 ));
             }
             bail!(Invariant::Keys.broken(
                 "a graceful stop loses the only keys",
-                failures.remove(0).1.to_string()
+                failures[0].1.to_string()
             ));
-        } else if let [(_, only)] = &failures[..] {
+        } else if let [(_, only)] = failures {
             bail!(only.clone());
         }
         let reasons = failures
