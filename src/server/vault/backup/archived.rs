@@ -22,7 +22,7 @@ use crate::vault::auto_seal::emergency::EMERGENCY_KEY;
 use crate::vault::auto_seal::{ArchiveSeal, RECOVERY_KEY, RECOVERY_KEY_COPY};
 use crate::vault::members::lineage::LINEAGE;
 use crate::vault::mounts::Table;
-use crate::vault::storage::outside::CLUSTER_ENTRIES;
+use crate::vault::storage::outside::{BRANCH, CLUSTER_ENTRIES};
 use crate::vault::storage::restore_status::Progress;
 use crate::vault::storage::restore_status::RestoreOptions;
 use crate::vault::storage::seal_config::RECOVERY_CONFIG;
@@ -38,8 +38,9 @@ const REQUIRED: [&str; 4] = [
     SEAL_CONFIG,
 ];
 
-/// What a node reads to open a state, beside the keys after older ones.
-const OPENING: [&str; 11] = [
+/// What a node reads to open a state and to tell whose it is, beside the keys after older ones.
+const OPENING: [&str; 12] = [
+    BRANCH,
     EMERGENCY_KEY,
     LINEAGE,
     RECOVERY_CONFIG,
@@ -259,6 +260,11 @@ impl OpeningEntries {
     /// Whether recovery keys may open the archive without its seal.
     pub(crate) fn has_emergency_key(&self) -> bool {
         self.0.contains_key(EMERGENCY_KEY)
+    }
+
+    /// The record of its cluster's branch of backups; empty if it has none.
+    pub(super) fn branch(&self) -> &[u8] {
+        self.stored(BRANCH)
     }
 
     fn stored(&self, path: &str) -> &[u8] {

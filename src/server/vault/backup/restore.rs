@@ -152,10 +152,12 @@ impl Backups {
             overrides.extend(labels::after_restore(&session, &opened.barrier).await);
         }
         overrides.extend(cluster_entries(&session).await?);
-        overrides.extend(
-            self.branch_after_restore(&session, report.inherits_schedules)
-                .await?,
+        let branch = self.branch_after_restore(
+            &session,
+            archived.opening.branch(),
+            report.inherits_schedules,
         );
+        overrides.extend(branch.await?);
         overrides.extend(report.marks());
         let lineage = lineage::after_restore(
             &self.storage,

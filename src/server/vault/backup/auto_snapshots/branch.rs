@@ -54,6 +54,11 @@ impl Branch {
         self.volumes.len() < 2 * self.volumes.iter().filter(is_lost).count()
     }
 
+    /// A copy that is older than the first schedule records the same first branch as its original.
+    fn is_twin_of(&self, other: &Self) -> bool {
+        self.id == other.id && !other.label.is_empty() && self.label != other.label
+    }
+
     fn begin_next(&mut self, since: SystemTime, reason: &str) {
         let cluster = self.id.split('-').next().unwrap_or_default();
         self.label = random_hex();
@@ -144,18 +149,26 @@ impl Backups {
         self.put_branch(&session, &branch).await
     }
 
-    /// The entry that a restore leaves. `inherits`: the snapshot has another cluster's schedules.
+    /// The entry that a restore leaves. `archived` is the snapshot's own entry, and `inherits`
+    /// says whether the snapshot has another cluster's schedules.
     pub(in crate::vault::backup) async fn branch_after_restore(
         &self,
         session: &Session,
+        archived: &[u8],
         inherits: bool,
     ) -> Result<Option<(String, Vec<u8>)>> {
         let mut branch = self.branch(session).await?;
         branch.restores += 1;
-        if inherits {
+        let is_twin = serde_json::from_slice(archived).is_ok_and(|it| branch.is_twin_of(&it));
+        if is_twin {
+            branch.begin_next(
+                clock::now(),
+                "the snapshot is from its copy or its original",
+            );
+        } else if inherits {
             branch.since = microseconds(clock::now());
         }
-        let is_needed = inherits || session.stored(BRANCH).await?.is_some();
+        let is_needed = is_twin || inherits || session.stored(BRANCH).await?.is_some();
         Ok(is_needed.then(|| (BRANCH.to_owned(), branch.encoded())))
     }
 
