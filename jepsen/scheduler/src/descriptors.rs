@@ -212,7 +212,7 @@ unsafe fn output(me: Me, fd: c_int, parts: &[iovec]) -> isize {
             .map_or(&[][..], bytes),
     );
     if fd == libc::STDERR_FILENO && me.process().node.get() != 0 {
-        effects::record(me, &Vec::from_iter(parts.iter().flat_map(bytes).copied()));
+        effects::record_output(me, parts.iter().flat_map(bytes));
     }
     match kind {
         Kind::File { .. } if libc::STDERR_FILENO < fd => {

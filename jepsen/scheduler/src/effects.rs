@@ -3,7 +3,7 @@
 
 use std::fs::File;
 use std::io::Write;
-use std::sync::LazyLock;
+use std::sync::{LazyLock, Mutex, PoisonError};
 
 use crate::turn::Me;
 use crate::world::{MILLISECOND, NEVER, State, world};
@@ -66,4 +66,19 @@ pub fn record(me: Me, text: &[u8]) {
             let _ = file.write_all(format!("{now} {node} {line}\n").as_bytes());
         }
     }
+}
+
+/// Records each line of a process's standard error, which may arrive in pieces.
+pub fn record_output<'a>(me: Me, bytes: impl Iterator<Item = &'a u8>) {
+    static PENDING: Mutex<Vec<u8>> = Mutex::new(Vec::new());
+    let lines = {
+        let mut pending = PENDING.lock().unwrap_or_else(PoisonError::into_inner);
+        pending.extend(bytes);
+        let end = pending
+            .iter()
+            .rposition(|it| *it == b'\n')
+            .map_or(0, |it| it + 1);
+        Vec::from_iter(pending.drain(..end))
+    };
+    record(me, &lines);
 }
