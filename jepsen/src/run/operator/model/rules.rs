@@ -182,6 +182,8 @@ impl Model {
         companion.step.is_one_command()
             && !is_unnamed
             && !has(Step::FillDisk)
+            // The second operator would restart the survivor.
+            && !has(Step::Recover)
             && (companion.step, companion.cluster) != (action.step, action.cluster)
             && commutes
             && allows_after(action, companion)
@@ -329,6 +331,11 @@ impl Model {
                     "release 0.3.0",
                 )?;
                 forbid(is_ha_only && self.lacks_postgresql, "PostgreSQL")
+            }
+            Step::Purge => {
+                let cluster = &self.clusters[at];
+                let is_whole = cluster.nodes(State::Up).count() == cluster.member_count();
+                require(is_whole, "every member", Step::Start, at)
             }
             Step::Mount => {
                 let fits = match stored.data.mount {

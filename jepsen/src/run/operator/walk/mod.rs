@@ -7,13 +7,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::bail;
+use serde_json::json;
 
 use super::checks::{self, Backups, Cursors};
 use super::clients::Clients;
 use super::fault::Kind;
 use super::machine::Machine;
 use super::model::{Model, State};
-use super::runbook::Operator;
+use super::runbook::{Operator, ROOT};
 use super::step::{Action, CLUSTERS, NODES, Step};
 use super::violation::{Invariant, Refused};
 use crate::run::request::Request;
@@ -236,6 +237,21 @@ impl<'a> Walk<'a> {
             if health.says("snapshot-auto/adopt") {
                 self.operator
                     .begin(&format!("adopt {} force", CLUSTERS[at]).parse()?)
+                    .await?;
+            }
+            if health.says("delete any name there") {
+                let request = Request::delete("sys/storage/raft/snapshot-auto/config/none");
+                let host = self.operator.active(at).await?;
+                self.operator
+                    .command(host, request.with_token(ROOT))
+                    .await?;
+            }
+            if health.says("write enabled=true or false") {
+                let request =
+                    Request::put("sys/config/emergency-unseal", json!({"enabled": false}));
+                let host = self.operator.active(at).await?;
+                self.operator
+                    .command(host, request.with_token(ROOT))
                     .await?;
             }
         }
