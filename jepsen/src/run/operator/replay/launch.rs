@@ -132,8 +132,8 @@ impl Drop for Run {
     }
 }
 
-/// Paths end up in what servers send and store, so a seed gets the same folder whenever that is free.
-fn claim_folder(seed: u64) -> anyhow::Result<(PathBuf, File)> {
+/// The folder that all of this user's campaigns share.
+fn shared_folder() -> anyhow::Result<PathBuf> {
     let parent = std::env::temp_dir().join(format!(
         "holdfast-replay-{}",
         rustix::process::getuid().as_raw()
@@ -142,10 +142,25 @@ fn claim_folder(seed: u64) -> anyhow::Result<(PathBuf, File)> {
         .recursive(true)
         .mode(0o700)
         .create(&parent)?;
+    Ok(parent.canonicalize()?)
+}
+
+/// One of `cpus` that no job of any campaign has, for as long as the file is open.
+pub fn claim_cpu(cpus: &[usize]) -> anyhow::Result<Option<(usize, File)>> {
+    for &cpu in cpus {
+        let lock = File::create(shared_folder()?.join(format!("cpu-{cpu}.lock")))?;
+        if lock.try_lock().is_ok() {
+            return Ok(Some((cpu, lock)));
+        }
+    }
+    Ok(None)
+}
+
+/// Paths end up in what servers send and store, so a seed gets the same folder whenever that is free.
+fn claim_folder(seed: u64) -> anyhow::Result<(PathBuf, File)> {
+    let parent = shared_folder()?;
     for slot in 0..1000 {
-        let folder = parent
-            .canonicalize()?
-            .join(format!("{:03}", (seed % 1000 + slot) % 1000));
+        let folder = parent.join(format!("{:03}", (seed % 1000 + slot) % 1000));
         let lock = File::create(folder.with_extension("lock"))?;
         if lock.try_lock().is_ok() {
             let _ = fs::remove_dir_all(&folder);

@@ -21,7 +21,7 @@ use std::time::Instant;
 use anyhow::{Context, ensure};
 use futures_util::FutureExt;
 use jepsen::store::Verdict;
-use rustix::thread::{CpuSet, sched_getaffinity, sched_getcpu, sched_setaffinity};
+use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use super::shrink::shrink;
 use super::step::Step;
@@ -189,17 +189,19 @@ impl Campaign {
     ) -> anyhow::Result<()> {
         let (allowed, items) = (sched_getaffinity(None)?, Mutex::new(items));
         let cpus = Vec::from_iter((0..CpuSet::MAX_CPU).filter(|it| allowed.is_set(*it)));
-        let job = |cpu| {
-            let mut own = CpuSet::new();
-            own.set(cpu);
+        let job = |position: usize| {
+            let (claim, mut own) = (launch::claim_cpu(&cpus)?, CpuSet::new());
+            own.set(
+                claim
+                    .as_ref()
+                    .map_or(cpus[position % cpus.len()], |it| it.0),
+            );
             sched_setaffinity(None, &own)?;
             std::iter::from_fn(|| lock(&items).next()).try_for_each(&work)
         };
         std::thread::scope(|scope| {
-            // Another campaign is unlikely to have begun on the same one.
-            let cpus = (cpus.iter().cycle().skip(sched_getcpu()))
-                .take(self.arguments.jobs.unwrap_or(cpus.len()).max(1));
-            let jobs = Vec::from_iter(cpus.map(|cpu| scope.spawn(|| job(*cpu))));
+            let positions = 0..self.arguments.jobs.unwrap_or(cpus.len()).max(1);
+            let jobs = Vec::from_iter(positions.map(|it| scope.spawn(move || job(it))));
             jobs.into_iter()
                 .try_for_each(|it| it.join().expect("a job does not panic"))
         })
