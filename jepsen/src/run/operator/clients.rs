@@ -98,7 +98,9 @@ impl Clients {
             self.workloads.finish(&bed).await.map_err(stuck)?;
         }
         let results = checker::check_clients(&recorder.so_far());
-        let mut findings = results.checkers.iter();
+        // Release 0.3.0 resets every stream when any mount is disabled or moved.
+        let is_excused = |summary: &str| cluster.is_mixed && summary.contains("explains a reset");
+        let mut findings = (results.checkers.iter()).filter(|it| !is_excused(&it.1.summary));
         if let Some((name, finding)) = findings.find(|it| it.1.verdict == Verdict::Invalid) {
             let lines = finding
                 .witness

@@ -38,6 +38,9 @@ impl Backups {
                 (self.adopted).extend(self.archives.keys().filter(|&&id| id != own));
                 self.adopter = Some(own);
             }
+            Step::Pass if action.words[0].ends_with('d') => {
+                self.archives.values_mut().for_each(Archive::let_expire);
+            }
             Step::DisturbDestination => {
                 self.snapshots.forget(|_| true);
                 self.archives.values_mut().for_each(Archive::forget_files);

@@ -48,6 +48,11 @@ impl Archive {
         self.oldest = None;
     }
 
+    /// Days have passed, so retention may have deleted the oldest window.
+    pub fn let_expire(&mut self) {
+        self.oldest = None;
+    }
+
     /// Gives up what one of the cluster's own steps may take away.
     pub fn excuse(&mut self, step: Step) {
         use Step::*;

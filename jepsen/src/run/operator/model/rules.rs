@@ -182,8 +182,10 @@ impl Model {
         companion.step.is_one_command()
             && !is_unnamed
             && !has(Step::FillDisk)
-            // The second operator would restart the survivor.
+            // The second operator would restart the nodes that these keep down.
             && !has(Step::Recover)
+            && !has(Step::Stop)
+            && !has(Step::Lose)
             && (companion.step, companion.cluster) != (action.step, action.cluster)
             && commutes
             && allows_after(action, companion)

@@ -1,6 +1,7 @@
 //! Membership, lost quorum and full disks: docs/operating/membership.md and recovery.md.
 
 use std::fs;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use serde_json::json;
@@ -142,6 +143,8 @@ impl Operator<'_> {
         if action.has("tokens") && self.cluster(at).serves_clients() {
             let token = self.token(at).await?;
             self.add_ballast(at, TOKEN_ROOM_BYTES)?;
+            // Nodes measure their disks periodically, and virtual time would fill them sooner.
+            tokio::time::sleep(Duration::from_secs(1)).await;
             self.note("# create tokens with the role `filler` until that fails");
             let body = json!({"policies": ["default"], "meta": {"m": "x".repeat(TOKEN_BYTES)}});
             let request = Request::put("auth/token/create/filler", body).with_token(&token);
