@@ -89,6 +89,21 @@ async fn full_disk_refuses_growth_until_there_is_room() {
     .await;
 }
 
+/// A burst of writes before the first periodic measurement could use up the reserve.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restarted_node_refuses_growth_from_its_first_write() {
+    let mut cluster = Cluster::of(1, in_memory()).await;
+    cluster.write("a", "1").await;
+    cluster.down(0).await;
+    leave_free(disk_of(&cluster, 0), 1 << 20);
+    cluster.restart(0).await;
+    let outcome = put(cluster.members[cluster.leader().await].node(), "b", "2").await;
+    assert!(
+        matches!(outcome, Err(PhysicalError::DiskFull { .. })),
+        "{outcome:?}"
+    );
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_whose_disk_alone_is_full_makes_way_for_one_with_room() {
     let cluster = Cluster::of(3, in_memory()).await;

@@ -397,6 +397,7 @@ impl<M: StateMachine> Lifecycle<M> {
         };
         let (parts, inbox) = Parts::new(&session, &extension, start).map_err(fail)?;
         let threads = Threads::start(&session, parts, move || clock.now()).map_err(fail)?;
+        upkeep::measure(&session, &*extension);
         let ((upkeep, stop), shared) = (queue::channel(), Arc::clone(&session));
         let ((alive, thread), mut all) = (queue::channel(), self.upkeep.locked());
         all.retain(|it| it.try_recv() == Err(queue::Nothing::Yet));

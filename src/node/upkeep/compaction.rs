@@ -78,7 +78,7 @@ impl<'a, M: StateMachine> Compaction<'a, M> {
         }
     }
 
-    fn footprint(&self) -> (LogIndex, Footprint) {
+    pub fn footprint(&self) -> (LogIndex, Footprint) {
         let newest = self.session.board.newest();
         let estimate = || Footprint {
             bytes: (self.session.snapshots.files.newest()).map_or(0, |it| it.bytes),
@@ -89,7 +89,7 @@ impl<'a, M: StateMachine> Compaction<'a, M> {
     }
 
     /// Returns whether the disk lacks the space for the next snapshot.
-    fn measure(&self, state: &Footprint) -> bool {
+    pub fn measure(&self, state: &Footprint) -> bool {
         let (directory, log) = (&self.session.directory, &self.session.log);
         let (space, free) = (&directory.space, directory.free_bytes().unwrap_or(0));
         let allotted = self.session.snapshots.files.allotted_bytes();

@@ -22,6 +22,15 @@ use crate::types::LogIndex;
 const INTERVAL: Duration = Duration::from_millis(250);
 const HEALER_PAUSE: Duration = Duration::from_millis(50);
 
+/// Takes the first measurement of the disk, before a burst of writes can use up its reserve.
+pub fn measure<M: StateMachine>(session: &Session<M>, extension: &dyn Extension<M>) {
+    // A new cluster must be able to store its first keys.
+    if LogIndex(1) < session.log.bounds().1 {
+        let compaction = Compaction::new(session, extension);
+        compaction.measure(&compaction.footprint().1);
+    }
+}
+
 /// Runs until the sender of `stop` is dropped.
 pub fn run<M: StateMachine>(
     session: &Session<M>,
