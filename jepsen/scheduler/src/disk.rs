@@ -15,6 +15,8 @@ use crate::turn::Me;
 use crate::world::{FileTimes, MILLISECOND, SECOND, world};
 
 const AMPLE_BYTES: u64 = 64 << 30;
+/// As in real time. A server sizes its WAL segments, and so its reserve, by this.
+const VOLUME_BYTES: u64 = 128 << 20;
 const FILL_BYTES: usize = 32 << 10;
 const BLOCK_BYTES: u64 = 4096;
 
@@ -181,13 +183,13 @@ fn volume() -> String {
     std::env::var("SCHEDULER_VOLUME").unwrap_or_default()
 }
 
-/// With the capacity, if the node's volume has one.
+/// With the size of the node's volume, which never fills unless it has a capacity.
 fn free_bytes(me: Me) -> Option<(u64, u64)> {
-    let capacity = Some(me.node().capacity.get()).filter(|it| *it != 0)?;
-    Some((
-        capacity.saturating_sub(used_bytes(volume().as_ref())),
-        capacity,
-    ))
+    let free = match me.node().capacity.get() {
+        0 => VOLUME_BYTES / 4 * 3,
+        capacity => capacity.saturating_sub(used_bytes(volume().as_ref())),
+    };
+    (!volume().is_empty()).then_some((free, VOLUME_BYTES))
 }
 
 pub fn used_bytes(folder: &Path) -> u64 {
