@@ -2,13 +2,14 @@
 //! ha-only.md and migration.md.
 
 use std::fs;
+use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::Operator;
-use crate::run::operator::machine::Host;
+use crate::run::operator::machine::{HUNG_UP, Host};
 use crate::run::operator::model::{Response, State, Stored};
 use crate::run::operator::step::{Action, Step};
 use crate::run::operator::violation::{Invariant, Refused};
@@ -169,17 +170,22 @@ impl Operator<'_> {
         ];
         let (token, input) = (self.token(at).await?, input.join("\n"));
         let mut outcome = self.cli_with_input(&import, (&token, &input), None).await;
-        // The peer key rotates every few seconds, which the command takes for a client's write.
         for _ in 0..5 {
-            if !outcome
-                .as_ref()
-                .is_err_and(|it| it.to_string().contains("source changed"))
-            {
+            let says = |words| {
+                outcome
+                    .as_ref()
+                    .is_err_and(|it| it.to_string().contains(words))
+            };
+            // The peer key rotates every few seconds, which the command takes for a client's write.
+            if says("source changed") {
+                self.hosts(other, State::Up)
+                    .for_each(|host| self.kill(host));
+                self.open(other).await?;
+            } else if self.doubt.borrow().is_present && (says("unfinished") || says(HUNG_UP)) {
+                self.prepare_resumption(at, other).await;
+            } else {
                 break;
             }
-            self.hosts(other, State::Up)
-                .for_each(|host| self.kill(host));
-            self.open(other).await?;
             outcome = self.cli_with_input(&import, (&token, &input), None).await;
         }
         match outcome {
@@ -188,6 +194,17 @@ impl Operator<'_> {
             }
             outcome => outcome.and_then(|()| self.clear(other)),
         }
+    }
+
+    /// Restarts the nodes of an interrupted import. The source stays sealed, and the target's own
+    /// keys open it only if nothing was restored.
+    async fn prepare_resumption(&self, target: usize, source: usize) {
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        for node in self.cluster(source).nodes(State::Up) {
+            let _ = self.start(source, node).await;
+        }
+        let _ = self.try_open(target).await;
+        tokio::time::sleep(Duration::from_secs(5)).await;
     }
 
     /// Backs up a cluster's table, or restores it under the running servers.
