@@ -148,10 +148,9 @@ impl Operator<'_> {
         let reply = host.send(request).await?;
         let text = format!("{path} on {}: {reply}", host.name);
         // Under faults, only the statuses that the manual names mean that nothing has changed.
-        let is_unclear =
-            self.doubt.borrow().is_present && !reply.is_refusal() && !reply.is_success();
+        let is_unclear = self.doubt.borrow().is_present && !reply.is_refusal();
         let is_unknown = is_unclear || UNKNOWN.iter().any(|words| reply.says(words));
-        ensure!(!is_unknown, "{text}");
+        ensure!(reply.is_success() || !is_unknown, "{text}");
         ensure!(reply.is_success(), Refused(text));
         Ok(reply.json())
     }
