@@ -182,10 +182,8 @@ impl Model {
         companion.step.is_one_command()
             && !is_unnamed
             && !has(Step::FillDisk)
-            // The second operator would restart the nodes that these keep down.
+            // A recovery may lose what the second operator does.
             && !has(Step::Recover)
-            && !has(Step::Stop)
-            && !has(Step::Lose)
             && (companion.step, companion.cluster) != (action.step, action.cluster)
             && commutes
             && allows_after(action, companion)
@@ -316,24 +314,26 @@ impl Model {
         }
     }
 
+    fn allows_init(&self, action: &Action) -> Result<(), Unmet> {
+        let is_shamir = action.has("shamir");
+        forbid(is_shamir && action.has("no-shares"), "unseal keys")?;
+        let is_ha_only = action.has("postgresql");
+        forbid(
+            action.has("self-init") && (is_shamir || is_ha_only),
+            "an auto seal on Raft",
+        )?;
+        forbid(
+            action.has("mixed") && self.lacks_old_server,
+            "release 0.3.0",
+        )?;
+        forbid(is_ha_only && self.lacks_postgresql, "PostgreSQL")
+    }
+
     fn allows_arguments(&self, action: &Action) -> Result<(), Unmet> {
         let (at, other) = (action.cluster, action.other());
         let stored = &self.clusters[at].stored;
         match action.step {
-            Step::Init => {
-                let is_shamir = action.has("shamir");
-                forbid(is_shamir && action.has("no-shares"), "unseal keys")?;
-                let is_ha_only = action.has("postgresql");
-                forbid(
-                    action.has("self-init") && (is_shamir || is_ha_only),
-                    "an auto seal on Raft",
-                )?;
-                forbid(
-                    action.has("mixed") && self.lacks_old_server,
-                    "release 0.3.0",
-                )?;
-                forbid(is_ha_only && self.lacks_postgresql, "PostgreSQL")
-            }
+            Step::Init => self.allows_init(action),
             Step::Purge => {
                 let cluster = &self.clusters[at];
                 let is_whole = cluster.nodes(State::Up).count() == cluster.member_count();

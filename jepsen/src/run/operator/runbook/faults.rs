@@ -13,7 +13,7 @@ use crate::run::operator::fault::{Fault, Kind, Target, What};
 use crate::run::operator::machine::Host;
 use crate::run::operator::model::{Response, State};
 use crate::run::operator::step::Action;
-use crate::run::operator::violation::Invariant;
+use crate::run::operator::violation::{Invariant, Violation};
 use crate::run::request::Request;
 use crate::scheduler::{self, CLI_NODE, Fuse};
 
@@ -202,6 +202,12 @@ impl Operator<'_> {
         let mut second = self.clone();
         second.model.now += 1;
         second.prefers_standby = action.uses_standby;
-        second.begin(action).await
+        second.is_second = true;
+        // They may wait in vain for a node that only the first operator restarts.
+        let outcome = second.begin(action).await;
+        outcome.map_err(|error| match error.downcast_ref::<Violation>() {
+            Some(it) if it.invariant == Invariant::Recovery => anyhow::anyhow!("{it}"),
+            _ => error,
+        })
     }
 }

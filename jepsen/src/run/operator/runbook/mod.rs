@@ -75,6 +75,8 @@ pub struct Operator<'a> {
     pub site: Rc<Site>,
     /// Whether commands go through a standby.
     pub prefers_standby: bool,
+    /// The second operator starts no node, because their model lacks the first one's step.
+    is_second: bool,
     pub doubt: Rc<RefCell<Doubt>>,
     pub model: Model,
     /// The commands so far, as a person would type them.
@@ -99,6 +101,7 @@ impl<'a> Operator<'a> {
             machine,
             site: machine.site()?.into(),
             prefers_standby: false,
+            is_second: false,
             doubt: Rc::default(),
             model: machine.model(),
             transcript: Rc::default(),

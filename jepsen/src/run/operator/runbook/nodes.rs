@@ -42,6 +42,7 @@ impl Operator<'_> {
     pub async fn start(&self, at: usize, node: usize) -> anyhow::Result<Value> {
         let (cluster, host) = (self.cluster(at), &self.site.hosts[at][node]);
         if !host.is_running()? {
+            ensure!(!self.is_second, "{} is down", host.name);
             if cluster.must_wipe(node) {
                 self.wipe(host)?;
                 host.is_joining.set(true);
@@ -161,7 +162,9 @@ impl Operator<'_> {
             return Invariant::Keys.within(timeout, claim, has_migrated).await;
         }
         let mut outcome = Ok(());
-        let doubtful = Vec::from_iter(self.doubt.borrow().shares.keys().copied());
+        let mut doubtful = Vec::from_iter(self.doubt.borrow().shares.keys().copied());
+        // Those are another cluster's, and a joiner's status would not show that they are too few.
+        doubtful.retain(|_| !host.is_joining.get());
         for id in doubtful.into_iter().chain(cluster.shares_for(node)) {
             outcome = self.enter_shares(host, id, migrates).await;
             if let Some(trial) = self.doubt.borrow_mut().shares.get_mut(&id) {
