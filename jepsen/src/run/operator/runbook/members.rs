@@ -85,7 +85,7 @@ impl Operator<'_> {
         Ok(())
     }
 
-    /// Waits until the voters are exactly the model's members.
+    /// Waits until the members are exactly the model's, and those that run vote as it says.
     pub async fn await_voters(&self, at: usize) -> anyhow::Result<()> {
         let cluster = self.cluster(at);
         if cluster.member_count() == 1 || !cluster.has_quorum() {
@@ -101,14 +101,20 @@ impl Operator<'_> {
             let host = self.find_active(at).await?;
             let config = host.call(request.with_token(&token)).await?["data"]["config"].take();
             let servers = config["servers"].as_array().context("no servers")?;
-            let voters = servers
-                .iter()
-                .filter(|server| server["voter"] == true)
-                .count();
-            let is_listed = |id: &str| servers.iter().any(|server| server["node_id"] == id);
-            let are_listed = (self.hosts(at, State::Up)).all(|it| is_listed(&it.node_id.borrow()));
-            let is_whole = are_listed && servers.len() == cluster.member_count();
-            ensure!(is_whole && voters == cluster.voter_count(), "{config}");
+            // A joiner may take over the vote of a member that is down.
+            let is_listed = |node: usize| {
+                let (id, member) = (
+                    self.site.hosts[at][node].node_id.borrow(),
+                    &cluster.members[node],
+                );
+                (servers.iter())
+                    .any(|it| it["node_id"] == **id && it["voter"] != member.is_non_voter)
+            };
+            let are_listed = cluster.nodes(State::Up).all(is_listed);
+            ensure!(
+                are_listed && servers.len() == cluster.member_count(),
+                "{config}"
+            );
             Ok(())
         })
         .await
