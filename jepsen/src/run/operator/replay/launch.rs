@@ -5,21 +5,22 @@ use std::fs::{self, File};
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, bail};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
+use rustix::time::{ClockId, clock_gettime};
 
 use super::super::step::{self, CLUSTERS, NODES};
 use super::driver::{Ending, PROGRESS, REPORT, Report, TASK, Task};
 use super::plan::Plan;
 use crate::scheduler::CLI_NODE;
 
-/// No computation takes this long, even in a debug build on a busy host.
+/// No computation takes this long, even in a debug build.
 const STUCK: Duration = Duration::from_secs(60);
 /// The same for a thread that sleeps in the kernel.
-const BLOCKED: Duration = Duration::from_secs(10);
+const BLOCKED: Duration = Duration::from_secs(5);
 /// A run of months has a tenth of this.
 const SWITCHES_MAX: u64 = 100_000_000;
 /// Turns off RDRAND in AWS-LC.
@@ -186,21 +187,20 @@ fn header(world: &File) -> [u64; 4] {
 }
 
 /// Waits for the driver to exit. Returns a violation if a thread keeps the turn instead.
+///
+/// While the turn stays, this thread spins and measures its own CPU time. It has the run's CPU and
+/// priority, so a busy host slows both alike and causes no false alarm.
 fn watch(driver: &mut Child, world: &File, is_debugged: bool) -> anyhow::Result<Option<Ending>> {
     let exit = pidfd_open(Pid::from_child(driver), PidfdFlags::empty())?;
-    let (mut last, mut since) = (0, Instant::now());
-    while poll(
-        &mut [PollFd::new(&exit, PollFlags::IN)],
-        Some(&Timespec {
-            tv_sec: 1,
-            tv_nsec: 0,
-        }),
-    )? == 0
-    {
+    let cpu_time = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime));
+    let (mut last, mut since, mut pause) = (u64::MAX, cpu_time()?, Timespec::default());
+    while poll(&mut [PollFd::new(&exit, PollFlags::IN)], Some(&pause))? == 0 {
         let [switches, _, pid, tid] = header(world);
+        pause.tv_sec = 0;
         if std::mem::replace(&mut last, switches) != switches || is_debugged {
-            since = Instant::now();
+            (since, pause.tv_sec) = (cpu_time()?, 1);
         }
+        let elapsed = cpu_time()? - since;
         let read = |name| {
             fs::read_to_string(Path::new(&format!("/proc/{pid}/task/{tid}")).join(name))
                 .unwrap_or_default()
@@ -211,9 +211,9 @@ fn watch(driver: &mut Child, world: &File, is_debugged: bool) -> anyhow::Result<
             .and_then(|it| it.chars().next());
         let claim = match state {
             _ if SWITCHES_MAX < switches => "threads wake each other without end",
-            None | Some('Z') if BLOCKED < since.elapsed() => "a process crashes",
-            Some('S') if BLOCKED < since.elapsed() => "a thread blocks outside the scheduler",
-            _ if STUCK < since.elapsed() => "a thread spins outside the scheduler",
+            None | Some('Z') if BLOCKED < elapsed => "a process crashes",
+            Some('S') if BLOCKED < elapsed => "a thread blocks outside the scheduler",
+            _ if STUCK < elapsed => "a thread spins outside the scheduler",
             _ => continue,
         };
         let (name, command, call) = (
