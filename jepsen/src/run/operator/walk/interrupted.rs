@@ -123,7 +123,7 @@ impl Walk<'_> {
 
     /// Runs a step until it has an outcome that the operator does not answer with another attempt.
     async fn persist(&mut self, action: &Action) -> anyhow::Result<Outcome> {
-        let at = action.cluster;
+        let (at, mut unknown) = (action.cluster, None);
         for attempt in 0..ATTEMPTS as u32 {
             sleep(SETTLING * attempt / 2).await;
             let (outcome, writes) = self
@@ -139,12 +139,15 @@ impl Walk<'_> {
             match self.classify(outcome)? {
                 Outcome::Accepted(response) => return self.complete(action, response).await,
                 Outcome::Refused if action.step.is_one_command() => {
-                    return self.revive(action, Outcome::Refused).await;
+                    // The reason may be that an earlier attempt has taken effect.
+                    return self
+                        .revive(action, unknown.unwrap_or(Outcome::Refused))
+                        .await;
                 }
                 outcome if !action.step.is_repeatable() => {
                     return self.revive(action, outcome).await;
                 }
-                outcome => drop(self.revive(action, outcome).await?),
+                outcome => unknown = Some(self.revive(action, outcome).await?),
             }
         }
         bail!(Undecided(format!(
