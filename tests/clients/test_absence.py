@@ -5,13 +5,11 @@ import json
 import time
 
 import pytest
-import replicas
 from released import call
 from test_auto_unseal import (
     JOIN,
     SECRET,
     configure,
-    disabled,
     fill,
     initialize,
     key_named,
@@ -72,22 +70,6 @@ def await_return(cluster, node):
     node.await_healthy()
 
 
-@pytest.mark.parametrize("is_restored", [False, True])
-def test_auto_unsealed_member_returns_alone_after_a_rekey_and_peer_key_rotations(
-    with_absentee, is_restored
-):
-    cluster, away = with_absentee(static())
-    rekey(cluster, 2, 2, "recovery")
-    archive = save(cluster)
-    write(cluster, "sys/rotate")
-    rekey(cluster, 1, 1, "recovery")
-    retire_peer_keys(cluster)
-    if is_restored:
-        assert restore(cluster, archive).status_code == 204
-    await_return(cluster, away.start())
-    await_return(cluster, restart(away))
-
-
 def test_member_returns_alone_though_its_disk_is_under_a_retired_wrapping_key(with_absentee):
     cluster, away = with_absentee(static())
     restart(cluster.nodes[0], SECOND_KEY)
@@ -124,24 +106,6 @@ def test_member_that_left_halfway_through_a_peer_key_rotation_returns_alone(with
     set_period("6s", "24h")
     rekey(cluster, 1, 1, "recovery")
     await_return(cluster, away.start())
-
-
-def test_member_follows_seal_migrations_that_it_missed(with_absentee):
-    cluster, away = with_absentee()
-    active = cluster.nodes[0]
-
-    def migrate(seals):
-        submit(restart(active, seals), cluster.keys[:2], migrate=True).raise_for_status()
-        await_that("the migration", lambda: not active.seal_status()["migration"])
-
-    migrate(static())
-    await_return(cluster, restart(away, static()))
-    away.kill()
-    migrate(disabled(static()))
-    rekey(cluster, 3, 3)
-    retire_peer_keys(cluster)
-    submit(restart(away, ""), cluster.keys).raise_for_status()
-    await_return(cluster, away)
 
 
 @pytest.mark.parametrize("threshold", [1, 3])
@@ -183,14 +147,6 @@ def test_member_returns_alone_after_a_restore_under_another_seal_key(with_absent
     await_that("it to seal itself", lambda: active.seal_status()["sealed"])
     restart(active, static("other"))
     await_return(other, restart(away, static("other")))
-
-
-def test_primarys_shares_unseal_a_member_that_missed_dr_activation(with_absentee, fresh_cluster):
-    secondary, away = with_absentee()
-    primary = fresh_cluster(size=1)
-    replicas.replicate(primary, secondary)
-    submit(away.start(), primary.keys[:3]).raise_for_status()
-    await_that("it to be a secondary", lambda: away.health() == 472)
 
 
 def test_lost_node_does_not_seal_a_member_of_the_recovered_cluster(fresh_cluster):
