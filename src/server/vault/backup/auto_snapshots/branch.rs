@@ -55,8 +55,9 @@ impl Branch {
     }
 
     /// A copy that is older than the first schedule records the same first branch as its original.
+    /// The schedules of a later branch may still name that one.
     fn is_twin_of(&self, other: &Self) -> bool {
-        self.id == other.id && !other.label.is_empty() && self.label != other.label
+        other.id.starts_with(&self.id) && !other.label.is_empty() && self.label != other.label
     }
 
     fn begin_next(&mut self, since: SystemTime, reason: &str) {
@@ -189,6 +190,27 @@ impl Backups {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn twin_has_the_same_branch_or_a_later_one_under_another_label() {
+        let branch = |(id, label): (&str, &str)| Branch {
+            id: id.to_owned(),
+            label: label.to_owned(),
+            ..Branch::default()
+        };
+        for (own, archived, is_twin) in [
+            (("c", "1"), ("c", "1"), false),
+            (("c", ""), ("c", "1"), true),
+            (("c", "2"), ("c", "1"), true),
+            (("c", "2"), ("c-3", "3"), true),
+            (("c-3", "3"), ("c", "1"), false),
+            (("c-3", "3"), ("c-3", "3"), false),
+            (("c", "1"), ("d", "2"), false),
+        ] {
+            let found = branch(own).is_twin_of(&branch(archived));
+            assert_eq!(found, is_twin, "{own:?} restores {archived:?}");
+        }
+    }
 
     #[test]
     fn only_the_loss_of_most_voters_makes_a_copy() {
