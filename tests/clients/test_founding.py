@@ -94,3 +94,14 @@ def test_killed_while_it_is_founded_it_is_founded_or_as_new(fresh_cluster, tmp_p
         node.start()
     node.unseal(lost.keys[:3])
     assert node.request("GET", "kv/99", lost.root_token).json()["data"]["v"] == "99"
+
+
+def test_first_unseal_succeeds_on_storage_that_is_full(fresh_cluster, tmp_path):
+    lost = fresh_cluster(size=1)
+    archive = archive_of(lost, tmp_path)
+    (node,) = fresh_cluster(size=1, formed=False, memory_quota_bytes=987654321).nodes
+    holdfast(node.start(), None, "restore", archive)
+    node.kill()
+    node.config.write_text(node.config.read_text().replace("987654321", "2000"))
+    node.start().unseal(lost.keys[1:4])
+    assert node.read("kv/0", lost.root_token)["v"] == "0"

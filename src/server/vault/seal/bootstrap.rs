@@ -32,6 +32,8 @@ impl Seal {
         loop {
             let mut batch = Batch::new(&keys.barrier);
             batch.expect(keys.fence.0, Some(&keys.fence.1));
+            // Full storage must open too, or nobody could delete from it.
+            batch.begin_removal();
             // A database restore may have brought back the entries that were absent.
             if elects && !may_replace {
                 batch.expect(PEER_KEYRING, None);
