@@ -21,6 +21,8 @@ use crate::run::request::Request;
 use crate::scheduler;
 
 const WRITE_INTERVAL: Duration = Duration::from_millis(50);
+/// A leader starts the lineage of a restored state that has none within this time.
+const LINEAGE_START: Duration = Duration::from_secs(1);
 
 /// Steps that may discard a write that their cluster acknowledges meanwhile.
 const DISCARDING: [Step; 8] = [
@@ -101,6 +103,10 @@ impl<'a> Walk<'a> {
             true => self.take_undisturbed(action).await?,
             false => self.take_under_faults(action).await?,
         };
+        if matches!(action.step, Step::ForceRestore | Step::Import) && scheduler::is_active() {
+            // Only then can a member recognize its cluster after it has missed a rekey.
+            tokio::time::sleep(LINEAGE_START).await;
+        }
         checks::check_outside(&mut self.operator, &mut self.backups).await?;
         for at in (0..CLUSTERS.len()).filter(|&at| self.operator.checks_mounts_and_events(at)) {
             self.cursors.check(&self.operator, at).await?;
