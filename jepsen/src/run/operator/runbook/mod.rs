@@ -75,7 +75,7 @@ pub struct Operator<'a> {
     pub site: Rc<Site>,
     /// Whether commands go through a standby.
     pub prefers_standby: bool,
-    /// The second operator starts no node, because their model lacks the first one's step.
+    /// The second operator repairs no node, because their model lacks the first one's step.
     is_second: bool,
     pub doubt: Rc<RefCell<Doubt>>,
     pub model: Model,

@@ -49,7 +49,16 @@ impl Operator<'_> {
         let registration = self.cluster(action.cluster).stored.dr.secondaries[action.other()];
         let body = json!({"id": registration.context("no registration")?.to_string()});
         let path = format!("{DR}/primary/revoke-secondary");
-        self.write(action.cluster, &path, body).await.map(drop)
+        match self.write(action.cluster, &path, body).await {
+            // An earlier attempt has revoked it.
+            Err(error)
+                if self.doubt.borrow().is_present
+                    && error.to_string().contains("does not name a known") =>
+            {
+                Ok(())
+            }
+            outcome => outcome.map(drop),
+        }
     }
 
     pub(super) async fn disable_replication(&self, at: usize) -> anyhow::Result<()> {

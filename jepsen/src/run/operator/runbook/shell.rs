@@ -68,7 +68,7 @@ impl Operator<'_> {
 
     /// As [`Operator::find_active`]. During faults, the operator first repairs what nodes it can.
     pub async fn reach_active(&self, at: usize) -> anyhow::Result<&Host> {
-        if self.doubt.borrow().is_present {
+        if self.doubt.borrow().is_present && !self.is_second {
             let _ = self.try_open(at).await;
         }
         self.find_active(at).await

@@ -179,7 +179,7 @@ impl Walk<'_> {
                 }
                 Err(error) => self.operator.note(format!("# interrupted: {error:#}")),
             }
-            sleep(SETTLING).await;
+            sleep(SETTLING * attempt as u32).await;
             // The manual says so for an `init` whose response is lost.
             if matches!(action.step, Step::Init | Step::Rebuild) {
                 self.operator.clear(action.cluster)?;
