@@ -37,6 +37,7 @@ fn execute(me: Me, command: &str) -> String {
         ("trace", []) => tuning.is_tracing.set(true),
         ("arm", &[effect]) => {
             fuse.target.set(effect as u64 + fuse.effects.get());
+            fuse.origin.set(fuse.effects.get());
             fuse.is_armed.set(true);
         }
         // Returns the node and the effect, unless the fuse is released first.

@@ -27,10 +27,12 @@ pub fn effect(me: Me, describe: impl Fn() -> String) -> bool {
     }
     fuse.effects.set(fuse.effects.get() + 1);
     if world.tuning.is_tracing.get() {
-        record(
-            me,
-            format!("effect {}: {}", fuse.effects.get(), describe()).as_bytes(),
-        );
+        // The number that a fault at this effect would have.
+        let number = match fuse.is_armed.get() {
+            true => format!(" {}", fuse.effects.get() - fuse.origin.get()),
+            false => String::new(),
+        };
+        record(me, format!("effect{number}: {}", describe()).as_bytes());
     }
     if fuse.effects.get() != fuse.target.get() {
         return false;

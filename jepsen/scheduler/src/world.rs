@@ -57,6 +57,8 @@ pub struct Fuse {
     pub effects: Cell<u64>,
     /// The number of that effect; 0 if there is none.
     pub target: Cell<u64>,
+    /// The number of effects when it was armed.
+    pub origin: Cell<u64>,
     pub is_armed: Cell<bool>,
     pub held: Cell<Option<usize>>,
     pub resets: Cell<bool>,

@@ -3,10 +3,10 @@
 use std::fmt;
 use std::str::FromStr;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, bail};
 use clap::ValueEnum;
 
-use super::step::Action;
+use super::step::{Action, choose};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Kind {
@@ -149,9 +149,7 @@ impl FromStr for Fault {
             [kind, target] => (kind, target),
             _ => bail!(usage()),
         };
-        let kind = Kind::from_str(kind, false).map_err(|_| anyhow!("unknown fault {kind:?}"))?;
-        let target =
-            Target::from_str(target, false).map_err(|_| anyhow!("unknown target {target:?}"))?;
+        let (kind, target) = (choose("fault", kind)?, choose("target", target)?);
         Ok(Self::new(kind, target, effect, seconds))
     }
 }

@@ -263,6 +263,15 @@ impl fmt::Display for Action {
     }
 }
 
+/// The value called `name`, or an error that lists all.
+pub fn choose<T: ValueEnum>(what: &str, name: &str) -> anyhow::Result<T> {
+    T::from_str(name, false).map_err(|_| {
+        let values = T::value_variants().iter().filter_map(T::to_possible_value);
+        let names = Vec::from_iter(values.map(|it| it.get_name().to_owned()));
+        anyhow!("unknown {what} {name:?}: use one of {}", names.join(", "))
+    })
+}
+
 impl FromStr for Action {
     type Err = anyhow::Error;
 
@@ -271,7 +280,7 @@ impl FromStr for Action {
         let mut parts = text.split('!');
         let mut words = parts.next().unwrap_or_default().split_whitespace();
         let name = words.next().unwrap_or_default();
-        let step = Step::from_str(name, false).map_err(|_| anyhow!("unknown step {name:?}"))?;
+        let step: Step = choose("step", name)?;
         let cluster = words.next();
         let cluster = CLUSTERS.iter().position(|name| Some(*name) == cluster);
         let cluster = cluster.with_context(|| format!("{name} needs a cluster: A, B or C"))?;
@@ -284,8 +293,8 @@ impl FromStr for Action {
             }
             ensure!(
                 [KILL, STANDBY].contains(&word) || action.has(word),
-                "invalid argument {word:?}: {name} takes {:?}",
-                step.parameters()
+                "invalid argument {word:?}: {name} takes [{}]",
+                Vec::from_iter(step.parameters().iter().map(|it| it.join("|"))).join("] [")
             );
         }
         action.faults = parts.map(str::parse).collect::<Result<_, _>>()?;

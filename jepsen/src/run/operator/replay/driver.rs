@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use anyhow::bail;
 use fastrand::Rng;
 use serde::{Deserialize, Serialize};
 
@@ -31,6 +32,8 @@ pub struct Task {
     pub is_tracing: bool,
     /// Waits for a debugger before this step.
     pub pause: Option<u32>,
+    /// Leaves out the steps that the model does not allow, as shrinking needs.
+    pub skips: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -93,6 +96,9 @@ pub fn drive() -> anyhow::Result<()> {
                 detail: format!("{error:#}"),
             },
         };
+        if let Ending::Invalid { claim, detail } = &report.ending {
+            scheduler::note(&format!("# INVALID: {claim}: {detail}"));
+        }
         std::fs::write(REPORT, serde_json::to_vec(&report)?)?;
         // The servers die with this process, and its parent removes their files.
         std::process::exit(0)
@@ -113,6 +119,7 @@ async fn follow(
     let length = Some(plan.actions.len())
         .filter(|it| *it != 0)
         .unwrap_or(rng.usize(4..10));
+    let mut pause = task.pause;
     for position in 0..length {
         let model = walk.model().clone();
         let action: Action = plan.actions.get(position).cloned().unwrap_or_else(|| {
@@ -120,9 +127,14 @@ async fn follow(
             coverage.record(&mut trail, &model, &action, true);
             plan::disturb(action, &model, &mut planner, &mut rng)
         });
+        let allowed = model.allows(&action);
+        if allowed.is_err() && task.skips {
+            continue;
+        }
         taken += &format!("{action}\n");
         std::fs::write(PROGRESS, &taken)?;
-        if task.pause == Some(model.now + 1) {
+        allowed.map_err(|unmet| Undecided(format!("the step needs {}", unmet.need)))?;
+        if pause.take_if(|it| *it == model.now + 1).is_some() {
             eprintln!(
                 "paused before {action}: attach a debugger, and press Enter\n{}",
                 walk.processes()
@@ -131,6 +143,11 @@ async fn follow(
         }
         walk.replay(&[action]).await?;
         report.effect_count = walk.effect_count;
+    }
+    if let Some(step) = pause {
+        bail!(Undecided(format!(
+            "the timeline has no step {step} to debug"
+        )));
     }
     walk.heal().await
 }

@@ -104,14 +104,11 @@ impl Run {
             };
             let time: u64 = time.parse()?;
             let seconds = (time - *start.get_or_insert(time)) as f64 / 1e9;
-            let name = match node.parse()? {
-                0 => "$".to_owned(),
-                CLI_NODE => "cli".to_owned(),
-                number => [
-                    CLUSTERS[(number - 1) / NODES.len()],
-                    NODES[(number - 1) % NODES.len()],
-                ]
-                .concat(),
+            let name = name_of(node.parse()?);
+            let receiver = text.rsplit_once("send to node ");
+            let text = match receiver.and_then(|(start, node)| Some((start, node.parse().ok()?))) {
+                Some((start, node)) => &format!("{start}send to {}", name_of(node)),
+                None => text,
             };
             // A log line begins with the time on its node's clock.
             let stamped = text
@@ -124,6 +121,19 @@ impl Run {
             )?;
         }
         Ok(timeline)
+    }
+}
+
+/// The operator and their clients are node 0.
+fn name_of(node: usize) -> String {
+    match node {
+        0 => "$".to_owned(),
+        CLI_NODE => "cli".to_owned(),
+        _ => [
+            CLUSTERS[(node - 1) / NODES.len()],
+            NODES[(node - 1) % NODES.len()],
+        ]
+        .concat(),
     }
 }
 

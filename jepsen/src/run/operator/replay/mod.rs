@@ -79,7 +79,9 @@ pub struct Arguments {
 
 fn seeds(text: &str) -> anyhow::Result<Range<u64>> {
     let (first, end) = text.split_once("..").context("expected A..B")?;
-    Ok(first.parse()?..end.parse()?)
+    let seeds: Range<u64> = first.parse()?..end.parse()?;
+    ensure!(!seeds.is_empty(), "A..B excludes B, so this names no seed");
+    Ok(seeds)
 }
 
 /// Violations of one kind fail the same check after the same step.
@@ -113,6 +115,7 @@ pub fn run(arguments: Arguments) -> anyhow::Result<Verdict> {
             .transpose()?,
         is_tracing: arguments.trace,
         pause: arguments.debug,
+        skips: false,
     };
     let (campaign, start) = (
         Campaign {
@@ -157,7 +160,12 @@ impl Campaign {
         let read = |path: &PathBuf| {
             let plan = fs::read_to_string(path)
                 .map_err(anyhow::Error::from)
-                .and_then(|it| it.parse::<Plan>());
+                .and_then(|it| it.parse::<Plan>())
+                .and_then(|it| {
+                    (!it.actions.is_empty())
+                        .then_some(it)
+                        .context("it has no step")
+                });
             plan.with_context(|| format!("read {}", path.display()))
         };
         let mut plans = files.iter().map(read).collect::<Result<Vec<_>, _>>()?;
@@ -246,7 +254,13 @@ impl Campaign {
         (tally.runs, tally.faults) = (tally.runs + 1, tally.faults + run.report.fault_count);
         match &run.report.ending {
             Ending::Valid if self.arguments.sweep => {}
-            Ending::Valid => eprintln!("seed {seed}: valid, hash {:016x}", run.hash),
+            Ending::Valid => {
+                let planned: usize = run.plan.actions.iter().map(|it| it.faults.len()).sum();
+                let (reached, hash) = (run.report.fault_count, run.hash);
+                eprintln!(
+                    "seed {seed}: valid, {reached} of {planned} faults reached, hash {hash:016x}"
+                );
+            }
             Ending::Undecided(reason) => {
                 tally.undecided += 1;
                 eprintln!("seed {seed}: undecided at {step}: {reason}");
@@ -270,6 +284,7 @@ impl Campaign {
             plan.seed,
             Task {
                 pause: None,
+                skips: true,
                 ..self.task.clone()
             },
         );
@@ -289,6 +304,7 @@ impl Campaign {
             runs.find(is_same).map(|run| run.plan.clone())
         };
         if !self.arguments.no_shrink && self.arguments.debug.is_none() {
+            eprintln!("shrinking the plan of seed {seed}");
             for name in plan.clients.clone().iter().rev() {
                 let clients = plan
                     .clients
@@ -323,11 +339,28 @@ impl Campaign {
             path.with_extension("timeline"),
         );
         println!(
-            "\n{claim}: {detail}\n  {count} runs, the first with seed {seed}\n    {text}\n  run it again: jepsen replay {}\n  timeline: {}",
+            "\n{claim}: {detail}\n  {count} runs, the first with seed {seed}\n    {text}\n  run it again: {} {}\n  timeline: {}",
+            self.command(),
             path.display(),
             timeline.display()
         );
         Ok(())
+    }
+
+    /// The command that runs a stored plan on the same servers.
+    fn command(&self) -> String {
+        let servers = [
+            ("server", &self.arguments.server),
+            ("old-server", &self.arguments.old_server),
+        ];
+        let flag = |(name, path): (_, &Option<PathBuf>)| {
+            Some(format!(" --{name} {}", path.as_ref()?.display()))
+        };
+        let program = std::env::args().next().unwrap_or_default();
+        format!(
+            "{program} replay --no-shrink{}",
+            String::from_iter(servers.into_iter().filter_map(flag))
+        )
     }
 
     fn save(&self, run: &Run) -> anyhow::Result<PathBuf> {

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use clap::ValueEnum;
 use fastrand::Rng;
 
@@ -107,7 +107,14 @@ impl FromStr for Plan {
             match line.trim().split_once(' ') {
                 Some(("seed", seed)) => plan.seed = seed.trim().parse().with_context(place)?,
                 Some(("clients", names)) => {
-                    plan.clients = names.split_whitespace().map(str::to_owned).collect()
+                    plan.clients = names.split_whitespace().map(str::to_owned).collect();
+                    let is_known = |it: &String| it == WRITER || WORKLOADS.contains(&it.as_str());
+                    let known = WORKLOADS.join(", ");
+                    ensure!(
+                        plan.clients.iter().all(is_known),
+                        "{}: the clients are {WRITER}, {known}",
+                        place()
+                    );
                 }
                 _ => plan.actions.extend(step::parse(line).with_context(place)?),
             }
@@ -130,6 +137,7 @@ mod tests {
         assert_eq!(plan.to_string().parse::<Plan>().unwrap(), plan);
         for text in [
             "seed x",
+            "clients writter",
             "init A ! kill",
             "init A ! kill at 0",
             "init A ! boil it at 3",
