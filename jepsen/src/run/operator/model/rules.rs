@@ -147,6 +147,13 @@ impl Model {
             (jumps || step == Step::JumpClock) && restarts || jumps && !is_calm,
             "nodes that keep running",
         )?;
+        // The leaps would end the operator's wait for the seal before it has happened.
+        let leaps = step == Step::Pass && action.words[0].ends_with('d');
+        let is_sealed = |it: &Fault| it.kind() == Some(Kind::Seal);
+        forbid(
+            leaps && action.faults.iter().any(is_sealed),
+            "time without leaps",
+        )?;
         let mut companions = action.faults.iter().filter_map(Fault::companion);
         forbid(
             companions.any(|it| !self.allows_beside(&action.alone(), it)),
