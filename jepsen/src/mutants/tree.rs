@@ -12,11 +12,12 @@ use anyhow::Context;
 use super::patch::Patch;
 
 /// What Cargo needs to test the crates under `src` and the simulation.
-const SOURCES: [&str; 6] = [
+const SOURCES: [&str; 7] = [
     "Cargo.toml",
     "Cargo.lock",
     "src",
     "jepsen/Cargo.toml",
+    "jepsen/scheduler",
     "jepsen/src",
     "jepsen/tests",
 ];
