@@ -10,6 +10,7 @@ from campaigns import CAMPAIGNS, Campaign, Tree
 
 REPOSITORY = pathlib.Path(__file__).resolve().parents[2]
 ALL = {it.name for it in CAMPAIGNS}
+REPLAYS = {"replay", "replay-sweep", "server-mutants"}
 WITHOUT_SERVER = {"model", "sim", "mutants", "fuzz-storage"}
 
 
@@ -62,7 +63,8 @@ def test_every_prefix_names_a_file(copy):
         ("tests/clients/test_floods.py", {"clients-release", "floods"}),
         ("tests/clients/floods.py", {"clients-release", "floods"}),
         ("tests/compat/test_upgrade.py", {"compat"}),
-        ("jepsen/src/run/operator/walk.rs", {"operator"}),
+        ("jepsen/src/run/operator/walk/mod.rs", {"operator", *REPLAYS}),
+        ("jepsen/src/run/operator/replay/plan.rs", REPLAYS),
         ("jepsen/src/simulation/judge.rs", {"sim", "mutants"}),
         ("docs/operating/restore.md", {"clients-release"}),
         ("docs/testing.md", set()),
