@@ -35,6 +35,8 @@ pub use crash::{CacheAfter, Fate, Unsynced};
 #[doc(hidden)]
 pub use huge_pages::restart_with_huge_pages;
 pub use memory::MemoryDisk;
+#[doc(hidden)]
+pub use paged::{observing_reads, without_waiting};
 pub use real::{RealDisk, open_read_only};
 
 use std::io;

@@ -5,18 +5,20 @@
 //! later, a signal handler names the file and ends the process, as for other disk errors.
 //!
 //! Reads copy through raw pointers, so a caller verifies the same bytes that it then uses.
+//!
+//! A thread that must not wait for the device reads within [`without_waiting`].
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::ffi::c_int;
 use std::mem;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::ptr::{self, NonNull};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering, compiler_fence};
 
 use memmap2::{Advice, MmapRaw};
 
-use super::{BLOCK_BYTES, DiskResult, File};
+use super::{BLOCK_BYTES, DiskError, DiskResult, File};
 
 /// Longer reads use a system call, which reads ahead.
 const MAPPED_READ_BYTES_MAX: usize = 4 * BLOCK_BYTES;
@@ -31,11 +33,44 @@ pub(super) struct PagedFile {
     was_read: Vec<AtomicU64>,
     /// What the signal handler prints.
     message: String,
+    path: PathBuf,
 }
 
 thread_local! {
     /// The message of the file that this thread is copying from.
     static COPYING: Cell<Option<NonNull<str>>> = const { Cell::new(None) };
+    /// Set within [`without_waiting`]: whether a read has needed the device.
+    static HAS_MISSED: Cell<Option<bool>> = const { Cell::new(None) };
+    /// Set within [`observing_reads`].
+    static OBSERVER: RefCell<Option<Box<dyn Fn()>>> = const { RefCell::new(None) };
+}
+
+/// Runs `read`, and calls `observer` before each of its reads of a mapped file. That tells a long
+/// scan from one that is stuck.
+pub fn observing_reads<T>(observer: impl Fn() + 'static, read: impl FnOnce() -> T) -> T {
+    /// Ends the scope after a panic too.
+    struct Scope(Option<Box<dyn Fn()>>);
+    impl Drop for Scope {
+        fn drop(&mut self) {
+            OBSERVER.set(self.0.take());
+        }
+    }
+    let _outer = Scope(OBSERVER.replace(Some(Box::new(observer))));
+    read()
+}
+
+/// Runs `read`, in which the files of [`Disk::open_mapped`](crate::Disk::open_mapped) yield only
+/// what the page cache holds. Returns `None` if it needed anything else.
+pub fn without_waiting<T>(read: impl FnOnce() -> T) -> Option<T> {
+    /// Ends the scope after a panic too.
+    struct Scope(Option<bool>);
+    impl Drop for Scope {
+        fn drop(&mut self) {
+            HAS_MISSED.set(self.0);
+        }
+    }
+    let _outer = Scope(HAS_MISSED.replace(Some(false)));
+    Some(read()).filter(|_| HAS_MISSED.get() == Some(false))
 }
 
 /// The handler to restore for a SIGBUS that has another cause.
@@ -49,13 +84,34 @@ impl PagedFile {
         let _ = map.unlock();
         let _ = map.advise(Advice::Random);
         let words = map.len().div_ceil(64 * BLOCK_BYTES);
-        let path = path.display();
+        let name = path.display();
         Self {
             file,
             was_read: (0..words).map(|_| AtomicU64::new(0)).collect(),
             map,
-            message: format!("storage failed, stopping: failed to read a mapped page of {path}\n"),
+            message: format!("storage failed, stopping: failed to read a mapped page of {name}\n"),
+            path: path.to_owned(),
         }
+    }
+
+    /// Whether the page cache holds these bytes. If the system does not say, they count as absent.
+    fn is_cached(&self, start: usize, end: usize) -> bool {
+        // SAFETY: the call has no preconditions.
+        let page_bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
+        let (mut pages, end) = ([0u8; 64], end.min(self.map.len()));
+        let step = pages.len() * page_bytes;
+        let mut starts = (start - start % page_bytes..end).step_by(step);
+        starts.all(|first| {
+            let bytes = step.min(end - first);
+            // SAFETY: the range is within the map and begins at a page, and `pages` has a byte for
+            // each of its pages. The call touches none of them.
+            let result = unsafe {
+                let address = self.map.as_mut_ptr().add(first);
+                libc::mincore(address.cast(), bytes, pages.as_mut_ptr().cast())
+            };
+            let pages = &pages[..bytes.div_ceil(page_bytes)];
+            result == 0 && pages.iter().all(|page| page & 1 == 1)
+        })
     }
 
     fn copy(&self, start: usize, buffer: &mut [u8]) {
@@ -77,6 +133,13 @@ impl File for PagedFile {
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> DiskResult<()> {
         let start = usize::try_from(offset).unwrap_or(usize::MAX);
         let end = start.saturating_add(buffer.len());
+        if HAS_MISSED.get().is_none() {
+            OBSERVER.with_borrow(|it| it.iter().for_each(|observer| observer()));
+        } else if !self.is_cached(start, end) {
+            HAS_MISSED.set(Some(true));
+            let error = rustix::io::Errno::AGAIN.into();
+            return Err(DiskError::new("read", &self.path, error));
+        }
         if MAPPED_READ_BYTES_MAX < buffer.len() || self.map.len() < end {
             return self.file.read_at(offset, buffer);
         }
@@ -184,6 +247,24 @@ mod tests {
         for offset in [2 * BLOCK_BYTES as u64, 3 * BLOCK_BYTES as u64, u64::MAX] {
             assert!(file.read_at(offset, &mut [0; 8]).is_err());
         }
+    }
+
+    #[test]
+    fn read_without_waiting_yields_only_cached_pages() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("table");
+        // A hole is in no cache, on any file system.
+        let mut writer = RealDisk::new().create(&path).unwrap();
+        writer.set_length(64 << 20).unwrap();
+        writer.write_at(0, &[7]).unwrap();
+        let file = RealDisk::new().open_mapped(&path).unwrap();
+        let read = |offset| {
+            let mut byte = [1];
+            file.read_at(offset, &mut byte).ok().map(|()| byte[0])
+        };
+        assert_eq!(without_waiting(|| read(0)), Some(Some(7)));
+        assert_eq!(without_waiting(|| read(48 << 20)), None);
+        assert_eq!(read(48 << 20), Some(0));
     }
 
     #[test]
