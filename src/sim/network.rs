@@ -21,7 +21,7 @@ fn wire_bytes(message: &PeerMessage) -> u64 {
         PeerMessage::Raft(Message::AppendEntries { entries, .. }) => {
             entries.iter().map(Entry::size).sum()
         }
-        PeerMessage::Raft(_) => 0,
+        PeerMessage::Raft(_) | PeerMessage::Health(_) => 0,
         PeerMessage::Repair(message) => message.size(),
         PeerMessage::Application(payload) => payload.len(),
     };
@@ -285,8 +285,8 @@ impl<A: Application> World<A> {
             return Ok(());
         }
         let hears = match &packet.message {
-            PeerMessage::Raft(_) | PeerMessage::Application(_) => receiver.node.is_some(),
             PeerMessage::Repair(_) => receiver.is_running(),
+            _ => receiver.node.is_some(),
         };
         if self.network.is_cut(from, to) || !hears {
             self.lose(from, to);

@@ -294,7 +294,7 @@ pub enum Effect {
     DigestMismatch(Mismatch),
     /// This node's state differs from what a majority of the voters agree on:
     /// it has stopped applying, reading and leading for good. Its process must
-    /// serve nothing more, and its data directory must not be used again.
+    /// serve nothing more, and its state must be replaced before it serves again.
     Diverged(Divergence),
 }
 
@@ -321,8 +321,7 @@ pub struct Mismatch {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[cfg_attr(feature = "sim", derive(serde::Serialize))]
 #[error(
-    "this node has the state digest {own:032x} at index {index}, but a majority has {agreed:032x}: \
-     remove this node from the cluster and let it join with an empty directory"
+    "this node has the state digest {own:032x} at index {index}, but a majority has {agreed:032x}"
 )]
 pub struct Divergence {
     /// Where.

@@ -25,6 +25,8 @@ pub(super) struct Digests {
     /// The newest on which a majority of the voters agrees.
     pub(super) agreed: Option<Checkpoint>,
     pub(super) diverged: Option<Divergence>,
+    /// See [`Raft::distrust_state`].
+    pub(super) is_distrusted: bool,
 }
 
 impl Digests {
@@ -65,6 +67,14 @@ impl Digests {
 }
 
 impl Raft {
+    /// Says that this node diverged before its start, and still has that state. Its log is valid,
+    /// so it votes and replicates. It never campaigns, and reports no digest.
+    #[doc(hidden)]
+    pub fn distrust_state(&mut self) {
+        assert!(matches!(self.state, State::Follower));
+        self.digests.is_distrusted = true;
+    }
+
     /// The store reached a position that every replica reports.
     pub(super) fn on_checkpoint(&mut self, checkpoint: Checkpoint) {
         assert!(
@@ -73,7 +83,7 @@ impl Raft {
             checkpoint.index,
             self.log.handed()
         );
-        if self.digests.remember(checkpoint) {
+        if !self.digests.is_distrusted && self.digests.remember(checkpoint) {
             self.compare_states();
         }
     }
@@ -230,6 +240,23 @@ mod tests {
         assert!(!digests.remember(state(6, 1)));
         assert!(digests.remember(state(8, 2)));
         assert!(digests.remember(state(10, 2)));
+    }
+
+    #[test]
+    fn node_with_a_distrusted_state_neither_campaigns_nor_reports_digests() {
+        use crate::raft::stage::{Stage, config, membership};
+        use crate::raft::{Input, Role};
+        for is_distrusted in [false, true] {
+            let mut stage = Stage::new(config(), membership(3, 0));
+            stage.now = stage.core.next_deadline();
+            if is_distrusted {
+                stage.core.distrust_state();
+            }
+            stage.step(Input::Tick);
+            stage.step(Input::Checkpoint(state(0, 1)));
+            assert_eq!(stage.core.role() == Role::Follower, is_distrusted);
+            assert_eq!(stage.core.digests.newest().is_empty(), is_distrusted);
+        }
     }
 
     #[test]

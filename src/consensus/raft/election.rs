@@ -31,6 +31,7 @@ impl Raft {
             && self.term.0 < NUMBER_MAX
             && self.shown_out <= self.log.commit()
             && self.digests.diverged.is_none()
+            && !self.digests.is_distrusted
     }
 
     pub(super) fn reset_election_deadline(&mut self) {
