@@ -294,7 +294,8 @@ async fn paths_that_need_sudo_are_openbaos() {
             "/sys/storage/raft/snapshot-at",
             "/sys/storage/raft/snapshot-auto/adopt/{name}",
             "/sys/storage/raft/snapshot-auto/config",
-            "/sys/storage/raft/snapshot-auto/config/{name}"
+            "/sys/storage/raft/snapshot-auto/config/{name}",
+            "/sys/storage/raft/verify"
         ]
     );
 }

@@ -203,6 +203,8 @@ pub struct Route<C> {
     pub reads_on_active: bool,
     /// See [`Route::on_any_node`].
     pub updates_on_any_node: bool,
+    /// See [`Route::about_this_node`].
+    pub is_about_node: bool,
     /// See [`Route::with_caller`].
     pub needs_caller: bool,
     /// See [`Route::on_secondary`].
@@ -254,6 +256,7 @@ impl<C> Route<C> {
             reads_on_active: false,
             needs_caller: false,
             updates_on_any_node: false,
+            is_about_node: false,
             secondary: Secondary::Disabled,
             storage_key: None,
             is_recoverable: false,
@@ -301,6 +304,12 @@ impl<C> Route<C> {
     /// Lets a standby serve POST and PUT. It forwards the request if the handler writes after all.
     pub fn on_any_node(mut self) -> Self {
         self.updates_on_any_node = true;
+        self
+    }
+
+    /// Keeps a sick standby from forwarding the request, because another node would answer for itself.
+    pub fn about_this_node(mut self) -> Self {
+        self.is_about_node = true;
         self
     }
 
@@ -464,6 +473,7 @@ impl<C> Route<C> {
             reads_on_active: self.reads_on_active,
             needs_caller: self.needs_caller,
             updates_on_any_node: self.updates_on_any_node,
+            is_about_node: self.is_about_node,
             secondary: self.secondary,
             storage_key: self.storage_key,
             is_recoverable: self.is_recoverable,

@@ -25,6 +25,12 @@ pub trait Log {
 
 /// Where entries too old for the core's memory come from.
 pub trait LogReader {
+    /// Whether this thread may wait for the disk. If not, the read moves to a later step.
+    #[doc(hidden)]
+    fn may_wait(&self) -> bool {
+        true
+    }
+
     /// Reads `first..=last`, and stops at `bytes_max` after at least one entry.
     fn read(
         &mut self,
@@ -121,12 +127,19 @@ pub struct Driver<R = Raft> {
     /// Messages waiting for a mark, by its sequence.
     held: BTreeMap<Sequence, Vec<(NodeId, Message)>>,
     durable: Sequence,
+    /// Reads of the log that wait for another thread. Their entries are committed, so they stay valid.
+    postponed: Vec<Effect>,
 }
 
 impl Driver {
     /// When the core needs its next tick.
     pub fn next_deadline(&self) -> Millis {
         self.raft.next_deadline()
+    }
+
+    /// Whether a step is due on a thread that may wait for the disk.
+    pub fn has_postponed(&self) -> bool {
+        !self.postponed.is_empty()
     }
 
     /// The core's status.
@@ -146,6 +159,7 @@ impl<R: HoldsRaft> Driver<R> {
             first_inputs: Vec::new(),
             held: BTreeMap::new(),
             durable: Sequence(0),
+            postponed: Vec::new(),
         }
     }
 
@@ -174,6 +188,9 @@ impl<R: HoldsRaft> Driver<R> {
     /// Steps the core with everything queued, and carries out what it decides:
     /// one write and one message per peer for all of it.
     pub fn step<P: Ports>(&mut self, now: Millis, ports: &mut P) {
+        for effect in std::mem::take(&mut self.postponed) {
+            self.perform(effect, ports);
+        }
         let mut inputs = std::mem::take(&mut self.first_inputs);
         inputs.append(&mut self.inputs);
         if inputs.is_empty() {
@@ -240,6 +257,7 @@ impl<R: HoldsRaft> Driver<R> {
                 }
                 _ => ports.send(to, message),
             },
+            Effect::SendFromLog { .. } if !ports.may_wait() => self.postponed.push(effect),
             Effect::SendFromLog {
                 to,
                 mut message,

@@ -132,6 +132,11 @@ impl<M: StateMachine> ProposalReply<M> {
         self.outcome.is_closed()
     }
 
+    /// Whether it counts against the limit on callers, so that its caller expects `Busy`.
+    pub fn is_counted(&self) -> bool {
+        self.permit.is_some()
+    }
+
     pub fn accept(&mut self) {
         self.accepted.take().map(|it| it.send(Ok(())));
     }

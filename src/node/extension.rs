@@ -51,6 +51,11 @@ pub trait Extension<M: StateMachine>: Send + Sync {
         false
     }
 
+    /// The longest time for which a client's read of the state machine's files has made no progress.
+    fn read_wait(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// An entry that changes nothing. Compaction proposes it to get an index for a new snapshot.
     fn empty_entry(&self) -> EntryPayload {
         EntryPayload::Noop
@@ -139,7 +144,7 @@ pub enum Merging {
     CatchUp,
 }
 
-/// What the schedule of snapshots depends on.
+/// What the schedules of snapshots and digests depend on.
 #[derive(Clone, Copy, Default)]
 pub struct Shape {
     /// Its snapshots write only the changes.
@@ -148,6 +153,8 @@ pub struct Shape {
     pub wants_incremental: bool,
     /// How many commands have replaced the whole state.
     pub generation: u64,
+    /// The last command that asked the replicas to compare their digests.
+    pub compared_at: LogIndex,
 }
 
 /// What a state needs on the disk.

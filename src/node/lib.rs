@@ -23,6 +23,8 @@ pub mod events;
 #[doc(hidden)]
 pub mod extension;
 #[doc(hidden)]
+pub mod health;
+#[doc(hidden)]
 pub mod lifecycle;
 #[doc(hidden)]
 pub mod lock;

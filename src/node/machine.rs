@@ -35,7 +35,7 @@ pub trait StateMachine: Send + Sized + 'static {
     fn load(&mut self, from: &mut SnapshotReader<'_>) -> io::Result<()>;
 
     /// A hash of the state. Replicas compare theirs every 256 entries, and one that differs from
-    /// the majority stops. The default compares nothing.
+    /// the majority stops. After its restart it takes a peer's state. The default compares nothing.
     fn digest(&self) -> Option<u128> {
         None
     }

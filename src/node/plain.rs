@@ -8,12 +8,13 @@ use crate::extension::{Extension, Workers};
 use crate::machine::StateMachine;
 use crate::membership::changes::{FullDisk, LIVE_WITHIN, admission, is_caught_up, moved_addresses};
 use crate::membership::policy::{Control, Policy};
+use crate::monitor::Monitor;
 use crate::peers::Peers;
 use crate::raft::{Role, Status};
 use crate::session::Session;
 use crate::types::{Incarnation, LogIndex, Member, MembershipChange, Millis, NodeId, Term};
 
-/// A joiner gets its vote once it has what was committed at most this long ago. A lag in entries
+/// A joiner gets its vote once it has applied what was committed at most this long ago. A lag in entries
 /// alone would overlook large entries on a slow link.
 const LAG_MAX: Millis = Millis(2000);
 
@@ -29,6 +30,7 @@ impl<M: StateMachine, F: Fn() -> M + Send + Sync> Extension<M> for Plain<F> {
         Workers {
             policy: Box::new(Promoter {
                 peers: Arc::clone(&session.peers),
+                monitor: Arc::clone(&session.monitor),
                 full_disk: FullDisk::default(),
                 watched: BTreeMap::new(),
                 target: (LogIndex(0), Millis(0)),
@@ -42,6 +44,7 @@ impl<M: StateMachine, F: Fn() -> M + Send + Sync> Extension<M> for Plain<F> {
 /// Promotes joiners, records new addresses and moves leadership off a full disk. It removes no member.
 struct Promoter {
     peers: Arc<dyn Peers>,
+    monitor: Arc<Monitor>,
     full_disk: FullDisk,
     /// Since when this node has been the leader of each member.
     watched: BTreeMap<(Term, NodeId, Incarnation), Millis>,
@@ -68,10 +71,15 @@ impl Policy for Promoter {
         if self.target.1 <= now {
             self.target = (status.commit_index, Millis(now.0 + LAG_MAX.0));
         }
+        let (reports, least) = (
+            self.monitor.health.reports(),
+            self.target.0.max(status.membership_index),
+        );
         let may_vote = |id: &&NodeId| {
             membership.members.get(id).is_some_and(|it| !it.non_voter)
                 && is_caught_up(now, &status, **id)
-                && self.target.0.max(status.membership_index) <= status.peers[id].match_index
+                && least <= status.peers[id].match_index
+                && reports.has_applied(**id, least)
         };
         let has_failed = |id| {
             let contact = status.peers.get(&id).and_then(|it| it.last_contact);
@@ -86,7 +94,9 @@ impl Policy for Promoter {
         if let Some(id) = membership.learners.iter().find(may_vote) {
             raft.change(vec![MembershipChange::Promote(*id)], "a joiner caught up");
         }
-        let may_lead = |id| status.leader == Some(id) || is_caught_up(now, &status, id);
+        let may_lead = |id| {
+            status.leader == Some(id) || is_caught_up(now, &status, id) && !reports.is_stuck(id)
+        };
         let has_space = |id| self.peers.has_space(id) && may_lead(id);
         if let Some(to) = self.full_disk.successor(now, &status, has_space) {
             self.full_disk = FullDisk::default();

@@ -26,7 +26,7 @@ SECTIONS = [
     ("Schedules", "backup", "snapshot-auto/(adopt|config|status).*"),
     ("Loaded snapshots", "undo", "snapshot-at|.*snapshot-load.*"),
     ("Drills", "drills", "drill"),
-    ("Lost and deleted entries", "recovery", "lost-keys|purge"),
+    ("Lost, deleted and diverged entries", "recovery", "lost-keys|purge|verify"),
     ("Peer keys", "keys", "keyring.*"),
     ("Timeline and usage", "monitoring", "events|usage"),
     ("HA-only mode", "ha-only", "bootstrap"),

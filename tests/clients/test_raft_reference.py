@@ -89,6 +89,7 @@ def snapshots(call, store):
     call("POST drill", {"enabled": False})
     call("GET drill")
     call("POST purge")
+    call("POST verify")
 
 
 def handshake(call, cluster):

@@ -14,7 +14,10 @@ const TABLE: &[(&str, &[&str])] = &[
     ("codec", &["types"]),
     ("raft", &["types", "codec"]),
     ("store", &["types", "codec"]),
-    ("membership", &["types", "codec", "duration", "timestamp"]),
+    (
+        "membership",
+        &["types", "codec", "duration", "timestamp", "health::report"],
+    ),
     ("wal", &["types", "sync", "codec", "disk"]),
     ("snapshot", &["types", "sync", "codec", "disk", "store"]),
     (
@@ -28,7 +31,10 @@ const TABLE: &[(&str, &[&str])] = &[
             "physical::gossip",
         ],
     ),
-    ("transport", &["types", "codec", "raft::message", "lock"]),
+    (
+        "transport",
+        &["types", "codec", "raft::message", "lock", "health::report"],
+    ),
     ("outbound", &[]),
     ("discovery", &["duration", "timestamp", "outbound"]),
     (

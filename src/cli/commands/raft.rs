@@ -91,6 +91,12 @@ pub(super) const COMMANDS: &[Command] = &[
         },
     },
     Command {
+        usage: "operator raft verify",
+        about: "Compare the entries of all members, and name those that differ",
+        flags: &[DR_TOKEN],
+        run: verify,
+    },
+    Command {
         usage: "operator raft lost-keys",
         about: "List the entries that this node has lost to corruption",
         flags: &[],
@@ -185,6 +191,40 @@ fn list_peers(call: &Call) -> Outcome {
         vec![node, address, state.to_owned(), voter]
     });
     print(&table(&["Node", "Address", "State", "Voter"], rows))
+}
+
+fn verify(call: &Call) -> Outcome {
+    let mut response = request(call, Method::PUT, "verify", &json!({}))?;
+    while response["data"]["complete"] == false {
+        let body = json!({"index": response["data"]["index"]});
+        response = request(call, Method::PUT, "verify", &body)?;
+    }
+    let data = &response["data"];
+    let members = data["members"].as_array().into_iter().flatten();
+    let rows = (members.clone()).map(|it| {
+        ["node_id", "status", "digest"]
+            .map(|n| cell(&it[n]))
+            .to_vec()
+    });
+    let shown = match call.output.is_table() {
+        true => print(&format!(
+            "At log index {}:\n\n{}",
+            data["index"],
+            table(&["Node", "Status", "Digest"], rows)
+        )),
+        false => show(&call.output, &response),
+    };
+    let failed = Vec::from_iter(
+        members
+            .filter(|it| it["status"] != "ok")
+            .map(|it| cell(&it["node_id"])),
+    );
+    anyhow::ensure!(
+        failed.is_empty(),
+        "the verification failed for {}",
+        one_line(&failed.join(", "))
+    );
+    shown
 }
 
 fn lost_keys(call: &Call) -> Outcome {

@@ -8,6 +8,9 @@ use anyhow::{bail, ensure};
 use super::report::{Known, Report};
 use crate::node::Survivor;
 
+const WRONG_STATE_REMEDY: &str =
+    "leave it out, or accept its state by deleting verdict.json from its directory";
+
 /// Survivors, the most complete log first, and whom they were members with.
 #[derive(Debug)]
 pub(super) struct Plan {
@@ -22,7 +25,7 @@ impl Plan {
     /// # Errors
     /// They do not belong together, or nobody of them can vote.
     pub(super) fn of(mut survivors: Vec<Report>) -> anyhow::Result<Self> {
-        survivors.sort_by_key(|report| std::cmp::Reverse(report.end()));
+        survivors.sort_by_key(|report| (std::cmp::Reverse(report.end()), report.has_wrong_state));
         let is_forked = survivors
             .iter()
             .any(|one| survivors[0].lacks_commit_of(one));
@@ -80,6 +83,11 @@ impl Plan {
             plan.peers().iter().any(|peer| !peer.non_voter),
             "only non-voters are left: none of them is guaranteed to have every committed entry. \
              Write raft/peers.json by hand if you accept that"
+        );
+        ensure!(
+            !plan.source().has_wrong_state || plan.diverged().next().is_none(),
+            "the other survivors would get the state of {}, which is wrong: {WRONG_STATE_REMEDY}",
+            plan.source().node_id
         );
         Ok(plan)
     }
@@ -223,6 +231,14 @@ impl fmt::Display for Plan {
         for line in self.rollbacks() {
             writeln!(f, "{line}")?;
         }
+        for one in self.survivors.iter().filter(|one| one.has_wrong_state) {
+            writeln!(
+                f,
+                "wrong state: {} waits for the state of another survivor. If none gives it one, or \
+                 no leader is elected, {WRONG_STATE_REMEDY}",
+                one.node_id
+            )?;
+        }
         let kept = self
             .survivors
             .iter()
@@ -309,6 +325,25 @@ mod tests {
         (image.starts, image.history.last_write) = (Some(1), (4, 90));
         let error = plan(vec![image, Report::made_up("b", (5, 80), 80, &FIVE)]).unwrap_err();
         assert!(error.contains("the report of b"), "{error}");
+    }
+
+    #[test]
+    fn wrong_state_is_named_and_never_copied() {
+        let survivor = |name, term, has_wrong_state| {
+            let mut report = Report::made_up(name, (term, 90), 90, &FIVE);
+            (report.starts, report.history.last_write) = (Some(1), (term, 90));
+            report.history.append((term, 90));
+            report.has_wrong_state = has_wrong_state;
+            report
+        };
+        let equal = plan(vec![survivor("a", 4, true), survivor("b", 4, false)]).expect("a plan");
+        assert_eq!(equal.source().node_id, "b");
+        assert!(
+            equal.to_string().contains("wrong state: a waits"),
+            "{equal}"
+        );
+        let error = plan(vec![survivor("a", 5, true), survivor("b", 4, false)]).unwrap_err();
+        assert!(error.contains("the state of a, which is wrong"), "{error}");
     }
 
     #[test]

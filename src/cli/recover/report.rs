@@ -56,6 +56,9 @@ pub(super) struct Report {
     /// The member that it was, if its log does not record its rename yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous: Option<Known>,
+    /// It has found its state to be wrong. Its log is valid.
+    #[serde(default)]
+    pub has_wrong_state: bool,
 }
 
 /// A member, as a log knows it.
@@ -136,6 +139,7 @@ impl Report {
             starts: Some(directory.starts()),
             peers_seen: peers_seen(&directory),
             history: log.history,
+            has_wrong_state: directory.has_wrong_state(),
         })
     }
 
@@ -298,6 +302,7 @@ impl Report {
             peers_seen: Vec::new(),
             history: History::default(),
             previous: None,
+            has_wrong_state: false,
         }
     }
 }

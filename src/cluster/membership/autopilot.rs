@@ -6,6 +6,9 @@
 //! takes no part, and gives none.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use holdfast_node::health::report::Reports;
 
 pub use super::forecast::{RESPONDING_WITHIN as HERE_WITHIN, is_responding as is_here};
 use crate::raft::{PeerStatus, Role, Status};
@@ -55,6 +58,8 @@ pub struct Stability {
     addresses: BTreeMap<NodeId, String>,
     /// The API address in each member's latest handshake.
     pub(crate) api_addresses: BTreeMap<NodeId, String>,
+    /// What the members report of their own health.
+    pub(crate) reports: Arc<Reports>,
 }
 
 impl Stability {
@@ -161,7 +166,8 @@ impl Stability {
         self.members.retain(|id, _| known.contains_key(id));
         for (id, member) in known {
             let is_leader = Some(*id) == leader;
-            let healthy = is_leader || is_healthy(now, config, status, *id);
+            let healthy =
+                is_leader || is_healthy(now, config, status, *id) && !self.reports.is_stuck(*id);
             let before = self.members.get(id);
             let before = before.filter(|before| before.incarnation == member.incarnation);
             let sign_of_life = if is_leader {
@@ -224,13 +230,14 @@ impl Stability {
                 .is_some_and(|health| stabilization <= now.0.saturating_sub(health.stable_since.0))
     }
 
-    /// Whether a member is healthy, answers just now, and has what was committed a moment ago. A
-    /// few large entries on a slow link are within `max_trailing_logs`, yet would hold up commits.
+    /// Whether a member is healthy, answers just now, and has applied what was committed a moment ago.
+    /// A few large entries on a slow link are within `max_trailing_logs`, yet would hold up commits.
     #[must_use]
     pub fn has_caught_up(&self, now: Millis, status: &Status, id: NodeId) -> bool {
         let least = self.commits[0].1.max(LogIndex(1));
         let answers = |peer: &PeerStatus| least <= peer.match_index && is_here(now, peer);
         status.peers.get(&id).is_some_and(answers)
+            && self.reports.has_applied(id, least)
             && self.members.get(&id).is_some_and(|health| health.healthy)
     }
 

@@ -18,16 +18,19 @@ use holdfast_node::snapshots::content::{self, Target};
 
 use super::autopilot::policy::AutopilotPolicy;
 use super::autopilot::state::Autopilot;
-use super::state::machine::{Session, StoreMachine, empty_entry};
+use super::state::cold;
+use super::state::machine::{Markers, Session, StoreMachine, empty_entry};
 use super::state::notes_file::NotesFile;
 use super::state::replaying::try_apply_all;
 use super::state::tables::Tables;
+use super::state::verifications::Verifications;
 use super::tally::Tally;
 use super::upkeep::contacts::Contacts;
 use super::upkeep::healer::TableHealer;
 use super::upkeep::message::StorageMessage;
 use super::upkeep::purge::{Purger, Purges};
 use super::upkeep::reclaim::Reclaim;
+use super::upkeep::verifier::Verifier;
 use crate::codec;
 use crate::physical::feed::Feed;
 use crate::physical::notes::Noted;
@@ -56,6 +59,7 @@ pub(crate) struct StoreExtension {
     pub trusts_peer_version: bool,
     /// Those of the current session.
     pub purges: Mutex<Weak<Purges>>,
+    pub verifications: Arc<Verifications>,
 }
 
 impl StoreExtension {
@@ -69,6 +73,15 @@ impl StoreExtension {
             monitor: Arc::default(),
             trusts_peer_version: false,
             purges: Mutex::default(),
+            verifications: Arc::default(),
+        }
+    }
+
+    pub fn contacts(&self, session: &Arc<Session>) -> Contacts {
+        Contacts {
+            session: Arc::clone(session),
+            tables: Arc::clone(&self.tables),
+            trusts_peer_version: self.trusts_peer_version,
         }
     }
 
@@ -94,25 +107,34 @@ impl Extension<StoreMachine> for StoreExtension {
             tables: Arc::clone(&self.tables),
             feed: Arc::clone(&self.feed),
             feeds: None,
+            markers: Markers {
+                verifications: Arc::clone(&self.verifications),
+                compared_at: LogIndex(0),
+            },
         }
     }
 
     fn start(&self, session: &Arc<Session>) -> Workers {
-        let contacts = Contacts {
-            session: Arc::clone(session),
-            tables: Arc::clone(&self.tables),
-            trusts_peer_version: self.trusts_peer_version,
-        };
+        let (contacts, verifications) = (self.contacts(session), Arc::clone(&self.verifications));
+        let mut verifier = Verifier::new(contacts.clone(), &verifications);
         let purges = Purges::new(contacts.clone());
         *self.purges.locked() = Arc::downgrade(&purges);
         let (mut purger, mut reclaim) = (Purger::new(&purges), Reclaim::new(contacts.clone()));
         Workers {
             policy: Box::new(AutopilotPolicy::new(&self.autopilot, session, &self.tables)),
-            healer: Some(Box::new(TableHealer::new(contacts.clone(), purges))),
+            healer: Some(Box::new(TableHealer::new(
+                contacts.clone(),
+                purges,
+                verifications,
+            ))),
             upkeep: Box::new(move || {
                 let state = contacts.board.view();
                 let purge = purger.step(&state, &mut reclaim);
                 reclaim.step(&state, &contacts.directory.space, purge);
+                verifier.step(
+                    &state,
+                    LogIndex(0) < purge || contacts.directory.space.is_low(),
+                );
             }),
         }
     }
@@ -143,12 +165,13 @@ impl Extension<StoreMachine> for StoreExtension {
         }
     }
 
-    fn shape(&self, StoreMachine { store, .. }: &StoreMachine) -> Shape {
+    fn shape(&self, StoreMachine { store, markers, .. }: &StoreMachine) -> Shape {
         let is_incremental = store.is_incremental();
         Shape {
             is_incremental,
             wants_incremental: is_incremental || self.tables.are_wanted(store.content_bytes()),
             generation: store.restore_epoch(),
+            compared_at: markers.compared_at,
         }
     }
 
@@ -164,6 +187,10 @@ impl Extension<StoreMachine> for StoreExtension {
 
     fn has_backlog(&self, view: &View) -> bool {
         self.tables.has_backlog(view, UNSAVED_BYTES_MAX)
+    }
+
+    fn read_wait(&self) -> Duration {
+        cold::longest_wait()
     }
 
     fn empty_entry(&self) -> EntryPayload {

@@ -15,6 +15,8 @@ pub mod measure;
 pub mod notes;
 mod problem;
 mod reader;
+#[doc(hidden)]
+pub mod verification;
 pub use holdfast_node::monitor::timeline;
 
 use std::collections::BTreeMap;
@@ -81,6 +83,7 @@ pub trait Physical: Send + Sync + 'static {
     /// As [`Self::confirmed`], for the view that a request holds until it ends. Storage with a
     /// limited number of views must reserve some for `confirmed`, so that requests can finish.
     /// A request must drop any other view before it opens the next or waits for a task that does.
+    /// A standby that is sick returns `NotLeader`, so that the request goes to the active node.
     fn first_view(&self) -> BoxFuture<'_, Result<Arc<dyn Reader>, PhysicalError>> {
         self.confirmed()
     }
@@ -321,6 +324,16 @@ pub trait Backend: Physical {
     fn purge(&self, _index: u64) -> Result<Vec<String>, PhysicalError> {
         let reason = "this storage has no raft files to purge".to_owned();
         Err(PhysicalError::Refused { reason })
+    }
+
+    /// Active node: takes a step of a verification of all members' states.
+    #[doc(hidden)]
+    fn verify(
+        &self,
+        _step: verification::Step,
+    ) -> BoxFuture<'_, Result<verification::Verification, PhysicalError>> {
+        let reason = "this storage has no raft state to verify".to_owned();
+        Box::pin(async { Err(PhysicalError::Refused { reason }) })
     }
 
     /// Reports the term that last wrote to shared storage. Called before `start`: a recovery

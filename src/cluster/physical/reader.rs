@@ -108,7 +108,8 @@ pub trait Reader: Send + Sync {
         None
     }
 
-    /// As [`Self::entries`], but ends with an error at a corrupt table.
+    /// As [`Self::entries`], but ends with an error at a corrupt table, or if the entries do not
+    /// match the digest.
     #[doc(hidden)]
     fn try_entries(&self) -> Option<Scanned<Pair>> {
         Some(Box::new(self.entries()?.map(Ok)))
@@ -125,6 +126,20 @@ pub trait Reader: Send + Sync {
     #[doc(hidden)]
     fn has_lost(&self, _key: &str) -> bool {
         false
+    }
+
+    /// As [`Self::has_lost`], for a caller that must not block.
+    #[doc(hidden)]
+    fn is_lost<'a>(&'a self, key: &'a str) -> BoxFuture<'a, bool> {
+        Box::pin(std::future::ready(self.has_lost(key)))
+    }
+
+    /// Whether `key` has a value, for a caller that cannot await. `None` if that takes a query, or
+    /// the entry is unreadable.
+    #[doc(hidden)]
+    fn has_now(&self, key: &str) -> Option<bool> {
+        let value = futures_util::FutureExt::now_or_never(self.value(key))?;
+        value.ok().map(|it| it.is_some())
     }
 
     /// As [`Self::entries`], but goes on after a corrupt table.

@@ -193,7 +193,8 @@ impl<M: StateMachine> Node<M> {
 
     /// Replicates a command, on the leader. Returns once a majority has it on disk and this node
     /// has applied it, or with [`Error::OutcomeUnknown`] after 10 s. A leader whose disk is nearly
-    /// full refuses all commands, and hands over to a voter that has space.
+    /// full refuses all commands, and hands over to a voter that has space. One whose state machine
+    /// is stuck hands over too, and returns [`Error::Busy`] if no voter can take over.
     pub async fn propose(&self, command: impl Into<Arc<[u8]>>) -> Result<M::Output, Error> {
         let (command, client) = (command.into(), &self.lifecycle.client);
         check("command length", command.len(), 0..=COMMAND_BYTES_MAX)?;
@@ -212,9 +213,10 @@ impl<M: StateMachine> Node<M> {
         Ok(Arc::clone(&self.lifecycle.client.read().await?.view))
     }
 
-    /// What this node has applied. It needs no quorum, and may be arbitrarily old.
+    /// What this node has applied. It needs no quorum, and may be arbitrarily old. It is empty while
+    /// the node replaces a state that has diverged.
     pub fn read_stale(&self) -> Arc<M::View> {
-        self.lifecycle.context().board.view()
+        self.lifecycle.trusted_view()
     }
 
     /// The members by name, according to this node's log.
@@ -276,7 +278,8 @@ impl<M: StateMachine> Node<M> {
     }
 
     /// Stops the node for good, and frees its port and its directory. Dropping it does the same in
-    /// the background. Killing the process is safe too.
+    /// the background. Killing the process is safe too. If the disk or the state machine makes no
+    /// progress for 10 s, this returns, and the directory stays locked until they do.
     pub async fn stop(&self) {
         let _ = self.close().await;
     }

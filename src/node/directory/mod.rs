@@ -7,6 +7,7 @@ pub mod reserve;
 pub mod sizing;
 pub mod space;
 pub mod survivors;
+pub mod verdict;
 pub mod witness_file;
 
 use std::path::{Path, PathBuf};
@@ -17,6 +18,7 @@ use holdfast_formats::error::chain;
 use identity::DirectoryIdentity;
 use space::Space;
 use survivors::SurvivorsError;
+use verdict::VerdictFile;
 use witness_file::WitnessFile;
 
 use crate::disk::Disk;
@@ -30,6 +32,8 @@ use crate::wal::{Identity, Wal, WalError, WalOptions, reusable_bytes};
 pub const LOCK_NAME: &str = "holdfast.lock";
 pub const WAL_FOLDER: &str = "wal";
 pub const SNAPSHOT_FOLDER: &str = "snapshots";
+/// Holds a numbered folder for each state or log that was replaced by another member's.
+pub const DIVERGED_FOLDER: &str = "diverged";
 
 /// Keeps other processes out of a data directory until it is dropped.
 pub type DirectoryLock = Arc<dyn Send + Sync>;
@@ -43,6 +47,7 @@ pub struct Directory {
     /// The durable term and last index, which handshakes report.
     pub durable: Arc<OwnDurableEnd>,
     pub witness_file: Arc<WitnessFile>,
+    pub verdict: VerdictFile,
     pub advice: &'static Advice,
     contents: Mutex<Contents>,
 }
@@ -87,6 +92,7 @@ impl Directory {
                 member_since: identity.member_since,
                 ..Contents::default()
             }),
+            verdict: VerdictFile::open(Arc::clone(disk), path, identity.incarnation),
             identity,
             wal: sizing::initial(settings.wal),
             space: Space::new(longest),

@@ -5,6 +5,7 @@
 
 pub mod opening;
 mod restart;
+mod stopping;
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
@@ -15,7 +16,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use holdfast_formats::error::chain;
 use opening::{Log, Opened};
-use restart::Restart;
+use restart::{Purpose, Restart, replace_state};
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
 
@@ -24,6 +25,7 @@ use crate::directory::DirectoryLock;
 use crate::error::Error;
 use crate::events::{Event, Events};
 use crate::extension::{Extension, State};
+use crate::health::report::Doubt;
 use crate::lock::Lock;
 use crate::machine::StateMachine;
 use crate::monitor::corruption::Finding;
@@ -61,6 +63,8 @@ pub struct Lifecycle<M: StateMachine> {
     upkeep: Mutex<Vec<Receiver<()>>>,
     /// Since the last start. A corrupt log is not kept, and is too costly to read for each caller.
     has_read_tail: AtomicBool,
+    /// A stop has left a thread behind.
+    is_stuck: AtomicBool,
     /// `None` after [`Self::close`].
     lock: Mutex<Option<DirectoryLock>>,
 }
@@ -121,12 +125,21 @@ impl<M: StateMachine> Lifecycle<M> {
             repaired: Mutex::default(),
             upkeep: Mutex::default(),
             has_read_tail: AtomicBool::new(false),
+            is_stuck: AtomicBool::new(false),
             lock: Mutex::new(Some(lock)),
         })
     }
 
     pub fn context(&self) -> &Arc<Context<M>> {
         &self.client.context
+    }
+
+    /// What this node has applied, or an empty state while that is known to be wrong.
+    pub fn trusted_view(&self) -> Arc<M::View> {
+        match self.context().directory.verdict.doubt() {
+            Some(Doubt::Outvoted) => Arc::new(self.extension.machine().view()),
+            _ => self.context().board.view(),
+        }
     }
 
     /// Whether the node has any entry or snapshot of a cluster.
@@ -243,18 +256,24 @@ impl<M: StateMachine> Lifecycle<M> {
         self.halt(&mut *self.phase.lock().await).await;
     }
 
-    /// Stops the node for good. Once no thread writes to its directory, the first call returns the lock.
+    /// Stops the node for good. Once no thread writes to its directory, the first call returns the
+    /// lock. If a thread is stuck, it returns without, and the directory stays locked until that ends.
     pub async fn close(&self) -> Option<DirectoryLock> {
         let mut phase = self.phase.lock().await;
         self.halt(&mut phase).await;
         *phase = Phase::Ended;
         let upkeep = std::mem::take(&mut *self.upkeep.locked());
-        let ended = self.blocking(move |context| {
+        let (context, lock) = (Arc::clone(self.context()), self.lock.locked().take());
+        let end = move || {
             upkeep.iter().for_each(|thread| _ = thread.recv());
             context.snapshots.discard_received(LogIndex(u64::MAX));
-        });
-        ended.await.ok()?;
-        self.lock.locked().take()
+            lock
+        };
+        if self.is_stuck.load(Ordering::Relaxed) {
+            let _ = std::thread::Builder::new().spawn(|| drop(end()));
+            return None;
+        }
+        spawn_blocking(end).await.ok()?
     }
 
     /// The commands in the log of a stopped node that it does not know to be committed.
@@ -402,23 +421,27 @@ impl<M: StateMachine> Lifecycle<M> {
         let ((alive, thread), mut all) = (queue::channel(), self.upkeep.locked());
         all.retain(|it| it.try_recv() == Err(queue::Nothing::Yet));
         all.push(thread);
+        let (reloads, requests) = mpsc::channel(1);
+        let replacements = reloads.clone();
         let keep = move || {
-            upkeep::run(&shared, &*extension, workers.upkeep, &stop);
+            let replace = || _ = replacements.try_send(Purpose::Replace);
+            upkeep::run(&shared, &*extension, workers.upkeep, &stop, replace);
             drop((shared, alive));
         };
         spawn(&session, "upkeep", keep).map_err(fail)?;
-        let (reloads, requests) = mpsc::channel(1);
         if let Some(mut healer) = workers.healer {
-            let reload = move |base| _ = reloads.try_send(base);
+            let reload = move |base| _ = reloads.try_send(Purpose::Reload(base));
             let heal = move || upkeep::heal(&mut *healer, &inbox, clock, reload);
             spawn(&session, "healer", heal).map_err(fail)?;
         }
         let may_restart = link.network.is_some();
-        let before = (self.client.current).swap(Some(Running::new(session, link.network)));
+        let current = Running::new(session, link.network);
+        let running = Arc::downgrade(&current);
+        let before = self.client.current.swap(Some(current));
         assert!(before.is_none(), "a node has one session at a time");
         if may_restart {
             tokio::spawn(Self::watch_log(Arc::downgrade(self), corruption));
-            tokio::spawn(Self::watch_healer(Arc::downgrade(self), requests));
+            tokio::spawn(Self::watch_state(Arc::downgrade(self), running, requests));
         }
         Ok(Phase::Running(threads, upkeep))
     }
@@ -510,13 +533,15 @@ impl<M: StateMachine> Lifecycle<M> {
                     network.close().await;
                 }
                 drop((running, upkeep));
-                let joined = self.blocking(|context| {
-                    context.directory.witness_file.write();
-                    threads.join()
-                });
-                match joined.await {
-                    Ok(Some(state)) => *phase = Phase::Stopped(Box::new(state), None),
-                    _ => drop(monitor.failure.report("a node thread panicked")),
+                let (context, lock) = (Arc::clone(self.context()), self.lock.locked().clone());
+                let joined = spawn_blocking(move || stopping::join(&context, threads, lock));
+                match joined.await.unwrap_or_else(|error| Err(chain(&error))) {
+                    Ok(state) => *phase = Phase::Stopped(Box::new(state), None),
+                    Err(reason) => {
+                        self.is_stuck
+                            .store(reason == stopping::STUCK, Ordering::Relaxed);
+                        monitor.failure.report(&reason);
+                    }
                 }
             }
             Phase::Repairing(mut repair) => {
@@ -547,7 +572,7 @@ impl<M: StateMachine> Lifecycle<M> {
                 while is_new
                     && !found.is_closed()
                     && let Some(node) = node.upgrade()
-                    && let Err(reason) = node.restart(None).await
+                    && let Err(reason) = node.restart(Purpose::RewriteLog).await
                 {
                     tracing::warn!(reason, retry_in = ?pause, "failed to repair the corrupt log; will retry");
                     tokio::time::sleep(pause).await;
@@ -557,28 +582,30 @@ impl<M: StateMachine> Lifecycle<M> {
         })
     }
 
-    /// Reloads the state when a session's healer requests it.
-    fn watch_healer(
+    /// Reloads or replaces the state when a session's healer or upkeep requests it.
+    fn watch_state(
         node: Weak<Self>,
-        mut requests: mpsc::Receiver<LogIndex>,
+        running: Weak<Running<M>>,
+        mut requests: mpsc::Receiver<Purpose>,
     ) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            while let Some(base) = requests.recv().await
-                && !requests.is_closed()
+            while let Some(purpose) = requests.recv().await
                 && let Some(node) = node.upgrade()
-                && let Err(reason) = node.restart(Some(base)).await
+                && node
+                    .client
+                    .running()
+                    .is_ok_and(|it| Arc::as_ptr(&it) == running.as_ptr())
+                && let Err(reason) = node.restart(purpose).await
             {
-                tracing::warn!(reason, "failed to reload the state; will retry");
+                tracing::warn!(reason, "failed to {purpose}; will retry");
             }
         })
     }
 
-    /// Stops Raft and starts it again, which repairs a corrupt log. With the `base` of the log, it
-    /// replaces a damaged state instead.
-    async fn restart(self: Arc<Self>, base: Option<LogIndex>) -> Result<(), String> {
-        let purpose = base.map_or("rewrite the log", |_| "reload the state");
+    /// Stops Raft and starts it again.
+    async fn restart(self: Arc<Self>, purpose: Purpose) -> Result<(), String> {
         let (restart, monitor) = (Restart::of(&self.client)?, &self.context().monitor);
-        if base.is_none() {
+        if purpose == Purpose::RewriteLog {
             restart.cover_log().await?;
             restart.dry_run().await?;
         }
@@ -587,17 +614,22 @@ impl<M: StateMachine> Lifecycle<M> {
         restart.check_current()?;
         let network = restart.running.network.as_ref();
         let endpoint = (network.ok_or("the node has no cluster transport")?.endpoint).clone();
+        let log = restart.running.session.log.clone();
         drop(restart);
         tracing::warn!("pausing raft to {purpose}");
         self.halt(&mut phase).await;
+        let base = log.bounds().0.previous();
+        drop(log);
         let started = async {
-            if let Some(base) = base
-                && let Phase::Stopped(mut state, _) = std::mem::take(&mut *phase)
-            {
-                let extension = Arc::clone(&self.extension);
-                let state =
-                    self.blocking(move |_| extension.fall_back(&mut state, base).map(|_| state));
-                *phase = Phase::Stopped(state.await?.map_err(Error::Failed)?, None);
+            match purpose {
+                Purpose::RewriteLog => {}
+                Purpose::Reload(base) => {
+                    let reload = move |_: &_, it: &dyn Extension<M>, state: &mut _| {
+                        it.fall_back(state, base)
+                    };
+                    self.change_stopped(&mut phase, reload).await?;
+                }
+                Purpose::Replace => self.replace(&mut phase, base).await?,
             }
             self.launch(&mut phase, endpoint, &[]).await
         };
@@ -609,5 +641,44 @@ impl<M: StateMachine> Lifecycle<M> {
             }
         }
         Ok(())
+    }
+
+    /// Loads a peer's snapshot that the log after `base` continues. Only then does the verdict end.
+    async fn replace(&self, phase: &mut Phase<M>, base: LogIndex) -> Result<(), Error> {
+        let verdict = &self.context().directory.verdict;
+        let Some(found) = verdict.current().filter(|it| it.doubt.needs_replacement()) else {
+            return Ok(());
+        };
+        let least = base.max(found.index);
+        let replace = move |context: &_, it: &dyn Extension<M>, state: &mut _| {
+            replace_state(context, it, state, least)
+        };
+        if self.change_stopped(phase, replace).await? {
+            let (state, log) = self.take_stopped(phase).await?;
+            if matches!(log, Log::Valid(_)) {
+                verdict.clear(found.doubt);
+            }
+            *phase = Phase::stopped(state, log);
+        }
+        Ok(())
+    }
+
+    /// Runs `change` on the state of a stopped node, off the asynchronous threads.
+    async fn change_stopped(
+        &self,
+        phase: &mut Phase<M>,
+        change: impl FnOnce(&Context<M>, &dyn Extension<M>, &mut State<M>) -> Result<bool, String>
+        + Send
+        + 'static,
+    ) -> Result<bool, Error> {
+        let Phase::Stopped(mut state, _) = std::mem::take(phase) else {
+            return Ok(false);
+        };
+        let extension = Arc::clone(&self.extension);
+        let changed =
+            self.blocking(move |it| change(it, &*extension, &mut state).map(|is| (is, state)));
+        let (is_changed, state) = changed.await?.map_err(Error::Failed)?;
+        *phase = Phase::Stopped(state, None);
+        Ok(is_changed)
     }
 }

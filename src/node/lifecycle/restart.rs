@@ -1,9 +1,10 @@
-//! Prepares a running node for the restart of Raft that repairs its log (D-031).
+//! Prepares a running node for a restart of Raft that repairs its log (D-031) or its state.
 //!
-//! Its state is valid, so a new snapshot replaces all that the closed segments hold. The restart
+//! If the log is corrupt, the state is valid, so a new snapshot replaces all that the closed segments hold. The restart
 //! then finds the log corrupt and rewrites it after that snapshot. It needs peers only if the
 //! newest entries become corrupt at the same time.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,9 +13,12 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use crate::context::Context;
+use crate::directory::{DIVERGED_FOLDER, SNAPSHOT_FOLDER};
 use crate::events::Event;
+use crate::extension::{Extension, State};
 use crate::machine::StateMachine;
 use crate::requests::{Client, Running};
+use crate::types::LogIndex;
 use crate::wal::{Position, rehearse};
 
 /// For a snapshot to begin, and for another voter to take over.
@@ -22,6 +26,25 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// The log changes during a dry run, so that may need several attempts.
 const DRY_RUNS_MAX: usize = 10;
 const PAUSE: Duration = Duration::from_millis(50);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    RewriteLog,
+    /// Replaces a damaged state. The log begins after this index.
+    Reload(LogIndex),
+    /// Replaces a wrong state with a peer's.
+    Replace,
+}
+
+impl fmt::Display for Purpose {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::RewriteLog => "rewrite the log",
+            Self::Reload(_) => "reload the state",
+            Self::Replace => "replace the state",
+        })
+    }
+}
 
 /// The restart of one session. Its steps fail if that session ends meanwhile.
 pub(super) struct Restart<'a, M: StateMachine> {
@@ -116,4 +139,30 @@ fn dry_run<M: StateMachine>(context: &Context<M>) -> Result<(), String> {
     let (bytes, free) = (plan.bytes, disk.free_bytes(&path).map_err(|it| chain(&it))?);
     let shortage = || format!("the new log needs {bytes} bytes, but only {free} are free");
     (bytes <= free).then_some(()).ok_or_else(shortage)
+}
+
+/// Empties `state` if a received snapshot from `least` on has taken the place of its files, and
+/// returns whether. Blocks.
+pub(super) fn replace_state<M: StateMachine>(
+    context: &Context<M>,
+    extension: &dyn Extension<M>,
+    state: &mut State<M>,
+    least: LogIndex,
+) -> Result<bool, String> {
+    let (disk, parent) = (
+        &context.directory.disk,
+        context.directory.path.join(DIVERGED_FOLDER),
+    );
+    let mut number = 1;
+    while (disk.exists(&parent.join(number.to_string()))).map_err(|it| chain(&it))? {
+        number += 1;
+    }
+    let folder = parent.join(number.to_string()).join(SNAPSHOT_FOLDER);
+    let is_replaced =
+        (context.snapshots).replace_all(least, &folder, &|it| extension.before_install(it))?;
+    if is_replaced {
+        *state = State::empty(extension);
+        tracing::warn!(old_files = %folder.display(), "replaced this node's state with another member's");
+    }
+    Ok(is_replaced)
 }

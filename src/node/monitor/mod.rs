@@ -19,6 +19,7 @@ use timeline::Timeline;
 use tokio::sync::watch;
 
 use crate::clock::Clock;
+use crate::health::Health;
 
 pub struct Monitor {
     pub clock: Clock,
@@ -26,6 +27,7 @@ pub struct Monitor {
     pub leadership: watch::Sender<Leadership>,
     pub failure: Failure,
     pub corruption: Corruption,
+    pub health: Health,
     pub timeline: Arc<Timeline>,
     /// Milliseconds per WAL write.
     pub log_writes: Arc<Series>,
@@ -45,6 +47,7 @@ impl Monitor {
             leadership: former.map(|it| it.leadership.clone()).unwrap_or_default(),
             failure: Failure::new(on_failure, on_refusal),
             corruption: Corruption::new(Arc::clone(&timeline)),
+            health: Health::default(),
             timeline,
             log_writes: former.map(|it| it.log_writes.clone()).unwrap_or_default(),
             snapshot_writes: (former.map(|it| it.snapshot_writes.clone())).unwrap_or_default(),

@@ -12,13 +12,14 @@ use super::contacts::Peers;
 use super::handler::PeerHandler;
 use super::roster::{GRACE, Roster};
 use crate::events::Event;
+use crate::health::report::HealthMessage;
 use crate::lock::Lock;
 use crate::machine::StateMachine;
 use crate::raft::Input;
 use crate::snapshot::SnapshotInfo;
 use crate::snapshots::Snapshots;
 use crate::snapshots::transfer::Outgoing;
-use crate::transport::{Hello, MembershipProof, PeerMessage, Transport};
+use crate::transport::{Hello, MembershipProof, PeerMessage, Services, Transport};
 use crate::types::{LogIndex, Membership, NodeId, SnapshotMeta};
 
 /// Delays the report of a failed stream, because the core may retry at once.
@@ -27,6 +28,7 @@ const STREAM_RETRY_PAUSE: Duration = Duration::from_millis(500);
 pub(super) struct Connected<M: StateMachine> {
     pub transport: Arc<Transport>,
     pub handler: Arc<PeerHandler<M>>,
+    pub services: Arc<dyn Services>,
     pub runtime: Handle,
     pub roster: Arc<Mutex<Roster>>,
     /// The index that the leader granted at the join, or 0.
@@ -68,10 +70,20 @@ impl<M: StateMachine> Peers for Connected<M> {
         self.transport.send(to, message);
     }
 
+    fn send_health(&self, to: NodeId, message: HealthMessage) {
+        if (self.hello(to)).is_some_and(|it| self.services.counts_progress(&it)) {
+            self.send(to, PeerMessage::Health(message));
+        }
+    }
+
     fn stream_snapshot(&self, to: NodeId, least: LogIndex) {
         let events = Arc::clone(&self.handler.events);
         let snapshots = Arc::clone(&self.handler.context.snapshots);
         let ended = move |delivered| Input::SnapshotStreamed { to, delivered };
+        // A state that is in doubt must not spread.
+        if self.handler.context.directory.verdict.current().is_some() {
+            return events.input(ended(None));
+        }
         let Some(info) = snapshots.newest_covering(least) else {
             // The one that is being written may suffice.
             if !snapshots.is_writing() {

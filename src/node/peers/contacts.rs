@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use crate::health::report::HealthMessage;
 use crate::lock::Lock;
 use crate::transport::{Hello, PeerMessage};
 use crate::types::{LogIndex, Member, Membership, NodeId};
@@ -14,6 +15,8 @@ const HANDSHAKES_MAX: usize = 256;
 pub trait Peers: Send + Sync {
     /// Sends a message, or drops it.
     fn send(&self, _to: NodeId, _message: PeerMessage) {}
+    /// The same, but drops it if the peer's release would disconnect.
+    fn send_health(&self, _to: NodeId, _message: HealthMessage) {}
     /// Streams the newest snapshot if it covers `least`, and reports the result as an event.
     fn stream_snapshot(&self, _to: NodeId, _least: LogIndex) {}
     /// Removes the received part of an interrupted snapshot stream.

@@ -89,6 +89,7 @@ impl Network {
             peers: Arc::new(Connected {
                 transport: Arc::clone(&transport),
                 handler,
+                services: Arc::clone(&endpoint.services),
                 runtime,
                 roster: Arc::default(),
                 member_since,

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::batching::Batcher;
 use crate::board::Published;
 use crate::context::Context;
 use crate::error::Error;
 use crate::events::{Event, Events, Output, Response};
+use crate::health::report::{Doubt, Part};
 use crate::machine::StateMachine;
 use crate::peers::network::Network;
 use crate::session::Session;
@@ -25,6 +26,9 @@ const READERS_MAX: usize = 16_384;
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 const READ_RETRY_PAUSE: Duration = Duration::from_millis(50);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a waiting caller looks whether this node has fallen sick.
+const HEALTH_INTERVAL: Duration = Duration::from_millis(250);
+const OUTVOTED: &str = "this node's state has diverged, and it is fetching another member's";
 
 /// What callers use while Raft runs.
 pub struct Running<M: StateMachine> {
@@ -82,12 +86,35 @@ impl<M: StateMachine> Client<M> {
 
     /// A linearizable read (ReadIndex), on any member.
     pub async fn read(&self) -> Result<Arc<Published<M>>, Error> {
+        self.read_unless(|| false).await
+    }
+
+    /// As [`Self::read`], but returns `NotLeader` once the leader would serve the read better.
+    pub async fn read_or_defer(&self) -> Result<Arc<Published<M>>, Error> {
+        self.read_unless(|| self.context.monitor.health.defers_reads())
+            .await
+    }
+
+    async fn read_unless(&self, defers: impl Fn() -> bool) -> Result<Arc<Published<M>>, Error> {
+        if defers() {
+            return Err(Error::NotLeader);
+        }
+        if self.context.directory.verdict.doubt() == Some(Doubt::Outvoted) {
+            return Err(self
+                .running()
+                .err()
+                .unwrap_or(Error::Unavailable(OUTVOTED.into())));
+        }
         let _permit = self.readers.try_acquire().map_err(|_| Error::Busy)?;
-        let deadline = Instant::now() + READ_TIMEOUT;
+        let now = Instant::now();
+        let deadline = now + READ_TIMEOUT;
         loop {
             let (reply, response) = oneshot::channel();
             let outstanding = self.running()?.reads.submit(Event::Read(reply));
-            let Ok(result) = timeout_at(deadline, response).await else {
+            let Some(result) = wait(response, (now, deadline), &defers).await else {
+                if defers() {
+                    return Err(Error::NotLeader);
+                }
                 let reason = "timed out waiting for a quorum to confirm the read";
                 return Err(Error::Unavailable(reason.into()));
             };
@@ -103,9 +130,20 @@ impl<M: StateMachine> Client<M> {
 
     /// See [`Board::tentative`](crate::board::Board::tentative).
     pub async fn tentative(&self) -> Option<Arc<M::View>> {
+        if self.context.monitor.health.defers_reads() {
+            return None;
+        }
         let applied = |index| async move {
             let _permit = self.readers.try_acquire().ok()?;
-            timeout(READ_TIMEOUT, self.applied(index)).await.ok()?
+            let (now, defers) = (Instant::now(), || {
+                self.context.monitor.health.defers_reads()
+            });
+            wait(
+                Box::pin(self.applied(index)),
+                (now, now + READ_TIMEOUT),
+                defers,
+            )
+            .await?
         };
         self.context.board.tentative(applied).await
     }
@@ -149,19 +187,42 @@ impl<M: StateMachine> Client<M> {
     }
 
     async fn await_outcome(&self, outcome: Response<Output<M>>) -> Result<M::Output, Error> {
-        let monitor = &self.context.monitor;
-        let reason = match timeout(COMMIT_TIMEOUT, outcome).await {
-            Ok(Ok(result)) => return Ok(result?.expect("a command has an output")),
+        let (monitor, now) = (&self.context.monitor, Instant::now());
+        // Another node leads, and this one may never learn what became of the entry.
+        let is_hopeless = || {
+            let condition = monitor.health.condition();
+            let is_stuck = |part| condition.stuck_for(part).is_some();
+            !condition.is_leader && (is_stuck(Part::Log) || is_stuck(Part::Apply))
+        };
+        let reason = match wait(outcome, (now, now + COMMIT_TIMEOUT), is_hopeless).await {
+            Some(Ok(result)) => return Ok(result?.expect("a command has an output")),
             // The entry may be in the log, whatever has stopped the node.
-            Ok(Err(_)) => {
+            Some(Err(_)) => {
                 let error = monitor.failure.or_stopped();
                 format!("the node stopped before the write was applied: {error}")
             }
-            Err(_) if monitor.log_lacks_space() => {
+            None if monitor.log_lacks_space() => {
                 "the write is waiting for disk space: free some or enlarge the disk".into()
             }
-            Err(_) => format!("not committed within {} s", COMMIT_TIMEOUT.as_secs()),
+            None if is_hopeless() => "this node is stuck, and no longer leads".into(),
+            None => format!("not committed within {} s", COMMIT_TIMEOUT.as_secs()),
         };
         Err(Error::OutcomeUnknown(reason))
+    }
+}
+
+/// Awaits `response` from `start` until `deadline`, or until `gives_up` holds.
+async fn wait<T>(
+    mut response: impl Future<Output = T> + Unpin,
+    (start, deadline): (Instant, Instant),
+    gives_up: impl Fn() -> bool,
+) -> Option<T> {
+    let mut next = deadline.min(start + HEALTH_INTERVAL);
+    loop {
+        match timeout_at(next, &mut response).await {
+            Ok(response) => return Some(response),
+            Err(_) if deadline <= next || gives_up() => return None,
+            Err(_) => next = deadline.min(Instant::now() + HEALTH_INTERVAL),
+        }
     }
 }

@@ -69,11 +69,14 @@ impl<M: StateMachine> Members<'_, M> {
 
     /// Waits for the member to catch up. Before that, its vote would make the quorum harder to reach.
     pub async fn promote(self, name: &str, force: bool) -> Result<(), Error> {
+        let committed = self.status()?.0.commit_index;
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         while Instant::now() < deadline {
             let (status, now) = self.status()?;
             let id = member_named(&status.membership, name)?;
-            if status.membership.is_voter(id) || is_caught_up(now, &status, id) {
+            let reports = self.0.context.monitor.health.reports();
+            let has_applied = reports.has_applied(id, committed) && !reports.is_stuck(id);
+            if status.membership.is_voter(id) || is_caught_up(now, &status, id) && has_applied {
                 return self.change(MembershipChange::Promote(id), force).await;
             }
             sleep(RETRY_PAUSE).await;

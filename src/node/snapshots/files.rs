@@ -1,6 +1,7 @@
 //! Which snapshots a node keeps, and the way of a received one into the folder.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 
 use holdfast_formats::error::chain;
@@ -29,6 +30,10 @@ pub struct Snapshots {
 #[derive(Default)]
 struct State {
     is_writing: bool,
+    /// The last attempt to write one ended with a disk error.
+    is_failing: bool,
+    /// The log stays from here on, for a snapshot that is to replace the state.
+    pinned: Option<LogIndex>,
     /// How many snapshots are arriving.
     arriving: usize,
     /// The state is damaged, so a snapshot from this index on is of use even if it is applied.
@@ -95,6 +100,16 @@ impl Snapshots {
     /// The index of the received snapshot that waits to be published.
     pub fn staged_index(&self) -> Option<LogIndex> {
         (self.state.locked().staged.as_ref()).map(|it| it.info().meta.index)
+    }
+
+    pub fn staged_info(&self) -> Option<SnapshotInfo> {
+        (self.state.locked().staged.as_ref()).map(|it| it.info().clone())
+    }
+
+    pub fn discard_staged(&self) {
+        let staged = self.state.locked().staged.take();
+        // This removes the file, so it comes after the lock.
+        drop(staged);
     }
 
     pub(super) fn count_arriving(&self, change: isize) {
@@ -202,10 +217,40 @@ impl Snapshots {
         self.state.locked().is_writing
     }
 
+    pub fn is_failing(&self) -> bool {
+        self.state.locked().is_failing
+    }
+
+    pub fn set_failing(&self, is_failing: bool) {
+        self.state.locked().is_failing = is_failing;
+    }
+
+    /// Keeps [`Self::purge_floor`] from rising above `index`, until it is called with `None`.
+    pub fn pin_log(&self, index: Option<LogIndex>) {
+        self.state.locked().pinned = index;
+    }
+
+    /// Replaces all snapshots with a received one from `least` on, and keeps the old files in
+    /// `folder`. Returns whether there was one. No core may run.
+    pub fn replace_all(
+        &self,
+        least: LogIndex,
+        folder: &Path,
+        prepare: Prepare,
+    ) -> Result<bool, String> {
+        let staged = self.state.locked().staged.take();
+        let Some(staged) = staged.filter(|it| least <= it.info().meta.index) else {
+            return Ok(false);
+        };
+        let replaced = prepare(staged.info()).and_then(|()| self.files.replace_all(staged, folder));
+        replaced.map(|()| true).map_err(|it| chain(&it))
+    }
+
     /// The index of the oldest snapshot that the node keeps. It needs the log after that.
     pub fn purge_floor(&self) -> LogIndex {
         let oldest = self.newest_first().into_iter().nth(self.kept_count() - 1);
-        oldest.map_or(LogIndex(0), |it| it.meta.index)
+        let floor = oldest.map_or(LogIndex(0), |it| it.meta.index);
+        (self.state.locked().pinned).map_or(floor, |pinned| pinned.min(floor))
     }
 
     /// With the log after it, the last undamaged snapshot has all that the newer ones have lost.

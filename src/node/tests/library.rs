@@ -2,6 +2,8 @@
 
 use std::io::{self, Read, Write};
 use std::net::TcpListener;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use holdfast_node::*;
@@ -210,9 +212,9 @@ async fn fault_of_the_state_machine_stops_the_node() {
 #[test]
 fn node_that_outlives_its_runtime_frees_its_directory_last() {
     let (site, runtime) = (Site::new(5), || tokio::runtime::Runtime::new().unwrap());
-    let (options, alive) = (site.options("a"), std::sync::Arc::new(()));
+    let (options, alive) = (site.options("a"), Arc::new(()));
     let held = alive.clone();
-    let new = move || Journal(Vec::with_capacity(std::sync::Arc::strong_count(&held)));
+    let new = move || Journal(Vec::with_capacity(Arc::strong_count(&held)));
     let node = runtime().block_on(async {
         let node = Node::open(options.clone(), new).await.unwrap();
         node.bootstrap().await.unwrap();
@@ -224,7 +226,130 @@ fn node_that_outlives_its_runtime_frees_its_directory_last() {
         let node = eventually(async || open(&options).await.ok()).await;
         assert_eq!(*eventually(async || node.read().await.ok()).await, b"kept");
         // Every thread of the first node held its constructor.
-        eventually(async || (std::sync::Arc::strong_count(&alive) == 1).then_some(())).await;
+        eventually(async || (Arc::strong_count(&alive) == 1).then_some(())).await;
         node.stop().await;
     });
+}
+
+/// Counts its commands. While its flag is set, it waits in `stick` and counts `skew` twice.
+struct Counter(u64, Arc<AtomicBool>);
+
+impl StateMachine for Counter {
+    type View = u64;
+    type Output = ();
+
+    fn apply(&mut self, command: Command<'_>) -> io::Result<()> {
+        while command.bytes() == b"stick" && self.1.load(Relaxed) {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        self.0 += 1 + u64::from(command.bytes() == b"skew" && self.1.load(Relaxed));
+        Ok(())
+    }
+
+    fn view(&self) -> u64 {
+        self.0
+    }
+
+    fn save(view: &u64, to: &mut SnapshotWriter<'_>) -> io::Result<()> {
+        to.write_all(&view.to_le_bytes())
+    }
+
+    fn load(&mut self, from: &mut SnapshotReader<'_>) -> io::Result<()> {
+        let mut bytes = [0; 8];
+        from.read_exact(&mut bytes)?;
+        self.0 = u64::from_le_bytes(bytes);
+        Ok(())
+    }
+
+    fn digest(&self) -> Option<u128> {
+        Some(self.0.into())
+    }
+}
+
+async fn open_counter(options: &Options, flag: &Arc<AtomicBool>) -> Result<Node<Counter>, Error> {
+    let flag = Arc::clone(flag);
+    Node::open(options.clone(), move || Counter(0, Arc::clone(&flag))).await
+}
+
+/// Three voters. The first has `options` and `flag`, and leads.
+async fn counters(site: &Site, options: &Options, flag: &Arc<AtomicBool>) -> Vec<Node<Counter>> {
+    let mut nodes = vec![open_counter(options, flag).await.unwrap()];
+    nodes[0].bootstrap().await.unwrap();
+    for name in ["b", "c"] {
+        let node = open_counter(&site.options(name), &Arc::default())
+            .await
+            .unwrap();
+        let admit = async || {
+            nodes[0]
+                .admit(node.join_request(Suffrage::Voter))
+                .await
+                .ok()
+        };
+        node.join(eventually(admit).await).await.unwrap();
+        nodes.push(node);
+    }
+    let all_vote = || (nodes[0].members().iter()).all(|it| it.suffrage == Suffrage::Voter);
+    eventually(async || all_vote().then_some(())).await;
+    nodes
+}
+
+async fn propose_on_any(nodes: &[Node<Counter>], command: &[u8]) {
+    let attempt = async || {
+        for node in nodes {
+            if let Ok(()) | Err(Error::OutcomeUnknown(_)) = node.propose(command).await {
+                return Some(());
+            }
+        }
+        None
+    };
+    eventually(attempt).await;
+}
+
+#[tokio::test]
+async fn stuck_leader_hands_over_and_stops() {
+    let (site, flag) = (Site::new(6), Arc::new(AtomicBool::new(true)));
+    let options = site.options("a");
+    let nodes = counters(&site, &options, &flag).await;
+    propose_on_any(&nodes, b"stick").await;
+    propose_on_any(&nodes[1..], b"").await;
+    timeout(Duration::from_secs(60), nodes[0].stop())
+        .await
+        .unwrap();
+    assert_error(open_counter(&options, &flag).await, "failed to lock");
+    flag.store(false, Relaxed);
+    let node = eventually(async || open_counter(&options, &flag).await.ok()).await;
+    assert_eq!(*eventually(async || node.read().await.ok()).await, 2);
+}
+
+#[tokio::test]
+async fn stuck_sole_voter_refuses_proposals() {
+    let (site, flag) = (Site::new(7), Arc::new(AtomicBool::new(true)));
+    let node = open_counter(&site.options("a"), &flag).await.unwrap();
+    node.bootstrap().await.unwrap();
+    eventually(async || node.read().await.ok()).await;
+    let propose = || timeout(Duration::from_millis(200), node.propose(*b"stick"));
+    eventually(async || (propose().await == Ok(Err(Error::Busy))).then_some(())).await;
+    flag.store(false, Relaxed);
+    eventually(async || node.propose(*b"").await.ok()).await;
+}
+
+#[tokio::test]
+async fn diverged_node_takes_a_peers_state_after_its_restart() {
+    let (site, flag) = (Site::new(8), Arc::new(AtomicBool::new(true)));
+    let options = site.options("a");
+    let nodes = counters(&site, &options, &flag).await;
+    propose_on_any(&nodes, b"skew").await;
+    for _ in 0..300 {
+        propose_on_any(&nodes, b"").await;
+    }
+    let failure = timeout(Duration::from_secs(60), nodes[0].failure()).await;
+    assert_error::<()>(Err(failure.unwrap()), "majority has");
+    nodes[0].stop().await;
+
+    let node = open_counter(&options, &flag).await.unwrap();
+    let right = eventually(async || nodes[1].read().await.ok()).await;
+    let stale = node.read_stale();
+    assert!(*stale <= *right, "{stale} is its old state");
+    assert_eq!(eventually(async || node.read().await.ok()).await, right);
+    assert!(options.directory.join("diverged/1/snapshots").exists());
 }

@@ -158,7 +158,8 @@ impl<M: StateMachine> ApplyThread<M> {
             let mut output = self.state.apply(&*self.extension, entry)?;
             let shape = self.extension.shape(&self.state.machine);
             let mut is_due = self.schedule.count(entry, shape.wants_incremental);
-            if std::mem::replace(&mut generation, shape.generation) != shape.generation {
+            let is_replaced = std::mem::replace(&mut generation, shape.generation) != generation;
+            if is_replaced {
                 // The last checkpoint holds both states, and a joiner would get both.
                 is_due |= shape.wants_incremental;
                 self.schedule.restart_incremental();
@@ -166,7 +167,9 @@ impl<M: StateMachine> ApplyThread<M> {
             if is_due {
                 self.snapshotter.due = Some(self.capture());
             }
-            self.report_digest();
+            // These are the entries that can settle a dispute, so they must not wait for the interval.
+            let is_membership = self.state.meta.membership_index == entry.index;
+            self.report_digest(is_replaced || is_membership || shape.compared_at == entry.index);
             while let Some((_, reply)) = waiters.next_if(|(index, _)| *index == entry.index) {
                 self.replies.push((reply, output.take()));
             }
@@ -205,9 +208,9 @@ impl<M: StateMachine> ApplyThread<M> {
         self.state.capture()
     }
 
-    fn report_digest(&self) {
+    fn report_digest(&self, is_due: bool) {
         let (index, session) = (self.state.meta.index, &self.session);
-        if index.0.is_multiple_of(session.settings.digest_interval)
+        if (is_due || index.0.is_multiple_of(session.settings.digest_interval))
             && let Some(digest) = self.state.machine.digest()
         {
             (session.events).input(Input::Checkpoint(Checkpoint { index, digest }));
@@ -221,9 +224,11 @@ impl<M: StateMachine> ApplyThread<M> {
         }
         let missing = format!("snapshot at index {index} was not found");
         let info = snapshots.find(meta).ok_or(missing)?;
-        let loaded = State::load(&*self.extension, snapshots, &info, &|| {});
+        let records = &self.session.monitor.health.loaded_records;
+        let count = || _ = records.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        let loaded = State::load(&*self.extension, snapshots, &info, &count);
         self.state = loaded.map_err(|it| format!("failed to load a snapshot: {}", chain(&it)))?;
-        self.report_digest();
+        self.report_digest(false);
         self.schedule.installed(index);
         (self.snapshotter.due, self.is_rebuilt) = (None, true);
         Ok(())

@@ -54,6 +54,7 @@ impl<M: StateMachine, C: Fn() -> Millis + Send + Sync + 'static> Combiner<M, C> 
     fn own_turn(&self) -> Option<Millis> {
         let mut state = self.state.locked();
         let (raft, wakes_at) = state.as_mut().expect("only the Raft thread ends the loop");
+        raft.core.ports.is_borrowed = false;
         if let Some(deadline) = self.turn(raft) {
             *wakes_at = deadline;
             return Some(deadline);
@@ -87,6 +88,7 @@ impl<M: StateMachine, C: Fn() -> Millis + Send + Sync + 'static> Runner for Comb
             let Ok(Some((raft, wakes_at))) = state.as_deref_mut() else {
                 return;
             };
+            raft.core.ports.is_borrowed = true;
             let may_block = raft.core.now < raft.blocks_until;
             let deadline = if may_block { None } else { self.turn(raft) };
             if deadline < Some(*wakes_at) {

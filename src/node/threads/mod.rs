@@ -1,6 +1,7 @@
 //! Starts the threads of a running node, and stops them in order.
 
 pub mod apply;
+mod checkup;
 pub mod combiner;
 mod commit_notices;
 mod pending;
@@ -27,6 +28,7 @@ use wal::WalThread;
 
 use crate::events::Event;
 use crate::extension::{Extension, State};
+use crate::health::report::Doubt;
 use crate::machine::StateMachine;
 use crate::membership::policy::Policy;
 use crate::raft::{Config, Raft};
@@ -76,6 +78,9 @@ impl<M: StateMachine> Parts<M> {
         let mut core = Raft::new(start.config, log, start.now).map_err(|it| chain(&it))?;
         if let Some(forced) = &forced {
             (core.force_membership(&forced.membership, forced.term)).map_err(|it| chain(&it))?;
+        }
+        if directory.verdict.doubt() == Some(Doubt::Outvoted) {
+            core.distrust_state();
         }
         let (wal, to_wal) = WalThread::new(session, extension, recovery.wal);
         let (apply, to_apply, views) = ApplyThread::new(session, extension, state, schedule);

@@ -14,6 +14,7 @@ use crate::driver::{self, Unread};
 use crate::error::Error;
 use crate::events::ReadReply;
 use crate::extension::Extension;
+use crate::health::report::{Doubt, Part};
 use crate::machine::StateMachine;
 use crate::raft::message::Message;
 use crate::raft::{Divergence, Mismatch, ReadMode, Rejection, RequestId};
@@ -29,6 +30,10 @@ use crate::wal::WalError;
 
 /// A follower drops new entries while more than this waits for its apply thread.
 const UNAPPLIED_BYTES_MAX: usize = 16 << 20;
+/// A leader refuses proposals above this, or once its apply thread has been stuck for this many
+/// milliseconds without a successor.
+const LEADER_UNAPPLIED_BYTES_MAX: usize = 64 << 20;
+const APPLY_STUCK_MAX: u64 = 5000;
 /// Entries without a caller may gather up to this size while the apply thread pauses.
 const LAZY_BYTES_MAX: usize = 64 << 10;
 
@@ -38,7 +43,7 @@ pub type Inbound = (NodeId, Vec<u8>, Permit);
 /// Errors of the queues are ignored: a thread that has ended has reported why.
 pub struct Ports<M: StateMachine> {
     pub session: Arc<Session<M>>,
-    extension: Arc<dyn Extension<M>>,
+    pub(super) extension: Arc<dyn Extension<M>>,
     pub wal: Sender<WalCommand>,
     pub apply: Sender<ApplyCommand<M>>,
     pub(super) healer: Sender<Inbound>,
@@ -46,6 +51,8 @@ pub struct Ports<M: StateMachine> {
     pub(super) notices: CommitNotices,
     /// This turn has read the log from the disk.
     pub(super) has_read_log: bool,
+    /// A thread other than the Raft thread takes this turn, and must not wait for the disk.
+    pub(super) is_borrowed: bool,
     /// The last index and the size of each batch that waits for the apply thread.
     unapplied: VecDeque<(LogIndex, usize)>,
     unapplied_bytes: usize,
@@ -70,6 +77,7 @@ impl<M: StateMachine> Ports<M> {
             pending: Pending::default(),
             notices: CommitNotices::default(),
             has_read_log: false,
+            is_borrowed: false,
             unapplied: VecDeque::new(),
             unapplied_bytes: 0,
             membership: Arc::default(),
@@ -91,6 +99,14 @@ impl<M: StateMachine> Ports<M> {
             }
             _ => true,
         }
+    }
+
+    /// Whether more entries would only pile up in front of the apply thread.
+    pub fn is_clogged(&mut self) -> bool {
+        self.forget_applied();
+        let stuck_for = || (self.session.monitor.health.condition()).stuck_for(Part::Apply);
+        LEADER_UNAPPLIED_BYTES_MAX < self.unapplied_bytes
+            || 0 < self.unapplied_bytes && Some(APPLY_STUCK_MAX) <= stuck_for()
     }
 
     /// Replies with a view once `index` is applied.
@@ -137,6 +153,10 @@ impl<M: StateMachine> driver::Log for Ports<M> {
 }
 
 impl<M: StateMachine> driver::LogReader for Ports<M> {
+    fn may_wait(&self) -> bool {
+        !self.is_borrowed
+    }
+
     /// Corruption causes no outage: followers get a snapshot while the node repairs its log.
     fn read(
         &mut self,
@@ -217,9 +237,20 @@ impl<M: StateMachine> driver::Machine for Ports<M> {
         tracing::error!(%reason, "replica states have diverged");
     }
 
-    /// As after a disk failure, this node's responses cannot be trusted.
+    /// As after a disk failure, this node's responses cannot be trusted. The verdict blocks on the
+    /// disk once, and must be there before a supervisor restarts the process.
     fn diverged(&mut self, divergence: Divergence) {
-        self.session.fail(&divergence.to_string());
+        let verdict = &self.session.directory.verdict;
+        verdict.raise(Doubt::Outvoted, divergence.index);
+        let remedy = match verdict.write() {
+            Ok(()) => "start it again, and it replaces its state with another member's".to_owned(),
+            Err(error) => format!(
+                "do not start it again, because it failed to record that ({}): remove it, and let \
+                 it join with an empty directory",
+                chain(&error)
+            ),
+        };
+        self.session.fail(&format!("{divergence}: {remedy}"));
     }
 }
 

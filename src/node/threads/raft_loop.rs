@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use super::apply::ApplyCommand;
+use super::checkup::{Checkup, fit_voter};
 use super::pending::Request;
 use super::ports::Ports;
 use super::publisher::Publisher;
@@ -16,7 +17,7 @@ use crate::membership::changes::objection;
 use crate::membership::policy::{Control, Policy};
 use crate::monitor::transitions::log_proposal;
 use crate::raft::message::Message;
-use crate::raft::{Input, Raft, Status};
+use crate::raft::{Input, Raft, Role, Status};
 use crate::repair::protocol::answer_running;
 use crate::session::Session;
 use crate::sync::queue::Receiver;
@@ -37,6 +38,7 @@ pub struct RaftLoop<M: StateMachine> {
     pub events: Arc<Receiver<Event<M>>>,
     policy: Box<dyn Policy>,
     publisher: Publisher,
+    checkup: Checkup,
     /// The reads of this batch, which share one ReadIndex request.
     reads: Vec<ReadReply<M>>,
     /// The events of this batch that depend on the core's status after the others.
@@ -77,6 +79,7 @@ impl<M: StateMachine> RaftLoop<M> {
         let (driver, now) = (Driver::new(raft), Millis(0));
         Self {
             applied: ports.session.board.applied(),
+            checkup: Checkup::new(ports.session.settings.raft.disk_stall_timeout),
             core: Core { driver, ports, now },
             events: Arc::new(events),
             policy,
@@ -114,6 +117,9 @@ impl<M: StateMachine> RaftLoop<M> {
 
     /// When the next turn is due without an event.
     pub fn deadline(&self) -> Millis {
+        if self.core.driver.has_postponed() {
+            return self.core.now;
+        }
         let own = self.next_review.min(self.core.ports.notices.deadline());
         self.core.driver.next_deadline().min(own)
     }
@@ -161,7 +167,7 @@ impl<M: StateMachine> RaftLoop<M> {
     }
 
     fn handle(&mut self, event: Event<M>) {
-        let Core { driver, ports, .. } = &mut self.core;
+        let Core { driver, ports, now } = &mut self.core;
         match event {
             Event::Propose(it) if it.after.is_some() => {
                 self.deferred.push(Deferred::Positioned(it))
@@ -171,6 +177,8 @@ impl<M: StateMachine> RaftLoop<M> {
             Event::AwaitApplied(index, reply) => ports.read_at(index, vec![reply]),
             Event::Change(change, reply) => self.deferred.push(Deferred::Change(change, reply)),
             Event::Transfer(target, reply) => {
+                let reports = ports.session.monitor.health.reports();
+                let target = target.or_else(|| fit_voter(&reports, &driver.status(), *now));
                 let id = ports.pending.add(Request::Transfer(reply));
                 driver.push(Input::TransferLeadership { id, target });
             }
@@ -181,6 +189,7 @@ impl<M: StateMachine> RaftLoop<M> {
                     PeerMessage::Raft(message) => self.receive(from, incarnation, message),
                     PeerMessage::Repair(message) => self.help_repair(from, message),
                     PeerMessage::Application(it) => drop(ports.healer.send((from, it, permit))),
+                    PeerMessage::Health(it) => self.checkup.receive(&ports.session, from, it),
                 }
             }
             Event::Input(input) => driver.push(input),
@@ -301,8 +310,12 @@ impl<M: StateMachine> RaftLoop<M> {
     }
 
     fn publish(&mut self) {
-        let core = &self.core;
-        (self.publisher).publish(&core.ports.session, core.status(), core.now);
+        let (status, core) = (self.core.status(), &mut self.core);
+        let successor = self.checkup.turn(&core.ports, &status, core.now);
+        (self.publisher).publish(&core.ports.session, status, core.now);
+        if let Some(successor) = successor {
+            core.transfer(successor);
+        }
     }
 
     /// Replies to every caller that still waits.
@@ -315,6 +328,7 @@ impl<M: StateMachine> RaftLoop<M> {
             event.refuse(error.clone());
         }
         ports.pending.close(&error);
+        Checkup::stop(&ports.session);
         let (monitor, advice) = (&ports.session.monitor, ports.session.settings.advice);
         self.publisher
             .stop(monitor, &driver.status(), advice.stopped);
@@ -331,6 +345,12 @@ impl<M: StateMachine> Core<M> {
         let term = reply.term;
         if term.is_some_and(|term| !self.driver.raft().appends_in(term)) {
             return reply.finish(Err(Error::NotLeader));
+        }
+        if reply.is_counted()
+            && self.driver.raft().role() == Role::Leader
+            && self.ports.is_clogged()
+        {
+            return reply.finish(Err(Error::Busy));
         }
         let id = self.ports.pending.add(Request::Proposal(reply));
         match term {

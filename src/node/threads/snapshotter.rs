@@ -1,6 +1,8 @@
 //! The thread that writes snapshots, one at a time, and merges files between them. After a disk
-//! error, the node keeps its log and tries again when the next snapshot is due.
+//! error, the node keeps its log, counts as sick and tries again.
 
+use std::error::Error;
+use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -46,7 +48,8 @@ impl<M: StateMachine> Snapshotter<M> {
     }
 
     pub fn merge(&self, bytes: u64) -> Merging {
-        let (next, update) = self.extension.merge(bytes);
+        let (next, update) =
+            (self.session.monitor.health.snapshotter).during(|| self.extension.merge(bytes));
         update.map(|it| self.apply.send(ApplyCommand::Update(it)));
         next
     }
@@ -56,14 +59,20 @@ impl<M: StateMachine> Snapshotter<M> {
         assert!(0 < index);
         assert!(meta.membership_index <= meta.index);
         let cluster = session.directory.contents().cluster;
+        let activity = &session.monitor.health.snapshotter;
         let target = Target {
             snapshots: &session.snapshots,
             cluster: cluster.expect("a running node has a log"),
             meta: &meta,
-            is_stopping: &|| self.is_stopping(),
+            is_stopping: &|| {
+                activity.step();
+                self.is_stopping()
+            },
         };
-        let written = (session.snapshots).add(|| self.extension.write_snapshot(&view, &target));
+        let write = || self.extension.write_snapshot(&view, &target);
+        let written = activity.during(|| session.snapshots.add(write));
         drop(view);
+        (session.snapshots).set_failing(written.as_ref().is_err_and(|it| is_disk_failure(it)));
         match written {
             Ok(update) => {
                 update.map(|it| self.apply.send(ApplyCommand::Update(it)));
@@ -81,5 +90,19 @@ impl<M: StateMachine> Snapshotter<M> {
 
     fn is_stopping(&self) -> bool {
         self.stopping.load(Ordering::Relaxed)
+    }
+}
+
+/// Whether the system reported the error, and not for lack of space, which has its own remedy.
+fn is_disk_failure(error: &(dyn Error + 'static)) -> bool {
+    let Some(error) = error.downcast_ref::<io::Error>() else {
+        return error.source().is_some_and(is_disk_failure);
+    };
+    match error.get_ref() {
+        Some(inner) => is_disk_failure(inner),
+        None => !matches!(
+            error.kind(),
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded
+        ),
     }
 }

@@ -87,7 +87,7 @@ pub trait Services: std::any::Any + Send + Sync {
     }
 
     /// Whether the peer's release sends pongs while it receives data, and expects heartbeats to
-    /// overtake data.
+    /// overtake data. Such a release also ignores application messages that it does not know.
     fn counts_progress(&self, _hello: &Hello) -> bool {
         true
     }

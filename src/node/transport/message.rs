@@ -2,6 +2,7 @@
 
 use super::frame::{Frame, FrameKind};
 use crate::codec::{self, CodecError};
+use crate::health::report::HealthMessage;
 use crate::raft::message::Message;
 use crate::types::RepairMessage;
 
@@ -11,10 +12,14 @@ pub enum PeerMessage {
     Repair(RepairMessage),
     /// Opaque to the node. A release that does not know this kind disconnects.
     Application(Vec<u8>),
+    /// Release 0.3.0 takes it for an application's message, and ignores it.
+    Health(HealthMessage),
 }
 
 /// Starts a `Repair` frame that holds an application's message. No `RepairMessage` starts with it.
 const APPLICATION_TAG: &[u8] = b"HFS1";
+/// Follows that tag in a health message. No application's message starts with it.
+const HEALTH_TAG: &[u8] = b"HFH1";
 
 impl PeerMessage {
     pub(super) fn encode(self) -> Frame {
@@ -22,6 +27,10 @@ impl PeerMessage {
             Self::Raft(message) => (FrameKind::Message, codec::encode(message)),
             Self::Repair(message) => (FrameKind::Repair, codec::encode(message)),
             Self::Application(bytes) => (FrameKind::Repair, [APPLICATION_TAG, bytes].concat()),
+            Self::Health(message) => {
+                let parts = [APPLICATION_TAG, HEALTH_TAG, &codec::encode(message)];
+                (FrameKind::Repair, parts.concat())
+            }
         };
         Frame { kind, payload }
     }
@@ -31,7 +40,12 @@ impl PeerMessage {
         Ok(Some(match (kind, payload.strip_prefix(APPLICATION_TAG)) {
             (FrameKind::Message, _) => Self::Raft(codec::decode("raft message", payload)?),
             (FrameKind::Repair, None) => Self::Repair(codec::decode("repair message", payload)?),
-            (FrameKind::Repair, Some(bytes)) => Self::Application(bytes.to_vec()),
+            (FrameKind::Repair, Some(bytes)) => {
+                // A later release may have more kinds.
+                let health = bytes.strip_prefix(HEALTH_TAG);
+                let health = health.and_then(|it| codec::decode("health message", it).ok());
+                health.map_or_else(|| Self::Application(bytes.to_vec()), Self::Health)
+            }
             _ => return Ok(None),
         }))
     }
@@ -44,7 +58,7 @@ impl PeerMessage {
                 entries.iter().map(|entry| entry.size()).sum()
             }
             Self::Raft(Message::InstallSnapshot { meta, .. }) => meta.membership.size(),
-            Self::Raft(_) => 0,
+            Self::Raft(_) | Self::Health(_) => 0,
             Self::Repair(message) => message.size(),
             Self::Application(bytes) => bytes.len(),
         };
@@ -62,6 +76,10 @@ mod tests {
         for (payload, message) in [
             (codec::encode(&repair), PeerMessage::Repair(repair)),
             (b"HFS1abc".to_vec(), PeerMessage::Application(bytes)),
+            (
+                b"HFS1HFH1\x01\0\0\0\x07\0\0\0\0\0\0\0".to_vec(),
+                PeerMessage::Health(HealthMessage::NeedState(crate::types::LogIndex(7))),
+            ),
         ] {
             let frame = message.clone().encode();
             assert_eq!((frame.kind, &frame.payload), (FrameKind::Repair, &payload));

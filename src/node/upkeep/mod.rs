@@ -3,12 +3,14 @@
 
 mod compaction;
 pub mod replacement;
+mod reseed;
 mod scrub;
 
 use std::time::Duration;
 
 use compaction::Compaction;
 use replacement::Replacement;
+use reseed::Reseed;
 use scrub::Scrub;
 
 use crate::clock::Clock;
@@ -31,19 +33,26 @@ pub fn measure<M: StateMachine>(session: &Session<M>, extension: &dyn Extension<
     }
 }
 
-/// Runs until the sender of `stop` is dropped.
+/// Runs until the sender of `stop` is dropped. Calls `replace` when a peer's snapshot has arrived
+/// to replace a wrong state.
 pub fn run<M: StateMachine>(
     session: &Session<M>,
     extension: &dyn Extension<M>,
     mut application: impl FnMut(),
     stop: &Receiver<()>,
+    replace: impl Fn(),
 ) {
     let (mut compaction, mut scrub) = (Compaction::new(session, extension), Scrub::new(session));
     let (files, corruption) = (&session.snapshots.files, &session.monitor.corruption);
     let mut replacement = Replacement::new(files, corruption, &session.events);
+    let mut reseed = Reseed::new(session);
     while stop.recv_timeout(INTERVAL) == Err(Nothing::Yet) {
         // First, because a slow step below may outlast this session.
         replacement.check_tables();
+        if reseed.step() {
+            replace();
+        }
+        replacement.retry(session.snapshots.is_failing() && !session.snapshots.is_writing());
         compaction.step();
         application();
         replacement.finish();

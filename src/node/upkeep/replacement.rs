@@ -15,6 +15,8 @@ use crate::types::{LogIndex, SnapshotMeta};
 
 /// The time from a start to the first snapshot, and from that to the second.
 const EARLY: Duration = Duration::from_secs(60);
+/// The pause after a snapshot that ended with a disk error.
+const RETRY: Duration = Duration::from_secs(5);
 
 pub struct Replacement<'a, M: StateMachine> {
     files: &'a SnapshotDirectory,
@@ -23,6 +25,7 @@ pub struct Replacement<'a, M: StateMachine> {
     /// The only file, which is corrupt, and the count of published files when that was found.
     awaited: Option<(SnapshotInfo, u64)>,
     counted_at: Instant,
+    failed_at: Option<Instant>,
     /// The tables that wait to be rewritten.
     corrupt_tables: BTreeSet<PathBuf>,
 }
@@ -39,6 +42,7 @@ impl<'a, M: StateMachine> Replacement<'a, M> {
             events,
             awaited: None,
             counted_at: Instant::now(),
+            failed_at: None,
             corrupt_tables: BTreeSet::new(),
         }
     }
@@ -55,6 +59,14 @@ impl<'a, M: StateMachine> Replacement<'a, M> {
         files.retain(|info| *applied.start() <= info.meta.index.next());
         let newest = files.iter().map(|info| info.meta.index).max();
         if files.len() < 2 && newest.unwrap_or_default() < *applied.end() {
+            self.events.send(Event::TakeSnapshot);
+        }
+    }
+
+    /// Repeats a failed snapshot. The next one may never be due, because writes wait for this one.
+    pub fn retry(&mut self, has_failed: bool) {
+        self.failed_at = has_failed.then(|| self.failed_at.unwrap_or_else(Instant::now));
+        if self.failed_at.take_if(|at| RETRY <= at.elapsed()).is_some() {
             self.events.send(Event::TakeSnapshot);
         }
     }

@@ -373,7 +373,14 @@ impl Checkpoints {
                     input: Arc::downgrade(&part.stack.tables()[0]),
                 };
             }
-            let merge = begin(self.directory.tables(), part.stack.tables(), range)?;
+            let totals = [&shared, part]
+                .into_iter()
+                .find(|it| range == (0..it.stack.tables().len()))
+                .map(|it| it.totals);
+            let mut merge = begin(self.directory.tables(), part.stack.tables(), range)?;
+            if let Some(totals) = totals.filter(|_| !self.conditions.is_inconsistent) {
+                merge.expect(totals);
+            }
             // A merge of all tables replaces the smaller ones, instead of waiting for them.
             let is_input = |it: &Arc<Table>| merge.inputs.iter().any(|own| Arc::ptr_eq(own, it));
             self.merges.retain(|it| !it.inputs.iter().any(is_input));

@@ -29,7 +29,10 @@ pub struct SnapshotDirectory {
 struct Shared {
     disk: Arc<dyn Disk>,
     path: PathBuf,
+    /// Never held while the disk is asked, because the Raft loop and requests read it.
     contents: Mutex<Contents>,
+    /// Held while a listed file is opened or renamed. It is taken before `contents`.
+    names: Mutex<()>,
     tables: TableFiles,
     /// Numbers temporary files.
     temporary_count: AtomicU64,
@@ -92,6 +95,7 @@ impl SnapshotDirectory {
                 disk,
                 path: path.to_owned(),
                 contents: Mutex::default(),
+                names: Mutex::default(),
                 temporary_count: AtomicU64::new(0),
             }),
         };
@@ -166,7 +170,9 @@ impl SnapshotDirectory {
     /// # Errors
     /// The disk failed.
     pub fn give_up_used(&self) -> Result<(), SnapshotError> {
-        match self.contents().used.take() {
+        let _names = self.names();
+        let used = self.contents().used.take();
+        match used {
             Some(_) => self.remove_if_there(&self.used_path()),
             None => Ok(()),
         }
@@ -298,18 +304,28 @@ impl SnapshotDirectory {
         info: &SnapshotInfo,
         error: &SnapshotError,
     ) -> Result<(), SnapshotError> {
-        let mut contents = self.contents();
+        let (names, mut contents) = (self.names(), self.contents());
         let mut listed = contents.snapshots.iter();
         let Some(position) = listed.position(|listed| listed.info == *info) else {
             // Pruned meanwhile, or another has its name.
             return Ok(());
         };
-        contents.snapshots.remove(position);
-        let broken = self.rename_broken(&info.path, error.to_string())?;
-        contents.broken.push(broken);
         contents.may_need_quarantined = true;
+        contents.snapshots.remove(position);
         drop(contents);
+        let broken = self.rename_broken(&info.path, error.to_string())?;
+        self.contents().broken.push(broken);
+        drop(names);
         self.sync()
+    }
+
+    /// Forgets all other files, quarantined ones too, and returns their paths.
+    pub(super) fn unlist_except(&self, kept: &SnapshotInfo) -> Vec<PathBuf> {
+        let (_names, mut contents) = (self.names(), self.contents());
+        let mut paths = Vec::from_iter(contents.broken.drain(..).map(|it| it.path));
+        let others = contents.snapshots.extract_if(.., |it| it.info != *kept);
+        paths.extend(others.map(|it| it.info.path));
+        paths
     }
 
     /// Reads the files that were set aside once more, and gives their names back to
@@ -350,9 +366,11 @@ impl SnapshotDirectory {
     /// # Errors
     /// The disk failed.
     pub fn prune(&self, keep: usize) -> Result<(), SnapshotError> {
-        let mut contents = self.contents();
+        let (names, mut contents) = (self.names(), self.contents());
         let count = contents.snapshots.len().saturating_sub(keep);
         let mut excess: Vec<Listed> = contents.snapshots.drain(..count).collect();
+        let has_used = contents.used.is_some();
+        drop(contents);
         if excess.is_empty() {
             return Ok(());
         }
@@ -360,16 +378,16 @@ impl SnapshotDirectory {
         let unread = (0..excess.len()).filter(|&it| is_reusable(&excess[it]));
         let unread = unread.max_by_key(|&it| excess[it].info.bytes);
         if let Some(unread) = unread
-            && contents.used.is_none()
+            && !has_used
             && self.has_room(excess[unread].info.bytes)?
         {
             let Listed { info, .. } = excess.swap_remove(unread);
             // Still locked: nobody opened it since.
             let renamed = self.disk().rename(&info.path, &self.used_path());
             renamed.map_err(SnapshotError::Disk)?;
-            contents.used = Some(info.bytes);
+            self.contents().used = Some(info.bytes);
         }
-        drop(contents);
+        drop(names);
         // A manifest's tables stay in use until its file is gone.
         for Listed { info, .. } in &excess {
             self.remove_if_there(&info.path)?;
@@ -600,14 +618,14 @@ impl SnapshotDirectory {
         let name = format!("{purpose}-{number}{TEMPORARY_SUFFIX}");
         let path = self.shared.path.join(name);
         let (disk, used) = (Arc::clone(self.disk()), self.used_path());
-        let mut contents = self.contents();
-        contents.begun = Some(path.clone());
-        let has_used = contents.used.take().is_some();
+        let names = self.names();
+        self.contents().begun = Some(path.clone());
+        let has_used = self.contents().used.take().is_some();
         if has_used && disk.exists(&used).map_err(SnapshotError::Disk)? {
             // Still locked: a prune would keep another under that name.
             return TemporaryFile::over(disk, &used, path);
         }
-        drop(contents);
+        drop(names);
         TemporaryFile::create(disk, path)
     }
 
@@ -625,10 +643,11 @@ impl SnapshotDirectory {
 
     /// Opens it, and keeps it from being written over if it is a snapshot.
     pub(super) fn open_file(&self, path: &Path) -> Result<(Box<dyn File>, Hold), SnapshotError> {
-        let contents = self.contents();
+        let (_names, contents) = (self.names(), self.contents());
         let mut listed = contents.snapshots.iter();
         let listed = listed.find(|listed| listed.info.path == path);
         let hold = listed.map_or_else(Hold::default, |listed| listed.hold.clone());
+        drop(contents);
         // Still locked: it is not pruned between the two.
         let file = self.disk().open(path).map_err(SnapshotError::Disk)?;
         Ok((file, hold))
@@ -642,6 +661,10 @@ impl SnapshotDirectory {
 
     pub(super) fn disk(&self) -> &Arc<dyn Disk> {
         &self.shared.disk
+    }
+
+    fn names(&self) -> MutexGuard<'_, ()> {
+        (self.shared.names.lock()).unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Every change to the lists is one step, so a panic elsewhere while the

@@ -18,7 +18,7 @@ use super::table::TableFiles;
 use super::writer::sha256_of;
 use super::{SnapshotError, SnapshotReader};
 use crate::disk::{Disk, DiskError, DiskResult, File};
-use crate::store::{Cursor, Merged, ReadError, Sum, Tables, Totals};
+use crate::store::{Cursor, MISMATCH, Merged, ReadError, Sum, Tables, Totals};
 use crate::types::Pair;
 
 /// What one pass over the state yields: enough to produce any chunk again.
@@ -195,9 +195,8 @@ impl Plan {
             offset += (CHUNK_HEADER_BYTES + payload.len()) as u64;
         }
         if !manifest.parts.iter().map(|part| part.totals).eq(totals) {
-            return Err(ReadError(
-                "the tables do not match the state's digest".into(),
-            ));
+            manifest.tables().for_each(|table| table.suspect());
+            return Err(ReadError(MISMATCH.into()));
         }
         let rows: Vec<Chunk> = chunks.iter().map(|(chunk, _)| *chunk).collect();
         let table = format::encode_table(format::VERSION, &rows);

@@ -8,7 +8,7 @@ use super::SnapshotError;
 use super::pace::Pace;
 use super::table::{self, Stack, Table, TableFiles, TableWriter};
 use crate::disk::DiskError;
-use crate::store::{Cursor, Merged, ReadError};
+use crate::store::{Cursor, MISMATCH, Merged, ReadError, Sum, Totals};
 
 /// A table that is being written from changes or from other tables.
 pub(super) struct Merge {
@@ -20,6 +20,9 @@ pub(super) struct Merge {
     writer: TableWriter,
     /// The weight of the records that it has passed.
     pub done: u64,
+    /// What all entries must add up to, and what those so far do. Only a merge of all tables of a
+    /// state knows that.
+    totals: Option<(Totals, Totals)>,
 }
 
 impl Merge {
@@ -37,7 +40,15 @@ impl Merge {
             records,
             writer: TableWriter::begin(files, count_max)?,
             done: 0,
+            totals: None,
         })
+    }
+
+    /// Makes [`Self::finish`] fail unless the entries add up to `totals`.
+    pub fn expect(&mut self, totals: Totals) {
+        assert!(self.is_full());
+        assert_eq!(self.done, 0);
+        self.totals = Some((totals, Totals::default()));
     }
 
     /// Whether its inputs begin with the oldest table.
@@ -61,6 +72,9 @@ impl Merge {
             if pair.is_some() || self.older.may_contain(head.key) {
                 self.writer.add(head.key, pair.as_ref(), pace)?;
             }
+            if let Some(((_, found), pair)) = self.totals.as_mut().zip(pair) {
+                found.add(&pair, Sum::of(&pair));
+            }
             self.done += table::weight(1, (head.key.len() + head.value_bytes.unwrap_or(0)) as u64);
             self.records.advance().map_err(unreadable)?;
         }
@@ -74,6 +88,13 @@ impl Merge {
         pace: &mut Pace,
     ) -> Result<Option<Arc<Table>>, SnapshotError> {
         assert!(self.records.head().is_none());
+        if self
+            .totals
+            .is_some_and(|(expected, found)| expected != found)
+        {
+            self.inputs.iter().for_each(|table| table.suspect());
+            return Err(unreadable(ReadError(MISMATCH.into())));
+        }
         self.writer.finish(files, pace)
     }
 }

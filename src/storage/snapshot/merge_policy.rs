@@ -29,6 +29,8 @@ pub struct Conditions {
     pub is_quiet: bool,
     /// No value that was dead at this index may stay.
     pub purge: LogIndex,
+    /// The entries are known not to match their digest. Merges must still free space.
+    pub is_inconsistent: bool,
 }
 
 impl Default for Conditions {
@@ -37,6 +39,7 @@ impl Default for Conditions {
             spare_bytes: u64::MAX,
             is_quiet: false,
             purge: LogIndex(0),
+            is_inconsistent: false,
         }
     }
 }

@@ -1,10 +1,11 @@
 //! What a node asks about a folder's tables without waiting for [`Checkpoints`](super::Checkpoints).
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::manifest::Manifest;
 use super::merge_policy::file_bytes_max;
-use super::{SnapshotDirectory, SnapshotError, SnapshotInfo, Usage};
+use super::{SnapshotDirectory, SnapshotError, SnapshotInfo, StagedSnapshot, Usage};
+use crate::disk::{Disk, DiskResult};
 use crate::store::{self, ReadError, Saved, Store, Totals};
 
 /// Methods of [`SnapshotDirectory`] that are not part of the public API.
@@ -29,7 +30,7 @@ pub trait TableCare {
     /// it is a manifest.
     fn usage(&self, live: Totals) -> Option<Usage>;
 
-    /// The number of open tables, and the length of their files and of those being written.
+    /// The number of open tables, and the length of their files. It does not ask the disk.
     fn table_files(&self) -> (usize, u64);
 
     /// How many stripes of the open tables have lost a page. It grows as reads find them.
@@ -63,6 +64,14 @@ pub trait TableCare {
     /// What opens of the newest quarantined manifest. It may be incomplete or outdated,
     /// but it usually has the keys that a node needs to unseal and ask its peers for repair.
     fn remnant(&self) -> Option<Store>;
+
+    /// Whether a merge, a transfer or a scan has found, since the last call, that the tables do
+    /// not add up to their state's digest.
+    fn take_suspicion(&self) -> bool;
+
+    /// Publishes `staged`, and then moves all other snapshots and all tables to `folder`. After
+    /// a crash at any step, some snapshot is complete. Blocks.
+    fn replace_all(&self, staged: StagedSnapshot, folder: &Path) -> Result<(), SnapshotError>;
 }
 
 impl TableCare for SnapshotDirectory {
@@ -93,7 +102,8 @@ impl TableCare for SnapshotDirectory {
     }
 
     fn table_files(&self) -> (usize, u64) {
-        (self.tables().all().len(), self.tables().bytes())
+        let all = self.tables().all();
+        (all.len(), all.iter().map(|table| table.file_bytes()).sum())
     }
 
     fn lost_stripes(&self) -> usize {
@@ -184,4 +194,40 @@ impl TableCare for SnapshotDirectory {
             &parts,
         ))
     }
+
+    fn take_suspicion(&self) -> bool {
+        let tables = self.tables().all().into_iter();
+        0 < tables.filter(|table| table.take_suspicion()).count()
+    }
+
+    fn replace_all(&self, staged: StagedSnapshot, folder: &Path) -> Result<(), SnapshotError> {
+        let (disk, failed) = (&**self.disk(), SnapshotError::Disk);
+        let aside = |path: &Path| folder.join(path.file_name().unwrap_or_default());
+        disk.create_dir_all(folder).map_err(failed)?;
+        let position = |info: &SnapshotInfo| (info.meta.index, info.meta.term);
+        // The new file takes its name, and there must be no moment without either.
+        for same in (self.all().iter()).filter(|it| position(it) == position(staged.info())) {
+            copy(disk, &same.path, &aside(&same.path)).map_err(failed)?;
+        }
+        let kept = self.publish(staged)?;
+        for path in self.unlist_except(&kept) {
+            if disk.exists(&path).map_err(failed)? {
+                disk.rename(&path, &aside(&path)).map_err(failed)?;
+            }
+        }
+        let sync = || (disk.sync_dir(folder)).and_then(|()| disk.sync_dir(self.path()));
+        let moved = sync().and_then(|()| self.tables().move_all(folder));
+        moved.and_then(|()| sync()).map_err(failed)
+    }
+}
+
+fn copy(disk: &dyn Disk, from: &Path, to: &Path) -> DiskResult<()> {
+    let (source, mut target, mut buffer) = (disk.open(from)?, disk.create(to)?, vec![0; 1 << 20]);
+    let length = source.length()?;
+    for offset in (0..length).step_by(buffer.len()) {
+        buffer.truncate(usize::try_from(length - offset).unwrap_or(usize::MAX));
+        source.read_at(offset, &mut buffer)?;
+        target.write_at(offset, &buffer)?;
+    }
+    target.sync()
 }

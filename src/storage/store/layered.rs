@@ -17,6 +17,9 @@ pub use damage::Loss;
 /// About what a change takes in memory beside its key and value.
 const CHANGE_BYTES: u64 = 64;
 
+/// The error for entries that have changed under valid checksums.
+pub const MISMATCH: &str = "the stored entries do not match the state's digest";
+
 /// Entries that a checkpoint has saved. They never change.
 pub trait Tables: Send + Sync {
     /// The entry with this key.
@@ -35,6 +38,8 @@ pub trait Tables: Send + Sync {
     fn remember(&self, pair: &Pair);
     /// What a read found corrupt beyond local repair, if anything.
     fn damage(&self) -> Option<ReadError>;
+    /// Records that entries which include these did not add up to their digest.
+    fn suspect(&self);
 }
 
 /// The entries of the state, or those that a restore has staged.
@@ -187,6 +192,23 @@ impl Layered {
     /// All entries in key order.
     pub fn scan(&self) -> impl Iterator<Item = Result<Pair, ReadError>> + Send + Sync + use<> {
         walk(self.cursor(), String::new(), Merged::pair)
+    }
+
+    /// As [`Self::scan`], and ends with an error unless the entries add up to [`Self::totals`].
+    pub fn verified_scan(&self) -> impl Iterator<Item = Result<Pair, ReadError>> + Send + use<> {
+        let (mut scan, expected, tables) = (self.scan(), self.totals, self.tables.clone());
+        let mut found = Some(Totals::default());
+        std::iter::from_fn(move || match scan.next() {
+            Some(Ok(pair)) => {
+                found.as_mut()?.add(&pair, Sum::of(&pair));
+                Some(Ok(pair))
+            }
+            Some(error) => found.take().and(Some(error)),
+            None => found.take().filter(|it| *it != expected).map(|_| {
+                tables.iter().for_each(|it| it.suspect());
+                Err(ReadError(MISMATCH.to_owned()))
+            }),
+        })
     }
 
     /// Every key with the length of its value, in key order. Reads no value.

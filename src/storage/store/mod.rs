@@ -34,7 +34,7 @@ pub use entries::{Entries, Scan};
 pub use incremental::{
     Layers, from_tables, heal, make_incremental, overwrite_losses, rebase, try_apply,
 };
-pub use layered::{ChangeMark, Layered, Loss, Saved, Tables};
+pub use layered::{ChangeMark, Layered, Loss, MISMATCH, Saved, Tables};
 pub use map::{ByKey, PersistentMap, StateMap};
 pub use ready::{Ready, ReadyRecord};
 pub use view::View;

@@ -25,6 +25,7 @@ use crate::peer::request_notice;
 use crate::physical::feed::{Applied, AppliedCommand};
 use crate::physical::measure::Metric;
 use crate::physical::notes::Noted;
+use crate::physical::verification::{Step, Verification};
 use crate::physical::{
     ArchiveSource, Backend, BoxFuture, JoinGrant, JoinRequest, Leadership, MemberWish,
     NoticeSource, PeerInfo, Physical, PhysicalError, Problem, RaftStatus, Reader, RestoreEntries,
@@ -41,6 +42,13 @@ type Pending<'a, T> = BoxFuture<'a, Result<T, PhysicalError>>;
 impl Physical for RaftNode {
     fn confirmed(&self) -> Pending<'_, Arc<dyn Reader>> {
         Box::pin(async { Ok(self.instance().read().await? as Arc<dyn Reader>) })
+    }
+
+    fn first_view(&self) -> Pending<'_, Arc<dyn Reader>> {
+        Box::pin(async {
+            let read = self.instance().node.client.read_or_defer().await;
+            Ok(Arc::clone(&read.map_err(physical)?.view) as Arc<dyn Reader>)
+        })
     }
 
     fn local(&self) -> Arc<dyn Reader> {
@@ -238,6 +246,10 @@ impl Backend for RaftNode {
         self.instance().node.client.running().map_err(physical)?;
         let purges = self.instance().store.purges.locked().upgrade();
         Ok((purges.ok_or(PhysicalError::NotRunning)?).request_all(LogIndex(index)))
+    }
+
+    fn verify(&self, step: Step) -> Pending<'_, Verification> {
+        Box::pin(async move { self.instance().verify(step).await })
     }
 
     fn problems(&self) -> Vec<Problem> {

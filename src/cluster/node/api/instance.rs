@@ -28,11 +28,14 @@ use crate::node::options::NodeOptions;
 use crate::node::state::machine::StoreMachine;
 use crate::node::state::notes_file::NotesFile;
 use crate::node::state::tables::Tables;
+use crate::node::state::verifications::{COMPARE, VERIFY};
+use crate::node::upkeep::message::StorageMessage;
 use crate::node::writes::error::{physical, refused};
 use crate::node::writes::limits::Quota;
 use crate::node::writes::writer::Writer;
 use crate::peer::PortServices;
 use crate::physical::PhysicalError;
+use crate::physical::verification::{Step, Verification};
 use crate::store::View;
 use crate::types::{EntryPayload, LogIndex, Term};
 
@@ -120,6 +123,30 @@ impl Instance {
     pub async fn read(&self) -> Result<Arc<View>, PhysicalError> {
         let read = self.node.client.read().await;
         read.map(|it| Arc::clone(&it.view)).map_err(physical)
+    }
+
+    /// See [`Backend::verify`](crate::physical::Backend::verify).
+    pub async fn verify(self: Arc<Self>, step: Step) -> Result<Verification, PhysicalError> {
+        let client = &self.node.client;
+        match step {
+            Step::Begin => _ = (client.propose(None, VERIFY.clone()).await).map_err(physical)?,
+            Step::Enforce => _ = tokio::spawn(Arc::clone(&self).compare_digests()),
+            Step::Poll => {}
+        }
+        let contacts = self
+            .store
+            .contacts(&client.running().map_err(physical)?.session);
+        let (status, _) = self.monitor.status.newest();
+        let ask = |id, index| contacts.send(id, StorageMessage::Verify(index));
+        Ok((self.store.verifications).poll(&status.membership, contacts.id(), ask))
+    }
+
+    async fn compare_digests(self: Arc<Self>) {
+        // This node may be the one that stops, so the response leaves first.
+        tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+        if let Err(error) = self.node.client.propose(None, COMPARE.clone()).await {
+            tracing::warn!(%error, "failed to have the members compare their digests");
+        }
     }
 
     pub fn members(&self) -> Members<'_, StoreMachine> {

@@ -5,3 +5,4 @@ pub(super) mod handle;
 mod instance;
 mod problems;
 mod reports;
+mod sickness;

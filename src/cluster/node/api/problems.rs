@@ -61,7 +61,8 @@ pub(super) fn problems(node: &Instance) -> Vec<Problem> {
         damage,
         lack_of_space(node),
     ];
-    all.into_iter().flatten().collect()
+    let sickness = super::sickness::problems(node);
+    all.into_iter().flatten().chain(sickness).collect()
 }
 
 fn one_way_link(node: &Instance) -> Option<Problem> {

@@ -51,6 +51,7 @@ pub(super) fn metrics(node: &Instance) -> Vec<Metric> {
             node.monitor.corruption.scrub().findings.len() as f64,
         ),
     ]);
+    metrics.extend(super::sickness::metrics(node));
     metrics.extend(table_metrics(&node.snapshots.files, &state));
     if let Some(newest) = node.snapshots.newest_first().first() {
         metrics.push(Metric::gauge(

@@ -118,7 +118,8 @@ impl AutopilotPolicy {
             Some(Step::Change(changes)) => votes = Some(changes),
             // That node would hand leadership back.
             Some(Step::HandOver(to))
-                if peers.has_space(self.session.id()) && !peers.has_space(to) => {}
+                if peers.has_space(self.session.id()) && !peers.has_space(to)
+                    || !memory.reports.may_lead(to) => {}
             Some(Step::HandOver(to)) => {
                 self.transfer(now, raft, to, "the target runs the newest version")
             }
@@ -143,6 +144,7 @@ impl AutopilotPolicy {
             memory.note_repair(now, from, ask);
         }
         memory.set_labels(labels);
+        memory.reports = self.session.monitor.health.reports();
         memory.set_addresses(peers.addresses(&status.membership));
         let api_address = |id: &NodeId| Some((*id, peers.hello(*id)?.api_address.clone()));
         memory.api_addresses = members.keys().filter_map(api_address).collect();
@@ -206,8 +208,9 @@ impl AutopilotPolicy {
             let hello = peers.hello_of(id, status.membership.members.get(&id)?)?;
             Some(priority_in(&hello.version))
         };
-        // A node with a full disk would hand leadership back.
-        let eligible = |id| priority(id).filter(|_| peers.has_space(id));
+        // A node that is sick or has a full disk would hand leadership back.
+        let reports = &self.memory.reports;
+        let eligible = |id| priority(id).filter(|_| peers.has_space(id) && reports.may_lead(id));
         let seen = (config, status, &self.memory);
         if let Some(own) = priority(self.session.id())
             && let Some(to) = self.placement.successor(now, seen, own, eligible)

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use holdfast_node::directory::error::NodeError;
 use holdfast_node::directory::identity::{DirectoryIdentity, IdentityError};
+use holdfast_node::directory::verdict::VerdictFile;
 use holdfast_node::directory::witness_file::WitnessFile;
 use holdfast_node::directory::{Directory, LOCK_NAME, SNAPSHOT_FOLDER, WAL_FOLDER};
 use holdfast_node::extension::State;
@@ -169,6 +170,16 @@ impl DataDirectory {
     #[doc(hidden)]
     pub fn starts(&self) -> u64 {
         self.owner.as_ref().map_or(0, |owner| owner.run.number)
+    }
+
+    /// Whether the node has found its state to be wrong, and has not replaced it yet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_wrong_state(&self) -> bool {
+        self.owner.as_ref().is_some_and(|owner| {
+            let verdict = VerdictFile::open(Arc::clone(&self.disk), &self.path, owner.incarnation);
+            verdict.doubt().is_some_and(|it| it.needs_replacement())
+        })
     }
 
     /// What its rollback and clone guards remember of the peers.

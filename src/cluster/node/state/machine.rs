@@ -9,10 +9,11 @@ use holdfast_node::{Command, SnapshotReader, SnapshotWriter, StateMachine};
 
 use super::replaying::apply_entry;
 use super::tables::Tables;
+use super::verifications::{COMPARE, VERIFY, Verifications};
 use crate::codec::encode_command;
 use crate::physical::feed::{CONTINUOUS_PATH, DR_STATE_PATH, Feed};
-use crate::store::{Layers, Ready, Store, View};
-use crate::types::{self, Entry, EntryPayload, Outcome, Transaction};
+use crate::store::{Layered, Layers, Ready, Store, View};
+use crate::types::{self, Entry, EntryPayload, LogIndex, Outcome, Transaction};
 
 pub type Session = holdfast_node::session::Session<StoreMachine>;
 
@@ -23,6 +24,15 @@ pub struct StoreMachine {
     pub(crate) feed: Arc<Feed>,
     /// Whether the feed keeps commands; `None` until the state has been consulted.
     pub(crate) feeds: Option<bool>,
+    pub(crate) markers: Markers,
+}
+
+/// What the commands that change nothing have asked for.
+#[derive(Default)]
+pub(crate) struct Markers {
+    pub verifications: Arc<Verifications>,
+    /// The index of the last [`COMPARE`].
+    pub compared_at: LogIndex,
 }
 
 impl StoreMachine {
@@ -52,7 +62,14 @@ impl StateMachine for StoreMachine {
     type Output = Outcome;
 
     fn apply(&mut self, command: Command<'_>) -> io::Result<Outcome> {
-        self.apply_entry(entry_of(command))
+        let outcome = self.apply_entry(entry_of(command))?;
+        match command.bytes() {
+            _ if outcome == Outcome::Applied => {}
+            bytes if *bytes == **VERIFY => self.markers.verifications.begin(self.store.view()),
+            bytes if *bytes == **COMPARE => self.markers.compared_at = self.store.applied_index(),
+            _ => {}
+        }
+        Ok(outcome)
     }
 
     fn view(&self) -> View {
@@ -60,12 +77,19 @@ impl StateMachine for StoreMachine {
     }
 
     fn save(view: &View, to: &mut SnapshotWriter<'_>) -> io::Result<()> {
+        // The state is in memory, so the restart after this error loads a valid one.
+        let mut entries = view.parts().flat_map(Layered::verified_scan);
+        entries
+            .try_for_each(|it| it.map(drop))
+            .map_err(io::Error::other)?;
         content::write_records(to, view.header(), view.records())
     }
 
     fn load(&mut self, from: &mut SnapshotReader<'_>) -> io::Result<()> {
         let (info, count) = content::source(from);
         self.store = self.tables.load(info, count)?;
+        // Its commands may have led to another state.
+        self.feed.clear();
         Ok(())
     }
 

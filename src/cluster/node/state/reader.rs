@@ -1,12 +1,16 @@
 //! A view of the store, as the layers above read it.
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
+use holdfast_node::lock::Lock;
+
+use super::cold;
+use crate::disk::without_waiting;
 use crate::physical::{
     BoxFuture, ChangeMark, EntryIterator, PhysicalError, Reader, Salvaged, Scanned,
 };
-use crate::store::{Layers, Loss, ReadError, View};
+use crate::store::{Layers, Loss, MISMATCH, ReadError, View};
 use crate::types::{Pair, StoredValue, Term};
 
 impl Reader for View {
@@ -14,14 +18,23 @@ impl Reader for View {
         &'a self,
         key: &'a str,
     ) -> BoxFuture<'a, Result<Option<StoredValue>, PhysicalError>> {
-        match value_in(self, key) {
-            Err(_) if 1 < self.membership().members.len() => Box::pin(healed_value(self, key)),
-            value => Box::pin(std::future::ready(value)),
+        match without_waiting(|| self.state().pair(key)) {
+            Some(Ok(pair)) => Box::pin(std::future::ready(Ok(pair.as_ref().map(Pair::stored)))),
+            _ => Box::pin(awaited_value(self, key)),
         }
     }
 
+    fn has_now(&self, key: &str) -> Option<bool> {
+        let pair = cold::read_now(|| self.state().pair(key));
+        pair.ok().map(|it| it.is_some())
+    }
+
     fn has_lost(&self, key: &str) -> bool {
-        self.state().pair(key).is_err() && self.state().check_writable(key).is_ok()
+        cold::read_now(|| has_lost(self, key))
+    }
+
+    fn is_lost<'a>(&'a self, key: &'a str) -> BoxFuture<'a, bool> {
+        Box::pin(async { read_key(self, key, has_lost).await.unwrap_or(false) })
     }
 
     fn salvage(&self) -> Option<Salvaged> {
@@ -46,8 +59,12 @@ impl Reader for View {
         from: &'a str,
         limit: usize,
     ) -> BoxFuture<'a, Result<Vec<String>, PhysicalError>> {
-        let names = self.state().list(prefix, from, limit);
-        Box::pin(std::future::ready(names.map_err(unreadable)))
+        if let Some(names) = without_waiting(|| self.state().list(prefix, from, limit)) {
+            return Box::pin(std::future::ready(names.map_err(unreadable)));
+        }
+        let (prefix, from) = (prefix.to_owned(), from.to_owned());
+        let names = cold::read(self, move |it| it.state().list(&prefix, &from, limit));
+        Box::pin(async { names.await?.map_err(unreadable) })
     }
 
     fn folder_digest(&self, prefix: &str) -> Option<u128> {
@@ -93,7 +110,9 @@ impl Reader for View {
 
     fn try_entries(&self) -> Option<Scanned<Pair>> {
         Some(Box::new(
-            self.state().scan().map(|it| it.map_err(unreadable)),
+            self.state()
+                .verified_scan()
+                .map(|it| it.map_err(unreadable)),
         ))
     }
 
@@ -106,28 +125,59 @@ impl Reader for View {
 
 /// As [`View::value`], with an error for a corrupt table.
 pub(crate) fn value_in(view: &View, key: &str) -> Result<Option<StoredValue>, PhysicalError> {
-    let pair = view.state().pair(key).map_err(unreadable)?;
+    let pair = cold::read_now(|| view.state().pair(key)).map_err(unreadable)?;
     Ok(pair.as_ref().map(Pair::stored))
 }
 
-/// Gives the healer a second to fetch a lost value from a peer.
-async fn healed_value(view: &View, key: &str) -> Result<Option<StoredValue>, PhysicalError> {
-    if tokio::runtime::Handle::try_current().is_ok() {
-        for _ in 0..50 {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-            if view.state().pair(key).is_ok() {
-                break;
-            }
+fn has_lost(view: &View, key: &str) -> bool {
+    view.state().pair(key).is_err() && view.state().check_writable(key).is_ok()
+}
+
+/// Runs `read`, on the blocking pool if it needs the disk.
+async fn read_key<T: Send + 'static>(
+    view: &View,
+    key: &str,
+    read: impl Fn(&View, &str) -> T + Send + Sync + 'static,
+) -> Result<T, PhysicalError> {
+    match without_waiting(|| read(view, key)) {
+        Some(result) => Ok(result),
+        None => {
+            let key = key.to_owned();
+            cold::read(view, move |view| read(view, &key)).await
         }
     }
-    value_in(view, key)
+}
+
+/// Waits for the disk, and gives the healer a second to fetch a lost value from a peer.
+async fn awaited_value(view: &View, key: &str) -> Result<Option<StoredValue>, PhysicalError> {
+    /// When such a second last passed in vain. For a while no read waits then, because a task that
+    /// meets many lost values would get to nothing else.
+    static GAVE_UP: Mutex<Option<Instant>> = Mutex::new(None);
+    let may_heal = 1 < view.membership().members.len()
+        && (GAVE_UP.locked()).is_none_or(|it| Duration::from_secs(10) < it.elapsed())
+        && tokio::runtime::Handle::try_current().is_ok();
+    let mut pauses = if may_heal { 0..50 } else { 0..0 };
+    loop {
+        match read_key(view, key, |it, key| it.state().pair(key)).await? {
+            Ok(pair) => return Ok(pair.as_ref().map(Pair::stored)),
+            Err(error) if pauses.next().is_none() => {
+                if may_heal {
+                    *GAVE_UP.locked() = Some(Instant::now());
+                }
+                return Err(unreadable(error));
+            }
+            Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
+        }
+    }
 }
 
 /// The log names the file. A client only needs to know that another node may do better.
 pub(crate) fn unreadable(error: ReadError) -> PhysicalError {
     tracing::debug!(%error, "failed to read the state");
-    let reason =
-        "this node failed to read stored data: try again, use another node, or see sys/health"
-            .into();
+    let reason = match error.0.as_str() {
+        MISMATCH => format!("{MISMATCH} on this node: try again, or see sys/health"),
+        _ => "this node failed to read stored data: try again, use another node, or see sys/health"
+            .into(),
+    };
     PhysicalError::Unavailable { reason }
 }

@@ -203,9 +203,11 @@ impl Tables {
         self.state.locked().is_behind
     }
 
-    /// Whether more than `bytes` of changes are in memory, and a checkpoint is about to free them.
+    /// Whether more than `bytes` of changes are in memory, and a checkpoint is about to free them or
+    /// keeps failing.
     pub fn has_backlog(&self, view: &View, bytes: u64) -> bool {
-        Some(bytes) < view.unsaved_bytes() && (self.snapshots.is_writing() || self.is_behind())
+        Some(bytes) < view.unsaved_bytes()
+            && (self.snapshots.is_writing() || self.is_behind() || self.snapshots.is_failing())
     }
 
     fn interrupt_merges(&self) -> MutexGuard<'_, Checkpoints> {

@@ -16,6 +16,7 @@ use super::purge::Purges;
 use super::search::Search;
 use crate::codec;
 use crate::node::state::machine::StoreMachine;
+use crate::node::state::verifications::Verifications;
 use crate::snapshot::{SnapshotScrub, SnapshotScrubbed, TableCare};
 use crate::store::{Layers, Totals, View, heal};
 use crate::types::{
@@ -35,6 +36,7 @@ const CHECKPOINT_BYTES: usize = 16 << 20;
 pub(crate) struct TableHealer {
     contacts: Contacts,
     purges: Arc<Purges>,
+    verifications: Arc<Verifications>,
     /// Set while the state has a damaged table.
     episode: Option<Episode>,
     /// The bytes healed since the last request for a checkpoint.
@@ -94,6 +96,12 @@ impl Healer for TableHealer {
                 contacts.send(from, StorageMessage::Purged(self.purges.request(index)));
             }
             StorageMessage::Purged(index) => self.purges.note(from, index),
+            StorageMessage::Verify(index) => {
+                if let Some(finding) = self.verifications.own(index) {
+                    contacts.send(from, StorageMessage::Verified(index, finding));
+                }
+            }
+            StorageMessage::Verified(index, it) => self.verifications.note(from, index, it),
         }
     }
 
@@ -132,10 +140,11 @@ impl Healer for TableHealer {
 }
 
 impl TableHealer {
-    pub fn new(contacts: Contacts, purges: Arc<Purges>) -> Self {
+    pub fn new(contacts: Contacts, purges: Arc<Purges>, verifications: Arc<Verifications>) -> Self {
         Self {
             contacts,
             purges,
+            verifications,
             episode: None,
             unsaved: 0,
             has_progressed: false,

@@ -2,6 +2,7 @@
 
 use bincode::{Decode, Encode};
 
+use crate::physical::verification::Finding;
 use crate::store::{Layers, Sum, View};
 use crate::types::{LogIndex, Pair};
 
@@ -36,6 +37,10 @@ pub(crate) enum StorageMessage {
     Purge(LogIndex),
     /// The sender has done that up to this index.
     Purged(LogIndex),
+    /// Asks for the result of the verification at this index. Release 0.3.0 ignores it.
+    Verify(LogIndex),
+    /// Answers that.
+    Verified(LogIndex, Finding),
 }
 
 impl StorageMessage {

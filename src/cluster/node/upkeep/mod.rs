@@ -1,4 +1,4 @@
-//! Background work on tables: healing from peers, freeing dead records, and purging.
+//! Background work on tables: healing from peers, freeing dead records, purging and verifying.
 
 pub(super) mod contacts;
 pub(super) mod healer;
@@ -7,3 +7,4 @@ pub(super) mod message;
 pub(super) mod purge;
 pub(super) mod reclaim;
 mod search;
+pub(super) mod verifier;

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use holdfast_node::directory::space::Space;
 use holdfast_node::events::Event;
+use holdfast_node::health::report::Doubt;
 
 use super::contacts::Contacts;
 use crate::snapshot::{Conditions, TableCare};
@@ -66,6 +67,7 @@ impl Reclaim {
             spare_bytes: space.spare_bytes(),
             is_quiet: self.is_quiet,
             purge,
+            is_inconsistent: self.contacts.directory.verdict.doubt() >= Some(Doubt::Inconsistent),
         };
         self.contacts.tables.set_conditions(conditions);
         let holds_writes = space.is_low() && space.is_reclaiming();

@@ -63,7 +63,7 @@ async fn prepare(
         gathered += sizes.sum::<usize>() as u64;
         writer.check_restore(gathered)?;
         writer.check_voters(None)?;
-        writer.throttle(|| false).await;
+        writer.throttle(|| false).await?;
         let step = RestoreStep::Chunk {
             id,
             sequence,

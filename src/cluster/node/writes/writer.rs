@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use holdfast_node::Error;
 use holdfast_node::directory::space::Space;
+use holdfast_node::health::report::Part;
 use holdfast_node::lifecycle::Lifecycle;
 use tokio::sync::RwLock;
 use tokio::time::{Instant, sleep};
@@ -58,6 +59,7 @@ impl Writer {
     /// Commits clean-up, however short the disk is.
     pub async fn remove(&self, term: Option<Term>, transaction: Transaction) -> Result<Outcome> {
         let (begun, is_short) = (Instant::now(), self.check_space().is_err());
+        check_writable(&transaction, self.view()).await?;
         let outcome = self.propose_admitted(term, transaction, is_short).await;
         self.store.tally.note_commit(begun.into_std(), &outcome);
         outcome
@@ -82,17 +84,26 @@ impl Writer {
     }
 
     /// Slows writes to the speed of checkpoints, so that memory stays bounded. They also wait while
-    /// `needs_space` holds.
-    pub async fn throttle(&self, needs_space: impl Fn() -> bool) {
+    /// `needs_space` holds. If checkpoints are stuck or fail, this returns `Busy`.
+    pub async fn throttle(&self, needs_space: impl Fn() -> bool) -> Result<()> {
         let (mut pauses, mut begun) = (0..BACKLOG_PAUSES_MAX, None);
         let has_backlog = || (self.store.tables).has_backlog(&self.view(), UNSAVED_BYTES_MAX);
         while (has_backlog() || needs_space()) && pauses.next().is_some() {
+            let condition = self.store.monitor.health.condition();
+            if condition.stuck_for(Part::Snapshots).is_some() && has_backlog() {
+                match self.node.client.leading() {
+                    // A handover takes less than the pauses.
+                    Ok(_) if !pauses.is_empty() => {}
+                    led => return Err(physical(led.err().unwrap_or(Error::Busy))),
+                }
+            }
             begun.get_or_insert_with(std::time::Instant::now);
             sleep(BACKLOG_PAUSE).await;
         }
         if let Some(begun) = begun {
             self.store.tally.throttled_writes.note_since(begun);
         }
+        Ok(())
     }
 
     fn view(&self) -> Arc<View> {
@@ -127,7 +138,8 @@ impl Writer {
                 && self.check_voters(Some(true)).is_ok()
         };
         let will_fit = || space.is_reclaiming() && self.check_space().is_err() && !may_overdraw();
-        (self.throttle(|| (space.is_spent() || will_fit()) && grows())).await;
+        (self.throttle(|| (space.is_spent() || will_fit()) && grows())).await?;
+        check_writable(&change, self.view()).await?;
         let is_short = match self.check_space() {
             Err(_) if !grows() => true,
             Err(error) if !may_overdraw() => {
@@ -149,7 +161,6 @@ impl Writer {
         transaction: Transaction,
         is_short: bool,
     ) -> Result<Outcome> {
-        check_writable(&transaction, &self.view())?;
         let is_bulky = BLOCK_BYTES < expected_bytes(&transaction);
         if !is_short || transaction.operations.is_empty() {
             if is_bulky

@@ -24,6 +24,7 @@ pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::new("storage/raft/lost-keys")
             .access(Access::Sudo)
+            .about_this_node()
             .read(
                 "raft-read-lost-keys",
                 "Read this node's whole state, and list the entries that it has lost.",

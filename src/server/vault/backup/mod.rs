@@ -19,6 +19,7 @@ mod snapshots;
 pub(super) mod status;
 mod survey;
 mod variants;
+pub(super) mod verification;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};

@@ -152,7 +152,7 @@ async fn check_entry(
         }
         if let Some((mount, key)) = target.mount.as_ref().zip(target.locate(session).await?) {
             let key = storage_prefix(mount, Some(token))? + &key;
-            if !session.reader.has_lost(&key) && session.stored(&key).await?.is_none() {
+            if !session.reader.is_lost(&key).await && session.stored(&key).await?.is_none() {
                 return Ok((check(Operation::Create)?, Some(key)));
             }
         }

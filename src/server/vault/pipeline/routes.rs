@@ -33,7 +33,8 @@ static SYSTEM: LazyLock<Vec<Route>> = LazyLock::new(|| {
         backups,
         auto_snapshots::routes(),
         backup::drill::routes(),
-        backup::damage::routes()
+        backup::damage::routes(),
+        backup::verification::routes()
     )
     .into_iter();
     let schedules = schedules.map(|route| route.around(with_raft_storage));

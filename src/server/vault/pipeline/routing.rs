@@ -186,6 +186,9 @@ impl Pipeline {
             // An unauthenticated handler applies its rate limit before it asks for a quorum.
             let session = match target.access(request.method) {
                 Access::Unauthenticated => self.storage.local_session().await?,
+                _ if target.system_route().is_some_and(|it| it.is_about_node) => {
+                    Box::pin(self.storage.first_session_here()).await?
+                }
                 _ => self.storage.first_session().await?,
             };
             return Ok((session, target));

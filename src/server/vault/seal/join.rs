@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use futures_util::FutureExt as _;
-
 use super::{Seal, wait_briefly};
 use crate::barrier::{KEYRING_PATH, STORED_ROOT_KEY_PATH, UnsealKey};
 use crate::logical::bad;
@@ -79,7 +77,7 @@ impl Seal {
         let (own, local) = (self.backend.node_id(), self.backend.local());
         self.backend.raft_role() == RaftRole::Storage
             && self.storage.has_joined()
-            && matches!(local.value(KEYRING_PATH).now_or_never(), Some(Ok(None)))
+            && local.has_now(KEYRING_PATH) == Some(false)
             && !self.backend.servers().1.iter().any(|it| it.node_id == own)
     }
 

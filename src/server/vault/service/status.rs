@@ -93,7 +93,7 @@ impl Vault {
         if let Some(session) = session.as_ref().filter(|_| self.storage.serves_clients()) {
             metrics.extend(self.tokens.quota_metrics(session).await);
             metrics.extend(usage::metrics(&self.storage, &self.tokens, session).await);
-            metrics.push(self.tokens.revocation_metric());
+            metrics.extend(self.tokens.expiry_metrics());
             // Over shared storage, this view reads the database, which may be down.
             if session.reader.is_consistent() || self.storage.backend().problems().is_empty() {
                 metrics.extend(gauges::metrics(session).await);

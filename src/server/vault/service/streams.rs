@@ -14,7 +14,7 @@ pub async fn subscribe(
     types: &str,
     query: &BTreeMap<String, String>,
 ) -> Result<Result<Subscription, Gone>> {
-    let session = vault.storage.first_session().await?;
+    let session = vault.storage.first_session_here().await?;
     let session = session.for_client(&ambient::current().client);
     let path = format!("sys/events/subscribe/{types}");
     vault

@@ -200,6 +200,14 @@ impl Storage {
         self.open_session(true).await
     }
 
+    /// As [`Self::first_session`], for a request that no other node can serve.
+    pub(crate) async fn first_session_here(&self) -> Result<Session> {
+        match self.first_session().await {
+            Err(VaultError::Physical(PhysicalError::NotLeader)) => self.session().await,
+            opened => opened,
+        }
+    }
+
     async fn open_session(&self, is_first: bool) -> Result<Session> {
         let view = match is_first {
             _ if self.is_sealed() => return Err(VaultError::Sealed),

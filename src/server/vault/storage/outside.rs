@@ -3,8 +3,6 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use futures_util::FutureExt as _;
-
 use super::dr::{self, Role};
 use super::{Session, Storage};
 use crate::logical::{Permit, bad};
@@ -46,10 +44,10 @@ impl Storage {
         self.is_staging.store(true, Relaxed);
     }
 
-    /// Whether this node's Raft storage has the entry, sealed or not. It does not wait.
+    /// Whether this node's Raft storage has the entry, sealed or not.
     pub(crate) fn has_mark(&self, path: &str) -> bool {
-        let read = || self.backend.local().value(path).now_or_never();
-        self.backend.raft_role() == RaftRole::Storage && matches!(read(), Some(Ok(Some(_))))
+        self.backend.raft_role() == RaftRole::Storage
+            && self.backend.local().has_now(path) == Some(true)
     }
 
     /// A member whose configuration sets drill mode. One is enough, so that a copy stays harmless

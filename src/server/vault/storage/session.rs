@@ -84,7 +84,7 @@ impl Session {
     /// Whether `path` has an entry whose value is gone, from a corrupt table or from the partial
     /// snapshot that was restored.
     pub(crate) async fn has_lost(&self, path: &str) -> bool {
-        self.reader.has_lost(path)
+        self.reader.is_lost(path).await
             || (self.stored(path).await).is_ok_and(|it| it.as_deref() == Some(LOST_VALUE))
     }
 

@@ -17,6 +17,7 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new("import/audit-check")
             .access(Access::Sudo)
             .on_any_node()
+            .about_this_node()
             .write(
                 "import-check-audit-devices",
                 "Check whether this node could use a snapshot's audit devices.",

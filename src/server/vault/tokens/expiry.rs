@@ -49,6 +49,8 @@ pub(super) struct Agenda {
     is_scan_due: bool,
     /// What is left to read, in turns, so that a large mount does not hold up a small one.
     cursors: VecDeque<Cursor>,
+    /// What failed to read. It waits until the rest is read, so that it delays nothing else.
+    pub(super) retries: BTreeSet<Cursor>,
     has_warned: bool,
     pub(super) ledger: Ledger,
     /// Leases that were written since the task read them.
@@ -64,8 +66,8 @@ pub(super) struct Agenda {
 }
 
 /// A folder and the first name in it that has not been read, or a lease that failed to read.
-#[derive(Clone)]
-enum Cursor {
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Cursor {
     Folder(String, String),
     Lease(String),
 }
@@ -90,7 +92,8 @@ impl Agenda {
             id.starts_with(path) || path.starts_with(id)
         };
         self.made_for == Some(state)
-            && (self.is_complete || !(self.is_scan_due || self.cursors.iter().any(is_left)))
+            && (self.is_complete
+                || !(self.is_scan_due || self.cursors.iter().chain(&self.retries).any(is_left)))
     }
 
     /// Ends the reservation of a lease. `is_stored` is `None` if the outcome is unknown.
@@ -111,6 +114,7 @@ impl Agenda {
         (self.made_for, self.is_complete, self.is_scan_due) = (made_for, false, true);
         self.ledger.clear();
         self.cursors.clear();
+        self.retries.clear();
         self.has_warned = false;
         // A revocation may fail before the task's first step.
         self.failed.retain(|_| made_for.is_some());
@@ -150,7 +154,7 @@ impl Agenda {
         if !std::mem::replace(&mut self.has_warned, true) {
             tracing::warn!(%error, "failed to read a lease; will retry");
         }
-        self.cursors.push_back(cursor);
+        self.retries.insert(cursor);
     }
 
     fn take_due(&mut self, now: SystemTime) -> Vec<String> {
@@ -321,6 +325,9 @@ impl Tokens {
             let mut agenda = self.expiry.agenda();
             if std::mem::take(&mut agenda.is_scan_due) {
                 agenda.cursors = [Cursor::Folder(LEASES.to_owned(), String::new())].into();
+                agenda.retries.clear();
+            } else if agenda.cursors.is_empty() {
+                agenda.cursors = std::mem::take(&mut agenda.retries).into_iter().collect();
             }
             agenda.cursors.len()
         };
@@ -353,7 +360,7 @@ impl Tokens {
         let mut agenda = self.expiry.agenda();
         // An event may have dropped the ledger, and the queue with it.
         let is_current = agenda.made_for.is_some();
-        agenda.is_complete |= is_current && agenda.cursors.is_empty();
+        agenda.is_complete |= is_current && agenda.cursors.is_empty() && agenda.retries.is_empty();
         // A waiting request would answer a step without progress by asking for the next at once.
         if 0 < count {
             self.expiry.scanned.notify_waiters();

@@ -196,9 +196,19 @@ impl SecretRevoker {
 }
 
 impl super::Tokens {
-    pub(crate) fn revocation_metric(&self) -> Metric {
-        let about = "Leased secrets whose last revocation failed. Holdfast retries them.";
-        let count = self.expiry.agenda().failed.len();
-        Metric::gauge("vault.expire.num_irrevocable_leases", about, count as f64)
+    pub(crate) fn expiry_metrics(&self) -> [Metric; 2] {
+        let agenda = self.expiry.agenda();
+        [
+            Metric::gauge(
+                "vault.expire.num_irrevocable_leases",
+                "Leased secrets whose last revocation failed. Holdfast retries them.",
+                agenda.failed.len() as f64,
+            ),
+            Metric::gauge(
+                "holdfast.expire.unreadable_leases",
+                "Leases, or folders of them, that failed to read and so cannot expire.",
+                agenda.retries.len() as f64,
+            ),
+        ]
     }
 }

@@ -161,6 +161,19 @@ impl TableFiles {
         Ok(())
     }
 
+    /// Moves the files of all tables to `folder`. Those that are open stay readable.
+    pub fn move_all(&self, folder: &Path) -> DiskResult<()> {
+        let tables = std::mem::take(&mut self.state().tables);
+        for path in tables.keys().flat_map(|id| self.paths(*id)) {
+            if let Some(name) = path.file_name()
+                && self.disk.exists(&path)?
+            {
+                self.disk.rename(&path, &folder.join(name))?;
+            }
+        }
+        Ok(())
+    }
+
     /// A new id, and the temporary files of its table and its mirror.
     pub(super) fn create(&self) -> Result<(u64, PageOutput, PageOutput), SnapshotError> {
         let id = {

@@ -31,6 +31,7 @@ pub(super) use writer::TableWriter;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -77,6 +78,7 @@ pub(super) struct Table {
     index: Index,
     /// `None` if it is lost, or the table is from 0.2.0.
     mirror: Option<Mirror>,
+    is_suspect: AtomicBool,
 }
 
 impl Table {
@@ -114,6 +116,7 @@ impl Table {
             pages,
             index,
             mirror,
+            is_suspect: AtomicBool::new(false),
         })
     }
 
@@ -154,6 +157,16 @@ impl Table {
     /// The first flaw of the table that parity could not correct.
     pub fn damage(&self) -> Option<&ReadError> {
         self.pages.damage()
+    }
+
+    /// Records that a state which includes this table did not add up to its digest.
+    pub fn suspect(&self) {
+        self.is_suspect.store(true, Relaxed);
+    }
+
+    /// Whether that has happened since the last call.
+    pub fn take_suspicion(&self) -> bool {
+        self.is_suspect.swap(false, Relaxed)
     }
 
     /// How many stripes a read has found damaged.

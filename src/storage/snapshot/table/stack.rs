@@ -143,4 +143,8 @@ impl Tables for Stack {
     fn damage(&self) -> Option<ReadError> {
         self.tables.iter().find_map(|table| table.damage().cloned())
     }
+
+    fn suspect(&self) {
+        self.tables.iter().for_each(|table| table.suspect());
+    }
 }

@@ -13,6 +13,8 @@ use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use holdfast_node::directory::DIVERGED_FOLDER;
+
 use super::{DataDirectory, SNAPSHOT_FOLDER, WAL_FOLDER};
 use crate::disk::{Disk, DiskResult};
 use crate::raft::Recovered;
@@ -20,7 +22,6 @@ use crate::snapshot::TableCare;
 use crate::types::{Entry, HardState, LogIndex, LogWrite, Term};
 use crate::wal::{Identity, Wal, WalOptions};
 
-const QUARANTINE_FOLDER: &str = "diverged";
 const STAGED_FOLDER: &str = "new";
 
 impl DataDirectory {
@@ -32,7 +33,7 @@ impl DataDirectory {
     /// `source` is unreadable, or the disk failed.
     #[doc(hidden)]
     pub fn reseed(&self, source: &Self, term: Term) -> Result<PathBuf> {
-        let parent = self.path.join(QUARANTINE_FOLDER);
+        let parent = self.path.join(DIVERGED_FOLDER);
         let mut number = 1;
         while parent.join(number.to_string()).try_exists()? {
             number += 1;
@@ -96,7 +97,7 @@ impl DataDirectory {
 /// The quarantine folder of a swap that has moved the old log out of `directory`
 /// and not yet moved the new one in.
 pub(super) fn unfinished(disk: &dyn Disk, directory: &Path) -> DiskResult<Option<PathBuf>> {
-    let parent = directory.join(QUARANTINE_FOLDER);
+    let parent = directory.join(DIVERGED_FOLDER);
     if !disk.exists(&parent)? || disk.exists(&directory.join(WAL_FOLDER))? {
         return Ok(None);
     }

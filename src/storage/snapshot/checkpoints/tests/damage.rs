@@ -176,7 +176,7 @@ fn writers_wait_for_merges_so_that_tables_stay_within_three_states() {
             node.run(&[Step::Merge(4000), Step::Rebase]).unwrap();
         }
         node.step(&Step::Rebase).unwrap();
-        most = most.max(node.directory.table_files().1);
+        most = most.max(node.directory.tables().bytes());
     }
     assert!(most < 3 * 4000 * KEYS as u64 * 11 / 10, "{most}");
 }
