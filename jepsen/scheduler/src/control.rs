@@ -7,7 +7,7 @@ use std::io::Write;
 use libc::c_char;
 
 use crate::turn::Me;
-use crate::world::{NEVER, State, world};
+use crate::world::{NEVER, Sickness, State, world};
 
 hook! {
     fn readlink(path: *const c_char, buffer: *mut c_char, length: usize) -> isize = |me, real| {
@@ -64,6 +64,14 @@ fn execute(me: Me, command: &str) -> String {
         ("clock", &[at, offset]) => node(at).clock_offset.set(offset),
         ("slow-disk", &[at, delay]) => node(at).disk_delay.set(delay as u64),
         ("fail-disk", &[at, is_on]) => node(at).is_disk_failing.set(is_on != 0),
+        ("sicken", &[at]) => node(at).sickness.set(match text.rsplit(' ').next() {
+            Some("hung-disk") => Sickness::HungDisk,
+            Some("hung-reads") => Sickness::HungReads,
+            Some("hung-checkpoints") => Sickness::HungCheckpoints,
+            Some("failed-checkpoints") => Sickness::FailedCheckpoints,
+            Some("stuck-apply") => Sickness::StuckApply,
+            _ => Sickness::None,
+        }),
         ("fill", &[at, left]) => {
             let folder = text.splitn(3, ' ').last().unwrap_or_default();
             node(at)

@@ -11,6 +11,7 @@ use crate::descriptors::{Kind, kind};
 use crate::effects::{effect, note_work};
 use crate::environment::{EPOCH, wall_clock};
 use crate::fail;
+use crate::sickness::before_change;
 use crate::turn::Me;
 use crate::world::{FileTimes, MILLISECOND, SECOND, world};
 
@@ -124,7 +125,7 @@ fn begin(me: Me, verb: &str, path: impl Fn() -> String) -> Result<(), c_int> {
         format!("{verb} {}", path().rsplit('/').next().unwrap_or_default())
     });
     note_work(me);
-    match me.node().is_disk_failing.get() {
+    match before_change(me, path) || me.node().is_disk_failing.get() {
         true => Err(libc::EIO),
         false => Ok(()),
     }
@@ -173,7 +174,7 @@ fn size_of_file(fd: c_int) -> u64 {
     status.st_size as u64
 }
 
-fn path_of(fd: c_int) -> String {
+pub fn path_of(fd: c_int) -> String {
     let path = fs::read_link(format!("/proc/self/fd/{fd}")).unwrap_or_default();
     path.to_string_lossy().into_owned()
 }

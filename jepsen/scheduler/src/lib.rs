@@ -40,6 +40,7 @@ mod effects;
 mod environment;
 mod network;
 mod processes;
+mod sickness;
 mod threads;
 mod turn;
 mod world;

@@ -85,7 +85,9 @@ unsafe fn futex(
         (Some(duration), libc::FUTEX_WAIT) => world.after(duration),
         (Some(instant), _) => instant,
     };
-    match me.block(State::Waiting, address, deadline) {
+    let is_woken = me.block(State::Waiting, address, deadline);
+    crate::sickness::after_wait(me);
+    match is_woken {
         true => 0,
         false => fail(libc::ETIMEDOUT),
     }

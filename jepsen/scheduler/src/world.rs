@@ -70,10 +70,24 @@ pub struct Node {
     pub clock_offset: Cell<i64>,
     pub disk_delay: Cell<u64>,
     pub is_disk_failing: Cell<bool>,
+    pub sickness: Cell<Sickness>,
     /// How many bytes its volume holds; 0 is ample.
     pub capacity: Cell<u64>,
     /// A bit for each node whose messages do not arrive.
     pub deaf_to: Cell<u32>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+pub enum Sickness {
+    None = 0,
+    /// Every change to a file waits.
+    HungDisk,
+    /// No page of a table is cached, and reading one waits.
+    HungReads,
+    HungCheckpoints,
+    FailedCheckpoints,
+    StuckApply,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

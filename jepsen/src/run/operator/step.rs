@@ -77,6 +77,8 @@ pub enum Step {
     Restart,
     SwitchVersion,
     Pass,
+    Sicken,
+    Diverge,
     DrToken,
     DrEnable,
     DrAdd,
@@ -90,9 +92,16 @@ pub enum Step {
 }
 
 impl Step {
-    /// Every step but `init`, which has no predecessor and so forms no pairs.
+    /// Every step but `init`, which has no predecessor and so forms no pairs, and those that only
+    /// plans take.
     pub fn paired() -> impl Iterator<Item = Self> + Clone {
-        Self::value_variants().iter().copied().skip(1)
+        let steps = Self::value_variants().iter().copied().skip(1);
+        steps.filter(|it| !it.is_scenario())
+    }
+
+    /// Whether it brings its own load, faults and bounds.
+    pub fn is_scenario(self) -> bool {
+        matches!(self, Self::Sicken | Self::Diverge)
     }
 
     /// Whether it writes the snapshot that it names.
@@ -170,6 +179,22 @@ impl Step {
             Self::Prioritize | Self::SwitchVersion => &[&NODES],
             Self::Mount => &[&["enable", "disable", "move"]],
             Self::Pass => &[&["10s", "100s", "1d", "3d", "10d", "100d"]],
+            Self::Sicken => &[
+                &[
+                    "slow-disk",
+                    "hung-disk",
+                    "full-disk",
+                    "hung-reads",
+                    "hung-checkpoints",
+                    "failed-checkpoints",
+                    "stuck-apply",
+                ],
+                &["leader", "standby", "joiner", "all"],
+            ],
+            Self::Diverge => &[
+                &["outvoted", "inconsistent", "disputed", "lost-leases"],
+                &["by-backup", "by-scrub", "by-merge", "by-verify"],
+            ],
             Self::Replace => &[
                 &NODES,
                 &["remove-first", "in-place"],

@@ -29,6 +29,8 @@ pub enum Invariant {
     Clients,
     /// A stream has every event that its token may see, and no other.
     Events,
+    /// One sick node of three costs the clients a few seconds at most.
+    Liveness,
 }
 
 #[derive(Clone, Debug, thiserror::Error)]

@@ -49,7 +49,11 @@ pub async fn check_no_warning(operator: &Operator<'_>, at: usize) -> anyhow::Res
 pub fn check_logs(operator: &Operator<'_>) -> anyhow::Result<()> {
     for host in operator.site.hosts.iter().flatten() {
         let log = host.log();
-        let is_fatal = |line: &&str| line.contains("panicked") || line.contains("have diverged");
+        let is_divergence =
+            |line: &str| line.contains("have diverged") || line.contains("is in doubt");
+        let is_fatal = |line: &&str| {
+            line.contains("panicked") || is_divergence(line) && !host.may_diverge.get()
+        };
         if let Some(line) = log.lines().find(is_fatal) {
             let detail = format!("{}: {line}", host.name);
             bail!(Invariant::Recovery.broken("a node panics or diverges", detail));

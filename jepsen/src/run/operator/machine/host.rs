@@ -43,6 +43,8 @@ pub struct Host {
     pub is_held_down: Cell<bool>,
     /// A fault may end the present process.
     pub may_exit: Cell<bool>,
+    /// Its files were changed on purpose, or a peer's.
+    pub may_diverge: Cell<bool>,
     is_disk_failing: Cell<bool>,
     /// When it last said that it is active.
     pub led_at: Cell<Option<Instant>>,
@@ -95,6 +97,7 @@ impl Host {
             settings: RefCell::default(),
             is_held_down: Cell::new(false),
             may_exit: Cell::new(false),
+            may_diverge: Cell::new(false),
             is_disk_failing: Cell::new(false),
             led_at: Cell::new(None),
             programs: [machine.program.clone(), old_program],

@@ -90,6 +90,7 @@ fn needs(step: Step) -> &'static [Need] {
         Step::Mount | Step::Purge => &[Raft, Clients, Space, Quorum],
         Step::Restart | Step::SwitchVersion => &[KeyService, Space, Quorum],
         Step::Pass => &[],
+        Step::Sicken | Step::Diverge => &[Raft, Clients, NoRole, KeyService, Space, Quorum],
         Step::DrEnable | Step::DrAdd => &[NoDrill, NoRole, Raft, Quorum],
         Step::DrDemote | Step::DrRevoke => &[NoDrill, Primary, Quorum],
         Step::DrPromote | Step::DrForcePromote | Step::DrRepoint | Step::DrReindex => {
@@ -159,6 +160,13 @@ impl Model {
             companions.any(|it| !self.allows_beside(&action.alone(), it)),
             "steps that commute",
         )?;
+        let cluster = &self.clusters[at];
+        let is_plain =
+            cluster.member_count() == 3 && cluster.voters_up().count() == 3 && !cluster.is_mixed;
+        forbid(
+            step.is_scenario() && !(is_plain && action.faults.is_empty()),
+            "three voters and no fault",
+        )?;
         self.allows_node(action)?;
         self.allows_arguments(action)
     }
@@ -210,7 +218,14 @@ impl Model {
             {
                 Some("PostgreSQL")
             }
-            Step::Mount | Step::Purge | Step::Restart | Step::Pass if self.lacks_scheduler => {
+            Step::Mount
+            | Step::Purge
+            | Step::Restart
+            | Step::Pass
+            | Step::Sicken
+            | Step::Diverge
+                if self.lacks_scheduler =>
+            {
                 Some("the scheduler")
             }
             Step::SwitchVersion if self.lacks_old_server => Some("release 0.3.0"),

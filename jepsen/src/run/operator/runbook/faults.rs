@@ -107,7 +107,7 @@ impl Operator<'_> {
     }
 
     /// Begins or ends a fault.
-    fn strike(&self, kind: Kind, victims: &[&Host], begins: bool) {
+    pub(super) fn strike(&self, kind: Kind, victims: &[&Host], begins: bool) {
         let mask = victims.iter().fold(0u32, |mask, it| mask | 1 << it.number);
         let amount = |value: u128| if begins { value } else { 0 };
         for host in victims {

@@ -7,6 +7,7 @@ mod backup;
 mod copies;
 mod database;
 mod disturbances;
+mod divergence;
 mod emergency;
 mod faults;
 mod keys;
@@ -17,6 +18,7 @@ mod receipts;
 mod replication;
 mod schedules;
 mod shell;
+mod sickness;
 mod upkeep;
 
 use std::cell::RefCell;
@@ -183,6 +185,8 @@ impl<'a> Operator<'a> {
             Step::Restart => self.restart_gracefully(action).await?,
             Step::SwitchVersion => self.switch_version(action),
             Step::Pass => self.pass_time(action).await?,
+            Step::Sicken => self.sicken(action).await?,
+            Step::Diverge => Box::pin(self.diverge(action)).await?,
             Step::DrToken => self.create_operation_token(at).await?,
             Step::DrEnable => self.trigger_dr(at, "primary/enable").await?,
             Step::DrDemote => self.trigger_dr(at, "primary/demote").await?,
