@@ -74,6 +74,49 @@ groups:
           summary: "WAL writes on {{ $labels.instance }} exceed 100 ms at the 99th percentile."
           description: Reduce other load on the disk, or use a faster one.
 
+      - alert: HoldfastNodeSick
+        expr: holdfast_node_sick{job=~"holdfast.*"} == 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is slow or stuck in its part {{ $labels.part }}."
+          description: Read its warnings in sys/health, and check or replace its disk. A joiner may still be loading its snapshot.
+
+      - alert: HoldfastSickLeader
+        expr: increase(holdfast_node_handovers{job=~"holdfast.*"}[15m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} gave up leadership because it was sick."
+          description: Its log names the part that was slow or stuck. Check its disk.
+
+      - alert: HoldfastStandbyForwardsReads
+        expr: holdfast_node_forwards_reads{job=~"holdfast.*"} == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} leaves all reads to the active node."
+          description: It is sick, behind or diverged. Read its warnings in sys/health.
+
+      - alert: HoldfastStateDiverged
+        expr: max_over_time(holdfast_state_diverged{job=~"holdfast.*"}[15m]) == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "The state of {{ $labels.instance }} is or was {{ $labels.reason }}."
+          description: Run holdfast operator raft verify, and check the node's memory. A disputed state needs a restore.
+
+      - alert: HoldfastLeasesUnreadable
+        expr: max_over_time(holdfast_expire_unreadable_leases{job=~"holdfast.*"}[2m]) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} cannot read some leases, so they do not expire."
+          description: Start and unseal all members, and run holdfast operator raft lost-keys.
+
       - alert: HoldfastDiskSpaceLow
         expr: holdfast_disk_free_bytes{job=~"holdfast.*"} < 2^30 + holdfast_state_bytes
         for: 5m

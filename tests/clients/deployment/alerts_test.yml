@@ -24,6 +24,16 @@ tests:
       - {series: 'holdfast_standby_lag_ms{job="holdfast", instance="n2"}', values: 100x20}
       - {series: 'holdfast_log_write_ms{job="holdfast-faulty", instance="n1", quantile="0.99"}', values: 200x20}
       - {series: 'holdfast_log_write_ms{job="holdfast", instance="n2", quantile="0.99"}', values: 5x20}
+      - {series: 'holdfast_node_sick{job="holdfast-faulty", instance="n1", part="log"}', values: 1x20}
+      - {series: 'holdfast_node_sick{job="holdfast", instance="n2", part="log"}', values: 0x18 1 0}
+      - {series: 'holdfast_node_handovers{job="holdfast-faulty", instance="n1"}', values: 0x15 1x4}
+      - {series: 'holdfast_node_handovers{job="holdfast", instance="n2"}', values: 3x20}
+      - {series: 'holdfast_node_forwards_reads{job="holdfast-faulty", instance="n1"}', values: 1x20}
+      - {series: 'holdfast_node_forwards_reads{job="holdfast", instance="n2"}', values: 0x18 1x1}
+      - {series: 'holdfast_state_diverged{job="holdfast-faulty", instance="n1", reason="outvoted"}', values: 0x10 1 0x8}
+      - {series: 'holdfast_state_diverged{job="holdfast", instance="n2", reason="outvoted"}', values: 0x20}
+      - {series: 'holdfast_expire_unreadable_leases{job="holdfast-faulty", instance="n1"}', values: 5x20}
+      - {series: 'holdfast_expire_unreadable_leases{job="holdfast", instance="n2"}', values: 0x18 5x1}
       - {series: 'holdfast_disk_free_bytes{job="holdfast-faulty", instance="n1"}', values: 2e9x20}
       - {series: 'holdfast_disk_free_bytes{job="holdfast", instance="n2"}', values: 2e9x20}
       - {series: 'holdfast_state_bytes{job="holdfast-faulty", instance="n1"}', values: 1e9x20}
@@ -79,6 +89,11 @@ tests:
           - {labels: '{alertname="HoldfastFrequentElections", job="holdfast-faulty"}', value: 1}
           - {labels: '{alertname="HoldfastStandbyLagging", job="holdfast-faulty"}', value: 1}
           - {labels: '{alertname="HoldfastSlowDisk", job="holdfast-faulty"}', value: 1}
+          - {labels: '{alertname="HoldfastNodeSick", job="holdfast-faulty"}', value: 1}
+          - {labels: '{alertname="HoldfastSickLeader", job="holdfast-faulty"}', value: 1}
+          - {labels: '{alertname="HoldfastStandbyForwardsReads", job="holdfast-faulty"}', value: 1}
+          - {labels: '{alertname="HoldfastStateDiverged", job="holdfast-faulty"}', value: 1}
+          - {labels: '{alertname="HoldfastLeasesUnreadable", job="holdfast-faulty"}', value: 1}
           - {labels: '{alertname="HoldfastDiskSpaceLow", job="holdfast-faulty"}', value: 1}
           - {labels: '{alertname="HoldfastWritesRejected", job="holdfast-faulty"}', value: 1}
           - {labels: '{alertname="HoldfastTokensGrowing", job="holdfast-faulty"}', value: 1}
