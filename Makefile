@@ -334,7 +334,7 @@ operator: server harness
 .PHONY: replay replay-sweep replay-short
 replay: server harness
 	tests/compat/run.sh replay
-	$(JEPSEN) replay --seeds 0..5 jepsen/plans/*.plan jepsen/plans/long/*.plan
+	$(JEPSEN) replay --seeds 0..5 jepsen/plans/*.plan jepsen/plans/*/*.plan
 	$(JEPSEN) replay --seeds $(or $(REPLAY_SEEDS),0..5000) --keep-going \
 	    --old-server target/compat/holdfast-0.3.0 $(REPLAY)
 
@@ -344,7 +344,7 @@ replay-sweep: server harness
 ## A few seeds twice, whose hashes must be equal, then the stored plans and two short sweeps.
 replay-short: unit-build
 	$(CHECKED_JEPSEN) replay --jobs 1 --seeds 0..3 --twice
-	$(CHECKED_JEPSEN) replay --jobs 1 jepsen/plans/*.plan
+	$(CHECKED_JEPSEN) replay --jobs 1 jepsen/plans/*.plan jepsen/plans/sick/*.plan
 	$(CHECKED_JEPSEN) replay --jobs 1 --sweep jepsen/plans/*.sweep
 
 ## 500 start-ups of self-initializing nodes under kills, partitions and lost volumes.
@@ -459,6 +459,13 @@ $(TOOLS)/etcd/bin/etcd:
 bench-watch: server $(VENV)/installed $(ETCD)
 	PATH=$(abspath $(dir $(ETCD))):$$PATH PYTHONPATH=tests/clients \
 	    $(VENV)/bin/python tests/bench/watch.py $(WATCH) | tee target/watch.md
+
+## Writes around a slow disk on the leader, beside OpenBao and etcd, plotted in target/slow-disk.svg.
+## Needs strace and root. SICK="--busy-host 3600" checks instead that a busy CPU moves no leadership.
+.PHONY: bench-sick
+bench-sick: server $(VENV)/installed $(ETCD)
+	PATH=$(abspath $(dir $(ETCD))):$$PATH PYTHONPATH=tests/clients \
+	    $(VENV)/bin/python tests/bench/sick.py $(SICK) | tee target/sick.md
 
 ## Transit and PKI beside OpenBao, and the cost of archiving changes. Both need wrk.
 .PHONY: bench-engines bench-archiving
