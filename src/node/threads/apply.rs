@@ -16,7 +16,7 @@ use crate::machine::StateMachine;
 use crate::raft::Input;
 use crate::session::Session;
 use crate::sync::queue::{self, Receiver, Sender};
-use crate::types::{Checkpoint, Entry, LogIndex, SnapshotMeta};
+use crate::types::{Checkpoint, Entry, EntryPayload, LogIndex, SnapshotMeta};
 
 /// The most commands between two published views.
 const BATCH_COMMANDS_MAX: usize = 256;
@@ -168,8 +168,9 @@ impl<M: StateMachine> ApplyThread<M> {
                 self.snapshotter.due = Some(self.capture());
             }
             // These are the entries that can settle a dispute, so they must not wait for the interval.
-            let is_membership = self.state.meta.membership_index == entry.index;
-            self.report_digest(is_replaced || is_membership || shape.compared_at == entry.index);
+            // A new leader's empty entry does that after a restart, which forgets all comparisons.
+            let is_command = matches!(entry.payload, EntryPayload::Command(_));
+            self.report_digest(is_replaced || !is_command || shape.compared_at == entry.index);
             while let Some((_, reply)) = waiters.next_if(|(index, _)| *index == entry.index) {
                 self.replies.push((reply, output.take()));
             }

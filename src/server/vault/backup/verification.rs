@@ -66,7 +66,6 @@ async fn verify(call: Call) -> Result<Response> {
         .clone()
         .filter(|it| matches!(*it.1, "differs" | "inconsistent"));
     let differing = Vec::from_iter(differing.map(|(member, _)| &member.0));
-    // The comparison also ends a dispute that a restart has made a node remember for too long.
     if is_complete {
         backend.verify(Step::Enforce).await?;
     }

@@ -71,6 +71,9 @@ impl Operator<'_> {
     }
 
     async fn outvote(&self, at: usize, host: &Host) -> anyhow::Result<()> {
+        // Digests are also compared after an election, which would end the node before it is open.
+        let peer = self.hosts(at, State::Up).nth(1).context("no peer")?;
+        self.make_leader(at, peer).await?;
         self.advance(at).await?;
         self.rename_canary(host, 'b')?;
         self.open(at).await?;
