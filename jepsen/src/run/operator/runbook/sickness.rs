@@ -113,10 +113,11 @@ impl Operator<'_> {
                     timeout(WATCHED, host.send(request)).await,
                 );
                 let status = reply.ok().and_then(Result::ok).map(|it| it.status);
-                let is_served = matches!(status, Some(200 | 204)) && begun.elapsed() < LATENCY_MAX;
                 // Health must respond throughout, whatever the other requests wait for.
                 let is_probe = path.starts_with("sys/health");
-                if !is_served && (is_probe || settled <= Instant::now() && !action.has("all")) {
+                let is_prompt = begun.elapsed() < LATENCY_MAX || action.has("all") && !is_probe;
+                let is_served = matches!(status, Some(200 | 204)) && is_prompt;
+                if !is_served && (is_probe || settled <= Instant::now()) {
                     let took = begun.elapsed();
                     let detail = format!("{path} on {} got {status:?} after {took:?}", host.name);
                     failure.borrow_mut().get_or_insert(detail);
