@@ -16,13 +16,12 @@ def test_verify_passes_only_if_every_member_has_the_same_digest(fresh_cluster):
     asked, absent = cluster.standbys()
     cli = Holdfast(asked, cluster.root_token)
     rows = [line.split() for line in cli.run("operator", "raft", "verify").splitlines()[-3:]]
-    assert sorted(name for name, _, _ in rows) == [node.name for node in cluster.nodes]
+    assert [name for name, _, _ in rows] == [node.name for node in cluster.nodes]
     assert {(status, digest) for _, status, digest in rows} == {("ok", rows[0][2])}
 
     absent.stop()
     output = cli.run("operator", "raft", "verify", code=2)
-    assert "no_response" in output
-    assert f"the verification failed for {absent.name}" in output
+    assert f"not every member is verified: {absent.name} (no_response)" in output
 
 
 def test_standby_that_forwards_reads_still_serves_streams(fresh_cluster):

@@ -217,11 +217,11 @@ fn verify(call: &Call) -> Outcome {
     let failed = Vec::from_iter(
         members
             .filter(|it| it["status"] != "ok")
-            .map(|it| cell(&it["node_id"])),
+            .map(|it| format!("{} ({})", cell(&it["node_id"]), cell(&it["status"]))),
     );
     anyhow::ensure!(
         failed.is_empty(),
-        "the verification failed for {}",
+        "not every member is verified: {}",
         one_line(&failed.join(", "))
     );
     shown

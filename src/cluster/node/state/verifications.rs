@@ -83,9 +83,11 @@ impl Verifications {
             }
         };
         let members = membership.members.iter();
+        let mut members = Vec::from_iter(members.map(|(id, it)| (it.name.clone(), of(*id))));
+        members.sort_by(|one, other| one.0.cmp(&other.0));
         Verification {
             index: latest.index.0,
-            members: members.map(|(id, it)| (it.name.clone(), of(*id))).collect(),
+            members,
         }
     }
 
