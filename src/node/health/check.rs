@@ -15,7 +15,8 @@ const RATIO: u64 = 4;
 const SLOW_LOG: u64 = 100;
 const SLOW_APPLY: u64 = 1000;
 const STUCK_READ: u64 = 2000;
-/// A follower that trails its leader by this long is behind, and stays so for as long again.
+/// A follower that trails its leader by this long is behind. It stays so for as long again,
+/// unless it catches up.
 const BEHIND: u64 = 1000;
 /// A longer gap between two turns means that the whole process stood still, and not one part.
 const GAP_MAX: u64 = 500;
@@ -159,6 +160,8 @@ impl HealthCheck {
         let ailments = Part::ALL.map(|part| self.ailment(status, part, measured[part as usize]));
         if BEHIND <= self.delays.behind.current(now) {
             self.behind_until = now + BEHIND;
+        } else if (self.of_leader(status)).is_some_and(|it| it.applied <= status.applied_index) {
+            self.behind_until = 0;
         }
         let (is_behind, is_ailing) = (now < self.behind_until, ailments != [None; 4]);
         // A full disk has its own rule, which ends when it has space again.
@@ -221,6 +224,13 @@ impl HealthCheck {
         let best = candidates.max_by_key(rank)?;
         self.next_handover = self.now + HANDOVER_PAUSE;
         Some(best)
+    }
+
+    /// Whether this node has lost leadership between two reviews because it was sick. The core may
+    /// give it up on a stalled disk just before a review would find that.
+    pub fn has_stepped_aside(&self, before: &Condition, now: &Condition) -> bool {
+        let is_stalled = self.stall / 2 <= now.report.delays[Part::Log as usize];
+        before.is_leader && !now.is_leader && (!before.report.is_fit || is_stalled)
     }
 
     fn of_leader(&self, status: &Status) -> Option<&Report> {

@@ -18,7 +18,7 @@ pub struct Health {
     pub snapshotter: Activity,
     /// Counts the records of the snapshots that the apply thread loads.
     pub loaded_records: AtomicU64,
-    /// How often this node has begun to hand over because it was sick.
+    /// How often this node has given up leadership because it was sick.
     pub handovers: AtomicU64,
     condition: ArcSwap<Condition>,
     reports: ArcSwap<Reports>,

@@ -85,7 +85,6 @@ impl Checkup {
         let message = "transferring leadership, because this node is sick";
         tracing::warn!(term = status.term.0, to, part, "{message}");
         (session.monitor.timeline).record(EventKind::Election, format!("{message} ({part})"));
-        health.handovers.fetch_add(1, Relaxed);
         Some(successor)
     }
 
@@ -95,7 +94,11 @@ impl Checkup {
             Some(index) => session.directory.verdict.raise(Doubt::Disputed, index),
             None => session.directory.verdict.clear(Doubt::Disputed),
         }
-        for (before, now) in health.condition().ailments.iter().zip(next.ailments) {
+        let before = health.condition();
+        if self.check.has_stepped_aside(&before, &next) {
+            health.handovers.fetch_add(1, Relaxed);
+        }
+        for (before, now) in before.ailments.iter().zip(next.ailments) {
             match (before, now) {
                 (None, Some(it)) => tracing::warn!(
                     part = it.part.name(),

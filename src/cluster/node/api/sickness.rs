@@ -91,7 +91,7 @@ pub(super) fn metrics(node: &Instance) -> Vec<Metric> {
     let mut metrics = vec![
         Metric::gauge(
             "holdfast.node.handovers",
-            "Leadership transfers that this node has begun because it was sick.",
+            "How often this node has given up leadership because it was sick.",
             health.handovers.load(Relaxed) as f64,
         ),
         Metric::gauge(

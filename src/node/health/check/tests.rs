@@ -162,3 +162,14 @@ fn inconsistent_leader_serves_only_without_a_successor() {
         assert_eq!(leader.condition.defers_reads, has_successor);
     }
 }
+
+#[test]
+fn follower_serves_reads_as_soon_as_it_has_caught_up() {
+    let mut node = Leader::new();
+    (node.status.role, node.status.leader) = (Role::Follower, Some(NodeId(2)));
+    node.peer.applied = LogIndex(2000 / TURN + 2);
+    node.run(2000, [0; 3]);
+    assert!(node.condition.defers_reads);
+    node.run(250, [0; 3]);
+    assert!(!node.condition.defers_reads);
+}

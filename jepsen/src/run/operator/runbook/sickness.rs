@@ -179,6 +179,18 @@ impl Operator<'_> {
                 format!("{elections} elections")
             )
         );
+        if action.has("leader") {
+            let metrics = Request::get("sys/metrics?format=prometheus").with_token(ROOT);
+            // A node whose reads hang may be unable to check the token.
+            if let Ok(reply) = victim.send(metrics).await
+                && reply.is_success()
+            {
+                ensure!(
+                    String::from_utf8_lossy(&reply.body).contains("\nholdfast_node_handovers 1\n"),
+                    Invariant::Diagnosis.broken("a handover is not counted", &victim.name)
+                );
+            }
+        }
         if !action.has("all") {
             ensure!(
                 health["warnings"][0].is_string(),
