@@ -13,8 +13,10 @@ pub mod in_memory;
 pub mod measure;
 #[doc(hidden)]
 pub mod notes;
+pub mod parts;
 mod problem;
 mod reader;
+mod released;
 #[doc(hidden)]
 pub mod verification;
 pub use holdfast_node::monitor::timeline;
@@ -38,6 +40,8 @@ pub use problem::Problem;
 pub use reader::Reader;
 #[doc(hidden)]
 pub use reader::Salvaged;
+pub(crate) use released::NO_RAFT;
+pub use released::parts_of;
 
 /// A boxed future, so that the traits stay object safe.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -270,8 +274,14 @@ pub enum RaftRole {
     None,
 }
 
-/// The raft node that `vault` steers.
+/// The raft node that `vault` steers. It gains no further methods.
 pub trait Backend: Physical {
+    /// The `Arc<dyn parts::Lifecycle>` behind one of Holdfast's own storages.
+    #[doc(hidden)]
+    fn parts(self: Arc<Self>) -> Option<Box<dyn std::any::Any>> {
+        None
+    }
+
     /// What raft is there for, on this node.
     fn raft_role(&self) -> RaftRole {
         RaftRole::Storage
@@ -299,13 +309,6 @@ pub trait Backend: Physical {
         Box::pin(async { Ok(false) })
     }
 
-    /// The transactions that put `key`, among the entries that a stopped node has in its log but
-    /// has not applied. Each may or may not be committed.
-    #[doc(hidden)]
-    fn unapplied_writes<'a>(&'a self, _key: &'a str) -> BoxFuture<'a, Vec<Transaction>> {
-        Box::pin(async { Vec::new() })
-    }
-
     /// Whether this node has switched to tables, for which every member had the feature level.
     #[doc(hidden)]
     fn has_enabled_tables(&self) -> bool {
@@ -324,16 +327,6 @@ pub trait Backend: Physical {
     fn purge(&self, _index: u64) -> Result<Vec<String>, PhysicalError> {
         let reason = "this storage has no raft files to purge".to_owned();
         Err(PhysicalError::Refused { reason })
-    }
-
-    /// Active node: takes a step of a verification of all members' states.
-    #[doc(hidden)]
-    fn verify(
-        &self,
-        _step: verification::Step,
-    ) -> BoxFuture<'_, Result<verification::Verification, PhysicalError>> {
-        let reason = "this storage has no raft state to verify".to_owned();
-        Box::pin(async { Err(PhysicalError::Refused { reason }) })
     }
 
     /// Reports the term that last wrote to shared storage. Called before `start`: a recovery
@@ -472,10 +465,6 @@ pub trait Backend: Physical {
     fn timeline(&self) -> Vec<timeline::Event> {
         Vec::new()
     }
-
-    /// Records an event whose cause only the caller knows.
-    #[doc(hidden)]
-    fn add_to_timeline(&self, _kind: timeline::EventKind, _message: &str) {}
 
     /// Why this node's storage cannot serve some or all requests. Does no I/O.
     #[doc(hidden)]

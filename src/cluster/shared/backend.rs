@@ -1,7 +1,7 @@
 //! [`SharedBackend`]: entries from the storage, the cluster's life from raft;
 //! or no cluster at all, when one server has the storage for itself.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwapOption;
@@ -12,14 +12,13 @@ use super::local::{LocalReader, Remembered};
 use super::monitor::{self, Monitor};
 use super::writer::Writer;
 use super::{SharedStorage, leading, stamp};
-use crate::membership::{
-    AutopilotConfig, ClusterHealth, Forecast, KeyringDigest, Labels, PeerKeys,
-};
+use crate::membership::PeerKeys;
 use crate::physical::bounds::check_bounds;
 use crate::physical::measure::{Measured, Metric, Series};
+use crate::physical::parts::{Lifecycle, Log, Membership};
 use crate::physical::{
-    ArchiveSource, Backend, BoxFuture, JoinGrant, JoinRequest, Leadership, MemberWish, PeerInfo,
-    Physical, PhysicalError, Problem, RaftRole, RaftStatus, Reader, RestoreEntries, ServerInfo,
+    BoxFuture, JoinGrant, Leadership, NO_RAFT, PeerInfo, Physical, PhysicalError, Problem,
+    RaftStatus, Reader, ServerInfo, parts_of,
 };
 use crate::types::{Outcome, Transaction};
 
@@ -39,7 +38,7 @@ pub struct SharedBackend {
 
 pub(super) struct Inner {
     pub(super) storage: Arc<dyn SharedStorage>,
-    raft: Option<Arc<dyn Backend>>,
+    raft: Option<Arc<dyn Lifecycle>>,
     own: PeerInfo,
     /// What raft would say of a server without it.
     alone: watch::Sender<Leadership>,
@@ -47,7 +46,6 @@ pub(super) struct Inner {
     writer: ArcSwapOption<Writer>,
     pub(super) remembered: Arc<Remembered>,
     pub(super) monitor: Monitor,
-    autopilot: Mutex<AutopilotConfig>,
     /// Of transactions, in milliseconds.
     writes: Series,
     failures: Series,
@@ -59,19 +57,18 @@ impl SharedBackend {
     #[must_use]
     pub fn new(
         storage: Arc<dyn SharedStorage>,
-        raft: Option<Arc<dyn Backend>>,
+        raft: Option<Arc<dyn crate::physical::Backend>>,
         own: PeerInfo,
     ) -> Arc<Self> {
         let inner = Arc::new(Inner {
             storage,
-            raft,
+            raft: raft.map(parts_of),
             own,
             alone: watch::Sender::default(),
             leadership: watch::Sender::default(),
             writer: ArcSwapOption::empty(),
             remembered: Arc::default(),
             monitor: Monitor::default(),
-            autopilot: Mutex::default(),
             writes: Series::default(),
             failures: Series::default(),
         });
@@ -87,15 +84,15 @@ impl SharedBackend {
         Arc::new(Self { inner })
     }
 
-    fn raft(&self) -> Result<&Arc<dyn Backend>, PhysicalError> {
+    fn raft(&self) -> Result<&Arc<dyn Lifecycle>, PhysicalError> {
         self.inner.raft.as_ref().ok_or(PhysicalError::Refused {
-            reason: "raft backend not in use".to_owned(),
+            reason: NO_RAFT.to_owned(),
         })
     }
 
     /// Raft, where this node is a member: not before it joined, and not after
     /// it was removed.
-    fn raft_of_member(&self) -> Option<&Arc<dyn Backend>> {
+    fn raft_of_member(&self) -> Option<&Arc<dyn Lifecycle>> {
         let raft = self.inner.raft.as_ref()?;
         let removed = raft.leadership().borrow().removed;
         (raft.is_member() && !removed).then_some(raft)
@@ -142,7 +139,9 @@ impl Inner {
     }
 
     pub(super) async fn let_another_try(&self) {
-        let Some(raft) = &self.raft else { return };
+        let Some(raft) = self.raft.as_ref().and_then(|it| it.membership()) else {
+            return;
+        };
         match raft.step_down().await {
             Ok(()) => {
                 tracing::warn!("transferred leadership because this node cannot reach the storage")
@@ -269,16 +268,13 @@ impl Physical for SharedBackend {
     }
 }
 
-impl Backend for SharedBackend {
-    fn raft_role(&self) -> RaftRole {
-        match self.inner.raft {
-            Some(_) => RaftRole::Election,
-            None => RaftRole::None,
-        }
+impl Lifecycle for SharedBackend {
+    fn membership(&self) -> Option<&dyn Membership> {
+        self.inner.raft.as_ref()?.membership()
     }
 
-    fn take_bootstrap_permit(&self) -> BoxFuture<'_, Result<bool, PhysicalError>> {
-        Box::pin(async { self.raft()?.take_bootstrap_permit().await })
+    fn log(&self) -> Option<&dyn Log> {
+        None
     }
 
     fn is_member(&self) -> bool {
@@ -288,13 +284,6 @@ impl Backend for SharedBackend {
 
     fn node_id(&self) -> String {
         self.inner.own.node_id.clone()
-    }
-
-    fn incarnation(&self) -> u64 {
-        self.inner
-            .raft
-            .as_ref()
-            .map_or(0, |raft| raft.incarnation())
     }
 
     fn bootstrap(&self, cluster_id: [u8; 16]) -> BoxFuture<'_, Result<(), PhysicalError>> {
@@ -314,10 +303,6 @@ impl Backend for SharedBackend {
             raft.bootstrap(cluster_id).await?;
             self.inner.until_leading().await
         })
-    }
-
-    fn found(&self, _: [u8; 16], _: RestoreEntries) -> BoxFuture<'_, Result<(), PhysicalError>> {
-        Box::pin(async { Err(not_in_raft()) })
     }
 
     fn start(&self, tls_keyring: PeerKeys) -> BoxFuture<'_, Result<(), PhysicalError>> {
@@ -340,8 +325,9 @@ impl Backend for SharedBackend {
                 && let Ok(fence) = Fence::parse(&stored)
                 && fence.cluster == self.inner.claimant().cluster
                 && fence.term <= u32::MAX.into()
+                && let Some(membership) = raft.membership()
             {
-                raft.note_storage_term(fence.term);
+                membership.note_storage_term(fence.term);
             }
             raft.start(tls_keyring).await
         })
@@ -379,21 +365,10 @@ impl Backend for SharedBackend {
         }
     }
 
-    fn suggest_addresses(&self, addresses: Vec<String>) {
-        if let Some(raft) = &self.inner.raft {
-            raft.suggest_addresses(addresses);
-        }
-    }
-
     fn serve_gossip(&self, gossip: Arc<dyn crate::physical::gossip::Gossip>) {
         if let Some(raft) = &self.inner.raft {
             raft.serve_gossip(gossip);
         }
-    }
-
-    fn members_without(&self, keyring: KeyringDigest) -> Vec<String> {
-        let raft = self.inner.raft.as_ref();
-        raft.map_or_else(Vec::new, |raft| raft.members_without(keyring))
     }
 
     fn stop(&self) -> BoxFuture<'_, ()> {
@@ -421,10 +396,6 @@ impl Backend for SharedBackend {
     fn status(&self) -> RaftStatus {
         let raft = self.inner.raft.as_ref();
         raft.map_or_else(RaftStatus::default, |raft| raft.status())
-    }
-
-    fn peers_file_error(&self) -> Option<String> {
-        self.inner.raft.as_ref()?.peers_file_error()
     }
 
     fn metrics(&self) -> Vec<Metric> {
@@ -467,105 +438,5 @@ impl Backend for SharedBackend {
             };
             self.inner.storage.seize(&succession).await.map(drop)
         })
-    }
-
-    fn admit(&self, joiner: JoinRequest) -> BoxFuture<'_, Result<(), PhysicalError>> {
-        Box::pin(async move { self.raft()?.admit(joiner).await })
-    }
-
-    fn remove(&self, node_id: String, force: bool) -> BoxFuture<'_, Result<(), PhysicalError>> {
-        Box::pin(async move { self.raft()?.remove(node_id, force).await })
-    }
-
-    fn change_vote(
-        &self,
-        node_id: String,
-        votes: bool,
-        force: bool,
-    ) -> BoxFuture<'_, Result<(), PhysicalError>> {
-        Box::pin(async move { self.raft()?.change_vote(node_id, votes, force).await })
-    }
-
-    fn forecast(&self, node_id: &str, wish: MemberWish) -> Result<Forecast, PhysicalError> {
-        self.raft()?.forecast(node_id, wish)
-    }
-
-    fn step_down(&self) -> BoxFuture<'_, Result<(), PhysicalError>> {
-        Box::pin(async move { self.raft()?.step_down().await })
-    }
-
-    fn hand_over(&self, node_id: String) -> BoxFuture<'_, Result<(), PhysicalError>> {
-        Box::pin(async move { self.raft()?.hand_over(node_id).await })
-    }
-
-    fn committed_servers(&self) -> BoxFuture<'_, Result<(u64, Vec<ServerInfo>), PhysicalError>> {
-        Box::pin(async move {
-            let raft = self.raft()?;
-            if !raft.is_member() {
-                return Err(PhysicalError::Refused {
-                    reason: "raft storage is not initialized".to_owned(),
-                });
-            }
-            raft.committed_servers().await
-        })
-    }
-
-    fn autopilot(&self) -> AutopilotConfig {
-        match &self.inner.raft {
-            Some(raft) => raft.autopilot(),
-            None => self.own_autopilot().clone(),
-        }
-    }
-
-    fn set_autopilot(&self, config: AutopilotConfig) {
-        match &self.inner.raft {
-            Some(raft) => raft.set_autopilot(config),
-            None => *self.own_autopilot() = config,
-        }
-    }
-
-    fn timeline(&self) -> Vec<crate::physical::timeline::Event> {
-        let raft = self.inner.raft.as_ref();
-        raft.map(|raft| raft.timeline()).unwrap_or_default()
-    }
-
-    fn api_address_of(&self, node_id: &str) -> Option<String> {
-        self.inner.raft.as_ref()?.api_address_of(node_id)
-    }
-
-    fn labels(&self) -> Labels {
-        let raft = self.inner.raft.as_ref();
-        raft.map_or_else(Labels::default, |raft| raft.labels())
-    }
-
-    fn set_labels(&self, labels: Labels) {
-        if let Some(raft) = &self.inner.raft {
-            raft.set_labels(labels);
-        }
-    }
-
-    fn cluster_health(&self) -> Result<ClusterHealth, PhysicalError> {
-        self.raft()?.cluster_health()
-    }
-
-    fn archive_source(&self) -> BoxFuture<'_, Result<ArchiveSource, PhysicalError>> {
-        Box::pin(async { Err(not_in_raft()) })
-    }
-
-    fn restore(&self, _: RestoreEntries) -> BoxFuture<'_, Result<(), PhysicalError>> {
-        Box::pin(async { Err(not_in_raft()) })
-    }
-}
-
-impl SharedBackend {
-    fn own_autopilot(&self) -> std::sync::MutexGuard<'_, AutopilotConfig> {
-        let autopilot = &self.inner.autopilot;
-        autopilot.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-fn not_in_raft() -> PhysicalError {
-    PhysicalError::Refused {
-        reason: "raft storage is not in use".to_owned(),
     }
 }

@@ -150,7 +150,7 @@ impl Vault {
         options: VaultOptions,
         parts: VaultParts,
     ) -> Arc<Self> {
-        let storage = Storage::new(backend, options.completed());
+        let storage = Storage::new(crate::physical::parts_of(backend), options.completed());
         let members = Members::new(&storage, parts.generate_peer_keyring);
         let joiner = Joiner::new(&storage, parts.leader_api);
         let seal = Seal::new(&storage, &members, &joiner);

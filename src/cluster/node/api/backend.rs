@@ -1,4 +1,4 @@
-//! The node as the layers above see it: `physical::Physical` and `Backend`.
+//! The node as the layers above see it: `physical::Physical` and the `physical::parts`.
 
 use std::sync::Arc;
 
@@ -25,19 +25,17 @@ use crate::peer::request_notice;
 use crate::physical::feed::{Applied, AppliedCommand};
 use crate::physical::measure::Metric;
 use crate::physical::notes::Noted;
+use crate::physical::parts::{Lifecycle, Log, Membership, Pending};
 use crate::physical::verification::{Step, Verification};
 use crate::physical::{
-    ArchiveSource, Backend, BoxFuture, JoinGrant, JoinRequest, Leadership, MemberWish,
-    NoticeSource, PeerInfo, Physical, PhysicalError, Problem, RaftStatus, Reader, RestoreEntries,
-    ServerInfo,
+    ArchiveSource, BoxFuture, JoinGrant, JoinRequest, Leadership, MemberWish, NoticeSource,
+    PeerInfo, Physical, PhysicalError, Problem, RaftStatus, Reader, RestoreEntries, ServerInfo,
 };
 use crate::snapshot::TableCare;
 use crate::types::{
     ClusterId, Command, Incarnation, LogIndex, Member, MembershipChange, Operation, Outcome, Term,
     Transaction,
 };
-
-type Pending<'a, T> = BoxFuture<'a, Result<T, PhysicalError>>;
 
 impl Physical for RaftNode {
     fn confirmed(&self) -> Pending<'_, Arc<dyn Reader>> {
@@ -76,64 +74,31 @@ impl Physical for RaftNode {
     }
 }
 
-impl Backend for RaftNode {
+impl Lifecycle for RaftNode {
+    fn membership(&self) -> Option<&dyn Membership> {
+        Some(self)
+    }
+
+    fn log(&self) -> Option<&dyn Log> {
+        Some(self)
+    }
+
+    fn disown(&self) -> Pending<'_, ()> {
+        let reason = "cluster already has state".to_owned();
+        Box::pin(async { Err(PhysicalError::Refused { reason }) })
+    }
+
     fn is_member(&self) -> bool {
         self.instance().is_member()
-    }
-
-    fn take_bootstrap_permit(&self) -> Pending<'_, bool> {
-        Box::pin(async { self.instance().take_bootstrap_permit().await })
-    }
-
-    fn unapplied_writes<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Vec<Transaction>> {
-        let puts =
-            move |it: &Operation| matches!(it, Operation::Put { key: put, .. } if put == key);
-        let write = move |command: Arc<[u8]>| match decode_command(&command) {
-            Ok(Command::Transaction(it)) if it.operations.iter().any(puts) => Some(it),
-            _ => None,
-        };
-        let it = self.instance();
-        // In a task, because a cancelled call could leave the node without its state.
-        let commands = tokio::spawn(async move { it.node.unapplied_commands().await });
-        Box::pin(async move {
-            commands
-                .await
-                .into_iter()
-                .flatten()
-                .filter_map(write)
-                .collect()
-        })
-    }
-
-    fn note_storage_term(&self, term: u64) {
-        self.instance().directory.contents().forced_term_min = Term(term);
     }
 
     fn node_id(&self) -> String {
         self.instance().directory.identity.name.clone()
     }
 
-    fn incarnation(&self) -> u64 {
-        self.instance().directory.identity.incarnation.0
-    }
-
     fn bootstrap(&self, cluster_id: [u8; 16]) -> Pending<'_, ()> {
         let (it, cluster, own) = (self.instance(), ClusterId(cluster_id), self.advertised());
         uninterrupted(async move { it.node.bootstrap(cluster, &own).await.map_err(physical) })
-    }
-
-    fn found(&self, cluster_id: [u8; 16], entries: RestoreEntries) -> Pending<'_, ()> {
-        Box::pin(RaftNode::found(self, ClusterId(cluster_id), entries))
-    }
-
-    fn check_room_to_found(&self, state_bytes: u64) -> Result<(), PhysicalError> {
-        let it = self.instance();
-        let free = it.directory.free_bytes().unwrap_or(u64::MAX);
-        (it.writer.quota).check_founding(&it.directory.space, free, state_bytes)
-    }
-
-    fn check_room_to_restore(&self, state_bytes: u64) -> Result<(), PhysicalError> {
-        self.instance().writer.check_restore(state_bytes)
     }
 
     fn start(&self, tls_keyring: PeerKeys) -> Pending<'_, ()> {
@@ -165,36 +130,8 @@ impl Backend for RaftNode {
         self.instance().set_tls_keyring(tls_keyring)
     }
 
-    fn members_without(&self, keyring: KeyringDigest) -> Vec<String> {
-        let (own, peers) = (self.instance().directory.identity.id, self.peer_states());
-        let has_it = |id| id == own || peers.get(&id).and_then(|it| it.keyring) == Some(keyring);
-        let status = self.raft_status();
-        let without = status.membership.members.iter().filter(|it| !has_it(*it.0));
-        without.map(|(_, member)| member.name.clone()).collect()
-    }
-
-    fn suggest_addresses(&self, addresses: Vec<String>) {
-        self.probe_addresses(addresses);
-    }
-
-    fn successions(&self) -> Vec<Vec<u8>> {
-        (self.instance().port()).map_or_else(Vec::new, |port| port.successions())
-    }
-
-    fn serve_notices(&self, source: NoticeSource) {
-        self.services.locked().notices = Some(source);
-    }
-
     fn serve_gossip(&self, gossip: Arc<dyn crate::physical::gossip::Gossip>) {
         self.services.locked().gossip = Some(gossip);
-    }
-
-    fn request_notice(
-        &self,
-        address: String,
-        anchor: [u8; 32],
-    ) -> BoxFuture<'_, Option<([u8; 32], Vec<u8>)>> {
-        Box::pin(async move { request_notice(&address, anchor).await.ok() })
     }
 
     fn stop(&self) -> BoxFuture<'_, ()> {
@@ -230,38 +167,34 @@ impl Backend for RaftNode {
         reports::metrics(&self.instance())
     }
 
-    fn has_enabled_tables(&self) -> bool {
-        self.instance().snapshots.files.has_enabled_tables()
-    }
-
-    fn enable_tables(&self) -> Pending<'_, ()> {
-        let it = self.instance();
-        converted(async move {
-            let enabled = it.node.blocking(|it| it.snapshots.files.enable_tables());
-            enabled.await?.map_err(|it| Error::Unavailable(chain(&it)))
-        })
-    }
-
-    fn purge(&self, index: u64) -> Result<Vec<String>, PhysicalError> {
-        self.instance().node.client.running().map_err(physical)?;
-        let purges = self.instance().store.purges.locked().upgrade();
-        Ok((purges.ok_or(PhysicalError::NotRunning)?).request_all(LogIndex(index)))
-    }
-
-    fn verify(&self, step: Step) -> Pending<'_, Verification> {
-        Box::pin(async move { self.instance().verify(step).await })
-    }
-
     fn problems(&self) -> Vec<Problem> {
         problems(&self.instance())
+    }
+
+    fn cluster_id(&self) -> Option<[u8; 16]> {
+        Some(self.instance().directory.contents().cluster?.0)
+    }
+}
+
+impl Membership for RaftNode {
+    fn incarnation(&self) -> u64 {
+        self.instance().directory.identity.incarnation.0
+    }
+
+    fn take_bootstrap_permit(&self) -> Pending<'_, bool> {
+        Box::pin(async { self.instance().take_bootstrap_permit().await })
+    }
+
+    fn note_storage_term(&self, term: u64) {
+        self.instance().directory.contents().forced_term_min = Term(term);
     }
 
     fn peers_file_error(&self) -> Option<String> {
         (self.instance().directory.contents().peers_file_error).clone()
     }
 
-    fn cluster_id(&self) -> Option<[u8; 16]> {
-        Some(self.instance().directory.contents().cluster?.0)
+    fn suggest_addresses(&self, addresses: Vec<String>) {
+        self.probe_addresses(addresses);
     }
 
     fn admit(&self, joiner: JoinRequest) -> Pending<'_, ()> {
@@ -315,28 +248,32 @@ impl Backend for RaftNode {
         })
     }
 
+    fn members_without(&self, keyring: KeyringDigest) -> Vec<String> {
+        let (own, peers) = (self.instance().directory.identity.id, self.peer_states());
+        let has_it = |id| id == own || peers.get(&id).and_then(|it| it.keyring) == Some(keyring);
+        let status = self.raft_status();
+        let without = status.membership.members.iter().filter(|it| !has_it(*it.0));
+        without.map(|(_, member)| member.name.clone()).collect()
+    }
+
+    fn api_address_of(&self, node_id: &str) -> Option<String> {
+        let known = self.instance().store.autopilot.observed.load();
+        known.api_addresses.get(&node_number(node_id)).cloned()
+    }
+
+    fn cluster_health(&self) -> Result<ClusterHealth, PhysicalError> {
+        let it = self.instance();
+        let (status, now) = it.members().status().map_err(physical)?;
+        let (own, memory) = (it.directory.identity.id, it.store.autopilot.observed.load());
+        Ok(picture(now, &self.autopilot(), own, &status, &memory))
+    }
+
     fn autopilot(&self) -> AutopilotConfig {
         AutopilotConfig::clone(&self.instance().store.autopilot.config.load())
     }
 
     fn set_autopilot(&self, config: AutopilotConfig) {
         self.instance().store.autopilot.config.store(config.into());
-    }
-
-    fn add_to_timeline(&self, kind: crate::physical::timeline::EventKind, message: &str) {
-        self.instance()
-            .monitor
-            .timeline
-            .record(kind, message.to_owned());
-    }
-
-    fn timeline(&self) -> Vec<crate::physical::timeline::Event> {
-        self.instance().monitor.timeline.events()
-    }
-
-    fn api_address_of(&self, node_id: &str) -> Option<String> {
-        let known = self.instance().store.autopilot.observed.load();
-        known.api_addresses.get(&node_number(node_id)).cloned()
     }
 
     fn labels(&self) -> Labels {
@@ -351,13 +288,19 @@ impl Backend for RaftNode {
         (self.instance().store.autopilot.recorded).store(labels.into());
     }
 
-    fn cluster_health(&self) -> Result<ClusterHealth, PhysicalError> {
-        let it = self.instance();
-        let (status, now) = it.members().status().map_err(physical)?;
-        let (own, memory) = (it.directory.identity.id, it.store.autopilot.observed.load());
-        Ok(picture(now, &self.autopilot(), own, &status, &memory))
+    fn timeline(&self) -> Vec<crate::physical::timeline::Event> {
+        self.instance().monitor.timeline.events()
     }
 
+    fn add_to_timeline(&self, kind: crate::physical::timeline::EventKind, message: &str) {
+        self.instance()
+            .monitor
+            .timeline
+            .record(kind, message.to_owned());
+    }
+}
+
+impl Log for RaftNode {
     fn applied_between(&self, base: u64, last: u64) -> Option<Vec<AppliedCommand>> {
         self.instance().store.feed.between(base, last)
     }
@@ -376,6 +319,26 @@ impl Backend for RaftNode {
         Box::pin(async { applied.await.map(drop).ok_or(PhysicalError::NotRunning) })
     }
 
+    fn unapplied_writes<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Vec<Transaction>> {
+        let puts =
+            move |it: &Operation| matches!(it, Operation::Put { key: put, .. } if put == key);
+        let write = move |command: Arc<[u8]>| match decode_command(&command) {
+            Ok(Command::Transaction(it)) if it.operations.iter().any(puts) => Some(it),
+            _ => None,
+        };
+        let it = self.instance();
+        // In a task, because a cancelled call could leave the node without its state.
+        let commands = tokio::spawn(async move { it.node.unapplied_commands().await });
+        Box::pin(async move {
+            commands
+                .await
+                .into_iter()
+                .flatten()
+                .filter_map(write)
+                .collect()
+        })
+    }
+
     fn archive_source(&self) -> Pending<'_, ArchiveSource> {
         Box::pin(async {
             let view = self.instance().read().await?;
@@ -389,6 +352,20 @@ impl Backend for RaftNode {
         })
     }
 
+    fn check_room_to_found(&self, state_bytes: u64) -> Result<(), PhysicalError> {
+        let it = self.instance();
+        let free = it.directory.free_bytes().unwrap_or(u64::MAX);
+        (it.writer.quota).check_founding(&it.directory.space, free, state_bytes)
+    }
+
+    fn found(&self, cluster_id: [u8; 16], entries: RestoreEntries) -> Pending<'_, ()> {
+        Box::pin(RaftNode::found(self, ClusterId(cluster_id), entries))
+    }
+
+    fn check_room_to_restore(&self, state_bytes: u64) -> Result<(), PhysicalError> {
+        self.instance().writer.check_restore(state_bytes)
+    }
+
     fn restore(&self, entries: RestoreEntries) -> Pending<'_, ()> {
         Box::pin(async {
             let it = self.instance();
@@ -400,6 +377,44 @@ impl Backend for RaftNode {
             }
             Ok(())
         })
+    }
+
+    fn has_enabled_tables(&self) -> bool {
+        self.instance().snapshots.files.has_enabled_tables()
+    }
+
+    fn enable_tables(&self) -> Pending<'_, ()> {
+        let it = self.instance();
+        converted(async move {
+            let enabled = it.node.blocking(|it| it.snapshots.files.enable_tables());
+            enabled.await?.map_err(|it| Error::Unavailable(chain(&it)))
+        })
+    }
+
+    fn purge(&self, index: u64) -> Result<Vec<String>, PhysicalError> {
+        self.instance().node.client.running().map_err(physical)?;
+        let purges = self.instance().store.purges.locked().upgrade();
+        Ok((purges.ok_or(PhysicalError::NotRunning)?).request_all(LogIndex(index)))
+    }
+
+    fn verify(&self, step: Step) -> Pending<'_, Verification> {
+        Box::pin(async move { self.instance().verify(step).await })
+    }
+
+    fn successions(&self) -> Vec<Vec<u8>> {
+        (self.instance().port()).map_or_else(Vec::new, |port| port.successions())
+    }
+
+    fn serve_notices(&self, source: NoticeSource) {
+        self.services.locked().notices = Some(source);
+    }
+
+    fn request_notice(
+        &self,
+        address: String,
+        anchor: [u8; 32],
+    ) -> BoxFuture<'_, Option<([u8; 32], Vec<u8>)>> {
+        Box::pin(async move { request_notice(&address, anchor).await.ok() })
     }
 }
 

@@ -125,7 +125,7 @@ impl Instance {
         read.map(|it| Arc::clone(&it.view)).map_err(physical)
     }
 
-    /// See [`Backend::verify`](crate::physical::Backend::verify).
+    /// See [`Log::verify`](crate::physical::parts::Log::verify).
     pub async fn verify(self: Arc<Self>, step: Step) -> Result<Verification, PhysicalError> {
         let client = &self.node.client;
         match step {

@@ -139,11 +139,11 @@ async fn purge(call: Call) -> Result<Response> {
     let warnings = Vec::from_iter(unloaded.into_iter().map(warning));
     warnings.iter().for_each(|it| tracing::info!("{it}"));
     // A view keeps the tables that it reads from being removed.
-    let backend = Arc::clone(backend);
+    let storage = Arc::clone(&call.storage);
     drop(call);
     let deadline = Instant::now() + PURGE_WAIT;
     loop {
-        let waiting = backend.purge(index)?;
+        let waiting = storage.log()?.purge(index)?;
         if waiting.is_empty() {
             let response = data(object(json!({"index": index})));
             return Ok(Response {

@@ -89,7 +89,7 @@ impl Backups {
         if !archived.opening.has_emergency_key() || SealConfig::parse(config).is_none() {
             check_seal(config, &self.seal.seals())?;
         }
-        self.backend.check_room_to_found(archived.bytes)?;
+        self.storage.log()?.check_room_to_found(archived.bytes)?;
         let mut report = Report::new(options);
         report.options.drill |= self.storage.drill_member().is_some();
         if !report.is_drill() {
@@ -117,9 +117,11 @@ impl Backups {
     pub(crate) async fn found(&self, entries: RestoreEntries) -> Result<()> {
         self.seal.may_found().await?;
         let _guard = self.seal.lock_without_cluster().await?;
-        self.backend.found(*random_bytes(), entries).await?;
+        self.storage.log()?.found(*random_bytes(), entries).await?;
         let message = "a restore created the cluster on this node";
-        self.backend.add_to_timeline(EventKind::Restore, message);
+        self.storage
+            .membership()?
+            .add_to_timeline(EventKind::Restore, message);
         tracing::info!(
             "bootstrapped a cluster from a snapshot: unseal it with the snapshot's keys"
         );

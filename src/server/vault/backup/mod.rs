@@ -25,7 +25,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Instant;
 
-use crate::physical::Backend;
+use crate::physical::parts::Lifecycle;
 use crate::vault::events::{Event, Subscriber};
 use crate::vault::replication::Replication;
 use crate::vault::seal::Seal;
@@ -49,7 +49,7 @@ pub(super) type Route = crate::logical::Route<Call>;
 pub(super) struct Backups {
     this: Weak<Self>,
     storage: Arc<Storage>,
-    backend: Arc<dyn Backend>,
+    backend: Arc<dyn Lifecycle>,
     seal: Arc<Seal>,
     replication: Arc<Replication>,
     scratch: Arc<Scratch>,

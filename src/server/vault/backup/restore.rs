@@ -72,7 +72,8 @@ impl Backups {
         let restored = match founds {
             true => self.found(without_dr_state(entries)).await,
             false => self
-                .backend
+                .storage
+                .log()?
                 .restore(entries)
                 .await
                 .map_err(VaultError::from),
@@ -225,7 +226,7 @@ impl Backups {
             }
             _ => check_seal(config, &self.seal.seals())?,
         }
-        self.backend.check_room_to_restore(archived.bytes)?;
+        self.storage.log()?.check_room_to_restore(archived.bytes)?;
         // The present seal replaces that of an archive that the node opens, so only others need theirs.
         let error = match self.seal.reopen_or_unwrap(&held, &archived.opening).await {
             Ok(opened) => return Ok((archived, Some(opened))),

@@ -6,13 +6,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use super::Backups;
-use crate::physical::{ArchiveSource, Backend, EntryIterator, Reader};
+use crate::physical::{ArchiveSource, EntryIterator, Reader};
 use crate::snapshot::archive::{ArchiveMeta, ArchiveServer, ArchiveWriter};
 use crate::snapshot::archive::{entry_bytes, prepare_measured};
 use crate::types::Pair;
 use crate::vault::Result;
 use crate::vault::auto_seal::ArchiveSeal;
-use crate::vault::storage::{LOST_VALUE, Session};
+use crate::vault::storage::{LOST_VALUE, Session, Storage};
 
 /// An archive that is not written yet. It holds a read view, which is cheap.
 pub struct SnapshotSource {
@@ -40,9 +40,10 @@ pub(super) fn until_failure<E: ToString>(
 }
 
 impl Captured {
-    pub(crate) async fn from(backend: &dyn Backend) -> Result<Self> {
+    pub(crate) async fn from(storage: &Storage) -> Result<Self> {
         // The released `ArchiveSource` cannot report an error, so it supplies only the members.
-        let (mut source, reader) = (backend.archive_source().await?, backend.confirmed().await?);
+        let mut source = storage.log()?.archive_source().await?;
+        let reader = storage.backend().confirmed().await?;
         let (failure, mut sizes) = (Arc::<OnceLock<_>>::default(), None);
         if let (Some(term), Some(_)) = (reader.applied_term(), reader.try_entries()) {
             (source.index, source.term) = (reader.applied_index(), term.0);
@@ -61,8 +62,8 @@ impl Captured {
     }
 
     /// The same with a placeholder for each lost value.
-    pub(crate) async fn partial(backend: &dyn Backend) -> Result<Self> {
-        let mut captured = Self::from(backend).await?;
+    pub(crate) async fn partial(storage: &Storage) -> Result<Self> {
+        let mut captured = Self::from(storage).await?;
         if let Some(reader) = captured.sizes.take() {
             let filled =
                 |it: Result<Pair, String>| it.unwrap_or_else(|key| Pair::new(&key, LOST_VALUE));
@@ -187,8 +188,8 @@ impl PreparedSnapshot {
 
 impl Backups {
     pub(crate) async fn save(&self, session: &Session) -> Result<SnapshotSource> {
-        self.storage.needs_raft_storage()?;
-        let source = Captured::from(&*self.backend).await?;
+        self.storage.log()?;
+        let source = Captured::from(&self.storage).await?;
         self.note_save();
         Ok(SnapshotSource::new(
             source,

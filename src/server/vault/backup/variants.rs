@@ -61,12 +61,12 @@ impl Backups {
         session: &Session,
         variant: SnapshotVariant,
     ) -> Result<(SnapshotSource, u64)> {
-        self.storage.needs_raft_storage()?;
+        self.storage.log()?;
         let current_seal = self.seal.archive_seal(session).await?;
         let mut captured = match variant.point {
             Some(point) => self.state_at(point).await?,
-            None if variant.is_partial => Captured::partial(&*self.backend).await?,
-            None => Captured::from(&*self.backend).await?,
+            None if variant.is_partial => Captured::partial(&self.storage).await?,
+            None => Captured::from(&self.storage).await?,
         };
         let entries = Arc::clone(&captured.source.entries);
         let core = blocking(move || Ok(OpeningEntries::with_mounts(entries()))).await?;

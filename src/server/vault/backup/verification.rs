@@ -35,14 +35,11 @@ pub(crate) fn routes() -> Vec<Route> {
 
 async fn verify(call: Call) -> Result<Response> {
     call.storage.refuse_on_standby(&call.request)?;
-    let (wanted, backend) = (
-        call.fields().count("index")?,
-        Arc::clone(&call.owner.backend),
-    );
+    let (wanted, storage) = (call.fields().count("index")?, Arc::clone(&call.storage));
     // A view keeps the tables that it reads from being removed.
     drop(call);
     let first = if wanted == 0 { Step::Begin } else { Step::Poll };
-    let (mut latest, begun) = (backend.verify(first).await?, Instant::now());
+    let (mut latest, begun) = (storage.log()?.verify(first).await?, Instant::now());
     if latest.index < wanted {
         return bad("this node knows of no verification at that index: begin another");
     }
@@ -54,7 +51,7 @@ async fn verify(call: Call) -> Result<Response> {
     };
     while is_waiting(&latest) && begun.elapsed() < WAIT_MAX {
         sleep(PAUSE).await;
-        latest = backend.verify(Step::Poll).await?;
+        latest = storage.log()?.verify(Step::Poll).await?;
     }
     let (is_complete, statuses) = (!is_waiting(&latest), statuses(&latest));
     let describe = |((node_id, finding), status): (&(String, _), _)| {
@@ -67,7 +64,7 @@ async fn verify(call: Call) -> Result<Response> {
         .filter(|it| matches!(*it.1, "differs" | "inconsistent"));
     let differing = Vec::from_iter(differing.map(|(member, _)| &member.0));
     if is_complete {
-        backend.verify(Step::Enforce).await?;
+        storage.log()?.verify(Step::Enforce).await?;
     }
     Ok(data(object(json!({
         "index": latest.index,

@@ -14,7 +14,7 @@ use crate::barrier::{BarrierError, KEYRING_PATH, STORED_ROOT_KEY_PATH, UnsealKey
 use crate::logical::bad;
 use crate::membership::challenge::{ANSWER_BYTES, Answer, Claim};
 use crate::membership::{MemberKey, PeerKeys};
-use crate::physical::{JoinGrant, PeerInfo, RaftRole};
+use crate::physical::{JoinGrant, PeerInfo};
 use crate::types::LogIndex;
 use crate::vault::auto_seal::{RECOVERY_KEY, Seals};
 use crate::vault::members::admission;
@@ -125,7 +125,7 @@ impl Joiner {
         let claim = Claim {
             server_id: &self.backend.node_id(),
             cluster_address: &self.options.cluster_address,
-            incarnation: self.backend.incarnation(),
+            incarnation: self.backend.membership().map_or(0, |it| it.incarnation()),
             non_voter: held.non_voter,
         };
         // Send a proof, because the recipient could use the answer itself to join (D-020).
@@ -156,8 +156,10 @@ impl Joiner {
         let failed = |text: String| (JoinFailure::Protocol, text);
         let unexpected = || failed("unexpected response to the challenge answer".to_owned());
         let grant = grant(unseal_key, reply, incarnation).ok_or_else(unexpected)?;
-        if reply.get("tables") == Some(&Value::Bool(true)) {
-            let enabled = self.backend.enable_tables().await;
+        if reply.get("tables") == Some(&Value::Bool(true))
+            && let Some(log) = self.backend.log()
+        {
+            let enabled = log.enable_tables().await;
             enabled.map_err(|error| failed(error.to_string()))?;
         }
         Ok(grant)
@@ -207,7 +209,7 @@ impl Joiner {
         if state.join.as_ref().is_none_or(|join| join.is(held)) {
             state.joining = false;
             // No operator supplies shares, so the next attempt asks the current leader.
-            if self.backend.raft_role() == RaftRole::Election || held.is_automatic {
+            if self.storage.is_ha_only() || held.is_automatic {
                 state.join = None;
             }
         }

@@ -36,7 +36,7 @@ use tokio::task::AbortHandle;
 
 use crate::barrier::UnsealKey;
 use crate::logical::bad;
-use crate::physical::Backend;
+use crate::physical::parts::Lifecycle;
 use crate::vault::events::{Event, Subscriber};
 use crate::vault::printable::shown;
 use crate::vault::storage::Storage;
@@ -50,7 +50,7 @@ const JOINS_MAX: usize = 8;
 
 pub(super) struct Joiner {
     storage: Arc<Storage>,
-    backend: Arc<dyn Backend>,
+    backend: Arc<dyn Lifecycle>,
     options: Arc<VaultOptions>,
     leader_api: Arc<dyn LeaderApi>,
     state: Mutex<JoinState>,

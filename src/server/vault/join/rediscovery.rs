@@ -40,7 +40,7 @@ impl Joiner {
                     "no leader; probing cluster addresses from retry_join"
                 );
             }
-            self.backend.suggest_addresses(addresses);
+            self.storage.membership()?.suggest_addresses(addresses);
             backoff.begin_wait();
         }
         Ok(())

@@ -110,11 +110,11 @@ impl Members {
             address = joiner.cluster_address,
             "peer is joining"
         );
-        self.backend.admit(joiner).await?;
+        self.storage.membership()?.admit(joiner).await?;
         let cluster_id = self.backend.cluster_id().ok_or_else(|| {
             VaultError::Internal("could not find the raft cluster's id".to_owned())
         })?;
-        let (membership_index, servers) = self.backend.committed_servers().await?;
+        let (membership_index, servers) = self.storage.membership()?.committed_servers().await?;
         if !servers.iter().any(|server| server.node_id == name) {
             let text = format!("{name:?} was removed while joining: retry the join");
             return Err(VaultError::Internal(text));
@@ -129,7 +129,7 @@ impl Members {
             "cluster_id": hex::encode(cluster_id),
             "member_since_sealed": BASE64.encode(since),
             // The joiner learns the members' feature levels only after its first snapshot.
-            "tables": self.backend.has_enabled_tables(),
+            "tables": self.backend.log().is_some_and(|it| it.has_enabled_tables()),
             "peers": servers.iter().map(peer_json).collect::<Vec<_>>(),
             "tls_keyring_sealed": BASE64.encode(sealed),
         }));

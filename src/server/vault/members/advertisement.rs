@@ -3,7 +3,6 @@
 use serde_json::json;
 
 use super::Members;
-use crate::physical::RaftRole;
 use crate::vault::storage::{Committed, Session};
 use crate::vault::{Result, as_url, internal, lock, text_field, uuid};
 
@@ -14,7 +13,7 @@ impl Members {
     pub(super) async fn advertise(&self) {
         let seen = self.backend.leadership().borrow().clone();
         let is_due = seen.is_leader && *lock(&self.advertised) != Some(seen.term);
-        if self.backend.raft_role() != RaftRole::Election || !is_due {
+        if !self.storage.is_ha_only() || !is_due {
             return;
         }
         match self.write_leader().await {

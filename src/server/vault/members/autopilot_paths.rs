@@ -71,9 +71,10 @@ impl Members {
             return Ok(self.autopilot_initial.clone());
         };
         let json = session.decrypt(AUTOPILOT, stored)?;
+        let membership = self.storage.membership()?;
         Ok(parse(&json).unwrap_or_else(|| {
             tracing::warn!("ignoring invalid stored autopilot configuration");
-            self.backend.autopilot()
+            membership.autopilot()
         }))
     }
 
@@ -123,7 +124,9 @@ impl Members {
         }
         match self.decode_autopilot(session, stored.as_deref()) {
             Ok(config) => {
-                self.backend.set_autopilot(config);
+                self.backend
+                    .membership()
+                    .inspect(|it| it.set_autopilot(config));
                 followed.applied = stored;
             }
             Err(_) if followed.unreadable == stored => {}
@@ -162,7 +165,7 @@ async fn read_state(call: Call) -> Result<Response> {
         return Err(VaultError::NotFound);
     }
     Ok(data(state_json(
-        &call.owner.backend.cluster_health()?,
+        &call.storage.membership()?.cluster_health()?,
         &call.owner.options.version,
     )))
 }

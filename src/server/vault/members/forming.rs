@@ -59,7 +59,11 @@ impl Members {
         let mut count = servers.len();
         for server in servers.into_iter().filter(|it| !it.voter && !it.non_voter) {
             if self.options.bootstrap_expect <= count {
-                let promoted = self.backend.change_vote(server.node_id, true, false).await;
+                let promoted = self
+                    .storage
+                    .membership()?
+                    .change_vote(server.node_id, true, false)
+                    .await;
                 count -= usize::from(promoted.is_err());
             }
         }

@@ -115,7 +115,7 @@ async fn sign(storage: Weak<Storage>, anchor: PublicKey, channel: [u8; 32]) -> O
 
 /// The newest authentic notice from the other members and the addresses in `hints`.
 pub(crate) async fn request(storage: &Storage, hints: Vec<String>) -> Option<KeyNotice> {
-    let cluster = storage.backend().cluster_id()?;
+    let (cluster, log) = (storage.backend().cluster_id()?, storage.backend().log()?);
     let anchor = lineage::anchor(storage.backend().local().as_ref()).await?;
     let (membership_index, servers) = storage.backend().servers();
     // A node that `peers.json` left out may be further along a history that was abandoned.
@@ -129,7 +129,7 @@ pub(crate) async fn request(storage: &Storage, hints: Vec<String>) -> Option<Key
         .map(|server| server.address.clone())
         .chain(hints)
         .filter(|address| *address != storage.options().cluster_address)
-        .map(|address| storage.backend().request_notice(address, anchor))
+        .map(|address| log.request_notice(address, anchor))
         .collect();
     let (mut deadline, mut notices) = (Instant::now() + TIMEOUT, Vec::new());
     while let Ok(Some(response)) = timeout_at(deadline, requests.next()).await {

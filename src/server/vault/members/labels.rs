@@ -40,6 +40,7 @@ impl Members {
     }
 
     async fn exchange_labels(&self, session: &Session) -> Result<()> {
+        let membership = self.storage.membership()?;
         let stored = session.stored(LABELS).await?;
         let recorded: Labels = match &stored {
             Some(stored) => {
@@ -49,12 +50,12 @@ impl Members {
         };
         let known = std::mem::replace(&mut *lock(&self.labels), stored.clone());
         if known != stored {
-            self.backend.set_labels(recorded.clone());
+            membership.set_labels(recorded.clone());
         }
         if !self.storage.is_active() {
             return Ok(());
         }
-        let mut said = self.backend.labels();
+        let mut said = membership.labels();
         // Keep the label of a member that this leader has not heard from yet.
         for server in self.backend.servers().1 {
             if let Some(label) = recorded.get(&server.node_id) {

@@ -12,7 +12,7 @@ use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 use zeroize::Zeroizing;
 
 use crate::barrier::random_bytes;
-use crate::physical::{RaftRole, Reader};
+use crate::physical::Reader;
 use crate::vault::storage::{Session, Storage, Unsealed};
 use crate::vault::{Result, VaultError};
 
@@ -109,7 +109,7 @@ pub(super) async fn maintain(storage: &Storage, session: &Session) -> Result<()>
         return Ok(());
     };
     let is_restoring = storage.is_restoring();
-    if storage.backend().raft_role() != RaftRole::Storage || !storage.is_active() || is_restoring {
+    if storage.backend().log().is_none() || !storage.is_active() || is_restoring {
         return Ok(());
     }
     let fingerprint = fingerprint(cluster, &session.unsealed);

@@ -10,7 +10,7 @@ use crate::logical::{Fields, Schema, Secondary, bad, data};
 use crate::membership::autopilot::HERE_WITHIN;
 use crate::membership::{Forecast, Quorum, ServerHealth};
 use crate::physical::{MemberWish, PhysicalError};
-use crate::vault::{Request, Response, Result, internal, object};
+use crate::vault::{Request, Response, Result, VaultError, internal, object};
 
 /// A new leader hears from every live member within this time.
 const HEARD_OF_WITHIN: Duration = Duration::from_secs(3);
@@ -91,12 +91,17 @@ impl Members {
         let forecast = match self.settled_forecast(&ask.server_id, wish).await {
             Ok(forecast) => forecast,
             // Removing an unknown server succeeds.
-            Err(PhysicalError::UnknownServer { .. }) if wish == MemberWish::Remove => {
+            Err(VaultError::Physical(PhysicalError::UnknownServer { .. }))
+                if wish == MemberWish::Remove =>
+            {
                 if ask.dry_run {
                     return Ok(nothing_to_do());
                 }
                 // Waits for an earlier removal to commit.
-                self.backend.remove(ask.server_id, ask.force).await?;
+                self.storage
+                    .membership()?
+                    .remove(ask.server_id, ask.force)
+                    .await?;
                 return Ok(Response::default());
             }
             Err(error) => return Err(error.into()),
@@ -113,9 +118,19 @@ impl Members {
         }
         let (server_id, force) = (ask.server_id.clone(), ask.force);
         let changed = match wish {
-            MemberWish::Remove => self.backend.remove(server_id, force).await,
-            MemberWish::Promote => self.backend.change_vote(server_id, true, force).await,
-            MemberWish::Demote => self.backend.change_vote(server_id, false, force).await,
+            MemberWish::Remove => self.storage.membership()?.remove(server_id, force).await,
+            MemberWish::Promote => {
+                self.storage
+                    .membership()?
+                    .change_vote(server_id, true, force)
+                    .await
+            }
+            MemberWish::Demote => {
+                self.storage
+                    .membership()?
+                    .change_vote(server_id, false, force)
+                    .await
+            }
         };
         match changed {
             // A concurrent change invalidated the forecast.
@@ -136,14 +151,10 @@ impl Members {
     }
 
     // Retries on a new leader, to which members look silent until it has heard from them.
-    async fn settled_forecast(
-        &self,
-        server_id: &str,
-        wish: MemberWish,
-    ) -> Result<Forecast, PhysicalError> {
+    async fn settled_forecast(&self, server_id: &str, wish: MemberWish) -> Result<Forecast> {
         let asked = Instant::now();
         loop {
-            let forecast = self.backend.forecast(server_id, wish)?;
+            let forecast = self.storage.membership()?.forecast(server_id, wish)?;
             if forecast.objection().is_none() || self.knows_members(asked) {
                 return Ok(forecast);
             }
@@ -171,9 +182,12 @@ impl Members {
         }
         if ask.dry_run {
             let own = self.backend.node_id();
-            let forecast = self.backend.forecast(&own, MemberWish::Promote)?;
+            let forecast = self
+                .storage
+                .membership()?
+                .forecast(&own, MemberWish::Promote)?;
             let mut told = forecast_json(forecast);
-            let health = self.backend.cluster_health()?;
+            let health = self.storage.membership()?.cluster_health()?;
             let target = |server: &&ServerHealth| server.node_id == ask.server_id;
             let target = health.servers.iter().find(target);
             if target.is_some_and(|server| HERE_WITHIN <= server.last_contact) {
@@ -184,7 +198,7 @@ impl Members {
             return Ok(data(object(told)));
         }
         if ask.server_id.is_empty() {
-            self.backend.step_down().await?;
+            self.storage.membership()?.step_down().await?;
         } else {
             self.hand_over_when_known(&ask.server_id).await?;
         }
@@ -192,12 +206,16 @@ impl Members {
     }
 
     /// A new leader refuses a target until it has heard from it.
-    async fn hand_over_when_known(&self, server_id: &str) -> Result<(), PhysicalError> {
+    async fn hand_over_when_known(&self, server_id: &str) -> Result<()> {
         let asked = Instant::now();
         loop {
-            let result = self.backend.hand_over(server_id.to_owned()).await;
+            let result = self
+                .storage
+                .membership()?
+                .hand_over(server_id.to_owned())
+                .await;
             if !matches!(result, Err(PhysicalError::Refused { .. })) || self.knows_members(asked) {
-                return result;
+                return Ok(result?);
             }
             tokio::time::sleep(FORECAST_PAUSE).await;
         }

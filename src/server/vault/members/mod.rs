@@ -19,8 +19,8 @@ use zeroize::Zeroizing;
 
 use crate::barrier::random_bytes;
 use crate::membership::AutopilotConfig;
-use crate::physical::Backend;
 use crate::physical::measure::{Measured, Series};
+use crate::physical::parts::Lifecycle;
 use crate::types::StoredValue;
 use crate::vault::events::{Event, Subscriber};
 use crate::vault::storage::Storage;
@@ -34,7 +34,7 @@ type Route = crate::logical::Route<Call>;
 
 pub(super) struct Members {
     storage: Arc<Storage>,
-    backend: Arc<dyn Backend>,
+    backend: Arc<dyn Lifecycle>,
     options: Arc<VaultOptions>,
     generate_peer_keyring: fn() -> Vec<u8>,
     peer_keyring: Mutex<PeerKeyringState>,
@@ -64,7 +64,8 @@ impl Members {
             peer_keyring: Mutex::default(),
             challenge_seed: random_bytes(),
             challenge_rates: Mutex::default(),
-            autopilot_initial: storage.backend().autopilot(),
+            autopilot_initial: (storage.backend().membership())
+                .map_or_else(Default::default, |it| it.autopilot()),
             autopilot: tokio::sync::Mutex::default(),
             labels: Mutex::default(),
             advertised: Mutex::default(),
@@ -74,8 +75,9 @@ impl Members {
     }
 
     pub(super) fn start(self: &Arc<Self>, tasks: &Tasks) {
-        self.backend
-            .serve_notices(key_notice::source(Arc::downgrade(&self.storage)));
+        if let Some(log) = self.backend.log() {
+            log.serve_notices(key_notice::source(Arc::downgrade(&self.storage)));
+        }
         let task = ("member settings", When::Unsealed, Wake::OnLeadership);
         tasks.spawn(task, self, |members, ()| {
             Box::pin(members.follow_settings())
@@ -87,6 +89,9 @@ impl Members {
     }
 
     async fn follow_settings(&self) -> Result<()> {
+        if self.backend.membership().is_none() {
+            return Ok(());
+        }
         if self.storage.is_active() {
             let silences = self
                 .backend

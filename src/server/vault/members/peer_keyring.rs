@@ -121,6 +121,9 @@ impl Members {
 
     /// Extends the lineage and follows the stored keyring.
     pub(super) async fn maintain_keys(&self) -> Result<()> {
+        if self.backend.membership().is_none() {
+            return Ok(());
+        }
         let unsealed = &self.storage.keys().ok_or(VaultError::Sealed)?;
         let session = Session::new(self.backend.local(), Arc::clone(unsealed));
         if 1 < self.backend.servers().1.len()
@@ -159,7 +162,10 @@ impl Members {
     }
 
     async fn renew_peer_keyring(&self, session: &Session, stored: &Stored) -> Result<()> {
-        let behind = self.backend.members_without(stored.keyring.digest());
+        let behind = self
+            .storage
+            .membership()?
+            .members_without(stored.keyring.digest());
         let seen = {
             let state = lock(&self.peer_keyring);
             let age = age_by_clock(&stored.keyring);
@@ -197,7 +203,13 @@ impl Members {
         batch.expect(PEER_KEYRING, Some(&stored.value));
         batch.put(PEER_KEYRING, &next.to_stored());
         let digest = stored.keyring.digest();
-        if step == Step::Offer && self.backend.members_without(digest).is_empty() {
+        if step == Step::Offer
+            && self
+                .storage
+                .membership()?
+                .members_without(digest)
+                .is_empty()
+        {
             // Every member has had the restored storage for a rotation period.
             batch.delete(SUCCESSION);
         }
@@ -237,7 +249,7 @@ impl Members {
             "active_key_id": keyring.active_key_id,
             "keys": keyring.keys.iter().map(key).collect::<Vec<_>>(),
             "rotation_period": self.options.keyring_rotation_period.as_secs(),
-            "waiting_for": self.backend.members_without(keyring.digest()),
+            "waiting_for": self.storage.membership()?.members_without(keyring.digest()),
         }))))
     }
 

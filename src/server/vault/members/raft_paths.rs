@@ -41,7 +41,11 @@ pub(crate) fn routes() -> Vec<Route> {
 
 impl Members {
     async fn configuration(&self) -> Result<Response> {
-        let (index, servers) = self.backend.committed_servers().await?;
+        if self.storage.is_ha_only() && !self.backend.is_member() {
+            let reason = "raft storage is not initialized".to_owned();
+            return Err(crate::physical::PhysicalError::Refused { reason }.into());
+        }
+        let (index, servers) = self.storage.membership()?.committed_servers().await?;
         let servers: Vec<Value> = servers
             .iter()
             .map(|server| {

@@ -9,7 +9,6 @@ use super::routing::Target;
 use super::trail::Trail;
 use super::{Exchange, Pipeline};
 use crate::logical::{Access, Output};
-use crate::physical::RaftRole;
 use crate::vault::policies::Operation;
 use crate::vault::storage::Session;
 use crate::vault::tokens::Visitor;
@@ -260,8 +259,7 @@ impl Pipeline {
         error: Option<&VaultError>,
     ) {
         // An anonymous client must not cause database queries unless a control needs them.
-        if self.storage.backend().raft_role() != RaftRole::Storage && !self.owners.controls.apply()
-        {
+        if self.storage.backend().log().is_none() && !self.owners.controls.apply() {
             return;
         }
         let logged = async {

@@ -5,7 +5,6 @@ use std::sync::{Arc, LazyLock};
 use super::host::hosted;
 use super::{Call, Dispatch, Route, documentation, endpoint_routes, locked_users};
 use crate::logical::{Handler, Reply};
-use crate::physical::RaftRole;
 use crate::vault::backup::{auto_snapshots, loaded_snapshot};
 use crate::vault::members::{admission, autopilot_paths, member_paths, raft_paths};
 use crate::vault::seal::root_generation::Issuer;
@@ -14,7 +13,7 @@ use crate::vault::seal::{
 };
 use crate::vault::system::{audit_check, mount_paths, remount, sys_paths, tools, usage, versions};
 use crate::vault::tokens::{Caller, capabilities, cubbyhole, lease_paths, quotas, wrapping};
-use crate::vault::{Result, VaultError, backup, controls, identity, policies, replication, tokens};
+use crate::vault::{Result, backup, controls, identity, policies, replication, tokens};
 
 /// Makes a folder's routes ones that the pipeline can run, by lending them their owner.
 macro_rules! lend {
@@ -108,13 +107,11 @@ fn issuers(dispatch: Dispatch) -> Issuer {
 }
 
 async fn with_raft(call: Call, handler: Handler<Call>) -> Result<Reply> {
-    match call.storage.backend().raft_role() {
-        RaftRole::None => Err(VaultError::UnsupportedPath),
-        _ => handler(call).await,
-    }
+    call.storage.membership()?;
+    handler(call).await
 }
 
 async fn with_raft_storage(call: Call, handler: Handler<Call>) -> Result<Reply> {
-    call.storage.needs_raft_storage()?;
+    call.storage.log()?;
     handler(call).await
 }

@@ -25,7 +25,7 @@ impl<'a> Follower<'a> {
         let (sender, receiver) = mpsc::channel(1);
         let (staged, restored) = tokio::join!(
             self.stage(round, sender),
-            replication.backend.restore(entries_of(receiver))
+            replication.storage.log()?.restore(entries_of(receiver))
         );
         // The edit has kept other writers out until the swap.
         drop(staged?);
@@ -90,7 +90,8 @@ impl Replication {
     /// final entry has no precondition.
     pub(super) async fn abort_staged_copy(&self) -> Result<()> {
         match self
-            .backend
+            .storage
+            .log()?
             .restore(Box::new(std::iter::once(Err(incomplete()))))
             .await
         {

@@ -61,7 +61,8 @@ async fn follow(replication: &Replication) -> Result<()> {
     let (wire, welcome) = replication.connect_to_primary(&upstream, &identity).await?;
     if lock(activity).needs_copy(&state) {
         replication
-            .backend
+            .storage
+            .log()?
             .check_room_to_restore(welcome.state_bytes)?;
     }
     lock(activity).started = Some(SystemTime::now());

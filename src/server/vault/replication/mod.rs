@@ -25,7 +25,7 @@ mod wire;
 
 use std::sync::{Arc, Mutex};
 
-use crate::physical::{Backend, RaftRole};
+use crate::physical::parts::Lifecycle;
 use crate::vault::events::{Event, Subscriber};
 use crate::vault::seal::Seal;
 use crate::vault::storage::Storage;
@@ -44,7 +44,7 @@ type Route = crate::logical::Route<Call>;
 /// A node's part in replication. Everything durable is in [`state`].
 pub(super) struct Replication {
     storage: Arc<Storage>,
-    backend: Arc<dyn Backend>,
+    backend: Arc<dyn Lifecycle>,
     options: Arc<VaultOptions>,
     seal: Arc<Seal>,
     activity: Mutex<status::Activity>,
@@ -84,7 +84,7 @@ impl Replication {
 
     /// `replication_dr_mode` of `sys/health`.
     pub(super) async fn dr_mode(&self) -> &'static str {
-        if self.backend.raft_role() != RaftRole::Storage {
+        if self.backend.log().is_none() {
             return Role::Disabled.name();
         }
         // Not through a session: a health check must not wait for the lifecycle lock.

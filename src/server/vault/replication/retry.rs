@@ -33,7 +33,7 @@ impl Obstacle {
     /// Fails while the obstacle remains. The quota is compared with the primary's size later.
     pub(super) async fn probe(self, replication: &Replication, session: &Session) -> Result<()> {
         match self {
-            Self::Disk => Ok(replication.backend.check_room_to_restore(0)?),
+            Self::Disk => Ok(replication.storage.log()?.check_room_to_restore(0)?),
             Self::Quota => Ok(()),
             Self::KeyService => replication.seal.seal_in_use(session).await.map(drop),
         }

@@ -7,7 +7,6 @@ use super::promotion::promote;
 use super::status::{merkle_check, status};
 use super::{Call, Route, roles};
 use crate::logical::{Access, Body, Handler, Reply, Schema, Secondary, bad, data, object};
-use crate::physical::RaftRole;
 use crate::vault::Result;
 use crate::vault::call::{OPERATION_REQUEST, require_secondary};
 
@@ -45,7 +44,7 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 async fn check_change(call: Call, handler: Handler<Call>) -> Result<Reply> {
-    if call.storage.backend().raft_role() != RaftRole::Storage {
+    if call.storage.backend().log().is_none() {
         return bad("DR replication requires raft storage");
     }
     if call.request.wrap_ttl.is_some() {

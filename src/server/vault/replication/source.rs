@@ -46,7 +46,7 @@ impl Acceptor for Listener {
         let replication = self.replication.clone();
         let task = self.runtime.spawn(async move {
             let replication = replication.upgrade()?;
-            replication.storage.needs_raft_storage().ok()?;
+            replication.storage.log().ok()?;
             let session = replication.storage.local_session().await.ok()?;
             replication.storage.refuse_in_drill(&session).await.ok()?;
             let secondaries = State::read(&session).await.ok()?.source?.secondaries;
@@ -325,6 +325,7 @@ impl Connection<'_> {
         let after = |base: Point| {
             self.replication
                 .backend
+                .log()?
                 .applied_between(base.index, now.index)
         };
         match held.digest {

@@ -195,7 +195,7 @@ impl Activity {
 /// Needs no quorum: without an active node, a standby reports what it has stored.
 pub(super) async fn status(call: &Call) -> Result<Map<String, Value>> {
     let (replication, mut confirmed) = (&call.owner, None);
-    if replication.storage.needs_raft_storage().is_ok()
+    if replication.storage.log().is_ok()
         && replication.backend.leadership().borrow().leader.is_some()
     {
         replication.storage.refuse_on_standby(&call.request)?;

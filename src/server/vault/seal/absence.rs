@@ -11,7 +11,6 @@ use tokio::sync::MutexGuard;
 
 use super::{Seal, SealState};
 use crate::barrier::{STORED_ROOT_KEY_PATH, UnsealKey};
-use crate::physical::RaftRole;
 use crate::vault::auto_seal::Seals;
 use crate::vault::members::key_notice;
 use crate::vault::members::key_notice::KeyNotice;
@@ -91,7 +90,7 @@ pub(super) async fn maintain(
 }
 
 fn may_be_outdated(seal: &Seal) -> bool {
-    if seal.backend.raft_role() != RaftRole::Storage || !seal.storage.has_joined() {
+    if seal.backend.log().is_none() || !seal.storage.has_joined() {
         return false;
     }
     match !seal.storage.is_sealed() {

@@ -8,7 +8,7 @@ use tokio::sync::MutexGuard;
 
 use super::Seal;
 use crate::logical::bad;
-use crate::physical::{PhysicalError, RaftRole};
+use crate::physical::PhysicalError;
 use crate::vault::members::autopilot_paths::AUTOPILOT;
 use crate::vault::storage::{
     Batch, CLUSTER_INFO, Committed, PEER_KEYRING, SERVING_WITHIN, Unsealed,
@@ -23,7 +23,7 @@ impl Seal {
     /// archive or a migration. After a crash, the next unseal repeats this. A keyring in shared
     /// storage stays unless `may_replace` is set. The caller holds the transition lock.
     pub(crate) async fn finish_bootstrap(&self, keys: &Unsealed, may_replace: bool) -> Result<()> {
-        let elects = self.backend.raft_role() == RaftRole::Election;
+        let elects = self.storage.is_ha_only();
         let keyring = self.members.first_keyring(keys).await?;
         self.backend.start(keyring.to_vec().into()).await?;
         let deadline = Instant::now() + SERVING_WITHIN;
@@ -71,7 +71,7 @@ impl Seal {
 
     /// Opens storage that has no peer keyring. The caller holds the transition lock.
     pub(crate) async fn open_without_keyring(&self, unsealed: Unsealed) -> Result<()> {
-        let is_storage = self.backend.raft_role() == RaftRole::Storage;
+        let is_storage = self.backend.log().is_some();
         let own = self.backend.node_id();
         let (_, servers) = self.backend.servers();
         if !is_storage || servers.iter().all(|server| server.node_id == own) {
@@ -108,7 +108,7 @@ impl Seal {
             return Err(VaultError::Sealed);
         }
         self.joiner.refuse_with_self_init()?;
-        self.storage.needs_raft_storage()?;
+        self.storage.log()?;
         if self.backend.cluster_id().is_some() {
             return bad(
                 "the data directory was prepared for joining a cluster: use an empty one to \

@@ -6,11 +6,11 @@ use serde_json::json;
 use zeroize::Zeroizing;
 
 use super::Seal;
-use super::migration::refuse_migrating;
+use super::migration::refuse_own_migration;
 use crate::barrier;
 use crate::barrier::{Barrier, KEYRING_PATH, Keyring, RootKey, UnsealKey};
 use crate::logical::bad;
-use crate::physical::{PhysicalError, RaftRole};
+use crate::physical::PhysicalError;
 use crate::vault::auto_seal::{Shares, put_seal_under};
 use crate::vault::mounts::{MountEntry, Table};
 use crate::vault::policies::put_built_in;
@@ -91,7 +91,7 @@ impl Seal {
         if self.initialized().await {
             return Err(VaultError::AlreadyInitialized);
         }
-        refuse_migrating(self.backend.as_ref()).await?;
+        refuse_own_migration(self.backend.as_ref()).await?;
         self.storage.refuse_during_restore()
     }
 
@@ -101,7 +101,7 @@ impl Seal {
         let info = json!({"name": name, "id": uuid()}).to_string();
         batch.put(CLUSTER_INFO, info.as_bytes());
         batch.put(INDEX_HEADER_KEY, uuid().as_bytes());
-        if self.backend.raft_role() == RaftRole::None {
+        if self.backend.membership().is_none() {
             return Ok(());
         }
         self.members.put_initial_autopilot(batch);

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use super::{Seal, wait_briefly};
 use crate::barrier::{KEYRING_PATH, STORED_ROOT_KEY_PATH, UnsealKey};
 use crate::logical::bad;
-use crate::physical::RaftRole;
 use crate::vault::join::{Attempt, HeldJoin, given_up};
 use crate::vault::tasks::Backoff;
 use crate::vault::{JoinBody, JoinTarget, Result, internal, lock};
@@ -17,14 +16,13 @@ impl Seal {
     /// See `Vault::join`.
     pub(crate) async fn join(&self, body: JoinBody) -> Result<bool> {
         let names_leader = !body.leader_api_addr.is_empty() || !body.auto_join.is_empty();
-        let role = self.backend.raft_role();
-        match role {
-            RaftRole::None => return internal("raft backend not in use"),
-            RaftRole::Election if self.storage.is_sealed() => {
-                return internal("node must be unsealed before joining");
-            }
-            RaftRole::Election if names_leader => return internal(ADDRESS_GIVEN),
-            _ => {}
+        let is_ha_only = self.storage.is_ha_only();
+        if self.backend.membership().is_none() {
+            return internal("raft backend not in use");
+        } else if is_ha_only && self.storage.is_sealed() {
+            return internal("node must be unsealed before joining");
+        } else if is_ha_only && names_leader {
+            return internal(ADDRESS_GIVEN);
         }
         let targets = vec![body.target().or_else(bad)?];
         if body.leader_client_cert.is_empty() != body.leader_client_key.is_empty() {
@@ -38,9 +36,9 @@ impl Seal {
             return Ok(false);
         }
         let _permit = self.joiner.admit(body.non_voter)?;
-        match role {
-            RaftRole::Election => self.join_by_storage(&targets, body.non_voter).await?,
-            _ => {
+        match is_ha_only {
+            true => self.join_by_storage(&targets, body.non_voter).await?,
+            false => {
                 self.hold_challenge((targets.into(), body.non_voter, false))
                     .await?
             }
@@ -75,7 +73,7 @@ impl Seal {
     /// can start it. In a cluster that began with a large state, the keys come after all of that.
     pub(super) fn is_join_interrupted(&self) -> bool {
         let (own, local) = (self.backend.node_id(), self.backend.local());
-        self.backend.raft_role() == RaftRole::Storage
+        self.backend.log().is_some()
             && self.storage.has_joined()
             && local.has_now(KEYRING_PATH) == Some(false)
             && !self.backend.servers().1.iter().any(|it| it.node_id == own)
@@ -83,7 +81,7 @@ impl Seal {
 
     /// One round of a retried join. Returns whether the backoff starts over.
     async fn try_to_join(&self, targets: &Arc<[JoinTarget]>, non_voter: bool) -> bool {
-        if self.backend.raft_role() != RaftRole::Election {
+        if !self.storage.is_ha_only() {
             // `first_challenge` has logged the reasons for a failure.
             let attempt = (Arc::clone(targets), non_voter, true);
             return self.joiner.has_challenge() || self.hold_challenge(attempt).await.is_ok();

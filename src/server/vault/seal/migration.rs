@@ -3,7 +3,8 @@
 
 use serde::Deserialize;
 
-use crate::physical::{Backend, RaftRole};
+use crate::physical::parts::Lifecycle;
+use crate::physical::{Backend, RaftRole, Reader, ServerInfo};
 use crate::vault::VaultError;
 
 /// The key of the migration marker, which is unencrypted JSON.
@@ -29,15 +30,27 @@ struct Copy {
 /// # Errors
 /// `Internal` with the remedy, or a storage error.
 pub async fn refuse_migrating(backend: &dyn Backend) -> Result<(), VaultError> {
-    let Some(stored) = backend.local().value(MIGRATION).await? else {
+    let is_replicated = backend.raft_role() == RaftRole::Storage;
+    let others = (backend.servers().1).into_iter().filter(|_| is_replicated);
+    refuse_marked(&*backend.local(), &backend.node_id(), others).await
+}
+
+/// As [`refuse_migrating`].
+pub(super) async fn refuse_own_migration(backend: &dyn Lifecycle) -> Result<(), VaultError> {
+    let is_replicated = backend.log().is_some();
+    let others = (backend.servers().1).into_iter().filter(|_| is_replicated);
+    refuse_marked(&*backend.local(), &backend.node_id(), others).await
+}
+
+async fn refuse_marked(
+    view: &dyn Reader,
+    own: &str,
+    mut replicas: impl Iterator<Item = ServerInfo>,
+) -> Result<(), VaultError> {
+    let is_alone = replicas.all(|server| server.node_id == own);
+    let Some(stored) = view.value(MIGRATION).await?.filter(|_| is_alone) else {
         return Ok(());
     };
-    let own = backend.node_id();
-    let (_, servers) = backend.servers();
-    let is_alone = servers.iter().all(|server| server.node_id == own);
-    if backend.raft_role() == RaftRole::Storage && !is_alone {
-        return Ok(());
-    }
     let text = match serde_json::from_slice(&stored) {
         Err(_) => format!("{MIGRATION} in storage is not a valid migration marker"),
         Ok(Mark {

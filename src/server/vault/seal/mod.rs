@@ -29,7 +29,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use crate::physical::Backend;
+use crate::physical::parts::Lifecycle;
 use crate::seal::Progress;
 use crate::vault::events::{Event, Subscriber};
 use crate::vault::join::Joiner;
@@ -55,7 +55,7 @@ const HAND_OVER_WITHIN: Duration = Duration::from_secs(2);
 pub(super) struct Seal {
     this: Weak<Self>,
     storage: Arc<Storage>,
-    backend: Arc<dyn Backend>,
+    backend: Arc<dyn Lifecycle>,
     members: Arc<Members>,
     joiner: Arc<Joiner>,
     /// Held to change the keys, or to start or stop Raft. A request takes it only to follow a
@@ -179,8 +179,12 @@ impl Seal {
     pub(super) async fn shutdown(&self) {
         let _guard = self.transition.lock().await;
         lock(&self.auto_seal).is_sealed_on_request = true;
-        if self.storage.is_active() {
-            let handed_over = tokio::time::timeout(HAND_OVER_WITHIN, self.backend.step_down());
+        if let Some(membership) = self
+            .backend
+            .membership()
+            .filter(|_| self.storage.is_active())
+        {
+            let handed_over = tokio::time::timeout(HAND_OVER_WITHIN, membership.step_down());
             if let Ok(Err(error)) = handed_over.await {
                 tracing::info!(%error, "sealing without transferring leadership");
             }

@@ -9,7 +9,7 @@ use crate::barrier::{
     Barrier, BarrierError, KEYRING_PATH, Keyring, ROOT_KEY_PATH, RootKey, STORED_ROOT_KEY_PATH,
     UNSEAL_KEY_PATH, UnsealKey, upgrade_path,
 };
-use crate::physical::{BoxFuture, PhysicalError, RaftRole, Reader};
+use crate::physical::{BoxFuture, PhysicalError, Reader};
 use crate::types::StoredValue;
 use crate::vault::auto_seal::Seals;
 use crate::vault::events::Event;
@@ -186,7 +186,7 @@ impl Seal {
     /// snapshot is restored, and when a cluster that was bootstrapped from one is first unsealed.
     pub(crate) async fn follow_storage(&self) -> Result<Session> {
         let session = self.storage.local_session().await?;
-        if self.backend.raft_role() != RaftRole::Storage {
+        if self.backend.log().is_none() {
             return Ok(session);
         }
         let (held, reader) = (&session.unsealed, session.reader.as_ref());

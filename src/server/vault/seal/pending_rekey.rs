@@ -12,14 +12,14 @@ use crate::vault::storage::{SEAL_CONFIG, plaintext};
 
 /// The Shamir configurations that the pending rekeys would store.
 pub(super) async fn configs(seal: &Seal) -> Vec<SealConfig> {
-    let rekeys = seal.backend.unapplied_writes(UNSEAL_KEY_PATH).await;
+    let rekeys = pending(seal).await;
     let config = |rekey| SealConfig::parse(value_in(rekey, SEAL_CONFIG)?);
     rekeys.iter().filter_map(config).collect()
 }
 
 /// The unseal key of this node's state, if `key` is that of a pending rekey.
 pub(super) async fn former_key(seal: &Seal, key: &UnsealKey) -> Option<UnsealKey> {
-    let rekeys = seal.backend.unapplied_writes(UNSEAL_KEY_PATH).await;
+    let rekeys = pending(seal).await;
     let barrier = rekeys.iter().find_map(|rekey| {
         let root_key = key.open_root_key(value_in(rekey, STORED_ROOT_KEY_PATH)?);
         Barrier::open(&root_key.ok()?, value_in(rekey, KEYRING_PATH)?).ok()
@@ -35,6 +35,13 @@ pub(super) async fn former_key(seal: &Seal, key: &UnsealKey) -> Option<UnsealKey
         .open_root_key(&stored.await.ok()??)
         .ok()
         .map(|_| former)
+}
+
+async fn pending(seal: &Seal) -> Vec<Transaction> {
+    match seal.backend.log() {
+        Some(log) => log.unapplied_writes(UNSEAL_KEY_PATH).await,
+        None => Vec::new(),
+    }
 }
 
 fn value_in<'a>(transaction: &'a Transaction, path: &str) -> Option<&'a [u8]> {

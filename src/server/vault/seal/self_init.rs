@@ -2,7 +2,6 @@
 
 use super::Seal;
 use crate::barrier::{KEYRING_PATH, random_bytes};
-use crate::physical::RaftRole;
 use crate::physical::timeline::EventKind;
 use crate::vault::Result;
 use crate::vault::members::forming::FORMING;
@@ -26,7 +25,7 @@ impl Seal {
         }
         let _guard = self.transition.lock().await;
         self.may_init().await?;
-        if self.backend.raft_role() != RaftRole::Storage {
+        if self.backend.log().is_none() {
             let mut batch = Batch::new(&session.unsealed.barrier);
             batch.expect(KEYRING_PATH, None);
             (entries.into_iter()).for_each(|(key, value)| batch.put_plain(&key, value));
@@ -37,9 +36,11 @@ impl Seal {
         }
         entries.sort();
         let entries = Box::new(entries.into_iter().map(Ok));
-        self.backend.found(*random_bytes(), entries).await?;
+        self.storage.log()?.found(*random_bytes(), entries).await?;
         let message = "the cluster initialized itself on this node";
-        self.backend.add_to_timeline(EventKind::Membership, message);
+        self.storage
+            .membership()?
+            .add_to_timeline(EventKind::Membership, message);
         Ok(())
     }
 }

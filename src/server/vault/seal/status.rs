@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 
 use super::{Seal, absence};
-use crate::physical::{Problem, RaftRole};
+use crate::physical::Problem;
 use crate::seal::Progress;
 use crate::vault::storage::SEAL_CONFIG;
 use crate::vault::storage::seal_config::SealConfig;
@@ -64,7 +64,7 @@ impl Seal {
 
     /// Whether the node is initialized, has joined a cluster, or holds a join challenge.
     pub(crate) async fn initialized(&self) -> bool {
-        let is_stored = self.backend.raft_role() == RaftRole::Storage && self.backend.is_member();
+        let is_stored = self.backend.log().is_some() && self.backend.is_member();
         if is_stored || !self.storage.is_sealed() || self.joiner.has_challenge() {
             return true;
         }

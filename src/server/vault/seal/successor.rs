@@ -107,7 +107,7 @@ impl Seal {
         {
             return false;
         }
-        let told = self.backend.successions();
+        let told = (self.backend.log()).map_or_else(Vec::new, |it| it.successions());
         let Some(cluster_id) = self.backend.cluster_id().filter(|_| !told.is_empty()) else {
             return false;
         };

@@ -9,7 +9,6 @@ use super::consent::must_open_seal;
 use super::unseal::{check_length, decode_share};
 use crate::barrier::random_bytes;
 use crate::logical::bad;
-use crate::physical::RaftRole;
 use crate::seal::{Progress, Provided};
 use crate::vault::storage::seal_config::SealConfig;
 use crate::vault::storage::{PEER_KEYRING, SEAL_CONFIG, malformed};
@@ -77,18 +76,18 @@ impl Seal {
 /// Deletes `raft/force-bootstrap`, and returns whether it existed. A file that stayed would
 /// authorize any client later.
 pub(super) async fn take_permit(seal: &Seal) -> Result<bool> {
-    let elects = seal.backend.raft_role() == RaftRole::Election;
-    Ok(elects && seal.backend.take_bootstrap_permit().await?)
+    let elects = seal.storage.is_ha_only();
+    Ok(elects && seal.storage.membership()?.take_bootstrap_permit().await?)
 }
 
 fn check_mode(seal: &Seal) -> Result<()> {
     if seal.storage.is_sealed() {
         return sealed();
     }
-    match seal.backend.raft_role() {
-        RaftRole::Storage => Err(has_state(HAS_STATE)),
-        RaftRole::None => internal("raft backend not in use"),
-        RaftRole::Election => Ok(()),
+    match (seal.backend.membership(), seal.backend.log()) {
+        (None, _) => internal("raft backend not in use"),
+        (_, Some(_)) => Err(has_state(HAS_STATE)),
+        _ => Ok(()),
     }
 }
 

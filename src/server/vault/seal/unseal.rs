@@ -6,7 +6,7 @@ use zeroize::Zeroizing;
 
 use super::absence::Opens;
 use super::consent::WRONG_RECOVERY_KEY;
-use super::migration::refuse_migrating;
+use super::migration::refuse_own_migration;
 use super::opening::{OpenError, open_keyring};
 use super::{Seal, absence, pending_rekey};
 use crate::barrier::{
@@ -14,7 +14,7 @@ use crate::barrier::{
 };
 use crate::logical::bad;
 use crate::membership::PeerKeys;
-use crate::physical::{RaftRole, Reader};
+use crate::physical::Reader;
 use crate::seal::{Progress, Provided};
 use crate::vault::auto_seal::emergency::{self, EMERGENCY_KEY};
 use crate::vault::storage::Unsealed;
@@ -92,7 +92,7 @@ impl Seal {
         }
         let joins = self.joiner.has_challenge();
         // In HA-only mode a removed node must be unsealed before it can rejoin.
-        let holds_entries = self.backend.raft_role() == RaftRole::Storage;
+        let holds_entries = self.backend.log().is_some();
         if self.storage.is_removed() && !joins && holds_entries {
             let text = "node was removed from a HA cluster: let it join again";
             return internal(text);
@@ -189,15 +189,16 @@ impl Seal {
 
     /// Opens this node's storage and starts Raft. The caller holds the transition lock.
     pub(crate) async fn open(&self, unseal_key: UnsealKey) -> Result<()> {
-        refuse_migrating(self.backend.as_ref()).await?;
+        refuse_own_migration(self.backend.as_ref()).await?;
         let (unsealed, peer_keys) = self.open_local(unseal_key).await?;
         self.stop_if_due().await;
-        let has_raft = self.backend.raft_role() != RaftRole::None;
+        let has_raft = self.backend.membership().is_some();
         if has_raft && peer_keys.keyring.is_empty() && self.backend.is_member() {
             return self.open_without_keyring(unsealed).await;
         }
         let started = self.backend.start(peer_keys).await;
-        started.map_err(|error| match self.backend.peers_file_error() {
+        let peers_file_error = || self.backend.membership()?.peers_file_error();
+        started.map_err(|error| match peers_file_error() {
             Some(text) => VaultError::BadRequest(text),
             None => error.into(),
         })?;

@@ -3,7 +3,6 @@
 use serde_json::{Map, Value, json};
 
 use super::ambient;
-use crate::physical::RaftRole;
 use crate::physical::timeline::{Event, EventKind};
 use crate::vault::pipeline::{Exchange, RequestContext};
 use crate::vault::policies::Operation;
@@ -70,10 +69,7 @@ pub fn request_id(exchange: &Exchange) -> &str {
 
 /// The data of `sys/storage/raft/events`.
 pub fn events(vault: &Vault) -> Result<Value> {
-    let backend = vault.storage.backend();
-    if backend.raft_role() == RaftRole::None {
-        return Err(VaultError::UnsupportedPath);
-    }
+    let events = vault.storage.membership()?.timeline();
     let shown = |event: Event| {
         let kind = match event.kind {
             EventKind::Election => "election",
@@ -85,5 +81,5 @@ pub fn events(vault: &Vault) -> Result<Value> {
         };
         json!({"time": rfc3339(event.time), "kind": kind, "message": event.message})
     };
-    Ok(json!({"events": Vec::from_iter(backend.timeline().into_iter().map(shown))}))
+    Ok(json!({"events": Vec::from_iter(events.into_iter().map(shown))}))
 }

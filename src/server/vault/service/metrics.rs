@@ -1,6 +1,5 @@
 //! `sys/metrics`. A metric has Vault's name if it means the same; others begin with `holdfast`.
 
-use crate::physical::RaftRole;
 use crate::physical::measure::{Measured, Metric};
 use crate::vault::members::Members;
 use crate::vault::storage::Storage;
@@ -12,7 +11,7 @@ pub(super) fn of_node(storage: &Storage, members: &Members) -> Vec<Metric> {
     metrics.extend(own_state(storage));
     let build = Metric::gauge("holdfast.build_info", "1, with this node's version.", 1.0);
     metrics.push(build.of("version", VERSION));
-    if storage.backend().raft_role() != RaftRole::None {
+    if storage.backend().membership().is_some() {
         metrics.extend(raft_positions(storage));
         metrics.extend(members_health(storage, members.last_contact()));
     }
@@ -101,7 +100,7 @@ fn raft_positions(storage: &Storage) -> Vec<Metric> {
 
 /// Member health as the active node sees it; empty on a standby.
 fn members_health(storage: &Storage, contact: Measured) -> Vec<Metric> {
-    let Ok(health) = storage.backend().cluster_health() else {
+    let Ok(Ok(health)) = storage.membership().map(|it| it.cluster_health()) else {
         return Vec::new();
     };
 

@@ -100,7 +100,10 @@ impl Vault {
     /// `Sealed`; `Standby` when this node is not active; `PermissionDenied`.
     pub async fn step_down(&self, token: Option<&str>) -> Result<(), VaultError> {
         self.authorize_on_active(token, "sys/step-down").await?;
-        match self.storage.backend().step_down().await {
+        let Some(membership) = self.storage.backend().membership() else {
+            return Ok(());
+        };
+        match membership.step_down().await {
             // No other voter can lead, or this node has already stepped down. Vault and OpenBao
             // also succeed then, and stand for election again.
             Ok(()) | Err(PhysicalError::Refused { .. } | PhysicalError::NotLeader) => Ok(()),

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::physical::{Problem, RaftRole};
+use crate::physical::Problem;
 use crate::vault::storage::Storage;
 use crate::vault::tasks::{Wake, When};
 use crate::vault::{Vault, replication};
@@ -53,7 +53,7 @@ fn membership(storage: &Storage, known: &[Problem]) -> Option<Problem> {
     if storage.is_sealed() || known.iter().any(|problem| problem.is_outage) {
         return None;
     }
-    if storage.backend().raft_role() == RaftRole::Election && !storage.has_joined() {
+    if storage.is_ha_only() && !storage.has_joined() {
         return Some(Problem::outage(NO_CLUSTER));
     }
     if storage.is_cut_off() {

@@ -120,7 +120,7 @@ impl Vault {
             .await?;
         match loads {
             // Fail before the client uploads gigabytes.
-            false => self.storage.needs_raft_storage(),
+            false => self.storage.log().map(drop),
             true => self.may_load_snapshot(),
         }
     }
@@ -137,13 +137,13 @@ impl Vault {
 
     /// Fails unless Raft holds the data, which snapshots require.
     pub fn needs_raft_storage(&self) -> Result<(), VaultError> {
-        self.storage.needs_raft_storage()
+        self.storage.log().map(drop)
     }
 
     /// Checks that the token may write to `path`, and that this node is active on Raft storage.
     async fn may_restore(&self, token: Option<&str>, path: &str) -> Result<(), VaultError> {
         self.authorize_on_active(token, path).await?;
-        self.storage.needs_raft_storage()
+        self.storage.log().map(drop)
     }
 }
 

@@ -3,8 +3,8 @@
 use serde_json::{Map, Value};
 
 use super::metrics;
+use crate::physical::RaftStatus;
 use crate::physical::measure::Metric;
-use crate::physical::{RaftRole, RaftStatus};
 use crate::vault::mounts::gauges;
 use crate::vault::policies::Operation;
 use crate::vault::seal::AutoSealStatus;
@@ -36,12 +36,9 @@ impl Vault {
             return Err(VaultError::Sealed);
         }
         let seen = self.storage.backend().leadership().borrow().clone();
-        let role = self.storage.backend().raft_role();
-        let status = match role {
-            RaftRole::Storage => self.storage.backend().status(),
-            // Raft's indexes do not describe the data in other storage.
-            RaftRole::Election | RaftRole::None => RaftStatus::default(),
-        };
+        let backend = self.storage.backend();
+        // Raft's indexes do not describe the data in other storage.
+        let status = (backend.log()).map_or_else(RaftStatus::default, |_| backend.status());
         let leader = seen.leader.filter(|_| !self.storage.is_cut_off());
         let leader = leader.unwrap_or_default();
         let cluster_address = if seen.is_leader && leader.cluster_address.is_empty() {
@@ -50,7 +47,7 @@ impl Vault {
             leader.cluster_address
         };
         Ok(LeaderStatus {
-            alone: role == RaftRole::None,
+            alone: backend.membership().is_none(),
             is_self: seen.is_leader,
             active_time: seen.is_leader.then(|| self.storage.active_since()),
             leader_address: if seen.is_leader {
@@ -100,7 +97,7 @@ impl Vault {
             }
         }
         metrics.extend(self.backups.last_save_metric());
-        let has_schedules = self.storage.is_active() && self.storage.needs_raft_storage().is_ok();
+        let has_schedules = self.storage.is_active() && self.storage.log().is_ok();
         if let Some(session) = session.filter(|_| has_schedules) {
             metrics.extend(self.backups.auto_snapshot_metrics(&session).await);
             metrics.extend(self.replication.dr_metrics(&session).await);

@@ -6,7 +6,8 @@ use super::session::Session;
 use super::tentative::Tentative;
 use crate::barrier::Barrier;
 use crate::physical::bounds::SizeLimits;
-use crate::physical::{Backend, notes};
+use crate::physical::notes;
+use crate::physical::parts::Lifecycle;
 use crate::types::{Operation, Precondition, Term, Transaction};
 
 /// Writes that are applied atomically.
@@ -162,7 +163,7 @@ impl<'a> Batch<'a> {
     /// because full storage could then refuse it.
     pub(super) async fn count_encryptions(
         &mut self,
-        backend: &dyn Backend,
+        backend: &dyn Lifecycle,
     ) -> Option<Reservation<'a>> {
         let (barrier, operations) = (self.barrier, &self.transaction.operations);
         let usage = self.key_usage.filter(|usage| usage.needs_block(barrier))?;

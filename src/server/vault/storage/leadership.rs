@@ -5,7 +5,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use super::Storage;
 use super::unsealed::Caches;
-use crate::physical::{Lag, Leadership, RaftRole};
+use crate::physical::{Lag, Leadership};
 use crate::vault::events::Event;
 use crate::vault::{Request, Result, VaultError, lock};
 
@@ -97,7 +97,7 @@ impl Storage {
     }
 
     pub(crate) fn lag(&self) -> Option<Lag> {
-        let holds_entries = self.backend.raft_role() == RaftRole::Storage;
+        let holds_entries = self.backend.log().is_some();
         let leads = self.backend.leadership().borrow().is_leader;
         let lag = (holds_entries && !leads).then(|| self.backend.status().lag);
         lag.flatten()

@@ -13,7 +13,10 @@ impl Storage {
     /// Rejects a write that turns on `feature` while a member would not enforce it.
     /// Only the active node knows the members' versions.
     pub(crate) fn require_level(&self, level: u32, feature: &str) -> Result<()> {
-        let (labels, own) = (self.backend.labels(), self.backend.node_id());
+        let Some(membership) = self.backend.membership() else {
+            return Ok(());
+        };
+        let (labels, own) = (membership.labels(), self.backend.node_id());
         let mut servers = self.backend.servers().1;
         servers.retain(|server| match labels.get(&server.node_id) {
             _ if server.node_id == own => false,

@@ -26,7 +26,8 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use crate::barrier::BarrierError;
 use crate::logical::bad;
 pub(crate) use crate::logical::malformed;
-use crate::physical::{Backend, BoxFuture, PhysicalError, RaftRole, Reader, VALUE_BYTES_MAX};
+use crate::physical::parts::{Lifecycle, Log, Membership};
+use crate::physical::{BoxFuture, PhysicalError, Reader, VALUE_BYTES_MAX};
 use crate::types::{Outcome, Transaction};
 use crate::vault::events::{Event, Subscriber};
 use crate::vault::settings::Settings;
@@ -62,7 +63,7 @@ pub(crate) const TOKEN_SALT: &str = "sys/token/salt";
 pub(crate) const LOCKOUT: &str = "core/self-init-lockout";
 
 pub(crate) struct Storage {
-    backend: Arc<dyn Backend>,
+    backend: Arc<dyn Lifecycle>,
     options: Arc<VaultOptions>,
     settings: ArcSwap<Settings>,
     keys: ArcSwapOption<Unsealed>,
@@ -106,7 +107,7 @@ pub(crate) struct LeaseChange {
 }
 
 impl Storage {
-    pub(crate) fn new(backend: Arc<dyn Backend>, options: VaultOptions) -> Arc<Self> {
+    pub(crate) fn new(backend: Arc<dyn Lifecycle>, options: VaultOptions) -> Arc<Self> {
         Arc::new(Self {
             restore_epoch: backend.local().restore_epoch().into(),
             backend,
@@ -139,7 +140,7 @@ impl Storage {
         }
     }
 
-    pub(crate) fn backend(&self) -> &Arc<dyn Backend> {
+    pub(crate) fn backend(&self) -> &Arc<dyn Lifecycle> {
         &self.backend
     }
 
@@ -160,12 +161,19 @@ impl Storage {
     }
 
     /// Fails unless Raft holds the data.
-    pub(crate) fn needs_raft_storage(&self) -> Result<()> {
-        match self.backend.raft_role() {
-            RaftRole::Storage => Ok(()),
-            RaftRole::Election => bad("raft storage is not in use"),
-            RaftRole::None => Err(VaultError::UnsupportedPath),
-        }
+    pub(crate) fn log(&self) -> Result<&dyn Log> {
+        self.membership()?;
+        (self.backend.log()).map_or_else(|| bad("raft storage is not in use"), Ok)
+    }
+
+    /// Fails on a server that has its storage for itself.
+    pub(crate) fn membership(&self) -> Result<&dyn Membership> {
+        self.backend.membership().ok_or(VaultError::UnsupportedPath)
+    }
+
+    /// Whether Raft only elects the node that writes to a database.
+    pub(crate) fn is_ha_only(&self) -> bool {
+        self.backend.membership().is_some() && self.backend.log().is_none()
     }
 
     pub(crate) fn is_sealed(&self) -> bool {
@@ -292,7 +300,7 @@ impl Storage {
         const WARNING: &str = "the change is in effect, but not every member has recorded that: \
             keep the previous keys until the cluster has taken another write, because a node that \
             restarts before then may need them";
-        if self.backend.raft_role() == RaftRole::Storage
+        if self.backend.log().is_some()
             && let Err(error) = self.backend.commit(Transaction::default()).await
         {
             tracing::warn!(%error, "{WARNING}");

@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::dr::{self, Role};
 use super::{Session, Storage};
 use crate::logical::{Permit, bad};
+use crate::physical::Problem;
 use crate::physical::feed::DR_STATE_PATH;
-use crate::physical::{Problem, RaftRole};
 use crate::vault::Result;
 
 /// Entries that describe a cluster rather than its data. A restore keeps the cluster's and ignores
@@ -46,8 +46,7 @@ impl Storage {
 
     /// Whether this node's Raft storage has the entry, sealed or not.
     pub(crate) fn has_mark(&self, path: &str) -> bool {
-        self.backend.raft_role() == RaftRole::Storage
-            && self.backend.local().has_now(path) == Some(true)
+        self.backend.log().is_some() && self.backend.local().has_now(path) == Some(true)
     }
 
     /// A member whose configuration sets drill mode. One is enough, so that a copy stays harmless
@@ -79,7 +78,7 @@ impl Storage {
         if self.is_staging() {
             return bad(STAGING);
         }
-        let is_raft = self.backend.raft_role() == RaftRole::Storage;
+        let is_raft = self.backend.log().is_some();
         let is_stored = is_raft && session.stored(DRILL).await?.is_some();
         self.drill(is_stored).map_or(Ok(()), bad)
     }

@@ -58,9 +58,10 @@ fn ha_status(storage: &Storage) -> Response {
     let leadership = storage.backend().leadership().borrow().clone();
     let leader = leadership.leader.unwrap_or_default();
     let status = storage.backend().status();
-    let (own, labels) = (storage.backend().node_id(), storage.backend().labels());
+    let (own, membership) = (storage.backend().node_id(), storage.backend().membership());
+    let labels = membership.map(|it| it.labels()).unwrap_or_default();
     let node = |server: &ServerInfo| {
-        let announced = storage.backend().api_address_of(&server.node_id);
+        let announced = membership.and_then(|it| it.api_address_of(&server.node_id));
         let api_address = if server.node_id == own {
             storage.options().api_address.as_str()
         } else if server.node_id == leader.node_id {

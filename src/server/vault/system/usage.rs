@@ -206,8 +206,8 @@ async fn show(call: Call) -> Result<Response> {
     let (index, newest) = (session.reader.applied_index(), || {
         call.storage.backend().local()
     });
-    let scan = match call.storage.needs_raft_storage() {
-        Ok(()) => session.cache::<Scanner>().including(index, newest).await,
+    let scan = match call.storage.log() {
+        Ok(_) => session.cache::<Scanner>().including(index, newest).await,
         Err(_) => None,
     };
     if scan.as_ref().is_some_and(|scan| scan.by_folder.is_none()) {
@@ -237,7 +237,7 @@ pub(crate) async fn metrics(storage: &Storage, tokens: &Tokens, session: &Sessio
         let gauge = Metric::gauge("holdfast.usage.tokens", about, count as f64);
         metrics.push(gauge.of("mount", &mount).of("role", &role));
     }
-    let scanner = Some(session.cache::<Scanner>()).filter(|_| storage.needs_raft_storage().is_ok());
+    let scanner = Some(session.cache::<Scanner>()).filter(|_| storage.log().is_ok());
     let scan = scanner.and_then(|scanner| scanner.without_waiting(&session.reader));
     let mounts = scan.map(|scan| by_mount(&scan, &table)).unwrap_or_default();
     for (mount, size) in largest(mounts, OTHER.to_owned(), Size::add) {

@@ -153,7 +153,10 @@ impl Subscriber for Recorder {
 async fn leadership_and_restores_are_announced_once_each() {
     let node = unsealed().await;
     let (vault, recorder) = (&node.vault, Arc::new(Recorder::default()));
-    let storage = Storage::new(node.backend.clone(), VaultOptions::default());
+    let storage = Storage::new(
+        crate::physical::parts_of(node.backend.clone()),
+        VaultOptions::default(),
+    );
     storage.connect(Hooks {
         keyring: Arc::<Seal>::downgrade(&vault.seal),
         leases: vault.tokens.lease_watcher(),

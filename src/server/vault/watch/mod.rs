@@ -133,7 +133,8 @@ impl Watch {
                 continue;
             }
             // The node keeps an abandoned wait until the next entry, so this one is reused.
-            let applied = || self.storage.backend().await_applied(position + 1);
+            let log = self.storage.log()?;
+            let applied = || log.await_applied(position + 1);
             tokio::select! {
                 applied = awaited.get_or_insert_with(applied) => applied?,
                 () = self.wanted.notified() => continue,
@@ -147,8 +148,8 @@ impl Watch {
     async fn dispatch(&self, scopes: &mut Scopes) -> Result<u64> {
         let position = lock(&self.registry).position();
         let mut session = self.session().await?;
-        let backend = self.storage.backend();
-        let entries = backend.notes_from(position.index, &*session.reader, BATCH_ENTRIES_MAX);
+        let log = self.storage.log()?;
+        let entries = log.notes_from(position.index, &*session.reader, BATCH_ENTRIES_MAX);
         let oldest = self.nearest(&session, 0)?;
         let [from, to] =
             [entries.first(), entries.last()].map(|it| it.map_or(oldest, Cursor::from));
@@ -197,11 +198,7 @@ impl Watch {
 
     /// The position nearest to `index` from which this node can stream.
     fn nearest(&self, session: &Session, index: u64) -> Result<Cursor> {
-        match &self
-            .storage
-            .backend()
-            .notes_from(index, &*session.reader, 1)[..]
-        {
+        match &self.storage.log()?.notes_from(index, &*session.reader, 1)[..] {
             [entry, ..] => Ok(entry.into()),
             [] => bad("events need raft storage"),
         }

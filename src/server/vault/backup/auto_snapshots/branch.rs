@@ -88,7 +88,7 @@ impl Backups {
     pub(crate) async fn follow_branch(&self) -> Result<()> {
         let mut checked_term = self.branch_term.lock().await;
         let term = self.backend.leadership().borrow().term;
-        if self.storage.needs_raft_storage().is_err() {
+        if self.storage.log().is_err() {
             return Ok(());
         }
         let session = self.storage.local_session().await?;

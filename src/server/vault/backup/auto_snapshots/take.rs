@@ -114,7 +114,7 @@ impl Backups {
         drop(session);
         // Taken before the view, so that the stream has every change after it.
         let folder = self.archiving.folder().flatten().unwrap_or_default();
-        let captured = Captured::from(&*self.backend).await?;
+        let captured = Captured::from(&self.storage).await?;
         let (started, index) = (clock::now(), captured.source.index);
         let now = milliseconds(started);
         let since = started.duration_since(SystemTime::UNIX_EPOCH);

@@ -372,7 +372,7 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 async fn load_earlier(call: Call) -> Result<Response> {
-    call.storage.needs_raft_storage()?;
+    call.storage.log()?;
     let fields = Fields::of(call.request.body.as_ref());
     let text = |name| fields.has(name).then(|| fields.text(name)).transpose();
     let Some(point) = Point::parse(text("at")?.as_deref(), text("index")?.as_deref())? else {
@@ -389,14 +389,14 @@ pub(crate) async fn list_loaded(call: Call) -> Result<Response> {
 }
 
 fn list(call: &Call, is_earlier: bool) -> Result<Response> {
-    call.storage.needs_raft_storage()?;
+    call.storage.log()?;
     let mut listed = call.owner.loaded_snapshot.listed();
     listed.retain(|loaded| loaded.point.is_some() == is_earlier);
     keys(listed.iter().map(|loaded| loaded.id.clone()).collect())
 }
 
 fn named(call: &Call) -> Result<Option<Arc<LoadedSnapshot>>> {
-    call.storage.needs_raft_storage()?;
+    call.storage.log()?;
     Ok(call.owner.loaded_snapshot.find(call.param("snapshot_id")))
 }
 

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use super::Stored;
 use crate::membership::Keyring;
-use crate::physical::RaftRole;
 use crate::vault::members::Members;
 use crate::vault::storage::{Committed, PEER_KEYRING, Session};
 use crate::vault::{Result, lock};
@@ -43,8 +42,7 @@ pub(super) async fn undo(
     stored: Option<&Stored>,
 ) -> Result<bool> {
     let keyring = stored.map(|stored| &stored.keyring);
-    let is_member =
-        members.backend.raft_role() == RaftRole::Election && members.storage.has_joined();
+    let is_member = members.storage.is_ha_only() && members.storage.has_joined();
     let has_leader = members
         .storage
         .silence()

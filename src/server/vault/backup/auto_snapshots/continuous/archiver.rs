@@ -235,7 +235,7 @@ impl Backups {
         if last < base && base <= self.storage.session().await?.reader.applied_index() {
             return Ok(None);
         }
-        let applied = self.backend.applied_after(base, last);
+        let applied = self.storage.log()?.applied_after(base, last);
         let previous = applied.as_ref().map(|applied| {
             (applied.first()).map_or_else(
                 || round.digest.clone(),
