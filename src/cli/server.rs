@@ -209,8 +209,12 @@ impl Server {
             listeners.spawn(serve(listener, entrance, stop.clone(), DRAIN_TIME_MAX));
         }
         let opened = storage::open(&config, &board).await?;
-        opened.set_leader_priority(extras.leader_priority);
-        refuse_migrating(opened.backend.as_ref()).await?;
+        opened.configure(extras.leader_priority, extras.stops_on_rollback);
+        match refuse_migrating(opened.backend.as_ref()).await {
+            // A restore may have emptied the table. Health says so, and the unseal checks again.
+            Ok(()) | Err(crate::vault::VaultError::Physical(_)) => {}
+            Err(error) => return Err(error.into()),
+        }
         let scratch = Arc::new(scratch(&config, &opened));
         let vault = open_vault(&config, Arc::clone(&opened.backend), Arc::clone(&scratch));
         vault.configure(extras.settings);

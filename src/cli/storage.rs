@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use holdfast_cluster::shared::database::Database;
+use holdfast_cluster::shared::{over_database, stop_on_rollback};
 
 use super::{foreign, node_id};
 use crate::config::{
@@ -24,12 +26,19 @@ pub(super) struct Opened {
     pub backend: Arc<dyn Backend>,
     /// The raft node, if there is one.
     pub node: Option<Arc<RaftNode>>,
+    shared: Option<Arc<SharedBackend>>,
 }
 
+/// A shared storage, which may also be a database.
+type Shared = (Arc<dyn SharedStorage>, Option<Arc<dyn Database>>);
+
 impl Opened {
-    pub fn set_leader_priority(&self, priority: Option<u32>) {
-        if let Some((node, priority)) = self.node.as_ref().zip(priority) {
+    pub fn configure(&self, leader_priority: Option<u32>, stops_on_rollback: Option<bool>) {
+        if let Some((node, priority)) = self.node.as_ref().zip(leader_priority) {
             holdfast_cluster::node::set_leader_priority(node, priority);
+        }
+        if let (Some(shared), Some(true)) = (&self.shared, stops_on_rollback) {
+            stop_on_rollback(shared);
         }
     }
 }
@@ -62,9 +71,10 @@ pub(super) async fn open(config: &Config, board: &Arc<OpeningBoard>) -> anyhow::
         return Ok(Opened {
             backend: Arc::clone(&node) as _,
             node: Some(node),
+            shared: None,
         });
     };
-    let storage = open_shared(shared).await?;
+    let (storage, database) = open_shared(shared).await?;
     let node = match config.has_raft {
         true => Some(open_node(config, board).await?),
         false => None,
@@ -78,29 +88,30 @@ pub(super) async fn open(config: &Config, board: &Arc<OpeningBoard>) -> anyhow::
         api_address: config.api_addr.clone(),
     };
     let raft = node.clone().map(|node| node as Arc<dyn Backend>);
+    let shared = over_database(storage, database, raft, own);
     Ok(Opened {
-        backend: SharedBackend::new(storage, raft, own),
+        backend: Arc::clone(&shared) as _,
+        shared: Some(shared),
         node,
     })
 }
 
-pub(super) async fn open_shared(
-    shared: &SharedStorageConfig,
-) -> anyhow::Result<Arc<dyn SharedStorage>> {
+pub(super) async fn open_shared(shared: &SharedStorageConfig) -> anyhow::Result<Shared> {
     match shared {
         SharedStorageConfig::Postgresql(config) => open_postgresql(config).await,
         SharedStorageConfig::File(path) => {
             let path = path.clone();
             let shown = path.display().to_string();
             let opened = tokio::task::spawn_blocking(move || Journal::open(&path)).await?;
-            Ok(opened.with_context(|| format!("failed to open storage \"file\" in {shown}"))?)
+            let context = || format!("failed to open storage \"file\" in {shown}");
+            Ok((opened.with_context(context)?, None))
         }
-        SharedStorageConfig::InMemory => Ok(Journal::in_memory()),
+        SharedStorageConfig::InMemory => Ok((Journal::in_memory(), None)),
     }
 }
 
 #[cfg(feature = "postgresql")]
-async fn open_postgresql(config: &PostgresqlConfig) -> anyhow::Result<Arc<dyn SharedStorage>> {
+async fn open_postgresql(config: &PostgresqlConfig) -> anyhow::Result<Shared> {
     use crate::shared::postgresql::{Address, Postgresql, PostgresqlOptions};
     let environment = |name: &str| std::env::var(name).ok();
     // The error names no part of it.
@@ -114,11 +125,12 @@ async fn open_postgresql(config: &PostgresqlConfig) -> anyhow::Result<Arc<dyn Sh
         connect_tries: config.connect_tries,
         skip_create_table: config.skip_create_table,
     });
-    Ok(opened.await.context("failed to open storage")?)
+    let opened = opened.await.context("failed to open storage")?;
+    Ok((Arc::clone(&opened) as _, Some(opened)))
 }
 
 #[cfg(not(feature = "postgresql"))]
-async fn open_postgresql(_: &PostgresqlConfig) -> anyhow::Result<Arc<dyn SharedStorage>> {
+async fn open_postgresql(_: &PostgresqlConfig) -> anyhow::Result<Shared> {
     anyhow::bail!("storage \"postgresql\": not in this build: rebuild with --features postgresql")
 }
 

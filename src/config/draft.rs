@@ -93,7 +93,8 @@ impl Draft {
         kind: &str,
         block: Block<'_>,
     ) -> Result<(), ConfigError> {
-        const COMMON: [&str; 5] = [
+        const COMMON: [&str; 6] = [
+            "on_rollback",
             "drill",
             "advertise_addr",
             "redirect_addr",
@@ -115,6 +116,13 @@ impl Draft {
         );
         self.read_clustering(&mut section)?;
         self.extras.is_drill |= section.boolean("drill")? == Some(true);
+        let stops = |word: &str| {
+            ["continue", "stop"]
+                .contains(&word)
+                .then_some(word == "stop")
+        };
+        let stops = section.parsed("on_rollback", "\"continue\" or \"stop\"", stops)?;
+        replace(&mut self.extras.stops_on_rollback, stops);
         let mut entries = block.entries.to_vec();
         entries.retain(|entry| !COMMON.contains(&entry.key.as_str()));
         let block = Block {
@@ -207,6 +215,7 @@ impl Draft {
             listeners: self.listeners,
             warnings: [self.notes, self.warnings, environment.warnings()].concat(),
         };
+        self.extras.check_storage(&config)?;
         super::initialize::check(&mut config, &self.extras)?;
         Ok((config, self.extras))
     }

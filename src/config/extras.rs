@@ -27,6 +27,8 @@ pub(crate) struct Extras {
     pub(crate) size_limits: SizeLimits,
     pub(crate) leader_priority: Option<u32>,
     pub(crate) is_drill: bool,
+    /// `on_rollback`, if it is set.
+    pub(crate) stops_on_rollback: Option<bool>,
     pub(crate) log_file: LogFileConfig,
     pub(crate) disable_core_dumps: bool,
     pub(crate) unauthenticated_bytes_max: Option<usize>,
@@ -126,6 +128,15 @@ impl Extras {
         audit::add(&mut self.settings.audit, top)?;
         self.initialize.add(top)?;
         self.add_lockouts(top)
+    }
+
+    /// Refuses settings that the configured storage cannot honour.
+    pub(super) fn check_storage(&self, config: &super::Config) -> Result<(), ConfigError> {
+        if self.stops_on_rollback.is_some() && !(config.has_raft && config.shared.is_some()) {
+            let text = "on_rollback needs ha_storage \"raft\", whose log records the last write";
+            return Err(ConfigError::Incomplete(text.to_owned()));
+        }
+        Ok(())
     }
 
     /// For settings whose invalid values must not prevent startup.

@@ -1,5 +1,8 @@
 //! Opens connections: tries each host with its own password from the password file.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use deadpool_postgres::{ConfigConnectImpl, Connect};
 use futures_util::future::BoxFuture;
 use tokio::task::JoinHandle;
@@ -38,8 +41,18 @@ impl Unpooled {
     }
 }
 
+/// Chooses among hosts that all accept writes, such as a promoted replica and its old primary.
+pub trait Ranking: Send + Sync {
+    /// The dialer takes the highest rank, and tries no further host after `u32::MAX`.
+    fn rank<'a>(&'a self, session: &'a Client) -> BoxFuture<'a, u32>;
+}
+
+/// How long a host may take once another has accepted.
+const RIVAL_TIMEOUT: Duration = Duration::from_secs(1);
+
 #[derive(Clone)]
 pub struct Dialer {
+    ranking: Option<Arc<dyn Ranking>>,
     address: Address,
     tls: MakeRustlsConnect,
 }
@@ -53,19 +66,31 @@ impl Connect for Dialer {
             if hosts[0].get_load_balance_hosts() == LoadBalanceHosts::Random {
                 hosts.sort_by_cached_key(|_| uuid::Uuid::new_v4());
             }
-            let last = hosts.pop().expect("an address has a host");
-            for host in hosts {
+            let (mut best, count) = (None::<(u32, Connected)>, hosts.len());
+            for (number, host) in (1..).zip(hosts) {
                 // The library's own timeout ends once the host has accepted the connection.
-                let limit = host.get_connect_timeout().copied().unwrap_or_default();
-                match tokio::time::timeout(limit, self.connect_to(host)).await {
-                    Ok(Ok(connected)) => return Ok(connected),
-                    Ok(Err(error)) if error.code() == Some(&SqlState::INVALID_PASSWORD) => {
-                        return Err(error);
-                    }
-                    _ => {}
+                let limit = match (&best, host.get_connect_timeout()) {
+                    (Some((_, Ok(_))), _) => RIVAL_TIMEOUT,
+                    (_, limit) if number < count => limit.copied().unwrap_or_default(),
+                    _ => Duration::MAX,
+                };
+                let Ok(tried) = tokio::time::timeout(limit, self.connect_ranked(host)).await else {
+                    continue;
+                };
+                let is_denied = |it: &Error| it.code() == Some(&SqlState::INVALID_PASSWORD);
+                let is_final = tried.0 == u32::MAX || tried.1.as_ref().is_err_and(is_denied);
+                if best
+                    .as_ref()
+                    .is_none_or(|(rank, it)| it.is_err() || *rank < tried.0)
+                {
+                    best = Some(tried);
+                }
+                if is_final {
+                    break;
                 }
             }
-            self.connect_to(last).await
+            best.expect("the last host has no time limit, unless another accepted")
+                .1
         })
     }
 }
@@ -74,7 +99,32 @@ impl Dialer {
     /// Fails if the TLS files that `address` names are unusable.
     pub fn new(address: Address) -> Result<Self, String> {
         let tls = MakeRustlsConnect::new(super::tls::configure(&address.tls)?);
-        Ok(Self { address, tls })
+        Ok(Self {
+            address,
+            tls,
+            ranking: None,
+        })
+    }
+
+    /// Whether the address names more than one host.
+    pub fn has_several_hosts(&self) -> bool {
+        1 < self.address.hosts.len()
+    }
+
+    /// Without a ranking, the first host that accepts a connection serves.
+    pub fn with_ranking(mut self, ranking: Arc<dyn Ranking>) -> Self {
+        self.ranking = self.has_several_hosts().then_some(ranking);
+        self
+    }
+
+    async fn connect_ranked(&self, host: &Config) -> (u32, Connected) {
+        let connected = self.connect_to(host).await;
+        let rank = match (&connected, &self.ranking) {
+            (Err(_), _) => 0,
+            (Ok((client, _)), Some(ranking)) => ranking.rank(client).await,
+            (Ok(_), None) => u32::MAX,
+        };
+        (rank, connected)
     }
 
     /// The run-time parameters, which the caller must set in each transaction.

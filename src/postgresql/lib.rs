@@ -7,7 +7,7 @@ mod settings;
 mod tls;
 
 pub use address::Address;
-pub use dialer::{Dialer, Unpooled};
+pub use dialer::{Dialer, Ranking, Unpooled};
 pub use settings::{Setting, Settings, literal};
 
 /// The `application_name` of every session. A new leader finds its predecessor's sessions by it.

@@ -41,7 +41,8 @@ def _is_zombie(pid: str) -> bool:
 class Postgres:
     """One database server; `kill` and `start` as often as one likes."""
 
-    def __init__(self):
+    def __init__(self, primary=None):
+        """With `primary`, a streaming replica of that server."""
         # Not below pytest's directory, which only its owner may enter.
         self.directory = pathlib.Path(tempfile.mkdtemp(prefix="holdfast-postgres-"))
         self.data = self.directory / "data"
@@ -51,13 +52,17 @@ class Postgres:
         self.password = "only-for-tests-3f9a"
         self.process = None
         self.programs = _programs()
-        self.tls = Tls(self.directory / "tls")
+        self.tls = primary.tls if primary else Tls(self.directory / "tls")
         # It takes no key that others may read.
         self.tls.key.chmod(0o600)
         secret = self.directory / "password"
         secret.write_text(self.password)
         for path in (self.directory, self.tls.key, secret):
             os.chown(path, self.user.pw_uid, self.user.pw_gid)
+        if primary:
+            source = primary.url.partition("?")[0]
+            self._run("pg_basebackup", "-D", self.data, "-d", source, "-R", "-N", "-c", "fast")
+            return
         self._run(
             "initdb", "--pgdata", self.data, "--username", "vault", "--pwfile", secret,
             "--auth", "scram-sha-256", "--encoding", "UTF8", "--locale", "C.UTF-8", "--no-sync",
@@ -104,6 +109,20 @@ class Postgres:
             )
         await_that("the database", lambda: self.query("SELECT 1") == ["1"])
         return self
+
+    def promote(self):
+        assert self.query("SELECT pg_promote()") == ["t"]
+
+    def await_replay(self, primary):
+        (position,) = primary.query("SELECT pg_current_wal_lsn()")
+        caught_up = f"SELECT pg_last_wal_replay_lsn() >= '{position}'"
+        await_that("the replica", lambda: self.query(caught_up) == ["t"])
+
+    def stop_replay(self):
+        """The replica receives nothing more, and so lags."""
+        self.query("ALTER SYSTEM SET primary_conninfo = ''")
+        self.query("SELECT pg_reload_conf()")
+        await_that("the stream to end", lambda: not self.query("SELECT pid FROM pg_stat_wal_receiver"))
 
     def kill(self):
         """As a crash: SIGKILL for the server and all its sessions."""
@@ -222,13 +241,14 @@ class PgBouncer:
     """A pooler in transaction mode. It resets the server session after every transaction,
     so a client that relies on session state fails every time rather than occasionally."""
 
-    def __init__(self, database: Postgres) -> None:
+    def __init__(self, database: Postgres, user: str = "vault") -> None:
         program = shutil.which("pgbouncer", path=f"{os.environ['PATH']}:/usr/sbin")
         assert program, "pgbouncer is missing: `make system-tools` installs it"
         port = free_port()
-        self.url = f"postgres://vault:{database.password}@127.0.0.1:{port}/postgres?sslmode=disable"
+        self.url = f"postgres://{user}:{database.password}@127.0.0.1:{port}/postgres?sslmode=disable"
         users, config = database.directory / "users.txt", database.directory / "pgbouncer.ini"
-        users.write_text(f'"vault" "{database.password}"\n')
+        users.write_text(f'"{user}" "{database.password}"\n')
+        self.config, self.target = config, database.port
         config.write_text(
             f"[databases]\npostgres = host=127.0.0.1 port={database.port}\n"
             f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\n"
@@ -241,6 +261,13 @@ class PgBouncer:
                 [program, config], preexec_fn=database._become_user, stdout=log, stderr=log
             )
         await_that("PgBouncer", lambda: not socket.create_connection(("127.0.0.1", port)).close())
+
+    def point_at(self, database: Postgres) -> None:
+        """As after a failover. Clients keep their connections."""
+        text = self.config.read_text()
+        self.config.write_text(text.replace(f"port={self.target}\n", f"port={database.port}\n"))
+        self.target = database.port
+        self.process.send_signal(signal.SIGHUP)
 
     def close(self) -> None:
         self.process.kill()

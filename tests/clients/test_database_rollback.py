@@ -189,4 +189,5 @@ def test_restore_that_builds_its_index_slowly_is_reported_and_keeps_the_peer_key
     finally:
         shared.database.query(f"ALTER TABLE entries ADD CONSTRAINT {name} PRIMARY KEY (path, key)")
     await_that("the current peer key", lambda: keyring(shared)["active_key_id"] == current)
+    shared.write("sys/storage/raft/rollback/acknowledge")
     active.await_healthy()

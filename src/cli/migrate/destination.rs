@@ -42,7 +42,7 @@ impl Destination {
                 shared: None,
             }),
             (MigrationStorage::Shared(shared), _) => {
-                Ok(Self::over(storage::open_shared(shared).await?))
+                Ok(Self::over(storage::open_shared(shared).await?.0))
             }
             _ => bail!("this storage type can only be a source"),
         }

@@ -148,7 +148,7 @@ impl Source {
                     }
                     SharedStorageConfig::InMemory => shared.name().to_owned(),
                 };
-                let storage = storage::open_shared(&shared).await?;
+                let storage = storage::open_shared(&shared).await?.0;
                 Ok(Self::new(place, Content::Shared(storage)))
             }
         }

@@ -55,6 +55,9 @@ pub type ChangeMark = Arc<dyn std::any::Any + Send + Sync>;
 pub type NoticeSource =
     Arc<dyn Fn([u8; 32], [u8; 32]) -> BoxFuture<'static, Option<Vec<u8>>> + Send + Sync>;
 
+/// The only key in the Raft log of a cluster whose entries are in a database.
+pub(crate) const DATABASE_RECORD: &str = "core/raft/database";
+
 /// The longest key accepted, in bytes.
 pub const KEY_BYTES_MAX: usize = 32 << 10;
 /// The default `max_entry_size`: the largest value accepted, in bytes (ciphertext).

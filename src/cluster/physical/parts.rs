@@ -3,13 +3,14 @@
 //! These traits have no default methods, so a wrapper cannot forget one. A storage returns `None`
 //! for a part that it lacks. A method without a comment is documented in [`super::Backend`].
 //!
-//! | Storage | [`Membership`] | [`Log`] |
-//! |---|---|---|
-//! | `storage "raft"` | yes | yes |
-//! | a database with `ha_storage "raft"` | yes | no |
-//! | a database alone | no | no |
+//! | Storage | [`Membership`] | [`Log`] | [`History`] |
+//! |---|---|---|---|
+//! | `storage "raft"` | yes | yes | no |
+//! | a database with `ha_storage "raft"` | yes | no | yes |
+//! | a database alone | no | no | no |
 
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use tokio::sync::watch;
 
@@ -37,6 +38,10 @@ pub trait Lifecycle: Physical {
     fn membership(&self) -> Option<&dyn Membership>;
     /// `None` unless Raft holds the entries.
     fn log(&self) -> Option<&dyn Log>;
+    /// `None` unless Raft elects the writer of a database.
+    fn history(&self) -> Option<&dyn History>;
+    /// As [`Physical::local`], but it has begun, and counts as a [first](Physical::first_view) view.
+    fn local_view(&self) -> Pending<'_, Arc<dyn Reader>>;
 
     fn bootstrap(&self, cluster_id: [u8; 16]) -> Pending<'_, ()>;
     fn disown(&self) -> Pending<'_, ()>;
@@ -114,3 +119,23 @@ pub trait Log: Send + Sync {
 
 /// A connection's binding, and the unverified notice that arrived on it.
 pub type Notice = ([u8; 32], Vec<u8>);
+
+/// Tells the cluster's database from its copies and from its earlier states.
+pub trait History: Send + Sync {
+    /// On the active node, writes to the database, and returns a stamp that no older copy has.
+    fn write_stamp(&self) -> Pending<'_, String>;
+    /// Whether the database that this node reaches has the write behind `stamp`.
+    fn has_stamp<'a>(&'a self, stamp: &'a str) -> Pending<'a, bool>;
+    /// The losses that no operator has acknowledged.
+    fn rollback(&self) -> Pending<'_, Rollback>;
+    /// On the active node, accepts them. A cluster that has stopped goes on.
+    fn acknowledge_rollback(&self) -> Pending<'_, ()>;
+}
+
+/// A database has lost acknowledged writes.
+pub struct Rollback {
+    /// When the cluster went on without them.
+    pub lost_at: Option<SystemTime>,
+    /// Since when it waits for an operator instead.
+    pub stopped_at: Option<SystemTime>,
+}

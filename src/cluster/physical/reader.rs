@@ -70,7 +70,7 @@ pub trait Reader: Send + Sync {
         None
     }
 
-    /// Whether all reads see one state. The local reader of shared storage does not.
+    /// Always true. It remains only because it was released.
     #[doc(hidden)]
     fn is_consistent(&self) -> bool {
         true

@@ -11,7 +11,7 @@ use super::feed::{Applied, AppliedCommand};
 use super::gossip::Gossip;
 use super::measure::Metric;
 use super::notes::Noted;
-use super::parts::{Lifecycle, Log, Membership, Notice, Pending};
+use super::parts::{History, Lifecycle, Log, Membership, Notice, Pending};
 use super::timeline::{Event, EventKind};
 use super::verification::{Step, Verification};
 use super::{
@@ -87,6 +87,12 @@ macro_rules! bridge {
             }
             fn log(&self) -> Option<&dyn Log> {
                 (self.0.raft_role() == RaftRole::Storage).then_some(self)
+            }
+            fn history(&self) -> Option<&dyn History> {
+                None
+            }
+            fn local_view(&self) -> Pending<'_, Arc<dyn Reader>> {
+                Box::pin(ready(Ok(self.0.local())))
             }
             $(fn $l(&self, $($la: $lt),*) -> $lr { self.0.$l($($la),*) })*
         }

@@ -2,28 +2,30 @@
 //! or no cluster at all, when one server has the storage for itself.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use arc_swap::ArcSwapOption;
 use tokio::sync::watch;
 
+use super::database::{Database, KEYRING_KEY};
 use super::fence::{Claimant, FENCE_KEY, Fence};
-use super::local::{LocalReader, Remembered};
-use super::monitor::{self, Monitor};
+use super::history::DatabaseHistory;
+use super::monitor::{self, Monitor, STOPPED};
+use super::record::Position;
+use super::reports::WithReports;
+use super::view::{DeferredView, Views};
 use super::writer::Writer;
-use super::{SharedStorage, leading, stamp};
+use super::{SharedStorage, leading, stamp, unavailable};
 use crate::membership::PeerKeys;
 use crate::physical::bounds::check_bounds;
 use crate::physical::measure::{Measured, Metric, Series};
-use crate::physical::parts::{Lifecycle, Log, Membership};
+use crate::physical::parts::{History, Lifecycle, Log, Membership, Pending, Rollback};
 use crate::physical::{
     BoxFuture, JoinGrant, Leadership, NO_RAFT, PeerInfo, Physical, PhysicalError, Problem,
     RaftStatus, Reader, ServerInfo, parts_of,
 };
-use crate::types::{Outcome, Transaction};
+use crate::types::{Operation, Outcome, Transaction};
 
-/// Where the barrier's keys are, in every storage that was initialised.
-pub(super) const KEYRING_KEY: &str = "core/keyring";
 /// For the first leader to hold the storage.
 const BOOTSTRAP_WAIT: Duration = Duration::from_secs(15);
 /// For a leader that was told to stop to write no more.
@@ -43,12 +45,56 @@ pub(super) struct Inner {
     /// What raft would say of a server without it.
     alone: watch::Sender<Leadership>,
     leadership: watch::Sender<Leadership>,
-    writer: ArcSwapOption<Writer>,
-    pub(super) remembered: Arc<Remembered>,
+    pub(super) writer: ArcSwapOption<Writer>,
+    pub(super) history: Arc<DatabaseHistory>,
+    pub(super) views: Arc<Views>,
     pub(super) monitor: Monitor,
     /// Of transactions, in milliseconds.
     writes: Series,
     failures: Series,
+}
+
+/// As [`SharedBackend::new`], for a storage that is also a `database`.
+pub fn over_database(
+    storage: Arc<dyn SharedStorage>,
+    database: Option<Arc<dyn Database>>,
+    raft: Option<Arc<dyn crate::physical::Backend>>,
+    own: PeerInfo,
+) -> Arc<SharedBackend> {
+    let raft = raft.map(parts_of);
+    let history = Arc::new(DatabaseHistory::new(
+        Arc::clone(&storage),
+        database,
+        raft.clone(),
+    ));
+    let inner = Arc::new(Inner {
+        views: Arc::new(Views::new(Arc::clone(&storage), Arc::clone(&history))),
+        storage,
+        raft,
+        own,
+        alone: watch::Sender::default(),
+        leadership: watch::Sender::default(),
+        writer: ArcSwapOption::empty(),
+        history,
+        monitor: Monitor::default(),
+        writes: Series::default(),
+        failures: Series::default(),
+    });
+    let elected = match &inner.raft {
+        Some(raft) => raft.leadership(),
+        None => inner.alone.subscribe(),
+    };
+    // Before anybody asks: a removed node that opens is not taken for a member.
+    let removed = elected.borrow().removed;
+    inner.leadership.send_modify(|seen| seen.removed = removed);
+    tokio::spawn(leading::follow(Arc::downgrade(&inner), elected));
+    tokio::spawn(monitor::watch(Arc::downgrade(&inner)));
+    Arc::new(SharedBackend { inner })
+}
+
+/// Applies `on_rollback = "stop"`. Call it before the node is unsealed.
+pub fn stop_on_rollback(backend: &SharedBackend) {
+    backend.inner.history.reports.stop_on_rollback();
 }
 
 impl SharedBackend {
@@ -60,28 +106,15 @@ impl SharedBackend {
         raft: Option<Arc<dyn crate::physical::Backend>>,
         own: PeerInfo,
     ) -> Arc<Self> {
-        let inner = Arc::new(Inner {
-            storage,
-            raft: raft.map(parts_of),
-            own,
-            alone: watch::Sender::default(),
-            leadership: watch::Sender::default(),
-            writer: ArcSwapOption::empty(),
-            remembered: Arc::default(),
-            monitor: Monitor::default(),
-            writes: Series::default(),
-            failures: Series::default(),
-        });
-        let elected = match &inner.raft {
-            Some(raft) => raft.leadership(),
-            None => inner.alone.subscribe(),
-        };
-        // Before anybody asks: a removed node that opens is not taken for a member.
-        let removed = elected.borrow().removed;
-        inner.leadership.send_modify(|seen| seen.removed = removed);
-        tokio::spawn(leading::follow(Arc::downgrade(&inner), elected));
-        tokio::spawn(monitor::watch(Arc::downgrade(&inner)));
-        Arc::new(Self { inner })
+        over_database(storage, None, raft, own)
+    }
+
+    fn writer(&self) -> Result<Arc<Writer>, PhysicalError> {
+        let writer = self.inner.writer.load_full();
+        writer.ok_or_else(|| match self.inner.leadership.borrow().is_leader {
+            true => unavailable(STOPPED),
+            false => PhysicalError::NotLeader,
+        })
     }
 
     fn raft(&self) -> Result<&Arc<dyn Lifecycle>, PhysicalError> {
@@ -121,10 +154,10 @@ impl Inner {
         (seen.is_leader || follows).then_some(seen.term)
     }
 
-    /// The writer first: whoever is told that this node leads can write.
+    /// The writer first: whoever is told that this node leads can write, unless the cluster
+    /// has stopped after a rollback.
     pub(super) fn publish(&self, writer: Option<Writer>, leadership: Leadership) {
         let leads = writer.is_some();
-        debug_assert_eq!(leads, leadership.is_leader);
         if leads {
             self.writer.store(writer.map(Arc::new));
         }
@@ -150,16 +183,6 @@ impl Inner {
                 tracing::warn!(%error, "storage is unreachable and leadership transfer failed")
             }
         }
-    }
-
-    async fn view(&self, is_first: bool) -> Result<Arc<dyn Reader>, PhysicalError> {
-        let before = self.remembered.epoch();
-        let view = match is_first {
-            true => self.storage.first_view().await?,
-            false => self.storage.picture().await?,
-        };
-        self.remembered.note_epoch(before, view.restore_epoch());
-        Ok(view)
     }
 
     async fn present_fence(&self) -> Result<Option<Fence>, PhysicalError> {
@@ -237,27 +260,26 @@ impl Inner {
 
 impl Physical for SharedBackend {
     fn confirmed(&self) -> BoxFuture<'_, Result<Arc<dyn Reader>, PhysicalError>> {
-        Box::pin(self.inner.view(false))
+        Box::pin(self.inner.views.confirmed(false))
     }
 
     fn first_view(&self) -> BoxFuture<'_, Result<Arc<dyn Reader>, PhysicalError>> {
-        Box::pin(self.inner.view(true))
+        Box::pin(self.inner.views.confirmed(true))
     }
 
     fn local(&self) -> Arc<dyn Reader> {
-        Arc::new(LocalReader {
-            storage: Arc::clone(&self.inner.storage),
-            remembered: Arc::clone(&self.inner.remembered),
-        })
+        Arc::new(DeferredView::new(&self.inner.views))
     }
 
     fn commit(&self, transaction: Transaction) -> BoxFuture<'_, Result<Outcome, PhysicalError>> {
         Box::pin(async move {
             check_bounds(&transaction)?;
-            let writer = self.inner.writer.load_full();
-            let writer = writer.ok_or(PhysicalError::NotLeader)?;
-            let begun = Instant::now();
-            let outcome = writer.commit(transaction).await;
+            let (writer, begun) = (self.writer()?, Instant::now());
+            let mut outcome = writer.commit(transaction).await;
+            if matches!(outcome, Ok(Outcome::Applied)) {
+                let noted = self.inner.history.note_written(writer.position()).await;
+                outcome = noted.and(outcome);
+            }
             self.inner.monitor.note_write(&outcome);
             match outcome {
                 Ok(_) => self.inner.writes.note_since(begun),
@@ -275,6 +297,14 @@ impl Lifecycle for SharedBackend {
 
     fn log(&self) -> Option<&dyn Log> {
         None
+    }
+
+    fn history(&self) -> Option<&dyn History> {
+        self.inner.raft.as_ref().map(|_| self as _)
+    }
+
+    fn local_view(&self) -> Pending<'_, Arc<dyn Reader>> {
+        Box::pin(self.inner.views.local(true))
     }
 
     fn is_member(&self) -> bool {
@@ -298,9 +328,11 @@ impl Lifecycle for SharedBackend {
             }
             // The storage first: of two founders one is refused before it has
             // made anything.
+            self.inner.history.reset().await;
             let abandoned = self.inner.abandoned_fence().await?;
             self.inner.found(cluster_id, abandoned.as_deref()).await?;
             raft.bootstrap(cluster_id).await?;
+            self.inner.history.set_running(true);
             self.inner.until_leading().await
         })
     }
@@ -329,7 +361,9 @@ impl Lifecycle for SharedBackend {
             {
                 membership.note_storage_term(fence.term);
             }
-            raft.start(tls_keyring).await
+            raft.start(tls_keyring).await?;
+            self.inner.history.set_running(true);
+            Ok(())
         })
     }
 
@@ -344,7 +378,10 @@ impl Lifecycle for SharedBackend {
                         .to_owned(),
                 });
             }
-            raft.start_joined(grant).await
+            self.inner.history.reset().await;
+            raft.start_joined(grant).await?;
+            self.inner.history.set_running(true);
+            Ok(())
         })
     }
 
@@ -367,12 +404,14 @@ impl Lifecycle for SharedBackend {
 
     fn serve_gossip(&self, gossip: Arc<dyn crate::physical::gossip::Gossip>) {
         if let Some(raft) = &self.inner.raft {
-            raft.serve_gossip(gossip);
+            let reports = Arc::clone(&self.inner.history.reports);
+            raft.serve_gossip(Arc::new(WithReports(gossip, reports)));
         }
     }
 
     fn stop(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
+            self.inner.history.set_running(false);
             match &self.inner.raft {
                 Some(raft) => raft.stop().await,
                 None => drop(self.inner.alone.send_replace(Leadership::default())),
@@ -418,7 +457,7 @@ impl Lifecycle for SharedBackend {
 
     fn problems(&self) -> Vec<Problem> {
         let raft = self.inner.raft.iter().flat_map(|raft| raft.problems());
-        raft.chain(self.inner.monitor.problem()).collect()
+        raft.chain(self.inner.monitor.problems()).collect()
     }
 
     fn cluster_id(&self) -> Option<[u8; 16]> {
@@ -432,11 +471,55 @@ impl Lifecycle for SharedBackend {
                     reason: "this node's raft directory has state: empty it first".to_owned(),
                 });
             }
+            self.inner.history.reset().await;
+            let had_fence = self.local().value(FENCE_KEY).await?.is_some();
             let succession = |present: Option<&[u8]>| -> Result<Vec<u8>, PhysicalError> {
+                if had_fence && present.is_none() {
+                    return Err(unavailable("the storage was emptied during the bootstrap"));
+                }
                 let present = present.and_then(|bytes| Fence::parse(bytes).ok());
                 Ok(Fence::disowned(present.as_ref(), stamp()).to_bytes())
             };
             self.inner.storage.seize(&succession).await.map(drop)
         })
+    }
+}
+
+impl History for SharedBackend {
+    fn write_stamp(&self) -> Pending<'_, String> {
+        Box::pin(async {
+            // Any step advances the fence.
+            let key = "core/raft/stamp".to_owned();
+            let mut step = Transaction::default();
+            step.operations.push(Operation::Delete { key });
+            self.commit(step).await?;
+            let stamp = (self.inner.claimant().cluster, self.writer()?.position());
+            Ok(serde_json::json!(stamp).to_string())
+        })
+    }
+
+    fn has_stamp<'a>(&'a self, stamp: &'a str) -> Pending<'a, bool> {
+        Box::pin(async move {
+            let stamp = serde_json::from_str::<(String, Position)>(stamp).ok();
+            let found = self.inner.present_fence().await?.zip(stamp);
+            Ok(found.is_some_and(|(fence, (cluster, position))| {
+                fence.cluster == cluster && position <= Position::of(Some(&fence))
+            }))
+        })
+    }
+
+    fn rollback(&self) -> Pending<'_, Rollback> {
+        Box::pin(async {
+            let record = self.inner.history.local().await?;
+            let time = |seconds| SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(seconds));
+            Ok(Rollback {
+                lost_at: record.lost_at.and_then(time),
+                stopped_at: record.stopped_at.and_then(time),
+            })
+        })
+    }
+
+    fn acknowledge_rollback(&self) -> Pending<'_, ()> {
+        Box::pin(self.inner.history.acknowledge())
     }
 }

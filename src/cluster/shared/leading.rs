@@ -7,10 +7,10 @@ use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
-use super::backend::{Inner, KEYRING_KEY};
-use super::fence::{Claimant, FENCE_KEY, Fence};
+use super::backend::Inner;
+use super::fence::{Claimant, Fence};
+use super::history::{ABANDONED, ELSEWHERE};
 use super::writer::Writer;
-use super::{SharedStorage, stamp};
 use crate::physical::{Leadership, PhysicalError};
 
 /// Before the fence is tried for again.
@@ -19,71 +19,79 @@ const PAUSE: Duration = Duration::from_millis(250);
 const PROBE: Duration = Duration::from_secs(2);
 /// A leader that cannot reach the storage for so long lets another one try.
 const PATIENCE: Duration = Duration::from_secs(10);
+/// The same for a leader that reaches the wrong database. The voters' reports take two seconds.
+const PATIENCE_ELSEWHERE: Duration = Duration::from_secs(4);
 
 /// Follows `elected` (what raft says) until the backend is gone.
 pub(super) async fn follow(backend: Weak<Inner>, mut elected: watch::Receiver<Leadership>) {
-    let mut out_of_reach: Option<Instant> = None;
-    let mut said = String::new();
-    loop {
+    let (mut failures, mut led_in) = (Failures::default(), None);
+    while let Some(inner) = backend.upgrade() {
         let seen = elected.borrow_and_update().clone();
-        let Some(inner) = backend.upgrade() else {
-            return;
+        let claimed = match seen.is_leader {
+            true => inner.claim(seen.term, led_in == Some(seen.term)).await,
+            false => Ok(None),
         };
-        if !seen.is_leader {
-            out_of_reach = None;
-            inner.publish(None, seen);
-            drop(inner);
-            if elected.changed().await.is_err() {
-                return;
-            }
-            continue;
-        }
-        let error = match inner.claim(seen.term).await {
-            Ok((writer, lost)) => {
-                out_of_reach = None;
+        let pause = match claimed {
+            Ok(Some((writer, lost))) => {
+                (failures, led_in) = (Failures::default(), Some(seen.term));
                 tracing::info!(term = seen.term, "this node is now the storage writer");
                 inner.publish(Some(writer), seen.clone());
-                let storage = Arc::clone(&inner.storage);
                 drop(inner);
-                said.clear();
-                match until_over(&seen, &mut elected, lost, (&backend, &*storage)).await {
+                match until_over(&seen, &mut elected, lost, &backend).await {
                     // The next claim is the answer.
-                    Over::Elsewhere | Over::Questioned => {}
-                    Over::Lost => {
-                        let Some(inner) = backend.upgrade() else {
-                            return;
-                        };
-                        inner.publish(None, unfit(&seen));
-                        drop(inner);
-                        // Raft will know soon; until then another try is in vain.
-                        tokio::time::sleep(PAUSE).await;
-                    }
+                    Over::Elsewhere | Over::Questioned => continue,
+                    Over::Lost => backend.upgrade().map(|it| it.publish(None, unfit(&seen))),
                     Over::Gone => return,
-                }
+                };
+                // Raft will know soon; until then another try is in vain.
+                tokio::time::sleep(PAUSE).await;
                 continue;
             }
-            Err(error) => error,
+            // A follower, or a leader that stays active to take an operator's acknowledgement.
+            Ok(None) => {
+                failures = Failures::default();
+                inner.publish(None, seen.clone());
+                drop(inner);
+                if seen.is_leader { PAUSE } else { Duration::MAX }
+            }
+            Err(error) => {
+                inner.publish(None, unfit(&seen));
+                failures.note(inner, &error).await
+            }
         };
-        inner.publish(None, unfit(&seen));
-        if said != error.to_string() {
-            said = error.to_string();
-            tracing::warn!(%error, "elected leader, but failed to take over the storage; will retry");
-        }
-        let since = *out_of_reach.get_or_insert_with(Instant::now);
-        if PATIENCE < since.elapsed() {
-            out_of_reach = None;
-            inner.let_another_try().await;
-        }
-        drop(inner);
-        let pause = match error {
-            // Only an operator can change that.
-            PhysicalError::Refused { .. } => PATIENCE,
-            _ => PAUSE,
-        };
-        let changed = tokio::time::timeout(pause, elected.changed());
-        if let Ok(Err(_)) = changed.await {
+        if let Ok(Err(_)) = tokio::time::timeout(pause, elected.changed()).await {
             return;
         }
+    }
+}
+
+/// The failed claims since the last success.
+#[derive(Default)]
+struct Failures {
+    since: Option<Instant>,
+    logged: String,
+}
+
+impl Failures {
+    /// Returns the pause before the next claim.
+    async fn note(&mut self, inner: Arc<Inner>, error: &PhysicalError) -> Duration {
+        if self.logged != error.to_string() {
+            self.logged = error.to_string();
+            tracing::warn!(%error, "elected leader, but failed to take over the storage; will retry");
+        }
+        let (patience, pause) = match error {
+            // Only an operator can change that.
+            PhysicalError::Refused { .. } => (PATIENCE, PATIENCE),
+            PhysicalError::Unavailable { reason } if reason == ABANDONED || reason == ELSEWHERE => {
+                (PATIENCE_ELSEWHERE, PAUSE)
+            }
+            _ => (PATIENCE, PAUSE),
+        };
+        if patience < self.since.get_or_insert_with(Instant::now).elapsed() {
+            self.since = None;
+            inner.let_another_try().await;
+        }
+        pause
     }
 }
 
@@ -112,9 +120,9 @@ async fn until_over(
     seen: &Leadership,
     elected: &mut watch::Receiver<Leadership>,
     mut lost: oneshot::Receiver<()>,
-    (backend, storage): (&Weak<Inner>, &dyn SharedStorage),
+    backend: &Weak<Inner>,
 ) -> Over {
-    let probe = probe(storage);
+    let probe = probe(backend);
     tokio::pin!(probe);
     loop {
         tokio::select! {
@@ -137,7 +145,7 @@ async fn until_over(
                 };
                 // Where nobody else can lead either, this node goes on.
                 inner.let_another_try().await;
-                probe.set(self::probe(storage));
+                probe.set(self::probe(backend));
             }
         }
     }
@@ -148,21 +156,25 @@ async fn until_over(
 enum Found {
     /// It has been out of reach for too long.
     CutOff,
-    /// A [`Fence::questioned`].
+    /// A [`Fence::questioned`], or another database with the same fence.
     Question,
 }
 
-async fn probe(storage: &dyn SharedStorage) -> Found {
+async fn probe(backend: &Weak<Inner>) -> Found {
     // A try may take a while to fail: what counts is when the last one did not.
     let mut reached = Instant::now();
     loop {
         tokio::time::sleep(PROBE).await;
-        match storage.values(&[FENCE_KEY]).await {
-            Ok(values) => {
+        let Some(history) = backend.upgrade().map(|it| Arc::clone(&it.history)) else {
+            return Found::CutOff;
+        };
+        let record = history.local().await.unwrap_or_default();
+        match history.survey(&record).await {
+            Ok(survey) => {
                 reached = Instant::now();
-                let fence = values.first().and_then(Option::as_deref);
-                let fence = fence.and_then(|stored| Fence::parse(stored).ok());
-                if fence.is_some_and(|fence| fence.is_question()) {
+                let fence = survey.fence.and_then(|stored| Fence::parse(&stored).ok());
+                let has_moved = !record.database.matches(&survey.identity);
+                if has_moved || fence.is_some_and(|fence| fence.is_question()) {
                     return Found::Question;
                 }
             }
@@ -173,27 +185,22 @@ async fn probe(storage: &dyn SharedStorage) -> Found {
 }
 
 impl Inner {
-    /// Makes this node the storage's writer, as the leader of `term`.
-    async fn claim(&self, term: u64) -> Result<(Writer, oneshot::Receiver<()>), PhysicalError> {
+    /// Makes this node the storage's writer, as the leader of `term`. `None`: the cluster has
+    /// stopped after a rollback.
+    async fn claim(
+        &self,
+        term: u64,
+        has_led: bool,
+    ) -> Result<Option<(Writer, oneshot::Receiver<()>)>, PhysicalError> {
         let claimant = Claimant {
             term,
             ..self.claimant()
         };
-        let succession = |present: Option<&[u8]>| -> Result<Vec<u8>, PhysicalError> {
-            let present = present.map(Fence::parse).transpose()?;
-            Ok(Fence::claimed(present.as_ref(), &claimant, stamp())?.to_bytes())
+        let Some(fence) = self.history.seize(&claimant, has_led).await? else {
+            return Ok(None);
         };
-        // A restore may be refilling the table, and would fail on a fence that it finds there.
-        let present = self.storage.values(&[FENCE_KEY, KEYRING_KEY]).await?;
-        if !claimant.cluster.is_empty() && present.iter().all(Option::is_none) {
-            let reason = "the storage is empty".to_owned();
-            return Err(PhysicalError::Unavailable { reason });
-        }
-        let fence = self.storage.seize(&succession).await?;
-        let remembered = &self.remembered;
-        remembered.note_epoch(remembered.epoch(), Fence::epoch(&fence));
-        let fence = Fence::parse(&fence)?;
         assert_eq!(fence.term, term, "a leader writes in its own term");
-        Ok(Writer::start(Arc::clone(&self.storage), fence))
+        (self.views).note_epoch(self.views.epoch(), Fence::epoch(&fence.to_bytes()));
+        Ok(Some(Writer::start(Arc::clone(&self.storage), fence)))
     }
 }

@@ -12,21 +12,25 @@
 //! fence and does nothing. No clock takes part.
 
 mod backend;
+pub mod database;
 pub mod fence;
+mod history;
 pub mod journal;
 mod leading;
-mod local;
 mod monitor;
 pub mod plan;
 #[cfg(feature = "postgresql")]
 pub mod postgresql;
+mod record;
+mod reports;
+mod view;
 mod writer;
 
 use std::sync::Arc;
 
 use crate::physical::{BoxFuture, PhysicalError, Reader};
 use crate::types::{Pair, StoredValue};
-pub use backend::SharedBackend;
+pub use backend::{SharedBackend, over_database, stop_on_rollback};
 pub use plan::Change;
 
 /// Decides on the next fence from the present one, both as stored.
@@ -120,6 +124,11 @@ pub trait SharedStorage: Send + Sync + 'static {
 #[must_use]
 pub fn stamp() -> String {
     uuid::Uuid::new_v4().simple().to_string()
+}
+
+fn unavailable(reason: &str) -> PhysicalError {
+    let reason = reason.to_owned();
+    PhysicalError::Unavailable { reason }
 }
 
 #[cfg(test)]

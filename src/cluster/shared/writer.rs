@@ -6,15 +6,17 @@
 //! effect beside the first: both replace the same fence.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use holdfast_node::lock::Lock;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::backend::KEYRING_KEY;
+use super::database::KEYRING_KEY;
 use super::fence::{FENCE_KEY, Fence};
 use super::plan::{Plan, keys_read};
+use super::record::Position;
 use super::{SharedStorage, StepError, stamp};
 use crate::physical::PhysicalError;
 use crate::types::{Outcome, Transaction};
@@ -46,6 +48,7 @@ struct Waiting {
 /// step under way is over.
 pub(super) struct Writer {
     queue: mpsc::Sender<Waiting>,
+    position: Arc<Mutex<Position>>,
 }
 
 impl Writer {
@@ -57,13 +60,20 @@ impl Writer {
     ) -> (Self, oneshot::Receiver<()>) {
         let (queue, waiting) = mpsc::channel(WAITING_MAX);
         let (holds, ended) = oneshot::channel();
+        let position = Arc::new(Mutex::new(Position::of(Some(&fence))));
         let holder = Holder {
+            position: Arc::clone(&position),
             storage,
             fence,
             open: Vec::new(),
         };
         tokio::spawn(holder.run(waiting, holds));
-        (Self { queue }, ended)
+        (Self { queue, position }, ended)
+    }
+
+    /// Of the last step that is known to have been taken.
+    pub(super) fn position(&self) -> Position {
+        *self.position.locked()
     }
 
     /// Waits for the outcome.
@@ -97,6 +107,7 @@ struct Holder {
     fence: Fence,
     /// Steps after it whose outcome is not known: at most one was taken.
     open: Vec<Fence>,
+    position: Arc<Mutex<Position>>,
 }
 
 /// Why a step ended without its outcomes.
@@ -150,33 +161,10 @@ impl Holder {
         };
         let present = values.first().and_then(Option::as_deref);
         let present = present.and_then(|bytes| Fence::parse(bytes).ok());
-        let is_lost = match &present {
+        match &present {
             Some(it) => *it != self.fence && !self.open.contains(it) && !it.is_question(),
             // An empty table is being restored.
             None => values.iter().any(Option::is_some),
-        };
-        if is_lost {
-            self.log_loss(present.as_ref());
-        }
-        is_lost
-    }
-
-    fn log_loss(&self, present: Option<&Fence>) {
-        // Sequence numbers restart with each seize, so they do not order the fences of a term.
-        let is_older = present.is_none_or(|present| {
-            present.cluster == self.fence.cluster
-                && present.term <= self.fence.term
-                && !present.is_question()
-        });
-        if is_older {
-            tracing::error!(
-                acknowledged = self.fence.sequence,
-                "storage is in an older state than was acknowledged: writes are lost. Was a \
-                 backup restored, or a replica promoted that lagged behind? The tokens and key \
-                 shares of that state apply again"
-            );
-        } else {
-            tracing::warn!("another leader is writing to the storage");
         }
     }
 
@@ -215,8 +203,15 @@ impl Holder {
     ) -> Result<Vec<Outcome>, Trouble> {
         // What is read below must not be changed by an earlier step.
         self.settle(deadline).await?;
-        let keys = keys_read(transactions);
+        let mut keys = keys_read(transactions);
+        // Under another fence the values may be those of an old primary or an emptied table.
+        keys.extend((!keys.is_empty()).then_some(FENCE_KEY));
         let stored = self.read(&keys, deadline).await.map_err(Trouble::Told)?;
+        if let Some(fence) = stored.last()
+            && fence.as_deref() != Some(&self.fence.to_bytes())
+        {
+            return Err(Trouble::Deposed(PhysicalError::NotLeader));
+        }
         let stored = keys.iter().copied().zip(stored).collect::<BTreeMap<_, _>>();
         let plan = Plan::new(transactions, &stored);
         if !plan.changes.is_empty() {
@@ -293,7 +288,6 @@ impl Holder {
             self.settled(present.clone());
             return Ok(());
         }
-        self.log_loss(present.as_ref());
         Err(Trouble::Deposed(match self.open.is_empty() {
             true => PhysicalError::NotLeader,
             false => PhysicalError::OutcomeUnknown {
@@ -307,6 +301,7 @@ impl Holder {
             self.fence.sequence < fence.sequence && self.fence.term == fence.term,
             "steps of a holder only follow each other"
         );
+        *self.position.locked() = Position::of(Some(&fence));
         self.fence = fence;
         self.open.clear();
     }

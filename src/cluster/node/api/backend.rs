@@ -25,7 +25,7 @@ use crate::peer::request_notice;
 use crate::physical::feed::{Applied, AppliedCommand};
 use crate::physical::measure::Metric;
 use crate::physical::notes::Noted;
-use crate::physical::parts::{Lifecycle, Log, Membership, Pending};
+use crate::physical::parts::{History, Lifecycle, Log, Membership, Pending};
 use crate::physical::verification::{Step, Verification};
 use crate::physical::{
     ArchiveSource, BoxFuture, JoinGrant, JoinRequest, Leadership, MemberWish, NoticeSource,
@@ -81,6 +81,14 @@ impl Lifecycle for RaftNode {
 
     fn log(&self) -> Option<&dyn Log> {
         Some(self)
+    }
+
+    fn history(&self) -> Option<&dyn History> {
+        None
+    }
+
+    fn local_view(&self) -> Pending<'_, Arc<dyn Reader>> {
+        Box::pin(std::future::ready(Ok(self.local())))
     }
 
     fn disown(&self) -> Pending<'_, ()> {

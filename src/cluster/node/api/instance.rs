@@ -17,6 +17,7 @@ use holdfast_node::monitor::opening::OpeningBoard;
 use holdfast_node::requests::members::Members;
 use holdfast_node::snapshots::Snapshots;
 
+use crate::codec::decode_command;
 use crate::disk::Disk;
 use crate::membership::PeerKeys;
 use crate::membership::label::{LEVEL_OF_TABLES, level_of};
@@ -27,6 +28,7 @@ use crate::node::extension::StoreExtension;
 use crate::node::options::NodeOptions;
 use crate::node::state::machine::StoreMachine;
 use crate::node::state::notes_file::NotesFile;
+use crate::node::state::reader::value_in;
 use crate::node::state::tables::Tables;
 use crate::node::state::verifications::{COMPARE, VERIFY};
 use crate::node::upkeep::message::StorageMessage;
@@ -34,10 +36,10 @@ use crate::node::writes::error::{physical, refused};
 use crate::node::writes::limits::Quota;
 use crate::node::writes::writer::Writer;
 use crate::peer::PortServices;
-use crate::physical::PhysicalError;
 use crate::physical::verification::{Step, Verification};
+use crate::physical::{DATABASE_RECORD, PhysicalError};
 use crate::store::View;
-use crate::types::{EntryPayload, LogIndex, Term};
+use crate::types::{Command, EntryPayload, LogIndex, Operation, Term};
 
 /// With `raft/force-bootstrap`, the host's administrator authorizes one forced bootstrap.
 const PERMIT_FILE: &str = "force-bootstrap";
@@ -197,16 +199,25 @@ impl Instance {
 /// stays in term 2, and a joiner gets the data before its own membership.
 fn holds_only_elections(opened: &Opened<StoreMachine>) -> bool {
     let state = opened.state.machine.store.view();
+    if value_in(&state, DATABASE_RECORD).is_ok_and(|it| it.is_some()) {
+        return true;
+    }
     let own = opened.context.directory.identity.id;
     let (mut term, mut membership) = (state.applied_term(), state.membership());
     let entries = opened.recovery.iter().flat_map(|it| &it.recovered.entries);
     for entry in entries.skip_while(|entry| entry.index <= state.applied_index()) {
         term = entry.term;
         match &entry.payload {
-            EntryPayload::Command(_) => return false,
+            EntryPayload::Command(command) => return puts_database_record(command),
             EntryPayload::Membership(newer) => membership = newer,
             EntryPayload::Noop => {}
         }
     }
     state.is_empty() && Term(2) < term && membership.members.contains_key(&own)
+}
+
+fn puts_database_record(command: &[u8]) -> bool {
+    let is_record =
+        |it: &Operation| matches!(it, Operation::Put { key, .. } if key == DATABASE_RECORD);
+    matches!(decode_command(command), Ok(Command::Transaction(it)) if it.operations.iter().any(is_record))
 }

@@ -7,17 +7,18 @@
 //! What it must never do: let the connection string, or a parameter of a
 //! statement, reach an error or a log.
 
+mod identity;
 mod picture;
 mod seen;
 mod sql;
 
 use std::future::Future;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use deadpool_postgres::{
-    ClientWrapper, Manager, ManagerConfig, Object, Pool, PoolError, RecyclingMethod, Runtime,
-    TimeoutType, Timeouts,
+    ClientWrapper, Hook, HookError, Manager, ManagerConfig, Object, Pool, PoolError,
+    RecyclingMethod, Runtime, TimeoutType, Timeouts,
 };
 use futures_util::future::join3;
 use holdfast_formats::error::chain;
@@ -27,9 +28,12 @@ use tokio::sync::{OwnedSemaphorePermit as Permit, Semaphore};
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Row, SimpleQueryMessage};
 
+use super::database::{Database, Identity, Survey};
 use super::{Change, SharedStorage, StepError, Succession};
 use crate::physical::{BoxFuture, PhysicalError, Reader};
 use crate::types::{Pair, StoredValue};
+use holdfast_node::lock::Lock;
+use identity::{Identities, identity_in};
 use picture::Picture;
 use seen::Seen;
 use sql::{Place, Statements, storage_path};
@@ -47,6 +51,8 @@ const SINGLES: usize = 4;
 /// Connections for pictures that new requests may not take: one each for token expiry and
 /// tidying, which hold theirs while they open another, and two that always come free.
 const RESERVE: usize = 4;
+
+const ANY_DATABASE: &str = "true";
 
 /// What `storage "postgresql"` says.
 #[derive(Clone, Debug)]
@@ -75,6 +81,10 @@ pub struct Postgresql {
     singles: Pool,
     sql: Arc<Statements>,
     seen: Arc<Seen>,
+    identities: Arc<Identities>,
+    has_several_hosts: bool,
+    /// The condition on the database under which steps and seizes take effect.
+    condition: Mutex<String>,
 }
 
 impl Postgresql {
@@ -86,8 +96,9 @@ impl Postgresql {
         let refused = |reason: String| PhysicalError::Refused {
             reason: format!("storage \"postgresql\": {reason}"),
         };
-        let dialer = Dialer::new(options.address).map_err(refused)?;
-        let pool = |size| pool(dialer.clone(), size).map_err(refused);
+        let (dialer, identities) = (Dialer::new(options.address), Identities::new());
+        let dialer = dialer.map_err(refused)?.with_ranking(identities.clone());
+        let pool = |size| pool(dialer.clone(), &identities, size).map_err(refused);
         let pictures = options.max_parallel.max(RESERVE + 1);
         let storage = Arc::new(Self {
             pictures: pool(pictures)?,
@@ -99,6 +110,9 @@ impl Postgresql {
                 dialer.settings().sql(),
             )),
             seen: Arc::default(),
+            identities: Arc::clone(&identities),
+            has_several_hosts: dialer.has_several_hosts(),
+            condition: Mutex::new(ANY_DATABASE.to_owned()),
         });
         let mut pause = Duration::from_millis(50);
         let mut tries = 1;
@@ -230,6 +244,13 @@ impl Postgresql {
             }
         };
         let present: Option<Vec<u8>> = rows?.first().map(|row| row.get(0));
+        let is_required = format!("SELECT 1 WHERE {}", self.condition.locked());
+        if timed(session.query_typed(&is_required, &[]))
+            .await?
+            .is_empty()
+        {
+            return Err(unavailable("the connection leads to another database now"));
+        }
         self.refuse_beside_another_program(session).await?;
         let next = succession(present.as_deref())?;
         let replace = match present {
@@ -337,7 +358,8 @@ impl SharedStorage for Postgresql {
                 (&arrays.put[2], Type::TEXT_ARRAY),
                 (&arrays.values, Type::BYTEA_ARRAY),
             ];
-            match self.ask(session, &self.sql.step, &parameters).await {
+            let step = self.sql.step.join(&self.condition.locked());
+            match self.ask(session, &step, &parameters).await {
                 Ok(rows) if rows.is_empty() => Ok(false),
                 Ok(_) => {
                     self.seen.follow(expected, next, changes);
@@ -369,6 +391,51 @@ impl SharedStorage for Postgresql {
                 }
             }
         })
+    }
+}
+
+impl Database for Postgresql {
+    fn survey(&self) -> BoxFuture<'_, Result<Survey, PhysicalError>> {
+        Box::pin(async {
+            let ask = async || {
+                let statement =
+                    format!("SELECT {}, {}", self.identities.columns(), self.sql.survey);
+                let session = connection(&self.singles).await?;
+                Ok::<_, PhysicalError>(self.ask(session, &statement, &[]).await)
+            };
+            let mut rows = ask().await?;
+            if rows.as_ref().is_err_and(Trouble::is_refusal) {
+                let session = Object::take(connection(&self.singles).await?);
+                if self.identities.probe(&session).await? {
+                    rows = ask().await?;
+                }
+            }
+            let rows = rows?;
+            let row = rows.first().ok_or_else(|| unavailable("no row"))?;
+            let flag = |column: usize| row.try_get(column).unwrap_or(false);
+            Ok(Survey {
+                identity: identity_in(row),
+                is_replicated: self.has_several_hosts || flag(3),
+                fence: row.try_get(4).unwrap_or_default(),
+                has_keyring: flag(5),
+                has_seal_config: flag(6),
+            })
+        })
+    }
+
+    fn prefer(&self, identity: &Identity) {
+        if self.identities.prefer(identity) && self.has_several_hosts {
+            self.identities.reconnect(true);
+        }
+    }
+
+    fn require(&self, identity: Option<&Identity>) {
+        let condition = identity.map(|it| self.identities.condition(it));
+        *self.condition.locked() = condition.unwrap_or_else(|| ANY_DATABASE.to_owned());
+    }
+
+    fn reconnect(&self) {
+        self.identities.reconnect(false);
     }
 }
 
@@ -446,13 +513,24 @@ async fn validate_settings(settings: &Settings, session: &Client) -> Result<(), 
     Ok(())
 }
 
-fn pool(dialer: Dialer, size: usize) -> Result<Pool, String> {
+fn pool(dialer: Dialer, identities: &Arc<Identities>, size: usize) -> Result<Pool, String> {
+    let identities = Arc::clone(identities);
+    let close_if_outdated =
+        Hook::sync_fn(
+            move |_, metrics| match identities.is_outdated(metrics.created) {
+                true => Err(HookError::message(
+                    "the connection may lead to another database",
+                )),
+                false => Ok(()),
+            },
+        );
     let recycling = ManagerConfig {
         recycling_method: RecyclingMethod::Fast,
     };
     let manager = Manager::from_connect(tokio_postgres::Config::new(), dialer, recycling);
     let pool = Pool::builder(manager)
         .max_size(size)
+        .pre_recycle(close_if_outdated)
         .timeouts(Timeouts {
             wait: Some(CONNECTION_WAIT),
             create: Some(CONNECTION_WAIT),

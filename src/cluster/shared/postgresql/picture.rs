@@ -1,14 +1,15 @@
 //! A consistent picture of the table: a read-only transaction, for as long as
 //! somebody looks at it.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use deadpool_postgres::Object;
 use tokio::sync::{Mutex, OwnedSemaphorePermit};
 use tokio_postgres::types::Type;
 use tokio_postgres::{Row, SimpleQueryMessage};
 
-use super::super::fence::Fence;
+use super::super::database::{KEYRING_KEY, SEAL_CONFIG_KEY};
+use super::super::fence::{FENCE_KEY, Fence};
 use super::seen::Seen;
 use super::sql::{Place, Statements};
 use super::{Parameter, Trouble, timed, unavailable};
@@ -22,6 +23,9 @@ pub(super) struct Picture {
     /// Empty where nobody holds the storage: then others may write unseen.
     fence: Vec<u8>,
     epoch: u64,
+    /// Every view checks these two, which must not cost another query.
+    seal_config: Option<StoredValue>,
+    keyring: OnceLock<Option<StoredValue>>,
     sql: Arc<Statements>,
     seen: Arc<Seen>,
 }
@@ -40,6 +44,8 @@ impl Picture {
             _permit: permit,
             fence: Vec::new(),
             epoch: 0,
+            seal_config: None,
+            keyring: OnceLock::new(),
             sql,
             seen,
         };
@@ -55,11 +61,14 @@ impl Picture {
                 return Err(trouble.into());
             }
         };
-        let fence = begun.iter().find_map(|message| match message {
-            SimpleQueryMessage::Row(row) => row.get(0),
-            _ => None,
-        });
-        picture.fence = fence.unwrap_or_default().as_bytes().to_vec();
+        let column = |index: usize| {
+            begun.iter().find_map(|message| match message {
+                SimpleQueryMessage::Row(row) => hex::decode(row.try_get(index).ok()??).ok(),
+                _ => None,
+            })
+        };
+        picture.fence = column(0).unwrap_or_default();
+        picture.seal_config = column(1).map(|it| Pair::new("", &it).stored());
         picture.epoch = Fence::epoch(&picture.fence);
         if picture.is_fenced() {
             picture.seen.begin(&picture.fence);
@@ -84,6 +93,23 @@ impl Picture {
         })
     }
 
+    async fn read(&self, key: &str) -> Result<Option<StoredValue>, PhysicalError> {
+        if self.is_fenced()
+            && let Some(value) = self.seen.value(&self.fence, key)
+        {
+            return Ok(value);
+        }
+        let place = Place::of(key);
+        let asked: [Parameter<'_>; 2] = [(&place.path, Type::TEXT), (&place.key, Type::TEXT)];
+        let rows = self.query(&self.sql.value, &asked).await?;
+        let value = rows.first().map(|row| Pair::new("", row.get(0)).stored());
+        // A restore that is filling the table may have brought the fence first.
+        if self.is_fenced() && (value.is_some() || key != KEYRING_KEY) {
+            self.seen.keep_value(&self.fence, key, value.as_ref());
+        }
+        Ok(value)
+    }
+
     fn is_fenced(&self) -> bool {
         !self.fence.is_empty()
     }
@@ -95,19 +121,18 @@ impl Reader for Picture {
         key: &'a str,
     ) -> BoxFuture<'a, Result<Option<StoredValue>, PhysicalError>> {
         Box::pin(async move {
-            if self.is_fenced()
-                && let Some(value) = self.seen.value(&self.fence, key)
-            {
-                return Ok(value);
+            match (key, self.keyring.get()) {
+                (FENCE_KEY, _) => Ok(self
+                    .is_fenced()
+                    .then(|| Pair::new("", &self.fence).stored())),
+                (SEAL_CONFIG_KEY, _) => Ok(self.seal_config.clone()),
+                (KEYRING_KEY, Some(keyring)) => Ok(keyring.clone()),
+                (KEYRING_KEY, None) => {
+                    let keyring = self.read(key).await?;
+                    Ok(self.keyring.get_or_init(|| keyring).clone())
+                }
+                _ => self.read(key).await,
             }
-            let place = Place::of(key);
-            let asked: [Parameter<'_>; 2] = [(&place.path, Type::TEXT), (&place.key, Type::TEXT)];
-            let rows = self.query(&self.sql.value, &asked).await?;
-            let value = rows.first().map(|row| Pair::new("", row.get(0)).stored());
-            if self.is_fenced() {
-                self.seen.keep_value(&self.fence, key, value.as_ref());
-            }
-            Ok(value)
         })
     }
 

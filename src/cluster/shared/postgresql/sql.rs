@@ -3,6 +3,7 @@
 
 use holdfast_postgresql::literal;
 
+use super::super::database::{KEYRING_KEY, SEAL_CONFIG_KEY};
 use super::super::fence::FENCE_KEY;
 use super::super::{PAGE_BYTES, PAGE_ENTRIES_MAX};
 
@@ -28,12 +29,14 @@ pub(super) struct Statements {
     pub(super) list: String,
     /// `path` and `key` of an entry → those behind it: `path`, `key`, `value`.
     pub(super) page: String,
-    /// Begins a picture; the fence as text.
+    /// Begins a picture; the fence and the seal configuration, in hexadecimal.
     pub(super) picture: String,
+    /// Columns with the fence, and whether there is a keyring and a seal configuration.
+    pub(super) survey: String,
     /// Fence expected, fence to be; then arrays: what goes (`path`, `key`),
     /// what is set (`parent_path`, `path`, `key`, `value`). One row if the
-    /// fence was the one expected.
-    pub(super) step: String,
+    /// fence was the one expected. A condition on the database goes between the two parts.
+    pub(super) step: [String; 2],
     /// The fence, locked.
     pub(super) lock_fence: String,
     /// A fence in the place of a locked one.
@@ -142,9 +145,28 @@ fn page(t: &str) -> String {
     )
 }
 
+/// A subquery for the value at a fixed key.
+fn value_of(t: &str, key: &str) -> String {
+    let place = Place::of(key);
+    let (path, key) = (literal(&place.path), literal(&place.key));
+    format!("(SELECT value FROM {t} WHERE path = {path} AND key = {key} LIMIT 1)")
+}
+
+fn create(table: &str) -> [String; 2] {
+    let (t, [primary, index]) = (quoted(table), index_names(table).map(|name| quoted(&name)));
+    [
+        format!(
+            "CREATE TABLE IF NOT EXISTS {t} (\
+                     parent_path TEXT COLLATE \"C\" NOT NULL, path TEXT COLLATE \"C\", \
+                     key TEXT COLLATE \"C\", value BYTEA, \
+                     CONSTRAINT {primary} PRIMARY KEY (path, key))"
+        ),
+        format!("CREATE INDEX IF NOT EXISTS {index} ON {t} (parent_path)"),
+    ]
+}
+
 impl Statements {
     pub(super) fn new(table: &str, lock_table: &str, settings: String) -> Self {
-        let [primary, index] = index_names(table).map(|name| quoted(&name));
         let (t, locks) = (quoted(table), quoted(lock_table));
         let fence = Place::of(FENCE_KEY);
         let (parent, path, key) = (
@@ -153,17 +175,11 @@ impl Statements {
             literal(&fence.key),
         );
         let at_fence = format!("path = {path} AND key = {key}");
+        let [fence, keyring, seal] =
+            [FENCE_KEY, KEYRING_KEY, SEAL_CONFIG_KEY].map(|it| value_of(&t, it));
         let [asked, stored, is_fenced, gone, put] = own_names(table);
         Self {
-            create: [
-                format!(
-                    "CREATE TABLE IF NOT EXISTS {t} (\
-                     parent_path TEXT COLLATE \"C\" NOT NULL, path TEXT COLLATE \"C\", \
-                     key TEXT COLLATE \"C\", value BYTEA, \
-                     CONSTRAINT {primary} PRIMARY KEY (path, key))"
-                ),
-                format!("CREATE INDEX IF NOT EXISTS {index} ON {t} (parent_path)"),
-            ],
+            create: create(table),
             value: format!("SELECT value FROM {t} WHERE path = $1 AND key = $2"),
             values: format!(
                 "SELECT {asked}.position, {stored}.value \
@@ -174,11 +190,15 @@ impl Statements {
             page: page(&t),
             picture: format!(
                 "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; {settings} {IDLE_LIMIT} \
-                 SELECT convert_from(value, 'UTF8') FROM {t} WHERE {at_fence}"
+                 SELECT encode({fence}, 'hex'), encode({seal}, 'hex')"
             ),
-            step: format!(
-                "WITH {is_fenced} AS (UPDATE {t} SET value = $2 WHERE {at_fence} AND value = $1 \
-                 RETURNING 1), \
+            survey: format!("{fence}, EXISTS {keyring}, EXISTS {seal}"),
+            step: [
+                format!(
+                    "WITH {is_fenced} AS (UPDATE {t} SET value = $2 WHERE {at_fence} AND value = $1 AND "
+                ),
+                format!(
+                    " RETURNING 1), \
                  {gone} AS (DELETE FROM {t} AS {stored} USING unnest($3, $4) AS {asked} (path, key) \
                  WHERE {stored}.path = {asked}.path AND {stored}.key = {asked}.key \
                  AND EXISTS (SELECT FROM {is_fenced})), \
@@ -186,7 +206,8 @@ impl Statements {
                  SELECT * FROM unnest($5, $6, $7, $8) WHERE EXISTS (SELECT FROM {is_fenced}) \
                  ON CONFLICT (path, key) DO UPDATE SET value = excluded.value) \
                  SELECT {DURABLE} FROM {is_fenced}"
-            ),
+                ),
+            ],
             lock_fence: format!("SELECT value FROM {t} WHERE {at_fence} FOR UPDATE"),
             replace_fence: format!(
                 "UPDATE {t} SET value = $1 WHERE {at_fence} RETURNING {DURABLE}"
@@ -255,7 +276,7 @@ mod tests {
     fn names_within_a_statement_are_never_the_tables() {
         for table in ["a_fenced", "b_fenced", "a_stored", "old", ""] {
             let sql = Statements::new(table, "l", String::new());
-            for statement in [&sql.step, &sql.values] {
+            for statement in [&sql.step.concat(), &sql.values] {
                 let own = statement
                     .split([' ', '.', '(', ')'])
                     .filter(|word| word.starts_with("a_") || word.starts_with("b_"));

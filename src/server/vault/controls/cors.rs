@@ -34,11 +34,13 @@ pub struct Cors {
 impl Controls {
     /// The settings, if CORS is enabled and this node is unsealed. Needs no quorum.
     pub(crate) async fn cors(&self) -> Result<Option<Cors>> {
-        let session = match self.storage.local_session().await {
+        let loaded = match self.storage.local_session().await {
+            Ok(session) => self.of(&session).await?,
             Err(VaultError::Sealed) => return Ok(None),
-            session => session?,
+            // A browser must be able to read health while the database is down.
+            Err(error) => self.last().ok_or(error)?,
         };
-        let cors = &self.of(&session).await?.cors;
+        let cors = &loaded.cors;
         Ok((cors.enabled == Some(1)).then(|| cors.clone()))
     }
 }

@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 use crate::physical::Problem;
 use crate::types::StoredValue;
 use crate::vault::events::{Event, Subscriber};
-use crate::vault::storage::{AUDIT, Batch, Session, Storage, Validated, malformed, refuse_emptied};
+use crate::vault::storage::{AUDIT, Batch, Session, Storage, Validated, malformed};
 use crate::vault::tasks::{TICK, Tasks, Wake, When};
 use crate::vault::{Response, Result, Settings, call};
 use quotas::lease_count::LeaseQuotas;
@@ -32,8 +32,6 @@ pub(crate) struct Loaded {
     fence: Option<StoredValue>,
     restore_epoch: u64,
     applied_index: u64,
-    /// If not, the parts may come from several states, such as a table that a restore had emptied.
-    is_consistent: bool,
     validated: Validated,
     settings: Arc<Settings>,
     pub(crate) audit: audit::Broker,
@@ -109,7 +107,7 @@ impl Controls {
 
     async fn follow_replacement(&self) -> Result<()> {
         let epoch = self.storage.backend().local().restore_epoch();
-        if self.cached_satisfy(|held| held.restore_epoch != epoch || !held.is_consistent) {
+        if self.cached_satisfy(|held| held.restore_epoch != epoch) {
             self.of(&self.storage.session().await?).await?;
         }
         Ok(())
@@ -146,6 +144,11 @@ impl Controls {
         }
     }
 
+    /// The controls that this node loaded last, for a request that has no view.
+    pub(crate) fn last(&self) -> Option<Arc<Loaded>> {
+        self.newest.load_full()
+    }
+
     /// The cached controls, unless the configuration was reloaded since.
     fn newest(&self) -> Option<Arc<Loaded>> {
         let newest = self.newest.load_full();
@@ -154,9 +157,8 @@ impl Controls {
 
     fn cached(&self, session: &Session, fence: &Option<StoredValue>) -> Option<Arc<Loaded>> {
         self.newest().filter(|held| {
-            let is_current = held.fence == *fence
-                && session.accepts_epoch(held.restore_epoch)
-                && (held.is_consistent || !session.reader.is_consistent());
+            let is_current =
+                held.fence == *fence && held.restore_epoch == session.reader.restore_epoch();
             held.validated.record(&*session.reader, is_current)
         })
     }
@@ -178,7 +180,6 @@ impl Controls {
             validated: Validated::default(),
             restore_epoch: session.reader.restore_epoch(),
             applied_index: session.reader.applied_index(),
-            is_consistent: session.reader.is_consistent(),
             audit: audit::Broker::load(session, &settings.audit, open).await?,
             is_audit_required: session.stored(audit::coverage::MARKER).await?.is_some(),
             quotas: quotas::Quotas::load(session, counted).await?,
@@ -186,7 +187,6 @@ impl Controls {
             cors: read(session, cors::CONFIG).await?.unwrap_or_default(),
             settings,
         });
-        refuse_emptied(&*session.reader).await?;
         if held.is_none_or(|held| {
             held.applied_index <= loaded.applied_index || held.restore_epoch != loaded.restore_epoch
         }) {

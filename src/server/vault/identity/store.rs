@@ -42,9 +42,6 @@ pub(crate) struct IdentityStore {
     pub(super) versions: Versions,
     pub(super) stored_versions: Option<StoredValue>,
     restore_epoch: u64,
-    /// Read from a single state. Otherwise it may mix two epochs, and serves only other
-    /// inconsistent views.
-    is_consistent: bool,
     validated: Validated,
 }
 
@@ -75,11 +72,7 @@ impl IdentityStore {
         let stored = session.stored(VERSIONS).await?;
         let cached = |must_be_current: bool| {
             let recent = lock(&cache.recent);
-            let mut usable = recent.iter().filter(|store| match store.is_consistent {
-                true if must_be_current => session.accepts_epoch(store.restore_epoch),
-                true => store.restore_epoch == epoch,
-                false => store.restore_epoch == epoch && !session.reader.is_consistent(),
-            });
+            let mut usable = recent.iter().filter(|store| store.restore_epoch == epoch);
             usable
                 .find(|store| !must_be_current || store.stored_versions == stored)
                 .cloned()
@@ -108,11 +101,8 @@ impl IdentityStore {
             None => Self::load(session).await?,
         };
         (store.versions, store.stored_versions) = (versions, stored);
-        store.is_consistent = session.reader.is_consistent();
         let store = Arc::new(store);
         let mut recent = lock(&cache.recent);
-        // The local reader must not push out the store that requests build on.
-        recent.retain(|known| known.is_consistent);
         recent.push_front(Arc::clone(&store));
         recent.truncate(CACHED_MAX);
         Ok(store)

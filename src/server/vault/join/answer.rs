@@ -32,6 +32,10 @@ pub(crate) const ANSWER_PATH: &str = "sys/storage/raft/bootstrap/answer";
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
 const NO_ANSWER: &str = "failed to send answer to raft leader node";
 
+const OTHER_DATABASE: &str = "this node's database lacks a write that the leader has just made, so it \
+    is a copy or an old primary: correct the storage stanza, or remove retry_join and force a \
+    bootstrap to test the copy";
+
 pub(crate) const STORAGE_POLL: Duration = Duration::from_millis(50);
 /// How long a leaderless joiner waits for newer storage if its key does not open what it has.
 const LEADERLESS_MAX: Duration = Duration::from_secs(15);
@@ -136,14 +140,39 @@ impl Joiner {
             "non_voter": claim.non_voter,
             "server_id": claim.server_id,
         });
-        let reply = self.leader_api.put(&held.from, ANSWER_PATH, body);
-        let granted = match reply.await {
+        let granted = match self.send_answer(held, body).await {
             Ok(reply) => self.accept(unseal_key, &reply, claim.incarnation).await,
-            Err(error) => Err(told((JoinFailure::of(&error), error.to_string()))),
+            Err(failure) => Err(failure),
         };
         let failure = granted.as_ref().err().cloned();
         lock(&self.trace).note(&shown(&held.from.leader_api_addr), failure);
         granted.map_err(|(_, reason)| reason)
+    }
+
+    /// In HA-only mode the node first checks that it sees a write that the leader makes now. An
+    /// older leader ignores that request, and admits the node at once.
+    async fn send_answer(
+        &self,
+        held: &HeldJoin,
+        body: Value,
+    ) -> Result<Map<String, Value>, (JoinFailure, String)> {
+        let send = async |body| {
+            let reply = self.leader_api.put(&held.from, ANSWER_PATH, body).await;
+            reply.map_err(|error| told((JoinFailure::of(&error), error.to_string())))
+        };
+        if let Some(history) = self.backend.history() {
+            let mut first = body.clone();
+            first["wants_stamp"] = true.into();
+            let reply = send(first).await?;
+            let Some(stamp) = reply.get("stamp").and_then(Value::as_str) else {
+                return Ok(reply);
+            };
+            let failed = |text: String| (JoinFailure::Protocol, text);
+            if !(history.has_stamp(stamp).await).map_err(|it| failed(it.to_string()))? {
+                return Err(failed(OTHER_DATABASE.to_owned()));
+            }
+        }
+        send(body).await
     }
 
     /// Opens the leader's reply, and switches to tables if its cluster has.

@@ -100,6 +100,11 @@ impl Members {
         let keys = self.storage.keys().ok_or(VaultError::Sealed)?;
         let joiner = proven(body, &self.challenge_key(&keys))?;
         drop(keys);
+        if body.get("wants_stamp") == Some(&Value::Bool(true))
+            && let Some(history) = self.backend.history()
+        {
+            return Ok(data(object(json!({"stamp": history.write_stamp().await?}))));
+        }
         let (name, incarnation) = (joiner.node_id.clone(), joiner.incarnation);
         // Before the admission, so that every member has an anchor on its disk.
         if let Err(error) = lineage::maintain(&self.storage, &self.storage.session().await?).await {
@@ -275,7 +280,8 @@ const ANSWER_REQUEST: Schema = Schema::new(
      proof         string    Replaces answer: an HMAC of these fields keyed by it, in base64.
      cluster_addr  string!   The joiner's cluster address, as host:port.
      incarnation   integer!  Identifies the joiner's data directory.
-     non_voter     boolean   Join as a permanent non-voter.",
+     non_voter     boolean   Join as a permanent non-voter.
+     wants_stamp   boolean   In HA-only mode, write to the database instead of admitting the node.",
 );
 const CHALLENGE: Schema = Schema::new(
     "Challenge",
@@ -285,10 +291,11 @@ const CHALLENGE: Schema = Schema::new(
 );
 const ADMISSION: Schema = Schema::new(
     "Admission",
-    "cluster_id          string!  The Raft cluster's id.
-     peers               [Peer]!  The members.
+    "cluster_id          string   The Raft cluster's id.
+     peers               [Peer]   The members.
      tables              boolean  Whether the cluster keeps a large state in tables.
-     tls_keyring_sealed  string!  The cluster port's keys, encrypted with the unseal key, in base64.",
+     tls_keyring_sealed  string   The cluster port's keys, encrypted with the unseal key, in base64.
+     stamp               string   Instead of those, names the write that wants_stamp asked for.",
 )
 .with(&[PEER]);
 const PEER: Schema = Schema::new(

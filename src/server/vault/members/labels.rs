@@ -1,14 +1,13 @@
 //! Stores the members' labels, so that a new leader also knows those of members that are down.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::Members;
 use crate::barrier::Barrier;
 use crate::membership::{Label, Labels};
+use crate::vault::storage::Session;
 use crate::vault::storage::level::level_of;
-use crate::vault::storage::{Session, Unsealed};
 use crate::vault::{Result, lock};
 
 /// JSON by `node_id`. Stored only if zones, versions or feature levels matter.
@@ -29,9 +28,8 @@ pub(crate) async fn after_restore(
 
 impl Members {
     /// Applies the stored labels. The active node also stores those that members have announced.
-    pub(crate) async fn follow_labels(&self, unsealed: &Arc<Unsealed>) {
-        let session = Session::new(self.backend.local(), Arc::clone(unsealed));
-        let keeping = self.exchange_labels(&session);
+    pub(crate) async fn follow_labels(&self, session: &Session) {
+        let keeping = self.exchange_labels(session);
         match tokio::time::timeout(KEPT_WITHIN, keeping).await {
             // After a timeout the next step tries again.
             Ok(Ok(())) | Err(_) => {}

@@ -11,6 +11,7 @@ pub(super) mod lineage;
 pub(super) mod member_paths;
 mod peer_keyring;
 pub(super) mod raft_paths;
+pub(super) mod rollback;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -101,9 +102,10 @@ impl Members {
                 .filter_map(|(_, silence)| silence);
             silences.for_each(|milliseconds| self.silence.note(milliseconds as f64));
         }
-        let keys = self.storage.local_session().await?.unsealed;
-        self.follow_autopilot(&keys).await;
-        self.follow_labels(&keys).await;
+        let session = self.storage.local_session().await?;
+        self.follow_autopilot(&session.unsealed).await;
+        self.follow_labels(&session).await;
+        drop(session);
         self.advertise().await;
         Ok(())
     }

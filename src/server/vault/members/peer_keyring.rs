@@ -3,7 +3,6 @@
 
 mod rollback;
 
-use std::sync::Arc;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
@@ -17,7 +16,7 @@ use crate::membership::{Keyring, KeyringWatch, MemberKey, PeerKeys, Rotation};
 use crate::physical::Reader;
 use crate::types::{LogIndex, Millis, StoredValue};
 use crate::vault::storage::{
-    Committed, PEER_KEYRING, SUCCESSION, Session, Unsealed, decryption_failed, refuse_emptied,
+    Committed, PEER_KEYRING, SUCCESSION, Session, Unsealed, decryption_failed,
 };
 use crate::vault::{Response, Result, VaultError, lock, object};
 
@@ -57,8 +56,7 @@ struct Stored {
     index: u64,
 }
 
-/// The keys that the backend needs to connect to its peers. `stored` is the keyring that the caller
-/// read: on shared storage, a second read could return one that a rollback has brought back.
+/// The keys that the backend needs to connect to its peers.
 async fn peer_keys(reader: &dyn Reader, unsealed: &Unsealed, stored: &[u8]) -> Result<PeerKeys> {
     let keyring = unsealed.barrier.decrypt(PEER_KEYRING, stored);
     let succession = reader.value(SUCCESSION).await?;
@@ -80,10 +78,7 @@ impl Members {
     ) -> Result<PeerKeys> {
         let mut keys = match reader.value(PEER_KEYRING).await? {
             Some(stored) => peer_keys(reader, unsealed, &stored).await?,
-            None => {
-                refuse_emptied(reader).await?;
-                PeerKeys::from(Vec::new())
-            }
+            None => PeerKeys::from(Vec::new()),
         };
         if let Some(live) = &lock(&self.peer_keyring).live
             && let Some(newer) = live.newer_than(parsed(&keys.keyring).ok().as_ref())
@@ -91,6 +86,15 @@ impl Members {
             keys.keyring = newer.to_stored();
         }
         Ok(keys)
+    }
+
+    /// Called after `Seal` has given the backend this keyring. A rollback may follow at once, and
+    /// the poll may have installed a newer one meanwhile, which it then installs again.
+    pub(crate) fn note_installed(&self, keyring: &[u8]) {
+        lock(&self.peer_keyring).used = None;
+        if let Ok(keyring) = parsed(keyring) {
+            rollback::note_installed(self, keyring);
+        }
     }
 
     /// A throwaway keyring, with which a member can still request the current one from its peers.
@@ -124,8 +128,7 @@ impl Members {
         if self.backend.membership().is_none() {
             return Ok(());
         }
-        let unsealed = &self.storage.keys().ok_or(VaultError::Sealed)?;
-        let session = Session::new(self.backend.local(), Arc::clone(unsealed));
+        let session = self.storage.local_session().await?;
         if 1 < self.backend.servers().1.len()
             && let Err(error) = lineage::maintain(&self.storage, &session).await
         {

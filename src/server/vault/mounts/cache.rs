@@ -32,8 +32,8 @@ impl MountTable {
             return Ok(false);
         };
         let stored = session.stored(&fence.storage_path).await?;
-        let is_current =
-            session.accepts_epoch(self.restore_epoch) && stored.as_ref() == Some(&fence.stored);
+        let is_current = self.restore_epoch == session.reader.restore_epoch()
+            && stored.as_ref() == Some(&fence.stored);
         Ok(self.validated.record(&*session.reader, is_current))
     }
 
@@ -49,11 +49,7 @@ impl MountTable {
         if let Some(table) = Self::update(session).await? {
             return Ok(table);
         }
-        // An inconsistent view's table is not cached, so other requests gain nothing by waiting.
-        let _turn = match session.reader.is_consistent() {
-            true => Some(session.cache::<MountCache>().loading.lock().await),
-            false => None,
-        };
+        let _turn = session.cache::<MountCache>().loading.lock().await;
         match Self::update(session).await? {
             Some(table) => Ok(table),
             None => Ok(Self::load(session).await?.keep(session)),
@@ -186,12 +182,9 @@ impl MountTable {
         }
     }
 
-    /// Later updates build on the cached tables, so they must all come from one state.
     fn keep(self, session: &Session) -> Arc<Self> {
         let tables = Arc::new(self);
-        if session.reader.is_consistent() {
-            *lock(&session.cache::<MountCache>().newest) = Some(Arc::clone(&tables));
-        }
+        *lock(&session.cache::<MountCache>().newest) = Some(Arc::clone(&tables));
         tables
     }
 }

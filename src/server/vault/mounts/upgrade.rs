@@ -112,7 +112,7 @@ async fn upgrade_mount(storage: &Storage, path: &str, steps_max: usize) -> bool 
 async fn upgrade_mounts(storage: &Storage, complete: &mut Option<Arc<MountTable>>) -> Result<()> {
     if let Some(table) = complete {
         let local = storage.local_session().await?;
-        if table.restore_epoch == local.reader.restore_epoch() && table.is_current(&local).await? {
+        if table.is_current(&local).await? {
             return Ok(());
         }
     }

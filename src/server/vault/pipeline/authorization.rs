@@ -162,7 +162,12 @@ async fn check_entry(
 
 /// Checks both spellings of the path. Returns the page size for a list; 0 is unlimited. A write
 /// counts as the operation `write`.
-fn check_request(acl: &Acl, target: &Target, request: &Request, write: Operation) -> Result<u64> {
+pub(super) fn check_request(
+    acl: &Acl,
+    target: &Target,
+    request: &Request,
+    write: Operation,
+) -> Result<u64> {
     let path = request.path.as_str();
     if matches!(request.method, Method::Update | Method::Patch) && path.ends_with('/') {
         return bad("cannot write to a path ending in '/'");

@@ -1,5 +1,6 @@
 //! What the audit log says about a request and its response.
 
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::{Map, Value, json};
@@ -9,23 +10,41 @@ use super::host::storage_prefix;
 use super::routing::Target;
 use crate::logical::{Output, is_scan};
 use crate::vault::controls::audit::{Broker, Fields, Record};
-use crate::vault::mounts::{MountEntry, MountTable};
-use crate::vault::storage::Session;
+use crate::vault::mounts::{MountEntry, MountTable, StoredMount};
+use crate::vault::storage::{Client, Session};
 use crate::vault::tokens::Token;
 use crate::vault::{Method, Request, Response, Result, Shape, rfc3339};
 
+/// What storage says about the token and the mount of a request.
+#[derive(Clone)]
+pub(super) struct Actors {
+    auth: Fields,
+    accessor: Option<String>,
+    mount: Option<Arc<StoredMount>>,
+}
+
+impl Actors {
+    pub(super) async fn of(session: &Session, target: &Target, token: Option<&Token>) -> Self {
+        Self {
+            auth: describe_token(session, token).await,
+            accessor: token.map(|token| token.entry.accessor.clone()),
+            mount: match &target.mount {
+                // `sys/` works even if the mount table is unreadable.
+                None => (MountTable::read(session).await.ok())
+                    .and_then(|table| table.at(&target.prefix).cloned()),
+                mount => mount.clone(),
+            },
+        }
+    }
+}
+
 /// The record of a request, without its id, operation, headers and verdict.
-pub(super) async fn describe(
-    session: &Session,
-    target: &Target,
-    request: &Request,
-    token: Option<&Token>,
-) -> Record {
+pub(super) fn describe(actors: Actors, client: &Client, request: &Request) -> Record {
     let mut record = Record {
-        auth: describe_token(session, token).await,
+        auth: actors.auth,
         request: Fields::with_capacity(256),
         token: request.token.clone(),
-        accessor: token.map(|token| token.entry.accessor.clone()),
+        accessor: actors.accessor,
         data: (request.body.clone()).map_or_else(|| json!(request.query), Value::Object),
         is_list: request.method == Method::List,
         ..Record::default()
@@ -34,15 +53,9 @@ pub(super) async fn describe(
     namespace.add("id", "root");
     fields.add_object("namespace", &[&namespace]);
     fields.add("path", &request.path);
-    fields.add("remote_address", &session.client.address);
+    fields.add("remote_address", &client.address);
     fields.add("wrap_ttl", &request.wrap_ttl.map(|ttl| ttl.as_secs()));
-    let mount = match &target.mount {
-        // `sys/` works even if the mount table is unreadable.
-        None => (MountTable::read(session).await.ok())
-            .and_then(|table| table.at(&target.prefix).cloned()),
-        mount => mount.clone(),
-    };
-    if let Some(mount) = mount {
+    if let Some(mount) = actors.mount {
         add_mount(&mut record, &mount.entry);
     }
     record
@@ -61,6 +74,10 @@ pub(super) async fn operation(
     {
         return "create";
     }
+    method_name(request)
+}
+
+pub(super) fn method_name(request: &Request) -> &'static str {
     match request.method {
         Method::Read => "read",
         Method::List if is_scan(request) => "scan",

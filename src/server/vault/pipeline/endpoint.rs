@@ -6,7 +6,7 @@ use zeroize::Zeroizing;
 
 use super::context::RequestContext;
 use super::routing::Target;
-use super::trail::Trail;
+use super::trail::{Basis, Trail};
 use super::{Exchange, Pipeline};
 use crate::logical::{Access, Output};
 use crate::vault::policies::Operation;
@@ -92,7 +92,73 @@ fn target_of(path: &str) -> Result<Target, VaultError> {
     Ok(target)
 }
 
+fn method_of(operation: Operation) -> Method {
+    match operation {
+        Operation::Read => Method::Read,
+        Operation::Delete => Method::Delete,
+        _ => Method::Update,
+    }
+}
+
 impl Pipeline {
+    /// As [`Self::authorize_endpoint`] with this node's own view, which it returns. While the
+    /// database is down, it admits a token by its last such request.
+    pub(crate) async fn authorize_locally(
+        &self,
+        context: &RequestContext,
+        token: Option<&str>,
+        (operation, path): (Operation, &str),
+    ) -> Result<Option<Session>, VaultError> {
+        let error = match self.storage.local_session().await {
+            Ok(session) => {
+                let paths = [path];
+                let admitted = self.authorize_endpoint(context, &session, token, operation, &paths);
+                return admitted.await.map(|()| Some(session));
+            }
+            Err(error @ VaultError::Physical(_)) => error,
+            Err(error) => return Err(error),
+        };
+        let exchange = context.exchange.clone().unwrap_or_default();
+        let (request, target) = (
+            exchange.request(method_of(operation), path, token),
+            target_of(path)?,
+        );
+        let (Some(grant), Some(controls)) =
+            (self.grants.find(&request), self.owners.controls.last())
+        else {
+            return Err(error);
+        };
+        let basis = Basis::Grant(&grant, &context.client);
+        let mut progress = Box::<Progress>::default();
+        let admitted = async {
+            let trail = &mut progress.trail;
+            trail
+                .charge(controls, context, basis, &target, &request)
+                .await?;
+            let verdict = grant.check(&context.client, &target, &request);
+            let (visitor, denial) = (Visitor::default(), verdict.as_ref().err());
+            trail
+                .log_request(basis, &target, &request, &visitor, denial)
+                .await?;
+            verdict
+        };
+        let admitted = Box::pin(admitted).await;
+        *lock(&exchange.endpoint) = Some(progress);
+        admitted.map(|()| None)
+    }
+
+    async fn update_grant(&self, session: &Session, asked: (&Target, &Request), visitor: &Visitor) {
+        if self.storage.backend().log().is_none() {
+            self.grants
+                .update(session, asked, visitor.token.as_ref())
+                .await;
+        }
+        // The node may have sealed meanwhile.
+        if self.storage.is_sealed() {
+            self.grants.clear();
+        }
+    }
+
     /// Admits a request to an [`Endpoint`]. A request to one of `paths` needs access to that path;
     /// an upload needs any of them.
     pub(crate) async fn authorize_endpoint(
@@ -114,11 +180,7 @@ impl Pipeline {
             true => std::slice::from_ref(&sent),
             false => paths,
         };
-        let method = match operation {
-            Operation::Read => Method::Read,
-            Operation::Delete => Method::Delete,
-            _ => Method::Update,
-        };
+        let method = method_of(operation);
         let mut progress = lock(&exchange.endpoint).take().unwrap_or_default();
         let admitted = async {
             let Progress {
@@ -155,8 +217,16 @@ impl Pipeline {
             {
                 verdict = Err(VaultError::Forbidden(UNCOUNTABLE));
             }
+            self.update_grant(session, (&target, &request), visitor)
+                .await;
             trail
-                .log_request(session, &target, &request, visitor, verdict.as_ref().err())
+                .log_request(
+                    Basis::View(session),
+                    &target,
+                    &request,
+                    visitor,
+                    verdict.as_ref().err(),
+                )
                 .await?;
             *allowed_path = Some(verdict?.to_owned());
             Ok(())
@@ -201,12 +271,20 @@ impl Pipeline {
     pub(crate) async fn reauthorize(
         &self,
         context: &RequestContext,
-        session: &Session,
         token: Option<&str>,
     ) -> Result<(), VaultError> {
         let exchange = context.exchange.clone().unwrap_or_default();
-        let session = &session.clone().for_client(&context.client);
         let request = exchange.request(Method::Read, &exchange.path, token);
+        let target = target_of(&exchange.path)?;
+        let session = &match (
+            self.storage.local_session().await,
+            self.grants.find(&request),
+        ) {
+            (Err(VaultError::Physical(_)), Some(grant)) => {
+                return grant.check(&context.client, &target, &request);
+            }
+            (session, _) => session?.for_client(&context.client),
+        };
         // A secondary's operation token is no ordinary token, and `authorize` checks it.
         let token = self.owners.tokens.presented(session, token).await.ok();
         let mut visitor = Visitor {
@@ -214,7 +292,6 @@ impl Pipeline {
             token,
             ..Visitor::default()
         };
-        let target = target_of(&exchange.path)?;
         let permit = self.authorize(session, &target, &request, &mut visitor);
         permit.await.map(drop)
     }
@@ -271,7 +348,13 @@ impl Pipeline {
                 .await?;
             if error.is_some() {
                 trail
-                    .log_request(&session, &target, request, &Visitor::default(), error)
+                    .log_request(
+                        Basis::View(&session),
+                        &target,
+                        request,
+                        &Visitor::default(),
+                        error,
+                    )
                     .await?;
             }
             trail

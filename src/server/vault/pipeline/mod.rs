@@ -18,6 +18,7 @@ mod host;
 mod locked_users;
 mod lockout;
 mod login;
+mod outage;
 mod recovery;
 mod routes;
 mod routing;
@@ -33,14 +34,13 @@ use crate::physical::PhysicalError;
 use crate::vault::backup::Backups;
 use crate::vault::controls::Controls;
 use crate::vault::events::{Event, Subscriber};
-use crate::vault::identity::IdentityStore;
 use crate::vault::members::Members;
 use crate::vault::mounts::{Scheduler, StoredMount};
 use crate::vault::replication::Replication;
 use crate::vault::seal::Seal;
 use crate::vault::storage::{ATTEMPTS_MAX, Session, Storage};
 use crate::vault::system::audit_check;
-use crate::vault::tasks::{TICK, Tasks, Wake, When};
+use crate::vault::tasks::Tasks;
 use crate::vault::tokens::quotas::{EXCEEDED, is_counting};
 use crate::vault::tokens::{Tokens, Visitor};
 use crate::vault::{Method, Request, Response, Result, VaultError, invites_retry};
@@ -53,7 +53,7 @@ pub use endpoint_routes::Endpoint;
 use login::Logins;
 use recovery::{is_about_snapshot, serve_from_snapshot};
 use routing::Target;
-use trail::Trail;
+use trail::{Basis, Trail};
 
 type Call = crate::vault::call::Call<Dispatch>;
 type Route = crate::logical::Route<Call>;
@@ -63,6 +63,7 @@ pub(super) struct Pipeline {
     storage: Arc<Storage>,
     owners: Owners,
     logins: Logins,
+    grants: outage::Grants,
     periodic: Arc<Scheduler>,
 }
 
@@ -95,6 +96,9 @@ impl Subscriber for Pipeline {
         if matches!(event, Event::Sealed | Event::StateReplaced) {
             self.logins.forget_failures();
         }
+        if matches!(event, Event::Sealed) {
+            self.grants.clear();
+        }
     }
 }
 
@@ -104,18 +108,13 @@ impl Pipeline {
             storage: Arc::clone(storage),
             owners,
             logins: Logins::default(),
+            grants: outage::Grants::default(),
             periodic: Scheduler::new(storage),
         })
     }
 
     pub(super) fn start(&self, tasks: &Tasks) {
         self.periodic.start(tasks);
-        // Authorization needs the identities, and they need the mounts.
-        let fill = |session| async move { IdentityStore::read(&session).await.map(drop) };
-        let task = ("caches", When::Unsealed, Wake::Every(TICK));
-        tasks.spawn(task, &self.storage, move |storage, ()| {
-            Box::pin(storage.replace_caches(fill))
-        });
     }
 
     /// What a restore into an uninitialized node needs. Like that restore, it takes no token.
@@ -295,7 +294,13 @@ impl Pipeline {
             permit = view.confirm(&self.storage, permit).await;
         }
         trail
-            .log_request(&session, &target, request, visitor, permit.as_ref().err())
+            .log_request(
+                Basis::View(&session),
+                &target,
+                request,
+                visitor,
+                permit.as_ref().err(),
+            )
             .await?;
         let permit = permit?;
         if request.method == Method::Help {

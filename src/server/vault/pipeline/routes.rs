@@ -41,6 +41,7 @@ static SYSTEM: LazyLock<Vec<Route>> = LazyLock::new(|| {
         lend!(members, raft_paths::routes(), member_paths::routes()),
         lend!(members, autopilot_paths::routes(), admission::routes()),
         lend!(backups, backup::status::routes(), loaded_snapshot::routes()),
+        lend!(members, crate::vault::members::rollback::routes()),
         lend!(backups, backup::due_times::routes()),
         schedules.collect(),
     ];

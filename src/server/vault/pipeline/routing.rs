@@ -7,6 +7,7 @@ use super::recovery::is_about_snapshot;
 use super::{Call, Pipeline, Route, routes};
 use crate::builtin::REGISTRY;
 use crate::logical::{Access, Backend, Class, Matched, Params, Remarks, Secondary, find_route};
+use crate::vault::members::rollback;
 use crate::vault::mounts::{MountEntry, MountStorage, MountTable, StoredMount, unserved};
 use crate::vault::storage::Session;
 use crate::vault::{Method, Request, Result, VaultError, identity};
@@ -186,6 +187,9 @@ impl Pipeline {
             // An unauthenticated handler applies its rate limit before it asks for a quorum.
             let session = match target.access(request.method) {
                 Access::Unauthenticated => self.storage.local_session().await?,
+                _ if request.path.starts_with(rollback::PATH) => {
+                    self.storage.local_session().await?
+                }
                 _ if target.system_route().is_some_and(|it| it.is_about_node) => {
                     Box::pin(self.storage.first_session_here()).await?
                 }

@@ -6,12 +6,13 @@ use serde_json::Value;
 
 use super::Exchange;
 use super::context::RequestContext;
-use super::description::{add_headers, describe, describe_output, operation};
+use super::description::{Actors, add_headers, describe, describe_output, method_name, operation};
+use super::outage::Grant;
 use super::routing::Target;
 use crate::logical::Output;
 use crate::vault::controls::audit::{Fields, Hashed, Line, Record};
 use crate::vault::controls::{Controls, Loaded};
-use crate::vault::storage::Session;
+use crate::vault::storage::{Client, Session};
 use crate::vault::tokens::Visitor;
 use crate::vault::{Request, Result, VaultError, internal, is_for_others};
 
@@ -28,6 +29,23 @@ pub(super) struct Trail {
     logged: Option<(Arc<Record>, Option<String>)>,
     hashed: Hashed,
     is_head: bool,
+}
+
+/// What a request is judged by.
+#[derive(Clone, Copy)]
+pub(super) enum Basis<'a> {
+    View(&'a Session),
+    /// The database is down.
+    Grant(&'a Grant, &'a Client),
+}
+
+impl<'a> Basis<'a> {
+    fn parts(self) -> (&'a Client, Option<&'a Session>) {
+        match self {
+            Self::View(session) => (&session.client, Some(session)),
+            Self::Grant(_, client) => (client, None),
+        }
+    }
 }
 
 impl Trail {
@@ -56,7 +74,8 @@ impl Trail {
         }
         let loaded = controls.of(session).await?;
         controls.require_audit(&loaded, request)?;
-        self.charge(loaded, context, session, target, request).await
+        self.charge(loaded, context, Basis::View(session), target, request)
+            .await
     }
 
     /// Finds the audit devices and applies the rate-limit quota.
@@ -72,14 +91,15 @@ impl Trail {
             return Ok(());
         }
         let loaded = controls.of(session).await?;
-        self.charge(loaded, context, session, target, request).await
+        self.charge(loaded, context, Basis::View(session), target, request)
+            .await
     }
 
-    async fn charge(
+    pub(super) async fn charge(
         &mut self,
         loaded: Arc<Loaded>,
         context: &RequestContext,
-        session: &Session,
+        basis: Basis<'_>,
         target: &Target,
         request: &Request,
     ) -> Result<()> {
@@ -92,7 +112,7 @@ impl Trail {
         let mount = target.mount.as_ref().map(|mount| &mount.entry);
         let canonical = target.matched.as_ref().map(|it| &*it.canonical);
         let route = (mount, target.prefix.as_str(), canonical);
-        let Some(verdict) = quotas.charge(session, route, request).await? else {
+        let Some(verdict) = quotas.charge(basis.parts(), route, request).await? else {
             return Ok(());
         };
         let headers = quotas
@@ -110,7 +130,7 @@ impl Trail {
             .get_or_init(|| format!("request path {:?}: {EXCEEDED}", request.path));
         let error = VaultError::TooMany(EXCEEDED);
         if quotas.config.enable_rate_limit_audit_logging {
-            self.log_request(session, target, request, &Visitor::default(), Some(&error))
+            self.log_request(basis, target, request, &Visitor::default(), Some(&error))
                 .await?;
         }
         Err(error)
@@ -119,7 +139,7 @@ impl Trail {
     /// Records the request with the verdict of authorization, before its handler runs.
     pub(super) async fn log_request(
         &mut self,
-        session: &Session,
+        basis: Basis<'_>,
         target: &Target,
         request: &Request,
         visitor: &Visitor,
@@ -135,12 +155,16 @@ impl Trail {
         let token = visitor.token.as_ref();
         let exchange = self.exchange.upgrade().unwrap_or_default();
         let logged = async {
-            let mut record = describe(session, target, request, token).await;
-            add_headers(&mut record, broker, &exchange);
-            let operation = match self.is_head {
-                true => "header",
-                false => operation(session, target, request, token).await,
+            let (actors, operation) = match basis {
+                Basis::View(session) => (
+                    Actors::of(session, target, token).await,
+                    operation(session, target, request, token).await,
+                ),
+                Basis::Grant(grant, _) => (grant.actors.clone(), method_name(request)),
             };
+            let operation = if self.is_head { "header" } else { operation };
+            let mut record = describe(actors, basis.parts().0, request);
+            add_headers(&mut record, broker, &exchange);
             record.request.add("id", exchange.id());
             record.request.add("operation", operation);
             let mut verdict = Fields::with_capacity(16);

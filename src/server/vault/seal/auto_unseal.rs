@@ -57,9 +57,15 @@ pub(super) struct AutoSealState {
     pub(super) warning: Option<String>,
 }
 
-/// The stored root key, when the keyring was opened, whether the node is active, whether it may
+/// The stored root key and seal, when the keyring was opened, whether the node is active, whether it may
 /// unseal itself, and the count of reloads. A change of any of them calls for maintenance.
-type Inputs = (Option<StoredValue>, Option<Instant>, bool, bool, u64);
+type Inputs = (
+    Option<(StoredValue, SealConfig)>,
+    Option<Instant>,
+    bool,
+    bool,
+    u64,
+);
 
 /// When a seal's credentials are renewed next; `None` if they never expire.
 struct Renewal {
@@ -158,6 +164,7 @@ impl Seal {
         (backoff, last): &mut (Backoff, Option<(Inputs, Instant)>),
     ) -> Result<()> {
         let stored = self.backend.local().value(STORED_ROOT_KEY_PATH).await?;
+        let stored = stored.zip(SealConfig::read(&*self.backend.local()).await?);
         let opened_at = self.storage.keys().map(|held| held.since);
         let inputs = (
             stored,
@@ -170,9 +177,7 @@ impl Seal {
             .as_ref()
             .is_none_or(|(known, due)| *known != inputs || *due <= Instant::now())
         {
-            // A database restore may have filled only part of the table.
-            let is_done = self.maintain_seal().await
-                && !(inputs.0.is_some() && self.awaits_auto_unseal().await);
+            let is_done = self.maintain_seal().await;
             let pause = if is_done {
                 *backoff = Backoff::default();
                 CHECK_INTERVAL
@@ -213,7 +218,7 @@ impl Seal {
         if seals.is_empty() {
             return false;
         }
-        match SealConfig::read(self.backend.local().as_ref()).await {
+        match self.last_known.seal_config(&*self.backend).await {
             Ok(Some(stored)) if !stored.is_auto() => seals.current.is_some(),
             Ok(Some(stored)) if stored.kind == seals.kind() => {
                 lock(&self.auto_seal).needs_disabled_seal
@@ -307,13 +312,6 @@ impl Seal {
         !is_busy && !self.storage.is_removed() && !lock(&self.auto_seal).is_sealed_on_request
     }
 
-    async fn awaits_auto_unseal(&self) -> bool {
-        self.storage.is_sealed()
-            && self.seals().current.is_some()
-            && self.may_auto_unseal()
-            && !self.is_migration_pending().await
-    }
-
     async fn unwrap_and_note(&self, reader: &dyn Reader) -> Result<Option<Unwrapped>> {
         let unwrapped = self.unwrap_or_advise(reader).await?;
         let mut state = lock(&self.auto_seal);
@@ -336,6 +334,7 @@ impl Seal {
             return Ok(());
         };
         let recovery_key = unwrapped.recovery_key(local.as_ref()).await?;
+        drop(local);
         let _guard = self.transition.lock().await;
         if self.storage.is_sealed() && self.may_auto_unseal() {
             lock(&self.state).wants_emergency = false;

@@ -69,6 +69,7 @@ pub(super) struct Seal {
     /// The node is sealed, but still replicates the entry that sealed it.
     is_stop_due: AtomicBool,
     was_removed: AtomicBool,
+    last_known: status::LastKnown,
 }
 
 /// The state of a sealed node.
@@ -141,6 +142,7 @@ impl Seal {
             auto_seal: Mutex::default(),
             consents: Mutex::default(),
             is_stop_due: AtomicBool::new(false),
+            last_known: status::LastKnown::default(),
             was_removed: storage.is_removed().into(),
         })
     }

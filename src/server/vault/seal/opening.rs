@@ -10,7 +10,6 @@ use crate::barrier::{
     UNSEAL_KEY_PATH, UnsealKey, upgrade_path,
 };
 use crate::physical::{BoxFuture, PhysicalError, Reader};
-use crate::types::StoredValue;
 use crate::vault::auto_seal::Seals;
 use crate::vault::events::Event;
 use crate::vault::storage::seal_config::SealConfig;
@@ -29,11 +28,10 @@ const KEYS_REPLACED: &str = "this node sealed itself because its keys no longer 
 async fn shamir_key(
     reader: &dyn Reader,
     barrier: &Barrier,
-    keyring_stored: &StoredValue,
     known: UnsealKey,
 ) -> Result<UnsealKey, OpenError> {
-    let read = async |path| reader.value(path).await.map_err(VaultError::from);
-    let stored = read(STORED_ROOT_KEY_PATH).await?;
+    let stored = reader.value(STORED_ROOT_KEY_PATH).await;
+    let stored = stored.map_err(VaultError::from)?;
     let is_current = |key: &UnsealKey| {
         let root_key = key.open_root_key(stored.as_deref().unwrap_or_default());
         root_key.is_ok_and(|root_key| root_key == *barrier.keyring().root_key())
@@ -43,14 +41,7 @@ async fn shamir_key(
     }
     let copy = plaintext(reader, barrier, UNSEAL_KEY_PATH).await?;
     let copy = copy.and_then(|key| UnsealKey::from_slice(&key).ok());
-    match copy.filter(is_current) {
-        Some(key) => Ok(key),
-        // A database can change between two reads.
-        None if read(KEYRING_PATH).await?.as_ref() != Some(keyring_stored) => {
-            Err(replaced_meanwhile().into())
-        }
-        None => Err(OpenError::WrongRootKey),
-    }
+    copy.filter(is_current).ok_or(OpenError::WrongRootKey)
 }
 
 /// Opens the keyring in `reader` with `root_key`.
@@ -69,7 +60,7 @@ pub(crate) async fn open_keyring(
     };
     let config = SealConfig::read(reader).await?;
     let unseal_key = match config.filter(SealConfig::is_auto) {
-        None => shamir_key(reader, &barrier, &keyring_stored, unseal_key).await?,
+        None => shamir_key(reader, &barrier, unseal_key).await?,
         Some(_) => seals
             .recovery_key(reader, &barrier)
             .await?
@@ -163,7 +154,9 @@ impl Seal {
             .members
             .keys_for_peers(newest.as_ref(), &opened)
             .await?;
+        let installed = peer_keys.keyring.clone();
         self.backend.set_tls_keyring(peer_keys)?;
+        self.members.note_installed(&installed);
         let has_new_role = opened.dr_role != held.dr_role;
         {
             // In one step, so that no request finds the new keys beside shares for the old ones.
@@ -229,8 +222,7 @@ impl Seal {
         held: &Unsealed,
         reader: &dyn Reader,
     ) -> Result<Unsealed, OpenError> {
-        let keyring = async || reader.value(KEYRING_PATH).await.map_err(VaultError::from);
-        let (before, seals) = (keyring().await?, self.seals());
+        let seals = self.seals();
         let mut opened = self.reopen(held, reader).await;
         // On failure the node seals; auto-unseal then retries and reports the reason.
         if matches!(opened, Err(OpenError::WrongRootKey))
@@ -238,10 +230,6 @@ impl Seal {
         {
             let unseal_key = held.unseal_key.clone();
             opened = open_keyring(reader, &unwrapped.root_key, unseal_key, &seals).await;
-        }
-        // A database can change between two reads, and the keys of one state open no other.
-        if matches!(opened, Err(OpenError::WrongRootKey)) && keyring().await? != before {
-            return Err(replaced_meanwhile().into());
         }
         opened
     }

@@ -58,11 +58,7 @@ impl Seal {
         if held.since.elapsed() <= UPGRADES_KEPT_FOR || is_done.load(Ordering::Relaxed) {
             return;
         }
-        // The local reader could list a table that a database restore has emptied.
-        let Ok(confirmed) = self.storage.session().await else {
-            return;
-        };
-        let Ok(names) = confirmed.reader.list(UPGRADES).await else {
+        let Ok(names) = session.reader.list(UPGRADES).await else {
             return;
         };
         let mut batch = Batch::new(&held.barrier);

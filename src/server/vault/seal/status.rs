@@ -1,13 +1,15 @@
 //! What the node reports about its seal.
 
+use std::sync::Mutex;
+
 use serde_json::{Map, Value};
 
 use super::{Seal, absence};
-use crate::physical::Problem;
+use crate::physical::{Physical, Problem};
 use crate::seal::Progress;
 use crate::vault::storage::SEAL_CONFIG;
 use crate::vault::storage::seal_config::SealConfig;
-use crate::vault::{SealStatus, lock};
+use crate::vault::{Result, SealStatus, lock};
 
 const EMERGENCY: &str = "this node was opened by emergency unseal, and needs recovery keys after \
                          every restart: restore the key service, or configure a new seal and run \
@@ -15,9 +17,40 @@ const EMERGENCY: &str = "this node was opened by emergency unseal, and needs rec
 const INTERRUPTED: &str = "this node has a log but no keys, as after an interrupted join: a \
                            retry_join stanza that leads to its cluster resumes the join";
 
+/// What status requests last read, so that a database that is down does not make the node look
+/// uninitialized. Only they may use it.
+#[derive(Default)]
+pub(super) struct LastKnown(Mutex<Option<StoredSeal>>);
+
+#[derive(Clone)]
+struct StoredSeal {
+    is_initialized: bool,
+    /// `None` also if it is malformed.
+    config: Option<SealConfig>,
+}
+
+impl LastKnown {
+    pub(super) async fn seal_config(&self, backend: &dyn Physical) -> Result<Option<SealConfig>> {
+        Ok(self.read(backend).await?.config)
+    }
+
+    async fn read(&self, backend: &dyn Physical) -> Result<StoredSeal> {
+        let view = backend.local();
+        let read = async {
+            Ok(StoredSeal {
+                is_initialized: view.value(SEAL_CONFIG).await?.is_some(),
+                config: SealConfig::read(&*view).await?,
+            })
+        };
+        match read.await {
+            Ok(stored) => Ok(lock(&self.0).insert(stored).clone()),
+            Err(error) => lock(&self.0).clone().ok_or(error),
+        }
+    }
+}
+
 impl Seal {
-    /// The stored seal configuration, or else the one from a join challenge. It is not cached, so
-    /// that a restore cannot leave it stale.
+    /// The stored seal configuration, or else the one from a join challenge.
     pub(crate) async fn seal_config(&self) -> Option<SealConfig> {
         let joined_by = || self.joiner.seal_config();
         if let Some(successor) = &lock(&self.state).successor {
@@ -29,7 +62,7 @@ impl Seal {
         {
             return Some(config);
         }
-        let stored = SealConfig::read(self.backend.local().as_ref()).await;
+        let stored = self.last_known.seal_config(&*self.backend).await;
         stored.ok().flatten().or_else(joined_by)
     }
 
@@ -68,8 +101,11 @@ impl Seal {
         if is_stored || !self.storage.is_sealed() || self.joiner.has_challenge() {
             return true;
         }
-        let stored = self.backend.local().value(SEAL_CONFIG).await;
-        stored.is_ok_and(|config| config.is_some())
+        let stored = self.last_known.read(&*self.backend).await;
+        stored.map_or(
+            self.backend.is_member() && self.storage.is_ha_only(),
+            |it| it.is_initialized,
+        )
     }
 
     /// Why the node is sealed or cannot maintain its seal, with the remedy.

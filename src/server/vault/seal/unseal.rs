@@ -132,6 +132,7 @@ impl Seal {
             if is_wrong {
                 return bad(format!("invalid key: {WRONG_RECOVERY_KEY}"));
             }
+            drop(local);
             lock(&self.auto_seal).may_migrate = migrate;
             let former = pending_rekey::former_key(self, &unseal_key).await;
             self.open(former.unwrap_or(unseal_key)).await?;
@@ -196,6 +197,7 @@ impl Seal {
         if has_raft && peer_keys.keyring.is_empty() && self.backend.is_member() {
             return self.open_without_keyring(unsealed).await;
         }
+        let installed = peer_keys.keyring.clone();
         let started = self.backend.start(peer_keys).await;
         let peers_file_error = || self.backend.membership()?.peers_file_error();
         started.map_err(|error| match peers_file_error() {
@@ -203,14 +205,17 @@ impl Seal {
             None => error.into(),
         })?;
         self.opened(unsealed);
+        self.members.note_installed(&installed);
         Ok(())
     }
 
     /// As [`Self::open`], for a joiner that already runs Raft.
     pub(crate) async fn open_joined(&self, unseal_key: UnsealKey) -> Result<()> {
         let (unsealed, peer_keys) = self.open_local(unseal_key).await?;
+        let installed = peer_keys.keyring.clone();
         self.backend.set_tls_keyring(peer_keys)?;
         self.opened(unsealed);
+        self.members.note_installed(&installed);
         Ok(())
     }
 

@@ -6,7 +6,6 @@ use super::ambient;
 use crate::physical::timeline::{Event, EventKind};
 use crate::vault::pipeline::{Exchange, RequestContext};
 use crate::vault::policies::Operation;
-use crate::vault::storage::{Session, Storage};
 use crate::vault::{Method, Result, Vault, VaultError, rfc3339};
 
 /// Authorizes and audits the current request.
@@ -26,12 +25,15 @@ pub async fn authorize(
         Method::Delete => Operation::Delete,
         _ => return Err(VaultError::UnsupportedOperation),
     };
-    let session = match (token, method) {
-        (None, _) => vault.storage.local_session().await?,
-        (_, Method::Read) => read_session(&vault.storage).await?,
-        _ => vault.storage.session().await?,
-    };
-    (vault.authorize(&session, token, operation, &[&exchange.path])).await?;
+    let path = exchange.path.as_str();
+    match (token, method) {
+        (None, _) => authorize_locally(vault, token, (operation, path)).await?,
+        (_, Method::Read) => authorize_without_quorum(vault, token, (operation, path)).await?,
+        _ => {
+            let session = vault.storage.session().await?;
+            vault.authorize(&session, token, operation, &[path]).await?;
+        }
+    }
     Ok(context)
 }
 
@@ -41,19 +43,35 @@ pub async fn reauthorize(
     context: &RequestContext,
     token: Option<&str>,
 ) -> Result<()> {
-    let session = vault.storage.local_session().await?;
-    vault.pipeline.reauthorize(context, &session, token).await
+    vault.pipeline.reauthorize(context, token).await
 }
 
-/// Diagnostics matter most without a quorum, so a read then relies on the node's own state.
-async fn read_session(storage: &Storage) -> Result<Session> {
-    if storage.is_cut_off() {
-        return storage.local_session().await;
+/// Diagnostics and sealing matter most without a quorum, so they then rely on the node's own state.
+pub(super) async fn authorize_without_quorum(
+    vault: &Vault,
+    token: Option<&str>,
+    (operation, path): (Operation, &str),
+) -> Result<()> {
+    if !vault.storage.is_cut_off() {
+        match vault.storage.session().await {
+            Err(VaultError::Physical(_) | VaultError::NoActiveNode) => {}
+            session => return vault.authorize(&session?, token, operation, &[path]).await,
+        }
     }
-    match storage.session().await {
-        Err(VaultError::Physical(_) | VaultError::NoActiveNode) => storage.local_session().await,
-        session => session,
-    }
+    authorize_locally(vault, token, (operation, path)).await
+}
+
+async fn authorize_locally(
+    vault: &Vault,
+    token: Option<&str>,
+    asked: (Operation, &str),
+) -> Result<()> {
+    let context = ambient::current();
+    (vault
+        .pipeline
+        .authorize_locally(&context, token, asked)
+        .await)
+        .map(drop)
 }
 
 /// Adds this version to `sys/version-history` whenever the node leads a cluster that lacks it.

@@ -78,13 +78,7 @@ impl Vault {
             self.seal.give_up_answering().await;
             return Ok(());
         }
-        // Sealing must work without a quorum, when no linearizable read is possible.
-        let session = match self.storage.session().await {
-            Err(VaultError::Physical(_)) => self.storage.local_session().await?,
-            session => session?,
-        };
-        self.authorize(&session, token, Operation::Update, &["sys/seal"])
-            .await?;
+        diagnostics::authorize_without_quorum(self, token, (Operation::Update, "sys/seal")).await?;
         self.shutdown().await;
         Ok(())
     }

@@ -76,25 +76,22 @@ impl Vault {
             return Err(VaultError::PermissionDenied);
         }
         // A local view, because metrics matter most when there is no quorum.
-        let session = match self.storage.local_session().await {
-            Ok(session) => Some(session),
-            Err(_) if is_open => None,
-            Err(error) => return Err(error),
+        let (context, asked) = (super::ambient::current(), (Operation::Read, "sys/metrics"));
+        let session = match is_open {
+            true => self.storage.local_session().await.ok(),
+            false => {
+                self.pipeline
+                    .authorize_locally(&context, token, asked)
+                    .await?
+            }
         };
-        if let Some(session) = session.as_ref().filter(|_| !is_open) {
-            self.authorize(session, token, Operation::Read, &["sys/metrics"])
-                .await?;
-        }
         let mut metrics = metrics::of_node(&self.storage, &self.members);
         metrics.push(self.watch.metric());
         if let Some(session) = session.as_ref().filter(|_| self.storage.serves_clients()) {
             metrics.extend(self.tokens.quota_metrics(session).await);
             metrics.extend(usage::metrics(&self.storage, &self.tokens, session).await);
             metrics.extend(self.tokens.expiry_metrics());
-            // Over shared storage, this view reads the database, which may be down.
-            if session.reader.is_consistent() || self.storage.backend().problems().is_empty() {
-                metrics.extend(gauges::metrics(session).await);
-            }
+            metrics.extend(gauges::metrics(session).await);
         }
         metrics.extend(self.backups.last_save_metric());
         let has_schedules = self.storage.is_active() && self.storage.log().is_ok();

@@ -1,10 +1,10 @@
 //! This node's role in its cluster, and the events that a change of role causes.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime};
 
 use super::Storage;
-use super::unsealed::Caches;
 use crate::physical::{Lag, Leadership};
 use crate::vault::events::Event;
 use crate::vault::{Request, Result, VaultError, lock};
@@ -41,13 +41,9 @@ impl Storage {
         let is_leaderless = keys.is_some() && !seen.is_leader && seen.leader.is_none();
         let since = observed.leaderless_since.unwrap_or_else(Instant::now);
         observed.leaderless_since = is_leaderless.then_some(since);
-        let local = self.backend.local();
-        let epoch = local.restore_epoch();
+        let epoch = self.backend.local().restore_epoch();
         if self.restore_epoch.load(Ordering::Acquire) != epoch {
-            // With shared storage the caches must bridge an outage: see `replace_caches`.
-            if let Some(keys) = keys.filter(|_| local.is_consistent()) {
-                keys.caches.store(Caches::new(epoch));
-            }
+            keys.inspect(|keys| keys.caches.store(Arc::default()));
             self.announce(Event::StateReplaced);
             self.restore_epoch.store(epoch, Ordering::Release);
         }

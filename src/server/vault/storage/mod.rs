@@ -40,7 +40,7 @@ use leadership::Observed;
 pub(crate) use leadership::SERVING_WITHIN;
 use restore_status::RestoreTrace;
 pub(crate) use session::{Client, LOST_VALUE, Session, keys_below};
-pub(crate) use unsealed::{ClusterInfo, Unsealed, plaintext, refuse_emptied};
+pub(crate) use unsealed::{ClusterInfo, Unsealed, plaintext};
 pub(crate) use validity::{Sources, Validated};
 
 /// Seal configuration: plain JSON.
@@ -228,9 +228,13 @@ impl Storage {
         }
     }
 
-    /// This node's own view, which needs no quorum and may be stale.
+    /// This node's own view, which needs no quorum and may be stale. It counts as a first view,
+    /// so the caller must hold no other.
     pub(crate) async fn local_session(&self) -> Result<Session> {
-        self.session_over(self.backend.local()).await
+        if self.is_sealed() {
+            return Err(VaultError::Sealed);
+        }
+        self.session_over(self.backend.local_view().await?).await
     }
 
     async fn session_over(&self, reader: Arc<dyn Reader>) -> Result<Session> {

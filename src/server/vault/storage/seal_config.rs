@@ -78,7 +78,6 @@ impl SealConfig {
     }
 }
 
-// Reads `session`, because the node's local view may be a stale copy of unreachable storage.
 pub(crate) async fn stored_seal_config(session: &Session) -> Result<SealConfig> {
     read_seal_config(session).await?.require_shares()
 }

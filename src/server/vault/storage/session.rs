@@ -3,7 +3,6 @@
 use std::any::Any;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use serde::de::DeserializeOwned;
 use zeroize::Zeroizing;
@@ -12,7 +11,7 @@ use super::batch::Batch;
 use super::contention::Turn;
 use super::tentative::Tentative;
 use super::unsealed::{Caches, Unsealed};
-use super::{Storage, decryption_failed, malformed};
+use super::{decryption_failed, malformed};
 use crate::physical::Reader;
 use crate::types::StoredValue;
 use crate::vault::{Result, internal};
@@ -54,7 +53,7 @@ impl Session {
     /// A view of entries other than the node's own, which must not share its caches.
     pub(crate) fn detached(reader: Arc<dyn Reader>, unsealed: Arc<Unsealed>) -> Self {
         Self {
-            caches: Caches::new(reader.restore_epoch()),
+            caches: Arc::default(),
             ..Self::new(reader, unsealed)
         }
     }
@@ -68,13 +67,6 @@ impl Session {
     /// The cache of type `T`. It is dropped with the keys, and when the state is replaced.
     pub(crate) fn cache<T: Any + Default + Send + Sync>(&self) -> &T {
         self.caches.get()
-    }
-
-    /// Whether a cached value of `epoch` may serve this view, if the entry that validates it is
-    /// unchanged. The local reader of shared storage takes any: its epoch may lag, and it cannot
-    /// reload while the database is down.
-    pub(crate) fn accepts_epoch(&self, epoch: u64) -> bool {
-        epoch == self.reader.restore_epoch() || !self.reader.is_consistent()
     }
 
     pub(crate) async fn stored(&self, path: &str) -> Result<Option<StoredValue>> {
@@ -147,26 +139,4 @@ pub(crate) async fn keys_below(session: &Session, prefix: String) -> Result<Vec<
         }
     }
     Ok(keys)
-}
-
-impl Storage {
-    /// Replaces caches from before the last `StateReplaced`, once `fill` has loaded into the new
-    /// ones what a local session cannot load while the database is down.
-    pub(crate) async fn replace_caches<F: Future<Output = Result<()>>>(
-        &self,
-        fill: impl FnOnce(Session) -> F,
-    ) -> Result<()> {
-        let epoch = self.restore_epoch.load(Ordering::Acquire);
-        if self
-            .keys()
-            .is_some_and(|keys| keys.caches.load().epoch != epoch)
-        {
-            let (mut session, caches) = (self.session().await?, Caches::new(epoch));
-            let keys = Arc::clone(&session.unsealed);
-            session.caches = Arc::clone(&caches);
-            fill(session).await?;
-            keys.caches.store(caches);
-        }
-        Ok(())
-    }
 }

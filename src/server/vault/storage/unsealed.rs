@@ -1,7 +1,7 @@
 //! The keys of an unsealed node, and the caches of what they decrypt.
 
 use std::any::Any;
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 use std::time::Instant;
 
 use arc_swap::ArcSwap;
@@ -14,7 +14,7 @@ use super::{CLUSTER_INFO, Validated, decryption_failed, malformed};
 use crate::barrier::{Barrier, KEYRING_PATH, ROOT_KEY_PATH, UnsealKey};
 use crate::physical::Reader;
 use crate::types::StoredValue;
-use crate::vault::{Result, VaultError};
+use crate::vault::Result;
 
 /// The keys of one stored keyring. Another keyring makes another `Unsealed`.
 pub(crate) struct Unsealed {
@@ -36,18 +36,12 @@ pub(crate) struct Unsealed {
 }
 
 /// One value per type. The types belong to the layers above, which validate their contents.
+#[derive(Default)]
 pub(super) struct Caches {
-    /// The restore epoch in which they were empty.
-    pub(super) epoch: u64,
     slots: [OnceLock<Box<dyn Any + Send + Sync>>; 12],
 }
 
 impl Caches {
-    pub(super) fn new(epoch: u64) -> Arc<Self> {
-        let slots = Default::default();
-        Arc::new(Self { epoch, slots })
-    }
-
     pub(super) fn get<T: Any + Default + Send + Sync>(&self) -> &T {
         let mut slots = self.slots.iter();
         let found = slots.find_map(|slot| slot.get_or_init(|| Box::<T>::default()).downcast_ref());
@@ -79,7 +73,7 @@ impl Unsealed {
         keyring_stored: StoredValue,
         unseal_key: UnsealKey,
     ) -> Result<Self> {
-        let unsealed = Self {
+        Ok(Self {
             cluster: ClusterInfo::read(reader, &barrier).await?,
             dr_role: Role::read(reader, &barrier).await?,
             fence: keyring_fence(reader, &barrier, &keyring_stored).await?,
@@ -88,11 +82,9 @@ impl Unsealed {
             barrier,
             keyring_stored,
             since: Instant::now(),
-            caches: Caches::new(reader.restore_epoch()).into(),
+            caches: ArcSwap::default(),
             validated: Validated::default(),
-        };
-        refuse_emptied(reader).await?;
-        Ok(unsealed)
+        })
     }
 
     // Values are shared, not copied: almost always the pointers are equal.
@@ -105,15 +97,6 @@ impl Unsealed {
         let fits = same(keyring.as_ref(), Some(&self.keyring_stored))
             && same(fence.as_ref(), Some(&self.fence.1));
         Ok(self.validated.record(reader, fits))
-    }
-}
-
-/// Fails if a database restore has emptied the table, so that an entry that the caller has just
-/// found absent does not count as unset.
-pub(crate) async fn refuse_emptied(reader: &dyn Reader) -> Result<()> {
-    match reader.is_consistent() || reader.value(KEYRING_PATH).await?.is_some() {
-        true => Ok(()),
-        false => Err(VaultError::Internal(format!("{KEYRING_PATH} is missing"))),
     }
 }
 

@@ -1,12 +1,12 @@
 //! Raft elects, and the entries are elsewhere: what `api.md` calls HA-only.
 
-use super::restores::RolledBack;
 use super::*;
 use crate::membership::Keyring;
 use crate::physical::{PeerInfo, Physical, PhysicalError};
 use crate::shared::journal::Journal;
 use crate::shared::{SharedBackend, SharedStorage};
-use crate::vault::storage::{Committed, PEER_KEYRING, Session};
+use crate::types::{Operation, Transaction};
+use crate::vault::storage::{Committed, PEER_KEYRING, SEAL_CONFIG};
 
 const NOBODY_LEADS: &str = "unable to fetch leadership entry";
 const MOMENT: std::time::Duration = std::time::Duration::from_millis(20);
@@ -333,37 +333,64 @@ async fn cluster_is_founded_beside_a_known_keyring_only_by_force() {
 }
 
 #[tokio::test]
-async fn rollback_between_two_reads_brings_back_no_former_peer_keyring() {
+async fn peer_keyring_of_an_unseal_outlasts_a_rollback_before_the_first_poll() {
     let raft = InMemory::new("n1");
     let server = Place::new().server("n1", Some(Arc::clone(&raft)));
-    server.unseal(&server.init().await).await;
+    let keys = server.init().await;
+    server.unseal(&keys).await;
     server.vault.tasks.stop();
-    let Vault {
-        storage, members, ..
-    } = &*server.vault;
+    let storage = &server.vault.storage;
     let mut keyring = Keyring::parse(&crate::peer::generate_keyring().unwrap()).unwrap();
-    let mut store_next = async || {
-        keyring.term += 1;
+    let mut store = async |term| {
+        keyring.term = term;
         let session = storage.session().await.unwrap();
         let mut batch = session.batch();
         batch.put(PEER_KEYRING, &keyring.to_stored());
         assert!(storage.commit(batch).await.unwrap() == Committed::Applied);
-        storage.session().await.unwrap()
     };
-    let term_in_use = || Keyring::parse(&raft.tls_keyring()).unwrap().term;
-    let backup = store_next().await.reader;
-    members.follow_keyring(&store_next().await).await.unwrap();
-    for reads in 0..5 {
-        let (before, current) = (term_in_use(), store_next().await);
-        let database = RolledBack {
-            views: [current.reader, Arc::clone(&backup)],
-            left: Mutex::new(reads),
-        };
-        let session = Session::new(Arc::new(database), current.unsealed);
-        members.follow_keyring(&session).await.unwrap();
-        assert!(before <= term_in_use(), "after {reads} reads");
+    store(7).await;
+    server.vault.shutdown().await;
+    server.unseal(&keys).await;
+    store(6).await;
+    let session = storage.session().await.unwrap();
+    server.vault.members.follow_keyring(&session).await.unwrap();
+    assert_eq!(Keyring::parse(&raft.tls_keyring()).unwrap().term, 7);
+}
+
+#[tokio::test]
+async fn every_view_of_storage_that_lost_its_keys_is_unavailable() {
+    for key in [crate::barrier::KEYRING_PATH, SEAL_CONFIG] {
+        let server = Place::new().server("n1", Some(InMemory::new("n1")));
+        let keys = server.init().await;
+        server.unseal(&keys).await;
+        let token = Some(keys.root_token.as_str());
+        server.vault.metrics(token, false).await.unwrap();
+        let (before, mut removal) = (server.backend.local(), Transaction::default());
+        assert!(before.value(key).await.unwrap().is_some());
+        (removal.operations).push(Operation::Delete { key: key.into() });
+        server.backend.commit(removal).await.unwrap();
+
+        assert!(
+            before.value(key).await.unwrap().is_some(),
+            "a view is repeatable"
+        );
+        let local = server.backend.local().list("core/").await.err();
+        for error in [local, server.backend.confirmed().await.err()] {
+            assert!(matches!(error, Some(PhysicalError::Unavailable { .. })));
+        }
+        let status = server.vault.seal_status().await;
+        assert!(status.initialized && !status.sealed && status.threshold == 1);
+        server.vault.metrics(token, false).await.unwrap();
+        assert!(
+            server
+                .vault
+                .metrics(Some("s.unknown"), false)
+                .await
+                .is_err()
+        );
+        server.vault.seal(token).await.unwrap();
+        assert!(server.vault.seal_status().await.initialized);
     }
-    assert_eq!(term_in_use(), keyring.term);
 }
 
 // The unseal found no peer keyring in an emptied table, which a restore has filled since.

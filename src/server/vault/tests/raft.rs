@@ -131,24 +131,36 @@ async fn what_members_say_of_themselves_is_kept_where_it_matters() {
     };
     node.backend
         .set_labels(said(&[("node1", ""), ("node2", "")]));
-    node.vault.members.follow_labels(&unsealed).await;
+    node.vault
+        .members
+        .follow_labels(&node.vault.storage.local_session().await.unwrap())
+        .await;
     assert!(stored().await.is_none(), "nobody would miss it");
     node.backend
         .set_labels(said(&[("node1", "a"), ("node2", "b")]));
-    node.vault.members.follow_labels(&unsealed).await;
+    node.vault
+        .members
+        .follow_labels(&node.vault.storage.local_session().await.unwrap())
+        .await;
     let kept = stored().await;
     assert!(kept.is_some());
 
     // The next leader has met only itself.
     node.backend.set_labels(said(&[("node1", "a")]));
-    node.vault.members.follow_labels(&unsealed).await;
+    node.vault
+        .members
+        .follow_labels(&node.vault.storage.local_session().await.unwrap())
+        .await;
     assert_eq!(stored().await, kept);
 
     // Who is no member any more is forgotten.
     let gone = node.backend.remove("node2".to_owned(), false);
     gone.await.unwrap();
     node.backend.set_labels(said(&[("node1", "a")]));
-    node.vault.members.follow_labels(&unsealed).await;
+    node.vault
+        .members
+        .follow_labels(&node.vault.storage.local_session().await.unwrap())
+        .await;
     assert_ne!(stored().await, kept);
 }
 

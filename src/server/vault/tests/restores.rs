@@ -5,8 +5,6 @@ use std::fs::File;
 use super::peer_keyring::{leader, renewed};
 use super::*;
 use crate::physical::{Physical, Reader};
-use crate::types::StoredValue;
-use crate::vault::seal::OpenError;
 use crate::vault::storage::Session;
 
 pub(super) async fn saved(node: &Node) -> File {
@@ -103,56 +101,6 @@ async fn peer_keyring_is_not_stored_under_a_key_that_a_restore_removed() {
     assert!(rotated.is_none());
 }
 
-/// A database that is rolled back after `left` more reads.
-pub(super) struct RolledBack {
-    pub(super) views: [Arc<dyn Reader>; 2],
-    pub(super) left: Mutex<usize>,
-}
-
-impl Reader for RolledBack {
-    fn value<'a>(
-        &'a self,
-        key: &'a str,
-    ) -> BoxFuture<'a, Result<Option<StoredValue>, PhysicalError>> {
-        let mut left = lock(&self.left);
-        let view = &self.views[usize::from(*left == 0)];
-        *left = left.saturating_sub(1);
-        view.value(key)
-    }
-
-    fn list<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<String>, PhysicalError>> {
-        self.views[1].list(prefix)
-    }
-
-    fn is_consistent(&self) -> bool {
-        false
-    }
-
-    fn restore_epoch(&self) -> u64 {
-        0
-    }
-
-    fn applied_index(&self) -> u64 {
-        0
-    }
-}
-
-#[tokio::test]
-async fn rollback_between_two_reads_is_not_taken_for_another_cluster() {
-    let node = unsealed().await;
-    let (held, backup) = (node.vault.storage.keys().unwrap(), node.backend.local());
-    let rotated = node.call(Method::Update, "sys/rotate/root", None).await;
-    rotated.unwrap();
-    for reads in 0..20 {
-        let database = RolledBack {
-            views: [node.backend.local(), Arc::clone(&backup)],
-            left: Mutex::new(reads),
-        };
-        let opened = node.vault.seal.reopen_or_unwrap(&held, &database).await;
-        assert!(!matches!(opened, Err(OpenError::WrongRootKey)), "{reads}");
-    }
-}
-
 // A later leader has no other record of the zone and feature level of a member that is down.
 #[tokio::test]
 async fn restore_keeps_the_members_labels() {
@@ -165,10 +113,16 @@ async fn restore_keeps_the_members_labels() {
         };
         let keys = node.vault.storage.session().await.unwrap().unsealed;
         // The first step applies what is stored.
-        node.vault.members.follow_labels(&keys).await;
+        node.vault
+            .members
+            .follow_labels(&node.vault.storage.local_session().await.unwrap())
+            .await;
         node.backend
             .set_labels([("node1".to_owned(), label)].into());
-        node.vault.members.follow_labels(&keys).await;
+        node.vault
+            .members
+            .follow_labels(&node.vault.storage.local_session().await.unwrap())
+            .await;
     };
     let without_labels = saved(&node).await;
     store_zone("former").await;

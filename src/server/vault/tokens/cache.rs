@@ -93,7 +93,6 @@ pub(super) async fn find(session: &Session, text: &str) -> Result<Option<Token>>
 }
 
 async fn load(session: &Session, text: &str, sources: &mut Sources) -> Result<Option<Token>> {
-    // Record each source before using it, because shared storage's local reader may move on.
     if text.starts_with("hvs.") {
         sources.read(session, INDEX_HEADER_KEY).await?;
     }

@@ -257,7 +257,7 @@ impl TokenEntry {
         (!self.inline_policy.is_empty()).then_some(inline)
     }
 
-    fn cidrs(&self) -> &[String] {
+    pub(crate) fn cidrs(&self) -> &[String] {
         self.bound_cidrs.as_deref().unwrap_or_default()
     }
 
@@ -468,6 +468,31 @@ impl Tokens {
         let lifetime = lease::lifetime(session, token).await?;
         let now = clock::now();
         Ok(lifetime.is_some_and(|lifetime| lifetime.lasts(now)))
+    }
+}
+
+impl Token {
+    /// When this token expires, or the parent of a batch token if that is earlier.
+    pub(crate) async fn expiry(&self, session: &Session) -> Result<Option<std::time::SystemTime>> {
+        let parent = self.entry.parent.as_str();
+        let parent = match self.entry.is_batch() && !parent.is_empty() {
+            true => find(session, parent).await?,
+            false => None,
+        };
+        let mut ends = Vec::new();
+        for token in parent
+            .iter()
+            .chain([self])
+            .filter(|it| !it.entry.is_everlasting())
+        {
+            let lifetime = lease::lifetime(session, token).await?;
+            ends.push(
+                lifetime
+                    .and_then(|it| it.expires)
+                    .ok_or(VaultError::PermissionDenied)?,
+            );
+        }
+        Ok(ends.into_iter().min())
     }
 }
 

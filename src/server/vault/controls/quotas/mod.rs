@@ -15,7 +15,7 @@ use serde_json::{Map, Value, json};
 use super::{fence, put, read};
 use crate::logical::Fields;
 use crate::vault::mounts::{MountEntry, MountStorage};
-use crate::vault::storage::{Batch, Session};
+use crate::vault::storage::{Batch, Client, Session};
 use crate::vault::{Request, Result, lock};
 use limiter::{Limiter, Verdict};
 pub(crate) use paths::NAME;
@@ -155,7 +155,7 @@ impl Quotas {
     /// the part of its path that names `mount`, and `canonical` the route's spelling of the rest.
     pub(crate) async fn charge(
         &self,
-        session: &Session,
+        (client, session): (&Client, Option<&Session>),
         (mount, prefix, canonical): (Option<&MountEntry>, &str, Option<&str>),
         request: &Request,
     ) -> Result<Option<Verdict>> {
@@ -168,8 +168,10 @@ impl Quotas {
         let [sent, canonical] = [sent, canonical].map(|suffix| suffix.trim_end_matches('/'));
         let has_roles =
             canonical == "login" && quotas.iter().any(|quota| !quota.rule.role.is_empty());
-        let role = match mount {
-            Some(mount) if has_roles => login_role(session, mount, request).await?.to_lowercase(),
+        let role = match mount.zip(session) {
+            Some((mount, session)) if has_roles => {
+                login_role(session, mount, request).await?.to_lowercase()
+            }
             _ => String::new(),
         };
         let rank = |rule: &Rule| rule.rank(canonical, &role).max(rule.rank(sent, &role));
@@ -178,9 +180,8 @@ impl Quotas {
             .filter_map(|quota| Some((rank(&quota.rule)?, quota)));
         let closest = ranked.max_by_key(|(rank, _)| *rank).map(|(_, quota)| quota);
         let quota = closest.or(self.of("").first());
-        Ok(quota.map(|quota| {
-            lock(&quota.limiter).take(&quota.rule, session.client.address, Instant::now())
-        }))
+        Ok(quota
+            .map(|quota| lock(&quota.limiter).take(&quota.rule, client.address, Instant::now())))
     }
 }
 

@@ -34,6 +34,17 @@ pub(super) fn note_stored(members: &Members, keyring: &Keyring) {
     }
 }
 
+pub(super) fn note_installed(members: &Members, keyring: Keyring) {
+    let storage = &members.storage;
+    let live = &mut lock(&members.peer_keyring).live;
+    if storage.is_ha_only() && storage.has_joined() && !storage.is_sealed() {
+        live.get_or_insert(Live {
+            keyring,
+            rolled_back_at: None,
+        });
+    }
+}
+
 /// Returns whether the node ignores `stored` because it was rolled back. The active node
 /// replaces it.
 pub(super) async fn undo(
